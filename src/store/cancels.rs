@@ -302,7 +302,7 @@ impl Store {
             let files = finder.files();
             let horizon = checkpoint
                 .cancels
-                .scan(&files.far_dir, &files.format, &recent, due_ms.clone(), &blocks, &mut collect)
+                .scan(&files.dir, &recent, due_ms.clone(), &blocks, &mut collect)
                 .map_err(|err| lookup_io_error(&err))?;
             Ok((page, horizon))
         };
@@ -330,7 +330,7 @@ impl Store {
 
     /// Whether this store may have issued the id.
     pub(crate) fn has_issued(&self, id: TimerId) -> bool {
-        self.shared.finder.files().format.ids_before(self.log_end()).contains(&id)
+        self.shared.finder.files().dir.format.ids_before(self.log_end()).contains(&id)
     }
 }
 

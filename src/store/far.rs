@@ -47,55 +47,38 @@ mod wheel_loader;
 mod withdraw;
 
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use self::backlog::DiskBacklog;
-pub(super) use self::cancel_files::{
-    CancelBlocks, CancelFile, CancelHorizon, DAMAGED_CANCEL_FILE, cancel_file_path,
-};
+pub(super) use self::cancel_files::{CancelBlocks, CancelFile, CancelHorizon, DAMAGED_CANCEL_FILE};
 use self::catalog::{Catalog, CheckpointDelta};
 pub(super) use self::checkpoint::{Checkpoint, FileState, unreferenced_files};
 use self::compact_log::CompactionResult;
 use self::compact_slots::SlotCompactor;
-pub(super) use self::completion_file::{completion_file_path, release_marker_path};
+pub(super) use self::completion_file::completion_file_path;
 use self::copy_from_log::{CopyStats, DISK_FULL_PASS_BYTES, MAX_PASS_BYTES, count_fitting};
 pub(super) use self::index_entry::SlotEntry;
 pub(super) use self::loss_markers::dropped_losses;
 pub(super) use self::pending_reader::{PendingReader, completed_in_sealed};
-pub(super) use self::slot_file::{SlotFile, slot_path};
+pub(super) use self::slot_file::SlotFile;
 pub(super) use self::stale_checkpoint::find_uncovered_file;
 pub(super) use self::unsealed_slots::{UnsealedSlots, grant_from_file};
 pub(super) use self::verify::{SlotFinding, SlotVerifier};
 use self::wheel_loader::WheelLoader;
-use super::counts::PendingCounts;
+use super::context::StoreContext;
 use super::level::{Boundaries, Level, UncopiedMessage};
-use super::log::lock_and_format::Format;
-use super::log::segments::Segments;
 use super::log::tail::LogTail;
 use super::message::Lsn;
-use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
-use super::near::relocated::Relocations;
-use super::queues::to_far::FarInbox;
-use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
-use crate::clock::{Clock, EpochMs};
-use crate::disk::Disk;
+use crate::clock::EpochMs;
 use crate::disk::access::{ShortageWait, wait_during_shortages};
 use crate::disk::failure::is_temporary;
-use crate::metrics::Metrics;
 use crate::sync::Mutex;
 
 /// How long updates wait in the inbox before a round starts or is postponed.
 const MAX_ROUND_DELAY_MS: i64 = 15_000;
 /// Retry interval while the disk is full. Holds are rejected until a round finds free space.
 const DISK_FULL_RETRY_MS: i64 = 3_000;
-
-/// Returns the directory that contains the slot files.
-pub(super) fn dir_of(data_dir: &Path) -> PathBuf {
-    data_dir.join("far")
-}
 
 /// Makes this thread wait for file descriptors. Otherwise the far levels would treat a file that
 /// they cannot open as damaged.
@@ -121,31 +104,11 @@ pub(super) struct RecoveredFar {
     pub(super) oldest: Lsn,
 }
 
-/// Dependencies of the far thread.
-pub(super) struct FarContext {
-    pub(super) dir: PathBuf,
-    pub(super) log_dir: PathBuf,
-    pub(super) format: Format,
-    pub(super) disk: Disk,
-    pub(super) min_free: u64,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) metrics: Metrics,
-    pub(super) queue: Arc<CommitQueue>,
-    pub(super) inbox: Arc<FarInbox>,
-    pub(super) unsealed: Arc<Mutex<UnsealedSlots>>,
-    pub(super) timer: Arc<WheelHandle>,
-    pub(super) lanes: Arc<LaneIds>,
-    pub(super) counts: Arc<PendingCounts>,
-    pub(super) segments: Arc<Segments>,
-    pub(super) relocations: Arc<Relocations>,
-    /// Called with each checkpoint, before the messages it covers are removed from the timerlog.
-    pub(super) on_checkpoint: Box<dyn Fn(&Checkpoint) + Send>,
-    pub(super) boundaries: Boundaries,
-}
-
 /// State of the far thread.
 pub(super) struct Far {
-    ctx: FarContext,
+    ctx: Arc<StoreContext>,
+    /// Called with each checkpoint, before the messages it covers are removed from the timerlog.
+    on_checkpoint: Box<dyn Fn(&Checkpoint) + Send>,
     catalog: Catalog,
     loader: WheelLoader,
     boundaries: Boundaries,
@@ -185,7 +148,13 @@ pub(super) struct Far {
 
 impl Far {
     /// Resumes from the recovered state and removes files that the checkpoint does not reference.
-    pub(super) fn new(ctx: FarContext, recovered: RecoveredFar) -> io::Result<Self> {
+    pub(super) fn new(
+        ctx: Arc<StoreContext>,
+        recovered: RecoveredFar,
+        boundaries: Boundaries,
+        unsealed: Arc<Mutex<UnsealedSlots>>,
+        on_checkpoint: Box<dyn Fn(&Checkpoint) + Send>,
+    ) -> io::Result<Self> {
         let RecoveredFar { mut checkpoint, tail, .. } = recovered;
         // An earlier release's checkpoint has no `recorded_from`, so use the end of the log.
         let recorded_from = &mut checkpoint.cancels.recorded_from;
@@ -193,21 +162,22 @@ impl Far {
         let LogTail { mut cancels, near_until_ms, .. } = tail;
         cancels.sort_by_key(|(lsn, _)| *lsn);
         ctx.inbox.cancels.add(cancels);
-        let mut catalog = Catalog::open(&ctx, checkpoint)?;
+        let mut catalog = Catalog::open(&ctx, unsealed, checkpoint)?;
         let damaged = catalog.load(&ctx.inbox.cancels.all())?;
         ctx.metrics.store_damaged.inc_by(damaged);
-        (ctx.on_checkpoint)(&catalog.checkpoint);
+        on_checkpoint(&catalog.checkpoint);
         catalog.record_completions(&recovered.completions);
         // Otherwise they would be assumed to be in the slot files for their due times.
         catalog.retain_in_log(recovered.completed_uncopied);
         // Completed messages must not be loaded.
         catalog.apply_completions()?;
-        let mut loader = WheelLoader::new(DiskBacklog::new(&ctx));
+        let mut loader = WheelLoader::new(Arc::clone(&ctx));
         for number in catalog.sealed_files() {
             loader.add_file(&catalog, number);
         }
         let mut far = Self {
-            boundaries: ctx.boundaries,
+            boundaries,
+            on_checkpoint,
             former_near: near_until_ms,
             opened_until: EpochMs::MIN,
             horizon: EpochMs::MAX,
@@ -310,7 +280,7 @@ impl Far {
         }
         // No refill during a spill: a lane's stop must not advance while the spill may lower it.
         let near = self.boundaries.near;
-        self.loader.run(&self.ctx, &mut self.catalog, near, !self.spill_in_flight);
+        self.loader.run(&mut self.catalog, near, !self.spill_in_flight);
         self.update_disk_count();
         let next = self.loader.next_unscanned(&mut self.catalog).map(|(due_ms, _)| due_ms);
         let horizon = next.map_or(self.opened_until, |next| next.min(self.opened_until));
@@ -511,7 +481,7 @@ impl Far {
         let safe_position = self.catalog.commit(delta, position, self.oldest)?;
         self.needs_recount = true;
         self.compactor.schedule(self.catalog.now_ms);
-        (self.ctx.on_checkpoint)(&self.catalog.checkpoint);
+        (self.on_checkpoint)(&self.catalog.checkpoint);
         self.ctx.inbox.cancels.remove_before(position);
         self.ctx.queue.report_checkpoint(safe_position);
         if let Some(CompactionResult { upto, unreadable: unread }) = self.compaction.take() {

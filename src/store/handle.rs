@@ -70,7 +70,6 @@ pub(super) struct Inner {
     pub(super) reader: Reader,
     pub(super) finder: Finder,
     pub(super) history: Arc<History>,
-    pub(super) disk: Disk,
     pub(super) max_record_bytes: u64,
     pub(super) space: Arc<FreeSpace>,
     pub(super) closed: watch::Receiver<bool>,
@@ -211,7 +210,7 @@ impl Store {
 
     /// The file operations of the data directory, with the store's fault injection hook.
     pub(crate) fn disk(&self) -> &Disk {
-        &self.shared.disk
+        &self.shared.finder.files().dir.disk
     }
 
     /// Writes the history that is still in memory, so that it survives a crash of the process.
@@ -222,12 +221,12 @@ impl Store {
 
     /// The random id that identifies this data directory.
     pub(crate) fn store_id(&self) -> u64 {
-        self.shared.finder.files().format.store_id
+        self.shared.finder.files().dir.format.store_id
     }
 
     /// Whether this store's timer ids are unique across stores. False if its log starts at 0.
     pub(crate) fn has_unique_ids(&self) -> bool {
-        self.shared.finder.files().format.first.0 > 0
+        self.shared.finder.files().dir.format.first.0 > 0
     }
 
     /// Returns the reason why holds are currently rejected, if any.
@@ -552,7 +551,7 @@ impl Store {
         let recovered_end = *self.shared.at_start.log_end.get().ok_or(LookupError::NotReady)?;
         // Reject a cursor from another directory, or from a part of the log that was lost in a
         // crash.
-        let recovered = self.shared.finder.files().format.ids_before(recovered_end);
+        let recovered = self.shared.finder.files().dir.format.ids_before(recovered_end);
         let is_in_log = (recovered.start..=recovered.end).contains(&TimerId(export.start.0));
         if !is_in_log && !self.exports().has_issued(export.id) {
             return Ok(None);

@@ -10,9 +10,9 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use super::data_dir::DataDir;
 use super::error::OpenError;
 use super::far::Checkpoint;
-use super::log::lock_and_format::Format;
 use super::log::scan::SegmentScan;
 use super::log::segment::{HEADER_LEN, SegmentSeq, log_path};
 use super::log::segment_index::SegmentContents;
@@ -25,9 +25,7 @@ use crate::disk::access;
 const CONSENT_PREFIX: &str = "accept-damage-";
 
 pub(super) struct HiddenCancels<'a> {
-    pub(super) log_dir: &'a Path,
-    pub(super) far_dir: &'a Path,
-    pub(super) format: Format,
+    pub(super) dir: &'a DataDir,
     /// The segments that exist, sorted.
     pub(super) segments: &'a [SegmentSeq],
     pub(super) checkpoint: &'a Checkpoint,
@@ -45,9 +43,9 @@ impl HiddenCancels<'_> {
         // Check the newest gap first, because consent for it also covers the older ones.
         gaps.sort_unstable_by_key(|gap| Reverse(gap.end));
         for gap in gaps {
-            let path = log_path(self.log_dir, gap.start);
-            let start = self.format.lsn(gap.start, 0);
-            let end = self.format.lsn(gap.end, 0);
+            let path = log_path(&self.dir.log, gap.start);
+            let start = self.dir.format.lsn(gap.start, 0);
+            let end = self.dir.format.lsn(gap.end, 0);
             if last_used < Some(gap.start) && self.checkpoint.position < end {
                 self.check_lost_end(&path, start)?;
             } else {
@@ -61,13 +59,14 @@ impl HiddenCancels<'_> {
     fn is_known_harmless(&self, gap: &Range<SegmentSeq>) -> bool {
         let is_harmless = |index: SegmentContents| {
             let is_recorded =
-                self.format.lsn(gap.start, 0) >= self.checkpoint.cancels.recorded_from;
+                self.dir.format.lsn(gap.start, 0) >= self.checkpoint.cancels.recorded_from;
             !index.rescheduled
                 && !index.has_cancels
                 && (is_recorded || index.completions.is_empty())
         };
         gap.start.next() == gap.end
-            && SegmentContents::read(self.log_dir, gap.start, &self.format).is_some_and(is_harmless)
+            && SegmentContents::read(&self.dir.log, gap.start, &self.dir.format)
+                .is_some_and(is_harmless)
     }
 
     /// Checks a segment that has no index. `is_last`: no later one has a record.
@@ -77,13 +76,13 @@ impl HiddenCancels<'_> {
         scanned: &SegmentScan,
         is_last: bool,
     ) -> Result<(), OpenError> {
-        let path = log_path(self.log_dir, seq);
-        let lsn = |offset| self.format.lsn(seq, offset);
+        let path = log_path(&self.dir.log, seq);
+        let lsn = |offset| self.dir.format.lsn(seq, offset);
         let end = lsn(scanned.contents.end);
         if scanned.is_truncated && is_last {
             self.check_lost_end(&path, end)?;
         } else if !is_last && (scanned.is_truncated || scanned.torn > 0) {
-            self.check(&path, end..self.format.lsn(seq.next(), 0))?;
+            self.check(&path, end..self.dir.format.lsn(seq.next(), 0))?;
         }
         // A power failure can leave holes in a write that was not synced, and so not confirmed.
         let synced = scanned.synced_end.max(self.known_end());
@@ -98,7 +97,7 @@ impl HiddenCancels<'_> {
 
     /// Checks a log whose last record ends at `end`.
     pub(super) fn check_end(&self, end: Lsn) -> Result<(), OpenError> {
-        if end < self.known_end() { self.check_lost_end(self.log_dir, end) } else { Ok(()) }
+        if end < self.known_end() { self.check_lost_end(&self.dir.log, end) } else { Ok(()) }
     }
 
     /// How far the log has certainly been written and synced.
@@ -110,13 +109,13 @@ impl HiddenCancels<'_> {
     /// shutdown.
     fn check_lost_end(&self, path: &Path, end: Lsn) -> Result<(), OpenError> {
         let known_end = self.known_end().max(end);
-        let next_segment = self.format.lsn(self.format.locate(known_end).0.next(), 0);
+        let next_segment = self.dir.format.lsn(self.dir.format.locate(known_end).0.next(), 0);
         let was_graceful = self.saved.log_end == known_end;
         self.check(path, end..if was_graceful { known_end } else { next_segment })
     }
 
     fn check(&self, path: &Path, range: Range<Lsn>) -> Result<(), OpenError> {
-        let first_record = self.segments.first().map(|seq| self.format.lsn(*seq, HEADER_LEN));
+        let first_record = self.segments.first().map(|seq| self.dir.format.lsn(*seq, HEADER_LEN));
         let has_earlier_messages = first_record.is_some_and(|lsn| lsn < range.start)
             || !self.checkpoint.files.is_empty()
             || !self.checkpoint.set_aside.is_empty();
@@ -126,7 +125,7 @@ impl HiddenCancels<'_> {
         if self.is_recorded_elsewhere(&range)? || self.has_consent(range.end)? {
             return Ok(());
         }
-        let consent = consent_path(self.log_dir, range.end);
+        let consent = consent_path(&self.dir.log, range.end);
         let cause = format!(
             "its damaged part may have cancelled or rescheduled messages, and no other file says \
              which. Restore the directory from a current copy or, with a journal, start on an \
@@ -150,8 +149,8 @@ impl HiddenCancels<'_> {
 
     fn has_intact_cancel_files(&self) -> Result<bool, OpenError> {
         for file in &self.checkpoint.cancels.files {
-            let read = file.is_intact(self.far_dir, &self.format);
-            if !read.map_err(OpenError::io("cannot read", self.far_dir))? {
+            let read = file.is_intact(self.dir);
+            if !read.map_err(OpenError::io("cannot read", &self.dir.far))? {
                 return Ok(false);
             }
         }
@@ -160,8 +159,8 @@ impl HiddenCancels<'_> {
 
     fn has_consent(&self, end: Lsn) -> Result<bool, OpenError> {
         let parse = |name: &str| u64::from_str_radix(name.strip_prefix(CONSENT_PREFIX)?, 16).ok();
-        let positions = access::list(self.log_dir, parse);
-        let positions = positions.map_err(OpenError::io("cannot list", self.log_dir))?;
+        let positions = access::list(&self.dir.log, parse);
+        let positions = positions.map_err(OpenError::io("cannot list", &self.dir.log))?;
         Ok(positions.into_iter().any(|position| position >= end.0))
     }
 }

@@ -3,10 +3,9 @@
 
 use std::collections::HashSet;
 use std::io;
-use std::path::Path;
 
 use super::cancel_record::CancelRecord;
-use super::log::lock_and_format::Format;
+use super::data_dir::DataDir;
 use super::message::{Due, Place};
 use super::recovery::RecoveredStore;
 use crate::clock::EpochMs;
@@ -16,8 +15,7 @@ use crate::clock::EpochMs;
 pub(super) fn withdraw(
     store: &mut RecoveredStore,
     at_shutdown: &[CancelRecord],
-    far_dir: &Path,
-    format: &Format,
+    dir: &DataDir,
 ) -> io::Result<Vec<Due>> {
     let place_of = |due: &Due| (due.due_ms, due.lsn);
     let far = &mut store.far;
@@ -29,7 +27,7 @@ pub(super) fn withdraw(
     };
     let all_times = EpochMs::MIN..EpochMs::MAX;
     let all = super::far::CancelBlocks::default();
-    far.checkpoint.cancels.scan(far_dir, format, at_shutdown, all_times, &all, &mut collect)?;
+    far.checkpoint.cancels.scan(dir, at_shutdown, all_times, &all, &mut collect)?;
 
     let in_log: HashSet<_> = far.tail.cancels.iter().map(|(_, it)| (it.key, it.place)).collect();
     let position = far.checkpoint.position;

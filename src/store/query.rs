@@ -320,7 +320,7 @@ impl Finder {
 
     pub(super) fn log_end(&self) -> Lsn {
         let cut = self.files.segments.snapshot();
-        self.files.format.lsn(cut.seq, cut.end)
+        self.files.dir.format.lsn(cut.seq, cut.end)
     }
 
     /// Runs a query that reads few records, together with others.

@@ -14,9 +14,8 @@ use prometheus_client::metrics::counter::Counter;
 use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::sync::oneshot;
 
+use super::data_dir::DataDir;
 use super::error::ReadError;
-use super::far::slot_path;
-use super::log::lock_and_format::Format;
 use super::log::record::{ALIGN, RecordCodec};
 use super::log::segment::{Segment, SegmentSeq, log_path};
 use super::log::segments::Segments;
@@ -55,9 +54,7 @@ pub(super) struct Reader {
 /// Locates and reads records in segments and slot files.
 #[derive(Clone)]
 pub(super) struct RecordFiles {
-    pub(super) log_dir: PathBuf,
-    pub(super) far_dir: PathBuf,
-    pub(super) format: Format,
+    pub(super) dir: Arc<DataDir>,
     pub(super) segments: Arc<Segments>,
     pub(super) relocated: Arc<Relocations>,
     /// Counts corrupt records.
@@ -182,7 +179,7 @@ impl RecordFiles {
     /// File and offset of a record.
     fn locate(&self, due: Due) -> (RecordFileId, u64) {
         if due.home.is_log() {
-            let (seq, offset) = self.format.locate(due.lsn);
+            let (seq, offset) = self.dir.format.locate(due.lsn);
             (RecordFileId::Segment(seq), offset)
         } else {
             (RecordFileId::Slot(due.home.file), u64::from(due.home.scaled_offset) * ALIGN as u64)
@@ -215,7 +212,7 @@ impl RecordFiles {
             }
             // Not cached: few are read at a time, and an open handle would delay freeing the file.
             RecordFileId::Slot(number) => {
-                access::open(&slot_path(&self.far_dir, number)).map(OpenFile::Slot)
+                access::open(&self.dir.slot_path(number)).map(OpenFile::Slot)
             }
         }
     }
@@ -223,7 +220,7 @@ impl RecordFiles {
     fn decode(&self, bytes: &Bytes, at: u64, due: Due) -> Result<Held, ReadError> {
         let start = usize::try_from(at).unwrap_or(usize::MAX);
         let record = bytes.get(start..).unwrap_or_default();
-        RecordCodec::new(self.format.store_id)
+        RecordCodec::new(self.dir.format.store_id)
             .check(record, due.lsn)
             .and_then(|record| record.decode_message(bytes))
             .map_err(|invalid| self.corrupt_error(due, invalid.reason()))
@@ -249,8 +246,8 @@ impl RecordFiles {
 
     fn path(&self, file: RecordFileId) -> PathBuf {
         match file {
-            RecordFileId::Segment(seq) => log_path(&self.log_dir, seq),
-            RecordFileId::Slot(number) => slot_path(&self.far_dir, number),
+            RecordFileId::Segment(seq) => log_path(&self.dir.log, seq),
+            RecordFileId::Slot(number) => self.dir.slot_path(number),
         }
     }
 }

@@ -13,12 +13,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::corruption::ACTION_SKIPPED;
+use super::data_dir::DataDir;
 use super::error::OpenError;
 use super::far::{self, Checkpoint};
 use super::hidden_cancels::HiddenCancels;
 use super::level::{Level, UncopiedMessage};
 use super::log::completions::{CompletionTracker, SegmentMessages};
-use super::log::lock_and_format::Format;
 use super::log::missing_segments;
 use super::log::scan::{SegmentScan, contents_of, scan};
 use super::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
@@ -31,7 +31,6 @@ use super::message::{Due, Home, Lsn, Place};
 use super::near::lane_ids::LaneIds;
 use super::progress_files::SavedProgress;
 use crate::clock::Clock;
-use crate::disk::Disk;
 
 /// A summary of startup recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -59,10 +58,7 @@ pub(super) struct RecoveredStore {
 
 /// The inputs and the state of recovery.
 pub(super) struct Recoverer<'a> {
-    pub(super) log_dir: &'a Path,
-    pub(super) far_dir: &'a Path,
-    pub(super) format: Format,
-    pub(super) disk: &'a Disk,
+    pub(super) dir: &'a DataDir,
     pub(super) clock: &'a dyn Clock,
     pub(super) lanes: &'a LaneIds,
     /// Whether an earlier startup completed in this directory.
@@ -87,38 +83,37 @@ impl Recoverer<'_> {
     pub(super) fn recover(mut self) -> Result<RecoveredStore, OpenError> {
         let start = self.clock.monotonic();
         let mut seqs =
-            segment::list(self.log_dir).map_err(OpenError::io("cannot list", self.log_dir))?;
+            segment::list(&self.dir.log).map_err(OpenError::io("cannot list", &self.dir.log))?;
         if seqs.is_empty() && self.was_used {
-            self.report_missing(self.log_dir);
+            self.report_missing(&self.dir.log);
         }
         self.remove_temporary_files(&seqs)?;
         self.read_checkpoint(&seqs)?;
         let hidden = HiddenCancels {
-            log_dir: self.log_dir,
-            far_dir: self.far_dir,
-            format: self.format,
+            dir: self.dir,
             segments: &seqs.clone(),
             checkpoint: &self.progress.far.checkpoint.clone(),
             saved: self.saved,
         };
         let mut open = self.open_segment(&mut seqs, &hidden)?;
         let is_used = !seqs.is_empty() || !open.1.is_empty();
-        let gaps = missing_segments::find(self.log_dir, hidden.segments, is_used, &self.format)
-            .map_err(OpenError::io("cannot list", self.log_dir))?;
-        for path in missing_segments::paths(self.log_dir, &gaps) {
+        let gaps =
+            missing_segments::find(&self.dir.log, hidden.segments, is_used, &self.dir.format)
+                .map_err(OpenError::io("cannot list", &self.dir.log))?;
+        for path in missing_segments::paths(&self.dir.log, &gaps) {
             self.report_missing(&path);
         }
         hidden.check_missing(&gaps, self.progress.last_scanned.or(seqs.last().copied()))?;
         let known_end = hidden.known_end();
-        if self.format.lsn(open.0.seq, open.1.end) < known_end {
-            hidden.check_end(self.format.lsn(open.0.seq, open.1.end))?;
+        if self.dir.format.lsn(open.0.seq, open.1.end) < known_end {
+            hidden.check_end(self.dir.format.lsn(open.0.seq, open.1.end))?;
             open = self.skip_past(known_end, &open.0, &mut seqs)?;
         }
         let (open, contents) = open;
         let oldest = seqs.first().copied().unwrap_or(open.seq);
-        start_marker::ensure(self.log_dir, oldest, self.disk)
-            .map_err(OpenError::io("cannot write to", self.log_dir))?;
-        let mut tracker = CompletionTracker::new(self.format, oldest);
+        start_marker::ensure(&self.dir.log, oldest, &self.dir.disk)
+            .map_err(OpenError::io("cannot write to", &self.dir.log))?;
+        let mut tracker = CompletionTracker::new(self.dir.format, oldest);
         self.add_pending(&open, &contents, &mut tracker)?;
         for (done, seq) in seqs.iter().rev().enumerate() {
             let hidden = Some(&hidden).filter(|_| Some(*seq) != self.progress.last_scanned);
@@ -132,8 +127,8 @@ impl Recoverer<'_> {
         self.progress.segments.insert(Arc::clone(&open));
         self.progress.report.segments = self.progress.segments.len() as u64;
         self.progress.far.uncopied.sort_unstable_by_key(UncopiedMessage::lsn);
-        self.progress.far.position = self.format.lsn(open.seq, contents.end);
-        self.progress.far.oldest = self.format.lsn(oldest, 0);
+        self.progress.far.position = self.dir.format.lsn(open.seq, contents.end);
+        self.progress.far.oldest = self.dir.format.lsn(oldest, 0);
         self.progress.report.took = self.clock.monotonic().saturating_sub(start);
         let RecoveryProgress { segments, usage, dues, far, report, .. } = self.progress;
         let recovered = RecoveredLog { open, contents, usage };
@@ -145,32 +140,34 @@ impl Recoverer<'_> {
             self.progress.report.damaged += 1;
             tracing::error!(file = %path.display(), reason, "ignoring a corrupt checkpoint");
         };
-        let checkpoint = Checkpoint::read(self.far_dir, &self.format, &mut on_corruption)
-            .map_err(OpenError::io("cannot read the checkpoints in", self.far_dir))?;
+        let checkpoint = Checkpoint::read(self.dir, &mut on_corruption)
+            .map_err(OpenError::io("cannot read the checkpoints in", &self.dir.far))?;
         self.progress.far.checkpoint = match checkpoint {
             Some(checkpoint) => checkpoint,
-            None if segment::has_first_segment(seqs, &self.format) && !self.has_far_files()? => {
+            None if segment::has_first_segment(seqs, &self.dir.format)
+                && !self.has_far_files()? =>
+            {
                 Checkpoint::default()
             }
-            None => return Err(OpenError::NoCheckpoint(self.far_dir.to_path_buf())),
+            None => return Err(OpenError::NoCheckpoint(self.dir.far.to_path_buf())),
         };
         Ok(())
     }
 
     /// Whether slot or checkpoint files exist, which proves that a checkpoint was once written.
     fn has_far_files(&self) -> Result<bool, OpenError> {
-        let slots = far::unreferenced_files(self.far_dir, &Checkpoint::default())
-            .map_err(OpenError::io("cannot list", self.far_dir))?;
+        let slots = far::unreferenced_files(&self.dir.far, &Checkpoint::default())
+            .map_err(OpenError::io("cannot list", &self.dir.far))?;
         let slots = slots.iter().filter(|path| path.extension().is_some_and(|kind| kind == "slot"));
-        let mut checkpoints = Checkpoint::paths(self.far_dir).into_iter();
+        let mut checkpoints = Checkpoint::paths(&self.dir.far).into_iter();
         Ok(slots.count() > 0 || checkpoints.any(|path| path.exists()))
     }
 
     fn remove_temporary_files(&self, seqs: &[SegmentSeq]) -> Result<(), OpenError> {
-        let stray = segment::stray_files(self.log_dir, seqs)
-            .map_err(OpenError::io("cannot list", self.log_dir))?;
+        let stray = segment::stray_files(&self.dir.log, seqs)
+            .map_err(OpenError::io("cannot list", &self.dir.log))?;
         for path in stray.temporary {
-            self.disk.unlink(&path).map_err(OpenError::io("cannot remove", &path))?;
+            self.dir.disk.unlink(&path).map_err(OpenError::io("cannot remove", &path))?;
         }
         Ok(())
     }
@@ -202,8 +199,8 @@ impl Recoverer<'_> {
             let scanned = self.scan(&segment)?;
             if scanned.is_blank() {
                 // Preallocated and never used, or only partially created.
-                let path = log_path(self.log_dir, last);
-                self.disk.unlink(&path).map_err(OpenError::io("cannot remove", &path))?;
+                let path = log_path(&self.dir.log, last);
+                self.dir.disk.unlink(&path).map_err(OpenError::io("cannot remove", &path))?;
                 blank = seqs.pop();
                 continue;
             }
@@ -218,7 +215,7 @@ impl Recoverer<'_> {
             return Ok((Arc::new(segment), scanned.contents));
         }
         // Reuse the blank segment's number, so that a gap before it is still detected.
-        let next = blank.or(seqs.last().map(|last| last.next())).unwrap_or(self.format.first);
+        let next = blank.or(seqs.last().map(|last| last.next())).unwrap_or(self.dir.format.first);
         self.create_segment(next)
     }
 
@@ -241,7 +238,7 @@ impl Recoverer<'_> {
             .segments
             .add_loss(None, Loss::of_log(&last.path, "it ends before the checkpoint"));
         seqs.push(last.seq);
-        let next = self.format.locate(known_end).0.next();
+        let next = self.dir.format.locate(known_end).0.next();
         self.create_segment(next)
     }
 
@@ -253,7 +250,7 @@ impl Recoverer<'_> {
     ) -> Result<(Segment, SegmentContents), OpenError> {
         let segment = self.open(seq)?;
         if let Some(contents) = self.index_of(seq) {
-            let checked = segment.check(&self.format);
+            let checked = segment.check(&self.dir.format);
             if let Err(why) = checked.map_err(OpenError::io("cannot read", &segment.path))? {
                 self.report_corruptions(&segment, &SegmentScan::from_header_error(why));
             }
@@ -266,9 +263,11 @@ impl Recoverer<'_> {
         }
         scanned.treat_as_sealed();
         self.report_corruptions(&segment, &scanned);
-        scanned.contents.prune(seq, &self.format);
-        let path = index_path(self.log_dir, seq);
-        if let Err(err) = self.disk.replace(&path, &scanned.contents.encode(seq, &self.format)) {
+        scanned.contents.prune(seq, &self.dir.format);
+        let path = index_path(&self.dir.log, seq);
+        if let Err(err) =
+            self.dir.disk.replace(&path, &scanned.contents.encode(seq, &self.dir.format))
+        {
             tracing::warn!(file = %path.display(), %err, "cannot write a segment's index");
         }
         Ok((segment, scanned.contents))
@@ -279,24 +278,24 @@ impl Recoverer<'_> {
         seq: SegmentSeq,
     ) -> Result<(Arc<Segment>, SegmentContents), OpenError> {
         let now_ms = self.clock.wall_ms();
-        let segment = Segment::create(self.log_dir, seq, &self.format, now_ms, self.disk)
-            .map_err(OpenError::io("cannot create", &log_path(self.log_dir, seq)))?;
+        let segment = Segment::create(&self.dir.log, seq, &self.dir.format, now_ms, &self.dir.disk)
+            .map_err(OpenError::io("cannot create", &log_path(&self.dir.log, seq)))?;
         Ok((Arc::new(segment), SegmentContents::empty()))
     }
 
     fn index_of(&self, seq: SegmentSeq) -> Option<SegmentContents> {
-        SegmentContents::read(self.log_dir, seq, &self.format)
+        SegmentContents::read(&self.dir.log, seq, &self.dir.format)
     }
 
     fn open(&self, seq: SegmentSeq) -> Result<Segment, OpenError> {
-        let path = log_path(self.log_dir, seq);
-        Segment::open(self.log_dir, seq).map_err(OpenError::io("cannot open", &path))
+        let path = log_path(&self.dir.log, seq);
+        Segment::open(&self.dir.log, seq).map_err(OpenError::io("cannot open", &path))
     }
 
     fn scan(&self, segment: &Segment) -> Result<SegmentScan, OpenError> {
         let bytes = fs::read(&segment.path).map_err(OpenError::io("cannot read", &segment.path))?;
-        let mut scanned = scan(&Bytes::from(bytes), segment.seq, &self.format);
-        let checked = segment.check(&self.format);
+        let mut scanned = scan(&Bytes::from(bytes), segment.seq, &self.dir.format);
+        let checked = segment.check(&self.dir.format);
         scanned.header_error = checked.map_err(OpenError::io("cannot read", &segment.path))?.err();
         Ok(scanned)
     }
@@ -329,9 +328,10 @@ impl Recoverer<'_> {
             "discarding an unfinished write at the end of the timerlog"
         );
         self.progress.report.torn_bytes = scanned.torn;
-        self.disk
+        self.dir
+            .disk
             .zero(file, path, scanned.contents.end, scanned.torn)
-            .and_then(|()| self.disk.sync(file, path))
+            .and_then(|()| self.dir.disk.sync(file, path))
             .map_err(OpenError::io("cannot discard the unfinished write in", path))
     }
 
@@ -346,15 +346,15 @@ impl Recoverer<'_> {
         segment.rescheduled.store(contents.rescheduled, Ordering::Release);
         let SegmentMessages { mut pending, completed } = tracker.classify(seq, contents);
         completed.iter().for_each(|(hold, _)| segment.completed.lock().insert(hold.offset.into()));
-        let lsn_of = |offset: u32| self.format.lsn(seq, u64::from(offset));
+        let lsn_of = |offset: u32| self.dir.format.lsn(seq, u64::from(offset));
         let checkpoint = &self.progress.far.checkpoint;
         // The checkpoint covers the message and does not list it as impossible to copy.
         let is_copied = |hold: &SegmentEntry| checkpoint.covers(lsn_of(hold.offset), hold.level);
-        let end = self.format.lsn(seq, contents.end);
+        let end = self.dir.format.lsn(seq, contents.end);
         pending.retain(|hold| !is_copied(hold));
         let reclaimed = self.completions_after(checkpoint.position, segment, contents, tracker)?;
         let tail = &mut self.progress.far.tail;
-        tail.add(segment, contents, checkpoint.position, &self.format)
+        tail.add(segment, contents, checkpoint.position, &self.dir.format)
             .map_err(OpenError::io("cannot read", &segment.path))?;
         self.progress.far.completions.extend(reclaimed);
         for (hold, due_ms) in completed {
@@ -406,14 +406,14 @@ impl Recoverer<'_> {
         contents: &SegmentContents,
         tracker: &CompletionTracker,
     ) -> Result<Vec<Place>, OpenError> {
-        if self.format.lsn(segment.seq, contents.end) <= position {
+        if self.dir.format.lsn(segment.seq, contents.end) <= position {
             return Ok(Vec::new());
         }
         let reclaimed = contents.completions.iter().filter(|(lsn, _)| tracker.is_reclaimed(*lsn));
         let mut reclaimed: Vec<_> = reclaimed.map(|(lsn, due_ms)| (*due_ms, *lsn)).collect();
-        let (seq, offset) = self.format.locate(position);
+        let (seq, offset) = self.dir.format.locate(position);
         if seq == segment.seq && !reclaimed.is_empty() {
-            let earlier = contents_of(self.log_dir, segment, Some(offset), &self.format)
+            let earlier = contents_of(&self.dir.log, segment, Some(offset), &self.dir.format)
                 .map_err(OpenError::io("cannot read", &segment.path))?;
             let earlier: HashSet<_> = earlier.completions.into_iter().map(|(lsn, _)| lsn).collect();
             reclaimed.retain(|(_, lsn)| !earlier.contains(lsn));

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use super::far::{completion_file_path, release_marker_path};
+use super::far::completion_file_path;
 use super::handle::Store;
 use super::loss::{Loss, LossKind};
 use super::query::LookupError;
@@ -36,12 +36,12 @@ impl fmt::Display for SetAsideSlot {
 impl Store {
     pub(crate) fn set_aside_slots(&self) -> Vec<SetAsideSlot> {
         let Ok(checkpoint) = self.shared.finder.key_index.latest() else { return Vec::new() };
-        let dir = &self.shared.finder.files().far_dir;
+        let dir = &self.shared.finder.files().dir;
         let slots = checkpoint.set_aside.iter().map(|state| SetAsideSlot {
             messages: state.messages,
             due_ms: state.slot.start_ms..state.slot.end_ms(),
             completions: completion_file_path(dir, state),
-            release_marker: release_marker_path(dir, state.number),
+            release_marker: dir.release_marker_path(state.number),
         });
         slots.collect()
     }

@@ -17,11 +17,12 @@ pub use self::report::{Damaged, InspectReport, SegmentReport, SlotReport};
 use crate::disk::Disk;
 use crate::disk::access::if_exists;
 use crate::disk::state_file::survey::{Consequence, find_damaged};
+use crate::store::data_dir::DataDir;
 use crate::store::error::OpenError;
-use crate::store::far::{self, Checkpoint, SlotFinding, SlotVerifier, slot_path};
+use crate::store::far::{self, Checkpoint, SlotFinding, SlotVerifier};
 use crate::store::hidden_cancels::{HiddenCancels, as_refusal};
 use crate::store::log::completions::{CompletionTracker, SegmentMessages};
-use crate::store::log::lock_and_format::{self, Format};
+use crate::store::log::lock_and_format;
 use crate::store::log::missing_segments;
 use crate::store::log::scan::{SegmentScan, scan};
 use crate::store::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
@@ -65,14 +66,12 @@ pub(crate) fn survey_unlocked(
     progress: &mut dyn FnMut(usize, usize),
 ) -> Result<InspectReport, OpenError> {
     let format = lock_and_format::read(dir)?;
-    let log_dir = lock_and_format::dir_of(dir);
-    let seqs = segment::list(&log_dir).map_err(OpenError::io("cannot list", &log_dir))?;
+    let data_dir = DataDir::new(dir, format, Disk::default());
+    let seqs = segment::list(&data_dir.log).map_err(OpenError::io("cannot list", &data_dir.log))?;
     let oldest = seqs.first().copied().unwrap_or(format.first);
     let mut inspector = Inspector {
         tracker: CompletionTracker::new(format, oldest),
-        log_dir,
-        far_dir: far::dir_of(dir),
-        format,
+        dir: data_dir,
         depth,
         last_used: None,
         end: Lsn(0),
@@ -88,8 +87,8 @@ pub(crate) fn survey_unlocked(
         inspector.inspect_segment(*seq);
     }
     let is_used = inspector.last_used.is_some();
-    let gaps = missing_segments::find(&inspector.log_dir, &seqs, is_used, &format)
-        .map_err(OpenError::io("cannot list", &inspector.log_dir))?;
+    let gaps = missing_segments::find(&inspector.dir.log, &seqs, is_used, &format)
+        .map_err(OpenError::io("cannot list", &inspector.dir.log))?;
     inspector.report_gaps(&seqs, &gaps);
     let saved_progress = inspector.inspect_state_files(dir)?;
     inspector.check_consistency(&seqs, &saved_progress)?;
@@ -108,9 +107,7 @@ pub(crate) fn survey_unlocked(
 
 /// Visits the segments from newest to oldest.
 struct Inspector {
-    log_dir: PathBuf,
-    far_dir: PathBuf,
-    format: Format,
+    dir: DataDir,
     depth: Depth,
     tracker: CompletionTracker,
     checkpoint: Checkpoint,
@@ -126,15 +123,15 @@ struct Inspector {
 
 impl Inspector {
     fn inspect_segment(&mut self, seq: SegmentSeq) {
-        let path = log_path(&self.log_dir, seq);
+        let path = log_path(&self.dir.log, seq);
         let index = self.index_of(seq);
-        let segment = match Segment::open_to_read(&self.log_dir, seq) {
+        let segment = match Segment::open_to_read(&self.dir.log, seq) {
             Ok(segment) => segment,
             Err(err) => {
                 return self.report.add_damage(&path, &format!("cannot be opened: {err}"));
             }
         };
-        let checked = segment.check(&self.format).unwrap_or(Err("header cannot be read"));
+        let checked = segment.check(&self.dir.format).unwrap_or(Err("header cannot be read"));
         let contents = match index {
             Some(contents) if self.depth == Depth::Index => {
                 self.set_log_end(seq, None);
@@ -147,7 +144,7 @@ impl Inspector {
                 let mut scanned = self.read(&segment);
                 scanned.header_error = checked.err();
                 if index.is_none() && scanned.is_blank() && self.last_used.is_none() {
-                    self.end = self.format.lsn(seq, segment::HEADER_LEN);
+                    self.end = self.dir.format.lsn(seq, segment::HEADER_LEN);
                     return;
                 }
                 if index.is_none() {
@@ -171,7 +168,7 @@ impl Inspector {
 
     fn count(&mut self, seq: SegmentSeq, file: PathBuf, contents: &SegmentContents) {
         let SegmentMessages { mut pending, completed } = self.tracker.classify(seq, contents);
-        let lsn_of = |offset: u32| self.format.lsn(seq, u64::from(offset));
+        let lsn_of = |offset: u32| self.dir.format.lsn(seq, u64::from(offset));
         pending.retain(|hold| !self.checkpoint.covers(lsn_of(hold.offset), hold.level));
         let reclaimed = contents
             .completions
@@ -199,15 +196,15 @@ impl Inspector {
         if self.last_used.is_none() {
             self.last_used = Some(seq);
             self.end = match open_end {
-                Some(end) => self.format.lsn(seq, end),
+                Some(end) => self.dir.format.lsn(seq, end),
                 // A blank segment after it may have a higher number.
-                None => self.format.lsn(seq.next(), segment::HEADER_LEN).max(self.end),
+                None => self.dir.format.lsn(seq.next(), segment::HEADER_LEN).max(self.end),
             };
         }
     }
 
     fn index_of(&mut self, seq: SegmentSeq) -> Option<SegmentContents> {
-        let path = index_path(&self.log_dir, seq);
+        let path = index_path(&self.dir.log, seq);
         let bytes = match std::fs::read(&path) {
             Ok(bytes) => bytes,
             Err(err) if err.kind() == io::ErrorKind::NotFound => return None,
@@ -216,7 +213,7 @@ impl Inspector {
                 return None;
             }
         };
-        let contents = SegmentContents::decode(&bytes, seq, &self.format);
+        let contents = SegmentContents::decode(&bytes, seq, &self.dir.format);
         if contents.is_none() {
             self.report.add_damage(&path, "invalid index; it is rebuilt at the next startup");
         }
@@ -225,7 +222,7 @@ impl Inspector {
 
     /// Scans all records of a segment. Unreadable blocks are reported and treated as zeros.
     fn read(&mut self, segment: &Segment) -> SegmentScan {
-        let len = usize::try_from(self.format.segment_bytes).unwrap_or(usize::MAX);
+        let len = usize::try_from(self.dir.format.segment_bytes).unwrap_or(usize::MAX);
         let mut read = |buffer: &mut [u8], at| segment.read_at(buffer, at);
         let (mut bytes, unreadable) = read_blocks(len, &mut read);
         if let Ok(metadata) = segment.file.metadata() {
@@ -235,7 +232,7 @@ impl Inspector {
             let file = segment.path.clone();
             self.report.damaged.push(Damaged { file, offset, bytes: READ_BLOCK_BYTES as u64, why });
         }
-        scan(&Bytes::from(bytes), segment.seq, &self.format)
+        scan(&Bytes::from(bytes), segment.seq, &self.dir.format)
     }
 
     /// Checks that the index exists and, if the segment is intact, that it matches the segment.
@@ -245,10 +242,10 @@ impl Inspector {
         index: Option<&SegmentContents>,
         scanned: &SegmentScan,
     ) {
-        let path = index_path(&self.log_dir, seq);
+        let path = index_path(&self.dir.log, seq);
         let pruned = || {
             let mut contents = scanned.contents.clone();
-            contents.prune(seq, &self.format);
+            contents.prune(seq, &self.dir.format);
             contents
         };
         match index {
@@ -281,8 +278,8 @@ impl Inspector {
 
     fn read_checkpoint(&mut self) -> Result<(), OpenError> {
         let mut on_corruption = |path: &Path, why: &str| self.report.add_damage(path, why);
-        let read = if_exists(Checkpoint::read(&self.far_dir, &self.format, &mut on_corruption));
-        let read = read.map_err(OpenError::io("cannot read the checkpoints in", &self.far_dir))?;
+        let read = if_exists(Checkpoint::read(&self.dir, &mut on_corruption));
+        let read = read.map_err(OpenError::io("cannot read the checkpoints in", &self.dir.far))?;
         self.checkpoint = read.flatten().unwrap_or_default();
         Ok(())
     }
@@ -295,7 +292,7 @@ impl Inspector {
             self.report.refused |= found.consequence == Consequence::PreventsStart;
         }
         // A read error has just been reported.
-        Ok(ProgressFiles::new(dir, self.format, &Disk::default()).load().unwrap_or_default())
+        Ok(ProgressFiles::new(dir, self.dir.format, &self.dir.disk).load().unwrap_or_default())
     }
 
     /// Detects a timerlog, checkpoints and slot files that come from different points in time.
@@ -306,19 +303,18 @@ impl Inspector {
     ) -> Result<(), OpenError> {
         if self.end < self.checkpoint.position {
             let why = "the timerlog ends before the checkpoint; messages in the gap are lost";
-            self.report.add_damage(&self.log_dir, why);
+            self.report.add_damage(&self.dir.log, why);
         } else if self.end < saved_progress.log_end {
             let why = "the timerlog is shorter than at the last shutdown; later messages are lost";
-            self.report.add_damage(&self.log_dir, why);
+            self.report.add_damage(&self.dir.log, why);
         }
-        let oldest = seqs.first().map_or(Lsn(0), |first| self.format.lsn(*first, 0));
-        if saved_progress.is_outdated(&self.checkpoint, oldest, &self.format) {
-            self.report.refuse(&self.far_dir, OUTDATED_FAR);
+        let oldest = seqs.first().map_or(Lsn(0), |first| self.dir.format.lsn(*first, 0));
+        if saved_progress.is_outdated(&self.checkpoint, oldest, &self.dir.format) {
+            self.report.refuse(&self.dir.far, OUTDATED_FAR);
         }
+        let uncovered = far::find_uncovered_file(&self.dir, &self.checkpoint, oldest);
         let uncovered =
-            far::find_uncovered_file(&self.far_dir, &self.checkpoint, &self.format, oldest);
-        let uncovered =
-            if_exists(uncovered).map_err(OpenError::io("cannot read", &self.far_dir))?;
+            if_exists(uncovered).map_err(OpenError::io("cannot read", &self.dir.far))?;
         if let Some(path) = uncovered.flatten() {
             let why = "has messages unknown to the checkpoints, which are from an older copy";
             self.report.refuse(&path, why);
@@ -332,14 +328,8 @@ impl Inspector {
         gaps: &[Range<SegmentSeq>],
         saved: &SavedProgress,
     ) -> Result<(), OpenError> {
-        let hidden = HiddenCancels {
-            log_dir: &self.log_dir,
-            far_dir: &self.far_dir,
-            format: self.format,
-            segments: seqs,
-            checkpoint: &self.checkpoint,
-            saved,
-        };
+        let hidden =
+            HiddenCancels { dir: &self.dir, segments: seqs, checkpoint: &self.checkpoint, saved };
         let check = || {
             hidden.check_missing(gaps, self.last_used)?;
             for (seq, scanned, is_last) in &self.unindexed {
@@ -355,9 +345,9 @@ impl Inspector {
     }
 
     fn inspect_slots(&mut self, progress: &mut dyn FnMut(usize)) -> Result<(), OpenError> {
-        let Self { far_dir, format, depth, checkpoint, completions, report, .. } = self;
+        let Self { dir, depth, checkpoint, completions, report, .. } = self;
         let records = *depth == Depth::Records;
-        let verifier = SlotVerifier { dir: far_dir, format, completions, check_records: records };
+        let verifier = SlotVerifier { dir, completions, check_records: records };
         checkpoint.files.sort_unstable_by_key(|state| (state.slot.start_ms, state.number));
         for (done, state) in checkpoint.files.iter().enumerate() {
             progress(done);
@@ -371,7 +361,7 @@ impl Inspector {
                 SlotFinding::Note(file, why) => report.add_note(file, why),
             });
             report.slots.push(SlotReport {
-                file: slot_path(far_dir, state.number),
+                file: dir.slot_path(state.number),
                 level: state.slot.level,
                 start_ms: state.slot.start_ms,
                 bytes: state.len,
@@ -381,11 +371,11 @@ impl Inspector {
         }
         verifier.verify_other_files(checkpoint, &mut |file, why| report.add_damage(file, why));
         // A missing directory has no markers, and other errors fail the next listing too.
-        for (file, loss) in far::dropped_losses(far_dir).unwrap_or_default() {
+        for (file, loss) in far::dropped_losses(&dir.far).unwrap_or_default() {
             report.add_damage(&file, &loss.to_string());
         }
-        let unreferenced = if_exists(far::unreferenced_files(far_dir, checkpoint));
-        let unreferenced = unreferenced.map_err(OpenError::io("cannot list", far_dir))?;
+        let unreferenced = if_exists(far::unreferenced_files(&dir.far, checkpoint));
+        let unreferenced = unreferenced.map_err(OpenError::io("cannot list", &dir.far))?;
         let has_checkpoint = checkpoint.generation > 0;
         for file in unreferenced.unwrap_or_default() {
             match has_checkpoint {
@@ -397,15 +387,15 @@ impl Inspector {
     }
 
     fn report_gaps(&mut self, seqs: &[SegmentSeq], gaps: &[Range<SegmentSeq>]) {
-        for file in missing_segments::paths(&self.log_dir, gaps) {
+        for file in missing_segments::paths(&self.dir.log, gaps) {
             let why =
                 "missing: its messages are lost unless you restore it before the next startup";
             self.report.add_damage(&file, why);
         }
-        if self.checkpoint.generation == 0 && !segment::has_first_segment(seqs, &self.format) {
+        if self.checkpoint.generation == 0 && !segment::has_first_segment(seqs, &self.dir.format) {
             let why =
                 "no checkpoint, and old segments were already removed; the proxy cannot start";
-            self.report.refuse(&self.far_dir, why);
+            self.report.refuse(&self.dir.far, why);
         }
     }
 }

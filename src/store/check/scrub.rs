@@ -8,23 +8,20 @@ use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::clock::Clock;
-use crate::metrics::Metrics;
+use crate::store::context::StoreContext;
 use crate::store::corruption::Corruption;
 use crate::store::encoding::u32_at;
-use crate::store::far::{Checkpoint, DAMAGED_CANCEL_FILE, SlotFile, cancel_file_path};
-use crate::store::log::lock_and_format::Format;
+use crate::store::far::{Checkpoint, DAMAGED_CANCEL_FILE, SlotFile};
 use crate::store::log::record::RecordCodec;
 use crate::store::log::scan::scan;
 use crate::store::log::segment::{HEADER_LEN, Segment};
 use crate::store::log::segment_index::SegmentContents;
-use crate::store::log::segments::Segments;
 use crate::store::query::history::History;
-use crate::sync::{Condvar, Mutex};
 
 /// Size of each read, unless a record is larger.
 const READ_BLOCK_BYTES: usize = 256 << 10;
@@ -33,70 +30,56 @@ const PASS_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Limit on the corrupt locations that are remembered to avoid reporting them twice.
 const MAX_REPORTED_LOCATIONS: usize = 10_000;
 
-/// Shutdown signal for the scrub thread.
-#[derive(Debug, Default)]
-pub(crate) struct ScrubStop {
-    stopped: Mutex<bool>,
-    condvar: Condvar,
-}
-
-impl ScrubStop {
-    pub(crate) fn stop(&self) {
-        *self.stopped.lock() = true;
-        self.condvar.notify_all();
-    }
-
-    /// Sleeps for `time`, or returns `Err` as soon as shutdown is requested.
-    fn sleep(&self, time: Duration) -> Result<(), Stopped> {
-        let mut stopped = self.stopped.lock();
-        self.condvar.wait_while_for(&mut stopped, |stopped| !*stopped, time);
-        if *stopped { Err(Stopped) } else { Ok(()) }
-    }
-}
-
 /// The pass was interrupted by shutdown.
 #[derive(Debug)]
 struct Stopped;
 
 /// State of the scrub thread.
 pub(crate) struct Scrubber {
-    pub(crate) far_dir: PathBuf,
-    pub(crate) format: Format,
-    pub(crate) segments: Arc<Segments>,
-    pub(crate) history: Arc<History>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) metrics: Metrics,
-    /// Read rate limit in bytes per second.
-    pub(crate) rate: u64,
-    pub(crate) stop: Arc<ScrubStop>,
-    pub(crate) reported: HashSet<(PathBuf, u64)>,
+    ctx: Arc<StoreContext>,
+    history: Arc<History>,
+    /// Disconnects at shutdown.
+    stop: Receiver<()>,
+    reported: HashSet<(PathBuf, u64)>,
     /// Bytes read since the last sleep.
-    pub(crate) unthrottled_bytes: Cell<u64>,
+    unthrottled_bytes: Cell<u64>,
 }
 
 // === impl Scrubber ===
 
 impl Scrubber {
+    pub(crate) fn new(ctx: Arc<StoreContext>, history: Arc<History>, stop: Receiver<()>) -> Self {
+        Self { ctx, history, stop, reported: HashSet::new(), unthrottled_bytes: Cell::new(0) }
+    }
+
     /// Repeats passes until shutdown.
     pub(crate) fn run(mut self) {
-        while self.pass().and_then(|()| self.stop.sleep(PASS_INTERVAL)).is_ok() {}
+        while self.pass().and_then(|()| self.sleep(PASS_INTERVAL)).is_ok() {}
+    }
+
+    /// Sleeps for `time`, or returns `Err` as soon as shutdown is requested.
+    fn sleep(&self, time: Duration) -> Result<(), Stopped> {
+        match self.stop.recv_timeout(time) {
+            Err(RecvTimeoutError::Timeout) => Ok(()),
+            _ => Err(Stopped),
+        }
     }
 
     fn pass(&mut self) -> Result<(), Stopped> {
-        let mut numbers = self.segments.numbers();
+        let mut numbers = self.ctx.segments.numbers();
         // Skip the open segment, which is being written.
         numbers.pop();
         for seq in numbers {
-            let Some(segment) = self.segments.get(seq) else { continue };
+            let Some(segment) = self.ctx.segments.get(seq) else { continue };
             let found = self.verify_segment(&segment)?;
             self.report(&segment.path, found);
         }
         // Corrupt checkpoints are reported by recovery.
-        let checkpoint = Checkpoint::read(&self.far_dir, &self.format, &mut |_, _| {});
+        let checkpoint = Checkpoint::read(&self.ctx.dir, &mut |_, _| {});
         let checkpoint = checkpoint.ok().flatten().unwrap_or_default();
         for file in &checkpoint.cancels.files {
-            let path = cancel_file_path(&self.far_dir, file.number);
-            let is_intact = file.is_intact(&self.far_dir, &self.format).unwrap_or(false);
+            let path = self.ctx.dir.cancel_file_path(file.number);
+            let is_intact = file.is_intact(&self.ctx.dir).unwrap_or(false);
             // A missing file may have expired since the checkpoint.
             if !is_intact && path.exists() {
                 self.report(&path, vec![Corruption::whole_file(DAMAGED_CANCEL_FILE)]);
@@ -105,7 +88,7 @@ impl Scrubber {
         }
         for state in checkpoint.files {
             // The file may have been removed since the checkpoint.
-            let Ok(file) = SlotFile::open_to_read(&self.far_dir, state.number, &self.format) else {
+            let Ok(file) = SlotFile::open_to_read(&self.ctx.dir, state.number) else {
                 continue;
             };
             let mut found = Vec::new();
@@ -122,15 +105,15 @@ impl Scrubber {
             self.history.scrub(number);
             self.throttle(bytes)?;
         }
-        let now_s = self.clock.wall_ms() / 1_000;
-        self.metrics.store_scrubbed_at.set(now_s);
+        let now_s = self.ctx.clock.wall_ms() / 1_000;
+        self.ctx.metrics.store_scrubbed_at.set(now_s);
         Ok(())
     }
 
     /// Verifies a sealed segment record by record. Falls back to a full scan on any error.
     fn verify_segment(&self, segment: &Segment) -> Result<Vec<Corruption>, Stopped> {
-        let codec = RecordCodec::new(self.format.store_id);
-        let len = self.format.segment_bytes;
+        let codec = RecordCodec::new(self.ctx.dir.format.store_id);
+        let len = self.ctx.dir.format.segment_bytes;
         let mut window = ReadWindow { segment, len, start: 0, bytes: Vec::new() };
         let mut offset = HEADER_LEN;
         while offset < len {
@@ -139,7 +122,7 @@ impl Scrubber {
             if record_len == 0 {
                 break;
             }
-            let lsn = self.format.lsn(segment.seq, offset);
+            let lsn = self.ctx.dir.format.lsn(segment.seq, offset);
             match window.read_at(offset, record_len) {
                 Ok(record) if codec.check(record, lsn).is_ok() => offset += record_len as u64,
                 _ => return self.scan_segment(segment),
@@ -147,8 +130,7 @@ impl Scrubber {
             self.throttle(record_len as u64)?;
         }
         // A recycled segment has stale data after its last record, so check the end by the index.
-        let log_dir = segment.path.parent().unwrap_or(Path::new("."));
-        let index = SegmentContents::read(log_dir, segment.seq, &self.format);
+        let index = SegmentContents::read(&self.ctx.dir.log, segment.seq, &self.ctx.dir.format);
         if index.is_some_and(|index| index.end == offset) {
             Ok(Vec::new())
         } else {
@@ -158,27 +140,28 @@ impl Scrubber {
 
     /// Reads the whole segment into memory and returns all corrupt ranges.
     fn scan_segment(&self, segment: &Segment) -> Result<Vec<Corruption>, Stopped> {
-        self.throttle(self.format.segment_bytes)?;
-        let mut bytes = vec![0; usize::try_from(self.format.segment_bytes).unwrap_or_default()];
+        self.throttle(self.ctx.dir.format.segment_bytes)?;
+        let mut bytes =
+            vec![0; usize::try_from(self.ctx.dir.format.segment_bytes).unwrap_or_default()];
         if let Err(err) = segment.read_at(&mut bytes, 0) {
             tracing::error!(file = %segment.path.display(), %err, "scrub cannot read a segment");
             let why = "I/O error while reading the segment";
-            return Ok(vec![Corruption::new(0, self.format.segment_bytes, why)]);
+            return Ok(vec![Corruption::new(0, self.ctx.dir.format.segment_bytes, why)]);
         }
-        let mut found = scan(&Bytes::from(bytes), segment.seq, &self.format);
+        let mut found = scan(&Bytes::from(bytes), segment.seq, &self.ctx.dir.format);
         found.treat_as_sealed();
         Ok(found.corruptions)
     }
 
     /// Accounts for `bytes` read and sleeps as needed to respect the rate limit.
     fn throttle(&self, bytes: u64) -> Result<(), Stopped> {
-        self.metrics.store_scrubbed_bytes.inc_by(bytes);
+        self.ctx.metrics.store_scrubbed_bytes.inc_by(bytes);
         let unthrottled = self.unthrottled_bytes.get() + bytes;
         // Each sleep overshoots by about 60 us, so sleep once per block, not per record.
         let (sleep_bytes, unthrottled) =
             if unthrottled < READ_BLOCK_BYTES as u64 { (0, unthrottled) } else { (unthrottled, 0) };
         self.unthrottled_bytes.set(unthrottled);
-        self.stop.sleep(Duration::from_secs_f64(sleep_bytes as f64 / self.rate as f64))
+        self.sleep(Duration::from_secs_f64(sleep_bytes as f64 / self.ctx.options.scrub_rate as f64))
     }
 
     fn report(&mut self, path: &Path, found: Vec<Corruption>) {
@@ -186,7 +169,7 @@ impl Scrubber {
             if self.reported.len() < MAX_REPORTED_LOCATIONS
                 && self.reported.insert((path.to_path_buf(), corruption.offset))
             {
-                self.metrics.store_damaged.inc();
+                self.ctx.metrics.store_damaged.inc();
                 corruption.log(path, "found by the background scrub");
             }
         }

@@ -4,23 +4,16 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use super::FarContext;
-use crate::metrics::Metrics;
-use crate::store::counts::PendingCounts;
+use crate::store::context::StoreContext;
 use crate::store::message::{LaneKey, Place};
-use crate::store::near::lane_ids::LaneIds;
 use crate::store::near::order_gate::Notice;
-use crate::store::queues::to_wheel::WheelHandle;
 
 /// Maximum number of messages loaded per lane while memory is low.
 const LOW_MEMORY_LANE_LIMIT: u64 = 256;
 
 /// The lanes that have overdue messages waiting on disk.
 pub(super) struct DiskBacklog {
-    lanes: Arc<LaneIds>,
-    counts: Arc<PendingCounts>,
-    timer: Arc<WheelHandle>,
-    metrics: Metrics,
+    ctx: Arc<StoreContext>,
     /// The first message on disk of each such lane.
     stops: HashMap<LaneKey, Place>,
 }
@@ -28,14 +21,8 @@ pub(super) struct DiskBacklog {
 // === impl DiskBacklog ===
 
 impl DiskBacklog {
-    pub(super) fn new(ctx: &FarContext) -> Self {
-        Self {
-            lanes: Arc::clone(&ctx.lanes),
-            counts: Arc::clone(&ctx.counts),
-            timer: Arc::clone(&ctx.timer),
-            metrics: ctx.metrics.clone(),
-            stops: HashMap::new(),
-        }
+    pub(super) fn new(ctx: Arc<StoreContext>) -> Self {
+        Self { ctx, stops: HashMap::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -48,18 +35,18 @@ impl DiskBacklog {
 
     /// Returns how many more messages may be loaded for an overdue lane.
     pub(super) fn lane_capacity(&self, lane: &LaneKey) -> u64 {
-        self.lane_limit().saturating_sub(self.lanes.loaded(lane))
+        self.lane_limit().saturating_sub(self.ctx.lanes.loaded(lane))
     }
 
     /// Returns how many messages each overdue lane may have in memory: an equal share of a quarter
     /// of the budget.
     pub(super) fn share(&self) -> u64 {
-        let lanes = (self.lanes.len() + self.stops.len()).max(1) as u64;
-        (self.counts.limit / 4 / lanes).max(1)
+        let lanes = (self.ctx.lanes.len() + self.stops.len()).max(1) as u64;
+        (self.ctx.counts.limit / 4 / lanes).max(1)
     }
 
     fn lane_limit(&self) -> u64 {
-        if self.counts.is_memory_low() {
+        if self.ctx.counts.is_memory_low() {
             self.share().min(LOW_MEMORY_LANE_LIMIT)
         } else {
             self.share()
@@ -90,15 +77,15 @@ impl DiskBacklog {
 
     /// Publishes the lane's stop: the first message that waits on disk, if any.
     pub(super) fn publish_stop(&self, lane: &LaneKey) {
-        self.metrics.store_backlog_lanes.set(self.stops.len() as i64);
-        self.timer.notify(Notice::Stop(lane.clone(), self.stops.get(lane).copied()));
+        self.ctx.metrics.store_backlog_lanes.set(self.stops.len() as i64);
+        self.ctx.timer.notify(Notice::Stop(lane.clone(), self.stops.get(lane).copied()));
     }
 
     /// Returns the lanes that have drained to half of their limit, and their earliest message on
     /// disk.
     pub(super) fn lanes_to_refill(&self) -> (HashSet<LaneKey>, Option<Place>) {
         let limit = self.lane_limit();
-        let ready = self.stops.iter().filter(|(lane, _)| self.lanes.loaded(lane) <= limit / 2);
+        let ready = self.stops.iter().filter(|(lane, _)| self.ctx.lanes.loaded(lane) <= limit / 2);
         let (lanes, stops): (_, Vec<_>) = ready.map(|(lane, key)| (lane.clone(), *key)).unzip();
         (lanes, stops.into_iter().min())
     }

@@ -13,11 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
 
 use crate::clock::EpochMs;
-use crate::disk::{Disk, access};
+use crate::disk::access;
 use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelCause, CancelRecord};
+use crate::store::data_dir::DataDir;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at, verify_crc};
 use crate::store::level::{Level, Slot};
 use crate::store::log::lock_and_format::Format;
@@ -38,10 +38,6 @@ const GRACE_MS: i64 = 3_600_000;
 
 pub(in super::super) const DAMAGED_CANCEL_FILE: &str =
     "cancel records are missing or corrupt; imports reject the messages that they may cover";
-
-pub(in super::super) fn cancel_file_path(far_dir: &Path, number: u32) -> PathBuf {
-    far_dir.join(format!("{number:010}.cancels"))
-}
 
 /// The checkpointed state of one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,27 +119,20 @@ impl CancelBlocks {
     }
 }
 
-/// Where and when records are appended.
-pub(super) struct AppendContext<'a> {
-    pub(super) dir: &'a Path,
-    pub(super) format: &'a Format,
-    pub(super) disk: &'a Disk,
-    pub(super) now_ms: EpochMs,
-    /// The end of the log. All ids that this store has issued are below it.
-    pub(super) log_end: Lsn,
-}
-
 // === impl CancelFiles ===
 
 impl CancelFiles {
     /// Appends the records and syncs the files. New files take their numbers from `next_number`.
+    /// All ids that this store has issued are below `log_end`.
     pub(super) fn append(
         &mut self,
+        dir: &DataDir,
         records: Vec<CancelRecord>,
         next_number: &mut u32,
-        context: &AppendContext<'_>,
+        now_ms: EpochMs,
+        log_end: Lsn,
     ) -> io::Result<()> {
-        let AppendContext { dir, format, disk, now_ms, log_end } = *context;
+        let DataDir { format, disk, .. } = dir;
         let own_ids = format.ids_before(log_end);
         let is_import = |record: &CancelRecord| match record.cause {
             CancelCause::Completed(_) | CancelCause::Unknown | CancelCause::Unconfirmed { .. } => {
@@ -167,8 +156,8 @@ impl CancelFiles {
         for group in by_slot.chunks(MAX_OPEN_FILES) {
             let mut written = Vec::new();
             for (slot, records) in group {
-                let (file, state) = self.open_or_create(*slot, next_number, context)?;
-                let path = cancel_file_path(dir, state.number);
+                let (file, state) = self.open_or_create(*slot, next_number, dir)?;
+                let path = dir.cancel_file_path(state.number);
                 for block in records.chunks(MAX_BLOCK_RECORDS) {
                     let bytes = encode_block(block, state, format);
                     disk.write_at(&file, &path, &bytes, state.len)?;
@@ -188,14 +177,14 @@ impl CancelFiles {
         &mut self,
         (slot, is_transient): (Slot, bool),
         next_number: &mut u32,
-        context: &AppendContext<'_>,
+        dir: &DataDir,
     ) -> io::Result<(File, &mut CancelFile)> {
         let last =
             self.files.iter().rposition(|it| (it.slot, it.is_transient) == (slot, is_transient));
         let has_room =
             |index: &usize| !is_transient || self.files[*index].len < TRANSIENT_FILE_BYTES;
         if let Some(index) = last.filter(has_room) {
-            let path = cancel_file_path(context.dir, self.files[index].number);
+            let path = dir.cancel_file_path(self.files[index].number);
             if let Some(file) = access::if_exists(access::open_to_write(&path))?
                 && file.metadata()?.len() >= self.files[index].len
             {
@@ -204,7 +193,7 @@ impl CancelFiles {
         }
         let number = *next_number;
         *next_number += 1;
-        let file = context.disk.create(&cancel_file_path(context.dir, number))?;
+        let file = dir.disk.create(&dir.cancel_file_path(number))?;
         let index = self.files.len();
         self.files.push(CancelFile { number, slot, len: 0, has_imports: false, is_transient });
         Ok((file, &mut self.files[index]))
@@ -234,8 +223,7 @@ impl CancelFiles {
     /// result accounts for expired, missing and corrupt files.
     pub(in super::super) fn scan(
         &self,
-        far_dir: &Path,
-        format: &Format,
+        dir: &DataDir,
         recent: &[CancelRecord],
         due_ms: Range<EpochMs>,
         blocks: &CancelBlocks,
@@ -253,7 +241,7 @@ impl CancelFiles {
         for file in self.files.iter().filter(overlaps) {
             for offsets in blocks.offsets_in(file) {
                 let end = offsets.end;
-                if file.read(far_dir, format, offsets, &mut |_, record| visit(record))? >= end {
+                if file.read(dir, offsets, &mut |_, record| visit(record))? >= end {
                     continue;
                 }
                 if file.is_transient {
@@ -281,25 +269,24 @@ impl CancelFiles {
 }
 
 impl CancelFile {
-    pub(in super::super) fn is_intact(&self, far_dir: &Path, format: &Format) -> io::Result<bool> {
-        Ok(self.read(far_dir, format, 0..self.len, &mut |_, _| {})? == self.len)
+    pub(in super::super) fn is_intact(&self, dir: &DataDir) -> io::Result<bool> {
+        Ok(self.read(dir, 0..self.len, &mut |_, _| {})? == self.len)
     }
 
     /// Visits the records of the blocks that start within `offsets`, each with its block's offset.
     /// Returns the offset of the next block, or of the first damaged one.
     pub(in super::super) fn read(
         &self,
-        far_dir: &Path,
-        format: &Format,
+        dir: &DataDir,
         offsets: Range<u64>,
         visit: &mut dyn FnMut(u64, &CancelRecord),
     ) -> io::Result<u64> {
         let mut offset = offsets.start;
         let mut read_all = || {
-            let mut file = BufReader::new(access::open(&cancel_file_path(far_dir, self.number))?);
+            let mut file = BufReader::new(access::open(&dir.cancel_file_path(self.number))?);
             let mut header = [0; HEADER_LEN];
             file.read_exact(&mut header)?;
-            if !KIND.has_header(&header, format.store_id) {
+            if !KIND.has_header(&header, dir.format.store_id) {
                 return Ok(());
             }
             offset = file.seek(SeekFrom::Start(offset.max(HEADER_LEN as u64)))?;
@@ -369,26 +356,24 @@ fn encode_block(records: &[CancelRecord], file: &CancelFile, format: &Format) ->
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
-    const FORMAT: Format = Format::for_test(5, 8192);
     const HOUR: i64 = 3_600_000;
 
     fn append(files: &mut CancelFiles, dir: &Path, due_ms: EpochMs) -> CancelRecord {
         let record = CancelRecord::replaced((due_ms, Lsn(64)));
-        let disk = Disk::default();
-        let context =
-            AppendContext { dir, format: &FORMAT, disk: &disk, now_ms: 0, log_end: Lsn(100) };
         let mut next_number = 1 + u32_of(files.files.len());
-        files.append(vec![record], &mut next_number, &context).unwrap();
+        files.append(&DataDir::for_test(dir), vec![record], &mut next_number, 0, Lsn(100)).unwrap();
         record
     }
 
     fn scan(files: &CancelFiles, dir: &Path) -> (Vec<CancelRecord>, EpochMs) {
         let mut found = Vec::new();
         let all = CancelBlocks::default();
-        let horizon =
-            files.scan(dir, &FORMAT, &[], 0..EpochMs::MAX, &all, &mut |it| found.push(*it));
+        let horizon = files
+            .scan(&DataDir::for_test(dir), &[], 0..EpochMs::MAX, &all, &mut |it| found.push(*it));
         (found, horizon.unwrap().own_ms)
     }
 
@@ -410,7 +395,7 @@ mod tests {
         let mut files = CancelFiles::default();
         append(&mut files, dir.path(), 5);
         append(&mut files, dir.path(), 6);
-        let path = cancel_file_path(dir.path(), 1);
+        let path = DataDir::for_test(dir.path()).cancel_file_path(1);
         let bytes = std::fs::read(&path).unwrap();
         for at in 0..bytes.len() {
             let mut corrupt = bytes.clone();

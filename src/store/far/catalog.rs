@@ -6,28 +6,27 @@ mod load;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use prometheus_client::metrics::counter::Counter;
 
 pub(super) use self::completions::SlotWithdrawal;
-use super::cancel_files::{AppendContext, CancelFiles, TRANSIENT_FILE_BYTES, cancel_file_path};
+use super::cancel_files::{CancelFiles, TRANSIENT_FILE_BYTES};
 use super::checkpoint::{Checkpoint, FileState, unreferenced_files};
-use super::completion_file::{completed_set_path, completion_list_path, release_marker_path};
 use super::index_entry::{OrdinalEntries, SlotEntry};
+use super::loss_markers;
 use super::sealed_slot::SealedSlot;
-use super::slot_file::{self, SlotFile, slot_path};
-use super::slot_index::{SlotIndex, index_path};
+use super::slot_file::{self, SlotFile};
+use super::slot_index::SlotIndex;
 use super::unsealed_slots::UnsealedSlots;
-use super::{FarContext, loss_markers};
 use crate::clock::EpochMs;
-use crate::disk::Disk;
 use crate::disk::access::if_exists;
 use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelRecord};
+use crate::store::context::StoreContext;
 use crate::store::corruption::{ACTION_SKIPPED, Corruption};
+use crate::store::data_dir::DataDir;
 use crate::store::level::Slot;
-use crate::store::log::lock_and_format::Format;
 use crate::store::message::{Lsn, Place};
 use crate::sync::Mutex;
 
@@ -40,13 +39,11 @@ const MAX_BUDGET_BYTES: u64 = 32 * TRANSIENT_FILE_BYTES;
 
 /// The slot files as of the last checkpoint.
 pub(super) struct Catalog {
-    pub(super) dir: PathBuf,
-    pub(super) format: Format,
-    pub(super) disk: Disk,
+    dir: Arc<DataDir>,
     damage_count: Counter,
     files: BTreeMap<u32, FileState>,
     sealed: BTreeMap<u32, SealedSlot>,
-    unsealed: Arc<Mutex<UnsealedSlots>>,
+    pub(super) unsealed: Arc<Mutex<UnsealedSlots>>,
     /// The generation of each completion file on disk, by file number and whether it is sealed.
     completion_files: HashMap<(u32, bool), u32>,
     pub(super) checkpoint: Checkpoint,
@@ -84,18 +81,20 @@ pub(super) struct CheckpointDelta {
 
 impl Catalog {
     /// Opens the catalog at `checkpoint` and removes all data that it does not reference.
-    pub(super) fn open(ctx: &FarContext, checkpoint: Checkpoint) -> io::Result<Self> {
+    pub(super) fn open(
+        ctx: &StoreContext,
+        unsealed: Arc<Mutex<UnsealedSlots>>,
+        checkpoint: Checkpoint,
+    ) -> io::Result<Self> {
         let files: BTreeMap<_, _> =
             checkpoint.files.iter().map(|state| (state.number, *state)).collect();
         let retained = checkpoint.retained.iter().copied().collect();
         let mut catalog = Self {
-            dir: ctx.dir.clone(),
-            format: ctx.format,
-            disk: ctx.disk.clone(),
+            dir: Arc::clone(&ctx.dir),
             damage_count: ctx.metrics.store_damaged.clone(),
             files,
             sealed: BTreeMap::new(),
-            unsealed: Arc::clone(&ctx.unsealed),
+            unsealed,
             completion_files: HashMap::new(),
             checkpoint,
             obsolete: Vec::new(),
@@ -110,16 +109,16 @@ impl Catalog {
         if catalog.checkpoint.generation == 0 {
             // Write one now, so that slot files without a checkpoint always indicate data loss.
             catalog.checkpoint.generation = 1;
-            catalog.checkpoint.write(&catalog.dir, &catalog.format, &catalog.disk)?;
+            catalog.checkpoint.write(&catalog.dir)?;
         }
         Ok(catalog)
     }
 
     /// Removes files left by an interrupted round. Its work is redone.
     fn remove_unreferenced(&self) -> io::Result<()> {
-        for path in unreferenced_files(&self.dir, &self.checkpoint)? {
+        for path in unreferenced_files(&self.dir.far, &self.checkpoint)? {
             tracing::debug!(file = %path.display(), "removing unreferenced file");
-            self.disk.unlink(&path)?;
+            self.dir.disk.unlink(&path)?;
         }
         Ok(())
     }
@@ -128,10 +127,10 @@ impl Catalog {
     /// checkpoint look stale.
     pub(super) fn truncate_uncommitted(&self) -> io::Result<()> {
         for state in self.files.values() {
-            let path = slot_path(&self.dir, state.number);
+            let path = self.dir.slot_path(state.number);
             let len = std::fs::metadata(&path).map_or(0, |metadata| metadata.len());
             if len > state.len {
-                self.disk.cut(&self.file(state.number)?.file, &path, state.len)?;
+                self.dir.disk.cut(&self.file(state.number)?.file, &path, state.len)?;
             }
         }
         Ok(())
@@ -171,7 +170,7 @@ impl Catalog {
     }
 
     pub(super) fn file(&self, number: u32) -> io::Result<SlotFile> {
-        SlotFile::open(&self.dir, number, &self.format)
+        SlotFile::open(&self.dir, number)
     }
 
     /// Seals a file: writes its index and allows no further appends.
@@ -202,7 +201,7 @@ impl Catalog {
         let Some(state) = self.files.get(&number) else {
             return Ok(());
         };
-        let file = SlotFile::open_to_read(&self.dir, number, &self.format)?;
+        let file = SlotFile::open_to_read(&self.dir, number)?;
         let mut report = |corruption| self.report_corruption(&file.path, corruption);
         let index = SlotIndex::in_memory(&file, state, &mut report)?;
         self.stop_sharing(number);
@@ -246,17 +245,16 @@ impl Catalog {
         state: &FileState,
         on_corruption: &dyn Fn(&Path, Corruption),
     ) -> io::Result<SlotIndex> {
-        let Some(file) = if_exists(SlotFile::open_to_read(&self.dir, state.number, &self.format))?
-        else {
+        let Some(file) = if_exists(SlotFile::open_to_read(&self.dir, state.number))? else {
             let why = "slot file is missing; restore it and restart to deliver its messages";
-            on_corruption(&slot_path(&self.dir, state.number), Corruption::whole_file(why));
+            on_corruption(&self.dir.slot_path(state.number), Corruption::whole_file(why));
             return Ok(SlotIndex::of_missing_file());
         };
-        if let Err(why) = file.check(state.slot, &self.format)? {
+        if let Err(why) = file.check(state.slot, &self.dir.format)? {
             on_corruption(&file.path, Corruption::new(0, slot_file::HEADER_LEN, why));
         }
         let mut report = |corruption| on_corruption(&file.path, corruption);
-        SlotIndex::build(&self.dir, &file, state, &self.format, &self.disk, &mut report)
+        SlotIndex::build(&self.dir, &file, state, &mut report)
     }
 
     pub(super) fn sealed_files(&self) -> Vec<u32> {
@@ -293,7 +291,7 @@ impl Catalog {
 
     /// Rebuilds a corrupt index from its slot file and returns the requested chunk.
     fn rebuild_and_read(&mut self, number: u32, chunk: u64) -> Vec<SlotEntry> {
-        let file = index_path(&self.dir, number);
+        let file = self.dir.slot_index_path(number);
         tracing::error!(file = %file.display(), chunk, "slot index is corrupt; rebuilding it");
         let Some(state) = self.files.get(&number).copied() else {
             return Vec::new();
@@ -333,11 +331,10 @@ impl Catalog {
         let expired = cancels.expire(self.now_ms);
         let reclaimed = self.reclaim_transient(&mut cancels, &mut delta.cancels, oldest);
         let first_number = delta.next_number;
-        let Self { dir, format, disk, now_ms, .. } = &*self;
-        let context = AppendContext { dir, format, disk, now_ms: *now_ms, log_end: position };
-        cancels.append(std::mem::take(&mut delta.cancels), &mut delta.next_number, &context)?;
+        let records = std::mem::take(&mut delta.cancels);
+        cancels.append(&self.dir, records, &mut delta.next_number, self.now_ms, position)?;
         if delta.created || delta.next_number > first_number {
-            self.disk.sync_dir(&self.dir)?;
+            self.dir.disk.sync_dir(&self.dir.far)?;
         }
         self.apply_completions()?;
         self.write_completions()?;
@@ -345,11 +342,11 @@ impl Catalog {
         let is_missing = |it: &&u32| self.sealed.get(it).is_some_and(|it| it.index.is_file_missing);
         let abandoned = dropped.iter().filter(is_missing).filter_map(|it| self.files.get(it));
         self.unmarked_losses.extend(abandoned.map(|state| state.slot));
-        loss_markers::create(&self.dir, &self.unmarked_losses, &self.disk)?;
+        loss_markers::create(&self.dir, &self.unmarked_losses)?;
         self.unmarked_losses.clear();
         next.cancels = cancels;
         dropped.extend(expired.into_iter().chain(reclaimed));
-        next.write(&self.dir, &self.format, &self.disk)?;
+        next.write(&self.dir)?;
         let before = std::mem::replace(&mut self.checkpoint, next);
         self.apply_checkpoint(delta, dropped);
         Ok(before.position)
@@ -426,15 +423,15 @@ impl Catalog {
     fn remove(&self, numbers: &[u32]) {
         for number in numbers {
             let paths = [
-                index_path(&self.dir, *number),
-                completed_set_path(&self.dir, *number),
-                completion_list_path(&self.dir, *number),
-                slot_path(&self.dir, *number),
-                cancel_file_path(&self.dir, *number),
-                release_marker_path(&self.dir, *number),
+                self.dir.slot_index_path(*number),
+                self.dir.completed_set_path(*number),
+                self.dir.completion_list_path(*number),
+                self.dir.slot_path(*number),
+                self.dir.cancel_file_path(*number),
+                self.dir.release_marker_path(*number),
             ];
             for path in paths.into_iter().filter(|path| path.exists()) {
-                if let Err(err) = self.disk.unlink(&path) {
+                if let Err(err) = self.dir.disk.unlink(&path) {
                     tracing::warn!(file = %path.display(), %err, "cannot remove finished file");
                 }
             }
@@ -460,8 +457,7 @@ impl Catalog {
             let cost = file.len.min(MAX_BUDGET_BYTES);
             let Some(rest) = self.reclaim_budget.checked_sub(cost) else { break };
             let mut records = Vec::new();
-            let end =
-                file.read(&self.dir, &self.format, 0..file.len, &mut |_, it| records.push(*it));
+            let end = file.read(&self.dir, 0..file.len, &mut |_, it| records.push(*it));
             // A damaged file stays until it expires, so that its loss remains known.
             if end.is_ok_and(|end| end == file.len) {
                 // One record stays, so that the slot's expiry still moves the cancel horizon.

@@ -26,7 +26,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::cancel_files::{CancelFile, CancelFiles, CancelHorizon};
-use crate::disk::{Disk, access};
+use crate::disk::access;
+use crate::store::data_dir::DataDir;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u32_of, u64_at, verify_crc};
 use crate::store::level::{Level, Slot};
 use crate::store::log::lock_and_format::Format;
@@ -151,18 +152,17 @@ impl Checkpoint {
 
     /// Reads the newest valid checkpoint, if any. Reports invalid files to `on_corruption`.
     pub(in super::super) fn read(
-        far_dir: &Path,
-        format: &Format,
+        dir: &DataDir,
         on_corruption: &mut dyn FnMut(&Path, &str),
     ) -> io::Result<Option<Self>> {
         let mut newest: Option<Self> = None;
         let mut missing = None;
-        for path in Self::paths(far_dir) {
+        for path in Self::paths(&dir.far) {
             let Some(bytes) = access::if_exists(std::fs::read(&path))? else {
                 missing = Some(path);
                 continue;
             };
-            match Self::decode(&bytes, format) {
+            match Self::decode(&bytes, &dir.format) {
                 Some(found) => {
                     let newer = newest.as_ref().is_none_or(|n| n.generation < found.generation);
                     newest = if newer { Some(found) } else { newest };
@@ -178,8 +178,8 @@ impl Checkpoint {
     }
 
     /// Atomically replaces the older checkpoint file.
-    pub(super) fn write(&self, far_dir: &Path, format: &Format, disk: &Disk) -> io::Result<()> {
-        disk.replace(&path_of(far_dir, self.generation), &self.encode(format))
+    pub(super) fn write(&self, dir: &DataDir) -> io::Result<()> {
+        dir.disk.replace(&path_of(&dir.far, self.generation), &self.encode(&dir.format))
     }
 
     fn encode(&self, format: &Format) -> Vec<u8> {
@@ -304,8 +304,6 @@ fn decode_cancel_file(bytes: &[u8]) -> Option<CancelFile> {
 mod tests {
     use super::*;
 
-    const FORMAT: Format = Format::for_test(5, 8192);
-
     fn sample(generation: u64) -> Checkpoint {
         let slot = Slot { level: Level::Day, start_ms: -86_400_000 };
         let mut file = FileState::new(7, slot, 6_400);
@@ -356,11 +354,12 @@ mod tests {
     #[test]
     fn reads_newest_and_falls_back_when_it_is_corrupt() {
         let dir = tempfile::tempdir().unwrap();
+        let data_dir = DataDir::for_test(dir.path());
         let mut unexpected = |_: &Path, _: &str| panic!("unexpected corruption");
-        assert_eq!(Checkpoint::read(dir.path(), &FORMAT, &mut unexpected).unwrap(), None);
+        assert_eq!(Checkpoint::read(&data_dir, &mut unexpected).unwrap(), None);
         for generation in 1..5 {
-            sample(generation).write(dir.path(), &FORMAT, &Disk::default()).unwrap();
-            let read = Checkpoint::read(dir.path(), &FORMAT, &mut unexpected).unwrap();
+            sample(generation).write(&data_dir).unwrap();
+            let read = Checkpoint::read(&data_dir, &mut unexpected).unwrap();
             assert_eq!(read, Some(sample(generation)));
         }
         let newest = path_of(dir.path(), 4);
@@ -371,7 +370,7 @@ mod tests {
             std::fs::write(&newest, corrupt).unwrap();
             let mut reported = Vec::new();
             let mut on_corruption = |path: &Path, _: &str| reported.push(path.to_path_buf());
-            let read = Checkpoint::read(dir.path(), &FORMAT, &mut on_corruption).unwrap();
+            let read = Checkpoint::read(&data_dir, &mut on_corruption).unwrap();
             assert_eq!(read, Some(sample(3)), "byte {at}");
             assert_eq!(reported, [newest.as_path()]);
         }

@@ -66,7 +66,7 @@ impl Far {
         let mut delta = CheckpointDelta { compacted_before: upto, ..self.catalog.begin() };
         let mut unreadable = BTreeMap::new();
         for lsn in self.copy(&mut delta, messages)?.unreadable {
-            *unreadable.entry(self.ctx.format.locate(lsn).0).or_default() += 1;
+            *unreadable.entry(self.ctx.dir.format.locate(lsn).0).or_default() += 1;
         }
         let files: Vec<_> = delta.states.keys().copied().collect();
         files.iter().try_for_each(|number| self.catalog.seal(&mut delta, *number))?;
@@ -77,7 +77,7 @@ impl Far {
     /// Returns the pending messages in the segments to compact, in LSN order. Completions recorded
     /// after `range.end` arrive through the inbox.
     fn stragglers(&self, range: CompactionRange) -> io::Result<Vec<UncopiedMessage>> {
-        let format = &self.ctx.format;
+        let format = &self.ctx.dir.format;
         let (last, end_offset) = format.locate(range.end);
         // Keep the segments open, because the writer removes one as soon as its last message
         // completes.
@@ -89,7 +89,7 @@ impl Far {
         for segment in segments.into_iter().rev() {
             let seq = segment.seq;
             let end = (seq == last).then_some(end_offset);
-            let contents = contents_of(&self.ctx.log_dir, &segment, end, format)?;
+            let contents = contents_of(&self.ctx.dir.log, &segment, end, format)?;
             if format.lsn(seq, 0) >= range.upto {
                 tracker.collect(&contents);
                 continue;

@@ -11,7 +11,7 @@ use super::catalog::CheckpointDelta;
 use super::checkpoint::FileState;
 use super::compat;
 use super::completed_bytes::{CompletedBytes, Measurement};
-use super::slot_file::{BlockBuilder, HEADER_LEN, SlotFile, slot_path};
+use super::slot_file::{BlockBuilder, HEADER_LEN, SlotFile};
 use super::{Far, MAX_ROUND_DELAY_MS};
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
@@ -140,7 +140,7 @@ impl Far {
     /// Deletes the unfinished copy. If that fails, the next start does.
     pub(super) fn abort_compaction(&mut self) {
         if let Some(rewrite) = self.compactor.rewrite.take() {
-            drop(self.ctx.disk.unlink(&rewrite.copy.path));
+            drop(self.ctx.dir.disk.unlink(&rewrite.copy.path));
         }
     }
 
@@ -182,7 +182,7 @@ impl Far {
         }
         let Some(mut measurement) = self.compactor.measurement.take() else { return Ok(None) };
         if let Some(state) = self.catalog.get(measurement.file) {
-            let file = SlotFile::open_to_read(&self.ctx.dir, state.number, &self.ctx.format);
+            let file = SlotFile::open_to_read(&self.ctx.dir, state.number);
             match file.map(|file| measurement.step(&file, state)) {
                 Ok(Some(result)) => drop(self.compactor.measured.insert(state.number, result)),
                 Ok(None) => self.compactor.measurement = Some(measurement),
@@ -210,9 +210,9 @@ impl Far {
     /// The first LSN of the oldest segment. A completion must be kept while its record is in the
     /// timerlog, because lookups can still find that record.
     fn log_start(&self) -> io::Result<Option<Lsn>> {
-        let on_disk = segment::list(&self.ctx.log_dir)?.into_iter();
+        let on_disk = segment::list(&self.ctx.dir.log)?.into_iter();
         let oldest = on_disk.chain(self.ctx.segments.numbers()).min();
-        Ok(oldest.map(|oldest| self.ctx.format.lsn(oldest, 0)))
+        Ok(oldest.map(|oldest| self.ctx.dir.format.lsn(oldest, 0)))
     }
 
     fn clean_up(&mut self, now: EpochMs) {
@@ -220,7 +220,7 @@ impl Far {
             self.compactor.last_cleanup_ms = now;
             self.compactor.skipped.clear();
             // A failure only postpones it to the next cleanup.
-            drop(compat::remove_expired_tombstones(&self.ctx.disk, &self.ctx.dir, now));
+            drop(compat::remove_expired_tombstones(&self.ctx.dir.disk, &self.ctx.dir.far, now));
         }
     }
 
@@ -270,20 +270,19 @@ impl Far {
         let Some((bytes, source)) = candidates.min_by_key(|(bytes, _)| *bytes) else {
             return Ok(None);
         };
-        if bytes > self.ctx.disk.free(&self.ctx.dir)? / 2 {
+        if bytes > self.ctx.dir.free_bytes()? / 2 {
             return Ok(None);
         }
         // A deleted segment must not reappear after a power failure.
-        self.ctx.disk.sync_dir(&self.ctx.log_dir)?;
+        self.ctx.dir.disk.sync_dir(&self.ctx.dir.log)?;
         let number = self.reserve_number()?;
-        let (dir, format, disk) = (&self.ctx.dir, &self.ctx.format, &self.ctx.disk);
         // The next start deletes a file with this name.
-        let path = temporary(&slot_path(dir, number));
+        let path = temporary(&self.ctx.dir.slot_path(number));
         Ok(Some(Rewrite {
             source: source.number,
             offset: HEADER_LEN,
             growth: SourceGrowth { len: source.len, catch_up_bytes: 0 },
-            copy: SlotFile::create(path, number, source.slot, format, disk)?,
+            copy: SlotFile::create(path, number, source.slot, &self.ctx.dir)?,
             state: FileState { number, len: HEADER_LEN, messages: 0, ..source },
             completed: self.catalog.completed_before(source.number, log_start),
             omitted: Vec::new(),
@@ -309,12 +308,12 @@ impl Far {
 
     fn continue_rewrite(&mut self, source: &FileState) -> io::Result<()> {
         let Some(rewrite) = &mut self.compactor.rewrite else { return Ok(()) };
-        let file = SlotFile::open_to_read(&self.ctx.dir, source.number, &self.ctx.format);
+        let file = SlotFile::open_to_read(&self.ctx.dir, source.number);
         let step = file.and_then(|file| rewrite.read_step(&file, source));
         let block = match step {
             Ok(block) => block,
             Err(err) => {
-                let file = slot_path(&self.ctx.dir, source.number);
+                let file = self.ctx.dir.slot_path(source.number);
                 tracing::error!(file = %file.display(), %err, "cannot compact a slot file");
                 self.compactor.skipped.insert(source.number);
                 self.abort_compaction();
@@ -322,7 +321,7 @@ impl Far {
             }
         };
         if !block.is_empty() {
-            let (Rewrite { copy, state, .. }, disk) = (&mut *rewrite, &self.ctx.disk);
+            let (Rewrite { copy, state, .. }, disk) = (&mut *rewrite, &self.ctx.dir.disk);
             let len_before = state.len;
             state.messages += block.count();
             for part in block.encode(state.len, &copy.codec) {
@@ -348,9 +347,9 @@ impl Far {
         let state = Some(state).filter(|state| state.messages > 0);
         match state {
             Some(state) => {
-                self.ctx.disk.publish(&copy.file, &slot_path(&self.ctx.dir, state.number))
+                self.ctx.dir.disk.publish(&copy.file, &self.ctx.dir.slot_path(state.number))
             }
-            None => self.ctx.disk.unlink(&copy.path),
+            None => self.ctx.dir.disk.unlink(&copy.path),
         }?;
         let (number, len) = (state.map(|it| it.number), state.map_or(0, |it| it.len));
         self.catalog.prepare_replacement(source, number, &completed, &omitted);

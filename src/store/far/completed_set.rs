@@ -7,11 +7,11 @@
 //! ```
 
 use std::io;
-use std::path::Path;
 
 use super::bitset::{BitSet, word_count};
 use super::checkpoint::FileState;
 use super::completion_file;
+use crate::store::data_dir::DataDir;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u64_at, verify_crc};
 use crate::store::log::lock_and_format::Format;
 
@@ -61,14 +61,9 @@ impl CompletedSet {
     }
 
     /// Reads the completed set for an index with `entries` entries. `None` if it is damaged.
-    pub(super) fn read(
-        far_dir: &Path,
-        state: &FileState,
-        entries: u64,
-        format: &Format,
-    ) -> io::Result<Option<Self>> {
-        let decode = |bytes: &[u8]| Self::decode(bytes, state.number, entries, format);
-        completion_file::read(far_dir, state, Self::new(entries), decode)
+    pub(super) fn read(dir: &DataDir, state: &FileState, entries: u64) -> io::Result<Option<Self>> {
+        let decode = |bytes: &[u8]| Self::decode(bytes, state.number, entries, &dir.format);
+        completion_file::read(dir, state, Self::new(entries), decode)
     }
 
     /// Returns `None` if the bytes are corrupt or belong to another slot file.

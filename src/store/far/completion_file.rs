@@ -5,10 +5,11 @@
 //! it. So a missing or outdated file is not mistaken for one with fewer completions.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::checkpoint::FileState;
 use crate::disk::access;
+use crate::store::data_dir::DataDir;
 use crate::store::encoding::u32_at;
 
 /// The position of the generation in both headers.
@@ -18,35 +19,22 @@ const GENERATION_OFFSET: usize = 28;
 pub(super) const DAMAGED: &str = "completions are missing, corrupt or outdated; the next start \
                                   rebuilds them, or sets the slot's messages aside";
 
-pub(in super::super) fn completed_set_path(far_dir: &Path, number: u32) -> PathBuf {
-    far_dir.join(format!("{number:010}.done"))
-}
-
-pub(in super::super) fn completion_list_path(far_dir: &Path, number: u32) -> PathBuf {
-    far_dir.join(format!("{number:010}.ends"))
-}
-
-pub(in super::super) fn completion_file_path(far_dir: &Path, state: &FileState) -> PathBuf {
+pub(in super::super) fn completion_file_path(dir: &DataDir, state: &FileState) -> PathBuf {
     match state.sealed {
-        true => completed_set_path(far_dir, state.number),
-        false => completion_list_path(far_dir, state.number),
+        true => dir.completed_set_path(state.number),
+        false => dir.completion_list_path(state.number),
     }
-}
-
-/// An operator creates this file to deliver the messages of a slot file that is set aside.
-pub(in super::super) fn release_marker_path(far_dir: &Path, number: u32) -> PathBuf {
-    far_dir.join(format!("{number:010}.release"))
 }
 
 /// Reads and decodes the completions of a slot file. Returns `none` if it has never had any, and
 /// `None` if they are damaged.
 pub(super) fn read<T>(
-    far_dir: &Path,
+    dir: &DataDir,
     state: &FileState,
     none: T,
     decode: impl FnOnce(&[u8]) -> Option<T>,
 ) -> io::Result<Option<T>> {
-    Ok(match access::if_exists(access::read(&completion_file_path(far_dir, state)))? {
+    Ok(match access::if_exists(access::read(&completion_file_path(dir, state)))? {
         Some(bytes) if u32_at(&bytes, GENERATION_OFFSET) >= state.completions => decode(&bytes),
         Some(_) => None,
         None => state.completions.is_none().then_some(none),
@@ -54,7 +42,7 @@ pub(super) fn read<T>(
 }
 
 /// The error to return when a read needs completions that are damaged.
-pub(super) fn damaged_error(far_dir: &Path, state: &FileState) -> io::Error {
-    let path = completion_file_path(far_dir, state);
+pub(super) fn damaged_error(dir: &DataDir, state: &FileState) -> io::Error {
+    let path = completion_file_path(dir, state);
     io::Error::new(io::ErrorKind::InvalidData, format!("{}: {DAMAGED}", path.display()))
 }

@@ -83,15 +83,15 @@ impl Far {
         messages: &[UncopiedMessage],
         visit: &mut dyn FnMut(&UncopiedMessage, Option<Record<'_>>),
     ) {
-        let codec = RecordCodec::new(self.ctx.format.store_id);
+        let codec = RecordCodec::new(self.ctx.dir.format.store_id);
         let end_of = |message: &UncopiedMessage| message.lsn().0 + u64::from(message.due.len);
         let mut rest = messages;
         while let Some(first) = rest.first() {
-            let seq = self.ctx.format.locate(first.lsn()).0;
+            let seq = self.ctx.dir.format.locate(first.lsn()).0;
             let mut end = first.lsn().0;
             let count = rest.iter().take_while(|message| {
                 let joins = message.lsn() == first.lsn()
-                    || self.ctx.format.locate(message.lsn()).0 == seq
+                    || self.ctx.dir.format.locate(message.lsn()).0 == seq
                         && message.lsn().0 <= end + MAX_READ_GAP_BYTES
                         && end_of(message) - first.lsn().0 <= MAX_READ_BYTES;
                 end = if joins { end_of(message) } else { end };
@@ -117,7 +117,7 @@ impl Far {
     }
 
     fn read_range(&self, from: Lsn, to: u64) -> Option<Vec<u8>> {
-        let (seq, offset) = self.ctx.format.locate(from);
+        let (seq, offset) = self.ctx.dir.format.locate(from);
         let mut bytes = vec![0; usize::try_from(to - from.0).ok()?];
         self.ctx.segments.get(seq)?.read_at(&mut bytes, offset).ok()?;
         Some(bytes)
@@ -129,7 +129,7 @@ impl Far {
         let mut block = BlockBuilder::with_capacity(usize::try_from(bytes).unwrap_or_default());
         self.read_from_log(messages, &mut |message, record| {
             let Some(lane) = self.ctx.lanes.get(message.due.lane) else { return };
-            let seq = self.ctx.format.locate(message.lsn()).0;
+            let seq = self.ctx.dir.format.locate(message.lsn()).0;
             match record {
                 Some(record) => {
                     block.add(message.due.due_ms, &lane, record);

@@ -13,11 +13,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
-use std::path::Path;
 
 use super::checkpoint::FileState;
 use super::completion_file;
 use crate::clock::EpochMs;
+use crate::store::data_dir::DataDir;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u64_at, verify_crc};
 use crate::store::log::lock_and_format::Format;
 use crate::store::message::{Lsn, Place};
@@ -190,13 +190,9 @@ pub(super) fn encode(
 }
 
 /// Reads the completion list of an unsealed file. Returns `None` if it is damaged.
-pub(super) fn read(
-    far_dir: &Path,
-    state: &FileState,
-    format: &Format,
-) -> io::Result<Option<BTreeSet<Place>>> {
-    let decode = |bytes: &[u8]| decode(bytes, state.number, format);
-    completion_file::read(far_dir, state, BTreeSet::new(), decode)
+pub(super) fn read(dir: &DataDir, state: &FileState) -> io::Result<Option<BTreeSet<Place>>> {
+    let decode = |bytes: &[u8]| decode(bytes, state.number, &dir.format);
+    completion_file::read(dir, state, BTreeSet::new(), decode)
 }
 
 fn decode(bytes: &[u8], number: u32, format: &Format) -> Option<BTreeSet<Place>> {
@@ -212,7 +208,6 @@ fn decode(bytes: &[u8], number: u32, format: &Format) -> Option<BTreeSet<Place>>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::far::completion_file::completion_list_path;
     use crate::store::level::{Level, Slot};
 
     fn state(number: u32, completions: Option<u32>) -> FileState {
@@ -227,9 +222,10 @@ mod tests {
         let mut early = EarlyCompletions::default();
         assert!(early.record(3, completions) && !early.record(3, completions));
         assert_eq!(early.changed_files(), [3]);
-        let path = completion_list_path(dir.path(), 3);
+        let dir = DataDir::for_test(dir.path());
+        let path = dir.completion_list_path(3);
         std::fs::write(&path, encode(&completions, 3, 9, &format)).unwrap();
-        let read = |number, required| read(dir.path(), &state(number, required), &format).unwrap();
+        let read = |number, required| read(&dir, &state(number, required)).unwrap();
         for required in [None, Some(8), Some(9)] {
             assert_eq!(read(3, required), Some(completions.into()));
         }

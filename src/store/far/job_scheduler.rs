@@ -67,7 +67,7 @@ impl Far {
 
     /// Whether a round would do little for its cost.
     fn should_postpone(&self, now: EpochMs) -> bool {
-        let files = self.ctx.unsealed.lock().completions.changed_files().len();
+        let files = self.catalog.unsealed.lock().completions.changed_files().len();
         let spacing_ms = MAX_SPACING_MS.min(files as u64 * SPACING_PER_FILE_MS);
         spacing_ms > now.abs_diff(self.last_round_ms).max(MAX_ROUND_DELAY_MS.unsigned_abs())
             && self.ctx.inbox.cancels.count_from(self.catalog.position()) < files * CANCELS_PER_FILE
@@ -76,7 +76,7 @@ impl Far {
     }
 
     pub(super) fn is_short_of_space(&self) -> bool {
-        self.ctx.disk.free(&self.ctx.dir).is_ok_and(|free| free / 2 < self.ctx.min_free)
+        self.ctx.dir.free_bytes().is_ok_and(|free| free / 2 < self.ctx.options.min_free)
     }
 
     /// Removes uncommitted data and writes a checkpoint. Copies as many messages as fit into half
@@ -85,7 +85,7 @@ impl Far {
     /// Only a new checkpoint releases files and segments, so a full disk needs one to recover.
     pub(super) fn reclaim_space(&mut self) -> io::Result<()> {
         self.discard_uncommitted()?;
-        let budget = self.catalog.disk.free(&self.catalog.dir)? / 2;
+        let budget = self.ctx.dir.free_bytes()? / 2;
         let count = count_fitting(&self.uncopied, budget.min(DISK_FULL_PASS_BYTES));
         for count in [count, 0] {
             match self.pass(count) {
@@ -100,8 +100,8 @@ impl Far {
     /// Removes files that neither checkpoint references, and truncates uncommitted appends.
     pub(super) fn discard_uncommitted(&self) -> io::Result<()> {
         self.catalog.truncate_uncommitted()?;
-        let disk = &self.catalog.disk;
-        for entry in access::read_dir(&self.catalog.dir)? {
+        let disk = &self.ctx.dir.disk;
+        for entry in access::read_dir(&self.ctx.dir.far)? {
             let path = entry?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let (number, kind) = name.split_once('.').unwrap_or_default();

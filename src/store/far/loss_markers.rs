@@ -8,21 +8,22 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crate::clock::EpochMs;
-use crate::disk::{Disk, access};
+use crate::disk::access;
+use crate::store::data_dir::DataDir;
 use crate::store::level::Slot;
 use crate::store::loss::{Loss, LossKind};
 
 const PREFIX: &str = "lost.";
 
 /// Creates the markers. Call this before writing the checkpoint that drops the messages.
-pub(super) fn create(far_dir: &Path, slots: &BTreeSet<Slot>, disk: &Disk) -> io::Result<()> {
+pub(super) fn create(dir: &DataDir, slots: &BTreeSet<Slot>) -> io::Result<()> {
     if slots.is_empty() {
         return Ok(());
     }
     for slot in slots {
-        disk.create(&far_dir.join(format!("{PREFIX}{}.{}", slot.start_ms, slot.end_ms())))?;
+        dir.disk.create(&dir.far.join(format!("{PREFIX}{}.{}", slot.start_ms, slot.end_ms())))?;
     }
-    disk.sync_dir(far_dir)
+    dir.disk.sync_dir(&dir.far)
 }
 
 /// Each marker, with the loss that it stands for.

@@ -4,24 +4,22 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::io;
-use std::path::Path;
 
 use super::checkpoint::FileState;
 use super::completed_set::CompletedSet;
 use super::completion_file::damaged_error;
 use super::early_completions;
 use super::index_entry::SlotEntry;
-use super::slot_file::{BlockHeader, SlotFile, slot_path};
+use super::slot_file::{BlockHeader, SlotFile};
 use super::slot_index::{CHUNK_ENTRIES, SlotIndex};
 use crate::disk::failure::is_temporary;
-use crate::store::log::lock_and_format::Format;
+use crate::store::data_dir::DataDir;
 use crate::store::loss::{Loss, LossKind};
 use crate::store::message::{LaneKey, Lsn, Place};
 
 /// Reads pending entries from checkpointed slot files.
 pub(in super::super) struct PendingReader<'a> {
-    pub(in super::super) dir: &'a Path,
-    pub(in super::super) format: &'a Format,
+    pub(in super::super) dir: &'a DataDir,
     /// Completions in the timerlog that may be missing from the files.
     pub(in super::super) completions: &'a HashSet<Lsn>,
     /// Messages at or after this LSN are skipped.
@@ -54,13 +52,9 @@ pub(super) fn pending_in_block<'a>(
 }
 
 /// The records in the completed set of a sealed file. `None` if that or the index is unreadable.
-pub(in super::super) fn completed_in_sealed(
-    dir: &Path,
-    state: &FileState,
-    format: &Format,
-) -> Option<Vec<Lsn>> {
-    let index = SlotIndex::open(dir, state.number, state.len, format).ok()??;
-    let completed = CompletedSet::read(dir, state, index.entries, format).ok()??;
+pub(in super::super) fn completed_in_sealed(dir: &DataDir, state: &FileState) -> Option<Vec<Lsn>> {
+    let index = SlotIndex::open(dir, state.number, state.len).ok()??;
+    let completed = CompletedSet::read(dir, state, index.entries).ok()??;
     let mut lsns = Vec::new();
     for chunk in 0..index.chunks() {
         let entries = (chunk * CHUNK_ENTRIES..).zip(index.chunk(chunk).ok()??);
@@ -99,7 +93,7 @@ impl PendingReader<'_> {
         visit: Visit<'_>,
     ) -> io::Result<Option<Loss>> {
         let Err(failure) = self.read_file(state, visit) else { return Ok(None) };
-        let path = slot_path(self.dir, state.number);
+        let path = self.dir.slot_path(state.number);
         let path = path.display();
         let mut kind = LossKind::Unreadable;
         let cause = match failure {
@@ -123,7 +117,7 @@ impl PendingReader<'_> {
     }
 
     fn read_file(&self, state: &FileState, visit: Visit<'_>) -> Result<(), ReadFailure> {
-        let file = SlotFile::open_to_read(self.dir, state.number, self.format)?;
+        let file = SlotFile::open_to_read(self.dir, state.number)?;
         if state.sealed {
             self.read_index(&file, state, visit)?;
         } else {
@@ -154,7 +148,7 @@ impl PendingReader<'_> {
 
         visit: Visit<'_>,
     ) -> Result<(), ReadFailure> {
-        let listed = early_completions::read(self.dir, state, self.format);
+        let listed = early_completions::read(self.dir, state);
         let listed = self.completions(state, listed)?;
         let mut entries = 0;
         let mut is_corrupt = false;
@@ -177,12 +171,12 @@ impl PendingReader<'_> {
         visit: Visit<'_>,
     ) -> Result<(), ReadFailure> {
         let rebuild = || SlotIndex::in_memory(file, state, &mut |_| {});
-        let mut index = match SlotIndex::open(self.dir, state.number, state.len, self.format)? {
+        let mut index = match SlotIndex::open(self.dir, state.number, state.len)? {
             Some(index) => index,
             None => rebuild()?,
         };
         let entries = index.entries;
-        let completed = CompletedSet::read(self.dir, state, entries, self.format);
+        let completed = CompletedSet::read(self.dir, state, entries);
         let completed = self.completions(state, completed)?;
         for chunk in index.chunk_before(self.from).unwrap_or_default()..index.chunks() {
             let in_chunk = match index.chunk(chunk) {

@@ -20,15 +20,16 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bytes::Bytes;
 
 use super::index_entry::SlotEntry;
 use super::slot_block::{BLOCK_FIXED_LEN, block_header_len, decode_block_header};
 pub(super) use super::slot_block::{BlockBuilder, BlockHeader};
-use crate::disk::{Disk, access, prefetch};
+use crate::disk::{access, prefetch};
 use crate::store::corruption::Corruption;
+use crate::store::data_dir::DataDir;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u64_at};
 use crate::store::level::Slot;
 use crate::store::log::lock_and_format::Format;
@@ -52,10 +53,6 @@ const MAX_READ_GAP_BYTES: u64 = 64 << 10;
 const SPARSE_READ_FACTOR: u64 = 4;
 /// Bytes skipped after a read error.
 const SECTOR_BYTES: u64 = 4096;
-
-pub(in super::super) fn slot_path(far_dir: &Path, number: u32) -> PathBuf {
-    far_dir.join(format!("{number:010}.slot"))
-}
 
 /// An open slot file.
 #[derive(Debug)]
@@ -83,28 +80,24 @@ impl SlotFile {
         path: PathBuf,
         number: u32,
         slot: Slot,
-        format: &Format,
-        disk: &Disk,
+        dir: &DataDir,
     ) -> io::Result<Self> {
+        let DataDir { format, disk, .. } = dir;
         let file = disk.create(&path)?;
         disk.write_at(&file, &path, &encode_file_header(number, slot, format), 0)?;
         Ok(Self { number, path, file, codec: RecordCodec::new(format.store_id) })
     }
 
-    pub(super) fn open(far_dir: &Path, number: u32, format: &Format) -> io::Result<Self> {
-        let path = slot_path(far_dir, number);
+    pub(super) fn open(dir: &DataDir, number: u32) -> io::Result<Self> {
+        let path = dir.slot_path(number);
         let file = access::open_to_write(&path)?;
-        Ok(Self { number, path, file, codec: RecordCodec::new(format.store_id) })
+        Ok(Self { number, path, file, codec: RecordCodec::new(dir.format.store_id) })
     }
 
-    pub(in super::super) fn open_to_read(
-        far_dir: &Path,
-        number: u32,
-        format: &Format,
-    ) -> io::Result<Self> {
-        let path = slot_path(far_dir, number);
+    pub(in super::super) fn open_to_read(dir: &DataDir, number: u32) -> io::Result<Self> {
+        let path = dir.slot_path(number);
         let file = access::open(&path)?;
-        Ok(Self { number, path, file, codec: RecordCodec::new(format.store_id) })
+        Ok(Self { number, path, file, codec: RecordCodec::new(dir.format.store_id) })
     }
 
     /// Checks that the file header matches `slot`. The inner error describes the mismatch.

@@ -22,6 +22,7 @@ use super::index_entry::{ENTRY_LEN, LaneTable, SlotEntry};
 use super::slot_file::SlotFile;
 use crate::disk::{Disk, access, temporary};
 use crate::store::corruption::Corruption;
+use crate::store::data_dir::DataDir;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at};
 use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::{ALIGN, RecordCodec};
@@ -34,10 +35,6 @@ pub(super) const CHUNK_ENTRIES: u64 = 1024;
 const CHUNK_BYTES: u64 = CHUNK_ENTRIES * ENTRY_LEN as u64 + 8;
 /// Maximum number of entries sorted in memory.
 const MAX_RUN_ENTRIES: usize = 1 << 20;
-
-pub(in super::super) fn index_path(far_dir: &Path, number: u32) -> PathBuf {
-    far_dir.join(format!("{number:010}.idx"))
-}
 
 /// An open slot index.
 #[derive(Debug)]
@@ -63,19 +60,14 @@ enum ChunkStorage {
 impl SlotIndex {
     /// Opens the index for the first `len` bytes of a slot file. Returns `None` if it is missing,
     /// corrupt or does not match.
-    pub(in super::super) fn open(
-        far_dir: &Path,
-        number: u32,
-        len: u64,
-        format: &Format,
-    ) -> io::Result<Option<Self>> {
-        let path = index_path(far_dir, number);
+    pub(in super::super) fn open(dir: &DataDir, number: u32, len: u64) -> io::Result<Option<Self>> {
+        let path = dir.slot_index_path(number);
         let Some(file) = access::if_exists(access::open(&path))? else { return Ok(None) };
         let mut header = [0; HEADER_LEN];
         let read = access::read_at(&file, &path, &mut header, 0).is_ok();
         let lane_bytes = u64_at(&header, 48).unwrap_or_default();
         let ours = read
-            && KIND.has_header(&header, format.store_id)
+            && KIND.has_header(&header, dir.format.store_id)
             && u64_at(&header, 24) == Some(len)
             && u32_at(&header, 32) == Some(number)
             && lane_bytes <= file.metadata()?.len();
@@ -93,26 +85,24 @@ impl SlotIndex {
             return Ok(None);
         };
         let entries = u64_at(&header, 40).unwrap_or_default();
-        let codec = RecordCodec::new(format.store_id);
+        let codec = RecordCodec::new(dir.format.store_id);
         let chunks = ChunkStorage::File { path, codec, base: HEADER_LEN as u64 + lane_bytes };
         Ok(Some(Self { chunks, entries, lanes, is_file_missing: false }))
     }
 
     /// Builds and writes the index for the committed part of a slot file.
     pub(super) fn build(
-        far_dir: &Path,
+        dir: &DataDir,
         slot: &SlotFile,
         state: &FileState,
-        format: &Format,
-        disk: &Disk,
         on_corruption: &mut dyn FnMut(Corruption),
     ) -> io::Result<Self> {
-        let mut runs = ExternalSort::new(far_dir, slot.number, disk);
+        let mut runs = ExternalSort::new(&dir.far, slot.number, &dir.disk);
         let lanes = collect_entries(slot, state, &mut |entry| runs.add(entry), on_corruption)?;
-        let path = index_path(far_dir, slot.number);
-        let header = encode_header(slot.number, state.len, format, &lanes, runs.entries);
-        write(&path, &header, runs, &slot.codec, disk)?;
-        let built = Self::open(far_dir, slot.number, state.len, format)?;
+        let path = dir.slot_index_path(slot.number);
+        let header = encode_header(slot.number, state.len, &dir.format, &lanes, runs.entries);
+        write(&path, &header, runs, &slot.codec, &dir.disk)?;
+        let built = Self::open(dir, slot.number, state.len)?;
         built.ok_or_else(|| {
             io::Error::other(format!(
                 "slot index {} is corrupt immediately after writing",

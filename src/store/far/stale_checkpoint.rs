@@ -6,22 +6,21 @@ use std::path::{Path, PathBuf};
 
 use super::checkpoint::{Checkpoint, unreferenced_files};
 use super::index_entry::SlotEntry;
-use super::slot_file::{self, SlotFile, slot_path};
+use super::slot_file::{self, SlotFile};
+use crate::store::data_dir::DataDir;
 use crate::store::level::{Level, Slot};
-use crate::store::log::lock_and_format::Format;
 use crate::store::message::Lsn;
 
 /// Returns a slot file with a message that is neither covered by `checkpoint` nor in the timerlog,
 /// which starts at `oldest`.
 pub(in super::super) fn find_uncovered_file(
-    far_dir: &Path,
+    dir: &DataDir,
     checkpoint: &Checkpoint,
-    format: &Format,
     oldest: Lsn,
 ) -> io::Result<Option<PathBuf>> {
     // Files with lower numbers are finished, or are copies made by compaction.
     let newer =
-        unreferenced_numbers(far_dir, checkpoint)?.filter(|it| *it >= checkpoint.next_number);
+        unreferenced_numbers(&dir.far, checkpoint)?.filter(|it| *it >= checkpoint.next_number);
     let newer_files: Vec<_> = newer.map(|number| (number, slot_file::HEADER_LEN)).collect();
     let referenced = checkpoint.files.iter().map(|state| (state.number, state.len));
     // After an interrupted split, the day file still contains the messages of its hour files.
@@ -30,12 +29,12 @@ pub(in super::super) fn find_uncovered_file(
         checkpoint.files.iter().any(|state| state.slot == day)
     };
     for (number, from) in newer_files.iter().copied().chain(referenced) {
-        let file = match SlotFile::open_to_read(far_dir, number, format) {
+        let file = match SlotFile::open_to_read(dir, number) {
             Ok(file) => file,
             Err(err) if err.kind() == io::ErrorKind::NotFound => match newer_files.first() {
                 // A referenced file is gone and newer files exist, so the checkpoint is stale.
-                Some((newer, _)) => return Ok(Some(slot_path(far_dir, *newer))),
-                None => match find_compacted_copy(far_dir, checkpoint, format, number)? {
+                Some((newer, _)) => return Ok(Some(dir.slot_path(*newer))),
+                None => match find_compacted_copy(dir, checkpoint, number)? {
                     Some(copy) => return Ok(Some(copy)),
                     None => continue,
                 },
@@ -64,17 +63,16 @@ fn unreferenced_numbers(
 
 /// Returns an unreferenced file for the same slot as the missing file, which may have replaced it.
 fn find_compacted_copy(
-    far_dir: &Path,
+    dir: &DataDir,
     checkpoint: &Checkpoint,
-    format: &Format,
     missing: u32,
 ) -> io::Result<Option<PathBuf>> {
     let Some(state) = checkpoint.files.iter().find(|state| state.number == missing) else {
         return Ok(None);
     };
-    for number in unreferenced_numbers(far_dir, checkpoint)? {
-        let file = SlotFile::open_to_read(far_dir, number, format)?;
-        if file.check(state.slot, format)?.is_ok() {
+    for number in unreferenced_numbers(&dir.far, checkpoint)? {
+        let file = SlotFile::open_to_read(dir, number)?;
+        if file.check(state.slot, &dir.format)?.is_ok() {
             return Ok(Some(file.path));
         }
     }

@@ -6,17 +6,17 @@ use std::path::Path;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cancel_files::{DAMAGED_CANCEL_FILE, cancel_file_path};
+use super::cancel_files::DAMAGED_CANCEL_FILE;
 use super::checkpoint::{Checkpoint, FileState};
 use super::completed_set::CompletedSet;
 use super::completion_file::{DAMAGED, completion_file_path};
 use super::early_completions;
 use super::index_entry::SlotEntry;
 use super::pending_reader::{pending_in_block, pending_in_chunk};
-use super::slot_file::{self, SlotFile, slot_path};
-use super::slot_index::{SlotIndex, index_path};
+use super::slot_file::{self, SlotFile};
+use super::slot_index::SlotIndex;
 use crate::store::corruption::Corruption;
-use crate::store::log::lock_and_format::Format;
+use crate::store::data_dir::DataDir;
 use crate::store::message::{LaneKey, Lsn};
 
 /// A result reported by [`SlotVerifier`].
@@ -32,8 +32,7 @@ type Report<'a> = &'a mut dyn FnMut(SlotFinding<'_>);
 
 /// Verifies slot files with their indexes and completions.
 pub(in super::super) struct SlotVerifier<'a> {
-    pub(in super::super) dir: &'a Path,
-    pub(in super::super) format: &'a Format,
+    pub(in super::super) dir: &'a DataDir,
     /// Completions in the timerlog that may be missing from the completed sets.
     pub(in super::super) completions: &'a HashSet<Lsn>,
     /// Whether to read every record, or only indexes and block headers.
@@ -62,7 +61,7 @@ impl EntryDigest {
 impl SlotVerifier<'_> {
     /// Verifies one file. Returns the number of messages in it.
     pub(in super::super) fn verify(&self, state: &FileState, report: Report<'_>) -> u64 {
-        let path = slot_path(self.dir, state.number);
+        let path = self.dir.slot_path(state.number);
         self.try_verify(state, &path, report).unwrap_or_else(|_| {
             let why = "cannot read slot file; its messages are lost unless it is restored";
             report(SlotFinding::Corrupt(&path, Corruption::whole_file(why)));
@@ -79,23 +78,23 @@ impl SlotVerifier<'_> {
         for state in &checkpoint.set_aside {
             let why = "its completions are unknown, so none of its messages is delivered; `status` \
                        names the remedies";
-            report(&slot_path(self.dir, state.number), why);
+            report(&self.dir.slot_path(state.number), why);
         }
         for file in &checkpoint.cancels.files {
-            if !file.is_intact(self.dir, self.format).unwrap_or(false) {
-                report(&cancel_file_path(self.dir, file.number), DAMAGED_CANCEL_FILE);
+            if !file.is_intact(self.dir).unwrap_or(false) {
+                report(&self.dir.cancel_file_path(file.number), DAMAGED_CANCEL_FILE);
             }
         }
     }
 
     fn try_verify(&self, state: &FileState, path: &Path, report: Report<'_>) -> io::Result<u64> {
-        let file = SlotFile::open_to_read(self.dir, state.number, self.format)?;
+        let file = SlotFile::open_to_read(self.dir, state.number)?;
         let len = file.file.metadata()?.len();
         if len < state.len {
             let why = "slot file is shorter than its checkpointed length";
             report(SlotFinding::Corrupt(path, Corruption::new(len, state.len - len, why)));
         }
-        if let Err(why) = file.check(state.slot, self.format)? {
+        if let Err(why) = file.check(state.slot, &self.dir.format)? {
             report(SlotFinding::Corrupt(path, Corruption::new(0, slot_file::HEADER_LEN, why)));
         }
         let index = if state.sealed { self.intact_index(state, report)? } else { None };
@@ -108,7 +107,7 @@ impl SlotVerifier<'_> {
                 && digest_of(index)? != digest
             {
                 let why = "index does not match its slot file";
-                let path = index_path(self.dir, state.number);
+                let path = self.dir.slot_index_path(state.number);
                 report(SlotFinding::Corrupt(&path, Corruption::whole_file(why)));
             }
         }
@@ -117,12 +116,12 @@ impl SlotVerifier<'_> {
 
     /// Returns the index of a sealed file if it is fully intact.
     fn intact_index(&self, state: &FileState, report: Report<'_>) -> io::Result<Option<SlotIndex>> {
-        let path = index_path(self.dir, state.number);
+        let path = self.dir.slot_index_path(state.number);
         if !path.exists() {
             report(SlotFinding::Note(&path, "index is missing; the proxy rebuilds it at startup"));
             return Ok(None);
         }
-        let index = SlotIndex::open(self.dir, state.number, state.len, self.format)?;
+        let index = SlotIndex::open(self.dir, state.number, state.len)?;
         let is_intact = |index: &SlotIndex| {
             (0..index.chunks()).all(|chunk| matches!(index.chunk(chunk), Ok(Some(_))))
         };
@@ -140,7 +139,7 @@ impl SlotVerifier<'_> {
         index: &SlotIndex,
         report: Report<'_>,
     ) -> io::Result<()> {
-        let completed = CompletedSet::read(self.dir, state, index.entries, self.format)?;
+        let completed = CompletedSet::read(self.dir, state, index.entries)?;
         let completed = completed.unwrap_or_else(|| {
             self.report_damaged_completions(state, report);
             CompletedSet::new(index.entries)
@@ -170,13 +169,11 @@ impl SlotVerifier<'_> {
         let mut corruptions = Vec::new();
         let mut withdrawn = BTreeSet::new();
         if !state.sealed {
-            match early_completions::read(self.dir, state, self.format)? {
+            match early_completions::read(self.dir, state)? {
                 Some(listed) => withdrawn = listed,
                 None => self.report_damaged_completions(state, report),
             }
-        } else if report_pending
-            && CompletedSet::read(self.dir, state, state.messages, self.format)?.is_none()
-        {
+        } else if report_pending && CompletedSet::read(self.dir, state, state.messages)?.is_none() {
             self.report_damaged_completions(state, report);
         }
         for header in file.blocks(state.split..state.len, state.len) {

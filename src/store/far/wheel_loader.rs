@@ -3,14 +3,15 @@
 //! lane's share.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
-use super::FarContext;
 use super::backlog::DiskBacklog;
 use super::catalog::Catalog;
 use super::index_entry::OrdinalEntries;
 use super::merge_iterator::MergeIterator;
 use super::slot_index::CHUNK_ENTRIES;
 use crate::clock::EpochMs;
+use crate::store::context::StoreContext;
 use crate::store::message::{Due, Home, LaneKey, Lsn, Place};
 
 /// Messages due within this time are loaded even if the budget is exhausted.
@@ -20,6 +21,7 @@ const MAX_ENTRIES_PER_STEP: u64 = 64 << 10;
 
 /// Tracks how far the slot files have been loaded.
 pub(super) struct WheelLoader {
+    ctx: Arc<StoreContext>,
     unscanned: MergeIterator,
     /// Messages before this key are in memory or in the backlog, unless still in `unscanned`.
     scanned_to: Place,
@@ -31,9 +33,10 @@ pub(super) struct WheelLoader {
 // === impl WheelLoader ===
 
 impl WheelLoader {
-    pub(super) fn new(backlog: DiskBacklog) -> Self {
+    pub(super) fn new(ctx: Arc<StoreContext>) -> Self {
+        let backlog = DiskBacklog::new(Arc::clone(&ctx));
         let scanned_to = (EpochMs::MIN, Lsn(0));
-        Self { unscanned: MergeIterator::default(), scanned_to, backlog, deadline: None }
+        Self { ctx, unscanned: MergeIterator::default(), scanned_to, backlog, deadline: None }
     }
 
     /// Records that the lane's messages at and after `from` wait on disk.
@@ -60,24 +63,18 @@ impl WheelLoader {
     }
 
     /// Loads as many messages as fit. Backlogged lanes are refilled only if `refill` is set.
-    pub(super) fn run(
-        &mut self,
-        ctx: &FarContext,
-        catalog: &mut Catalog,
-        near: EpochMs,
-        refill: bool,
-    ) {
+    pub(super) fn run(&mut self, catalog: &mut Catalog, near: EpochMs, refill: bool) {
         let mut wants_wakeup = false;
         loop {
             // Request the wakeup before loading, so that no completion in between is missed.
             wants_wakeup |= !self.backlog.is_empty();
             if wants_wakeup {
-                ctx.inbox.request_memory_wakeup();
+                self.ctx.inbox.request_memory_wakeup();
             }
             if refill {
-                self.refill(ctx, catalog);
+                self.refill(catalog);
             }
-            self.load_unscanned(ctx, catalog, near);
+            self.load_unscanned(catalog, near);
             if wants_wakeup || self.backlog.is_empty() {
                 return;
             }
@@ -85,15 +82,15 @@ impl WheelLoader {
     }
 
     /// Loads messages that have not been scanned yet.
-    fn load_unscanned(&mut self, ctx: &FarContext, catalog: &mut Catalog, near: EpochMs) {
+    fn load_unscanned(&mut self, catalog: &mut Catalog, near: EpochMs) {
         self.deadline = None;
         while let Some((due_ms, _)) = self.unscanned.first(catalog).filter(|first| first.0 < near) {
-            let now = ctx.clock.wall_ms();
-            let capacity = ctx.counts.load_capacity();
+            let now = self.ctx.clock.wall_ms();
+            let capacity = self.ctx.counts.load_capacity();
             let urgent_until = now.saturating_add(URGENT_WITHIN_MS);
             if capacity == 0 && due_ms > urgent_until {
                 self.deadline = Some(due_ms - URGENT_WITHIN_MS);
-                ctx.inbox.request_memory_wakeup();
+                self.ctx.inbox.request_memory_wakeup();
                 return;
             }
             let end = if capacity == 0 { near.min(urgent_until.saturating_add(1)) } else { near };
@@ -111,14 +108,14 @@ impl WheelLoader {
                 () if capacity > 0 && due_ms > now => u64::MAX,
                 () => backlog.lane_capacity(lane),
             };
-            for (lane, key) in load_entries(ctx, catalog, number, taken, &quota) {
+            for (lane, key) in load_entries(&self.ctx, catalog, number, taken, &quota) {
                 self.backlog.lower_stop(&lane, key);
             }
         }
     }
 
     /// Loads the backlog of lanes that have capacity again.
-    fn refill(&mut self, ctx: &FarContext, catalog: &mut Catalog) {
+    fn refill(&mut self, catalog: &mut Catalog) {
         let (mut ready, Some(from)) = self.backlog.lanes_to_refill() else { return };
         let mut scanned = MergeIterator::default();
         for number in catalog.sealed_files() {
@@ -134,7 +131,7 @@ impl WheelLoader {
                 true => self.backlog.lane_capacity(lane),
                 false => 0,
             };
-            for (lane, key) in load_entries(ctx, catalog, number, taken, &quota) {
+            for (lane, key) in load_entries(&self.ctx, catalog, number, taken, &quota) {
                 if ready.remove(&lane) {
                     self.backlog.advance_stop(&lane, key);
                 }
@@ -153,7 +150,7 @@ fn key_after((due_ms, lsn): Place) -> Place {
 /// Inserts messages into the wheel, up to the `quota` of each lane. Returns the first message of
 /// each lane that stays on disk.
 fn load_entries(
-    ctx: &FarContext,
+    ctx: &StoreContext,
     catalog: &mut Catalog,
     number: u32,
     mut taken: OrdinalEntries,

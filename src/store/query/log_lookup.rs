@@ -47,7 +47,7 @@ impl Finder {
     }
 
     pub(super) fn log_position(&self, lsn: Lsn) -> Option<LogPosition> {
-        let segment = self.files.segments.get(self.files.format.locate(lsn).0)?;
+        let segment = self.files.segments.get(self.files.dir.format.locate(lsn).0)?;
         Some(LogPosition { segment, lsn })
     }
 
@@ -60,7 +60,7 @@ impl Finder {
         limit: usize,
         include: impl Fn(&Segment) -> bool,
     ) -> Result<LogCandidates, LookupError> {
-        let format = &self.files.format;
+        let format = &self.files.dir.format;
         let (first_seq, first_offset) = format.locate(from);
         let start = |seq| if seq == first_seq { first_offset } else { 0 };
         // Search the active segment first, so that a concurrent rollover hides no message.
@@ -105,10 +105,10 @@ impl Finder {
 
     fn read_unknown_length(&self, position: &LogPosition) -> io::Result<Option<Held>> {
         let LogPosition { segment, lsn } = position;
-        let offset = self.files.format.locate(*lsn).1;
+        let offset = self.files.dir.format.locate(*lsn).1;
         let mut start = [0; HEADER_LEN];
         let read = segment.read_at(&mut start, offset).and_then(|()| {
-            let fits = |len: &u32| offset + u64::from(*len) <= self.files.format.segment_bytes;
+            let fits = |len: &u32| offset + u64::from(*len) <= self.files.dir.format.segment_bytes;
             u32_at(&start, 0).filter(fits).map_or(Ok(None), |len| self.read(segment, *lsn, len))
         });
         match read {
@@ -120,15 +120,15 @@ impl Finder {
     /// Returns `None` unless the bytes are the intact record of a message.
     pub(super) fn read(&self, segment: &Segment, lsn: Lsn, len: u32) -> io::Result<Option<Held>> {
         let mut bytes = vec![0; len as usize];
-        segment.read_at(&mut bytes, self.files.format.locate(lsn).1)?;
+        segment.read_at(&mut bytes, self.files.dir.format.locate(lsn).1)?;
         let bytes = Bytes::from(bytes);
-        let record = RecordCodec::new(self.files.format.store_id).check(&bytes, lsn).ok();
+        let record = RecordCodec::new(self.files.dir.format.store_id).check(&bytes, lsn).ok();
         Ok(record.filter(|it| it.is_message()).and_then(|it| it.decode_message(&bytes).ok()))
     }
 
     /// Whether the segment's index has a message at this position.
     fn is_indexed(&self, position: &LogPosition) -> io::Result<bool> {
-        let (seq, offset) = self.files.format.locate(position.lsn);
+        let (seq, offset) = self.files.dir.format.locate(position.lsn);
         match self.active_index.has_message_at(&self.files.segments, seq, offset) {
             Some(is_indexed) => Ok(is_indexed),
             None => Ok(self.sealed_index(&position.segment)?.has_message_at(offset)),
@@ -141,7 +141,7 @@ impl Finder {
         let build = || {
             let contents = match files.segments.unindexed(segment.seq) {
                 Some(contents) => contents,
-                None => Arc::new(contents_of(&files.log_dir, segment, None, &files.format)?),
+                None => Arc::new(contents_of(&files.dir.log, segment, None, &files.dir.format)?),
             };
             Ok(SealedKeyIndex::of(&contents))
         };

@@ -3,14 +3,13 @@
 use std::collections::HashSet;
 use std::io;
 use std::num::NonZeroUsize;
-use std::path::Path;
 use std::sync::Arc;
 
 use lru::LruCache;
 use rustix::process::{Resource, getrlimit};
 
+use crate::store::data_dir::DataDir;
 use crate::store::far::SlotFile;
-use crate::store::log::lock_and_format::Format;
 use crate::sync::Mutex;
 
 const MIN_FILES: u64 = 64;
@@ -49,16 +48,11 @@ impl Default for OpenSlotFiles {
 }
 
 impl OpenSlotFiles {
-    pub(super) fn open(
-        &self,
-        far_dir: &Path,
-        number: u32,
-        format: &Format,
-    ) -> io::Result<Arc<SlotFile>> {
+    pub(super) fn open(&self, dir: &DataDir, number: u32) -> io::Result<Arc<SlotFile>> {
         if let Some(file) = self.0.lock().open.get(&number) {
             return Ok(Arc::clone(file));
         }
-        let file = Arc::new(SlotFile::open_to_read(far_dir, number, format)?);
+        let file = Arc::new(SlotFile::open_to_read(dir, number)?);
         let mut state = self.0.lock();
         let is_current = state.current.contains(&number);
         let evicted = is_current.then(|| state.open.push(number, Arc::clone(&file)));
@@ -84,21 +78,20 @@ impl OpenSlotFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::far::slot_path;
 
     #[test]
     fn keeps_only_files_of_the_latest_checkpoint_open() {
         let dir = tempfile::tempdir().unwrap();
         let files = OpenSlotFiles::default();
-        let format = Format { store_id: 7, segment_bytes: 1 << 20, first: <_>::default() };
+        let dir = DataDir::for_test(dir.path());
         files.set_current([1, 2].into());
         for number in 1..=3 {
-            std::fs::write(slot_path(dir.path(), number), b"").unwrap();
-            files.open(dir.path(), number, &format).unwrap();
-            std::fs::remove_file(slot_path(dir.path(), number)).unwrap();
+            std::fs::write(dir.slot_path(number), b"").unwrap();
+            files.open(&dir, number).unwrap();
+            std::fs::remove_file(dir.slot_path(number)).unwrap();
         }
         files.set_current([2, 3].into());
-        let is_open = [1, 2, 3].map(|number| files.open(dir.path(), number, &format).is_ok());
+        let is_open = [1, 2, 3].map(|number| files.open(&dir, number).is_ok());
         assert_eq!(is_open, [false, true, false]);
     }
 }

@@ -264,7 +264,7 @@ impl Finder {
         in_slots: &[SlotLocation],
     ) -> HashSet<Lsn> {
         let is_completed_in_log = |lsn: &Lsn| {
-            let (seq, offset) = self.files.format.locate(*lsn);
+            let (seq, offset) = self.files.dir.format.locate(*lsn);
             self.files.segments.get(seq).is_some_and(|it| it.completed.lock().contains(offset))
         };
         let mut completed: HashSet<_> =
@@ -293,7 +293,7 @@ impl Finder {
         {
             let limit = SlotLocation::in_slot(&locations, &state.slot).len() * ENTRIES_PER_READ;
             if state.messages < limit as u64 {
-                let read = completed_in_sealed(&self.files.far_dir, state, &self.files.format);
+                let read = completed_in_sealed(&self.files.dir, state);
                 completed.extend(read.unwrap_or_default());
             }
         }

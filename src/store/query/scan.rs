@@ -15,7 +15,7 @@ use self::snapshot::PendingVisitor;
 use super::{Finder, Found, LookupError};
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
-use crate::store::far::{SlotEntry, SlotFile, dropped_losses, slot_path};
+use crate::store::far::{SlotEntry, SlotFile, dropped_losses};
 use crate::store::log::record::ALIGN;
 use crate::store::loss::{Loss, LossKind};
 use crate::store::message::{Held, Home, LaneKey, Lsn, Place};
@@ -263,10 +263,10 @@ impl Finder {
             self.scan_pending(cut, scan.start(), &mut collector)?;
             let PageCollector { first, mut losses, .. } = collector;
             // After the scan, because a marker is created before its messages leave the checkpoint.
-            losses.extend(dropped_losses(&self.files.far_dir)?.into_iter().map(|(_, loss)| loss));
+            losses.extend(dropped_losses(&self.files.dir.far)?.into_iter().map(|(_, loss)| loss));
             if self.queue.exports.has_interrupted_reschedules() {
                 let cause = "the disk failed while they were rescheduled; restart the proxy";
-                losses.push(Loss::of_log(&self.files.log_dir, cause));
+                losses.push(Loss::of_log(&self.files.dir.log, cause));
             }
             let mut listed = first.into_sorted_vec();
             let next = scan.cut_page(&mut listed);
@@ -304,7 +304,7 @@ impl Finder {
 
     fn read_from_log(&self, entry: &PageEntry) -> io::Result<Result<Held, Loss>> {
         let lsn = entry.position.1;
-        let (seq, offset) = self.files.format.locate(lsn);
+        let (seq, offset) = self.files.dir.format.locate(lsn);
         let segment = self.files.segments.get(seq).ok_or(io::ErrorKind::NotFound)?;
         entry.message_or_loss(self.read(&segment, lsn, entry.len), &segment.path, offset)
     }
@@ -315,16 +315,16 @@ impl Finder {
         entry: &PageEntry,
         open: &mut Option<(u32, SlotFile)>,
     ) -> io::Result<Result<Held, Loss>> {
-        let far_dir = &self.files.far_dir;
+        let dir = &self.files.dir;
         let number = entry.home.file;
         let offset = u64::from(entry.home.scaled_offset) * ALIGN as u64;
         let file = match open.take().filter(|(known, _)| *known == number) {
             Some((_, file)) => file,
-            None => match SlotFile::open_to_read(far_dir, number, &self.files.format) {
+            None => match SlotFile::open_to_read(dir, number) {
                 Ok(file) => file,
                 Err(err) => {
                     self.latest_state(number)?;
-                    return entry.message_or_loss(Err(err), &slot_path(far_dir, number), offset);
+                    return entry.message_or_loss(Err(err), &dir.slot_path(number), offset);
                 }
             },
         };

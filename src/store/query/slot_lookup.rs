@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::key_index::SlotLocation;
 use super::{Finder, LookupError, OnCorrupt, corrupt_record};
 use crate::disk::run_parallel;
-use crate::store::far::{Checkpoint, FileState, SlotFile, slot_path};
+use crate::store::far::{Checkpoint, FileState, SlotFile};
 use crate::store::level::Slot;
 use crate::store::message::{Held, Lsn, TimerId};
 
@@ -113,10 +113,10 @@ impl Finder {
     }
 
     fn open_slot(&self, state: &FileState) -> io::Result<Arc<SlotFile>> {
-        let dir = &self.files.far_dir;
-        let file = self.key_index.open_files.open(dir, state.number, &self.files.format);
+        let dir = &self.files.dir;
+        let file = self.key_index.open_files.open(dir, state.number);
         file.map_err(|err| match err.kind() {
-            io::ErrorKind::NotFound => corrupt_record(&slot_path(dir, state.number)),
+            io::ErrorKind::NotFound => corrupt_record(&dir.slot_path(state.number)),
             _ => err,
         })
     }

@@ -48,7 +48,7 @@ fn day_files(dir: &Path) -> usize {
 }
 
 fn slot_file_with(dir: &Path, body: &[u8]) -> PathBuf {
-    let entries = fs::read_dir(crate::store::far::dir_of(dir)).unwrap();
+    let entries = fs::read_dir(dir.join("far")).unwrap();
     let has_body = |path: &PathBuf| {
         let bytes = fs::read(path).unwrap_or_default();
         path.extension().is_some_and(|it| it == "slot") && memmem::find(&bytes, body).is_some()

@@ -28,7 +28,7 @@ pub(super) fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
 }
 
 fn far_files(dir: &Path, suffix: &str) -> usize {
-    let entries = std::fs::read_dir(crate::store::far::dir_of(dir)).unwrap();
+    let entries = std::fs::read_dir(dir.join("far")).unwrap();
     entries
         .filter(|entry| entry.as_ref().unwrap().path().to_str().unwrap().ends_with(suffix))
         .count()

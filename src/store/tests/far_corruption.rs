@@ -307,7 +307,7 @@ fn reports_a_missing_slot_file_and_releases_the_rest() {
     for (delay, closed) in [(30 * HOUR, false), (20 * DAY, false), (30 * HOUR, true)] {
         let dir = tempfile::tempdir().unwrap();
         let fixture = StoreFixture::open(options(dir.path()));
-        let far_dir = crate::store::far::dir_of(dir.path());
+        let far_dir = dir.path().join("far");
         let gone = fixture.hold(hold(NOW + delay, b"gone")).unwrap();
         fixture.flush_to_slots(0);
         if closed {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 44] = [
+const STORE: [&str; 46] = [
     "error",
     "message",
     "marks",
@@ -26,10 +26,12 @@ const STORE: [&str; 44] = [
     "topic_counts",
     "counts",
     "log",
+    "data_dir",
     "options",
     "free_space",
     "near",
     "queues",
+    "context",
     "far",
     "reader",
     "withdrawn",

@@ -35,7 +35,7 @@ impl Catalog {
             let parts = block.encode(begin, &file.codec);
             let file = Rc::new(file);
             for slice in parts.iter().flat_map(|part| part.chunks(SYNC_INTERVAL_BYTES)) {
-                self.disk.write_at(&file.file, &file.path, slice, state.len)?;
+                self.dir.disk.write_at(&file.file, &file.path, slice, state.len)?;
                 state.len += slice.len() as u64;
                 unsynced.bytes += slice.len();
                 unsynced.files.push(Rc::clone(&file));
@@ -54,7 +54,7 @@ impl Catalog {
     fn sync(&self, unsynced: &mut UnsyncedFiles) -> io::Result<()> {
         let UnsyncedFiles { files, .. } = std::mem::take(unsynced);
         let files: Vec<_> = files.iter().map(|file| (&file.file, file.path.as_path())).collect();
-        self.disk.sync_all(&files)
+        self.dir.disk.sync_all(&files)
     }
 
     fn open_or_create(
@@ -77,8 +77,8 @@ impl Catalog {
         let number = delta.next_number;
         delta.next_number += 1;
         delta.created = true;
-        let path = slot_file::slot_path(&self.dir, number);
-        let file = SlotFile::create(path, number, slot, &self.format, &self.disk)?;
+        let path = self.dir.slot_path(number);
+        let file = SlotFile::create(path, number, slot, &self.dir)?;
         Ok((file, FileState::new(number, slot, slot_file::HEADER_LEN)))
     }
 }

@@ -9,7 +9,6 @@ use super::CheckpointDelta;
 use crate::clock::EpochMs;
 use crate::store::counts::PendingCounts;
 use crate::store::far::checkpoint::FileState;
-use crate::store::far::completion_file::{completed_set_path, completion_list_path};
 use crate::store::far::early_completions;
 use crate::store::far::sealed_slot::SealedSlot;
 use crate::store::level::Slot;
@@ -252,17 +251,17 @@ impl Catalog {
         let changed = self.sealed.iter().filter(|(number, it)| self.needs_write(**number, it));
         let sets: Vec<_> = changed.clone().map(|(number, _)| (*number, true)).collect();
         let encoded = changed.map(|(number, sealed)| self.encode_completed_set(*number, sealed));
-        self.disk.replace_all(&self.dir, encoded)?;
+        self.dir.disk.replace_all(&self.dir.far, encoded)?;
         self.sealed.values_mut().for_each(|sealed| sealed.dirty = false);
         self.completion_files.extend(sets.into_iter().map(|file| (file, generation)));
         let mut lists = self.unsealed.lock().completions.changed_files();
         lists.retain(|number| !self.is_sealed(*number));
         let encode = |number: &u32| {
             let keys = self.completed_before(*number, Lsn(u64::MAX));
-            let bytes = early_completions::encode(&keys, *number, generation, &self.format);
-            (completion_list_path(&self.dir, *number), bytes)
+            let bytes = early_completions::encode(&keys, *number, generation, &self.dir.format);
+            (self.dir.completion_list_path(*number), bytes)
         };
-        self.disk.replace_all(&self.dir, lists.iter().map(encode))?;
+        self.dir.disk.replace_all(&self.dir.far, lists.iter().map(encode))?;
         self.unsealed.lock().completions.mark_written(&lists);
         self.completion_files.extend(lists.into_iter().map(|it| ((it, false), generation)));
         Ok(())
@@ -278,7 +277,7 @@ impl Catalog {
         self.completion_files.remove(&(number, true));
         if self.needs_write(number, sealed) {
             let (path, bytes) = self.encode_completed_set(number, sealed);
-            self.disk.replace(&path, &bytes)?;
+            self.dir.disk.replace(&path, &bytes)?;
             self.completion_files.insert((number, true), self.next_generation());
         }
         sealed.dirty = false;
@@ -291,7 +290,7 @@ impl Catalog {
     }
 
     fn encode_completed_set(&self, number: u32, sealed: &SealedSlot) -> (PathBuf, Vec<u8>) {
-        let bytes = sealed.completed.encode(number, self.next_generation(), &self.format);
-        (completed_set_path(&self.dir, number), bytes)
+        let bytes = sealed.completed.encode(number, self.next_generation(), &self.dir.format);
+        (self.dir.completed_set_path(number), bytes)
     }
 }

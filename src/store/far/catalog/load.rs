@@ -11,14 +11,14 @@ use crate::clock::EpochMs;
 use crate::disk::access::if_exists;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::corruption::Corruption;
-use crate::store::far::cancel_files::{CancelBlocks, cancel_file_path};
+use crate::store::far::cancel_files::CancelBlocks;
 use crate::store::far::checkpoint::FileState;
 use crate::store::far::completed_set::CompletedSet;
-use crate::store::far::completion_file::{completion_file_path, release_marker_path};
+use crate::store::far::completion_file::completion_file_path;
 use crate::store::far::early_completions;
 use crate::store::far::sealed_slot::SealedSlot;
-use crate::store::far::slot_file::{SlotFile, slot_path};
-use crate::store::far::slot_index::{SlotIndex, index_path};
+use crate::store::far::slot_file::SlotFile;
+use crate::store::far::slot_index::SlotIndex;
 use crate::store::message::Place;
 
 impl Catalog {
@@ -27,7 +27,7 @@ impl Catalog {
     pub(in super::super) fn load(&mut self, recent: &[CancelRecord]) -> io::Result<u64> {
         // Retry the set-aside files. An operator may have restored, released or deleted them.
         let mut retried = std::mem::take(&mut self.checkpoint.set_aside);
-        retried.retain(|state| slot_path(&self.dir, state.number).exists());
+        retried.retain(|state| self.dir.slot_path(state.number).exists());
         self.files.extend(retried.iter().map(|state| (state.number, *state)));
         self.report_short_files()?;
         let mut damaged = 0;
@@ -47,9 +47,9 @@ impl Catalog {
                 let (places, _) = self.withdrawn_from(&state, recent)?;
                 self.add_completions(&state, places)?;
             }
-            let marker = release_marker_path(&self.dir, state.number);
+            let marker = self.dir.release_marker_path(state.number);
             if marker.exists() {
-                self.disk.unlink(&marker)?;
+                self.dir.disk.unlink(&marker)?;
             }
         }
         self.checkpoint.files = self.files.values().copied().collect();
@@ -60,9 +60,9 @@ impl Catalog {
 
     /// Reports missing and truncated files at startup, instead of when their messages are due.
     fn report_short_files(&self) -> io::Result<()> {
-        let slots = self.files.values().map(|it| (slot_path(&self.dir, it.number), it.len));
+        let slots = self.files.values().map(|it| (self.dir.slot_path(it.number), it.len));
         let cancels = self.checkpoint.cancels.files.iter();
-        let cancels = cancels.map(|it| (cancel_file_path(&self.dir, it.number), it.len));
+        let cancels = cancels.map(|it| (self.dir.cancel_file_path(it.number), it.len));
         for (path, expected) in slots.chain(cancels) {
             let len = if_exists(path.metadata())?.map_or(0, |it| it.len());
             if len < expected {
@@ -76,20 +76,20 @@ impl Catalog {
     /// Rebuilds a missing or corrupt index. Returns whether the completions are intact.
     fn load_file(&mut self, state: &FileState) -> io::Result<bool> {
         if !state.sealed {
-            let listed = early_completions::read(&self.dir, state, &self.format)?;
+            let listed = early_completions::read(&self.dir, state)?;
             let is_intact = listed.is_some();
             self.unsealed.lock().completions.load(state.number, listed.unwrap_or_default());
             return Ok(is_intact);
         }
-        let index = match SlotIndex::open(&self.dir, state.number, state.len, &self.format)? {
+        let index = match SlotIndex::open(&self.dir, state.number, state.len)? {
             Some(index) => index,
             None => {
-                let file = index_path(&self.dir, state.number);
+                let file = self.dir.slot_index_path(state.number);
                 tracing::warn!(file = %file.display(), "no valid slot index; rebuilding it");
                 self.build_index(state, &|path, it| self.report_corruption(path, it))?
             }
         };
-        let completed = CompletedSet::read(&self.dir, state, index.entries, &self.format)?;
+        let completed = CompletedSet::read(&self.dir, state, index.entries)?;
         // Without its slot file, the set cannot be checked, and must stay as it is.
         let is_intact = completed.is_some() || index.entries == 0;
         let completed = completed.unwrap_or_else(|| CompletedSet::new(index.entries));
@@ -103,7 +103,7 @@ impl Catalog {
         recent: &[CancelRecord],
     ) -> io::Result<()> {
         let path = completion_file_path(&self.dir, state);
-        let marker = release_marker_path(&self.dir, state.number);
+        let marker = self.dir.release_marker_path(state.number);
         let (places, is_complete) = self.withdrawn_from(state, recent)?;
         let consequence = if is_complete && state.sealed {
             "rebuilt them from the cancel records; messages of this slot that were delivered are \
@@ -152,7 +152,7 @@ impl Catalog {
         let start_ms = state.slot.start_ms;
         let due_ms = start_ms..EpochMs::MAX;
         let all = CancelBlocks::default();
-        let horizon = cancels.scan(&self.dir, &self.format, recent, due_ms, &all, &mut collect)?;
+        let horizon = cancels.scan(&self.dir, recent, due_ms, &all, &mut collect)?;
         let has_all = horizon.own_ms <= start_ms && !horizon.lacks_transient;
         Ok((places, has_all && state.first_lsn >= cancels.recorded_from))
     }
@@ -165,7 +165,7 @@ impl Catalog {
         }
         // Messages that were never copied, or were compacted away, would distort the counts.
         let mut in_file = Vec::new();
-        let file = if_exists(SlotFile::open_to_read(&self.dir, state.number, &self.format))?;
+        let file = if_exists(SlotFile::open_to_read(&self.dir, state.number))?;
         let mut is_readable = file.is_some();
         if let Some(file) = file {
             for header in file.blocks(state.split..state.len, state.len) {

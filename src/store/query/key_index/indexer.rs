@@ -13,13 +13,11 @@ use super::entries::{AppliedState, IndexBatch, stored_generation};
 use super::live_ranges::LiveRanges;
 use super::{KeyIndex, directory};
 use crate::clock::{Clock, SystemClock};
-use crate::disk::Disk;
 use crate::disk::access::if_exists;
 use crate::disk::failure::{Failure, is_temporary, with_context};
-use crate::metrics::Metrics;
+use crate::store::context::StoreContext;
 use crate::store::far::{Checkpoint, FileState, SlotFile};
 use crate::store::level::Slot;
-use crate::store::log::lock_and_format::Format;
 
 use crate::store::thread::spawn;
 use crate::util::background::lower_thread_priority;
@@ -56,11 +54,8 @@ enum Source {
 pub(crate) struct KeyIndexer {
     /// The database directory.
     pub(crate) dir: PathBuf,
-    pub(crate) far_dir: PathBuf,
-    pub(crate) format: Format,
+    pub(crate) ctx: Arc<StoreContext>,
     pub(crate) key_index: Arc<KeyIndex>,
-    pub(crate) disk: Disk,
-    pub(crate) metrics: Metrics,
 }
 
 impl KeyIndexer {
@@ -76,7 +71,7 @@ impl KeyIndexer {
             let started = clock.monotonic();
             let fits_memory = first.messages() <= MAX_MESSAGES_IN_MEMORY;
             let outcome = self.open_and_index(first, source, &mut log_recovery);
-            self.metrics.store_keys_ready.set(0);
+            self.ctx.metrics.store_keys_ready.set(0);
             let Err(err) = outcome else {
                 // The indexer was stopped, or an in-memory index can move back to the disk.
                 source = Source::Disk;
@@ -100,7 +95,7 @@ impl KeyIndexer {
                 continue;
             }
             self.key_index.mark_unavailable(true);
-            let failures = self.metrics.store_keys_failed.inc() + 1;
+            let failures = self.ctx.metrics.store_keys_failed.inc() + 1;
             let now = clock.monotonic();
             if now >= started + BACKOFF_RESET {
                 backoff.reset();
@@ -163,7 +158,7 @@ impl KeyIndexer {
     ) -> io::Result<(KeyDatabase, AppliedState)> {
         let open = || {
             record_start(&self.dir)?;
-            KeyDatabase::open(&self.dir, live, &self.disk)
+            KeyDatabase::open(&self.dir, live, &self.ctx.dir.disk)
         };
         let is_rebuild = source == Source::Rebuild;
         let found = if is_rebuild || is_invalid(&self.dir) {
@@ -196,21 +191,21 @@ impl KeyIndexer {
     }
 
     fn empty_applied_state(&self) -> AppliedState {
-        AppliedState { store_id: self.format.store_id, ..AppliedState::default() }
+        AppliedState { store_id: self.ctx.dir.format.store_id, ..AppliedState::default() }
     }
 
     /// Whether the disk has room for an index of this many messages.
     fn has_room(&self, messages: u64) -> bool {
         let needed = messages.saturating_mul(DISK_BYTES_PER_MESSAGE);
-        check_room(&self.disk, &self.dir).is_ok()
-            && self.disk.free(&self.dir).ok().is_none_or(|free| free / 2 >= needed)
+        check_room(&self.ctx.dir.disk, &self.dir).is_ok()
+            && self.ctx.dir.disk.free(&self.dir).ok().is_none_or(|free| free / 2 >= needed)
     }
 
     fn matches_checkpoint(&self, applied: &AppliedState, checkpoint: &Checkpoint) -> bool {
         let lens: HashMap<_, _> = checkpoint.files.iter().map(|it| (it.number, it.len)).collect();
         let is_not_shorter =
             |(number, len, _): &(u32, u64, u64)| lens.get(number).is_none_or(|l| l >= len);
-        applied.store_id == self.format.store_id
+        applied.store_id == self.ctx.dir.format.store_id
             && applied.generation <= checkpoint.generation
             && applied.position <= checkpoint.position
             && applied.files.iter().all(is_not_shorter)
@@ -280,7 +275,7 @@ impl IndexerRun<'_> {
             match self.index_checkpoint(&checkpoint)? {
                 IndexOutcome::Complete => {
                     keys.mark_ready(checkpoint.generation, &self.table);
-                    self.indexer.metrics.store_keys_ready.set(1);
+                    self.indexer.ctx.metrics.store_keys_ready.set(1);
                     if std::mem::take(&mut is_new) | std::mem::take(log_recovery) {
                         let messages = checkpoint.messages();
                         tracing::info!(
@@ -319,15 +314,14 @@ impl IndexerRun<'_> {
         let mut outcome = IndexOutcome::Complete;
         for state in &checkpoint.files {
             let from = indexed.get(&state.number).copied().unwrap_or_default();
-            match SlotFile::open_to_read(&self.indexer.far_dir, state.number, &self.indexer.format)
-            {
+            match SlotFile::open_to_read(&self.indexer.ctx.dir, state.number) {
                 _ if from >= state.len => {}
                 Ok(file) if !self.index_file(&file, state, from, &mut batch)? => {
                     return Ok(IndexOutcome::Stopped);
                 }
                 Ok(_) => {}
                 Err(err) if err.kind() != io::ErrorKind::NotFound => {
-                    let (number, dir) = (state.number, self.indexer.far_dir.display());
+                    let (number, dir) = (state.number, self.indexer.ctx.dir.far.display());
                     let what = format!("cannot open slot file {number} in {dir}");
                     return Err(with_context(what, &err));
                 }
@@ -349,8 +343,8 @@ impl IndexerRun<'_> {
 
     /// Stops at a newer checkpoint, because lookups of messages wait until that is indexed.
     fn index_cancels(&self, checkpoint: &Checkpoint) -> io::Result<()> {
-        let KeyIndexer { far_dir, format, key_index, .. } = self.indexer;
-        while self.table.index_cancels(&checkpoint.cancels.files, far_dir, format)?
+        let KeyIndexer { ctx, key_index, .. } = self.indexer;
+        while self.table.index_cancels(&checkpoint.cancels.files, &ctx.dir)?
             && !key_index.wait_for_change(checkpoint.generation, Duration::ZERO)
         {}
         Ok(())

@@ -115,7 +115,7 @@ impl Finder {
         from: Place,
         visitor: &mut dyn PendingVisitor,
     ) -> io::Result<HashSet<Lsn>> {
-        let format = &self.files.format;
+        let format = &self.files.dir.format;
         let mut completions =
             CompletionTracker::new(*format, log.first().map_or(cut.seq, |oldest| oldest.seq));
         let mut recent = HashSet::new();
@@ -151,12 +151,13 @@ impl Finder {
         segment: &Segment,
         cut: &LogSnapshot,
     ) -> io::Result<(SegmentContents, Option<Loss>)> {
-        let RecordFiles { log_dir, format, segments, .. } = &self.files;
+        let RecordFiles { dir, segments, .. } = &self.files;
+        let format = &dir.format;
         let is_active = segment.seq == cut.seq;
         if is_active && let Some(contents) = segments.copy_open(cut) {
             return Ok((contents, None));
         }
-        let (mut contents, loss) = match SegmentContents::read(log_dir, segment.seq, format) {
+        let (mut contents, loss) = match SegmentContents::read(&dir.log, segment.seq, format) {
             Some(contents) => (contents, None),
             None => {
                 let (bytes, failure) = read_skipping_errors(segment, format.segment_bytes)?;
@@ -181,9 +182,9 @@ impl Finder {
         from: Place,
         visitor: &mut dyn PendingVisitor,
     ) -> io::Result<()> {
-        let RecordFiles { far_dir: dir, format, .. } = &self.files;
-        let before = format.lsn(cut.seq, cut.end);
-        let reader = PendingReader { dir, format, completions: completed, before, from };
+        let dir = &self.files.dir;
+        let before = dir.format.lsn(cut.seq, cut.end);
+        let reader = PendingReader { dir, completions: completed, before, from };
         let mut files: Vec<_> = checkpoint.files.iter().collect();
         files.sort_unstable_by_key(|state| state.slot.start_ms);
         for state in files {

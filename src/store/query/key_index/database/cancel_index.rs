@@ -11,7 +11,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
@@ -21,9 +20,9 @@ use rocksdb::{ColumnFamilyDescriptor, Options, ReadOptions};
 use super::KeyDatabase;
 use crate::disk::failure::database_error;
 use crate::store::cancel_record::{CancelRecord, CancelSearch};
+use crate::store::data_dir::DataDir;
 use crate::store::encoding::{PutFields, u32_at, u64_at};
 use crate::store::far::{CancelBlocks, CancelFile};
-use crate::store::log::lock_and_format::Format;
 
 const FAMILY: &str = "cancels";
 /// Records are indexed once this many bytes are waiting. Below that, scanning them is cheaper.
@@ -100,8 +99,7 @@ impl KeyDatabase {
     pub(in super::super) fn index_cancels(
         &self,
         files: &[CancelFile],
-        far_dir: &Path,
-        format: &Format,
+        dir: &DataDir,
     ) -> io::Result<bool> {
         let files: Vec<_> = files.iter().filter(|file| !file.is_transient).collect();
         let numbers = files.iter().map(|file| file.number).collect::<BTreeSet<_>>();
@@ -125,8 +123,7 @@ impl KeyDatabase {
                     );
                 };
                 // The search that needs an unreadable file reports the error.
-                end =
-                    file.read(far_dir, format, start..start + remaining, &mut add).unwrap_or(start);
+                end = file.read(dir, start..start + remaining, &mut add).unwrap_or(start);
                 remaining = remaining.saturating_sub(end - start);
             }
             progress.put_u32s([file.number]);

@@ -1,0 +1,30 @@
+//! The queues, tables and settings that the store's threads share.
+
+use std::sync::Arc;
+
+use super::counts::PendingCounts;
+use super::data_dir::DataDir;
+use super::log::segments::Segments;
+use super::near::lane_ids::LaneIds;
+use super::near::relocated::Relocations;
+use super::options::Options;
+use super::queues::to_far::FarInbox;
+use super::queues::to_wheel::WheelHandle;
+use super::queues::to_writer::CommitQueue;
+use crate::clock::Clock;
+use crate::metrics::Metrics;
+
+/// A [`super::Store`] must not keep it, or the requests in `inbox` would outlive the threads.
+pub(crate) struct StoreContext {
+    pub(super) options: Options,
+    pub(super) dir: Arc<DataDir>,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) metrics: Metrics,
+    pub(super) queue: Arc<CommitQueue>,
+    pub(super) inbox: Arc<FarInbox>,
+    pub(super) timer: Arc<WheelHandle>,
+    pub(super) lanes: Arc<LaneIds>,
+    pub(super) counts: Arc<PendingCounts>,
+    pub(super) segments: Arc<Segments>,
+    pub(super) relocations: Arc<Relocations>,
+}

@@ -1,0 +1,59 @@
+//! The store's directories, the names of the files in `far/`, and what is needed to access them.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::log::lock_and_format::{self, Format};
+use crate::disk::Disk;
+
+pub(crate) struct DataDir {
+    /// The directory of the timerlog.
+    pub(super) log: PathBuf,
+    /// The directory of the slot files, cancel files and checkpoints.
+    pub(super) far: PathBuf,
+    pub(super) format: Format,
+    pub(super) disk: Disk,
+}
+
+impl DataDir {
+    pub(super) fn new(root: &Path, format: Format, disk: Disk) -> Self {
+        Self { log: lock_and_format::dir_of(root), far: root.join("far"), format, disk }
+    }
+
+    pub(super) fn free_bytes(&self) -> io::Result<u64> {
+        self.disk.free(&self.far)
+    }
+
+    pub(super) fn slot_path(&self, number: u32) -> PathBuf {
+        self.far.join(format!("{number:010}.slot"))
+    }
+
+    pub(super) fn slot_index_path(&self, number: u32) -> PathBuf {
+        self.far.join(format!("{number:010}.idx"))
+    }
+
+    pub(super) fn completed_set_path(&self, number: u32) -> PathBuf {
+        self.far.join(format!("{number:010}.done"))
+    }
+
+    pub(super) fn completion_list_path(&self, number: u32) -> PathBuf {
+        self.far.join(format!("{number:010}.ends"))
+    }
+
+    pub(super) fn cancel_file_path(&self, number: u32) -> PathBuf {
+        self.far.join(format!("{number:010}.cancels"))
+    }
+
+    /// An operator creates this file to deliver the messages of a slot file that is set aside.
+    pub(super) fn release_marker_path(&self, number: u32) -> PathBuf {
+        self.far.join(format!("{number:010}.release"))
+    }
+}
+
+#[cfg(test)]
+impl DataDir {
+    /// Keeps the files of `far/` directly in `dir`.
+    pub(super) fn for_test(dir: &Path) -> Self {
+        Self { far: dir.to_owned(), ..Self::new(dir, Format::for_test(5, 8192), Disk::default()) }
+    }
+}
