@@ -77,10 +77,10 @@ impl fmt::Display for Level {
 
 impl Level {
     /// Decodes the on-disk value.
-    pub(super) fn from_number(number: u64) -> Option<Self> {
+    pub(super) fn from_number(number: u32) -> Option<Self> {
         [Self::Near, Self::TenMinutes, Self::Hour, Self::Day]
             .into_iter()
-            .find(|level| *level as u64 == number)
+            .find(|level| *level as u32 == number)
     }
 
     fn width_ms(self) -> i64 {

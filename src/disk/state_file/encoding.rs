@@ -6,6 +6,7 @@
 
 use std::io;
 
+use memchr::memmem::find;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -71,8 +72,4 @@ fn checksum(text: &[u8]) -> String {
     let field = &text[find(text, CHECKSUM_KEY).unwrap_or_default()..];
     let covered = &field[find(field, b",").unwrap_or(field.len())..];
     format!("{:08x}", crc32fast::hash(covered.trim_ascii_end()))
-}
-
-fn find(text: &[u8], part: &[u8]) -> Option<usize> {
-    text.windows(part.len()).position(|window| window == part)
 }

@@ -272,10 +272,7 @@ pub(in super::super) fn unreferenced_files(
 /// In version 1, a file may have any message before the checkpoint's `position`.
 fn decode_file_state(bytes: &[u8], position: Lsn) -> Option<FileState> {
     Some(FileState {
-        slot: Slot {
-            level: Level::from_number(u32_at(bytes, 36)?.into())?,
-            start_ms: i64_at(bytes, 0)?,
-        },
+        slot: Slot { level: Level::from_number(u32_at(bytes, 36)?)?, start_ms: i64_at(bytes, 0)? },
         len: u64_at(bytes, 8)?,
         messages: u64_at(bytes, 16)?,
         split: u64_at(bytes, 24)?,
@@ -289,10 +286,7 @@ fn decode_file_state(bytes: &[u8], position: Lsn) -> Option<FileState> {
 
 fn decode_cancel_file(bytes: &[u8]) -> Option<CancelFile> {
     Some(CancelFile {
-        slot: Slot {
-            level: Level::from_number(u32_at(bytes, 20)?.into())?,
-            start_ms: i64_at(bytes, 0)?,
-        },
+        slot: Slot { level: Level::from_number(u32_at(bytes, 20)?)?, start_ms: i64_at(bytes, 0)? },
         len: u64_at(bytes, 8)?,
         number: u32_at(bytes, 16)?,
         has_imports: u32_at(bytes, 24)? != 0,

@@ -156,6 +156,11 @@ impl RecordCodec {
         Ok(Record { kind, lsn, bytes })
     }
 
+    /// Returns `None` unless `bytes` start with the intact record of the message at `lsn`.
+    pub(crate) fn decode(&self, bytes: &Bytes, lsn: Lsn) -> Option<Held> {
+        self.check(bytes, lsn).ok().filter(Record::is_message)?.try_decode_message(bytes)
+    }
+
     /// Appends a BATCH record whose sizes are filled in by [`RecordCodec::finish_batch`].
     pub(crate) fn begin_batch(&self, out: &mut Vec<u8>) {
         out.resize(out.len() + BATCH_LEN, 0);
@@ -359,7 +364,7 @@ impl<'a> Record<'a> {
     /// Decodes the level of a message record.
     pub(crate) fn level(&self) -> Result<Level, InvalidRecord> {
         let flags = u16_at(self.bytes, HEADER_LEN + 38).ok_or(InvalidRecord::Payload)?;
-        Level::from_number(u64::from(flags >> LEVEL_SHIFT & 3)).ok_or(InvalidRecord::Payload)
+        Level::from_number(u32::from(flags >> LEVEL_SHIFT & 3)).ok_or(InvalidRecord::Payload)
     }
 
     /// Decodes the message. Its header and body are slices of `buffer`, which contains the record.

@@ -176,18 +176,10 @@ fn add_record(
             let next = LaneId(u32_of(found.lane_ids.len()));
             let lane = *found.lane_ids.entry(held.hold.lane.clone()).or_insert(next);
             let replaced = record.replaced()?;
-            found
-                .contents
-                .completions
-                .extend(replaced.map(|ReplacedRecord { key: (due, lsn), .. }| (lsn, due)));
-            found.contents.add_hold(
-                &held.hold,
-                replaced,
-                record.level()?,
-                lane,
-                u32_of(offset),
-                u32_of(record.len()),
-            );
+            let contents = &mut found.contents;
+            contents.completions.extend(replaced.map(|ReplacedRecord { key, .. }| (key.1, key.0)));
+            let len = u32_of(record.len());
+            contents.add_hold(&held.hold, replaced, record.level()?, lane, u32_of(offset), len);
         }
         RecordKind::Complete => {
             found.contents.completions.extend(record.completions()?);

@@ -24,7 +24,7 @@ use super::lock_and_format::Format;
 pub(crate) use super::lock_and_format::SegmentSeq;
 use crate::clock::EpochMs;
 use crate::disk::{Disk, access, temporary};
-use crate::store::encoding::{FileKind, PutFields, u32_at, u64_at};
+use crate::store::encoding::{FileKind, PutFields, u64_at, verify_crc};
 use crate::store::message::{Lsn, TimerId};
 use crate::sync::Mutex;
 
@@ -137,14 +137,9 @@ impl Segment {
             disk.sync_dir(log_dir)?;
             Ok(file)
         });
-        match created {
-            Ok(file) => Ok(Self::new(seq, path, file)),
-            Err(err) => {
-                // Remove the partial file and report the original error.
-                drop(disk.unlink(&path));
-                Err(err)
-            }
-        }
+        // Remove the partial file and report the original error.
+        let file = created.inspect_err(|_| drop(disk.unlink(&path)))?;
+        Ok(Self::new(seq, path, file))
     }
 
     /// Reuses a reclaimed segment as segment `seq`. Its index must already be removed.
@@ -187,7 +182,7 @@ impl Segment {
         let mut bytes = [0; HEADER_LEN as usize];
         self.read_at(&mut bytes, 0)?;
         let expected = encode_header(self.seq, format, 0);
-        let intact = Some(crc32fast::hash(&bytes[..60])) == u32_at(&bytes, 60);
+        let intact = verify_crc(&bytes).is_some();
         Ok(match intact {
             false => Err("header checksum mismatch"),
             true if bytes[..16] != expected[..16] => Err("unsupported segment format"),

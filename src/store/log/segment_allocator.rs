@@ -191,12 +191,9 @@ impl AllocatorThread {
         // The first step has the header.
         let steps = 1..self.format.segment_bytes / ZERO_FILL_STEP_BYTES;
         for step in steps.take_while(|_| self.may_zero_fill.load(Ordering::Relaxed)) {
+            let offset = step * ZERO_FILL_STEP_BYTES;
             // The segment is valid without it.
-            if self
-                .disk
-                .zero(file, path, step * ZERO_FILL_STEP_BYTES, ZERO_FILL_STEP_BYTES)
-                .is_err()
-            {
+            if self.disk.zero(file, path, offset, ZERO_FILL_STEP_BYTES).is_err() {
                 break;
             }
             self.disk.sync(file, path)?;

@@ -279,7 +279,7 @@ impl SegmentContents {
                 lane: u32_at(hold, 16)?,
                 first_key: u32_at(hold, 20)?,
                 keys: u32_at(hold, 24)?,
-                level: Level::from_number(u32_at(hold, 28)?.into())?,
+                level: Level::from_number(u32_at(hold, 28)?)?,
             });
         }
         for _ in 0..count(48)? {

@@ -264,12 +264,8 @@ impl Timerlog {
             return Ok(());
         }
         let start = self.format.lsn(self.open.seq, self.end);
-        self.codec.finish_batch(
-            &mut self.batch.bytes,
-            start,
-            self.positions.synced,
-            self.batch.records,
-        );
+        let WriteBatch { bytes, records, .. } = &mut self.batch;
+        self.codec.finish_batch(bytes, start, self.positions.synced, *records);
         let len = self.batch.bytes.len() as u64;
         let free = self.format.segment_bytes - self.end - len;
         let end = usize::try_from(free).unwrap_or(usize::MAX).min(END_MARKER_LEN);

@@ -422,11 +422,9 @@ impl History {
                     Err(err) => (EpochMs::MAX, Some(err.to_string())),
                 };
             let file = history_path(&self.files.dir, number);
-            gaps.extend((until_ms >= oldest_ms).then_some(HistoryGap {
-                file,
-                until_ms,
-                read_error,
-            }));
+            if until_ms >= oldest_ms {
+                gaps.push(HistoryGap { file, until_ms, read_error });
+            }
         }
         if let Some(replaced) = self.replaced.as_ref().filter(|_| !query.skips_replaced) {
             // Its gaps are ignored, because any of its records may have been evicted anyway.

@@ -121,9 +121,7 @@ impl Finder {
     pub(super) fn read(&self, segment: &Segment, lsn: Lsn, len: u32) -> io::Result<Option<Held>> {
         let mut bytes = vec![0; len as usize];
         segment.read_at(&mut bytes, self.files.dir.format.locate(lsn).1)?;
-        let bytes = Bytes::from(bytes);
-        let record = RecordCodec::new(self.files.dir.format.store_id).check(&bytes, lsn).ok();
-        Ok(record.filter(|it| it.is_message()).and_then(|it| it.decode_message(&bytes).ok()))
+        Ok(RecordCodec::new(self.files.dir.format.store_id).decode(&bytes.into(), lsn))
     }
 
     /// Whether the segment's index has a message at this position.

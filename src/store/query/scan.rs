@@ -329,9 +329,8 @@ impl Finder {
             },
         };
         let (_, file) = open.insert((number, file));
-        let read = file.read(offset, entry.len.into()).map(|record| {
-            file.codec.check(&record, entry.position.1).ok()?.decode_message(&record).ok()
-        });
+        let read = file.read(offset, entry.len.into());
+        let read = read.map(|record| file.codec.decode(&record, entry.position.1));
         if !matches!(read, Ok(Some(_))) {
             self.latest_state(number)?;
         }

@@ -6,8 +6,6 @@ use std::io::ErrorKind::{InvalidData, UnexpectedEof};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use bytes::Bytes;
-
 use super::key_index::SlotLocation;
 use super::{Finder, LookupError, OnCorrupt, corrupt_record};
 use crate::disk::run_parallel;
@@ -133,7 +131,7 @@ impl Finder {
         let mut offsets: Vec<_> = offsets.filter(|(offset, _)| *offset < state.len).collect();
         offsets.sort_unstable();
         file.records_at(&offsets, state.len, &mut |lsn, record| {
-            if let Some(held) = decode(file, &record, lsn) {
+            if let Some(held) = file.codec.decode(&record, lsn) {
                 visit(held, lsn);
             }
         });
@@ -156,8 +154,8 @@ impl Finder {
             offset = block.end;
             failure = failure.or(block.header_error);
             for (lsn, record) in block.records {
-                let held =
-                    record.and_then(|record| decode(file, &record, lsn).ok_or(InvalidData.into()));
+                let held = record
+                    .and_then(|record| file.codec.decode(&record, lsn).ok_or(InvalidData.into()));
                 match held {
                     Ok(held) => {
                         remaining.remove(&lsn);
@@ -175,10 +173,6 @@ impl Finder {
             None => Ok(()),
         }
     }
-}
-
-fn decode(file: &SlotFile, record: &Bytes, lsn: Lsn) -> Option<Held> {
-    file.codec.check(record, lsn).ok()?.decode_message(record).ok()
 }
 
 /// The files that may have any of `locations`, which must be sorted by time.

@@ -79,12 +79,9 @@ pub(super) fn hash_id(id: TimerId) -> u64 {
     xxh3_64(&id.0.to_le_bytes())
 }
 
-fn block_index(hash: u64, blocks: u64) -> u64 {
-    ((hash >> 32) * blocks) >> 32
-}
-
 fn block_range(hash: u64, blocks: u64) -> Range<usize> {
-    let start = HEADER_LEN + block_index(hash, blocks) as usize * BLOCK_BYTES;
+    let index = ((hash >> 32) * blocks) >> 32;
+    let start = HEADER_LEN + index as usize * BLOCK_BYTES;
     start..start + BLOCK_BYTES
 }
 
@@ -210,7 +207,7 @@ pub(super) fn may_contain(path: &Path, hashes: &[u64], store_id: u64) -> bool {
         let blocks = u64_at(&header, 24).filter(|_| KIND.has_header(&header, store_id))?;
         for hash in hashes {
             let mut block = [0; BLOCK_BYTES];
-            let at = HEADER_LEN as u64 + block_index(*hash, blocks) * BLOCK_BYTES as u64;
+            let at = block_range(*hash, blocks).start as u64;
             file.read_exact_at(&mut block, at).ok()?;
             if block_contains(&block, *hash) {
                 return Some(true);

@@ -255,10 +255,8 @@ impl HistoryWriter {
 
     fn read_start_ms(&self, number: u64) -> Option<EpochMs> {
         let mut header = [0; HEADER_LEN];
-        File::open(history_path(&self.history.files.dir, number))
-            .ok()?
-            .read_exact(&mut header)
-            .ok()?;
+        let mut file = File::open(history_path(&self.history.files.dir, number)).ok()?;
+        file.read_exact(&mut header).ok()?;
         i64_at(&header, 24)
     }
 
