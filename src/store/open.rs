@@ -298,25 +298,17 @@ impl Engine {
         let mut far = self.open_far(initial.far, boundaries)?;
         self.record_recovered_near_time(&initial.dues, &mut far);
         let mut writer = Writer {
-            far: Arc::clone(&self.ctx.inbox),
+            ctx: Arc::clone(&self.ctx),
             boundaries,
             uncopied: Vec::new(),
             far_completions: Vec::new(),
-            queue: Arc::clone(&self.ctx.queue),
             log,
-            timer: Arc::clone(&self.ctx.timer),
-            lanes: Arc::clone(&self.ctx.lanes),
-            counts: Arc::clone(&self.ctx.counts),
-            metrics: self.ctx.metrics.clone(),
-            clock: Arc::clone(&self.ctx.clock),
-            flush: self.ctx.options.flush,
             dirty_since: None,
             completions: Vec::new(),
             on_durable: Vec::new(),
             last_batch: 0,
             last_sync: Duration::ZERO,
             rejected: 0,
-            relocations: Arc::clone(&self.ctx.relocations),
             space: Arc::clone(&self.space),
             replicator: self.replicator.clone(),
         };

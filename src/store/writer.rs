@@ -9,27 +9,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::completions::UnwrittenCompletion;
-use super::counts::PendingCounts;
+use super::context::StoreContext;
 use super::error::HoldError;
 use super::free_space::FreeSpace;
 use super::hold_outcome::Outcome;
 use super::level::{Boundaries, Level, UncopiedMessage};
 use super::log::timerlog::{Timerlog, record_len};
 use super::message::{Due, Hold, Home, Lsn, TimerId};
-use super::near::lane_ids::LaneIds;
-use super::near::relocated::Relocations;
 use super::queues::holds::QueuedHold;
 use super::queues::linger::Linger;
-use super::queues::to_far::FarInbox;
-use super::queues::to_wheel::WheelHandle;
-use super::queues::to_writer::{
-    CommitQueue, DurableCallback, SnapshotPurpose, WriterCommand, WriterWork,
-};
+use super::queues::to_writer::{DurableCallback, SnapshotPurpose, WriterCommand, WriterWork};
 use super::replication::{Replicator, StoredRecord};
-use crate::clock::{Clock, EpochMs};
+use crate::clock::EpochMs;
 use crate::config::Flush;
 use crate::disk::failure::{Failure, is_temporary};
-use crate::metrics::Metrics;
 
 /// An idle log is synced this long after its last write.
 const IDLE_SYNC_DELAY: Duration = Duration::from_secs(1);
@@ -44,15 +37,8 @@ const MAX_LINGER: Duration = Duration::from_millis(1);
 
 /// State of the writer thread.
 pub(super) struct Writer {
-    pub(super) queue: Arc<CommitQueue>,
+    pub(super) ctx: Arc<StoreContext>,
     pub(super) log: Timerlog,
-    pub(super) timer: Arc<WheelHandle>,
-    pub(super) lanes: Arc<LaneIds>,
-    pub(super) counts: Arc<PendingCounts>,
-    pub(super) metrics: Metrics,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) flush: Flush,
-    pub(super) far: Arc<FarInbox>,
     pub(super) boundaries: Boundaries,
     /// Far messages and completions to pass to the far thread after the next sync.
     pub(super) uncopied: Vec<UncopiedMessage>,
@@ -68,7 +54,6 @@ pub(super) struct Writer {
     /// How long the last sync took.
     pub(super) last_sync: Duration,
     pub(super) space: Arc<FreeSpace>,
-    pub(super) relocations: Arc<Relocations>,
     /// Number of holds rejected since disk space ran low.
     pub(super) rejected: u64,
     pub(super) replicator: Option<Arc<dyn Replicator>>,
@@ -89,8 +74,8 @@ impl Writer {
         if let Err(err) = self.sync() {
             self.poison(&err);
         }
-        self.metrics.store_segments.set(self.log.segments() as i64);
-        self.space.check(self.clock.monotonic());
+        self.ctx.metrics.store_segments.set(self.log.segments() as i64);
+        self.space.check(self.ctx.clock.monotonic());
     }
 
     /// Runs until the queue closes; the log is synced when it returns.
@@ -98,9 +83,9 @@ impl Writer {
         loop {
             let retry_in = (!self.completions.is_empty()).then_some(RETRY_INTERVAL);
             let idle_limit = self.sync_in().into_iter().chain(retry_in).min();
-            let work = self.queue.take(idle_limit, self.linger());
+            let work = self.ctx.queue.take(idle_limit, self.linger());
             let closing = work.closed;
-            if self.queue.poisoned().is_some() {
+            if self.ctx.queue.poisoned().is_some() {
                 self.deliver_only(work);
             } else if let Err(err) = self.round(work, closing) {
                 self.poison(&err);
@@ -113,11 +98,11 @@ impl Writer {
 
     /// Time left until unsynced writes must be synced.
     fn sync_in(&self) -> Option<Duration> {
-        let limit = match self.flush {
+        let limit = match self.ctx.options.flush {
             Flush::Sync => IDLE_SYNC_DELAY,
             Flush::Async => ASYNC_SYNC_DELAY,
         };
-        let waited = self.clock.monotonic().saturating_sub(self.dirty_since?);
+        let waited = self.ctx.clock.monotonic().saturating_sub(self.dirty_since?);
         Some(limit.saturating_sub(waited))
     }
 
@@ -127,8 +112,8 @@ impl Writer {
     }
 
     fn round(&mut self, work: WriterWork, closing: bool) -> io::Result<()> {
-        self.space.check(self.clock.monotonic());
-        self.counts.set_disk_full(self.rejected > 0 || self.space.rejection().is_some());
+        self.space.check(self.ctx.clock.monotonic());
+        self.ctx.counts.set_disk_full(self.rejected > 0 || self.space.rejection().is_some());
         let idle = work.holds == 0 && work.completions.is_empty() && work.cancels.is_empty();
         self.queue_completions(work.completions, work.cancels);
         if let requests @ 1.. = work.holds + work.on_durable.len() {
@@ -149,7 +134,7 @@ impl Writer {
         if self.completions.is_empty() {
             self.on_durable.drain(..).for_each(|callback| callback(Ok(())));
         }
-        self.metrics.store_segments.set(self.log.segments() as i64);
+        self.ctx.metrics.store_segments.set(self.log.segments() as i64);
         Ok(())
     }
 
@@ -168,14 +153,14 @@ impl Writer {
                 if self.log.is_dirty() {
                     self.sync()?;
                 }
-                let mut range = self.log.select_old(self.clock.wall_ms(), backlogged);
+                let mut range = self.log.select_old(self.ctx.clock.wall_ms(), backlogged);
                 if backlogged
                     && range.is_none()
-                    && self.log.pending_in_open() >= self.counts.limit / 8
+                    && self.log.pending_in_open() >= self.ctx.counts.limit / 8
                 {
                     // Memory can fill up before the open segment does, so seal it early.
                     if self.rotate(Timerlog::rotate)?.is_none() {
-                        range = self.log.select_old(self.clock.wall_ms(), backlogged);
+                        range = self.log.select_old(self.ctx.clock.wall_ms(), backlogged);
                     }
                 }
                 // The far thread is blocked on this reply.
@@ -187,7 +172,7 @@ impl Writer {
                 if withdrawal.place.1 >= self.log.synced() {
                     self.sync()?;
                 }
-                self.far.withdraw(withdrawal);
+                self.ctx.inbox.withdraw(withdrawal);
             }
             WriterCommand::Compacted(upto, unreadable) => {
                 self.log.record_compacted(upto, &unreadable)
@@ -196,7 +181,7 @@ impl Writer {
                 self.add_completions()?;
                 self.commit(Vec::new())?;
                 if purpose == SnapshotPurpose::TopicCounts {
-                    self.counts.by_topic.reset();
+                    self.ctx.counts.by_topic.reset();
                 }
                 // The caller may have timed out.
                 let _sent = reply.send(self.log.snapshot());
@@ -214,7 +199,7 @@ impl Writer {
                 self.reject(waiting, &full);
                 return Ok(());
             }
-            let Some(holds) = self.queue.take_holds(waiting, self.log.free_bytes()) else {
+            let Some(holds) = self.ctx.queue.take_holds(waiting, self.log.free_bytes()) else {
                 return Ok(());
             };
             // The count is approximate: holds may have timed out, and groups are taken whole.
@@ -245,7 +230,7 @@ impl Writer {
         if self.rejected == 0 {
             tracing::error!(%reason, "rejecting new delayed messages");
         }
-        self.rejected += self.queue.reject(waiting, reason);
+        self.rejected += self.ctx.queue.reject(waiting, reason);
     }
 
     /// Adds `holds` to the batch, writes it, syncs it if the flush mode requires that, acknowledges
@@ -257,11 +242,11 @@ impl Writer {
         }
         if let Err(err) = self.write_batch() {
             let why = HoldError::Poisoned(err.to_string());
-            self.queue.finish_holds(|_| Outcome::Refused(why.clone()));
-            self.counts.release(encoded.len() as u64);
+            self.ctx.queue.finish_holds(|_| Outcome::Refused(why.clone()));
+            self.ctx.counts.release(encoded.len() as u64);
             return Err(err);
         }
-        self.dirty_since.get_or_insert_with(|| self.clock.monotonic());
+        self.dirty_since.get_or_insert_with(|| self.ctx.clock.monotonic());
         if encoded.is_empty() {
             return Ok(());
         }
@@ -271,23 +256,23 @@ impl Writer {
             id: TimerId(lsn.0),
             hold,
         }));
-        let synced = match self.flush {
+        let synced = match self.ctx.options.flush {
             Flush::Sync => self.sync_log(),
             Flush::Async => Ok(()),
         };
-        self.metrics.store_commit_records.observe(encoded.len() as f64);
+        self.ctx.metrics.store_commit_records.observe(encoded.len() as f64);
         // An acknowledged producer may immediately send a message that must not overtake these.
-        self.timer.announce(encoded.iter().map(|encoded| encoded.hold.due_ms).min());
+        self.ctx.timer.announce(encoded.iter().map(|encoded| encoded.hold.due_ms).min());
         // It may also look them up, so index them before acknowledging.
         let near = self.register_holds(&encoded);
         if let Err(err) = &synced {
             let why = HoldError::Poisoned(err.to_string());
-            self.queue.finish_holds(|id| Outcome::Unconfirmed { id, why: why.clone() });
+            self.ctx.queue.finish_holds(|id| Outcome::Unconfirmed { id, why: why.clone() });
         } else {
-            self.metrics.store_accepted.inc_by(self.queue.finish_holds(Outcome::Held));
+            self.ctx.metrics.store_accepted.inc_by(self.ctx.queue.finish_holds(Outcome::Held));
         }
-        self.timer.insert(near);
-        self.timer.announce(None);
+        self.ctx.timer.insert(near);
+        self.ctx.timer.announce(None);
         self.notify_far();
         synced
     }
@@ -298,7 +283,7 @@ impl Writer {
         let mut is_first = true;
         loop {
             match self.log.write() {
-                Err(err) if is_temporary(&err) && !self.queue.is_closing() => {
+                Err(err) if is_temporary(&err) && !self.ctx.queue.is_closing() => {
                     if std::mem::take(&mut is_first) {
                         tracing::error!(%err, "cannot write the timerlog for now; retrying");
                     }
@@ -327,14 +312,14 @@ impl Writer {
         let mut encoded = Vec::with_capacity(holds.len());
         let mut waiters = Vec::with_capacity(holds.len());
         for QueuedHold { hold, len, waiter, .. } in holds {
-            let level = self.boundaries.level_of(hold.due_ms, self.clock.wall_ms());
+            let level = self.boundaries.level_of(hold.due_ms, self.ctx.clock.wall_ms());
             let lsn = self.log.add_hold(&hold, level, len);
             let lsn =
                 lsn.ok_or_else(|| io::Error::other("a record unexpectedly exceeds its segment"))?;
             waiters.push((TimerId(lsn.0), waiter));
             encoded.push(EncodedHold { hold, len, lsn, level });
         }
-        self.queue.mark_in_flight(waiters.into_iter());
+        self.ctx.queue.mark_in_flight(waiters.into_iter());
         Ok(encoded)
     }
 
@@ -344,9 +329,9 @@ impl Writer {
         // Consecutive messages often share a lane, so look up its id once per run.
         for run in encoded.chunk_by(|a, b| a.hold.lane == b.hold.lane) {
             let Some(first) = run.first() else { continue };
-            let lane = self.lanes.acquire(&first.hold.lane, run.len() as u64);
+            let lane = self.ctx.lanes.acquire(&first.hold.lane, run.len() as u64);
             let dues_ms = run.iter().map(|encoded| encoded.hold.due_ms);
-            self.counts.by_topic.add(&first.hold.lane.topic, dues_ms, 1);
+            self.ctx.counts.by_topic.add(&first.hold.lane.topic, dues_ms, 1);
             for EncodedHold { hold, len, lsn, level } in run {
                 let (lsn, len) = (*lsn, record_len(*len));
                 let due = Due { due_ms: hold.due_ms, lsn, len, lane, home: Home::default() };
@@ -368,7 +353,7 @@ impl Writer {
         if self.log.is_dirty() {
             self.sync()?;
         }
-        reject_if_temporary(next(&mut self.log, self.clock.wall_ms()))
+        reject_if_temporary(next(&mut self.log, self.ctx.clock.wall_ms()))
     }
 
     fn sync(&mut self) -> io::Result<()> {
@@ -378,12 +363,12 @@ impl Writer {
     }
 
     fn sync_log(&mut self) -> io::Result<()> {
-        let start = self.clock.monotonic();
+        let start = self.ctx.clock.monotonic();
         self.log.sync()?;
         self.dirty_since = None;
-        let took = self.clock.monotonic().saturating_sub(start);
+        let took = self.ctx.clock.monotonic().saturating_sub(start);
         self.last_sync = took;
-        self.metrics.store_sync_seconds.observe(took.as_secs_f64());
+        self.ctx.metrics.store_sync_seconds.observe(took.as_secs_f64());
         Ok(())
     }
 
@@ -393,8 +378,9 @@ impl Writer {
     fn notify_far(&mut self) {
         if !self.log.is_dirty() {
             let (position, oldest) = (self.log.end(), self.log.oldest());
-            let now_ms = self.clock.wall_ms();
-            self.far.push(&mut self.uncopied, &mut self.far_completions, position, oldest, now_ms);
+            let now_ms = self.ctx.clock.wall_ms();
+            let Self { ctx, uncopied, far_completions, .. } = self;
+            ctx.inbox.push(uncopied, far_completions, position, oldest, now_ms);
         }
     }
 
@@ -406,11 +392,11 @@ impl Writer {
             "the store failed: new delayed messages are rejected until a restart; due messages \
              are still delivered and may be duplicated after the restart; relaying is unaffected"
         );
-        self.metrics.store_poisoned.set(1);
+        self.ctx.metrics.store_poisoned.set(1);
         self.dirty_since = None;
-        self.queue.poison(&err.to_string());
+        self.ctx.queue.poison(&err.to_string());
         // These will never reach a slot file, so deliver them from the timerlog.
-        self.timer.insert(self.uncopied.drain(..).map(|message| message.due).collect());
+        self.ctx.timer.insert(self.uncopied.drain(..).map(|message| message.due).collect());
         self.deliver_only(WriterWork::default());
     }
 
@@ -418,7 +404,7 @@ impl Writer {
     fn deliver_only(&mut self, work: WriterWork) {
         self.on_durable.extend(work.on_durable);
         self.on_durable.extend(work.rescheduled.into_iter().map(|request| request.on_durable));
-        if let Some(why) = self.queue.poisoned() {
+        if let Some(why) = self.ctx.queue.poisoned() {
             self.on_durable
                 .drain(..)
                 .for_each(|callback| callback(Err(HoldError::Poisoned(why.clone()))));

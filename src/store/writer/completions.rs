@@ -30,9 +30,9 @@ impl Writer {
     /// Drops the message's loaded count and relocation. Returns it with its current location.
     pub(super) fn untrack(&self, due: Due) -> Due {
         if !due.home.is_log() {
-            self.lanes.decrement_loaded(due.lane);
+            self.ctx.lanes.decrement_loaded(due.lane);
         }
-        self.relocations.take(due)
+        self.ctx.relocations.take(due)
     }
 
     /// Adds the completions to the batch. On a full disk they wait for the next iteration.
@@ -51,7 +51,7 @@ impl Writer {
             };
             self.completions.drain(..count);
             if !cancels.is_empty() {
-                self.far.cancels.add(cancels.into_iter().map(|record| (lsn, record)));
+                self.ctx.inbox.cancels.add(cancels.into_iter().map(|record| (lsn, record)));
             }
             self.far_completions.extend(dues.iter().filter(|due| self.log.concerns_far(**due)));
             self.release(&dues);
@@ -71,16 +71,16 @@ impl Writer {
             self.decrement_topic_count(*due);
         }
         for due in dues {
-            self.lanes.release(due.lane, 1);
-            self.counts.record_completion();
+            self.ctx.lanes.release(due.lane, 1);
+            self.ctx.counts.record_completion();
         }
-        self.far.memory_released();
+        self.ctx.inbox.memory_released();
     }
 
     /// Must be called before the message's lane id is released.
     pub(super) fn decrement_topic_count(&self, due: Due) {
-        if let Some(lane) = self.lanes.get(due.lane) {
-            self.counts.by_topic.add(&lane.topic, [due.due_ms].into_iter(), -1);
+        if let Some(lane) = self.ctx.lanes.get(due.lane) {
+            self.ctx.counts.by_topic.add(&lane.topic, [due.due_ms].into_iter(), -1);
         }
     }
 

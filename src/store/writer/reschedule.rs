@@ -20,7 +20,7 @@ impl Writer {
         let mut added = Vec::new();
         for mut request in requests {
             request.due = self.untrack(request.due);
-            let level = self.boundaries.level_of(request.hold.due_ms, self.clock.wall_ms());
+            let level = self.boundaries.level_of(request.hold.due_ms, self.ctx.clock.wall_ms());
             match self.add_reschedule(&request, level, &mut added)? {
                 Ok(lsn) => added.push((request, level, lsn)),
                 Err(full) => {
@@ -45,7 +45,7 @@ impl Writer {
             {
                 // Recovery derives the same from the RESCHEDULE record.
                 let place = (request.due.due_ms, request.due.lsn);
-                self.far.cancels.add([(lsn, CancelRecord::replaced(place))]);
+                self.ctx.inbox.cancels.add([(lsn, CancelRecord::replaced(place))]);
                 return Ok(Ok(lsn));
             }
             self.persist_reschedules(added)?;
@@ -66,7 +66,7 @@ impl Writer {
             return Ok(());
         }
         self.commit(Vec::new())?;
-        self.sync_log().inspect_err(|_| self.queue.exports.record_interrupted_reschedules())?;
+        self.sync_log().inspect_err(|_| self.ctx.queue.exports.record_interrupted_reschedules())?;
         self.replicate(added.iter().map(|(request, _, lsn)| StoredRecord {
             lsn: *lsn,
             id: request.id,
@@ -82,21 +82,21 @@ impl Writer {
     /// Schedules the new record. The message keeps its reservation in the memory budget.
     fn schedule_replacement(&mut self, request: QueuedReschedule, level: Level, lsn: Lsn) {
         let QueuedReschedule { id, due: old, hold, len, on_durable: ended } = request;
-        let lane = self.lanes.acquire(&hold.lane, 1);
+        let lane = self.ctx.lanes.acquire(&hold.lane, 1);
         let (len, home) = (record_len(len), Home::default());
         let due = Due { due_ms: hold.due_ms, lsn, len, lane, home };
         let replaced = ReplacedRecord { id, key: (old.due_ms, old.lsn) };
         self.log.register_hold(&hold, Some(replaced), level, due);
-        self.queue.exports.record_reschedule(replaced.key, lsn, Rescheduled { id, len });
-        self.counts.by_topic.add(&hold.lane.topic, [due.due_ms].into_iter(), 1);
+        self.ctx.queue.exports.record_reschedule(replaced.key, lsn, Rescheduled { id, len });
+        self.ctx.counts.by_topic.add(&hold.lane.topic, [due.due_ms].into_iter(), 1);
         self.decrement_topic_count(old);
-        self.lanes.release(old.lane, 1);
-        self.counts.sub_overdue(1);
+        self.ctx.lanes.release(old.lane, 1);
+        self.ctx.counts.sub_overdue(1);
         if self.log.concerns_far(old) {
             self.far_completions.push(old);
         }
         match level {
-            Level::Near => self.timer.insert(vec![due]),
+            Level::Near => self.ctx.timer.insert(vec![due]),
             level => self.uncopied.push(UncopiedMessage { due, level }),
         }
         ended(Ok(()));
@@ -104,15 +104,15 @@ impl Writer {
 
     /// Restores a message's old schedule after a failed reschedule.
     fn restore_schedule(&self, due: Due) {
-        self.counts.sub_overdue(1);
+        self.ctx.counts.sub_overdue(1);
         if due.len > 0 {
-            self.timer.insert(vec![due]);
+            self.ctx.timer.insert(vec![due]);
         } else {
             // It was withdrawn directly from a slot file.
-            self.counts.record_unloaded(1);
-            self.lanes.release(due.lane, 1);
-            self.far.undo_withdrawal((due.due_ms, due.lsn));
+            self.ctx.counts.record_unloaded(1);
+            self.ctx.lanes.release(due.lane, 1);
+            self.ctx.inbox.undo_withdrawal((due.due_ms, due.lsn));
         }
-        self.counts.record_undone_withdrawal();
+        self.ctx.counts.record_undone_withdrawal();
     }
 }
