@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::Invalid;
-use super::pattern_rules::PatternRules;
+use super::pattern_rules::{PatternRules, RuleValue};
 use super::units::{Millis, parse_duration};
 
 /// The minimum and maximum failover delay.
@@ -70,6 +70,8 @@ impl std::str::FromStr for FailoverDelay {
         }
     }
 }
+
+impl RuleValue for FailoverDelay {}
 
 impl fmt::Display for FailoverDelay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::Invalid;
-use super::pattern_rules::PatternRules;
+use super::pattern_rules::{PatternRules, RuleValue};
 
 pub(crate) type MaxPending = PatternRules<Quota>;
 
@@ -17,18 +17,16 @@ impl MaxPending {
     pub(crate) fn limit(&self, topic: &[u8], journals_taken_over: u64) -> Option<u64> {
         Some(self.of(topic)?.0.saturating_mul(1 + journals_taken_over))
     }
+}
 
+impl RuleValue for Quota {
     /// Rejects what may be one number with a thousands separator, such as `orders=1,500`.
-    pub(crate) fn check(&self) -> Result<(), Invalid> {
-        match self.bare_value() {
-            Some(Quota(count @ 100..1_000))
-                if self.values().filter(|it| it.0 < 1_000).count() > 1 =>
-            {
-                Err(Invalid(format!(
-                    "--max-pending has {count} without a pattern; write numbers without separators, \
-                     and '*={count}' for all other topics"
-                )))
-            }
+    fn check_bare(&self, previous: Option<&Self>) -> Result<(), Invalid> {
+        match (previous, self) {
+            (Some(Self(..1_000)), Self(100..1_000)) => Err(Invalid(format!(
+                "{self} has no pattern; write numbers without separators, and '*={self}' for all \
+                 other topics"
+            ))),
             _ => Ok(()),
         }
     }
@@ -61,12 +59,22 @@ mod tests {
 
     #[test]
     fn a_thousands_separator_does_not_change_other_topics() {
-        let is_valid = |text: &str| text.parse::<MaxPending>().unwrap().check().is_ok();
+        let is_valid = |text: &str| text.parse::<MaxPending>().is_ok();
         assert!(!is_valid("orders=1,500"));
         assert!(
             ["orders=1,*=500", "orders=5000,500", "orders=1,5000", "500"].map(is_valid)
                 == [true; 4]
         );
+    }
+
+    #[test]
+    fn a_bare_number_is_only_ambiguous_after_a_short_one() {
+        for text in ["500,orders=5", "a=5,b=5000,500", "a=5,b=off,500", "a=5000,500,b=5"] {
+            let quotas: MaxPending = text.parse().unwrap();
+            assert_eq!(quotas.of(b"other"), Some(&Quota(500)), "{text}");
+            assert_eq!(quotas.to_string().parse(), Ok(quotas));
+        }
+        assert!("a=1,500,b=5000".parse::<MaxPending>().is_err());
     }
 
     #[test]

@@ -7,6 +7,14 @@ use std::str::FromStr;
 use super::Invalid;
 use super::topics::{Pattern, split};
 
+pub(crate) trait RuleValue: FromStr<Err = Invalid> + fmt::Display {
+    /// Fails if this value needs a pattern: the comma before it may have been meant as a part of
+    /// the previous entry's value.
+    fn check_bare(&self, _previous: Option<&Self>) -> Result<(), Invalid> {
+        Ok(())
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PatternRules<V> {
     rules: Vec<(Pattern, Option<V>)>,
@@ -25,10 +33,6 @@ impl<V> PatternRules<V> {
     /// The value of the first matching pattern. Ignores the bare value.
     pub(super) fn first_match(&self, name: &[u8]) -> Option<&Option<V>> {
         self.rules.iter().find(|(pattern, _)| pattern.matches(name)).map(|(_, value)| value)
-    }
-
-    pub(super) fn bare_value(&self) -> Option<&V> {
-        self.fallback.as_ref()?.as_ref()
     }
 
     /// Every value other than `off`.
@@ -55,12 +59,21 @@ impl<V> Default for PatternRules<V> {
     }
 }
 
-impl<V: FromStr<Err = Invalid>> FromStr for PatternRules<V> {
+impl<V: RuleValue> PatternRules<V> {
+    /// Fails if the bare value cannot be written after this many rules.
+    fn check_bare_at(&self, position: usize) -> Result<(), Invalid> {
+        let Some(Some(bare)) = &self.fallback else { return Ok(()) };
+        bare.check_bare(self.rules[..position].last().and_then(|(_, value)| value.as_ref()))
+    }
+}
+
+impl<V: RuleValue> FromStr for PatternRules<V> {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
         let value = |text: &str| (text != "off").then(|| text.parse()).transpose();
         let mut parsed = Self::default();
+        let mut bare_position = 0;
         for entry in split(text)?.into_iter().map(str::trim) {
             match entry.split_once('=') {
                 Some((pattern, text)) => {
@@ -72,18 +85,26 @@ impl<V: FromStr<Err = Invalid>> FromStr for PatternRules<V> {
                          every comma starts a new entry"
                     )));
                 }
-                None => parsed.fallback = Some(value(entry)?),
+                None => {
+                    parsed.fallback = Some(value(entry)?);
+                    bare_position = parsed.rules.len();
+                }
             }
         }
+        parsed.check_bare_at(bare_position)?;
         Ok(parsed)
     }
 }
 
-impl<V: fmt::Display> fmt::Display for PatternRules<V> {
+impl<V: RuleValue> fmt::Display for PatternRules<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = |value: &Option<V>| value.as_ref().map_or("off".to_owned(), V::to_string);
         let rules = self.rules.iter().map(|(pattern, value)| format!("{pattern}={}", text(value)));
-        let entries: Vec<_> = rules.chain(self.fallback.iter().map(text)).collect();
+        let mut entries: Vec<_> = rules.chain(self.fallback.iter().map(text)).collect();
+        if self.check_bare_at(self.rules.len()).is_err() {
+            // With the bare value first, the text can be parsed again.
+            entries.rotate_right(1);
+        }
         if entries.is_empty() { f.write_str("off") } else { f.write_str(&entries.join(",")) }
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::Invalid;
-use super::pattern_rules::PatternRules;
+use super::pattern_rules::{PatternRules, RuleValue};
 use super::units::{Millis, parse_duration};
 
 /// Consumers retry 16 times by default.
@@ -25,17 +25,20 @@ impl RetrySchedule {
 
 impl RetryDelays {
     pub(crate) fn check(&self, max_delay_ms: i64) -> Result<(), Invalid> {
-        if let Some(schedule) = self.bare_value() {
-            return Err(Invalid(format!(
-                "--retry-delays has {schedule} without a group; separate the delays of one group \
-                 with spaces, or write '*={schedule}' for all other groups"
-            )));
-        }
         let Some(ms) = self.values().flat_map(|it| &it.0).find(|ms| **ms > max_delay_ms) else {
             return Ok(());
         };
         let [delay, max] = [*ms, max_delay_ms].map(|ms| Millis(ms.into()));
         Err(Invalid(format!("--retry-delays has {delay}, which exceeds --max-delay {max}")))
+    }
+}
+
+impl RuleValue for RetrySchedule {
+    fn check_bare(&self, _previous: Option<&Self>) -> Result<(), Invalid> {
+        Err(Invalid(format!(
+            "{self} has no group; separate the delays of one group with spaces, or write \
+             '*={self}' for all other groups"
+        )))
     }
 }
 
@@ -85,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_comma_between_delays_does_not_change_other_groups() {
-        let check = |text: &str| text.parse::<RetryDelays>().unwrap().check(i64::MAX);
+        let check = |text: &str| text.parse::<RetryDelays>().map(drop);
         assert!(check("pay=15s,1m").unwrap_err().0.contains("write '*=1m'"));
         assert_eq!([check("pay=15s,*=1m"), check("off")], [Ok(()), Ok(())]);
     }

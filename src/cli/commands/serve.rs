@@ -395,7 +395,6 @@ impl ServeArgs {
         settings.expire_after = self.expire_after;
         self.retry_delays.check(settings.config.policy.max_delay_ms)?;
         settings.retry_delays = self.retry_delays;
-        self.max_pending.check()?;
         settings.max_pending = self.max_pending;
         self.external.apply(&mut settings)?;
         settings.tls = self.tls.into_settings()?;
