@@ -49,7 +49,7 @@ use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::{Journal, JournalSetup};
 use crate::metrics::Metrics;
 use crate::namesrv::endpoints::{EndpointSettings, Endpoints, NewEndpoint};
-use crate::namesrv::facade::{self, NameServerPort};
+use crate::namesrv::facade::{self, ClientRouting};
 use crate::namesrv::routes::{LastRoutes, RouteSettings};
 use crate::net::descriptor_budget::DescriptorBudget;
 use crate::remoting::frame;
@@ -132,6 +132,9 @@ pub struct App {
     /// Background tasks, aborted at the end of the shutdown.
     tasks: JoinSet<anyhow::Result<()>>,
 }
+
+/// Each listener, with the sender of its routing.
+type NameServerPorts = Vec<(TcpListener, watch::Sender<ClientRouting>)>;
 
 /// Dependencies shared by the tasks.
 struct AppContext {
@@ -238,7 +241,7 @@ impl App {
 
     async fn serve(
         &mut self,
-        (namesrv, admin): (Vec<NameServerPort>, TcpListener),
+        (namesrv, admin): (NameServerPorts, TcpListener),
         due: mpsc::UnboundedReceiver<Notice>,
         evacuator: Evacuator,
         context: &AppContext,
@@ -319,7 +322,7 @@ impl App {
 
     async fn spawn_network(
         &mut self,
-        namesrv: Vec<NameServerPort>,
+        namesrv: NameServerPorts,
         due: mpsc::UnboundedReceiver<Notice>,
         gate: StartupGate,
         status: Arc<StatusService>,
@@ -349,7 +352,11 @@ impl App {
         endpoints.settled().await;
         self.spawn_dispatch(due, gate, context);
         self.spawn_setup_monitor(endpoints.clone(), context);
-        let mut routing = peer_state::start(status, endpoints.clone(), &mut self.tasks);
+        let (mut ports, senders): (Vec<_>, _) =
+            namesrv.into_iter().map(|(listener, it)| ((listener, it.subscribe()), it)).unzip();
+        if status.peers.is_enabled() {
+            self.tasks.spawn(peer_state::run(status, endpoints.clone(), senders).map(Ok));
+        }
         let parts = facade::Parts {
             nameservers: context.nameservers.clone(),
             cluster: cluster.clone(),
@@ -364,8 +371,8 @@ impl App {
         let handshake = context.handshake(&context.credentials.tls.clients);
         let descriptors = context.descriptors.clone();
         self.drain_tasks.spawn(async move {
-            peer_state::first_round(&mut routing).await;
-            facade::run(namesrv, parts, handshake, descriptors, routing).await;
+            peer_state::first_round(&mut ports).await;
+            facade::run(ports, parts, handshake, descriptors).await;
             Ok(())
         });
         Ok(())
@@ -463,13 +470,14 @@ impl App {
 /// Also returns the address of `--listen`.
 async fn bind_name_server_ports(
     settings: &Settings,
-) -> anyhow::Result<(SocketAddr, Vec<NameServerPort>)> {
+) -> anyhow::Result<(SocketAddr, NameServerPorts)> {
     let listener = bind(settings.config.listen, "listen").await?;
     let address = listener.local_addr()?;
-    let mut ports = vec![(listener, None)];
+    let mut ports = vec![(listener, watch::Sender::default())];
     if let Some(external) = &settings.external {
         let listener = bind(external.listen, "external-listen").await?;
-        ports.push((listener, peer_state::external_address(settings)));
+        let routing = ClientRouting::new(Some(external.address.clone()));
+        ports.push((listener, watch::Sender::new(routing)));
     }
     Ok((address, ports))
 }

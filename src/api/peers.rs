@@ -7,6 +7,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::Merge;
 use super::status::Status;
+use crate::config::external::ExternalAddress;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -114,16 +115,6 @@ impl PeerState {
         state.ports.iter_mut().for_each(|it| it.port = it.port.wrapping_add_signed(port_offset));
         Some(state)
     }
-}
-
-/// Where external clients reach a proxy's broker ports.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct ExternalAddress {
-    /// Its `--external-advertise`.
-    pub(crate) host: String,
-    /// Is added to each port, modulo 65536.
-    pub(crate) port_offset: i16,
 }
 
 /// How far a proxy has come in the change to an encrypted journal.

@@ -3,16 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::status::StatusService;
-use crate::api::peers::{BrokerPort, ExternalAddress, PeerState};
-use crate::config::Settings;
+use crate::api::peers::{BrokerPort, PeerState};
 use crate::namesrv::endpoints::Endpoints;
-use crate::namesrv::facade::Routings;
+use crate::namesrv::facade::{ClientRouting, NameServerPort};
 use crate::remoting::route::BrokerId;
 use crate::util::slowdown::RequestTimeout;
 
@@ -23,26 +20,19 @@ const FIRST_ROUND_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
 /// Without a journal, sends can wait for a start of this length, so the clients need not move.
 const SHORT_START: RequestTimeout = RequestTimeout::from_millis(1_500);
 
-pub(super) fn start(
-    status: Arc<StatusService>,
-    endpoints: Endpoints,
-    tasks: &mut JoinSet<anyhow::Result<()>>,
-) -> watch::Receiver<Routings> {
-    let (sender, routing) = watch::channel(Routings::default());
-    if status.peers.is_enabled() {
-        tasks.spawn(run(status, endpoints, sender).map(Ok));
-    }
-    routing
-}
-
 /// Waits briefly for the peers' states. Until then, a proxy that is starting could only name itself.
-pub(super) async fn first_round(routing: &mut watch::Receiver<Routings>) {
-    // Without peers, the sender is already dropped.
+pub(super) async fn first_round(ports: &mut [NameServerPort]) {
+    // The last port is updated last. Without peers, its sender is already dropped.
+    let Some((_, routing)) = ports.last_mut() else { return };
     drop(timeout(FIRST_ROUND_TIMEOUT.get(), routing.wait_for(|it| it.knows_peers)).await);
 }
 
-/// Never returns.
-async fn run(status: Arc<StatusService>, endpoints: Endpoints, routing: watch::Sender<Routings>) {
+/// Updates the routing at each name server port. Never returns.
+pub(super) async fn run(
+    status: Arc<StatusService>,
+    endpoints: Endpoints,
+    ports: Vec<watch::Sender<ClientRouting>>,
+) {
     let (started, mut has_served) = (Instant::now(), false);
     loop {
         let peers = status.peers.states();
@@ -53,13 +43,16 @@ async fn run(status: Arc<StatusService>, endpoints: Endpoints, routing: watch::S
         let serves_soon =
             !has_served && status.journal.is_none() && started.elapsed() < SHORT_START.get();
         let expected = PeerState { serving: own.serving || serves_soon, ..own };
-        let next = Routings::new(&expected, &peers, status.settings.routes_to_peer);
-        routing.send_if_modified(|current| {
-            if next.internal.should_leave && !current.internal.should_leave {
-                tracing::info!("this proxy cannot serve sends now; its clients move to a peer");
-            }
-            std::mem::replace(current, next.clone()) != next
-        });
+        for port in &ports {
+            port.send_if_modified(|routing| {
+                let before = routing.clone();
+                routing.update(&expected, &peers, status.settings.routes_to_peer);
+                if routing.external.is_none() && routing.should_leave && !before.should_leave {
+                    tracing::info!("this proxy cannot serve sends now; its clients move to a peer");
+                }
+                *routing != before
+            });
+        }
         sleep(if peers.is_known { POLL_INTERVAL } else { FIRST_POLL_INTERVAL }).await;
     }
 }
@@ -72,13 +65,7 @@ fn own_state(status: &StatusService, endpoints: &Endpoints) -> PeerState {
         lacks_name_server: status.lacks_name_server(),
         host: status.settings.config.advertise.clone(),
         ports: endpoints.ports().into_iter().map(port).collect(),
-        external: external_address(&status.settings),
+        external: status.settings.external.as_ref().map(|it| it.address.clone()),
         encryption: status.journal.as_ref().map(|journal| journal.encryption()),
     }
-}
-
-pub(super) fn external_address(settings: &Settings) -> Option<ExternalAddress> {
-    let external = settings.external.as_ref()?;
-    let port_offset = external.port_offset(&settings.config);
-    Some(ExternalAddress { host: external.advertise.clone(), port_offset })
 }

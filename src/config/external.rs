@@ -5,31 +5,49 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::topics::{join, split};
 use super::{BrokerPorts, Config, Invalid};
+
+/// Where external clients reach a proxy's broker ports.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ExternalAddress {
+    /// Its `--external-advertise`.
+    pub(crate) host: String,
+    /// Is added to each port, modulo 65536.
+    pub(crate) port_offset: i16,
+}
 
 /// A second name server port, whose routes have another host and other port numbers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ExternalListener {
     pub(crate) listen: SocketAddr,
-    pub(crate) advertise: String,
-    /// The ports at `advertise` that lead to `--broker-ports`.
+    pub(crate) address: ExternalAddress,
+    /// The external ports that lead to `--broker-ports`.
     pub(crate) broker_ports: BrokerPorts,
 }
 
 impl ExternalListener {
-    /// What to add to a local broker port to get its external number.
-    pub(crate) fn port_offset(&self, config: &Config) -> i16 {
-        match (self.broker_ports, config.broker_ports) {
+    pub(crate) fn new(
+        listen: SocketAddr,
+        host: String,
+        broker_ports: BrokerPorts,
+        config: &Config,
+    ) -> Result<Self, Invalid> {
+        let port_offset = match (broker_ports, config.broker_ports) {
             (BrokerPorts::Range(external, _), BrokerPorts::Range(local, _)) => {
                 external.wrapping_sub(local).cast_signed()
             }
             _ => 0,
-        }
+        };
+        let this = Self { listen, address: ExternalAddress { host, port_offset }, broker_ports };
+        this.check(config).map(|()| this)
     }
 
-    pub(crate) fn check(&self, config: &Config) -> Result<(), Invalid> {
+    fn check(&self, config: &Config) -> Result<(), Invalid> {
         if config.listen.ip().is_loopback() && !self.listen.ip().is_loopback() {
             return Err(Invalid(format!(
                 "external clients cannot reach the broker ports, which use the loopback address \
@@ -70,7 +88,7 @@ impl ExternalListener {
         let text = |of: fn(&Self) -> String| this.map(of).unwrap_or_default();
         [
             ("external-listen", text(|it| it.listen.to_string())),
-            ("external-advertise", text(|it| it.advertise.clone())),
+            ("external-advertise", text(|it| it.address.host.clone())),
             ("external-broker-ports", text(|it| it.broker_ports.to_string())),
         ]
     }
@@ -121,12 +139,10 @@ mod tests {
         config.listen = listen.parse().unwrap();
         config.broker_ports = local.parse().unwrap();
         config.broker_map = map.parse().unwrap();
-        let listener = ExternalListener {
-            listen: "0.0.0.0:9879".parse().unwrap(),
-            advertise: "nat.example".to_owned(),
-            broker_ports: external.parse().unwrap(),
-        };
-        listener.check(&config).map(|()| listener.port_offset(&config)).map_err(|it| it.0)
+        let listen = "0.0.0.0:9879".parse().unwrap();
+        let ports = external.parse().unwrap();
+        let listener = ExternalListener::new(listen, "nat.example".to_owned(), ports, &config);
+        listener.map(|it| it.address.port_offset).map_err(|it| it.0)
     }
 
     #[test]

@@ -26,7 +26,6 @@ use self::file_format::EndpointsFile;
 pub use self::port_lease::{InUse, Lease};
 pub(crate) use self::ports::{LISTEN_BACKLOG, bind};
 use self::ports::{PortAllocator, PortPair};
-use crate::api::peers::ExternalAddress;
 use crate::clock::Clock;
 use crate::config::BrokerPorts;
 use crate::config::broker_map::BrokerMap;
@@ -241,19 +240,12 @@ impl Endpoints {
         bound.iter().map(|(broker, bound)| (broker.clone(), bound.port)).collect()
     }
 
-    /// The address of a broker's port for clients. Keeps that port in use.
-    pub(super) fn address(
-        &self,
-        broker: &BrokerId,
-        external: Option<&ExternalAddress>,
-    ) -> Option<String> {
+    /// The broker's port, for a route. Keeps it in use.
+    pub(super) fn advertised_port(&self, broker: &BrokerId) -> Option<u16> {
         let bound = self.bound.load();
         let BoundPort { port, lease } = bound.get(broker)?;
         lease.touch();
-        Some(match external {
-            Some(it) => join_host_port(&it.host, port.wrapping_add_signed(it.port_offset)),
-            None => join_host_port(&self.advertise, *port),
-        })
+        Some(*port)
     }
 
     pub(super) fn broker_at(&self, address: &str) -> Option<BrokerId> {
@@ -263,7 +255,7 @@ impl Endpoints {
 
 impl AddressMapper for Endpoints {
     fn by_id(&self, broker: &BrokerId) -> Option<String> {
-        self.address(broker, None)
+        Some(join_host_port(&self.advertise, self.advertised_port(broker)?))
     }
 
     fn by_address(&self, address: &str) -> Option<String> {

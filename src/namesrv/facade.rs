@@ -24,13 +24,12 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub(crate) use self::client_routing::Routings;
+pub(crate) use self::client_routing::ClientRouting;
 use self::client_routing::should_leave;
 pub use self::compat::serve;
 use self::response::{FacadeResponse, Responder};
 use super::endpoints::Endpoints;
 use super::routes::LastRoutes;
-use crate::api::peers::ExternalAddress;
 use crate::clock::Clock;
 use crate::metrics::{Metrics, Why};
 use crate::net::accept::accept;
@@ -88,8 +87,7 @@ pub struct Parts {
     pub max_connections: usize,
 }
 
-/// A name server port, and the address in its routes if that is not `--advertise`.
-pub(crate) type NameServerPort = (TcpListener, Option<ExternalAddress>);
+pub(crate) type NameServerPort = (TcpListener, watch::Receiver<ClientRouting>);
 
 /// Serves until shutdown reaches [`Stage::LameDuck`], then closes the listeners and waits for all
 /// connections to close. A connection closes when its client goes idle, at [`Stage::Draining`] once
@@ -99,7 +97,6 @@ pub(crate) async fn run(
     parts: Parts,
     handshake: Handshake,
     descriptors: DescriptorBudget,
-    routing: watch::Receiver<Routings>,
 ) {
     let gate = ConnectionGate::new(
         ClientPort::NameServer,
@@ -108,36 +105,17 @@ pub(crate) async fn run(
         &parts.metrics,
         Arc::clone(&parts.clock),
     );
-    let facade = Arc::new(Facade {
-        budget: parts.budget,
-        metrics: parts.metrics,
-        clock: parts.clock,
-        log_limiter: LogLimiter::default(),
-        gate,
-        tasks: TaskTracker::new(),
-        handshake,
-    });
-    let accept = |(listener, external)| {
-        let responder = Responder {
-            nameservers: parts.nameservers.clone(),
-            cluster: parts.cluster.clone(),
-            endpoints: parts.endpoints.clone(),
-            routes: parts.routes.clone(),
-            routing: routing.clone(),
-            external,
-        };
-        facade.accept(listener, Arc::new(responder), parts.stopping.clone())
-    };
-    join_all(ports.into_iter().map(accept)).await;
+    let log_limiter = LogLimiter::default();
+    let facade =
+        Arc::new(Facade { parts, log_limiter, gate, tasks: TaskTracker::new(), handshake });
+    join_all(ports.into_iter().map(|port| facade.accept(port))).await;
     facade.tasks.close();
     facade.tasks.wait().await;
-    parts.routes.flush().await;
+    facade.parts.routes.flush().await;
 }
 
 struct Facade {
-    budget: Budget,
-    metrics: Metrics,
-    clock: Arc<dyn Clock>,
+    parts: Parts,
     log_limiter: LogLimiter,
     gate: ConnectionGate,
     tasks: TaskTracker,
@@ -145,13 +123,9 @@ struct Facade {
 }
 
 impl Facade {
-    async fn accept(
-        self: &Arc<Self>,
-        listener: TcpListener,
-        responder: Arc<Responder>,
-        mut stopping: Stopping,
-    ) {
-        let connections_stop = stopping.clone();
+    async fn accept(self: &Arc<Self>, (listener, routing): NameServerPort) {
+        let responder = Arc::new(Responder { parts: self.parts.clone(), routing });
+        let mut stopping = self.parts.stopping.clone();
         let failed = |err| {
             if let Some(unlogged) = self.may_log("accept") {
                 tracing::error!(%err, unlogged, "cannot accept on the name server port");
@@ -163,25 +137,17 @@ impl Facade {
                 () = stopping.reached(Stage::LameDuck) => return,
                 accepted = accept(&listener, failed) => accepted,
             };
-            self.open(socket, peer, Arc::clone(&responder), connections_stop.clone());
+            self.open(socket, peer, Arc::clone(&responder));
         }
     }
 
-    fn open(
-        self: &Arc<Self>,
-        socket: TcpStream,
-        mut peer: SocketAddr,
-        responder: Arc<Responder>,
-        stopping: Stopping,
-    ) {
+    fn open(self: &Arc<Self>, socket: TcpStream, mut peer: SocketAddr, responder: Arc<Responder>) {
         let Some(permit) = self.gate.admit(peer) else { return };
         let facade = Arc::clone(self);
         self.tasks.spawn(async move {
-            if let Err(ConnectionRejection { kind, why }) = facade
-                .serve_connection(socket, &mut peer, &responder, stopping, permit.revoked())
-                .await
-            {
-                facade.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
+            let served = facade.serve_connection(socket, &mut peer, &responder, permit.revoked());
+            if let Err(ConnectionRejection { kind, why }) = served.await {
+                facade.parts.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
                 if let Some(unlogged) = facade.may_log(kind) {
                     tracing::warn!(%peer, kind, why, unlogged, "name server connection closed");
                 }
@@ -196,9 +162,9 @@ impl Facade {
         socket: TcpStream,
         peer: &mut SocketAddr,
         responder: &Arc<Responder>,
-        mut stopping: Stopping,
         revoked: CancellationToken,
     ) -> Result<(), ConnectionRejection> {
+        let mut stopping = self.parts.stopping.clone();
         let handshake = tokio::select! {
             biased;
             handshake = self.handshake.run(socket, *peer) => handshake,
@@ -213,7 +179,7 @@ impl Facade {
                 return why.kind().map_or(Ok(()), rejected);
             }
         };
-        let mut connection = Connection::new(stream, responder, &self.budget);
+        let mut connection = Connection::new(stream, responder);
         let result = revoked.run_until_cancelled(connection.run(stopping)).await.unwrap_or(Ok(()));
         if connection.disconnect.is_some() || revoked.is_cancelled() {
             ClientStream::new(connection.socket).close().await;
@@ -222,7 +188,7 @@ impl Facade {
     }
 
     fn may_log(&self, kind: &'static str) -> Option<u64> {
-        self.log_limiter.may_log(kind, self.clock.monotonic())
+        self.log_limiter.may_log(kind, self.parts.clock.monotonic())
     }
 }
 
@@ -242,7 +208,6 @@ struct FrameReservation {
 struct Connection<'a> {
     socket: MaybeTlsStream,
     responder: &'a Arc<Responder>,
-    budget: &'a Budget,
     buffer: BytesMut,
     reservation: Option<FrameReservation>,
     /// No frame has been decoded yet, so invalid input may be another protocol.
@@ -256,11 +221,10 @@ struct Connection<'a> {
 }
 
 impl<'a> Connection<'a> {
-    fn new(socket: MaybeTlsStream, responder: &'a Arc<Responder>, budget: &'a Budget) -> Self {
+    fn new(socket: MaybeTlsStream, responder: &'a Arc<Responder>) -> Self {
         Self {
             socket,
             responder,
-            budget,
             buffer: BytesMut::new(),
             reservation: None,
             is_first_frame: true,
@@ -276,7 +240,7 @@ impl<'a> Connection<'a> {
         drop(self.socket.socket().set_nodelay(true));
         let mut stopping_soon = stopping.clone();
         let mut routing = self.responder.routing.clone();
-        let external = self.responder.external.as_ref();
+        let budget = &self.responder.parts.budget;
         let mut stage = Stage::Running;
         loop {
             let draining = stage == Stage::Draining;
@@ -296,7 +260,7 @@ impl<'a> Connection<'a> {
                     stage = next;
                     self.schedule_disconnect(SHUTDOWN_DISCONNECT);
                 }
-                true = should_leave(&mut routing, external), if self.disconnect.is_none() => {
+                true = should_leave(&mut routing), if self.disconnect.is_none() => {
                     self.schedule_disconnect(SHUTDOWN_DISCONNECT);
                 }
                 Some(done) = self.requests.join_next(), if busy => {
@@ -309,7 +273,7 @@ impl<'a> Connection<'a> {
                     }
                     self.last_active = Instant::now();
                 }
-                read = read(&mut self.socket, &mut self.buffer, &mut self.reservation, self.budget),
+                read = read(&mut self.socket, &mut self.buffer, &mut self.reservation, budget),
                     if reading =>
                 {
                     match read {

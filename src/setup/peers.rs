@@ -159,7 +159,7 @@ impl PeerCheck<'_> {
             add(Warning, "it has the same --advertise, so it needs the same --broker-map");
         }
         if let Some(external) = &self.settings.external
-            && stats.flag("external-advertise") == external.advertise
+            && stats.flag("external-advertise") == external.address.host
             && stats.flag("external-broker-ports") == external.broker_ports.to_string()
             && (config.broker_map.entries().count() == 0
                 || stats.flag("broker-map") != config.broker_map.to_string())

@@ -5,39 +5,17 @@ use std::collections::BTreeMap;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::api::peers::{BrokerPort, ExternalAddress, PeerState, PeerStates};
+use crate::api::peers::{BrokerPort, PeerState, PeerStates};
+use crate::config::external::ExternalAddress;
 use crate::namesrv::endpoints::{Endpoints, join_host_port};
 use crate::remoting::route::{AddressMapper, BrokerId};
 
-/// The routing at each name server port.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Routings {
-    pub(crate) knows_peers: bool,
-    pub(crate) internal: ClientRouting,
-    external: ClientRouting,
-}
-
-impl Routings {
-    pub(crate) fn new(own: &PeerState, peers: &PeerStates, routes_to_peer: bool) -> Self {
-        let external = own.for_external_clients().map(|own| {
-            let peers = peers.responses.iter().filter_map(PeerState::for_external_clients);
-            ClientRouting::new(&own, &Vec::from_iter(peers), routes_to_peer)
-        });
-        Self {
-            knows_peers: peers.is_known,
-            internal: ClientRouting::new(own, &peers.responses, routes_to_peer),
-            external: external.unwrap_or_default(),
-        }
-    }
-
-    /// `external` is that of the port at which the client has connected.
-    fn at(&self, external: Option<&ExternalAddress>) -> &ClientRouting {
-        if external.is_some() { &self.external } else { &self.internal }
-    }
-}
-
+/// The routing at one name server port.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ClientRouting {
+    /// Set for the port of `--external-listen`.
+    pub(crate) external: Option<ExternalAddress>,
+    pub(crate) knows_peers: bool,
     /// Clients are disconnected, so that they use their next name server address.
     pub(crate) should_leave: bool,
     /// A peer's addresses, to advertise in routes instead of this proxy's.
@@ -47,7 +25,18 @@ pub(crate) struct ClientRouting {
 }
 
 impl ClientRouting {
-    fn new(own: &PeerState, peers: &[PeerState], routes_to_peer: bool) -> Self {
+    pub(crate) fn new(external: Option<ExternalAddress>) -> Self {
+        Self { external, ..Self::default() }
+    }
+
+    pub(crate) fn update(&mut self, own: &PeerState, peers: &PeerStates, routes_to_peer: bool) {
+        self.knows_peers = peers.is_known;
+        let for_clients = |state: &PeerState| match self.external {
+            Some(_) => state.for_external_clients(),
+            None => Some(state.clone()),
+        };
+        let Some(own) = &for_clients(own) else { return };
+        let peers: Vec<_> = peers.responses.iter().filter_map(for_clients).collect();
         let serving = || peers.iter().filter(|it| it.serving);
         // Pick the next peer in store id order, so that no proxy gets the clients of all others.
         let next = serving().min_by_key(|it| (it.store < own.store, &it.store));
@@ -59,11 +48,9 @@ impl ClientRouting {
         ranked.sort_by_cached_key(|(proxy, (broker, _))| {
             xxh3_64(format!("{}/{}", proxy.store, broker.name).as_bytes())
         });
-        Self {
-            should_leave: !own.serving && next.is_some(),
-            addresses: target.into_iter().flat_map(addresses_of).collect(),
-            common_addresses: ranked.into_iter().map(|(_, address)| address).collect(),
-        }
+        self.should_leave = !own.serving && next.is_some();
+        self.addresses = target.into_iter().flat_map(addresses_of).collect();
+        self.common_addresses = ranked.into_iter().map(|(_, address)| address).collect();
     }
 }
 
@@ -74,27 +61,34 @@ fn addresses_of(proxy: &PeerState) -> impl Iterator<Item = (BrokerId, String)> {
 }
 
 /// Returns true once clients should leave, and false if they never will.
-pub(super) async fn should_leave(
-    routing: &mut watch::Receiver<Routings>,
-    external: Option<&ExternalAddress>,
-) -> bool {
-    routing.wait_for(|routing| routing.at(external).should_leave).await.is_ok()
+pub(super) async fn should_leave(routing: &mut watch::Receiver<ClientRouting>) -> bool {
+    routing.wait_for(|routing| routing.should_leave).await.is_ok()
 }
 
 /// The addresses to advertise in one client's routes.
 pub(super) struct AdvertisedPorts<'a> {
     pub(super) endpoints: &'a Endpoints,
-    pub(super) routing: &'a watch::Receiver<Routings>,
-    pub(super) external: Option<&'a ExternalAddress>,
+    pub(super) routing: &'a watch::Receiver<ClientRouting>,
     pub(super) rotates_name_servers: bool,
+    /// Maps each missing master to the slave that acts for it.
+    pub(super) acting_masters: BTreeMap<BrokerId, BrokerId>,
+}
+
+impl AdvertisedPorts<'_> {
+    fn own_address(&self, broker: &BrokerId) -> Option<String> {
+        let routing = self.routing.borrow();
+        let Some(external) = &routing.external else { return self.endpoints.by_id(broker) };
+        let port = self.endpoints.advertised_port(broker)?;
+        Some(join_host_port(&external.host, port.wrapping_add_signed(external.port_offset)))
+    }
 }
 
 impl AddressMapper for AdvertisedPorts<'_> {
     fn by_id(&self, broker: &BrokerId) -> Option<String> {
+        let broker = self.acting_masters.get(broker).unwrap_or(broker);
         // Keeps this proxy's port in use, because a peer's routes may name it.
-        let own = self.endpoints.address(broker, self.external)?;
-        let routings = self.routing.borrow();
-        let routing = routings.at(self.external);
+        let own = self.own_address(broker)?;
+        let routing = self.routing.borrow();
         let addresses = match self.rotates_name_servers {
             true => &routing.common_addresses,
             false => &routing.addresses,
@@ -103,6 +97,6 @@ impl AddressMapper for AdvertisedPorts<'_> {
     }
 
     fn by_address(&self, address: &str) -> Option<String> {
-        self.endpoints.address(&self.endpoints.broker_at(address)?, self.external)
+        self.own_address(&self.endpoints.broker_at(address)?)
     }
 }

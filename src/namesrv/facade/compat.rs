@@ -9,12 +9,6 @@ use crate::net::descriptor_budget::DescriptorBudget;
 /// connections to close.
 pub async fn serve(listener: TcpListener, parts: Parts) {
     let (_, routing) = tokio::sync::watch::channel(Default::default());
-    super::run(
-        vec![(listener, None)],
-        parts,
-        Default::default(),
-        DescriptorBudget::default(),
-        routing,
-    )
-    .await;
+    let ports = vec![(listener, routing)];
+    super::run(ports, parts, Default::default(), DescriptorBudget::default()).await;
 }

@@ -3,19 +3,16 @@
 //! Routes are rewritten to list the proxy's ports, and come from the cache during an outage. Writes
 //! go to every name server. Broker-only requests are rejected. Everything else is relayed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::acting_master::RoutePorts;
-use super::client_routing::{AdvertisedPorts, Routings};
-use super::replicas;
-use crate::api::peers::ExternalAddress;
-use crate::namesrv::endpoints::Endpoints;
-use crate::namesrv::routes::LastRoutes;
+use super::client_routing::{AdvertisedPorts, ClientRouting};
+use super::{Parts, acting_master, replicas};
 use crate::remoting::code::request::{
     ADD_WRITE_PERM_OF_BROKER, DELETE_KV_CONFIG, DELETE_TOPIC_IN_NAMESRV, GET_BROKER_CLUSTER_INFO,
     GET_ROUTEINFO_BY_TOPIC, GET_SYSTEM_TOPIC_LIST_FROM_NS, PUT_KV_CONFIG, QUERY_DATA_VERSION,
@@ -32,10 +29,8 @@ use crate::remoting::route::{
 };
 use crate::upstream::UpstreamError;
 use crate::upstream::client::{Request, UpstreamResponse};
-use crate::upstream::cluster::{Cluster, replica_ids};
-use crate::upstream::nameservers::NameServers;
+use crate::upstream::cluster::replica_ids;
 use crate::util::slowdown::RequestTimeout;
-use tokio::sync::watch;
 
 /// During an outage, how long to wait for a name server before serving the cached route. An
 /// unresponsive name server would use up the client's whole 3 s timeout.
@@ -47,13 +42,8 @@ const REFRESH_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(250);
 const STANDARD_JSON_VERSION: i32 = 401;
 
 pub(super) struct Responder {
-    pub(super) nameservers: NameServers,
-    pub(super) cluster: Cluster,
-    pub(super) endpoints: Endpoints,
-    pub(super) routes: LastRoutes,
-    pub(super) routing: watch::Receiver<Routings>,
-    /// Set for the port of `--external-listen`.
-    pub(super) external: Option<ExternalAddress>,
+    pub(super) parts: Parts,
+    pub(super) routing: watch::Receiver<ClientRouting>,
 }
 
 #[derive(Default)]
@@ -88,8 +78,8 @@ impl Responder {
             let request = Request::Frame { frame, header };
             if command.is_oneway() {
                 if is_broadcast(code) {
-                    self.nameservers.notify_all(&request).await;
-                } else if let Err(err) = self.nameservers.notify(request).await {
+                    self.parts.nameservers.notify_all(&request).await;
+                } else if let Err(err) = self.parts.nameservers.notify(request).await {
                     tracing::debug!(%err, code, "cannot relay a one-way request");
                 }
                 return FacadeResponse::default();
@@ -116,13 +106,13 @@ impl Responder {
             GET_ROUTEINFO_BY_TOPIC | GET_BROKER_CLUSTER_INFO => {
                 return self.query_route(command, request).await;
             }
-            GET_SYSTEM_TOPIC_LIST_FROM_NS => match self.nameservers.ask(request).await {
+            GET_SYSTEM_TOPIC_LIST_FROM_NS => match self.parts.nameservers.ask(request).await {
                 Ok(response) if response.header.code == SUCCESS => {
                     self.rewrite_response(command, &response).await
                 }
                 response => self.relay_result(response),
             },
-            _ => self.relay_result(self.nameservers.ask(request).await),
+            _ => self.relay_result(self.parts.nameservers.ask(request).await),
         };
         Ok(frame?.into())
     }
@@ -133,8 +123,8 @@ impl Responder {
         command: &Command,
         request: Request,
     ) -> Result<FacadeResponse, ErrorReply> {
-        let mut pending = pin!(self.nameservers.ask(request));
-        let known_down = self.routes.is_outage() && !*self.cluster.answered().borrow();
+        let mut pending = pin!(self.parts.nameservers.ask(request));
+        let known_down = self.parts.routes.is_outage() && !*self.parts.cluster.answered().borrow();
         let response = if known_down {
             match timeout(OUTAGE_WAIT, &mut pending).await {
                 Ok(response) => response,
@@ -155,7 +145,7 @@ impl Responder {
                 None => Ok(FacadeResponse { frame: relay(&response)?, should_disconnect: true }),
             },
             Ok(response) => {
-                self.routes.answered();
+                self.parts.routes.answered();
                 self.update_cache(command, &response);
                 if response.header.code != SUCCESS {
                     return Ok(relay(&response)?.into());
@@ -177,21 +167,18 @@ impl Responder {
             (GET_BROKER_CLUSTER_INFO, SUCCESS) => {
                 broker_addresses(&response.frame.body()).is_ok_and(|brokers| brokers.is_empty())
             }
-            (GET_ROUTEINFO_BY_TOPIC, TOPIC_NOT_EXIST) => self.cluster.is_blank(),
+            (GET_ROUTEINFO_BY_TOPIC, TOPIC_NOT_EXIST) => self.parts.cluster.is_blank(),
             _ => false,
         }
     }
 
     fn update_cache(&self, command: &Command, response: &UpstreamResponse) {
         let Some(topic) = topic(command) else { return };
+        let is_standard = expects_standard_json(command);
         match response.header.code {
             // An invalid body is reported to the client later, when rewriting fails.
-            SUCCESS => drop(self.routes.learn(
-                topic,
-                &response.frame.body(),
-                expects_standard_json(command),
-            )),
-            TOPIC_NOT_EXIST => self.routes.unknown(topic),
+            SUCCESS => drop(self.parts.routes.learn(topic, &response.frame.body(), is_standard)),
+            TOPIC_NOT_EXIST => self.parts.routes.unknown(topic),
             _ => {}
         }
     }
@@ -199,10 +186,11 @@ impl Responder {
     /// Builds a response from the route cache or the broker table, if they have the data.
     async fn cached_response(&self, command: &Command) -> Result<Option<Bytes>, ErrorReply> {
         let body = if command.header.code == GET_BROKER_CLUSTER_INFO {
-            let brokers = self.cluster.watch().borrow().clone();
+            let brokers = self.parts.cluster.watch().borrow().clone();
             (!brokers.is_empty()).then(|| cluster_body(&brokers).into())
         } else {
-            topic(command).and_then(|topic| self.routes.last(topic, expects_standard_json(command)))
+            topic(command)
+                .and_then(|topic| self.parts.routes.last(topic, expects_standard_json(command)))
         };
         let Some(body) = body else { return Ok(None) };
         if queues(&body).is_ok_and(|queues| queues.iter().any(QueueData::is_template)) {
@@ -214,18 +202,17 @@ impl Responder {
         }
         // The broker table is newer than a cached route, so it is not updated here.
         let brokers = broker_addresses(&body).map_err(rewrite_error)?;
-        let table = self.cluster.watch().borrow().clone();
+        let table = self.parts.cluster.watch().borrow().clone();
         let current = brokers.keys().flat_map(|broker| table.range(replica_ids(broker)));
         let current: BTreeSet<_> = current.map(|(replica, _)| replica).collect();
         let needed: BTreeSet<_> = brokers.keys().chain(current.iter().copied()).collect();
-        let ensured = self.endpoints.ensure(needed).await;
-        ensured.map_err(|err| (SYSTEM_ERROR, proxy_remark(&err.to_string())))?;
+        self.parts.endpoints.ensure(needed).await.map_err(system_error)?;
         let advertised = self.ports(command);
         let ports = current.into_iter().filter_map(|id| Some((id.clone(), advertised.by_id(id)?)));
         let body = rewrite(&body, &advertised).map_err(rewrite_error)?;
         let mut response = command.reply(SUCCESS, None);
         response.body = replicas::replace(&body, &ports.collect()).map_err(rewrite_error)?.into();
-        self.routes.served();
+        self.parts.routes.served();
         Ok(Some(response.encode()))
     }
 
@@ -244,12 +231,11 @@ impl Responder {
     /// Adds a route's brokers to the broker table, and ensures that each has its ports.
     async fn register_brokers(&self, response: &UpstreamResponse) -> Result<(), ErrorReply> {
         let brokers = broker_addresses(&response.frame.body()).map_err(rewrite_error)?;
-        if self.cluster.add_unless_conflicting(&brokers) {
+        if self.parts.cluster.add_unless_conflicting(&brokers) {
             // The route is valid either way, since its ports follow the table.
-            drop(timeout(REFRESH_TIMEOUT.get(), self.cluster.refresh()).await);
+            drop(timeout(REFRESH_TIMEOUT.get(), self.parts.cluster.refresh()).await);
         }
-        let ensured = self.endpoints.ensure(brokers.keys()).await;
-        ensured.map_err(|err| (SYSTEM_ERROR, proxy_remark(&err.to_string())))
+        self.parts.endpoints.ensure(brokers.keys()).await.map_err(system_error)
     }
 
     async fn rewrite_response(
@@ -261,16 +247,16 @@ impl Responder {
         if body.is_empty() {
             return relay(response);
         }
-        let ports = RoutePorts::new(self.ports(command), &body, &self.cluster.watch().borrow());
+        let acting_masters = acting_master::find(&body, &self.parts.cluster.watch().borrow());
+        let ports = AdvertisedPorts { acting_masters, ..self.ports(command) };
         let body = match rewrite(&body, &ports) {
             Ok(body) => body,
             Err(_) => {
                 // The body may list an address without a broker name. Refresh the table to resolve
                 // it.
-                self.cluster.refresh().await;
-                let brokers = self.cluster.watch().borrow().clone();
-                let ensured = self.endpoints.ensure(brokers.keys()).await;
-                ensured.map_err(|err| (SYSTEM_ERROR, proxy_remark(&err.to_string())))?;
+                self.parts.cluster.refresh().await;
+                let brokers = self.parts.cluster.watch().borrow().clone();
+                self.parts.endpoints.ensure(brokers.keys()).await.map_err(system_error)?;
                 rewrite(&body, &ports).map_err(rewrite_error)?
             }
         };
@@ -281,7 +267,7 @@ impl Responder {
     /// first failure with that server's address.
     async fn write_to_all(&self, request: &Request) -> Result<Option<Bytes>, ErrorReply> {
         let mut first = None;
-        for (address, outcome) in self.nameservers.ask_all(request).await {
+        for (address, outcome) in self.parts.nameservers.ask_all(request).await {
             match outcome {
                 Ok(response) if response.header.code == SUCCESS => {
                     first.get_or_insert(response);
@@ -295,29 +281,28 @@ impl Responder {
                     return Err((response.header.code, remark));
                 }
                 Err(err) => {
-                    let remark = proxy_remark(&format!("name server {address} failed: {err}"));
-                    return Err((SYSTEM_ERROR, remark));
+                    return Err(system_error(format!("name server {address} failed: {err}")));
                 }
             }
         }
         match first {
             Some(response) => relay(&response),
-            None => Err((SYSTEM_ERROR, proxy_remark("no name server is available"))),
+            None => Err(system_error("no name server is available")),
         }
     }
 
     fn ports(&self, command: &Command) -> AdvertisedPorts<'_> {
         AdvertisedPorts {
-            endpoints: &self.endpoints,
+            endpoints: &self.parts.endpoints,
             routing: &self.routing,
-            external: self.external.as_ref(),
+            acting_masters: BTreeMap::new(),
             rotates_name_servers: command.header.rotates_name_servers(),
         }
     }
 
     fn no_response_error(&self, err: &UpstreamError) -> ErrorReply {
-        let all = self.nameservers.describe();
-        (SYSTEM_ERROR, proxy_remark(&format!("no name server responded: {err}; tried: {all}")))
+        let all = self.parts.nameservers.describe();
+        system_error(format!("no name server responded: {err}; tried: {all}"))
     }
 }
 
@@ -354,7 +339,7 @@ fn relay(response: &UpstreamResponse) -> Result<Option<Bytes>, ErrorReply> {
 }
 
 fn check_size(bytes: Option<Bytes>) -> Result<Option<Bytes>, ErrorReply> {
-    let too_large = || (SYSTEM_ERROR, proxy_remark("the response exceeds the maximum frame size"));
+    let too_large = || system_error("the response exceeds the maximum frame size");
     bytes.ok_or_else(too_large).map(Some)
 }
 
@@ -366,8 +351,12 @@ fn broker_only_error(code: i32) -> ErrorReply {
     (REQUEST_CODE_NOT_SUPPORTED, proxy_remark(&remark))
 }
 
+fn system_error(cause: impl std::fmt::Display) -> ErrorReply {
+    (SYSTEM_ERROR, proxy_remark(&cause.to_string()))
+}
+
 fn rewrite_error(err: impl std::fmt::Display) -> ErrorReply {
-    (SYSTEM_ERROR, proxy_remark(&format!("cannot rewrite the route: {err}")))
+    system_error(format!("cannot rewrite the route: {err}"))
 }
 
 /// Prefixes a remark to show that it comes from the proxy.

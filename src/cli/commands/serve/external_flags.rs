@@ -43,8 +43,8 @@ impl ExternalArgs {
         settings.proxy_protocol_from = self.proxy_protocol_from;
         if let Some((listen, advertise)) = self.external_listen.zip(self.external_advertise) {
             let broker_ports = self.external_broker_ports.unwrap_or(settings.config.broker_ports);
-            let external = ExternalListener { listen, advertise, broker_ports };
-            external.check(&settings.config)?;
+            let external =
+                ExternalListener::new(listen, advertise, broker_ports, &settings.config)?;
             settings.external = Some(external);
         }
         Ok(())
