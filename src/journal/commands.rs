@@ -51,7 +51,7 @@ impl Journal {
             self.check_retire(queue, totals.get(&queue.lane_broker))?;
         }
         queues.iter().for_each(|queue| queue.commands.wants_retire.store(true, Ordering::Release));
-        self.wake_all();
+        self.queues.wake_all();
         let is_active = |queue: &Queue| {
             queue.role() != Role::Retired
                 && queues.iter().any(|it| it.lane_broker == queue.lane_broker)
@@ -192,7 +192,7 @@ impl Journal {
         owned
             .iter()
             .for_each(|queue| queue.commands.wants_compaction.store(true, Ordering::Release));
-        self.wake_all();
+        self.queues.wake_all();
         Ok(())
     }
 

@@ -11,7 +11,6 @@ use anyhow::Context;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::connection::{name_of_topic, topic_of};
-use super::context::JournalContext;
 use super::roster::Roster;
 use super::tail::Tail;
 use crate::api::journal::JournalQueue;
@@ -43,21 +42,20 @@ struct KnownOrphans {
 }
 
 pub(super) struct Orphans {
-    context: Arc<JournalContext>,
     roster: Roster,
     known: Mutex<KnownOrphans>,
 }
 
 impl Orphans {
     pub(super) fn new(roster: Roster) -> Self {
-        Self { context: Arc::clone(&roster.context), roster, known: Mutex::default() }
+        Self { roster, known: Mutex::default() }
     }
 
     /// Adopts or reports the silent journals in the roster. Never returns.
-    pub(super) async fn watch_group(&self) {
+    pub(super) async fn watch_group(self: Arc<Self>) {
         loop {
             sleep(POLL_INTERVAL).await;
-            let overrides = self.context.parts.overrides.snapshot();
+            let overrides = self.roster.context.parts.overrides.snapshot();
             let listed = self.roster.unfollowed_queues(&overrides).into_iter().take(MAX_QUEUES);
             let listed: BTreeSet<_> = listed
                 .map(|it| QueueName { journal: it.journal.into(), broker: it.broker.into() })
@@ -83,10 +81,10 @@ impl Orphans {
 
     /// Returns false if this proxy does not take other journals over.
     fn adopt(&self, QueueName { journal, broker }: &QueueName) -> bool {
-        let followed = self.roster.followed_names(&self.context.parts.overrides.snapshot());
+        let followed = self.roster.followed_names(&self.roster.context.parts.overrides.snapshot());
         if followed.contains(journal) {
             return true;
-        } else if self.context.settings.standby_for.is_empty()
+        } else if self.roster.context.settings.standby_for.is_empty()
             || followed.len() >= MAX_FOLLOWED_NAMES
         {
             return false;
@@ -97,7 +95,7 @@ impl Orphans {
     }
 
     /// Reports the silent journals outside the roster. Never returns.
-    pub(super) async fn watch_topics(&self, is_starting: impl Fn() -> bool) {
+    pub(super) async fn watch_topics(self: Arc<Self>, is_starting: impl Fn() -> bool) {
         loop {
             // The roster may be unknown until this proxy has started and owns a queue.
             while is_starting() || !self.roster.queues.all().iter().any(|it| it.role().is_owner()) {
@@ -120,21 +118,19 @@ impl Orphans {
     }
 
     fn is_outside_roster(&self, QueueName { journal, broker }: &QueueName) -> bool {
-        let overrides = self.context.parts.overrides.snapshot();
+        let overrides = self.roster.context.parts.overrides.snapshot();
         overrides.listing(journal, broker).is_none()
-            && !self.context.is_configured(journal)
+            && !self.roster.context.is_configured(journal)
             && self.roster.queues.of_journal(journal).iter().all(|queue| queue.broker != *broker)
     }
 
     async fn queues_outside_roster(&self) -> BTreeSet<QueueName> {
         let mut found = BTreeSet::new();
-        for queue in
-            self.roster.queues.all().iter().filter(|it| it.is_own() && it.role().is_owner())
-        {
+        let Roster { context, queues } = &self.roster;
+        for queue in queues.all().iter().filter(|it| it.is_own() && it.role().is_owner()) {
             let broker = &queue.broker;
-            let list = async {
-                self.context.connect(&queue.topic(), broker, None).await?.topic_names().await
-            };
+            let list =
+                async { context.connect(&queue.topic(), broker, None).await?.topic_names().await };
             let log = |err: &anyhow::Error| tracing::debug!(broker, %err, "cannot list the topics");
             let topics = list.await.inspect_err(log).unwrap_or_default();
             let names = topics.iter().filter_map(|topic| name_of_topic(topic));
@@ -148,7 +144,7 @@ impl Orphans {
     /// The queues that stay unchanged for [`SILENT_LEASES`] leases. Skips those whose read fails.
     async fn silent_queues(&self, names: &BTreeSet<QueueName>) -> BTreeMap<QueueName, Tail> {
         let mut tails = BTreeMap::new();
-        let mut longest_lease = self.context.settings.lease;
+        let mut longest_lease = self.roster.context.settings.lease;
         for name in names {
             let Ok(tail) = self.read_tail(name).await else { continue };
             if let Tail::Open { lease: Some(lease), .. } = tail {
@@ -169,20 +165,20 @@ impl Orphans {
     }
 
     async fn read_tail(&self, QueueName { journal, broker }: &QueueName) -> anyhow::Result<Tail> {
-        let masters = self.context.parts.cluster.masters();
+        let masters = self.roster.context.parts.cluster.masters();
         masters.keys().next().context("no broker has a master")?;
         if !masters.contains_key(broker) {
             return Ok(Tail::NoMaster);
         }
         let topic = topic_of(journal);
-        let connection = self.context.connect(&topic, broker, None).await?;
-        Tail::read(&connection, broker, &self.context.keys).await
+        let connection = self.roster.context.connect(&topic, broker, None).await?;
+        Tail::read(&connection, broker, &self.roster.context.keys).await
     }
 
     /// One row for each orphan that has not been adopted or dropped since it was found.
     pub(super) fn describe(&self) -> Vec<JournalQueue> {
         let KnownOrphans { of_group, others } = self.known.lock().clone();
-        let overrides = self.context.parts.overrides.snapshot();
+        let overrides = self.roster.context.parts.overrides.snapshot();
         let is_listed = |it: &&QueueName| overrides.listed_owner(&it.journal, &it.broker).is_some();
         let of_group = of_group.iter().filter(is_listed).map(|it| self.describe_orphan(it, true));
         let others = others.iter().filter(|it| self.is_outside_roster(it));
@@ -206,7 +202,7 @@ impl Orphans {
         JournalQueue {
             journal: journal.clone(),
             broker: broker.clone(),
-            name: self.context.settings.name.clone(),
+            name: self.roster.context.settings.name.clone(),
             unrecovered: is_of_group,
             problems: vec![problem],
             ..JournalQueue::default()

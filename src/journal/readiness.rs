@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::context::JournalContext;
 use super::outbox::Mode;
 use super::queue::Queue;
 use super::roster::Roster;
@@ -58,7 +57,6 @@ impl PeerResponses {
 }
 
 pub(super) struct Readiness {
-    context: Arc<JournalContext>,
     roster: Roster,
     /// Set once every queue of this proxy's name has been recovered, or cannot be for now.
     has_started: AtomicBool,
@@ -68,8 +66,7 @@ pub(super) struct Readiness {
 
 impl Readiness {
     pub(super) fn new(roster: Roster) -> Self {
-        let context = Arc::clone(&roster.context);
-        Self { context, roster, has_started: false.into(), peer_responses: Mutex::default() }
+        Self { roster, has_started: false.into(), peer_responses: Mutex::default() }
     }
 
     pub(super) fn is_starting(&self, relevant_queues: impl FnOnce() -> Vec<Arc<Queue>>) -> bool {
@@ -78,7 +75,7 @@ impl Readiness {
         }
         // Check this before the queues, because the survey may add queues.
         let awaits_peers = self.awaits_survey();
-        let masters = self.context.parts.cluster.masters();
+        let masters = self.roster.context.parts.cluster.masters();
         let is_awaited = |queue: &Queue| queue.is_own() && self.is_recovering(queue);
         let has_master = |queue: &Queue| masters.contains_key(&queue.broker);
         // Check the former queues last, because loading a queue restores the redirects.
@@ -97,18 +94,18 @@ impl Readiness {
 
     /// Whether the directory has never been ready.
     fn is_new(&self) -> bool {
-        !self.context.host.has_been_ready && !self.has_started()
+        !self.roster.context.host.has_been_ready && !self.has_started()
     }
 
     fn awaits_survey(&self) -> bool {
         self.is_new()
-            && self.context.parts.peers.is_enabled()
+            && self.roster.context.parts.peers.is_enabled()
             && self.peer_responses.lock().is_none()
     }
 
     /// Polls the peers until this proxy is ready for the first time.
-    pub(super) async fn survey_peers(&self) {
-        let parts = &self.context.parts;
+    pub(super) async fn survey_peers(self: Arc<Self>) {
+        let parts = &self.roster.context.parts;
         while self.is_new() && parts.peers.is_enabled() {
             let survey = parts.peers.survey().await;
             // The synchronization with the peers reports the error.
@@ -121,10 +118,10 @@ impl Readiness {
 
     fn record_survey(&self, survey: PeerSurvey) {
         let PeerSurvey { queues, silent, stopped, .. } = survey;
-        let waits_for_peers = self.context.settings.waits_for_peers;
+        let waits_for_peers = self.roster.context.settings.waits_for_peers;
         let is_followed = |row: &&JournalQueue| {
             has_messages(row)
-                && self.context.is_configured(&row.journal)
+                && self.roster.context.is_configured(&row.journal)
                 && LaneKey::split_broker(&row.broker).1.is_none()
         };
         for row in queues.iter().filter(is_followed) {
@@ -145,6 +142,7 @@ impl Readiness {
     /// `Some` while a peer may have messages that this new directory lacks. A silent peer counts,
     /// because it may just be frozen.
     pub(super) fn copies_wait(&self, queue: &Queue) -> Option<CopiesWait> {
+        let context = &self.roster.context;
         let is_overruled = queue.commands.skips_readiness_wait.load(Ordering::Acquire);
         if !self.is_new() || is_overruled {
             return None;
@@ -153,11 +151,11 @@ impl Readiness {
         } else if queue.state.read().history.awaits_backfill_of.is_some() {
             return Some(CopiesWait::Backfill);
         } else if queue.mode() != Mode::Local {
-            let silent = self.silent_peer().filter(|_| self.context.explain_loss(queue).is_some());
+            let silent = self.silent_peer().filter(|_| context.explain_loss(queue).is_some());
             return silent.map(CopiesWait::SilentPeer);
         }
-        let is_reachable = self.context.parts.cluster.master(&queue.broker).is_some()
-            || self.context.possible_location(queue).is_some();
+        let is_reachable = context.parts.cluster.master(&queue.broker).is_some()
+            || context.possible_location(queue).is_some();
         let (is_unread, is_rejected, awaits_backfill) = {
             let state = queue.state.read();
             let is_rejected = state.problem.is_some() && !state.broker.is_outage;
@@ -167,7 +165,7 @@ impl Readiness {
                 state.last_entry.lacks_backfill && !state.is_unused,
             )
         };
-        let is_followed = !queue.is_own() && !self.context.is_absent(queue);
+        let is_followed = !queue.is_own() && !context.is_absent(queue);
         if is_followed && self.may_lack_entries(queue) {
             Some(CopiesWait::MissingEntries)
         } else if is_unread && !is_reachable {
@@ -186,7 +184,7 @@ impl Readiness {
 
     /// A peer sets its copies aside only after it has read this proxy's claim of the emptied queue.
     fn has_lost_copies_at_peer(&self, queue: &Queue) -> bool {
-        let has_loss = self.context.explain_loss(queue).is_some();
+        let has_loss = self.roster.context.explain_loss(queue).is_some();
         self.any_peer_reports(queue, |row| {
             row.set_aside || (has_loss && row.unrecovered && row.copies > 0)
         })
@@ -198,12 +196,12 @@ impl Readiness {
 
     fn is_known_journal(&self, journal: &str) -> bool {
         let has_entries = |queue: &Arc<Queue>| queue.state.read().last_entry.owner.is_some();
-        self.context.parts.overrides.snapshot().has_listings(journal)
+        self.roster.context.parts.overrides.snapshot().has_listings(journal)
             || self.roster.queues.of_journal(journal).iter().any(has_entries)
     }
 
     fn may_lack_entries(&self, queue: &Queue) -> bool {
-        let overrides = self.context.parts.overrides.snapshot();
+        let overrides = self.roster.context.parts.overrides.snapshot();
         let peer_reports_messages = self.peer_reports_messages(queue);
         let state = queue.state.read();
         // The broker may have lost its store.
@@ -218,7 +216,7 @@ impl Readiness {
     }
 
     fn peer_may_have_messages(&self, queue: &Queue) -> bool {
-        let overrides = self.context.parts.overrides.snapshot();
+        let overrides = self.roster.context.parts.overrides.snapshot();
         let Some(owner) = overrides.listed_owner(&queue.journal, &queue.broker) else {
             // Release 0cd96f6 has no roster.
             return self.peer_reports_messages(queue);
@@ -229,7 +227,7 @@ impl Readiness {
         };
         let is_unknown = match &*self.peer_responses.lock() {
             Some(responses) => responses.silent.is_some(),
-            None => owner != self.context.settings.name,
+            None => owner != self.roster.context.settings.name,
         };
         is_unknown || self.any_peer_reports(queue, |row| has_messages(row) || has_claimed(row))
     }
@@ -248,7 +246,7 @@ impl Readiness {
 
     /// Whether one of this proxy's own queues may have messages that its store lacks.
     fn is_recovering(&self, queue: &Queue) -> bool {
-        let is_unused = self.context.is_unused(queue);
+        let is_unused = self.roster.context.is_unused(queue);
         let mode = queue.mode();
         let copies = queue.copies.load().as_ref().map(|copies| copies.len());
         let state = queue.state.read();

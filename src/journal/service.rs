@@ -46,8 +46,8 @@ pub(crate) struct Journal {
     pub(super) context: Arc<JournalContext>,
     pub(super) queues: Arc<Queues>,
     pub(super) roster: Roster,
-    pub(super) readiness: Readiness,
-    pub(super) orphans: Orphans,
+    pub(super) readiness: Arc<Readiness>,
+    pub(super) orphans: Arc<Orphans>,
     pub(super) has_set_aside_files: AtomicBool,
     /// The number of unloaded messages currently included in the gauge of pending messages.
     pub(super) reported_unloaded: AtomicI64,
@@ -59,8 +59,8 @@ impl Journal {
         Self {
             context,
             queues,
-            readiness: Readiness::new(roster.clone()),
-            orphans: Orphans::new(roster.clone()),
+            readiness: Arc::new(Readiness::new(roster.clone())),
+            orphans: Arc::new(Orphans::new(roster.clone())),
             roster,
             has_set_aside_files: false.into(),
             reported_unloaded: AtomicI64::new(0),
@@ -329,6 +329,11 @@ impl Journal {
         self.queues.all().into_iter().filter(|queue| queue.broker == broker).collect()
     }
 
+    /// Makes the owned queues append the changed overrides now, instead of with a heartbeat.
+    pub(crate) fn publish_overrides(&self) {
+        self.queues.wake_all();
+    }
+
     /// Waits up to `--journal-wait` until the current overrides are in every owned queue.
     pub(crate) async fn flush_overrides(&self) {
         let version = self.context.parts.overrides.version();
@@ -336,7 +341,7 @@ impl Journal {
             let state = queue.state.read();
             state.role.is_owner() && state.claim().overrides_version < version
         };
-        self.wake_all();
+        self.publish_overrides();
         self.wait_while(self.context.settings.wait, is_behind).await;
     }
 
@@ -364,7 +369,7 @@ impl Journal {
         let oldest = |it: &Arc<Queue>| it.old_copies.lock().upgrade().or(it.latest_copies());
         let copies = self.queues.all().iter().filter_map(oldest).collect();
         self.context.is_closing.store(true, Ordering::Release);
-        self.wake_all();
+        self.queues.wake_all();
         let release = self.wait_while(STOP_TIMEOUT, |queue| queue.role().is_owner());
         let (is_released, _) = join(release, timeout(STOP_TIMEOUT, keep_copies(copies))).await;
         if !is_released {
@@ -378,10 +383,6 @@ impl Journal {
                 "some messages may be only on this disk: keep the data directory"
             );
         }
-    }
-
-    pub(crate) fn wake_all(&self) {
-        self.queues.wake_all();
     }
 
     /// Returns false if `condition` still holds for a queue after `limit`.

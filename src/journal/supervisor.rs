@@ -12,9 +12,8 @@ use tokio::time::sleep;
 use super::context::JournalContext;
 use super::coverage::Coverage;
 use super::outbox::Mode;
-use super::owner_state::{OwnerState, file_stem};
+use super::owner_state::OwnerState;
 use super::queue::Queues;
-use super::roster::Roster;
 use super::service::Journal;
 use super::topic_routes::watch_topic_routes;
 use super::worker::Worker;
@@ -83,18 +82,15 @@ impl Supervisor {
         let unloaded = self.states.iter().filter(|state| !state.is_loaded);
         let unloaded = unloaded.map(|state| self.journal.queues.get(&state.journal, &state.broker));
         let unloaded = unloaded.map(|queue| queue.lane_broker.clone()).collect();
-        self.tasks.spawn(sample(Arc::clone(&self.journal), unloaded));
-        let Roster { context, queues } = self.journal.roster.clone();
-        self.tasks.spawn(self.journal.roster.clone().maintain());
+        let Journal { roster, readiness, orphans, .. } = &*self.journal;
         let journal = self.journal();
-        self.tasks.spawn(async move { journal.readiness.survey_peers().await });
-        self.tasks.spawn(watch_topic_routes(context, queues));
-        let journal = self.journal();
-        self.tasks.spawn(async move { journal.orphans.watch_group().await });
-        let journal = self.journal();
-        self.tasks
-            .spawn(async move { journal.orphans.watch_topics(|| journal.is_starting()).await });
-        self.tasks.spawn(watch_files(Arc::clone(&self.journal)));
+        self.tasks.spawn(sample(self.journal(), unloaded));
+        self.tasks.spawn(roster.clone().maintain());
+        self.tasks.spawn(Arc::clone(readiness).survey_peers());
+        self.tasks.spawn(watch_topic_routes(roster.clone()));
+        self.tasks.spawn(Arc::clone(orphans).watch_group());
+        self.tasks.spawn(Arc::clone(orphans).watch_topics(move || journal.is_starting()));
+        self.tasks.spawn(watch_files(self.journal()));
         self.tasks.spawn(delete_unused_copies(self.journal()));
         let mut next_metrics = Duration::ZERO;
         loop {
@@ -157,12 +153,9 @@ async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
                 if state.claim().has_expired_base { Coverage::default() } else { coverage };
             protected.insert(queue.lane_broker.clone(), coverage);
             // During a load, the message count is too low to compare with `replay_bytes`.
-            replay_bytes.push(if state.role == Role::Owner {
-                state.last_entry.replay_bytes
-            } else {
-                0
-            });
-            if state.broker.is_renamed && state.role == Role::Owner {
+            let is_owner = state.role == Role::Owner;
+            replay_bytes.push(if is_owner { state.last_entry.replay_bytes } else { 0 });
+            if state.broker.is_renamed && is_owner {
                 renamed.insert(&queue.lane_broker);
             }
         }
@@ -208,7 +201,7 @@ async fn delete_unused_copies(journal: Arc<Journal>) {
             let is_listed = overrides.listed_owner(&it.journal, &it.broker).is_some();
             may_need_load || (is_listed && journal.context.is_unrecovered(it))
         });
-        let kept: Vec<_> = queues.iter().map(|it| file_stem(&it.journal, &it.broker)).collect();
+        let kept: Vec<_> = queues.iter().map(|it| it.table_name()).collect();
         journal.context.host.files.delete_unopened_tables(&kept).await;
     }
 }

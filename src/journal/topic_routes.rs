@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::context::JournalContext;
-use super::queue::{Queue, Queues};
+use super::queue::Queue;
+use super::roster::Roster;
 use crate::remoting::code::request::GET_ROUTEINFO_BY_TOPIC;
 use crate::remoting::code::response::{SUCCESS, TOPIC_NOT_EXIST};
 use crate::remoting::command::Command;
@@ -59,7 +59,7 @@ async fn is_in_routes(
 }
 
 /// Keeps [`Queue::lacks_topic`] up to date. Never returns.
-pub(super) async fn watch_topic_routes(context: Arc<JournalContext>, queues: Arc<Queues>) {
+pub(super) async fn watch_topic_routes(Roster { context, queues }: Roster) {
     let check = async |queue: &Arc<Queue>| {
         let lacks_topic = context.is_unreadable_and_unlisted(queue)
             && context.parts.cluster.master(&queue.broker).is_some()

@@ -49,7 +49,7 @@ impl StampBound {
             .overrides
             .change(move |all| all.half_stamp_bound = all.half_stamp_bound.max(bound));
         saved.await.map_err(|err| format!("cannot write steering.json: {err}"))?;
-        self.journal.iter().for_each(|journal| journal.wake_all());
+        self.journal.iter().for_each(|journal| journal.publish_overrides());
         Ok(())
     }
 
