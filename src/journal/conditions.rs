@@ -211,7 +211,7 @@ impl<'a> QueueReport<'a> {
                 format!("compaction and backfill are paused, and old entries may expire: {cause}");
             all.push(of_queue(JournalCompactionPaused, queue).with_detail(detail));
         }
-        if state.claim().has_expired_base {
+        if state.tenure().has_expired_base {
             let detail = "the broker has deleted entries: older messages are unprotected until \
                 compaction completes; raise its fileReservedTime or free disk space";
             all.push(of_queue(JournalEntriesExpired, queue).with_detail(detail));

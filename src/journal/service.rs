@@ -339,7 +339,7 @@ impl Journal {
         let version = self.context.parts.overrides.version();
         let is_behind = |queue: &Queue| {
             let state = queue.state.read();
-            state.role.is_owner() && state.claim().overrides_version < version
+            state.role.is_owner() && state.tenure().overrides_version < version
         };
         self.publish_overrides();
         self.wait_while(self.context.settings.wait, is_behind).await;

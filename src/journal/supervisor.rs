@@ -53,7 +53,7 @@ impl Supervisor {
             outbox.set_mode(Mode::Journaled);
             outbox.set_unreplicated_from(state.unreplicated_from_ms);
             drop(outbox);
-            queue.state.restore_claim(&state.last.header);
+            queue.state.restore_tenure(&state.last.header);
         }
         let context = Arc::new(context);
         let journal = Arc::new(Journal::new(context, queues));
@@ -150,7 +150,7 @@ async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
             let coverage = queue.outbox.lock().protected();
             let state = queue.state.read();
             let coverage =
-                if state.claim().has_expired_base { Coverage::default() } else { coverage };
+                if state.tenure().has_expired_base { Coverage::default() } else { coverage };
             protected.insert(queue.lane_broker.clone(), coverage);
             // During a load, the message count is too low to compare with `replay_bytes`.
             let is_owner = state.role == Role::Owner;

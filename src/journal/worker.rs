@@ -96,7 +96,7 @@ pub(super) struct Worker {
 /// the queue's owner.
 enum Phase {
     Standby(Box<Standby>),
-    Claimed(Box<Claim>),
+    Tenure(Box<Tenure>),
 }
 
 /// None of the store's messages is in the queue.
@@ -110,9 +110,11 @@ struct Standby {
     has_opened_saved_copies: bool,
 }
 
+/// The phase from this directory's claim until its store has none of the queue's messages.
+///
 /// The store may have messages that are in the queue. On each connection the worker resumes the
-/// claim, and then either owns the queue or removes those messages.
-struct Claim {
+/// tenure, and then either owns the queue or removes those messages.
+struct Tenure {
     state: OwnerState,
     saving: Option<JoinHandle<()>>,
     /// Whether the saved state includes this process, and the next append needs no save first.
@@ -137,7 +139,7 @@ struct Claim {
     /// [`OwnerState::log_limit`] before a removal announced a refill.
     limit_before_announcement: Option<u64>,
     load: Option<load::Load>,
-    /// The copies that the worker continues with as a standby if this claim ends.
+    /// The copies that the worker continues with as a standby if this tenure ends.
     next_standby: Option<NextStandby>,
     /// Keeps the copies of an interrupted load until they are set aside.
     dropped_copies: Standby,
@@ -151,7 +153,7 @@ struct NextStandby {
 }
 
 impl NextStandby {
-    /// Continues from the copies of a claim, which reflect the entries up to `last`.
+    /// Continues from the copies of a tenure, which reflect the entries up to `last`.
     fn continuing(replay: replay::Replay, last: LastEntry) -> Self {
         Self {
             standby: Standby { replay: Some(replay), ..Standby::default() },
@@ -173,7 +175,7 @@ impl NextStandby {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
-enum ClaimStatus {
+enum TenureStatus {
     Kept,
     Ended,
 }
@@ -181,7 +183,7 @@ enum ClaimStatus {
 impl Phase {
     fn new(state: Option<OwnerState>) -> Self {
         match state {
-            Some(state) => Self::Claimed(Box::new(Claim::new(state))),
+            Some(state) => Self::Tenure(Box::new(Tenure::new(state))),
             None => Self::Standby(Box::default()),
         }
     }
@@ -197,7 +199,7 @@ impl Standby {
     }
 }
 
-impl Claim {
+impl Tenure {
     fn new(state: OwnerState) -> Self {
         Self {
             may_have_lost_cancels: state.may_have_lost_cancels(),
@@ -257,16 +259,16 @@ impl Worker {
             self.missed_changes = Some(MissedChanges::from_base(first.min(log_end)..log_end));
         }
         let mut phase = Phase::new(state);
-        if let Phase::Claimed(claim) = &mut phase {
-            for process in &mut claim.state.processes {
+        if let Phase::Tenure(tenure) = &mut phase {
+            for process in &mut tenure.state.processes {
                 process.log_end.get_or_insert(log_end);
             }
             self.queue.state.update(|it| {
-                it.last_entry.position = Some(OwnerPosition::of(&claim.state.last.header))
+                it.last_entry.position = Some(OwnerPosition::of(&tenure.state.last.header))
             });
             // An error recurs, and is reported, before the first append.
-            claim.save_if_possible(&self).await;
-            claim.resume_cancels(&self).await;
+            tenure.save_if_possible(&self).await;
+            tenure.resume_cancels(&self).await;
         }
         while !self.is_done() {
             let Err(err) = self.run_connection(&mut phase).await else { continue };
@@ -281,8 +283,8 @@ impl Worker {
             self.context.parts.cluster.request_refresh();
             sleep(self.backoff.next().min(self.context.settings.lease / 5)).await;
         }
-        if let Phase::Claimed(claim) = &mut phase {
-            claim.stop_load().await;
+        if let Phase::Tenure(tenure) = &mut phase {
+            tenure.stop_load().await;
         }
         drop(phase);
         self.release_copies();
@@ -335,14 +337,14 @@ impl Worker {
         self.is_verified = false;
         while !self.is_done() && !self.is_ruled_out() && self.follow_location() {
             match phase {
-                Phase::Claimed(claim) => {
-                    if claim.resume(self, &connection).await? == ClaimStatus::Ended {
-                        *phase = Phase::Standby(claim.take_next_standby(self));
+                Phase::Tenure(tenure) => {
+                    if tenure.resume(self, &connection).await? == TenureStatus::Ended {
+                        *phase = Phase::Standby(tenure.take_next_standby(self));
                     }
                 }
                 Phase::Standby(standby) => {
-                    if let Some(claim) = standby.run(self, &connection).await? {
-                        *phase = Phase::Claimed(claim);
+                    if let Some(tenure) = standby.run(self, &connection).await? {
+                        *phase = Phase::Tenure(tenure);
                     }
                 }
             }

@@ -182,7 +182,7 @@ impl Worker {
     /// Whether the base has expired, is about to, or has a former key.
     pub(super) fn is_base_outdated(&self, connection: &Connection, header: &EntryHeader) -> bool {
         let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));
-        self.queue.state.read().claim().has_expired_base
+        self.queue.state.read().tenure().has_expired_base
             || age >= connection.facts().compaction_period()
             || header.base.key_id != self.view.last.as_ref().map_or(0, |last| last.key_id)
     }
@@ -192,6 +192,6 @@ impl Worker {
     pub(super) fn can_keep_base(&self, connection: &Connection, header: &EntryHeader) -> bool {
         let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));
         age < 2 * connection.facts().compaction_period()
-            && !self.queue.state.read().claim().has_expired_base
+            && !self.queue.state.read().tenure().has_expired_base
     }
 }

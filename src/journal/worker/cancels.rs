@@ -2,13 +2,13 @@
 
 use tokio::time::sleep;
 
-use super::{Claim, POLL_INTERVAL, Worker};
+use super::{POLL_INTERVAL, Tenure, Worker};
 use crate::clock::EpochMs;
 use crate::journal::owner_state::Urgency;
 use crate::journal::view::LastEntry;
 use crate::store::LookupError;
 
-impl Claim {
+impl Tenure {
     /// Records that cancels are unreplicated, before they complete. `position` must precede their
     /// entry, because a restart reads only the tombstones after it.
     pub(super) async fn save_unreplicated(

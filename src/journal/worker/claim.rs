@@ -7,7 +7,7 @@ use rand::Rng;
 
 use super::load::{LoadSource, start_load};
 use super::state::QueueState;
-use super::{Claim, NextStandby, Standby, Worker};
+use super::{NextStandby, Standby, Tenure, Worker};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::coverage::Coverage;
 use crate::journal::header::{EntryHeader, EntryKind};
@@ -40,15 +40,15 @@ impl Worker {
     }
 
     /// Saves the ownership file for the claim.
-    pub(super) async fn begin_ownership(
+    pub(super) async fn begin_tenure(
         &mut self,
         ClaimEntry { last, is_replicated }: ClaimEntry,
         needs_reset: bool,
-    ) -> anyhow::Result<Claim> {
+    ) -> anyhow::Result<Tenure> {
         self.queues.claims.fetch_add(1, Ordering::AcqRel);
         let is_first_entry = last.header.sequence == 0;
         let unreplicated_from_ms = (!is_replicated && !is_first_entry).then_some(EpochMs::MIN);
-        let mut claim = Claim::new(OwnerState {
+        let mut tenure = Tenure::new(OwnerState {
             proxy: self.context.settings.name.clone(),
             journal: self.queue.journal.clone(),
             broker: self.queue.broker.clone(),
@@ -60,8 +60,8 @@ impl Worker {
             needs_reset,
             unreplicated_from_ms,
         });
-        claim.save(self).await?;
-        claim.is_process_saved = true;
+        tenure.save(self).await?;
+        tenure.is_process_saved = true;
         self.set_problem(None);
         self.is_verified = true;
         self.asked_owner = None;
@@ -69,9 +69,9 @@ impl Worker {
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.queue.outbox.lock().set_unreplicated_from(unreplicated_from_ms);
         self.queue.commands.skips_unreadable.store(false, Ordering::Release);
-        self.queue.state.update(QueueState::begin_claim);
+        self.queue.state.update(QueueState::begin_tenure);
         self.queue.diagnostics.lock().skew_ms = None;
-        Ok(claim)
+        Ok(tenure)
     }
 
     /// Records whether the previous owner's backfill was unfinished. Only the proxy that the
@@ -83,7 +83,7 @@ impl Worker {
         let open = previous.filter(|_| !self.queue.is_own()).filter(is_open);
         self.queue.state.update(|it| {
             // After the first claim, a backfill has only messages that did not get code 0.
-            it.claim_mut().lacks_acknowledged =
+            it.tenure_mut().lacks_acknowledged =
                 open.is_some_and(|it| it.former_owners.is_empty() || it.is_refilling);
             if let Some(header) = open {
                 it.history.awaits_backfill_of = Some(header.writer.clone());
@@ -116,7 +116,7 @@ impl Standby {
         &mut self,
         worker: &mut Worker,
         connection: &Connection,
-    ) -> anyhow::Result<Option<Box<Claim>>> {
+    ) -> anyhow::Result<Option<Box<Tenure>>> {
         self.set_old_copies_aside(worker).await?;
         worker.apply_missed_changes(connection).await?;
         let copied_until = worker.view.last.clone();
@@ -161,7 +161,7 @@ impl Standby {
         }
         self.keep_last_holds(worker, previous.as_ref());
         // Expired entries need only a compaction pass, which keeps the rest protected.
-        let mut claim = worker.begin_ownership(entry, has_gap).await?;
+        let mut tenure = worker.begin_tenure(entry, has_gap).await?;
         worker.record_unfinished_backfill(previous.as_ref());
         let messages = self.replay.as_ref().map_or(0, |replay| replay.copies.len());
         worker.log_claim(messages, previous.as_ref(), is_complete);
@@ -172,11 +172,11 @@ impl Standby {
                 base_ms: previous.as_ref().map(|header| header.base.wall_ms),
                 precedence: None,
             };
-            claim.load = Some(start_load(worker, source, previous.as_ref()));
+            tenure.load = Some(start_load(worker, source, previous.as_ref()));
             let copied_until = copied_until.filter(|_| is_complete && !starts_anew);
-            claim.next_standby = copied_until.map(|last| NextStandby::continuing(replay, last));
+            tenure.next_standby = copied_until.map(|last| NextStandby::continuing(replay, last));
         }
-        Ok(Some(Box::new(claim)))
+        Ok(Some(Box::new(tenure)))
     }
 
     /// Keeps only the lists from the process that wrote the last entry. They are current, because a

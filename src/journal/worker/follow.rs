@@ -13,7 +13,7 @@ use rand::Rng;
 use tokio::time::{Instant, sleep};
 
 use super::load::{LoadSource, start_load};
-use super::{Claim, ClaimStatus, POLL_INTERVAL, Worker};
+use super::{POLL_INTERVAL, Tenure, TenureStatus, Worker};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::overrides::Overrides;
@@ -43,21 +43,21 @@ struct Handback {
     own: EntryHeader,
 }
 
-/// Call it at the first entry that this directory has not written, if [`Claim::may_follow`].
+/// Call it at the first entry that this directory has not written, if [`Tenure::may_follow`].
 pub(super) async fn follow_or_give_up(
     worker: &mut Worker,
-    claim: &mut Claim,
+    tenure: &mut Tenure,
     connection: &Connection,
-) -> anyhow::Result<ClaimStatus> {
+) -> anyhow::Result<TenureStatus> {
     if let Some(own) = worker.view.last.clone() {
         let own_view = QueueView::at(worker.view.next, Some(own.clone()), since_boot());
         let handback = Handback { own: own.header };
-        let result = handback.run(worker, claim, connection).await;
+        let result = handback.run(worker, tenure, connection).await;
         worker.queue.outbox.lock().stop_tracking();
         match result {
             Ok(next) => {
-                *claim = next;
-                return Ok(ClaimStatus::Kept);
+                *tenure = next;
+                return Ok(TenureStatus::Kept);
             }
             Err(cause) if !worker.is_done() => tracing::info!(
                 journal = worker.queue.journal,
@@ -70,23 +70,23 @@ pub(super) async fn follow_or_give_up(
         // The ownership file and the removal need the directory's own position.
         worker.view = own_view;
     }
-    claim.give_up(worker, connection).await
+    tenure.give_up(worker, connection).await
 }
 
 impl Handback {
-    /// Returns the new claim.
+    /// Returns the new tenure.
     async fn run(
         &self,
         worker: &mut Worker,
-        claim: &mut Claim,
+        tenure: &mut Tenure,
         connection: &Connection,
-    ) -> anyhow::Result<Claim> {
+    ) -> anyhow::Result<Tenure> {
         let (owner, is_abandoned) = self.await_owner(worker, connection).await?;
         let abandoned_at = is_abandoned.then_some(owner.sequence);
-        let mut changed = self.begin_following(worker, claim, connection, owner).await?;
+        let mut changed = self.begin_following(worker, tenure, connection, owner).await?;
         self.read_changes(worker, &mut changed, connection).await?;
         let latest = worker.view.header().context("the queue is empty")?.clone();
-        claim.report_if_outdated(worker, &latest);
+        tenure.report_if_outdated(worker, &latest);
         changed.move_due(latest.wall_ms).await?;
         changed.check_tail().await?;
         let release = self.await_release(worker, &mut changed, connection, abandoned_at).await?;
@@ -104,7 +104,7 @@ impl Handback {
         let header = release.claimed_by(worker.rng.random(), coverage);
         let entry = worker.append_claim(connection, header).await?;
         let entry = entry.context("another proxy has claimed the queue")?;
-        let mut next = worker.begin_ownership(entry, false).await?;
+        let mut next = worker.begin_tenure(entry, false).await?;
         worker.metrics.takeovers.inc();
         tracing::info!(
             journal = worker.queue.journal,
@@ -163,7 +163,7 @@ impl Handback {
     async fn begin_following(
         &self,
         worker: &mut Worker,
-        claim: &mut Claim,
+        tenure: &mut Tenure,
         connection: &Connection,
         latest: EntryHeader,
     ) -> anyhow::Result<ChangedCopies> {
@@ -172,13 +172,13 @@ impl Handback {
         store.rejection().map_or(Ok(()), Err)?;
         store.check_none_set_aside()?;
         store.wait_ready(Instant::now() + KEY_INDEX_TIMEOUT).await?;
-        worker.begin_missed_changes(claim, connection, self.own.coverage.end).await?;
+        worker.begin_missed_changes(tenure, connection, self.own.coverage.end).await?;
         let table = context.host.files.create_table(worker.queue.table_name()).await?;
 
         // From now on, the store lacks messages that the queue has.
-        claim.state.is_loaded = false;
-        claim.state.add_process(&context.process);
-        claim.save(worker).await?;
+        tenure.state.is_loaded = false;
+        tenure.state.add_process(&context.process);
+        tenure.save(worker).await?;
         worker.queue.outbox.lock().start_tracking();
         worker
             .queue
@@ -197,7 +197,7 @@ impl Handback {
             copies: Arc::new(Copies::new(table)),
             overrides: Overrides::default(),
             unjournaled_from: self.own.coverage.end,
-            journaled_completions: std::mem::take(&mut claim.journaled_completions),
+            journaled_completions: std::mem::take(&mut tenure.journaled_completions),
             owner: latest.writer,
             precedence: None,
         })

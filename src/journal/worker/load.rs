@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use anyhow::Context;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Claim, Worker};
+use super::{Tenure, Worker};
 use crate::api::journal::Role;
 use crate::clock::EpochMs;
 use crate::dispatch::overrides::Overrides;
@@ -45,7 +45,7 @@ impl Load {
     }
 }
 
-impl Claim {
+impl Tenure {
     /// Whether the queue has every change that this directory knows of.
     pub(super) fn may_hand_back(&self) -> bool {
         let is_applied = |it: &Load| it.shared.stage() >= LoadStage::CancelsApplied;
@@ -95,7 +95,7 @@ impl Claim {
     /// Records the end of the load. After an error, the queue is read again.
     pub(super) async fn poll_load(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
         let Some(Load { stage, shared, registration }) = self.load.take() else { return Ok(()) };
-        worker.queue.state.update_claim(|it| it.is_load_deferred = shared.is_deferred());
+        worker.queue.state.update_tenure(|it| it.is_load_deferred = shared.is_deferred());
         let stage = match stage {
             Stage::Running(task) if task.is_finished() => {
                 // Drop the copies: they are now in the store, or the load failed and they may be

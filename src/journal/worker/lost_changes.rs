@@ -7,7 +7,7 @@ use anyhow::ensure;
 use tokio::time::sleep;
 
 use super::read::{INDEX_LAG, QueueTail};
-use super::{Claim, POLL_INTERVAL, Worker};
+use super::{POLL_INTERVAL, Tenure, Worker};
 use crate::api::journal::Replication;
 use crate::clock::since_boot;
 use crate::journal::header::{EntryHeader, EntryKind};
@@ -15,13 +15,13 @@ use crate::journal::host::Connection;
 use crate::journal::view::{LastEntry, QueueView, takeover_timeout};
 
 /// Whether a later owner took over fewer records than this directory has saved as journaled.
-fn lacks_records(claim: &Claim, last: &EntryHeader) -> bool {
-    let saved = &claim.state.last.header;
+fn lacks_records(tenure: &Tenure, last: &EntryHeader) -> bool {
+    let saved = &tenure.state.last.header;
     last.owner != saved.owner
         && last.coverage_of(saved.owner).is_none_or(|it| it.end < saved.coverage.end)
 }
 
-impl Claim {
+impl Tenure {
     /// Blocks takeovers while this proxy waits to refill the queue. A standby that never read the
     /// lost entries would otherwise restore what they completed. The entry grants no lease.
     pub(super) async fn announce_refill(

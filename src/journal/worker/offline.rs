@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::replay::open_copies;
-use super::{Claim, Phase, Standby, Worker};
+use super::{Phase, Standby, Tenure, Worker};
 use crate::api::journal::Role;
 use crate::dispatch::overrides::Listing;
 use crate::journal::host::OnOpenError;
@@ -35,7 +35,7 @@ impl Standby {
     }
 }
 
-impl Claim {
+impl Tenure {
     /// Reports an interrupted load, which cannot resume offline: only the queue shows which copies
     /// are still pending. Sets the copies aside after a forced redirect or a drop.
     async fn handle_interrupted_load(
@@ -46,7 +46,7 @@ impl Claim {
         if self.load.is_some() || self.state.is_loaded || self.state.has_given_up_copies {
             return Ok(());
         }
-        worker.queue.state.update_claim(|it| it.is_load_interrupted = true);
+        worker.queue.state.update_tenure(|it| it.is_load_interrupted = true);
         if !is_forced && !worker.is_dropped() {
             return Ok(());
         }
@@ -58,7 +58,7 @@ impl Claim {
         }
         self.dropped_copies.set_dropped_copies_aside(worker).await?;
         self.state.has_given_up_copies = true;
-        worker.queue.state.update_claim(|it| it.is_load_interrupted = false);
+        worker.queue.state.update_tenure(|it| it.is_load_interrupted = false);
         self.save(worker).await
     }
 
@@ -103,25 +103,25 @@ impl Phase {
     /// Applies the skipped changes, and the operator's requests that do not need the broker.
     pub(super) async fn work_offline(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
         worker.applier().apply_skipped_changes().await?;
-        let claim = match self {
-            Phase::Claimed(claim) => claim,
+        let tenure = match self {
+            Phase::Tenure(tenure) => tenure,
             Phase::Standby(standby) => return standby.work_offline(worker).await,
         };
         let is_forced = worker.context.parts.overrides.current().is_forced(&worker.queue.broker);
-        claim.poll_load(worker).await?;
-        if claim.load.is_some() {
+        tenure.poll_load(worker).await?;
+        if tenure.load.is_some() {
             // The next process must notice if the broker returns without the last entries.
-            claim.save_if_possible(worker).await;
+            tenure.save_if_possible(worker).await;
         }
-        claim.handle_interrupted_load(worker, is_forced).await?;
+        tenure.handle_interrupted_load(worker, is_forced).await?;
         if is_forced || worker.context.parts.cluster.master(&worker.queue.broker).is_none() {
             // The queue may not return, and a restart would then leave the copies unloaded.
-            claim.load_all();
+            tenure.load_all();
         }
-        claim.set_outdated_messages_aside(worker, is_forced).await?;
+        tenure.set_outdated_messages_aside(worker, is_forced).await?;
         if is_forced && worker.queue.mode() != Mode::Forced {
-            claim.state.needs_reset = true;
-            claim.save(worker).await?;
+            tenure.state.needs_reset = true;
+            tenure.save(worker).await?;
         }
         worker.queue.outbox.lock().set_mode(if is_forced { Mode::Forced } else { Mode::Journaled });
         worker.set_role(if is_forced { Role::Forced } else { Role::Waiting });
@@ -129,12 +129,12 @@ impl Phase {
         let has_left = worker.context.parts.overrides.snapshot().has_left_roster(journal, broker);
         if has_left {
             // An operator has given the broker up, or a later owner has found nothing unreplicated.
-            claim.state.unreplicated_from_ms = None;
+            tenure.state.unreplicated_from_ms = None;
             worker.queue.outbox.lock().set_unreplicated_from(None);
         }
         if commands.wants_retire.load(Ordering::Acquire) && (is_forced || has_left) {
-            claim.end(worker, Mode::Retired).await?;
-            claim.stop_load().await;
+            tenure.end(worker, Mode::Retired).await?;
+            tenure.stop_load().await;
             *self = Phase::Standby(Box::default());
         }
         Ok(())

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::load::Load;
 use super::rewrite::{RewriteProgress, Rewriter};
-use super::{Claim, ClaimStatus, Worker};
+use super::{Tenure, TenureStatus, Worker};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::header::{Base, EntryHeader, EntryKind};
@@ -59,27 +59,27 @@ impl Session {
     async fn step(
         &mut self,
         worker: &mut Worker,
-        claim: &mut Claim,
+        tenure: &mut Tenure,
         connection: &Connection,
     ) -> anyhow::Result<bool> {
-        claim.poll_load(worker).await?;
+        tenure.poll_load(worker).await?;
         let Some(last) = worker.view.header() else {
             return Ok(false);
         };
-        let is_loaded = claim.state.is_loaded;
+        let is_loaded = tenure.state.is_loaded;
         let mut header = EntryHeader { kind: EntryKind::Data, is_loaded, ..last.clone() };
-        claim.load_all_if_needed(worker, connection, &header);
-        let was_interrupted = header.is_refilling && claim.refill_base.is_none();
-        if (claim.state.needs_reset || was_interrupted) && is_loaded {
-            return self.start_refill(worker, claim, connection, header).await;
+        tenure.load_all_if_needed(worker, connection, &header);
+        let was_interrupted = header.is_refilling && tenure.refill_base.is_none();
+        if (tenure.state.needs_reset || was_interrupted) && is_loaded {
+            return self.start_refill(worker, tenure, connection, header).await;
         }
         let is_refilled = is_loaded && header.is_refilling && header.coverage.is_backfilled();
-        if let Some(base) = claim.refill_base.filter(|_| is_refilled) {
+        if let Some(base) = tenure.refill_base.filter(|_| is_refilled) {
             header.base = base;
             header.is_refilling = false;
         }
         if self.release.is_none() {
-            self.begin_release(worker, claim, &header);
+            self.begin_release(worker, tenure, &header);
         }
         let now = since_boot();
         // The changes before a release do not linger.
@@ -88,24 +88,24 @@ impl Session {
         if let Some((kind, deadline)) = self.release
             && ((now >= deadline && !must_flush_cancels(worker, deadline)) || is_drained(worker))
         {
-            return self.release(worker, claim, connection, EntryHeader { kind, ..header }).await;
+            return self.release(worker, tenure, connection, EntryHeader { kind, ..header }).await;
         }
-        if self.rewriter.poll(worker, claim, connection, &header) {
+        if self.rewriter.poll(worker, tenure, connection, &header) {
             // A pass includes the overrides.
             self.overrides_version = None;
         }
-        claim.rewrite_progress = self.rewriter.progress;
+        tenure.rewrite_progress = self.rewriter.progress;
         let overrides = &worker.context.parts.overrides;
         let is_caught_up = header.coverage.end >= worker.queue.outbox.lock().buffered_from();
         let is_urgent = is_refilled
             || self.overrides_version != Some(overrides.version())
-            || (is_caught_up && claim.load.as_ref().is_some_and(Load::is_stored));
+            || (is_caught_up && tenure.load.as_ref().is_some_and(Load::is_stored));
         let next_change = next_change.filter(|_| is_caught_up);
         let due = [Some(self.next_heartbeat), next_change, self.rewriter.next_append()];
         let due = due.into_iter().flatten().min().filter(|_| !is_urgent).unwrap_or_default();
         if now < due {
             let is_busy =
-                self.rewriter.is_listing() || self.release.is_some() || claim.is_load_busy();
+                self.rewriter.is_listing() || self.release.is_some() || tenure.is_load_busy();
             let limit = if is_busy { BUSY_POLL_INTERVAL } else { Duration::MAX };
             drop(timeout((due - now).min(limit), worker.queue.wakeup.notified()).await);
             return Ok(true);
@@ -114,7 +114,7 @@ impl Session {
         if !self.was_slow {
             batch = self.collect(worker, connection, &mut header);
         }
-        self.append_all(worker, claim, connection, header, &batch).await
+        self.append_all(worker, tenure, connection, header, &batch).await
     }
 
     /// Takes the waiting changes, and updates the header to include them.
@@ -142,13 +142,13 @@ impl Session {
     async fn append_all(
         &mut self,
         worker: &mut Worker,
-        claim: &mut Claim,
+        tenure: &mut Tenure,
         connection: &Connection,
         last_header: EntryHeader,
         batch: &Batch,
     ) -> anyhow::Result<bool> {
-        assert!(claim.is_process_saved, "a restart must recognize this process's entries");
-        assert_eq!(last_header.owner, claim.state.owner(), "only the owner appends");
+        assert!(tenure.is_process_saved, "a restart must recognize this process's entries");
+        assert_eq!(last_header.owner, tenure.state.owner(), "only the owner appends");
         let key = worker.context.keys.current();
         let lease = worker.context.settings.lease;
         let part_bytes = connection.facts().part_bytes;
@@ -171,14 +171,14 @@ impl Session {
             let code = wait.then_some(appended.code);
             let unreplicated_ms = worker.queue.outbox.lock().unreplicated_after(last_number, code);
             if let Some(from_ms) = unreplicated_ms {
-                claim.save_unreplicated(worker, from_ms, previous_entry.as_ref()).await?;
+                tenure.save_unreplicated(worker, from_ms, previous_entry.as_ref()).await?;
             }
-            if claim.has_unsaved_reschedule(worker, connection) {
+            if tenure.has_unsaved_reschedule(worker, connection) {
                 if !is_last_part {
                     // A restart in the middle of an entry would miss its tombstones.
                     continue;
                 }
-                claim.save_before_confirming(worker, last_number, code).await?;
+                tenure.save_before_confirming(worker, last_number, code).await?;
             }
             let until_ms =
                 worker.view.header().map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
@@ -196,13 +196,13 @@ impl Session {
             self.next_heartbeat = appended.sent + lease / HEARTBEATS_PER_LEASE;
             self.was_slow = wait && since_boot() >= self.next_heartbeat;
         }
-        self.after_append(worker, claim, &previous);
+        self.after_append(worker, tenure, &previous);
         Ok(true)
     }
 
-    fn after_append(&mut self, worker: &mut Worker, claim: &mut Claim, previous: &EntryHeader) {
+    fn after_append(&mut self, worker: &mut Worker, tenure: &mut Tenure, previous: &EntryHeader) {
         let Some(header) = worker.view.header() else { return };
-        let is_loaded = claim.state.is_loaded;
+        let is_loaded = tenure.state.is_loaded;
         let is_compacted = header.base != previous.base;
         let mut diagnostics = worker.queue.diagnostics.lock();
         diagnostics.follow(header);
@@ -212,10 +212,10 @@ impl Session {
         let had_problem = worker.queue.state.update(|it| {
             it.role = if is_loaded { Role::Owner } else { Role::Loading };
             it.history.has_been_owned |= is_loaded;
-            it.claim_mut().overrides_version = self.overrides_version.unwrap_or_default();
+            it.tenure_mut().overrides_version = self.overrides_version.unwrap_or_default();
             it.follow(header);
             it.handover_since.take_if(|_| header.coverage.is_backfilled());
-            it.claim_mut().has_expired_base &= !is_compacted;
+            it.tenure_mut().has_expired_base &= !is_compacted;
             it.problem.is_some()
         });
         if is_compacted && header.generation == previous.generation {
@@ -229,21 +229,21 @@ impl Session {
         let changes = header.changes;
         let interval = if changes == self.saved.1 { IDLE_SAVE_INTERVAL } else { SAVE_INTERVAL };
         let unreplicated_ms = worker.queue.outbox.lock().unreplicated_from_ms();
-        let saved_ms = std::mem::replace(&mut claim.state.unreplicated_from_ms, unreplicated_ms);
+        let saved_ms = std::mem::replace(&mut tenure.state.unreplicated_from_ms, unreplicated_ms);
         self.is_state_changed |= unreplicated_ms != saved_ms;
         let is_due = self.is_state_changed || now >= self.saved.0 + interval;
-        if is_due && claim.save_in_background(worker) {
+        if is_due && tenure.save_in_background(worker) {
             self.saved = (now, changes);
             self.is_state_changed = false;
         }
         if had_problem {
             worker.set_problem(None);
         }
-        if !claim.journaled_completions.is_empty() && worker.queue.outbox.lock().is_empty() {
-            claim.journaled_completions = HashSet::new();
+        if !tenure.journaled_completions.is_empty() && worker.queue.outbox.lock().is_empty() {
+            tenure.journaled_completions = HashSet::new();
         }
         worker.backoff.reset();
-        claim.must_wait = false;
+        tenure.must_wait = false;
     }
 
     /// Makes the backfill write every pending message again. The old entries remain the base until
@@ -251,7 +251,7 @@ impl Session {
     async fn start_refill(
         &mut self,
         worker: &mut Worker,
-        claim: &mut Claim,
+        tenure: &mut Tenure,
         connection: &Connection,
         mut header: EntryHeader,
     ) -> anyhow::Result<bool> {
@@ -263,23 +263,23 @@ impl Session {
         };
         worker.mark_refilling(&mut header, &key, stored_end);
         *self = Session::default();
-        claim.refill_base = None;
-        claim.rewrite_progress = RewriteProgress::default();
+        tenure.refill_base = None;
+        tenure.rewrite_progress = RewriteProgress::default();
         let base = worker.next_base(key.id);
         let is_owner =
-            self.append_all(worker, claim, connection, header, &Batch::default()).await?;
+            self.append_all(worker, tenure, connection, header, &Batch::default()).await?;
         if is_owner {
-            claim.refill_base = Some(Base { offset: worker.view.next - 1, ..base });
+            tenure.refill_base = Some(Base { offset: worker.view.next - 1, ..base });
             worker.queue.commands.skips_unreadable.store(false, Ordering::Release);
-            claim.state.needs_reset = false;
-            claim.save(worker).await?;
+            tenure.state.needs_reset = false;
+            tenure.save(worker).await?;
         }
         Ok(is_owner)
     }
 
     /// Stops deliveries if there is a reason to release the queue.
-    fn begin_release(&mut self, worker: &mut Worker, claim: &Claim, header: &EntryHeader) {
-        let is_loaded = claim.state.is_loaded;
+    fn begin_release(&mut self, worker: &mut Worker, tenure: &Tenure, header: &EntryHeader) {
+        let is_loaded = tenure.state.is_loaded;
         let kind = if worker.context.is_finished() {
             EntryKind::Release
         } else if is_loaded
@@ -288,7 +288,7 @@ impl Session {
         {
             EntryKind::Retire
         } else if worker.is_handback_requested(header)
-            && claim.may_hand_back()
+            && tenure.may_hand_back()
             && is_replayable(worker, header)
         {
             tracing::info!(
@@ -308,7 +308,7 @@ impl Session {
     async fn release(
         &mut self,
         worker: &mut Worker,
-        claim: &mut Claim,
+        tenure: &mut Tenure,
         connection: &Connection,
         mut header: EntryHeader,
     ) -> anyhow::Result<bool> {
@@ -324,16 +324,16 @@ impl Session {
         if let Some(batch) = unsent.filter(|batch| batch.records.is_empty()) {
             header.coverage.end = batch.end;
         }
-        if !self.append_all(worker, claim, connection, header, &Batch::default()).await? {
+        if !self.append_all(worker, tenure, connection, header, &Batch::default()).await? {
             return Ok(false);
         }
         if is_retiring {
             self.mode_after_retire = Some(if is_automatic { Mode::Local } else { Mode::Retired });
         } else {
             // If no other proxy claims the queue, this one resumes after the takeover timeout.
-            claim.must_wait = true;
+            tenure.must_wait = true;
             // This fails if the store has failed, and a restart then reads more entries.
-            claim.save_if_possible(worker).await;
+            tenure.save_if_possible(worker).await;
         }
         Ok(false)
     }
@@ -343,7 +343,7 @@ impl Session {
 fn is_replayable(worker: &Worker, header: &EntryHeader) -> bool {
     header.coverage.is_backfilled()
         && !header.is_refilling
-        && !worker.queue.state.read().claim().has_expired_base
+        && !worker.queue.state.read().tenure().has_expired_base
 }
 
 fn is_drained(worker: &Worker) -> bool {
@@ -364,26 +364,26 @@ async fn record_missing_cancels(worker: &mut Worker) -> anyhow::Result<()> {
 /// Returns after a release, or when another entry that may be valid has come first.
 pub(super) async fn own(
     worker: &mut Worker,
-    claim: &mut Claim,
+    tenure: &mut Tenure,
     connection: &Connection,
-) -> anyhow::Result<ClaimStatus> {
+) -> anyhow::Result<TenureStatus> {
     let was_retired = worker.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
-    claim.state.needs_reset |= was_retired | std::mem::take(&mut claim.may_have_lost_cancels);
+    tenure.state.needs_reset |= was_retired | std::mem::take(&mut tenure.may_have_lost_cancels);
     worker.missed_changes = None;
     worker.queue.stored.lock().checked_until_ms = None;
-    claim.register_process(worker).await?;
-    worker.record_move(claim.state.owner()).await?;
+    tenure.register_process(worker).await?;
+    worker.record_move(tenure.state.owner()).await?;
     // A forced takeover ends with its refill, or here if it needs none.
-    worker.queue.commands.skips_unreadable.fetch_and(claim.state.needs_reset, Ordering::AcqRel);
+    worker.queue.commands.skips_unreadable.fetch_and(tenure.state.needs_reset, Ordering::AcqRel);
     record_missing_cancels(worker).await?;
-    probe_if_forced(worker, claim, connection).await?;
+    probe_if_forced(worker, tenure, connection).await?;
     worker.queue.outbox.lock().set_mode(Mode::Journaled);
     worker.queue.diagnostics.lock().rewrite_problem = None;
-    let rewriter = Rewriter::resume(claim.rewrite_progress);
+    let rewriter = Rewriter::resume(tenure.rewrite_progress);
     let mut session = Session { rewriter, ..Session::default() };
-    while session.step(worker, claim, connection).await? {}
+    while session.step(worker, tenure, connection).await? {}
     if let Some(mode) = session.mode_after_retire.clone() {
-        claim.end(worker, mode).await?;
+        tenure.end(worker, mode).await?;
         tracing::info!(
             journal = worker.queue.journal,
             broker = worker.queue.broker,
@@ -392,20 +392,20 @@ pub(super) async fn own(
     }
     worker.queue.outbox.lock().revoke_lease();
     worker.set_role(Role::Waiting);
-    Ok(session.mode_after_retire.map_or(ClaimStatus::Kept, |_| ClaimStatus::Ended))
+    Ok(session.mode_after_retire.map_or(TenureStatus::Kept, |_| TenureStatus::Ended))
 }
 
 /// A forced redirect applies until the broker accepts an entry. Otherwise a broker that serves
 /// only reads would suspend deliveries and cancels during every attempt to write.
 async fn probe_if_forced(
     worker: &mut Worker,
-    claim: &mut Claim,
+    tenure: &mut Tenure,
     connection: &Connection,
 ) -> anyhow::Result<()> {
     let is_forced = worker.context.parts.overrides.current().is_forced(&worker.queue.broker);
-    let is_loaded = claim.state.is_loaded;
+    let is_loaded = tenure.state.is_loaded;
     if is_forced && is_loaded && worker.queue.mode() == Mode::Forced {
-        claim.announce_refill(worker, connection).await?;
+        tenure.announce_refill(worker, connection).await?;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
 use super::read::QueueTail;
-use super::{Claim, ClaimStatus, POLL_INTERVAL, Standby, Worker};
+use super::{POLL_INTERVAL, Standby, Tenure, TenureStatus, Worker};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::coverage::{Coverage, Journaled};
@@ -97,7 +97,7 @@ struct Counts {
     kept: usize,
 }
 
-impl Claim {
+impl Tenure {
     /// Copies the queue. Unless another proxy has claimed it, its entries would otherwise be the only
     /// copy after the removal, and the broker can delete them.
     ///
@@ -110,14 +110,14 @@ impl Claim {
     ) -> anyhow::Result<()> {
         self.stop_load().await;
         let next = self.next_standby.get_or_insert_default();
-        // Use a separate view, because the claim's position is saved with the ownership state.
+        // Use a separate view, because the tenure's position is saved with the ownership state.
         std::mem::swap(&mut worker.view, &mut next.view);
         let result = next.standby.copy_queue(worker, connection).await;
         std::mem::swap(&mut worker.view, &mut next.view);
         result
     }
 
-    /// Call it when the claim has ended.
+    /// Call it when the tenure has ended.
     pub(super) fn take_next_standby(&mut self, worker: &mut Worker) -> Box<Standby> {
         let mut standby = Standby::default();
         if let Some(next) = self.next_standby.take() {
@@ -134,9 +134,9 @@ impl Claim {
         &mut self,
         worker: &mut Worker,
         connection: &Connection,
-    ) -> anyhow::Result<ClaimStatus> {
+    ) -> anyhow::Result<TenureStatus> {
         if worker.is_done() {
-            return Ok(ClaimStatus::Kept);
+            return Ok(TenureStatus::Kept);
         }
         let mut tail = worker.read_tail(connection).await?;
         // Also check before copying, which may take longer than a standby's takeover timeout.
@@ -189,7 +189,7 @@ impl Claim {
         if self.next_standby.is_none() {
             worker.release_copies();
         }
-        let mut status = ClaimStatus::Kept;
+        let mut status = TenureStatus::Kept;
         let mut removal =
             Removal { knowledge, limit, owner: Arc::clone(&owner), counts: Counts::default() };
         while !worker.is_done() {
@@ -199,7 +199,7 @@ impl Claim {
                 self.end(worker, Mode::Local).await
             };
             let Err(err) = result.await else {
-                status = ClaimStatus::Ended;
+                status = TenureStatus::Ended;
                 break;
             };
             worker.set_problem(Some(format!("cannot remove the messages of {owner}: {err:#}")));
@@ -215,7 +215,7 @@ impl Claim {
         self.save_task(worker, None, Urgency::Required).await
     }
 
-    /// Keeps the claim, so that the queue's entries decide the owner if the broker returns.
+    /// Keeps the tenure, so that the queue's entries decide the owner if the broker returns.
     pub(super) async fn set_aside_accepted_before(
         &mut self,
         worker: &mut Worker,

@@ -119,7 +119,7 @@ impl Worker {
         };
         tokio::select! {
             biased;
-            () = forced, if matches!(phase, Phase::Claimed(_)) => bail!("the broker has no master"),
+            () = forced, if matches!(phase, Phase::Tenure(_)) => bail!("the broker has no master"),
             tail = self.read_tail(connection) => {
                 tail.map(|it| it.last.is_some() || it.unreadable.is_some())
             }

@@ -13,7 +13,7 @@ use super::owner::own;
 use super::read::INDEX_LAG;
 use super::rewrite::RewriteProgress;
 use super::roster::Successor;
-use super::{Claim, ClaimStatus, Obstacle, POLL_INTERVAL, Worker};
+use super::{Obstacle, POLL_INTERVAL, Tenure, TenureStatus, Worker};
 use crate::api::journal::Replication;
 use crate::clock::since_boot;
 use crate::journal::entry::Entry;
@@ -53,7 +53,7 @@ fn standby_may_own(queue: &Queue, waiting: EntryKind) -> bool {
     if state.is_unreadable() || state.role.is_owner() {
         return false;
     }
-    match (mode, state.claim().resumes_after) {
+    match (mode, state.tenure().resumes_after) {
         // A standby can claim a released queue at any moment, so released queues are resumed first.
         (Mode::Journaled, Some(kind)) => kind != EntryKind::Data && waiting == EntryKind::Data,
         (Mode::Journaled, None) | (Mode::Removing(_), _) => true,
@@ -62,13 +62,13 @@ fn standby_may_own(queue: &Queue, waiting: EntryKind) -> bool {
     }
 }
 
-impl Claim {
+impl Tenure {
     /// Returns when the queue has been owned and released, or has been given up.
     pub(super) async fn resume(
         &mut self,
         worker: &mut Worker,
         connection: &Connection,
-    ) -> anyhow::Result<ClaimStatus> {
+    ) -> anyhow::Result<TenureStatus> {
         let was_interrupted = self.load.is_none() && !self.state.is_loaded;
         if was_interrupted || !(worker.is_verified || self.relocate(worker, connection).await?) {
             return self.give_up(worker, connection).await;
@@ -78,11 +78,11 @@ impl Claim {
         while !worker.is_done() {
             let Some(page) = worker.read(connection).await? else {
                 worker.is_verified = false;
-                return Ok(ClaimStatus::Kept);
+                return Ok(TenureStatus::Kept);
             };
             let step = self.apply_own_entries(worker, connection, page.entries).await?;
             if !matches!(step, NextStep::Resume) {
-                worker.queue.state.update_claim(|it| it.resumes_after = None);
+                worker.queue.state.update_tenure(|it| it.resumes_after = None);
             }
             match step {
                 NextStep::Resume if page.is_last => {}
@@ -113,7 +113,7 @@ impl Claim {
             self.explain_wait(worker, *first_sequence.get_or_insert(sequence) != sequence);
             sleep(POLL_INTERVAL).await;
         }
-        Ok(ClaimStatus::Kept)
+        Ok(TenureStatus::Kept)
     }
 
     /// `is_copy`: a process that this directory knows is still writing.
@@ -322,7 +322,7 @@ impl Claim {
 fn awaits_handbacks(worker: &Worker) -> bool {
     let last = worker.view.header().filter(|it| it.process != worker.context.process.id);
     let kind = last.map(|it| it.kind).filter(|_| worker.queue.is_own());
-    worker.queue.state.update_claim(|it| it.resumes_after = kind);
+    worker.queue.state.update_tenure(|it| it.resumes_after = kind);
     let Some(kind) = kind.filter(|_| worker.context.host.has_peers) else { return false };
     let mut others = worker.queues.of_journal(&worker.queue.journal);
     others.retain(|queue| !Arc::ptr_eq(queue, &worker.queue));

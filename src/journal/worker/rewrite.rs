@@ -20,7 +20,7 @@ use anyhow::{Context, ensure};
 use futures_util::FutureExt;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Claim, Worker};
+use super::{Tenure, Worker};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::context::JournalContext;
 use crate::journal::header::{Base, EntryHeader};
@@ -178,7 +178,7 @@ impl Rewriter {
     pub(super) fn poll(
         &mut self,
         worker: &Worker,
-        claim: &Claim,
+        tenure: &Tenure,
         connection: &Connection,
         header: &EntryHeader,
     ) -> bool {
@@ -202,7 +202,7 @@ impl Rewriter {
         let needs_backfill = !coverage.is_backfilled();
         let is_idle =
             coverage.end >= buffered_from && !needs_backfill && self.progress.pass.is_none();
-        let starts_pass = is_idle && needs_pass(worker, claim, connection, header);
+        let starts_pass = is_idle && needs_pass(worker, tenure, connection, header);
         if starts_pass {
             self.progress.pass = Some((worker.next_base(worker.context.keys.current().id), None));
         }
@@ -278,7 +278,7 @@ impl Rewriter {
         if let Some(task) = self.expiry_check.take_if(|task| task.is_finished())
             && let Some(Ok(Ok((min, _)))) = tokio::task::unconstrained(task).now_or_never()
         {
-            worker.queue.state.update_claim(|it| it.has_expired_base = header.base.offset < min);
+            worker.queue.state.update_tenure(|it| it.has_expired_base = header.base.offset < min);
             self.progress.pass.take_if(|(base, _)| base.offset < min).inspect(|_| {
                 self.listing = None;
                 self.page = None;
@@ -367,11 +367,11 @@ async fn check_room(
 
 fn needs_pass(
     worker: &Worker,
-    claim: &Claim,
+    tenure: &Tenure,
     connection: &Connection,
     header: &EntryHeader,
 ) -> bool {
-    if !claim.state.is_loaded {
+    if !tenure.state.is_loaded {
         return false;
     }
     // A tombstone is less than twice as large as its cancel record.

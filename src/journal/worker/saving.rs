@@ -1,4 +1,4 @@
-//! Keeps a claim's ownership file up to date.
+//! Keeps a tenure's ownership file up to date.
 
 use std::sync::Arc;
 
@@ -6,12 +6,12 @@ use anyhow::Context;
 use tokio::task::JoinHandle;
 
 use super::state::QueueState;
-use super::{Claim, Worker};
+use super::{Tenure, Worker};
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::Urgency;
 use crate::journal::view::LastEntry;
 
-impl Claim {
+impl Tenure {
     pub(super) async fn finish_saving(&mut self) {
         if let Some(task) = self.saving.take() {
             drop(task.await);
@@ -25,7 +25,7 @@ impl Claim {
         let removed = worker.context.host.files.remove_state(&self.state).await;
         removed.context("cannot update journal/owned")?;
         worker.forget_queue(mode);
-        worker.queue.state.update(QueueState::end_claim);
+        worker.queue.state.update(QueueState::end_tenure);
         Ok(())
     }
 

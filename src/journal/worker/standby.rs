@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::read::PrefetchedPage;
-use super::{Claim, POLL_INTERVAL, Standby, Worker};
+use super::{POLL_INTERVAL, Standby, Tenure, Worker};
 use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::overrides::Overrides;
@@ -60,7 +60,7 @@ impl Standby {
         &mut self,
         worker: &mut Worker,
         connection: &Connection,
-    ) -> anyhow::Result<Option<Box<Claim>>> {
+    ) -> anyhow::Result<Option<Box<Tenure>>> {
         assert!(worker.queue.outbox.lock().expiry().is_none(), "a standby has no lease");
         self.prepare_replay(worker, connection).await?;
         worker.set_role(Role::Standby);
@@ -111,7 +111,7 @@ impl Standby {
                 if may_claim {
                     match self.claim(worker, connection).await? {
                         None => continue,
-                        claim => return Ok(claim),
+                        tenure => return Ok(tenure),
                     }
                 } else if is_owned_by_standby(worker) && started >= watch.next_request {
                     watch.next_request = started + worker.context.settings.lease;

@@ -24,10 +24,10 @@ impl SharedState {
         self.0.lock()
     }
 
-    /// Records the claim of an earlier process. Call it before the worker starts.
-    pub(in crate::journal) fn restore_claim(&self, last: &EntryHeader) {
+    /// Records the tenure of an earlier process. Call it before the worker starts.
+    pub(in crate::journal) fn restore_tenure(&self, last: &EntryHeader) {
         self.update(|it| {
-            it.phase = PhaseState::Claimed(ClaimState::default());
+            it.phase = PhaseState::Tenure(TenureState::default());
             it.last_entry.written_ms = Some(last.wall_ms);
         });
     }
@@ -36,15 +36,15 @@ impl SharedState {
         update(&mut self.0.lock())
     }
 
-    /// Has no effect while a claim copies the queue for the standby that follows it.
+    /// Has no effect while a tenure copies the queue for the standby that follows it.
     pub(super) fn update_standby(&self, update: impl FnOnce(&mut StandbyState)) {
         if let PhaseState::Standby(standby) = &mut self.0.lock().phase {
             update(standby);
         }
     }
 
-    pub(super) fn update_claim(&self, update: impl FnOnce(&mut ClaimState)) {
-        self.update(|it| update(it.claim_mut()));
+    pub(super) fn update_tenure(&self, update: impl FnOnce(&mut TenureState)) {
+        self.update(|it| update(it.tenure_mut()));
     }
 }
 
@@ -64,11 +64,11 @@ pub(in crate::journal) struct QueueState {
     pub history: History,
 }
 
-/// A claim and its end each reset these fields.
+/// The start and the end of a tenure each reset these fields.
 #[derive(Debug, Clone, Copy)]
 enum PhaseState {
     Standby(StandbyState),
-    Claimed(ClaimState),
+    Tenure(TenureState),
 }
 
 impl Default for PhaseState {
@@ -90,7 +90,7 @@ pub(in crate::journal) struct StandbyState {
 
 /// The store may have messages that are in the queue.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::journal) struct ClaimState {
+pub(in crate::journal) struct TenureState {
     /// The kind of the last entry, if an earlier process on this directory wrote it.
     pub resumes_after: Option<EntryKind>,
     /// See [`crate::journal::running_loads::RunningLoad::is_deferred`].
@@ -162,26 +162,26 @@ pub(in crate::journal) struct History {
 }
 
 impl QueueState {
-    /// The default values during a claim.
+    /// The default values during a tenure.
     pub(in crate::journal) fn standby(&self) -> StandbyState {
         match self.phase {
             PhaseState::Standby(standby) => standby,
-            PhaseState::Claimed(_) => StandbyState::default(),
+            PhaseState::Tenure(_) => StandbyState::default(),
         }
     }
 
     /// The default values for a standby.
-    pub(in crate::journal) fn claim(&self) -> ClaimState {
+    pub(in crate::journal) fn tenure(&self) -> TenureState {
         match self.phase {
-            PhaseState::Claimed(claim) => claim,
-            PhaseState::Standby(_) => ClaimState::default(),
+            PhaseState::Tenure(tenure) => tenure,
+            PhaseState::Standby(_) => TenureState::default(),
         }
     }
 
     /// Reports a deferred load as `Owner`, because it is a steady state that nobody must wait for.
     pub(in crate::journal) fn public_role(&self) -> Role {
         match self.role {
-            Role::Loading if self.claim().is_load_deferred => Role::Owner,
+            Role::Loading if self.tenure().is_load_deferred => Role::Owner,
             role => role,
         }
     }
@@ -205,20 +205,20 @@ impl QueueState {
         matches!(self.phase, PhaseState::Standby(standby) if !standby.is_abandoned)
     }
 
-    pub(super) fn claim_mut(&mut self) -> &mut ClaimState {
+    pub(super) fn tenure_mut(&mut self) -> &mut TenureState {
         match &mut self.phase {
-            PhaseState::Claimed(claim) => claim,
-            PhaseState::Standby(_) => panic!("the worker has a claim that its state lacks"),
+            PhaseState::Tenure(tenure) => tenure,
+            PhaseState::Standby(_) => panic!("the worker has a tenure that its state lacks"),
         }
     }
 
-    pub(super) fn begin_claim(&mut self) {
-        self.phase = PhaseState::Claimed(ClaimState::default());
+    pub(super) fn begin_tenure(&mut self) {
+        self.phase = PhaseState::Tenure(TenureState::default());
         self.is_unused = false;
         self.has_name_conflict = false;
     }
 
-    pub(super) fn end_claim(&mut self) {
+    pub(super) fn end_tenure(&mut self) {
         self.phase = PhaseState::default();
     }
 
