@@ -42,6 +42,7 @@ use tokio::time::sleep;
 pub(super) use self::missed_changes::ChangeApplier;
 use self::missed_changes::MissedChanges;
 use self::state::{Location, Problem};
+use super::broker_facts::BrokerFacts;
 use super::context::JournalContext;
 use super::entry::EntryCodec;
 use super::header::{Base, EntryHeader};
@@ -56,6 +57,7 @@ use crate::clock::since_boot;
 use crate::metrics::journal::QueueMetrics;
 use crate::store::TimerId;
 use crate::upstream::UpstreamError;
+use crate::upstream::broker_config::BrokerConfig;
 use crate::util::backoff::Backoff;
 
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
@@ -72,6 +74,8 @@ pub(super) struct Worker {
     context: Arc<JournalContext>,
     queue: Arc<Queue>,
     queues: Arc<Queues>,
+    /// `None` between connections.
+    connection: Option<Connection>,
     /// Set while the queue is looked for or continued on a broker with another name.
     location: Option<Location>,
     metrics: QueueMetrics,
@@ -244,6 +248,7 @@ impl Worker {
             recovered_end: 0,
             unfinished_claim: None,
             backoff: RECONNECT_BACKOFF,
+            connection: None,
             location: None,
             context,
             queue,
@@ -271,7 +276,9 @@ impl Worker {
             tenure.resume_cancels(&self).await;
         }
         while !self.is_done() {
-            let Err(err) = self.run_connection(&mut phase).await else { continue };
+            let result = self.run_connection(&mut phase).await;
+            self.connection = None;
+            let Err(err) = result else { continue };
             self.queue.outbox.lock().revoke_lease();
             self.deliver_unless_replaced();
             self.set_role(Role::Waiting);
@@ -328,22 +335,23 @@ impl Worker {
         let topic = self.queue.topic();
         let other_broker = self.location.as_ref().map(|it| it.broker.as_str());
         let connection = self.context.connect(&topic, &self.queue.broker, other_broker).await?;
-        if !self.find_at_location(phase, &connection).await? {
+        self.connection = Some(connection);
+        if !self.find_at_location(phase).await? {
             return Ok(());
         }
-        self.report_facts(&connection);
-        self.ensure_topic(phase, &connection).await?;
+        self.report_facts();
+        self.ensure_topic(phase).await?;
         self.view.restart_timeout(since_boot());
         self.is_verified = false;
         while !self.is_done() && !self.is_ruled_out() && self.follow_location() {
             match phase {
                 Phase::Tenure(tenure) => {
-                    if tenure.resume(self, &connection).await? == TenureStatus::Ended {
+                    if tenure.resume(self).await? == TenureStatus::Ended {
                         *phase = Phase::Standby(tenure.take_next_standby(self));
                     }
                 }
                 Phase::Standby(standby) => {
-                    if let Some(tenure) = standby.run(self, &connection).await? {
+                    if let Some(tenure) = standby.run(self).await? {
                         *phase = Phase::Tenure(tenure);
                     }
                 }
@@ -352,25 +360,32 @@ impl Worker {
         Ok(())
     }
 
-    fn report_facts(&self, connection: &Connection) {
-        let facts = connection.facts();
+    fn connection(&self) -> anyhow::Result<&Connection> {
+        self.connection.as_ref().context("there is no connection to the broker")
+    }
+
+    /// The broker's current settings. Without a connection, it is assumed not to replicate.
+    fn facts(&self) -> BrokerFacts {
+        let unknown = || BrokerFacts::of(&BrokerConfig::default());
+        self.connection.as_ref().map_or_else(unknown, |it| it.facts())
+    }
+
+    fn report_facts(&self) {
+        let facts = self.facts();
         let previous = self.queue.state.update(|it| it.broker.facts.replace(facts));
         if facts.replication == Replication::None && previous != Some(facts) {
-            let topic = connection.topic();
+            let topic = self.queue.topic();
             tracing::warn!(broker = self.queue.broker, topic, "{}", Replication::NONE_WARNING);
         }
     }
 
     /// A new leader may have a topic's entries without its configuration.
-    async fn ensure_topic(
-        &mut self,
-        phase: &mut Phase,
-        connection: &Connection,
-    ) -> anyhow::Result<()> {
+    async fn ensure_topic(&mut self, phase: &mut Phase) -> anyhow::Result<()> {
+        let topic = self.queue.topic();
         while !self.is_done() {
             let started = since_boot();
-            let (_, max) = connection.bounds().await?;
-            if connection.has_topic(max).await? {
+            let (_, max) = self.connection()?.bounds().await?;
+            if self.connection()?.has_topic(max).await? {
                 break;
             }
             let is_unused = max == 0 && self.view.last.is_none();
@@ -381,18 +396,13 @@ impl Worker {
             }
             self.queue.state.update(|it| it.history.has_been_read |= is_unused);
             if self.queue.is_own() || !is_unused {
-                connection.create_topic().await?;
-                tracing::info!(
-                    broker = self.queue.broker,
-                    topic = self.queue.topic(),
-                    "topic created"
-                );
+                self.connection()?.create_topic().await?;
+                tracing::info!(broker = self.queue.broker, topic, "topic created");
                 break;
             }
             self.set_problem(Some(format!(
-                "the topic {} does not exist: start a proxy with --journal --name {}, or correct \
-                 --standby-for",
-                self.queue.topic(),
+                "the topic {topic} does not exist: start a proxy with --journal --name {}, or \
+                 correct --standby-for",
                 self.queue.journal
             )));
             phase.work_offline(self).await?;

@@ -12,7 +12,6 @@ use crate::clock::since_boot;
 use crate::journal::coverage::Coverage;
 use crate::journal::entry::{ANY_OFFSET, Entry, ValidEntry, digest};
 use crate::journal::header::{Base, EntryHeader, EntryKind};
-use crate::journal::host::Connection;
 use crate::journal::keys::JournalKey;
 use crate::shutdown::Stage;
 
@@ -74,12 +73,11 @@ impl Worker {
     /// next one.
     pub(super) async fn append(
         &mut self,
-        connection: &Connection,
         (mut header, records): (EntryHeader, &[u8]),
         key: &JournalKey,
         wait: bool,
     ) -> anyhow::Result<Option<Appended>> {
-        self.report_facts(connection);
+        self.report_facts();
         let mut is_retry = false;
         loop {
             // The lease starts before the time in the header, so a successor never underestimates it.
@@ -90,7 +88,7 @@ impl Worker {
             let body = body.context("cannot encrypt an entry")?;
             let digest = digest(&body);
             self.metrics.written_bytes.inc_by(body.len() as u64);
-            let (code, offset) = connection.append(body, wait).await?;
+            let (code, offset) = self.connection()?.append(body, wait).await?;
             if offset == expected {
                 // The records need not be assembled: they come from this proxy.
                 let entry = ValidEntry { key_id: key.id, digest, header, records: Bytes::new() };
@@ -102,7 +100,7 @@ impl Worker {
             if std::mem::replace(&mut is_retry, true) {
                 sleep(self.collision_pause()).await;
             }
-            if !self.skip_to(connection, offset + 1).await? {
+            if !self.skip_to(offset + 1).await? {
                 return Ok(None);
             }
         }
@@ -117,11 +115,11 @@ impl Worker {
     }
 
     /// Reads to the end of the queue, and at least up to `end`. Returns false at the first entry that may be valid.
-    async fn skip_to(&mut self, connection: &Connection, end: u64) -> anyhow::Result<bool> {
+    async fn skip_to(&mut self, end: u64) -> anyhow::Result<bool> {
         let mut deadline = Instant::now() + READ_BACK_TIMEOUT;
         let mut is_at_end = false;
         while self.view.next < end || !is_at_end {
-            let page = self.read(connection).await?.context("the queue has lost entries")?;
+            let page = self.read().await?.context("the queue has lost entries")?;
             is_at_end = page.is_last;
             if !page.entries.is_empty() {
                 deadline = Instant::now() + READ_BACK_TIMEOUT;
@@ -156,14 +154,14 @@ impl Worker {
     }
 
     /// The owner finds the request when its next entry is misplaced.
-    pub(super) async fn request_handback(&mut self, connection: &Connection) -> anyhow::Result<()> {
+    pub(super) async fn request_handback(&mut self) -> anyhow::Result<()> {
         let is_running = self.context.parts.stopping.stage() == Stage::Running;
         let Some(last) = self.view.header().filter(|_| is_running) else { return Ok(()) };
         let mut header = EntryHeader { kind: EntryKind::HandbackRequest, ..last.clone() };
         self.queue.state.update(|it| it.handover_since = Some(since_boot()));
         self.stamp(&mut header, &[]);
         let body = self.codec.seal(ANY_OFFSET, (&header, &[]), &self.owners_key(), &mut self.rng);
-        connection.append(body.context("cannot encrypt an entry")?, false).await.map(drop)
+        self.connection()?.append(body.context("cannot encrypt an entry")?, false).await.map(drop)
     }
 
     pub(super) fn mark_refilling(
@@ -180,18 +178,18 @@ impl Worker {
     }
 
     /// Whether the base has expired, is about to, or has a former key.
-    pub(super) fn is_base_outdated(&self, connection: &Connection, header: &EntryHeader) -> bool {
+    pub(super) fn is_base_outdated(&self, header: &EntryHeader) -> bool {
         let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));
         self.queue.state.read().tenure().has_expired_base
-            || age >= connection.facts().compaction_period()
+            || age >= self.facts().compaction_period()
             || header.base.key_id != self.view.last.as_ref().map_or(0, |last| last.key_id)
     }
 
     /// Whether a pass can still be postponed to keep the journal's copies of corrupt messages. Once
     /// the broker deletes the base, the copies of all older messages are lost.
-    pub(super) fn can_keep_base(&self, connection: &Connection, header: &EntryHeader) -> bool {
+    pub(super) fn can_keep_base(&self, header: &EntryHeader) -> bool {
         let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));
-        age < 2 * connection.facts().compaction_period()
+        age < 2 * self.facts().compaction_period()
             && !self.queue.state.read().tenure().has_expired_base
     }
 }

@@ -11,7 +11,6 @@ use super::{NextStandby, Standby, Tenure, Worker};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::coverage::Coverage;
 use crate::journal::header::{EntryHeader, EntryKind};
-use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::OwnerState;
 use crate::journal::view::LastEntry;
@@ -27,14 +26,13 @@ impl Worker {
     /// `None` if another entry came first.
     pub(super) async fn append_claim(
         &mut self,
-        connection: &Connection,
         mut header: EntryHeader,
     ) -> anyhow::Result<Option<ClaimEntry>> {
         header.part = 0;
         header.is_last_part = true;
         self.unfinished_claim = Some(header.owner);
         self.queue.state.update(|it| it.handover_since = Some(since_boot()));
-        let appended = self.append(connection, (header, &[]), &self.owners_key(), true).await?;
+        let appended = self.append((header, &[]), &self.owners_key(), true).await?;
         let entry = appended.zip(self.view.last.clone());
         Ok(entry.map(|(appended, last)| ClaimEntry { last, is_replicated: appended.code == 0 }))
     }
@@ -115,10 +113,9 @@ impl Standby {
     pub(super) async fn claim(
         &mut self,
         worker: &mut Worker,
-        connection: &Connection,
     ) -> anyhow::Result<Option<Box<Tenure>>> {
         self.set_old_copies_aside(worker).await?;
-        worker.apply_missed_changes(connection).await?;
+        worker.apply_missed_changes().await?;
         let copied_until = worker.view.last.clone();
         let previous = worker.view.header().cloned();
         let lease = worker.context.settings.lease;
@@ -153,7 +150,7 @@ impl Standby {
             // A former owner may have the only copy of a message, and must not just remove it.
             header.former_owners.clear();
         }
-        let appended = worker.append_claim(connection, header).await;
+        let appended = worker.append_claim(header).await;
         self.has_failed_append = appended.is_err();
         let Some(entry) = appended? else { return Ok(None) };
         if !is_complete && !starts_anew {

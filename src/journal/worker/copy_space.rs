@@ -6,7 +6,6 @@ use anyhow::bail;
 use tokio::task::JoinHandle;
 
 use super::{Standby, Worker};
-use crate::journal::host::Connection;
 use crate::store::HoldError;
 
 /// The latest attempt to free the space of completed messages.
@@ -18,18 +17,14 @@ pub(super) struct Reclaim {
 impl Standby {
     /// Fails while the disk is low. The copies may be the cause, so they are dropped once the queue
     /// has replaced all of them.
-    pub(super) async fn check_space(
-        &mut self,
-        worker: &mut Worker,
-        connection: &Connection,
-    ) -> anyhow::Result<()> {
+    pub(super) async fn check_space(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
         let Some(low @ HoldError::LowSpace { .. }) = worker.context.store().rejection() else {
             return Ok(());
         };
         if worker.view.header().is_none() {
             return Ok(());
         }
-        let tail = worker.read_tail(connection).await?;
+        let tail = worker.read_tail().await?;
         let is_replaced = tail.last.as_ref().is_some_and(|last| {
             let header = &last.header;
             header.base.offset >= worker.view.next

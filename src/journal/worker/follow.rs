@@ -22,7 +22,6 @@ use crate::journal::copies::Copies;
 use crate::journal::coverage::Coverage;
 use crate::journal::entry::{Entry, PROBE};
 use crate::journal::header::{EntryHeader, EntryKind};
-use crate::journal::host::Connection;
 use crate::journal::view::{QueueView, takeover_timeout};
 use crate::shutdown::Stage;
 use crate::store::TimerId;
@@ -47,12 +46,11 @@ struct Handback {
 pub(super) async fn follow_or_give_up(
     worker: &mut Worker,
     tenure: &mut Tenure,
-    connection: &Connection,
 ) -> anyhow::Result<TenureStatus> {
     if let Some(own) = worker.view.last.clone() {
         let own_view = QueueView::at(worker.view.next, Some(own.clone()), since_boot());
         let handback = Handback { own: own.header };
-        let result = handback.run(worker, tenure, connection).await;
+        let result = handback.run(worker, tenure).await;
         worker.queue.outbox.lock().stop_tracking();
         match result {
             Ok(next) => {
@@ -70,28 +68,23 @@ pub(super) async fn follow_or_give_up(
         // The ownership file and the removal need the directory's own position.
         worker.view = own_view;
     }
-    tenure.give_up(worker, connection).await
+    tenure.give_up(worker).await
 }
 
 impl Handback {
     /// Returns the new tenure.
-    async fn run(
-        &self,
-        worker: &mut Worker,
-        tenure: &mut Tenure,
-        connection: &Connection,
-    ) -> anyhow::Result<Tenure> {
-        let (owner, is_abandoned) = self.await_owner(worker, connection).await?;
+    async fn run(&self, worker: &mut Worker, tenure: &mut Tenure) -> anyhow::Result<Tenure> {
+        let (owner, is_abandoned) = self.await_owner(worker).await?;
         let abandoned_at = is_abandoned.then_some(owner.sequence);
-        let mut changed = self.begin_following(worker, tenure, connection, owner).await?;
-        self.read_changes(worker, &mut changed, connection).await?;
+        let mut changed = self.begin_following(worker, tenure, owner).await?;
+        self.read_changes(worker, &mut changed).await?;
         let latest = worker.view.header().context("the queue is empty")?.clone();
         tenure.report_if_outdated(worker, &latest);
         changed.move_due(latest.wall_ms).await?;
         changed.check_tail().await?;
-        let release = self.await_release(worker, &mut changed, connection, abandoned_at).await?;
+        let release = self.await_release(worker, &mut changed, abandoned_at).await?;
 
-        worker.apply_missed_changes(connection).await?;
+        worker.apply_missed_changes().await?;
         changed.move_due(release.delivered_until_ms()).await?;
         worker.context.parts.overrides.merge(std::slice::from_ref(&changed.overrides)).await?;
         let (completed, start) = {
@@ -102,7 +95,7 @@ impl Handback {
         changed.restore(completed).await?;
         let coverage = Coverage { filled: self.own.coverage.end, ..Coverage::starting_at(start) };
         let header = release.claimed_by(worker.rng.random(), coverage);
-        let entry = worker.append_claim(connection, header).await?;
+        let entry = worker.append_claim(header).await?;
         let entry = entry.context("another proxy has claimed the queue")?;
         let mut next = worker.begin_tenure(entry, false).await?;
         worker.metrics.takeovers.inc();
@@ -126,16 +119,12 @@ impl Handback {
 
     /// Returns the last header, and whether its writer has been silent for the takeover timeout.
     /// Requests go on meanwhile as if the broker were down, because the store is unchanged.
-    async fn await_owner(
-        &self,
-        worker: &Worker,
-        connection: &Connection,
-    ) -> anyhow::Result<(EntryHeader, bool)> {
+    async fn await_owner(&self, worker: &Worker) -> anyhow::Result<(EntryHeader, bool)> {
         let mut first = None;
         let mut next_probe = Duration::ZERO;
         loop {
             ensure!(!worker.is_done(), "the proxy is stopping");
-            let tail = worker.read_tail(connection).await?;
+            let tail = worker.read_tail().await?;
             ensure!(tail.has_all_messages(), "the broker has deleted or lost entries");
             let latest = tail.last.context("the queue is empty")?.header;
             self.check_successor(worker, &latest)?;
@@ -154,7 +143,7 @@ impl Handback {
             if now >= next_probe {
                 // The silence counts only while the broker accepts writes.
                 next_probe = now + lease / 5;
-                connection.append(Bytes::from_static(PROBE), false).await?;
+                worker.connection()?.append(Bytes::from_static(PROBE), false).await?;
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -164,7 +153,6 @@ impl Handback {
         &self,
         worker: &mut Worker,
         tenure: &mut Tenure,
-        connection: &Connection,
         latest: EntryHeader,
     ) -> anyhow::Result<ChangedCopies> {
         let context = Arc::clone(&worker.context);
@@ -172,7 +160,7 @@ impl Handback {
         store.rejection().map_or(Ok(()), Err)?;
         store.check_none_set_aside()?;
         store.wait_ready(Instant::now() + KEY_INDEX_TIMEOUT).await?;
-        worker.begin_missed_changes(tenure, connection, self.own.coverage.end).await?;
+        worker.begin_missed_changes(tenure, self.own.coverage.end).await?;
         let table = context.host.files.create_table(worker.queue.table_name()).await?;
 
         // From now on, the store lacks messages that the queue has.
@@ -219,13 +207,12 @@ impl Handback {
         &self,
         worker: &mut Worker,
         changed: &mut ChangedCopies,
-        connection: &Connection,
     ) -> anyhow::Result<()> {
         let mut records = Vec::new();
         let mut bytes = 0;
         loop {
             ensure!(!worker.is_done(), "the proxy is stopping");
-            let page = worker.read(connection).await?.context("the queue has lost entries")?;
+            let page = worker.read().await?.context("the queue has lost entries")?;
             for entry in page.entries {
                 worker.note_entry(&entry, worker.view.next);
                 if let Entry::Valid(valid) = &entry {
@@ -253,14 +240,13 @@ impl Handback {
         &self,
         worker: &mut Worker,
         changed: &mut ChangedCopies,
-        connection: &Connection,
         abandoned_at: Option<u64>,
     ) -> anyhow::Result<EntryHeader> {
         let lease = worker.context.settings.lease;
         let deadline = since_boot() + lease * HANDBACK_LEASES;
         let mut next_request = Duration::ZERO;
         loop {
-            self.read_changes(worker, changed, connection).await?;
+            self.read_changes(worker, changed).await?;
             let now = since_boot();
             ensure!(
                 worker.context.parts.stopping.stage() == Stage::Running,
@@ -276,7 +262,7 @@ impl Handback {
             if now >= next_request && last.coverage.is_backfilled() {
                 worker.context.store().rejection().map_or(Ok(()), Err)?;
                 next_request = now + lease;
-                worker.request_handback(connection).await?;
+                worker.request_handback().await?;
             }
             sleep(RELEASE_POLL_INTERVAL).await;
         }

@@ -12,7 +12,6 @@ use crate::clock::EpochMs;
 use crate::dispatch::overrides::Overrides;
 use crate::journal::copies::Copies;
 use crate::journal::header::EntryHeader;
-use crate::journal::host::Connection;
 use crate::journal::loader::{Loader, Precedence};
 use crate::journal::outbox::Mode;
 use crate::journal::running_loads::{LoadRegistration, LoadStage, RunningLoad};
@@ -72,12 +71,7 @@ impl Tenure {
     }
 
     /// Ends a deferral if the owner has work that needs every message in the store.
-    pub(super) fn load_all_if_needed(
-        &self,
-        worker: &Worker,
-        connection: &Connection,
-        header: &EntryHeader,
-    ) {
+    pub(super) fn load_all_if_needed(&self, worker: &Worker, header: &EntryHeader) {
         if self.load.is_none() {
             return;
         }
@@ -85,7 +79,7 @@ impl Tenure {
             || header.is_refilling
             || worker.location.is_some()
             || worker.queue.commands.wants_compaction.load(Ordering::Acquire)
-            || worker.is_base_outdated(connection, header)
+            || worker.is_base_outdated(header)
             || worker.is_in_permanent_redirect();
         if is_needed {
             self.load_all();

@@ -11,7 +11,6 @@ use super::{POLL_INTERVAL, Tenure, Worker};
 use crate::api::journal::Replication;
 use crate::clock::since_boot;
 use crate::journal::header::{EntryHeader, EntryKind};
-use crate::journal::host::Connection;
 use crate::journal::view::{LastEntry, QueueView, takeover_timeout};
 
 /// Whether a later owner took over fewer records than this directory has saved as journaled.
@@ -24,11 +23,7 @@ fn lacks_records(tenure: &Tenure, last: &EntryHeader) -> bool {
 impl Tenure {
     /// Blocks takeovers while this proxy waits to refill the queue. A standby that never read the
     /// lost entries would otherwise restore what they completed. The entry grants no lease.
-    pub(super) async fn announce_refill(
-        &mut self,
-        worker: &mut Worker,
-        connection: &Connection,
-    ) -> anyhow::Result<()> {
+    pub(super) async fn announce_refill(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
         let Some(last) = worker.view.header() else { return Ok(()) };
         let mut header =
             EntryHeader { kind: EntryKind::Data, part: 0, is_last_part: true, ..last.clone() };
@@ -36,15 +31,15 @@ impl Tenure {
         let key = worker.context.keys.current();
         let stored_end = worker.queue.outbox.lock().stored_end();
         worker.mark_refilling(&mut header, &key, stored_end);
-        worker.append(connection, (header, &[]), &key, false).await.map(drop)
+        worker.append((header, &[]), &key, false).await.map(drop)
     }
 
     /// Whether the last entry may confirm a reschedule that the broker can lose unnoticed. The next
     /// load would then restore the old due time.
-    pub(super) fn has_unsaved_reschedule(&self, worker: &Worker, connection: &Connection) -> bool {
+    pub(super) fn has_unsaved_reschedule(&self, worker: &Worker) -> bool {
         let appended_end = worker.view.header().map_or(0, |header| header.coverage.end);
         let rescheduled_end = worker.queue.outbox.lock().rescheduled_end;
-        connection.facts().replication == Replication::None
+        worker.facts().replication == Replication::None
             && rescheduled_end.min(appended_end) > self.saved_end
     }
 
@@ -68,10 +63,9 @@ impl Tenure {
     pub(super) async fn report_lost_changes(
         &mut self,
         worker: &mut Worker,
-        connection: &Connection,
         tail: &mut QueueTail,
     ) -> anyhow::Result<bool> {
-        let Some(last) = self.confirm_lost_changes(worker, connection, tail).await? else {
+        let Some(last) = self.confirm_lost_changes(worker, tail).await? else {
             return Ok(false);
         };
         worker.record_loss().await?;
@@ -88,8 +82,8 @@ impl Tenure {
             self.save(worker).await?;
             // The announcement registers this process, although it journals no message.
             self.limit_before_announcement.get_or_insert(self.state.log_limit());
-            self.announce_refill(worker, connection).await?;
-            *tail = worker.read_tail(connection).await?;
+            self.announce_refill(worker).await?;
+            *tail = worker.read_tail().await?;
         }
         Ok(true)
     }
@@ -100,10 +94,9 @@ impl Tenure {
     async fn confirm_lost_changes(
         &self,
         worker: &Worker,
-        connection: &Connection,
         tail: &mut QueueTail,
     ) -> anyhow::Result<Option<LastEntry>> {
-        let replication = connection.facts().replication;
+        let replication = worker.facts().replication;
         let started = since_boot();
         let mut has_waited = false;
         loop {
@@ -132,7 +125,7 @@ impl Tenure {
             ensure!(!worker.is_done(), "the proxy is stopping");
             sleep(POLL_INTERVAL).await;
             has_waited = true;
-            *tail = worker.read_tail(connection).await?;
+            *tail = worker.read_tail().await?;
         }
     }
 

@@ -14,7 +14,6 @@ use super::read::QueueTail;
 use super::{Tenure, Worker};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::context::JournalContext;
-use crate::journal::host::Connection;
 use crate::journal::queue::Queue;
 use crate::journal::record::Record;
 use crate::journal::view::{LastEntry, QueueView};
@@ -104,7 +103,6 @@ impl Worker {
     pub(super) async fn begin_missed_changes(
         &mut self,
         tenure: &Tenure,
-        connection: &Connection,
         unjournaled_from: u64,
     ) -> anyhow::Result<()> {
         // First, because a reschedule moves its message to the end of the log.
@@ -121,18 +119,15 @@ impl Worker {
             let missed = MissedChanges::from_base(unjournaled_from.min(end)..end);
             self.missed_changes = Some(MissedChanges { position: Some(own), ..missed });
         }
-        self.apply_missed_changes(connection).await
+        self.apply_missed_changes().await
     }
 
     /// Reads to the end of the queue, and then lets the unjournaled messages be delivered for one
     /// lease. After an error, the next call repeats the pass.
-    pub(super) async fn apply_missed_changes(
-        &mut self,
-        connection: &Connection,
-    ) -> anyhow::Result<()> {
+    pub(super) async fn apply_missed_changes(&mut self) -> anyhow::Result<()> {
         let started = since_boot();
         if let Some(mut missed) = self.missed_changes.take() {
-            let result = self.run_pass(&mut missed, connection).await;
+            let result = self.run_pass(&mut missed).await;
             self.missed_changes = Some(missed);
             result.context("cannot apply the changes from a takeover")?;
         }
@@ -141,19 +136,15 @@ impl Worker {
         Ok(())
     }
 
-    async fn run_pass(
-        &self,
-        missed: &mut MissedChanges,
-        connection: &Connection,
-    ) -> anyhow::Result<()> {
+    async fn run_pass(&self, missed: &mut MissedChanges) -> anyhow::Result<()> {
         let stored_end = self.queue.outbox.lock().stored_end();
         if !missed.messages.is_empty() || missed.unlisted.start < stored_end {
-            let tail = self.read_tail(connection).await?;
+            let tail = self.read_tail().await?;
             let mut position = tail.last.clone();
             if tail.last.as_ref().is_some_and(|last| !self.is_writer(&last.header)) {
                 self.applier().list_unjournaled(missed).await?;
                 if !missed.messages.is_empty() {
-                    let pass = self.read_missed(missed, connection, &tail).await?;
+                    let pass = self.read_missed(missed, &tail).await?;
                     position = pass.last.clone().filter(|_| !pass.is_incomplete).or(position);
                     self.applier().apply_pass(missed, pass).await?;
                 }
@@ -165,12 +156,7 @@ impl Worker {
         Ok(())
     }
 
-    async fn read_missed(
-        &self,
-        missed: &MissedChanges,
-        connection: &Connection,
-        tail: &QueueTail,
-    ) -> anyhow::Result<Pass> {
+    async fn read_missed(&self, missed: &MissedChanges, tail: &QueueTail) -> anyhow::Result<Pass> {
         let mut view = match (&missed.position, &tail.last) {
             (Some(last), _) => QueueView::at(last.offset + 1, Some(last.clone()), since_boot()),
             (None, last) => {
@@ -183,7 +169,7 @@ impl Worker {
         let mut pass = Pass { last: view.last.clone(), ..Pass::default() };
         let own = view.header().filter(|header| self.is_writer(header));
         let mut owned_until_ms = own.map_or(EpochMs::MIN, |header| header.delivered_until_ms());
-        while let Some(page) = self.read_at(connection, view.next).await? {
+        while let Some(page) = self.read_at(view.next).await? {
             for entry in page.entries {
                 let observed = view.observe(entry, since_boot());
                 let Some((observed, header)) = observed.zip(view.header()) else { continue };

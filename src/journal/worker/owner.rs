@@ -12,7 +12,6 @@ use super::{Tenure, TenureStatus, Worker};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::header::{Base, EntryHeader, EntryKind};
-use crate::journal::host::Connection;
 use crate::journal::outbox::{Acknowledgment, Batch, Mode};
 use crate::journal::record::put_overrides;
 use crate::store::CancelRecord;
@@ -56,22 +55,17 @@ fn must_flush_cancels(worker: &Worker, deadline: Duration) -> bool {
 
 impl Session {
     /// Appends once, or waits. Returns whether this proxy still owns the queue.
-    async fn step(
-        &mut self,
-        worker: &mut Worker,
-        tenure: &mut Tenure,
-        connection: &Connection,
-    ) -> anyhow::Result<bool> {
+    async fn step(&mut self, worker: &mut Worker, tenure: &mut Tenure) -> anyhow::Result<bool> {
         tenure.poll_load(worker).await?;
         let Some(last) = worker.view.header() else {
             return Ok(false);
         };
         let is_loaded = tenure.state.is_loaded;
         let mut header = EntryHeader { kind: EntryKind::Data, is_loaded, ..last.clone() };
-        tenure.load_all_if_needed(worker, connection, &header);
+        tenure.load_all_if_needed(worker, &header);
         let was_interrupted = header.is_refilling && tenure.refill_base.is_none();
         if (tenure.state.needs_reset || was_interrupted) && is_loaded {
-            return self.start_refill(worker, tenure, connection, header).await;
+            return self.start_refill(worker, tenure, header).await;
         }
         let is_refilled = is_loaded && header.is_refilling && header.coverage.is_backfilled();
         if let Some(base) = tenure.refill_base.filter(|_| is_refilled) {
@@ -83,14 +77,14 @@ impl Session {
         }
         let now = since_boot();
         // The changes before a release do not linger.
-        let full_bytes = if self.release.is_some() { 0 } else { connection.facts().part_bytes };
+        let full_bytes = if self.release.is_some() { 0 } else { worker.facts().part_bytes };
         let next_change = worker.queue.outbox.lock().next_append(full_bytes);
         if let Some((kind, deadline)) = self.release
             && ((now >= deadline && !must_flush_cancels(worker, deadline)) || is_drained(worker))
         {
-            return self.release(worker, tenure, connection, EntryHeader { kind, ..header }).await;
+            return self.release(worker, tenure, EntryHeader { kind, ..header }).await;
         }
-        if self.rewriter.poll(worker, tenure, connection, &header) {
+        if self.rewriter.poll(worker, tenure, worker.connection()?, &header) {
             // A pass includes the overrides.
             self.overrides_version = None;
         }
@@ -112,19 +106,14 @@ impl Session {
         }
         let mut batch = Batch::default();
         if !self.was_slow {
-            batch = self.collect(worker, connection, &mut header);
+            batch = self.collect(worker, &mut header);
         }
-        self.append_all(worker, tenure, connection, header, &batch).await
+        self.append_all(worker, tenure, header, &batch).await
     }
 
     /// Takes the waiting changes, and updates the header to include them.
-    fn collect(
-        &mut self,
-        worker: &Worker,
-        connection: &Connection,
-        header: &mut EntryHeader,
-    ) -> Batch {
-        let part_bytes = connection.facts().part_bytes;
+    fn collect(&mut self, worker: &Worker, header: &mut EntryHeader) -> Batch {
+        let part_bytes = worker.facts().part_bytes;
         let overrides = &worker.context.parts.overrides;
         worker.queues.extend_coverage(&worker.queue);
         let batch = worker.queue.outbox.lock().batch(header.coverage.end, part_bytes);
@@ -143,7 +132,6 @@ impl Session {
         &mut self,
         worker: &mut Worker,
         tenure: &mut Tenure,
-        connection: &Connection,
         last_header: EntryHeader,
         batch: &Batch,
     ) -> anyhow::Result<bool> {
@@ -151,7 +139,7 @@ impl Session {
         assert_eq!(last_header.owner, tenure.state.owner(), "only the owner appends");
         let key = worker.context.keys.current();
         let lease = worker.context.settings.lease;
-        let part_bytes = connection.facts().part_bytes;
+        let part_bytes = worker.facts().part_bytes;
         let count = batch.records.len().div_ceil(part_bytes).max(1);
         let parts = batch.records.chunks(part_bytes).chain([&[][..]]).take(count);
         let wait = !self.was_slow;
@@ -163,8 +151,7 @@ impl Session {
             let kind = last_header.kind;
             let part = index as u32;
             let header = EntryHeader { kind, part, is_last_part, ..state.clone() };
-            let Some(appended) = worker.append(connection, (header, records), &key, wait).await?
-            else {
+            let Some(appended) = worker.append((header, records), &key, wait).await? else {
                 return Ok(false);
             };
             let last_number = if is_last_part { batch.last_number } else { 0 };
@@ -173,7 +160,7 @@ impl Session {
             if let Some(from_ms) = unreplicated_ms {
                 tenure.save_unreplicated(worker, from_ms, previous_entry.as_ref()).await?;
             }
-            if tenure.has_unsaved_reschedule(worker, connection) {
+            if tenure.has_unsaved_reschedule(worker) {
                 if !is_last_part {
                     // A restart in the middle of an entry would miss its tombstones.
                     continue;
@@ -252,7 +239,6 @@ impl Session {
         &mut self,
         worker: &mut Worker,
         tenure: &mut Tenure,
-        connection: &Connection,
         mut header: EntryHeader,
     ) -> anyhow::Result<bool> {
         let key = worker.context.keys.current();
@@ -266,8 +252,7 @@ impl Session {
         tenure.refill_base = None;
         tenure.rewrite_progress = RewriteProgress::default();
         let base = worker.next_base(key.id);
-        let is_owner =
-            self.append_all(worker, tenure, connection, header, &Batch::default()).await?;
+        let is_owner = self.append_all(worker, tenure, header, &Batch::default()).await?;
         if is_owner {
             tenure.refill_base = Some(Base { offset: worker.view.next - 1, ..base });
             worker.queue.commands.skips_unreadable.store(false, Ordering::Release);
@@ -309,7 +294,6 @@ impl Session {
         &mut self,
         worker: &mut Worker,
         tenure: &mut Tenure,
-        connection: &Connection,
         mut header: EntryHeader,
     ) -> anyhow::Result<bool> {
         let is_retiring = header.kind == EntryKind::Retire;
@@ -324,7 +308,7 @@ impl Session {
         if let Some(batch) = unsent.filter(|batch| batch.records.is_empty()) {
             header.coverage.end = batch.end;
         }
-        if !self.append_all(worker, tenure, connection, header, &Batch::default()).await? {
+        if !self.append_all(worker, tenure, header, &Batch::default()).await? {
             return Ok(false);
         }
         if is_retiring {
@@ -362,11 +346,7 @@ async fn record_missing_cancels(worker: &mut Worker) -> anyhow::Result<()> {
 }
 
 /// Returns after a release, or when another entry that may be valid has come first.
-pub(super) async fn own(
-    worker: &mut Worker,
-    tenure: &mut Tenure,
-    connection: &Connection,
-) -> anyhow::Result<TenureStatus> {
+pub(super) async fn own(worker: &mut Worker, tenure: &mut Tenure) -> anyhow::Result<TenureStatus> {
     let was_retired = worker.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
     tenure.state.needs_reset |= was_retired | std::mem::take(&mut tenure.may_have_lost_cancels);
     worker.missed_changes = None;
@@ -376,12 +356,12 @@ pub(super) async fn own(
     // A forced takeover ends with its refill, or here if it needs none.
     worker.queue.commands.skips_unreadable.fetch_and(tenure.state.needs_reset, Ordering::AcqRel);
     record_missing_cancels(worker).await?;
-    probe_if_forced(worker, tenure, connection).await?;
+    probe_if_forced(worker, tenure).await?;
     worker.queue.outbox.lock().set_mode(Mode::Journaled);
     worker.queue.diagnostics.lock().rewrite_problem = None;
     let rewriter = Rewriter::resume(tenure.rewrite_progress);
     let mut session = Session { rewriter, ..Session::default() };
-    while session.step(worker, tenure, connection).await? {}
+    while session.step(worker, tenure).await? {}
     if let Some(mode) = session.mode_after_retire.clone() {
         tenure.end(worker, mode).await?;
         tracing::info!(
@@ -397,15 +377,11 @@ pub(super) async fn own(
 
 /// A forced redirect applies until the broker accepts an entry. Otherwise a broker that serves
 /// only reads would suspend deliveries and cancels during every attempt to write.
-async fn probe_if_forced(
-    worker: &mut Worker,
-    tenure: &mut Tenure,
-    connection: &Connection,
-) -> anyhow::Result<()> {
+async fn probe_if_forced(worker: &mut Worker, tenure: &mut Tenure) -> anyhow::Result<()> {
     let is_forced = worker.context.parts.overrides.current().is_forced(&worker.queue.broker);
     let is_loaded = tenure.state.is_loaded;
     if is_forced && is_loaded && worker.queue.mode() == Mode::Forced {
-        tenure.announce_refill(worker, connection).await?;
+        tenure.announce_refill(worker).await?;
     }
     Ok(())
 }

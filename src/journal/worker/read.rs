@@ -11,7 +11,6 @@ use crate::api::journal::Replication;
 use crate::clock::since_boot;
 use crate::journal::entry::{Entry, Unreadable, digest, is_framed};
 use crate::journal::header::EntryHeader;
-use crate::journal::host::Connection;
 use crate::journal::keys::PLAINTEXT;
 use crate::journal::view::LastEntry;
 
@@ -70,24 +69,21 @@ impl QueueTail {
 
 impl Worker {
     /// `None` if the queue no longer has the view's next offset.
-    pub(super) async fn read(&self, connection: &Connection) -> anyhow::Result<Option<EntryPage>> {
-        self.read_at(connection, self.view.next).await
+    pub(super) async fn read(&self) -> anyhow::Result<Option<EntryPage>> {
+        self.read_at(self.view.next).await
     }
 
     /// Like [`Self::read`], with several pulls. A busy owner writes many small entries, and the
     /// copies are faster with few large batches.
-    pub(super) async fn read_ahead(
-        &self,
-        connection: &Connection,
-    ) -> anyhow::Result<Option<EntryPage>> {
-        let Some(mut page) = self.read(connection).await? else { return Ok(None) };
+    pub(super) async fn read_ahead(&self) -> anyhow::Result<Option<EntryPage>> {
+        let Some(mut page) = self.read().await? else { return Ok(None) };
         while !page.is_last
             && page.bytes < READ_AHEAD_BYTES
             && page.entries.len() < READ_AHEAD_ENTRIES
         {
             let offset = self.view.next + page.entries.len() as u64;
             // Ignore an error here: the next read reports it.
-            let Ok(Some(next)) = self.read_at(connection, offset).await else { break };
+            let Ok(Some(next)) = self.read_at(offset).await else { break };
             page.entries.extend(next.entries);
             page.bytes += next.bytes;
             page.is_last = next.is_last;
@@ -95,21 +91,15 @@ impl Worker {
         Ok(Some(page))
     }
 
-    pub(super) async fn read_at(
-        &self,
-        connection: &Connection,
-        next: u64,
-    ) -> anyhow::Result<Option<EntryPage>> {
-        self.report_facts(connection);
+    pub(super) async fn read_at(&self, next: u64) -> anyhow::Result<Option<EntryPage>> {
+        self.report_facts();
         let deadline = Instant::now() + INDEX_LAG;
         loop {
-            let pulled = connection.pull(next, PULL_COUNT).await?;
+            let pulled = self.connection()?.pull(next, PULL_COUNT).await?;
             if !pulled.bodies.is_empty() || next == pulled.max {
                 let is_last = next + pulled.bodies.len() as u64 >= pulled.max;
                 let open = |(at, body)| match self.codec.open(at, body, &self.context.keys) {
-                    Entry::Invalid if self.is_of_other_queue(connection, at, body) => {
-                        Entry::Misplaced
-                    }
+                    Entry::Invalid if self.is_of_other_queue(at, body) => Entry::Misplaced,
                     entry => entry,
                 };
                 let entries = (next..).zip(&pulled.bodies).map(open).collect();
@@ -125,15 +115,11 @@ impl Worker {
     }
 
     /// Whether the queue still has the view's last entry. A failover can lose or replace entries.
-    pub(super) async fn verify_view(
-        &mut self,
-        connection: &Connection,
-        index_lag: Duration,
-    ) -> anyhow::Result<bool> {
+    pub(super) async fn verify_view(&mut self, index_lag: Duration) -> anyhow::Result<bool> {
         let Some(last) = &self.view.last else { return Ok(false) };
         let deadline = Instant::now() + index_lag;
         let is_intact = loop {
-            let pulled = connection.pull(last.offset, 1).await?;
+            let pulled = self.connection()?.pull(last.offset, 1).await?;
             match pulled.bodies.first() {
                 Some(body) => break digest(body) == last.digest,
                 None if last.offset < pulled.min || Instant::now() >= deadline => break false,
@@ -149,8 +135,8 @@ impl Worker {
     }
 
     /// Searches backwards for the last valid entry.
-    pub(super) async fn read_tail(&self, connection: &Connection) -> anyhow::Result<QueueTail> {
-        let (min, max) = connection.bounds().await?;
+    pub(super) async fn read_tail(&self) -> anyhow::Result<QueueTail> {
+        let (min, max) = self.connection()?.bounds().await?;
         let mut tail = QueueTail { min, max, last: None, unreadable: None, tag_mismatch: None };
         let mut end = max;
         let mut count = 1;
@@ -160,7 +146,7 @@ impl Worker {
             let mut bodies = Vec::new();
             while start + (bodies.len() as u64) < end && start >= tail.min {
                 let next = start + bodies.len() as u64;
-                let pulled = connection.pull(next, end - next).await?;
+                let pulled = self.connection()?.pull(next, end - next).await?;
                 if pulled.bodies.is_empty() && pulled.min <= next {
                     bail!("the broker does not return the entry at offset {next}");
                 }
@@ -259,21 +245,17 @@ impl Worker {
         header.writer == self.context.settings.name
     }
 
-    pub(super) async fn fetch_page(&self, connection: &Connection) -> PrefetchedPage {
+    pub(super) async fn fetch_page(&self) -> PrefetchedPage {
         let started = since_boot();
-        PrefetchedPage { started, result: self.read_ahead(connection).await }
+        PrefetchedPage { started, result: self.read_ahead().await }
     }
 
     /// Where the queue ends, if the broker has lost changes that it may have acknowledged.
-    pub(super) fn find_truncation(
-        &self,
-        tail: &QueueTail,
-        replication: Replication,
-    ) -> Option<u64> {
+    pub(super) fn find_truncation(&self, tail: &QueueTail) -> Option<u64> {
         let known = self.view.header()?;
         let last = &tail.last.as_ref()?.header;
         let is_behind = last.lineage == known.lineage && last.changes < known.changes;
         // A broker that replicates loses only entries that it has not acknowledged with 0.
-        (replication == Replication::None && is_behind).then_some(tail.max)
+        (self.facts().replication == Replication::None && is_behind).then_some(tail.max)
     }
 }

@@ -14,7 +14,6 @@ use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::coverage::{Coverage, Journaled};
 use crate::journal::header::EntryHeader;
-use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::Urgency;
 use crate::journal::view::LastEntry;
@@ -103,16 +102,12 @@ impl Tenure {
     ///
     /// Returns when the copies are durable, or the worker is done. After an error, the next call
     /// resumes the copy.
-    async fn copy_before_removal(
-        &mut self,
-        worker: &mut Worker,
-        connection: &Connection,
-    ) -> anyhow::Result<()> {
+    async fn copy_before_removal(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
         self.stop_load().await;
         let next = self.next_standby.get_or_insert_default();
         // Use a separate view, because the tenure's position is saved with the ownership state.
         std::mem::swap(&mut worker.view, &mut next.view);
-        let result = next.standby.copy_queue(worker, connection).await;
+        let result = next.standby.copy_queue(worker).await;
         std::mem::swap(&mut worker.view, &mut next.view);
         result
     }
@@ -130,27 +125,23 @@ impl Tenure {
     }
 
     /// Returns when the store has none of the queue's messages, or the worker is done.
-    pub(super) async fn give_up(
-        &mut self,
-        worker: &mut Worker,
-        connection: &Connection,
-    ) -> anyhow::Result<TenureStatus> {
+    pub(super) async fn give_up(&mut self, worker: &mut Worker) -> anyhow::Result<TenureStatus> {
         if worker.is_done() {
             return Ok(TenureStatus::Kept);
         }
-        let mut tail = worker.read_tail(connection).await?;
+        let mut tail = worker.read_tail().await?;
         // Also check before copying, which may take longer than a standby's takeover timeout.
-        let mut lacks_changes = self.report_lost_changes(worker, connection, &mut tail).await?;
+        let mut lacks_changes = self.report_lost_changes(worker, &mut tail).await?;
         if let Some(last) = tail.last.as_ref().filter(|_| tail.is_complete())
             && last.header.owner == self.state.owner()
         {
             self.report_if_outdated(worker, &last.header);
-            self.copy_before_removal(worker, connection).await?;
-            tail = worker.read_tail(connection).await?;
+            self.copy_before_removal(worker).await?;
+            tail = worker.read_tail().await?;
         }
         let has_other_copy =
-            tail.has_all_messages() || self.await_successor(worker, connection, &mut tail).await?;
-        lacks_changes |= self.report_lost_changes(worker, connection, &mut tail).await?;
+            tail.has_all_messages() || self.await_successor(worker, &mut tail).await?;
+        lacks_changes |= self.report_lost_changes(worker, &mut tail).await?;
         let state = &self.state;
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header).clone();
         let is_new_lineage = latest.lineage != state.last.header.lineage;
@@ -173,7 +164,7 @@ impl Tenure {
         let limit = self.limit_before_announcement.unwrap_or(state.log_limit());
         let owner: Arc<str> = latest.writer.as_str().into();
         let unjournaled_from = knowledge.unjournaled_from().min(limit);
-        worker.begin_missed_changes(self, connection, unjournaled_from).await?;
+        worker.begin_missed_changes(self, unjournaled_from).await?;
         // A restart detects a divergence only if the state is still marked as loaded.
         let is_repeatable = !state.needs_reset && self.diverged_at.is_none();
         if tail.last.is_some() && is_repeatable && !worker.is_done() {
@@ -256,12 +247,7 @@ impl Tenure {
 
     /// Whether a later owner is running, and has loaded the messages of this directory. Waits for
     /// its refill while that makes progress, and updates the tail meanwhile.
-    async fn await_successor(
-        &self,
-        worker: &Worker,
-        connection: &Connection,
-        tail: &mut QueueTail,
-    ) -> anyhow::Result<bool> {
+    async fn await_successor(&self, worker: &Worker, tail: &mut QueueTail) -> anyhow::Result<bool> {
         let owner = self.state.owner();
         let max_wait = worker.context.settings.lease * MAX_SUCCESSOR_WAIT_LEASES;
         let mut deadline = since_boot() + max_wait;
@@ -273,7 +259,7 @@ impl Tenure {
             && !worker.is_done()
         {
             sleep(POLL_INTERVAL).await;
-            *tail = worker.read_tail(connection).await?;
+            *tail = worker.read_tail().await?;
             if let Some(last) = tail.last.as_ref().filter(|last| last.offset > offset) {
                 if last.header.is_loaded && !last.header.is_refilling {
                     return Ok(true);

@@ -17,7 +17,6 @@ use super::{POLL_INTERVAL, Phase, Worker};
 use crate::api::journal::Role;
 use crate::dispatch::overrides::{Overrides, QueueMove};
 use crate::journal::entry::{Entry, EntryCodec, digest};
-use crate::journal::host::Connection;
 use crate::journal::queue::Queue;
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,17 +61,11 @@ impl Worker {
 
     /// Returns whether the other broker has the queue. A missing queue is an error if this proxy
     /// has seen any of its entries.
-    pub(super) async fn find_at_location(
-        &mut self,
-        phase: &Phase,
-        connection: &Connection,
-    ) -> anyhow::Result<bool> {
+    pub(super) async fn find_at_location(&mut self, phase: &Phase) -> anyhow::Result<bool> {
         let Some(location) = self.location.clone() else { return Ok(true) };
         let is_unknown = self.view.last.is_none();
         let may_search = (is_unknown || location.is_recorded) && !self.is_ruled_out();
-        if !(self.has_last_entry(connection).await?
-            || (may_search && self.has_any_entry(phase, connection).await?))
-        {
+        if !(self.has_last_entry().await? || (may_search && self.has_any_entry(phase).await?)) {
             self.rule_out();
             let other = &location.broker;
             ensure!(is_unknown, "the broker has no master, and {other} does not have its journal");
@@ -98,19 +91,19 @@ impl Worker {
         self.queues.get(&self.queue.journal, broker).diagnostics.lock().invalid_entries = 0;
     }
 
-    async fn has_last_entry(&self, connection: &Connection) -> anyhow::Result<bool> {
+    async fn has_last_entry(&self) -> anyhow::Result<bool> {
         let Some(last) = &self.view.last else { return Ok(false) };
-        let (min, max) = connection.bounds().await?;
+        let (min, max) = self.connection()?.bounds().await?;
         if !(min..max).contains(&last.offset) {
             return Ok(false);
         }
-        let pulled = connection.pull(last.offset, 1).await?;
+        let pulled = self.connection()?.pull(last.offset, 1).await?;
         Ok(pulled.bodies.first().is_some_and(|body| digest(body) == last.digest))
     }
 
     /// An unreadable entry may be this queue's, so it counts. The search may read the whole topic,
     /// so a forced redirect does not wait for it.
-    async fn has_any_entry(&self, phase: &Phase, connection: &Connection) -> anyhow::Result<bool> {
+    async fn has_any_entry(&self, phase: &Phase) -> anyhow::Result<bool> {
         let is_forced = || self.context.parts.overrides.current().is_forced(&self.queue.broker);
         let forced = async {
             while !is_forced() {
@@ -120,7 +113,7 @@ impl Worker {
         tokio::select! {
             biased;
             () = forced, if matches!(phase, Phase::Tenure(_)) => bail!("the broker has no master"),
-            tail = self.read_tail(connection) => {
+            tail = self.read_tail() => {
                 tail.map(|it| it.last.is_some() || it.unreadable.is_some())
             }
         }
@@ -147,12 +140,7 @@ impl Worker {
     }
 
     /// Whether the entry belongs to this journal's queue under another known broker name.
-    pub(super) fn is_of_other_queue(
-        &self,
-        connection: &Connection,
-        offset: u64,
-        body: &Bytes,
-    ) -> bool {
+    pub(super) fn is_of_other_queue(&self, offset: u64, body: &Bytes) -> bool {
         let topic = self.queue.topic();
         let is_valid_for = |name: &str| {
             let entry = EntryCodec::new(&topic, name).open(offset, body, &self.context.keys);
@@ -161,13 +149,14 @@ impl Worker {
         let queues = self.queues.of_journal(&self.queue.journal);
         let names = queues.iter().map(|queue| queue.broker.as_str());
         let others = names.filter(|name| *name != self.queue.broker);
-        others.chain(connection.unlisted_name()).any(is_valid_for)
+        let unlisted = self.connection.as_ref().and_then(|it| it.unlisted_name());
+        others.chain(unlisted).any(is_valid_for)
     }
 
     /// Whether the topic has been used only under other broker names.
-    pub(super) fn is_new_name(&self, connection: &Connection, tail: &QueueTail) -> bool {
+    pub(super) fn is_new_name(&self, tail: &QueueTail) -> bool {
         let latest = tail.tag_mismatch.as_ref().filter(|_| tail.last.is_none());
-        latest.is_some_and(|(offset, body)| self.is_of_other_queue(connection, *offset, body))
+        latest.is_some_and(|(offset, body)| self.is_of_other_queue(*offset, body))
     }
 
     pub(super) fn last_move(&self) -> Option<QueueMove> {

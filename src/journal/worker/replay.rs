@@ -16,7 +16,7 @@ use crate::dispatch::overrides::Overrides;
 use crate::journal::copies::{Copies, ReplayPosition, ReplayUpdate, SavedCopies};
 use crate::journal::entry::{Entry, Unreadable};
 use crate::journal::header::EntryHeader;
-use crate::journal::host::{Connection, OnOpenError};
+use crate::journal::host::OnOpenError;
 use crate::journal::keys::PLAINTEXT;
 use crate::journal::last_holds::LastHolds;
 use crate::journal::queue_ends::QueueEnds;
@@ -130,32 +130,24 @@ impl Replay {
 
 impl Standby {
     /// Positions the view after the entries that the copies reflect, or starts a new replay.
-    pub(super) async fn prepare_replay(
-        &mut self,
-        worker: &mut Worker,
-        connection: &Connection,
-    ) -> anyhow::Result<()> {
-        let may_continue = self.replay.is_some() || self.restore_replay(worker, connection).await?;
-        if !(may_continue && worker.verify_view(connection, INDEX_LAG).await?) {
-            self.start_replay(worker, connection).await?;
+    pub(super) async fn prepare_replay(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
+        let may_continue = self.replay.is_some() || self.restore_replay(worker).await?;
+        if !(may_continue && worker.verify_view(INDEX_LAG).await?) {
+            self.start_replay(worker).await?;
         }
         Ok(())
     }
 
     /// Reopens the copies of an earlier process, and treats the restart like a reconnect. Returns
     /// whether resuming from them is better than a replay from the base.
-    async fn restore_replay(
-        &mut self,
-        worker: &mut Worker,
-        connection: &Connection,
-    ) -> anyhow::Result<bool> {
+    async fn restore_replay(&mut self, worker: &mut Worker) -> anyhow::Result<bool> {
         // Do not reuse the copies on another broker. After a crash their last entry may be so old
         // that a snapshot of the broker has it too.
         if worker.location.is_some() {
             worker.queue.saved_copies.lock().take();
             return Ok(false);
         }
-        let tail = worker.read_tail(connection).await?;
+        let tail = worker.read_tail().await?;
         let may_delete = tail.has_all_messages()
             || worker.queue.commands.skips_unreadable.load(Ordering::Acquire);
         let on_error = if may_delete { OnOpenError::Delete } else { OnOpenError::Keep };
@@ -195,12 +187,8 @@ impl Standby {
     }
 
     /// Discards the copies, and positions the view at the start of the last complete pass.
-    pub(super) async fn start_replay(
-        &mut self,
-        worker: &mut Worker,
-        connection: &Connection,
-    ) -> anyhow::Result<()> {
-        let tail = worker.read_tail(connection).await?;
+    pub(super) async fn start_replay(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
+        let tail = worker.read_tail().await?;
         if let Some(replay) = &mut self.replay
             && replay.copies.len() > 0
             && tail.last.is_none()
@@ -211,8 +199,8 @@ impl Standby {
             worker.view = QueueView::at(tail.max, worker.view.last.take(), since_boot());
             return Ok(());
         }
-        let is_new_name = worker.is_new_name(connection, &tail);
-        let truncated_at = worker.find_truncation(&tail, connection.facts().replication);
+        let is_new_name = worker.is_new_name(&tail);
+        let truncated_at = worker.find_truncation(&tail);
         self.keep_old_copies(worker, truncated_at).await;
         self.drop_replay(worker);
         let table = worker.context.host.files.create_table(worker.queue.table_name()).await;
@@ -247,8 +235,8 @@ impl Standby {
     }
 
     /// Frees the copies' space only if the queue can replace them.
-    async fn drop_unwritable_replay(&mut self, worker: &Worker, connection: &Connection) {
-        if !worker.read_tail(connection).await.is_ok_and(|tail| tail.has_all_messages()) {
+    async fn drop_unwritable_replay(&mut self, worker: &Worker) {
+        if !worker.read_tail().await.is_ok_and(|tail| tail.has_all_messages()) {
             self.keep_old_copies(worker, None).await;
         }
         self.drop_replay(worker);
@@ -259,14 +247,13 @@ impl Standby {
     pub(super) async fn copy_page(
         &mut self,
         worker: &mut Worker,
-        connection: &Connection,
         prefetched: &mut Option<PrefetchedPage>,
     ) -> anyhow::Result<Option<bool>> {
-        self.check_space(worker, connection).await?;
+        self.check_space(worker).await?;
         let is_current = prefetched.is_none();
         let PrefetchedPage { started, result } = match prefetched.take() {
             Some(page) => page,
-            None => worker.fetch_page(connection).await,
+            None => worker.fetch_page().await,
         };
         let Some(page) = result? else { return Ok(None) };
         for (offset, entry) in (worker.view.next..).zip(&page.entries) {
@@ -295,11 +282,11 @@ impl Standby {
         });
         let has_changes = update.is_some() || !records.is_empty();
         let apply = has_changes.then(|| copies.run(move |copies| copies.apply(&records, update)));
-        let fetch = (!page.is_last).then(|| worker.fetch_page(connection));
+        let fetch = (!page.is_last).then(|| worker.fetch_page());
         let (applied, next) = join(OptionFuture::from(apply), OptionFuture::from(fetch)).await;
         *prefetched = next;
         if let Some(Err(err)) = applied {
-            self.drop_unwritable_replay(worker, connection).await;
+            self.drop_unwritable_replay(worker).await;
             return Err(err.context("cannot write to journal/copies"));
         }
         if page.is_last && !std::mem::replace(&mut replay.has_caught_up, true) && copies.len() > 0 {
@@ -332,18 +319,14 @@ impl Standby {
         }
     }
 
-    pub(super) async fn copy_queue(
-        &mut self,
-        worker: &mut Worker,
-        connection: &Connection,
-    ) -> anyhow::Result<()> {
-        self.prepare_replay(worker, connection).await?;
+    pub(super) async fn copy_queue(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
+        self.prepare_replay(worker).await?;
         let mut prefetched = None;
         while !worker.is_done() {
-            match self.copy_page(worker, connection, &mut prefetched).await? {
+            match self.copy_page(worker, &mut prefetched).await? {
                 Some(true) => break,
                 Some(false) => {}
-                None => self.start_replay(worker, connection).await?,
+                None => self.start_replay(worker).await?,
             }
         }
         let replay = self.replay.as_ref().context("the replay has stopped")?;

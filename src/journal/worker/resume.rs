@@ -18,7 +18,6 @@ use crate::api::journal::Replication;
 use crate::clock::since_boot;
 use crate::journal::entry::Entry;
 use crate::journal::header::{EntryHeader, EntryKind};
-use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
 use crate::journal::queue::Queue;
 use crate::journal::record::Record;
@@ -64,31 +63,27 @@ fn standby_may_own(queue: &Queue, waiting: EntryKind) -> bool {
 
 impl Tenure {
     /// Returns when the queue has been owned and released, or has been given up.
-    pub(super) async fn resume(
-        &mut self,
-        worker: &mut Worker,
-        connection: &Connection,
-    ) -> anyhow::Result<TenureStatus> {
+    pub(super) async fn resume(&mut self, worker: &mut Worker) -> anyhow::Result<TenureStatus> {
         let was_interrupted = self.load.is_none() && !self.state.is_loaded;
-        if was_interrupted || !(worker.is_verified || self.relocate(worker, connection).await?) {
-            return self.give_up(worker, connection).await;
+        if was_interrupted || !(worker.is_verified || self.relocate(worker).await?) {
+            return self.give_up(worker).await;
         }
         worker.is_verified = true;
         let mut first_sequence = None;
         while !worker.is_done() {
-            let Some(page) = worker.read(connection).await? else {
+            let Some(page) = worker.read().await? else {
                 worker.is_verified = false;
                 return Ok(TenureStatus::Kept);
             };
-            let step = self.apply_own_entries(worker, connection, page.entries).await?;
+            let step = self.apply_own_entries(worker, page.entries).await?;
             if !matches!(step, NextStep::Resume) {
                 worker.queue.state.update_tenure(|it| it.resumes_after = None);
             }
             match step {
                 NextStep::Resume if page.is_last => {}
                 NextStep::Resume => continue,
-                NextStep::Follow => return follow_or_give_up(worker, self, connection).await,
-                NextStep::GiveUp => return self.give_up(worker, connection).await,
+                NextStep::Follow => return follow_or_give_up(worker, self).await,
+                NextStep::GiveUp => return self.give_up(worker).await,
             }
             if let Some(why) = worker.view.unreadable.filter(|_| !worker.may_skip_unreadable()) {
                 self.skip_or_fail(worker, &worker.explain(why))?;
@@ -101,13 +96,13 @@ impl Tenure {
             }
             if !awaits_handbacks(worker) && self.may_resume(worker) {
                 if self.may_have_delivered_since_start(worker) {
-                    return self.give_up(worker, connection).await;
+                    return self.give_up(worker).await;
                 }
                 self.successor = None;
                 if self.load.is_none() && self.next_standby.take().is_some() {
                     worker.release_copies();
                 }
-                return own(worker, self, connection).await;
+                return own(worker, self).await;
             }
             let sequence = worker.view.header().map(|it| it.sequence);
             self.explain_wait(worker, *first_sequence.get_or_insert(sequence) != sequence);
@@ -173,19 +168,15 @@ impl Tenure {
     }
 
     /// Positions the view in the queue. Returns false if the queue is ahead of this directory.
-    async fn relocate(
-        &mut self,
-        worker: &mut Worker,
-        connection: &Connection,
-    ) -> anyhow::Result<bool> {
+    async fn relocate(&mut self, worker: &mut Worker) -> anyhow::Result<bool> {
         // Do not wait if a refill is needed anyway. It must be announced before a standby's
         // takeover timeout ends.
         let index_lag = if self.state.needs_reset { Duration::ZERO } else { INDEX_LAG };
-        if worker.verify_view(connection, index_lag).await? {
+        if worker.verify_view(index_lag).await? {
             return Ok(true);
         }
         self.rewrite_progress = RewriteProgress::default();
-        let tail = worker.read_tail(connection).await?;
+        let tail = worker.read_tail().await?;
         let Some(known) = worker.view.last.take() else { return Ok(false) };
         worker.view = QueueView::at(tail.max, Some(known.clone()), since_boot());
         self.must_wait = true;
@@ -225,7 +216,7 @@ impl Tenure {
         self.load_all();
         let can_refill = self.state.is_loaded || self.load.is_some();
         if is_older && can_refill && tail.unreadable.is_none() && self.has_writer_stopped(worker) {
-            self.announce_refill(worker, connection).await?;
+            self.announce_refill(worker).await?;
             // The entry in the ownership file may be among the lost ones.
             self.save_if_possible(worker).await;
         }
@@ -236,7 +227,6 @@ impl Tenure {
     async fn apply_own_entries(
         &mut self,
         worker: &mut Worker,
-        connection: &Connection,
         entries: Vec<Entry>,
     ) -> anyhow::Result<NextStep> {
         let position = worker.view.last.clone().filter(|it| it.header.is_last_part);
@@ -286,11 +276,11 @@ impl Tenure {
             }
         }
         if let Some(first_ms) = last_entry_cancel_ms
-            && connection.facts().replication != Replication::None
+            && worker.facts().replication != Replication::None
         {
             self.assume_unreplicated(worker, first_ms, position.as_ref()).await;
         }
-        if complete_all(worker, tombstones, connection).await.is_err() {
+        if complete_all(worker, tombstones).await.is_err() {
             // The store may have messages that the queue has completed.
             self.state.is_loaded = false;
             return Ok(NextStep::GiveUp);
@@ -330,17 +320,13 @@ fn awaits_handbacks(worker: &Worker) -> bool {
 }
 
 /// A completion reaches the queue before the disk, so a crash can leave it unrecorded.
-async fn complete_all(
-    worker: &Worker,
-    tombstones: Tombstones,
-    connection: &Connection,
-) -> anyhow::Result<()> {
+async fn complete_all(worker: &Worker, tombstones: Tombstones) -> anyhow::Result<()> {
     if tombstones.is_empty() {
         return Ok(());
     }
     let store = worker.context.store();
     while let Err(err) = store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await {
-        let may_load = worker.read_tail(connection).await.is_ok_and(|tail| tail.has_all_messages());
+        let may_load = worker.read_tail().await.is_ok_and(|tail| tail.has_all_messages());
         if may_load || worker.is_done() || !matches!(err, LookupError::NotReady) {
             return Err(err.into());
         }

@@ -202,7 +202,7 @@ impl Rewriter {
         let needs_backfill = !coverage.is_backfilled();
         let is_idle =
             coverage.end >= buffered_from && !needs_backfill && self.progress.pass.is_none();
-        let starts_pass = is_idle && needs_pass(worker, tenure, connection, header);
+        let starts_pass = is_idle && needs_pass(worker, tenure, header);
         if starts_pass {
             self.progress.pass = Some((worker.next_base(worker.context.keys.current().id), None));
         }
@@ -233,7 +233,7 @@ impl Rewriter {
         }
         let delay = self.not_before.saturating_sub(now);
         let guard = (!is_catch_up).then(|| Arc::clone(connection));
-        let keeps_base = !is_catch_up && worker.can_keep_base(connection, header);
+        let keeps_base = !is_catch_up && worker.can_keep_base(header);
         let context = Arc::clone(&worker.context);
         let task = tokio::spawn(list(context, selection, purpose, keeps_base, delay, guard));
         self.listing = Some((purpose, AbortOnDropHandle::new(task)));
@@ -365,12 +365,7 @@ async fn check_room(
     Ok(())
 }
 
-fn needs_pass(
-    worker: &Worker,
-    tenure: &Tenure,
-    connection: &Connection,
-    header: &EntryHeader,
-) -> bool {
+fn needs_pass(worker: &Worker, tenure: &Tenure, header: &EntryHeader) -> bool {
     if !tenure.state.is_loaded {
         return false;
     }
@@ -382,5 +377,5 @@ fn needs_pass(
     let is_too_long = stored.replay_bytes.min(header.replay_bytes()) > max_bytes;
     worker.queue.commands.wants_compaction.swap(false, Ordering::AcqRel)
         || is_too_long
-        || worker.is_base_outdated(connection, header)
+        || worker.is_base_outdated(header)
 }

@@ -14,7 +14,6 @@ use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::overrides::Overrides;
 use crate::journal::entry::PROBE;
 use crate::journal::header::{EntryHeader, EntryKind};
-use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
 use crate::shutdown::Stage;
 
@@ -56,22 +55,18 @@ fn is_owned_by_standby(worker: &Worker) -> bool {
 
 impl Standby {
     /// Returns when this proxy has claimed the queue, is done, or must use another broker.
-    pub(super) async fn run(
-        &mut self,
-        worker: &mut Worker,
-        connection: &Connection,
-    ) -> anyhow::Result<Option<Box<Tenure>>> {
+    pub(super) async fn run(&mut self, worker: &mut Worker) -> anyhow::Result<Option<Box<Tenure>>> {
         assert!(worker.queue.outbox.lock().expiry().is_none(), "a standby has no lease");
-        self.prepare_replay(worker, connection).await?;
+        self.prepare_replay(worker).await?;
         worker.set_role(Role::Standby);
         let mut watch = OwnerWatch::default();
         let mut prefetched: Option<PrefetchedPage> = None;
         while !worker.is_done() && worker.follow_location() {
             let started = prefetched.as_ref().map_or_else(since_boot, |it| it.started);
             let started_ms = worker.context.wall_ms();
-            worker.apply_missed_changes(connection).await?;
-            let Some(is_last) = self.copy_page(worker, connection, &mut prefetched).await? else {
-                self.start_replay(worker, connection).await?;
+            worker.apply_missed_changes().await?;
+            let Some(is_last) = self.copy_page(worker, &mut prefetched).await? else {
+                self.start_replay(worker).await?;
                 continue;
             };
             worker.extend_fence(started);
@@ -97,7 +92,7 @@ impl Standby {
             let obstacle = self.obstacle(worker);
             // Decided once, so that no claim skips the check of the roster.
             let may_claim = obstacle.is_none()
-                && watch.could_owner_have_written(worker, self, connection).await?
+                && watch.could_owner_have_written(worker, self).await?
                 && self.may_claim(worker);
             if may_claim && let Some(problem) = worker.explain_listed_owner().await {
                 worker.set_obstacle(problem);
@@ -109,15 +104,15 @@ impl Standby {
             let is_running = worker.context.parts.stopping.stage() == Stage::Running;
             if obstacle.is_none() && is_running {
                 if may_claim {
-                    match self.claim(worker, connection).await? {
+                    match self.claim(worker).await? {
                         None => continue,
                         tenure => return Ok(tenure),
                     }
                 } else if is_owned_by_standby(worker) && started >= watch.next_request {
                     watch.next_request = started + worker.context.settings.lease;
-                    watch.refusal = self.explain_no_handback(worker, connection).await?;
+                    watch.refusal = self.explain_no_handback(worker).await?;
                     if watch.refusal.is_none() {
-                        worker.request_handback(connection).await?;
+                        worker.request_handback().await?;
                     }
                 }
             }
@@ -236,13 +231,9 @@ impl Standby {
 
     /// Why this proxy must not request a handback: the owner's store may be the only complete copy,
     /// and a handback would remove it.
-    async fn explain_no_handback(
-        &self,
-        worker: &Worker,
-        connection: &Connection,
-    ) -> anyhow::Result<Option<String>> {
+    async fn explain_no_handback(&self, worker: &Worker) -> anyhow::Result<Option<String>> {
         let Some(header) = worker.view.header() else { return Ok(None) };
-        let (min, _) = connection.bounds().await?;
+        let (min, _) = worker.connection()?.bounds().await?;
         let is_complete = self.is_complete();
         let owner = &header.writer;
         Ok((!is_complete || header.base.offset < min).then(|| {
@@ -283,7 +274,6 @@ impl OwnerWatch {
         &mut self,
         worker: &Worker,
         standby: &mut Standby,
-        connection: &Connection,
     ) -> anyhow::Result<bool> {
         let lease = worker.context.settings.lease;
         let process = worker.context.process.id;
@@ -294,27 +284,22 @@ impl OwnerWatch {
         let now = since_boot();
         let has_waited = self.probed_at.is_some_and(|at| now >= at + lease);
         let is_waiting = !has_waited || !worker.view.is_abandoned(lease, now);
-        let may_lose_entries = connection.facts().replication == Replication::None;
+        let may_lose_entries = worker.facts().replication == Replication::None;
         let needs_probe = match self.probed_at {
             // The owner has missed a heartbeat.
             None => worker.view.silent_for(now) >= lease * 2 / 5,
             Some(_) => may_lose_entries && is_waiting && now >= self.next_probe,
         };
         if needs_probe {
-            self.probe(worker, standby, connection).await?;
+            self.probe(worker, standby).await?;
         }
         Ok(has_waited)
     }
 
     /// A failure ends the connection, which restarts the takeover timeout.
-    async fn probe(
-        &mut self,
-        worker: &Worker,
-        standby: &mut Standby,
-        connection: &Connection,
-    ) -> anyhow::Result<()> {
+    async fn probe(&mut self, worker: &Worker, standby: &mut Standby) -> anyhow::Result<()> {
         self.next_probe = since_boot() + worker.context.settings.lease / 5;
-        let appended = connection.append(Bytes::from_static(PROBE), false).await;
+        let appended = worker.connection()?.append(Bytes::from_static(PROBE), false).await;
         standby.has_failed_append = appended.is_err();
         appended?;
         self.probed_at.get_or_insert_with(since_boot);
