@@ -27,9 +27,7 @@ use crate::journal::header::{Base, EntryHeader};
 use crate::journal::host::Connection;
 use crate::journal::outbox::{Batch, is_loaded_copy};
 use crate::journal::record::{put_cancel, put_hold};
-use crate::store::{
-    CancelRecord, Held, Lsn, MessageKey, MessagePage, PageOrder, Place, StoredRecord,
-};
+use crate::store::{CancelRecord, Held, Lsn, MessageKey, PageOrder, Place, StoredRecord};
 
 /// A pass starts when a replay would read this many times the pending bytes, plus the slack.
 const MAX_REPLAY_FACTOR: u64 = 3;
@@ -48,21 +46,11 @@ enum Purpose {
     Cancels,
 }
 
-struct Selection {
-    lane_broker: String,
-    order: PageOrder,
-}
-
-enum Listed {
-    Messages(MessagePage),
-    /// A page of cancels, and the due time at which the next page starts.
-    Cancels(Vec<CancelRecord>, Option<EpochMs>),
-}
-
+#[derive(Default)]
 struct Page {
-    purpose: Purpose,
     messages: VecDeque<(Lsn, Held)>,
     cancels: Vec<CancelRecord>,
+    /// For cancels, only the due time counts.
     next: Option<Place>,
     /// The page waits until the queue has the records before this position.
     stored_end: u64,
@@ -81,8 +69,8 @@ pub(super) struct RewriteProgress {
 
 #[derive(Default)]
 pub(super) struct Rewriter {
-    listing: Option<(Purpose, AbortOnDropHandle<anyhow::Result<Listed>>)>,
-    page: Option<Page>,
+    listing: Option<(Purpose, AbortOnDropHandle<anyhow::Result<Page>>)>,
+    page: Option<(Purpose, Page)>,
     /// The messages with a change in the queue since the listing began.
     changed: HashSet<MessageKey>,
     /// It includes the batch that is being appended.
@@ -122,8 +110,9 @@ impl Rewriter {
             self.changed.extend(&batch.keys);
         }
         let now = since_boot();
-        let Some(page) = self.page.as_mut().filter(|_| now >= self.not_before) else { return };
-        let is_catch_up = matches!(page.purpose, Purpose::CatchUp(_));
+        let ready = self.page.as_mut().filter(|_| now >= self.not_before);
+        let Some((purpose, page)) = ready else { return };
+        let is_catch_up = matches!(*purpose, Purpose::CatchUp(_));
         if !is_catch_up && header.coverage.end < page.stored_end {
             return;
         }
@@ -138,9 +127,7 @@ impl Rewriter {
             if !is_in_queue && !self.changed.contains(&key) {
                 put_hold(&mut batch.records, key, &hold);
             }
-            if let (Purpose::Compaction, Some((_, cursor))) =
-                (page.purpose, &mut self.progress.pass)
-            {
+            if let (Purpose::Compaction, Some((_, cursor))) = (*purpose, &mut self.progress.pass) {
                 *cursor = Some((hold.due_ms, lsn));
             }
         }
@@ -155,7 +142,7 @@ impl Rewriter {
         }
         let next_lsn = page.messages.front().map(|(lsn, _)| lsn.0);
         let position = |end| next_lsn.or(page.next.map(|(_, lsn)| lsn.0 + 1)).unwrap_or(end);
-        match (page.purpose, &mut self.progress.pass) {
+        match (*purpose, &mut self.progress.pass) {
             (Purpose::CatchUp(end), _) => header.coverage.end = position(end),
             (Purpose::Backfill(end), _) => header.coverage.filled = position(end),
             (Purpose::Compaction, Some((base, cursor))) if next_lsn.is_none() => match page.next {
@@ -186,8 +173,7 @@ impl Rewriter {
         let coverage = header.coverage;
         let buffered_from = worker.queue.outbox.lock().buffered_from();
         self.check_expiry(worker, connection, header);
-        let purpose =
-            self.page.as_ref().map(|it| it.purpose).or(self.listing.as_ref().map(|it| it.0));
+        let purpose = self.page.as_ref().map(|it| it.0).or(self.listing.as_ref().map(|it| it.0));
         if coverage.end < buffered_from
             && purpose.is_some_and(|it| !matches!(it, Purpose::CatchUp(_)))
         {
@@ -210,14 +196,14 @@ impl Rewriter {
             self.progress.cancels_from_ms = Some(worker.context.wall_ms());
         }
         self.progress.has_backfill_cancels = needs_backfill;
+        let context = Arc::clone(&worker.context);
+        let broker = worker.queue.lane_broker.clone();
+        let connection = Arc::clone(connection);
         let (purpose, order) = if coverage.end < buffered_from {
             (Purpose::CatchUp(buffered_from), PageOrder::Lsn(coverage.end..buffered_from))
         } else if let Some(from_ms) = self.progress.cancels_from_ms {
-            let broker = worker.queue.lane_broker.clone();
-            let delay = self.not_before.saturating_sub(now);
-            let context = Arc::clone(&worker.context);
-            let list = list_cancels(context, broker, from_ms, delay, Arc::clone(connection));
-            self.listing = Some((Purpose::Cancels, AbortOnDropHandle::new(tokio::spawn(list))));
+            let list = list_cancels(context, broker, from_ms, connection);
+            self.start_listing(Purpose::Cancels, list);
             return starts_pass;
         } else if needs_backfill {
             (Purpose::Backfill(coverage.start), PageOrder::Lsn(coverage.filled..coverage.start))
@@ -226,19 +212,29 @@ impl Rewriter {
         } else {
             return false;
         };
-        let selection = Selection { lane_broker: worker.queue.lane_broker.clone(), order };
         let is_catch_up = matches!(purpose, Purpose::CatchUp(_));
         if is_catch_up {
             self.not_before = self.not_before.min(now + super::POLL_INTERVAL);
         }
-        let delay = self.not_before.saturating_sub(now);
-        let guard = (!is_catch_up).then(|| Arc::clone(connection));
         let keeps_base = !is_catch_up && worker.can_keep_base(header);
-        let context = Arc::clone(&worker.context);
-        let task = tokio::spawn(list(context, selection, purpose, keeps_base, delay, guard));
-        self.listing = Some((purpose, AbortOnDropHandle::new(task)));
+        self.start_listing(purpose, list(context, broker, order, purpose, keeps_base, connection));
         self.changed = HashSet::new();
         starts_pass
+    }
+
+    fn start_listing(
+        &mut self,
+        purpose: Purpose,
+        list: impl Future<Output = anyhow::Result<Page>> + Send + 'static,
+    ) {
+        let delay = self.not_before.saturating_sub(since_boot());
+        let task = tokio::spawn(async move {
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+            list.await
+        });
+        self.listing = Some((purpose, AbortOnDropHandle::new(task)));
     }
 
     fn collect_listing(&mut self, worker: &Worker) {
@@ -246,15 +242,9 @@ impl Rewriter {
             return;
         };
         let problem = match tokio::task::unconstrained(task).now_or_never() {
-            Some(Ok(Ok(listed))) => {
-                let (messages, cancels, next) = match listed {
-                    Listed::Messages(page) => (page.messages.into(), Vec::new(), page.next),
-                    Listed::Cancels(cancels, next_ms) => {
-                        (VecDeque::new(), cancels, next_ms.map(|due_ms| (due_ms, Lsn(0))))
-                    }
-                };
+            Some(Ok(Ok(page))) => {
                 let stored_end = worker.queue.outbox.lock().stored_end();
-                self.page = Some(Page { purpose, messages, cancels, next, stored_end });
+                self.page = Some((purpose, Page { stored_end, ..page }));
                 None
             }
             Some(Ok(Err(err))) => Some(format!("{err:#}")),
@@ -294,23 +284,20 @@ impl Rewriter {
     }
 }
 
-/// Lists a page after `delay`. With `guard`, fails unless that broker has room for it. With
+/// Lists a page. Except for a catch-up, fails unless the broker has room for it. With
 /// `keeps_base`, fails if messages cannot be read: the queue may have their only copies.
 async fn list(
     context: Arc<JournalContext>,
-    selection: Selection,
+    broker: String,
+    order: PageOrder,
     purpose: Purpose,
     keeps_base: bool,
-    delay: Duration,
-    guard: Option<Connection>,
-) -> anyhow::Result<Listed> {
-    if !delay.is_zero() {
-        tokio::time::sleep(delay).await;
-    }
+    connection: Connection,
+) -> anyhow::Result<Page> {
     if keeps_base {
         context.store().check_none_set_aside()?;
     }
-    let page = context.store().list(&selection.lane_broker, selection.order, true).await?;
+    let page = context.store().list(&broker, order, true).await?;
     if let Some(loss) = page.losses.first() {
         // Only a compaction drops the journal's copies of the unreadable messages.
         ensure!(
@@ -322,27 +309,23 @@ async fn list(
     }
     let bytes: usize =
         page.messages.iter().map(|(_, it)| it.hold.body.len() + it.hold.header.len()).sum();
-    if let Some(connection) = guard {
+    if !matches!(purpose, Purpose::CatchUp(_)) {
         check_room(&context, &connection, bytes).await?;
     }
-    Ok(Listed::Messages(page))
+    Ok(Page { messages: page.messages.into(), next: page.next, ..Page::default() })
 }
 
 async fn list_cancels(
     context: Arc<JournalContext>,
     broker: String,
     from_ms: EpochMs,
-    delay: Duration,
     connection: Connection,
-) -> anyhow::Result<Listed> {
-    if !delay.is_zero() {
-        tokio::time::sleep(delay).await;
-    }
+) -> anyhow::Result<Page> {
     // A cancel whose tombstone precedes the new base may still be queued.
     context.store().sync().await?;
     let (cancels, next_ms) = context.store().list_cancels(&broker, from_ms).await?;
     check_room(&context, &connection, 2 * size_of_val(cancels.as_slice())).await?;
-    Ok(Listed::Cancels(cancels, next_ms))
+    Ok(Page { cancels, next: next_ms.map(|due_ms| (due_ms, Lsn(0))), ..Page::default() })
 }
 
 async fn check_room(
