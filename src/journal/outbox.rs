@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use self::linger::Linger;
 use super::coverage::Coverage;
-use super::record::{Record, decode_all, put_cancel, put_hold, put_tombstone};
+use super::record::{Record, decode_all, encode_cancels, put_hold, put_tombstone};
 use super::waiting_cancels::WaitingCancels;
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::permit::DeliveryPermit;
@@ -258,10 +258,7 @@ impl Outbox {
             return then(replicated);
         }
         let is_delivery = record.completion() == Completion::Delivered;
-        let mut encoded = Vec::with_capacity(256);
-        for record in extra_cancels {
-            put_cancel(&mut encoded, record);
-        }
+        let mut encoded = encode_cancels(extra_cancels);
         put_tombstone(&mut encoded, key, &record);
         let cancelled_ms = record.completion().is_cancel().then_some(record.ending.at_ms);
         let kind = ChangeKind::Completion { is_delivery, cancelled_ms, local_id, then };
@@ -288,15 +285,6 @@ impl Outbox {
             Mode::Local | Mode::Forced | Mode::Retired => {}
         }
         self.add_completion(tombstone, extra_cancels, then);
-    }
-
-    /// Adds cancels of messages that the queue has never had.
-    pub(super) fn add_cancels(&mut self, cancels: &[CancelRecord], then: ReplicatedCallback) {
-        let mut encoded = Vec::new();
-        for cancel in cancels {
-            put_cancel(&mut encoded, cancel);
-        }
-        self.add_records(encoded, then);
     }
 
     /// Adds records that change no message of the queue.

@@ -36,6 +36,7 @@ const FORCED: &str = "the new time applies at this proxy, but during a forced re
     journaled: after a takeover, the message would have its old due time";
 
 /// Queue 0 of one proxy's journal topic on one broker.
+#[derive(Default)]
 pub(super) struct Queue {
     /// The name of the proxy that accepts the queue's messages.
     pub(super) journal: String,
@@ -241,6 +242,7 @@ impl Queue {
 }
 
 /// All queues, by [`Queue::lane_broker`].
+#[derive(Default)]
 pub(super) struct Queues {
     /// This proxy's name.
     name: String,
@@ -256,14 +258,7 @@ pub(super) struct Queues {
 
 impl Queues {
     pub(super) fn new(name: String, wait: Duration) -> Self {
-        Self {
-            name,
-            wait,
-            by_lane: DashMap::new(),
-            log_end: AtomicU64::new(0),
-            loads: RunningLoads::default(),
-            claims: AtomicU64::new(0),
-        }
+        Self { name, wait, ..Self::default() }
     }
 
     /// Extends the queue's next coverage over the log records of the other queues. Any queue can
@@ -282,22 +277,7 @@ impl Queues {
             journal: journal.unwrap_or(&self.name).to_owned(),
             broker: broker.to_owned(),
             lane_broker: lane_broker.to_owned(),
-            outbox: Mutex::default(),
-            wakeup: Notify::new(),
-            state: SharedState::default(),
-            stored: Mutex::default(),
-            diagnostics: Mutex::default(),
-            lacks_topic: false.into(),
-            load_problem: Mutex::default(),
-            reassignment: Mutex::default(),
-            last_change_at: Mutex::default(),
-            superseded: Superseded::default(),
-            skipped_changes: Mutex::default(),
-            copies: ArcSwapOption::empty(),
-            old_copies: Mutex::default(),
-            saved_copies: Mutex::default(),
-            last_holds: Mutex::default(),
-            commands: Commands::default(),
+            ..Queue::default()
         };
         Arc::clone(&self.by_lane.entry(lane_broker.to_owned()).or_insert_with(|| create().into()))
     }

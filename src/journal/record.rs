@@ -117,6 +117,12 @@ pub(super) fn put_cancel(out: &mut Vec<u8>, cancel: &CancelRecord) {
     put_tombstone(out, cancel.key, &record);
 }
 
+pub(super) fn encode_cancels(cancels: &[CancelRecord]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(256);
+    cancels.iter().for_each(|cancel| put_cancel(&mut out, cancel));
+    out
+}
+
 /// Earlier releases read it as a cancel record that has expired.
 pub(super) fn put_change(out: &mut Vec<u8>, KeyChange { request, new_due_ms }: KeyChange) {
     let key = MessageKey { id: TimerId(0), hash: request.selector_hash };

@@ -63,14 +63,17 @@ impl Roster {
         valid_queues(overrides).filter(|it| !followed.contains(it.journal)).collect()
     }
 
+    /// Creates the queues of the configured journals on one broker.
+    pub(super) fn open_configured(&self, broker: &str) {
+        let settings = &self.context.settings;
+        for name in settings.standby_for.iter().chain([&settings.name]) {
+            self.queues.get(name, broker);
+        }
+    }
+
     /// Creates the queues that the flags and the roster call for.
     pub(super) fn open_queues(&self) {
-        let settings = &self.context.settings;
-        for broker in self.context.parts.cluster.masters().keys() {
-            for name in settings.standby_for.iter().chain([&settings.name]) {
-                self.queues.get(name, broker);
-            }
-        }
+        self.context.parts.cluster.masters().keys().for_each(|it| self.open_configured(it));
         let overrides = self.context.parts.overrides.snapshot();
         let followed = self.followed_names(&overrides);
         for listed in valid_queues(&overrides).filter(|it| followed.contains(it.journal)) {
@@ -180,12 +183,8 @@ impl Roster {
 
     /// Creates the queues that may be on a renamed broker.
     pub(super) fn add_former_queues(&self) {
-        let settings = &self.context.settings;
-        for broker in self.context.parts.overrides.snapshot().possible_former_names() {
-            for name in settings.standby_for.iter().chain([&settings.name]) {
-                self.queues.get(name, &broker);
-            }
-        }
+        let names = self.context.parts.overrides.snapshot().possible_former_names();
+        names.iter().for_each(|broker| self.open_configured(broker));
     }
 
     /// The queues that are, or may be, on a broker with another name, and that name.

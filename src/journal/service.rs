@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::context::JournalContext;
@@ -15,7 +14,7 @@ use super::orphans::Orphans;
 use super::outbox::{Confirmation, Mode};
 use super::queue::{Queue, Queues};
 use super::readiness::Readiness;
-use super::record::put_cancel;
+use super::record::encode_cancels;
 use super::roster::Roster;
 use super::unreachable_queues::publish_last_holds;
 use super::worker::ChangeApplier;
@@ -192,10 +191,7 @@ impl Journal {
                 // This limits what waits in the outbox.
                 self.check_not_recovering(broker)?;
             }
-            let (sender, appended) = oneshot::channel();
-            queue.outbox.lock().add_cancels(&own, Box::new(|it| drop(sender.send(it))));
-            queue.wakeup.notify_one();
-            let result = timeout(IMPORT_TIMEOUT.get(), appended).await;
+            let result = timeout(IMPORT_TIMEOUT.get(), queue.append(encode_cancels(&own))).await;
             let is_done = matches!(result, Ok(Ok(Replicated::Done | Replicated::Bypassed)))
                 && !queue.is_slave_behind();
             if must_wait && !is_done { Err(queue.explain_unreplicated()) } else { Ok(()) }
@@ -220,9 +216,7 @@ impl Journal {
     pub(crate) async fn add_floors(&self, broker: &str, floors: &[CancelRecord]) {
         let queue = self.queues.of_lane(broker);
         if queue.outbox.lock().is_writable() {
-            let mut records = Vec::new();
-            floors.iter().for_each(|floor| put_cancel(&mut records, floor));
-            drop(timeout(FLOOR_TIMEOUT.get(), queue.append(records)).await);
+            drop(timeout(FLOOR_TIMEOUT.get(), queue.append(encode_cancels(floors))).await);
         }
     }
 
@@ -270,7 +264,8 @@ impl Journal {
     ) -> Result<bool, String> {
         let started = since_boot();
         let mut all_copies = Vec::new();
-        for queue in self.queues_of(broker) {
+        self.roster.open_configured(broker);
+        for queue in self.queues.all().into_iter().filter(|queue| queue.broker == broker) {
             all_copies.extend(self.current_copies(&queue, started).await?);
         }
         // Check these second, because reading the broker's own queues reveals its former names.
@@ -318,15 +313,6 @@ impl Journal {
                 }
             }
         }
-    }
-
-    /// The queues on a broker that this proxy owns or follows.
-    pub(super) fn queues_of(&self, broker: &str) -> Vec<Arc<Queue>> {
-        let settings = &self.context.settings;
-        for name in settings.standby_for.iter().chain([&settings.name]) {
-            self.queues.get(name, broker);
-        }
-        self.queues.all().into_iter().filter(|queue| queue.broker == broker).collect()
     }
 
     /// Makes the owned queues append the changed overrides now, instead of with a heartbeat.

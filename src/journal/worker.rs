@@ -165,10 +165,6 @@ impl NextStandby {
         }
     }
 
-    fn into_standby(self) -> Standby {
-        self.standby
-    }
-
     /// Records a gap before `offset`, so that the next claim needs a forced takeover.
     fn mark_gap_before(&mut self, offset: u64) {
         if let Some(replay) = &mut self.standby.replay {
@@ -446,8 +442,7 @@ impl Worker {
     fn report_problem(&self, problem: Option<String>, is_obstacle: bool) {
         let latest = problem.clone().map(|cause| Problem { cause, is_obstacle });
         let previous = self.queue.state.update(|it| std::mem::replace(&mut it.problem, latest));
-        let journal = &self.queue.journal;
-        let broker = &self.queue.broker;
+        let Queue { journal, broker, .. } = &*self.queue;
         match problem {
             _ if problem == previous.map(|it| it.cause) => {}
             Some(cause) => tracing::warn!(journal, broker, cause, "the journal is not available"),

@@ -5,6 +5,7 @@ use tokio::time::sleep;
 use super::{POLL_INTERVAL, Tenure, Worker};
 use crate::clock::EpochMs;
 use crate::journal::owner_state::Urgency;
+use crate::journal::queue::Queue;
 use crate::journal::view::LastEntry;
 use crate::store::LookupError;
 
@@ -52,14 +53,9 @@ impl Tenure {
             match store.resume_cancels(&worker.queue.lane_broker, last_entry_ms).await {
                 Ok(0) => return,
                 Ok(cancels) => {
-                    let journal = &worker.queue.journal;
-                    let broker = &worker.queue.broker;
-                    return tracing::info!(
-                        journal,
-                        broker,
-                        cancels,
-                        "resuming unconfirmed cancels"
-                    );
+                    let Queue { journal, broker, .. } = &*worker.queue;
+                    tracing::info!(journal, broker, cancels, "resuming unconfirmed cancels");
+                    return;
                 }
                 Err(LookupError::NotReady) => {}
                 Err(err) => worker.set_problem(Some(format!("cannot search for cancels: {err}"))),

@@ -168,11 +168,8 @@ impl Handback {
         tenure.state.add_process(&context.process);
         tenure.save(worker).await?;
         worker.queue.outbox.lock().start_tracking();
-        worker
-            .queue
-            .outbox
-            .lock()
-            .begin_removal(latest.writer.as_str().into(), TimerId(self.own.coverage.end));
+        let unjournaled_from = TimerId(self.own.coverage.end);
+        worker.queue.outbox.lock().begin_removal(latest.writer.as_str().into(), unjournaled_from);
         worker.set_problem(None);
         worker.queue.state.update(|it| {
             it.role = Role::Removing;

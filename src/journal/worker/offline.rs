@@ -51,7 +51,7 @@ impl Tenure {
             return Ok(());
         }
         if let Some(next) = self.next_standby.take() {
-            self.dropped_copies = next.into_standby();
+            self.dropped_copies = next.standby;
         }
         if !worker.is_superseded_in_roster() {
             worker.record_loss().await?;

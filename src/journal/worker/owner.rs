@@ -13,6 +13,7 @@ use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::header::{Base, EntryHeader, EntryKind};
 use crate::journal::outbox::{Acknowledgment, Batch, Mode};
+use crate::journal::queue::Queue;
 use crate::journal::record::put_overrides;
 use crate::store::CancelRecord;
 
@@ -207,8 +208,7 @@ impl Session {
         });
         if is_compacted && header.generation == previous.generation {
             worker.metrics.compactions.inc();
-            let journal = &worker.queue.journal;
-            let broker = &worker.queue.broker;
+            let Queue { journal, broker, .. } = &*worker.queue;
             let bytes = header.replay_bytes();
             tracing::info!(journal, broker, bytes, "journal compacted");
         }
@@ -276,11 +276,8 @@ impl Session {
             && tenure.may_hand_back()
             && is_replayable(worker, header)
         {
-            tracing::info!(
-                journal = worker.queue.journal,
-                broker = worker.queue.broker,
-                "handing the journal back"
-            );
+            let Queue { journal, broker, .. } = &*worker.queue;
+            tracing::info!(journal, broker, "handing the journal back");
             EntryKind::Release
         } else {
             return;
@@ -364,11 +361,8 @@ pub(super) async fn own(worker: &mut Worker, tenure: &mut Tenure) -> anyhow::Res
     while session.step(worker, tenure).await? {}
     if let Some(mode) = session.mode_after_retire.clone() {
         tenure.end(worker, mode).await?;
-        tracing::info!(
-            journal = worker.queue.journal,
-            broker = worker.queue.broker,
-            "journal retired"
-        );
+        let Queue { journal, broker, .. } = &*worker.queue;
+        tracing::info!(journal, broker, "journal retired");
     }
     worker.queue.outbox.lock().revoke_lease();
     worker.set_role(Role::Waiting);

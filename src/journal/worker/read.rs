@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::Worker;
 use crate::api::journal::Replication;
 use crate::clock::since_boot;
-use crate::journal::entry::{Entry, Unreadable, digest, is_framed};
+use crate::journal::entry::{Entry, Unreadable, ValidEntry, digest, is_framed};
 use crate::journal::header::EntryHeader;
 use crate::journal::keys::PLAINTEXT;
 use crate::journal::view::LastEntry;
@@ -160,9 +160,7 @@ impl Worker {
                 let offset = start + index as u64;
                 match self.codec.open(offset, body, &self.context.keys) {
                     Entry::Valid(entry) => {
-                        let digest = entry.digest;
-                        let key_id = entry.key_id;
-                        let header = entry.header;
+                        let ValidEntry { digest, key_id, header, .. } = *entry;
                         tail.last = Some(LastEntry { offset, digest, key_id, header });
                         return Ok(tail);
                     }

@@ -292,16 +292,14 @@ impl Removal {
             let MessagePage { messages, next, .. } = page.await?;
             let mut removed = Vec::new();
             let mut unknown = Vec::new();
-            let mut kept = Vec::new();
             for (lsn, held) in messages {
-                let journaled = if held.id.0 >= *limit {
-                    Journaled::No
-                } else {
-                    knowledge.classify(lsn, &held)
-                };
+                let journaled = knowledge.classify(lsn, &held);
+                if held.id.0 >= *limit || journaled == Journaled::No {
+                    counts.kept += 1;
+                    continue;
+                }
                 unknown.extend((journaled == Journaled::Unknown).then(|| held.clone()));
-                if journaled == Journaled::No { &mut kept } else { &mut removed }
-                    .push(Found { lsn, held });
+                removed.push(Found { lsn, held });
             }
             counts.set_aside += unknown.len();
             if !knowledge.needs_bodies() {
@@ -311,16 +309,13 @@ impl Removal {
             let discards = removed.iter().map(|found| {
                 let mut identity = Identity::with_tag(&found.held, stored::tag);
                 identity.set_new_owner(owner);
-                store.discard(
-                    found,
-                    identity.completion(Completion::Transferred, context.wall_ms()).1,
-                )
+                let (_, record) = identity.completion(Completion::Transferred, context.wall_ms());
+                store.discard(found, record)
             });
             let outcomes = try_join_all(discards).await?;
             let missed = outcomes.iter().filter(|it| **it == Changed::TooLate).count();
             busy += missed;
             counts.removed += outcomes.len() - missed;
-            counts.kept += kept.len();
             after = next;
             if after.is_none() {
                 break;

@@ -41,11 +41,10 @@ impl Worker {
     pub(super) fn rule_out(&self) {
         let Some(location) = &self.location else { return };
         self.queue.state.update(|it| {
-            it.broker.ruled_out.retain(|other| other.broker != location.broker);
-            it.broker
-                .ruled_out
-                .drain(..it.broker.ruled_out.len().saturating_sub(MAX_RULED_OUT - 1));
-            it.broker.ruled_out.push(location.clone());
+            let ruled_out = &mut it.broker.ruled_out;
+            ruled_out.retain(|other| other.broker != location.broker);
+            ruled_out.drain(..ruled_out.len().saturating_sub(MAX_RULED_OUT - 1));
+            ruled_out.push(location.clone());
         });
     }
 

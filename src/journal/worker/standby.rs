@@ -291,19 +291,14 @@ impl OwnerWatch {
             Some(_) => may_lose_entries && is_waiting && now >= self.next_probe,
         };
         if needs_probe {
-            self.probe(worker, standby).await?;
+            self.next_probe = since_boot() + lease / 5;
+            let appended = worker.connection()?.append(Bytes::from_static(PROBE), false).await;
+            standby.has_failed_append = appended.is_err();
+            // A failure ends the connection, which restarts the takeover timeout.
+            appended?;
+            self.probed_at.get_or_insert_with(since_boot);
         }
         Ok(has_waited)
-    }
-
-    /// A failure ends the connection, which restarts the takeover timeout.
-    async fn probe(&mut self, worker: &Worker, standby: &mut Standby) -> anyhow::Result<()> {
-        self.next_probe = since_boot() + worker.context.settings.lease / 5;
-        let appended = worker.connection()?.append(Bytes::from_static(PROBE), false).await;
-        standby.has_failed_append = appended.is_err();
-        appended?;
-        self.probed_at.get_or_insert_with(since_boot);
-        Ok(())
     }
 
     /// A new entry was written between the previous read and this one, which bounds the skew.
