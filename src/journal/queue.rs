@@ -8,8 +8,9 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use dashmap::DashMap;
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::{Notify, oneshot};
+use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::connection::topic_of;
@@ -18,6 +19,7 @@ use super::header::EntryHeader;
 use super::last_holds::LastHolds;
 use super::outbox::{Confirmation, Mode, Outbox};
 use super::owner_state::file_stem;
+use super::record::put_change;
 use super::running_loads::RunningLoads;
 use super::superseded::{SkippedChanges, Superseded};
 use super::worker::state::SharedState;
@@ -32,6 +34,8 @@ use crate::store::{
 };
 use crate::sync::Mutex;
 
+/// A queue that lags by this fraction of `--journal-wait` is not waited for.
+const WAIT_DIVISOR: u32 = 4;
 const FORCED: &str = "the new time applies at this proxy, but during a forced redirect it is not \
     journaled: after a takeover, the message would have its old due time";
 
@@ -386,11 +390,32 @@ impl Replicator for Queues {
         Ok(confirmation.boxed())
     }
 
+    /// Records the changes in the queues that this proxy has taken over. Their original owner may
+    /// have unjournaled messages that match; see `worker/missed_changes.rs`.
+    ///
+    /// A queue without a lease is skipped. The response then says that this proxy does not own it.
+    ///
+    /// A slow or frozen broker must not fail the changes of other brokers' messages. Its queue gets
+    /// the record later, which only matters for sends that did not get code 0.
     fn record_changes(
         &self,
         changes: &dyn Fn() -> Vec<KeyChange>,
     ) -> Option<BoxFuture<'static, ()>> {
-        self.record_in_taken_over(changes)
+        for queue in self.by_lane.iter().filter(|queue| queue.superseded.is_set()) {
+            queue.skipped_changes.lock().record(changes);
+        }
+        let queues = self.taken_over();
+        if queues.is_empty() {
+            return None;
+        }
+        let mut records = Vec::new();
+        changes().into_iter().for_each(|change| put_change(&mut records, change));
+        let appends = queues.iter().map(|queue| {
+            *queue.last_change_at.lock() = Some(since_boot());
+            let wait = (self.wait / WAIT_DIVISOR).saturating_sub(queue.outbox.lock().lag());
+            timeout(wait, queue.append(records.clone()))
+        });
+        Some(join_all(appends).map(drop).boxed())
     }
 
     fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels> {
