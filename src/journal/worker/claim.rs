@@ -127,6 +127,8 @@ impl Standby {
         assert!(is_free, "leases do not overlap");
         let has_gap = worker.view.unreadable.is_some()
             || self.replay.iter().any(|it| it.gap.is_some() || it.is_refilling);
+        let is_forced = worker.queue.commands.skips_unreadable.load(Ordering::Acquire);
+        assert!(is_forced || !has_gap, "missing entries block a takeover");
         let is_complete = !has_gap && self.is_complete();
         let owner = worker.rng.random();
         let coverage = Coverage::starting_at(worker.queue.outbox.lock().stored_end());

@@ -106,6 +106,7 @@ impl Tenure {
         if let Stage::Stored(end) = stage
             && (ignores_coverage || worker.view.header().is_some_and(|it| it.coverage.end >= end))
         {
+            assert_eq!(shared.stage(), LoadStage::Stored, "the owner's store has every copy");
             self.state.is_loaded = true;
             worker.release_copies();
             self.save(worker).await?;

@@ -128,6 +128,25 @@ impl Session {
         batch
     }
 
+    /// Checks the invariants of `docs/design/journal.md` that concern an owner's entry.
+    fn assert_may_append(
+        &self,
+        worker: &Worker,
+        tenure: &Tenure,
+        header: &EntryHeader,
+        batch: &Batch,
+    ) {
+        assert!(tenure.is_process_saved, "a restart must recognize this process's entries");
+        assert_eq!(header.owner, tenure.state.owner(), "only the owner appends");
+        let outbox = worker.queue.outbox.lock();
+        assert_eq!(*outbox.mode(), Mode::Journaled, "journaled messages need a lease");
+        let may_deliver = self.release.is_none() || outbox.expiry().is_some();
+        assert!(header.kind == EntryKind::Data || !may_deliver, "the lease ends before a release");
+        let keeps_base = worker.view.header().is_some_and(|last| last.base == header.base);
+        assert!(keeps_base || tenure.state.is_loaded, "only a complete store moves the base");
+        assert!(batch.records.is_empty() || !self.was_slow, "records wait for the slave");
+    }
+
     /// Appends the records in as many parts as they need. Only the last part changes the state.
     async fn append_all(
         &mut self,
@@ -136,8 +155,7 @@ impl Session {
         last_header: EntryHeader,
         batch: &Batch,
     ) -> anyhow::Result<bool> {
-        assert!(tenure.is_process_saved, "a restart must recognize this process's entries");
-        assert_eq!(last_header.owner, tenure.state.owner(), "only the owner appends");
+        self.assert_may_append(worker, tenure, &last_header, batch);
         let key = worker.context.keys.current();
         let lease = worker.context.settings.lease;
         let part_bytes = worker.facts().part_bytes;
