@@ -19,7 +19,7 @@ use crate::upstream::broker_check::BrokerCheck;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::{Cluster, ClusterSettings};
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
-use crate::upstream::pool::Pool;
+use crate::upstream::pool::{Pool, PoolSettings};
 use crate::util::slowdown;
 
 /// `listen` is the bound address of `--listen`. An address server's poller is added to `tasks`.
@@ -38,7 +38,7 @@ pub(super) async fn name_servers(
     let Some(url) = AddressServerUrl::of(&config.namesrv)? else {
         return Ok(NameServers::with_options(&config.namesrv, settings, metrics.clone(), options));
     };
-    let nameservers = NameServers::discovered(settings, metrics.clone(), options);
+    let nameservers = NameServers::with_options(&[], settings, metrics.clone(), options);
     let own = OwnAddress { listen, advertise: config.advertise.clone() };
     let dir = &config.data_dir;
     let poller = AddressServerPoller::start(url, own, nameservers.clone(), disk, dir).await?;
@@ -84,8 +84,8 @@ pub(super) fn open_brokers(
     disk: &Disk,
 ) -> anyhow::Result<Arc<BrokerRegistry>> {
     let options = credentials.broker_options();
-    let check = BrokerCheck { cluster: cluster.clone(), nameservers: nameservers.clone() };
-    let pool = Pool::with_check(check, metrics.clone(), options);
+    let pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options);
+    pool.set_check(BrokerCheck { cluster: cluster.clone(), nameservers: nameservers.clone() });
     let data_dir = &config.data_dir;
     let brokers = BrokerRegistry::new(nameservers.clone(), cluster.clone(), pool, disk, data_dir)?;
     Ok(Arc::new(brokers))

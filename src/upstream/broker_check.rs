@@ -11,7 +11,6 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::timeout;
 
 use super::UpstreamError;
-use super::broker_list::{cluster_request, parse_brokers};
 use super::client::Client;
 use super::cluster::Cluster;
 use super::fingerprint::Fingerprint;
@@ -89,8 +88,7 @@ impl BrokerCheck {
     /// The current name server may have restarted, or be cut off from the broker.
     async fn is_listed_elsewhere(&self, address: &str) -> bool {
         let ask = async |server: String| {
-            let response = self.nameservers.read_from(&server, cluster_request()).await;
-            let brokers = response.ok().and_then(|it| parse_brokers(it).ok());
+            let brokers = self.nameservers.brokers_at(&server).await;
             brokers.is_some_and(|it| it.values().any(|listed| listed == address))
         };
         let answers: FuturesUnordered<_> =

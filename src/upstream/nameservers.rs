@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 pub(super) use self::server::NameServer;
 use super::UpstreamError;
+use super::broker_list::{Addresses, cluster_request, parse_brokers};
 use super::client::{Client, Request, Silence, UpstreamResponse};
 use super::connect_options::ConnectOptions;
 use super::name_server_check::NameServerCheck;
@@ -83,29 +84,10 @@ impl NameServers {
         Self::with_options(addresses, settings, metrics, ConnectOptions::default())
     }
 
-    /// Like [`NameServers::new`], with TLS and credential options.
+    /// Like [`NameServers::new`], with TLS and credential options. Without `addresses`, the list
+    /// comes from an address server.
     pub(crate) fn with_options(
         addresses: &[String],
-        settings: NameServerSettings,
-        metrics: Metrics,
-        options: ConnectOptions,
-    ) -> Self {
-        let this = Self::empty(false, settings, metrics, options);
-        this.set_addresses(addresses);
-        this
-    }
-
-    /// Creates a client without servers, which gets its list from an address server.
-    pub(crate) fn discovered(
-        settings: NameServerSettings,
-        metrics: Metrics,
-        options: ConnectOptions,
-    ) -> Self {
-        Self::empty(true, settings, metrics, options)
-    }
-
-    fn empty(
-        is_discovered: bool,
         settings: NameServerSettings,
         metrics: Metrics,
         options: ConnectOptions,
@@ -114,14 +96,16 @@ impl NameServers {
             servers: watch::Sender::default(),
             current: AtomicUsize::new(0),
             next_id: AtomicUsize::new(0),
-            is_discovered,
+            is_discovered: addresses.is_empty(),
             list_problem: Mutex::default(),
             pool: Pool::with_options(PoolSettings::name_servers(), metrics.clone(), options),
             check: OnceLock::new(),
             settings,
             metrics,
         };
-        Self { shared: Arc::new(shared) }
+        let this = Self { shared: Arc::new(shared) };
+        this.set_addresses(addresses);
+        this
     }
 
     pub(super) fn set_check(&self, check: NameServerCheck) {
@@ -303,15 +287,12 @@ impl NameServers {
         }
     }
 
-    /// Runs an idempotent read on one name server, without changing the current server.
-    pub(super) async fn read_from(
-        &self,
-        address: &str,
-        request: Request,
-    ) -> Result<UpstreamResponse, UpstreamError> {
+    /// The brokers that one name server lists. Does not change the current server.
+    pub(super) async fn brokers_at(&self, address: &str) -> Option<Addresses> {
         let time_limit = self.shared.settings.read_within;
-        let client = self.connect(address, time_limit).await?;
-        client.start(request, time_limit, Silence::Ends).await?.answer().await
+        let client = self.connect(address, time_limit).await.ok()?;
+        let in_flight = client.start(cluster_request(), time_limit, Silence::Ends).await.ok()?;
+        parse_brokers(in_flight.answer().await.ok()?).ok()
     }
 
     /// Sends a non-idempotent request once, to the first reachable server.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -97,15 +97,15 @@ struct Dialer {
     settings: PoolSettings,
     metrics: Metrics,
     options: ConnectOptions,
-    /// `None`: any server is accepted.
-    check: Option<Box<dyn ServerCheck>>,
+    /// Without one, any server is accepted.
+    check: OnceLock<Box<dyn ServerCheck>>,
 }
 
 impl Dialer {
     /// If the check rejects the server, the other IP addresses of its host are tried.
     async fn connect(&self, address: &str, purpose: Purpose) -> Result<Client, UpstreamError> {
         let first = self.open(address, address).await?;
-        let Some(check) = &self.check else { return Ok(first) };
+        let Some(check) = self.check.get() else { return Ok(first) };
         let Err(rejection) = check.verify(address, &first, purpose).await else { return Ok(first) };
         dns::rotate(address);
         for other in dns::resolve(address, Duration::ZERO).await.unwrap_or_default() {
@@ -155,22 +155,14 @@ impl Pool {
         metrics: Metrics,
         options: ConnectOptions,
     ) -> Self {
-        Self::with_dialer(Dialer { settings, metrics, options, check: None })
-    }
-
-    /// A pool for brokers that uses only the connections that pass `check`.
-    pub(crate) fn with_check(
-        check: impl ServerCheck + 'static,
-        metrics: Metrics,
-        options: ConnectOptions,
-    ) -> Self {
-        let check = Some(Box::new(check) as _);
-        Self::with_dialer(Dialer { settings: PoolSettings::brokers(), metrics, options, check })
-    }
-
-    fn with_dialer(dialer: Dialer) -> Self {
+        let dialer = Arc::new(Dialer { settings, metrics, options, check: OnceLock::new() });
         let (entries, checks) = Default::default();
-        Self { shared: Arc::new(Inner { entries, checks, dialer: Arc::new(dialer) }) }
+        Self { shared: Arc::new(Inner { entries, checks, dialer }) }
+    }
+
+    /// From now on, uses only the connections that pass `check`.
+    pub(crate) fn set_check(&self, check: impl ServerCheck + 'static) {
+        self.shared.dialer.check.get_or_init(|| Box::new(check));
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {
@@ -282,13 +274,10 @@ impl Pool {
             reachable: None,
         };
         tokio::spawn(stop.clone().run_until_cancelled_owned(connector.run()));
-        let entry = PoolEntry {
-            state: state.clone(),
-            connect_now: Arc::clone(&connect_now),
-            _task: stop.drop_guard(),
-        };
+        let handles = (state.clone(), Arc::clone(&connect_now));
+        let entry = PoolEntry { state, connect_now, _task: stop.drop_guard() };
         entries.insert(address.to_owned(), entry);
-        (state, connect_now)
+        handles
     }
 }
 

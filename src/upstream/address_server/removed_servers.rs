@@ -8,7 +8,6 @@ use futures_util::future::{join, join_all};
 use tokio::time::Instant;
 
 use crate::remoting::route::BrokerId;
-use crate::upstream::broker_list::{cluster_request, parse_brokers};
 use crate::upstream::nameservers::NameServers;
 
 /// The time a broker needs to fetch the list and register again, plus a margin.
@@ -63,8 +62,7 @@ impl RemovedServers {
 /// The masters of each server that responds.
 async fn reports(nameservers: &NameServers, addresses: &[String]) -> Vec<Masters> {
     let report = async |address: &String| {
-        let response = nameservers.read_from(address, cluster_request()).await.ok()?;
-        let brokers = parse_brokers(response).ok()?;
+        let brokers = nameservers.brokers_at(address).await?;
         Some(brokers.into_iter().filter(|(broker, _)| broker.id == 0).collect::<Masters>())
     };
     join_all(addresses.iter().map(report)).await.into_iter().flatten().collect()

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{Addresses, cluster_request, parse_brokers};
+use super::Addresses;
 use crate::upstream::nameservers::NameServers;
 
 /// The requests in flight: at most one per name server.
@@ -32,8 +32,7 @@ impl StandbyPoller {
             let nameservers = nameservers.clone();
             self.requests.spawn(async move {
                 let requested = Instant::now();
-                let response = nameservers.read_from(&server.address, cluster_request()).await;
-                let brokers = response.ok().and_then(|response| parse_brokers(response).ok());
+                let brokers = nameservers.brokers_at(&server.address).await;
                 StandbyResponse { server: server.id, requested, brokers }
             });
         }

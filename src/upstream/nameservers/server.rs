@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::upstream::UpstreamError;
 
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl NameServer {
 
     /// The address, with the error of the latest request if that has failed.
     pub(super) fn describe(&self) -> String {
-        match &self.health().failure {
+        match &self.health.lock().failure {
             Some(failure) => format!("{} ({failure})", self.address),
             None => self.address.clone(),
         }
@@ -49,7 +49,7 @@ impl NameServer {
     }
 
     pub(super) fn on_failure(&self, why: &str) {
-        let mut health = self.health();
+        let mut health = self.health.lock();
         health.failure = Some(why.to_owned());
         if health.should_log(true) {
             tracing::warn!(name_server = self.address, why, "name server is down");
@@ -57,15 +57,11 @@ impl NameServer {
     }
 
     fn on_response(&self) {
-        let mut health = self.health();
+        let mut health = self.health.lock();
         health.failure = None;
         if health.should_log(false) {
             tracing::info!(name_server = self.address, "name server recovered");
         }
-    }
-
-    fn health(&self) -> MutexGuard<'_, ServerHealth> {
-        self.health.lock()
     }
 }
 
