@@ -16,8 +16,10 @@ use bytes::Bytes;
 
 use super::json::{JsonError, Reader, Text, write_string};
 
-/// Identifies one broker instance.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+/// Identifies one broker instance. State files use the names of its fields.
+#[derive(
+    Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub struct BrokerId {
     /// Cluster name.
     pub cluster: String,

@@ -5,7 +5,6 @@
 //! server facade adds brokers from route responses. One task polls and writes the file. The table
 //! is published through a watch channel.
 
-mod file_format;
 mod files;
 mod merge;
 mod poller;
@@ -14,7 +13,7 @@ mod standby_polling;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
@@ -73,11 +72,7 @@ pub(crate) type HasMessages = Arc<dyn Fn() -> Option<bool> + Send + Sync>;
 /// The brokers' real addresses. Clones share the table, and dropping the last one stops polling.
 #[derive(Debug, Clone)]
 pub struct Cluster {
-    table: Arc<watch::Sender<Addresses>>,
-    binding: watch::Receiver<ClusterBinding>,
-    reachable: watch::Receiver<bool>,
-    blank: Arc<AtomicBool>,
-    known: Arc<KnownBrokers>,
+    state: Arc<PublishedState>,
     refresh_tx: mpsc::Sender<oneshot::Sender<()>>,
     _task: Arc<DropGuard>,
 }
@@ -91,11 +86,8 @@ impl Cluster {
         let (table, _) = files.load_table().inspect_err(log).unwrap_or_default();
         let binding = files.load_binding(&table).inspect_err(log);
         let binding = binding.unwrap_or_else(|_| ClusterBinding::lost());
-        Self::with_task(table, binding, |published, refresh_rx| {
-            let has_messages = Arc::new(|| Some(true));
-            ClusterPoller::new(published, nameservers, settings, files, has_messages)
-                .run(refresh_rx)
-        })
+        let state = PublishedState::new(table, binding);
+        ClusterPoller::start(state, nameservers, settings, files, Arc::new(|| Some(true)))
     }
 
     /// Like [`Cluster::start`], but fails if a file cannot be read, and a store without messages is
@@ -113,90 +105,73 @@ impl Cluster {
         let (table, fingerprints) = files.load_table()?;
         let binding = files.load_or_create_binding(&table, is_store_empty).await?;
         tracing::debug!(brokers = table.len(), "loaded saved brokers");
-        Ok(Self::with_task(table, binding, |published, refresh_rx| {
-            let (known, binding) = (Arc::clone(&published.known), published.binding.subscribe());
-            if !settings.adopt {
-                fingerprints.iter().for_each(|(address, saved)| known.record(address, saved));
-            }
-            nameservers.set_check(NameServerCheck { known, binding, broker_options });
-            ClusterPoller::new(published, nameservers, settings, files, has_messages)
-                .run(refresh_rx)
-        }))
+        let state = PublishedState::new(table, binding);
+        let (known, binding) = (Arc::clone(&state.known), state.binding.subscribe());
+        if !settings.adopt {
+            fingerprints.iter().for_each(|(address, saved)| known.record(address, saved));
+        }
+        nameservers.set_check(NameServerCheck { known, binding, broker_options });
+        Ok(ClusterPoller::start(state, nameservers, settings, files, has_messages))
     }
 
     /// Creates a table without polling. Only [`Cluster::learn`] and [`Cluster::forget`] change it.
     pub fn fixed(table: Addresses) -> Self {
-        Self::with_task(table, ClusterBinding::default(), |published, mut refresh_rx| async move {
-            published.reachable.send_replace(true);
+        let state = PublishedState::new(table, ClusterBinding::default());
+        Self::with_task(Arc::clone(&state), |mut refresh_rx| async move {
+            state.reachable.send_replace(true);
             while let Some(done) = refresh_rx.recv().await {
                 let _ignored = done.send(());
             }
         })
     }
 
-    fn with_task<F>(
-        table: Addresses,
-        binding: ClusterBinding,
-        task: impl FnOnce(PublishedState, mpsc::Receiver<oneshot::Sender<()>>) -> F,
-    ) -> Self
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let table = Arc::new(watch::Sender::new(table));
+    fn with_task<F: Future<Output = ()> + Send + 'static>(
+        state: Arc<PublishedState>,
+        task: impl FnOnce(mpsc::Receiver<oneshot::Sender<()>>) -> F,
+    ) -> Self {
         let (refresh_tx, refresh_rx) = mpsc::channel(16);
-        let published = PublishedState {
-            table: Arc::clone(&table),
-            binding: watch::Sender::new(binding),
-            reachable: watch::Sender::new(false),
-            blank: Arc::default(),
-            known: Arc::default(),
-        };
-        let (binding, reachable) = (published.binding.subscribe(), published.reachable.subscribe());
-        let (blank, known) = (Arc::clone(&published.blank), Arc::clone(&published.known));
         let stop = CancellationToken::new();
-        let task = task(published, refresh_rx);
-        tokio::spawn(stop.clone().run_until_cancelled_owned(task));
-        let _task = Arc::new(stop.drop_guard());
-        Self { table, binding, reachable, blank, known, refresh_tx, _task }
+        tokio::spawn(stop.clone().run_until_cancelled_owned(task(refresh_rx)));
+        Self { state, refresh_tx, _task: Arc::new(stop.drop_guard()) }
     }
 
     pub(crate) fn known_brokers(&self) -> &Arc<KnownBrokers> {
-        &self.known
+        &self.state.known
     }
 
     /// Watches whether the latest name server poll succeeded.
     pub fn answered(&self) -> watch::Receiver<bool> {
-        self.reachable.clone()
+        self.state.reachable.subscribe()
     }
 
     /// Whether the name server in use last listed no broker, or none of the known masters. After a
     /// restart it knows no topic until a master has registered again (30 s).
     pub(crate) fn is_blank(&self) -> bool {
-        self.blank.load(Ordering::Relaxed)
+        self.state.blank.load(Ordering::Relaxed)
     }
 
     /// Watches the clusters that held messages are bound to.
     pub fn bound(&self) -> watch::Receiver<ClusterBinding> {
-        self.binding.clone()
+        self.state.binding.subscribe()
     }
 
     /// Addresses of all masters, by broker name.
     pub(crate) fn masters(&self) -> BTreeMap<String, String> {
-        let table = self.table.borrow();
+        let table = self.state.table.borrow();
         let masters = table.iter().filter(|(broker, _)| broker.id == 0);
         masters.map(|(broker, address)| (broker.name.clone(), address.clone())).collect()
     }
 
     /// The cluster of each master, by broker name.
     pub(crate) fn master_clusters(&self) -> BTreeMap<String, String> {
-        let table = self.table.borrow();
+        let table = self.state.table.borrow();
         let masters = table.keys().filter(|broker| broker.id == 0);
         masters.map(|broker| (broker.name.clone(), broker.cluster.clone())).collect()
     }
 
     /// Address of the master with this broker name, if held messages are bound to its cluster.
     pub fn master(&self, broker_name: &str) -> Option<String> {
-        let (table, binding) = (self.table.borrow(), self.binding.borrow());
+        let (table, binding) = (self.state.table.borrow(), self.state.binding.borrow());
         let master = |broker: &BrokerId| {
             broker.id == 0
                 && broker.name == broker_name
@@ -214,20 +189,20 @@ impl Cluster {
 
     /// The broker with this real address.
     pub fn broker_at(&self, address: &str) -> Option<BrokerId> {
-        let table = self.table.borrow();
+        let table = self.state.table.borrow();
         let (broker, _) = table.iter().find(|(_, at)| at.as_str() == address)?;
         Some(broker.clone())
     }
 
     /// Watches the whole table.
     pub fn watch(&self) -> watch::Receiver<Addresses> {
-        self.table.subscribe()
+        self.state.table.subscribe()
     }
 
     /// Adds brokers from a route response without waiting for the next poll. A replica that is
     /// listed under a new id loses its old one.
     pub fn learn(&self, brokers: &Addresses) {
-        self.table.send_if_modified(|table| {
+        self.state.table.send_if_modified(|table| {
             let changed = brokers.iter().any(|(broker, at)| table.get(broker) != Some(at));
             if changed {
                 register(table, brokers);
@@ -240,7 +215,7 @@ impl Cluster {
     /// [`Cluster::refresh`] can settle that: a route may be older than the table.
     pub(crate) fn add_unless_conflicting(&self, brokers: &Addresses) -> bool {
         let mut conflict = false;
-        self.table.send_if_modified(|table| {
+        self.state.table.send_if_modified(|table| {
             let mut new = Vec::new();
             for (broker, address) in brokers {
                 match table.get(broker) {
@@ -258,7 +233,7 @@ impl Cluster {
 
     /// Removes a broker from the table.
     pub fn forget(&self, broker: &BrokerId) {
-        self.table.send_if_modified(|table| table.remove(broker).is_some());
+        self.state.table.send_if_modified(|table| table.remove(broker).is_some());
     }
 
     /// Starts a [`Cluster::refresh`] without waiting for it.

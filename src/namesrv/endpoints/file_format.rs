@@ -14,28 +14,19 @@ pub(super) struct EndpointsFile {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct SavedEndpoint {
-    cluster: String,
-    name: String,
-    id: i64,
+    #[serde(flatten)]
+    broker: BrokerId,
     port: u16,
 }
 
 impl EndpointsFile {
     pub(super) fn new(ports: &BTreeMap<BrokerId, u16>) -> Self {
-        let endpoints = ports.iter().map(|(broker, &port)| SavedEndpoint {
-            cluster: broker.cluster.clone(),
-            name: broker.name.clone(),
-            id: broker.id,
-            port,
-        });
+        let endpoints =
+            ports.clone().into_iter().map(|(broker, port)| SavedEndpoint { broker, port });
         Self { endpoints: endpoints.collect() }
     }
 
     pub(super) fn into_ports(self) -> BTreeMap<BrokerId, u16> {
-        let endpoints =
-            self.endpoints.into_iter().map(|SavedEndpoint { cluster, name, id, port }| {
-                (BrokerId { cluster, name, id }, port)
-            });
-        endpoints.collect()
+        self.endpoints.into_iter().map(|it| (it.broker, it.port)).collect()
     }
 }

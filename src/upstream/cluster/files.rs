@@ -1,15 +1,17 @@
 //! The files of the broker table and of the cluster binding.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use super::Addresses;
-use super::file_format::{BrokerTableFile, Fingerprints};
 use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
+use crate::remoting::route::BrokerId;
 use crate::upstream::cluster_binding::{ClusterBinding, ClusterIdentity};
+use crate::upstream::fingerprint::Fingerprint;
 
 pub(super) struct ClusterFiles {
     table: Option<StateFile<BrokerTableFile>>,
@@ -26,7 +28,8 @@ impl ClusterFiles {
 
     pub(super) fn load_table(&self) -> Result<(Addresses, Fingerprints), LoadError> {
         let Some(file) = &self.table else { return Ok(Default::default()) };
-        Ok(file.load()?.unwrap_or_default().into_parts())
+        let BrokerTableFile { brokers, fingerprints } = file.load()?.unwrap_or_default();
+        Ok((brokers.into_iter().map(|it| (it.broker, it.address)).collect(), fingerprints))
     }
 
     /// A directory that has never saved a cluster belongs to the brokers in its `table`, if any.
@@ -96,10 +99,33 @@ where
     saved.is_ok()
 }
 
+/// By address.
+pub(super) type Fingerprints = BTreeMap<String, Fingerprint>;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct BrokerTableFile {
+    brokers: Vec<SavedBroker>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    fingerprints: Fingerprints,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct SavedBroker {
+    #[serde(flatten)]
+    broker: BrokerId,
+    address: String,
+}
+
+impl BrokerTableFile {
+    pub(super) fn new(table: Addresses, fingerprints: Fingerprints) -> Self {
+        let brokers = table.into_iter().map(|(broker, address)| SavedBroker { broker, address });
+        Self { brokers: brokers.collect(), fingerprints }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::remoting::route::BrokerId;
 
     fn table_of(cluster: &str, address: &str) -> Addresses {
         let broker = BrokerId { cluster: cluster.to_owned(), name: "broker-a".to_owned(), id: 0 };

@@ -7,27 +7,34 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::file_format::BrokerTableFile;
-use super::files::ClusterFiles;
+use super::files::{BrokerTableFile, ClusterFiles};
 use super::merge::{NameServerViews, has_replica};
 use super::standby_polling::{StandbyPoller, StandbyResponse};
-use super::{Addresses, ClusterSettings, HasMessages, cluster_request, parse_brokers};
+use super::{Addresses, Cluster, ClusterSettings, HasMessages, cluster_request, parse_brokers};
 use crate::remoting::route::BrokerId;
 use crate::upstream::cluster_binding::{ClusterBinding, ClusterIdentity};
 use crate::upstream::known_brokers::KnownBrokers;
 use crate::upstream::nameservers::{NameServer, NameServers};
 
 /// The state that the poller publishes.
+#[derive(Debug, Default)]
 pub(super) struct PublishedState {
-    pub(super) table: Arc<watch::Sender<Addresses>>,
+    pub(super) table: watch::Sender<Addresses>,
     pub(super) binding: watch::Sender<ClusterBinding>,
     pub(super) reachable: watch::Sender<bool>,
-    pub(super) blank: Arc<AtomicBool>,
+    pub(super) blank: AtomicBool,
     pub(super) known: Arc<KnownBrokers>,
 }
 
+impl PublishedState {
+    pub(super) fn new(table: Addresses, binding: ClusterBinding) -> Arc<Self> {
+        let (table, binding) = (watch::Sender::new(table), watch::Sender::new(binding));
+        Arc::new(Self { table, binding, ..Self::default() })
+    }
+}
+
 pub(super) struct ClusterPoller {
-    published: PublishedState,
+    published: Arc<PublishedState>,
     nameservers: NameServers,
     settings: ClusterSettings,
     views: NameServerViews,
@@ -42,16 +49,15 @@ pub(super) struct ClusterPoller {
 }
 
 impl ClusterPoller {
-    pub(super) fn new(
-        published: PublishedState,
+    pub(super) fn start(
+        published: Arc<PublishedState>,
         nameservers: NameServers,
         settings: ClusterSettings,
         files: ClusterFiles,
         has_messages: HasMessages,
-    ) -> Self {
-        let logged_binding = published.binding.borrow().clone();
-        Self {
-            published,
+    ) -> Cluster {
+        let poller = Self {
+            published: Arc::clone(&published),
             nameservers,
             settings,
             views: NameServerViews::default(),
@@ -59,12 +65,13 @@ impl ClusterPoller {
             missing: HashMap::new(),
             nameservers_down: false,
             files,
-            logged_binding,
+            logged_binding: published.binding.borrow().clone(),
             has_messages,
-        }
+        };
+        Cluster::with_task(published, |refresh_rx| poller.run(refresh_rx))
     }
 
-    pub(super) async fn run(mut self, mut refresh_rx: mpsc::Receiver<oneshot::Sender<()>>) {
+    async fn run(mut self, mut refresh_rx: mpsc::Receiver<oneshot::Sender<()>>) {
         let mut tick = interval(self.settings.every);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut waiting = Vec::new();
@@ -204,8 +211,8 @@ impl ClusterPoller {
     async fn save(&mut self) {
         let table = self.published.table.borrow().clone();
         let binding = self.published.binding.borrow().clone();
-        let file = BrokerTableFile::new(&table, self.published.known.retain(&table));
-        self.files.save(file, binding).await;
+        let fingerprints = self.published.known.retain(&table);
+        self.files.save(BrokerTableFile::new(table, fingerprints), binding).await;
     }
 }
 
