@@ -69,82 +69,50 @@ fn watch_from(
     nameservers: NameServers,
     every: Duration,
 ) -> (watch::Receiver<Arc<OrderTopics>>, impl Future<Output = ()> + Send) {
-    let has_file = file.path().exists();
+    // No file is created while no topic is ordered.
+    let mut has_file = file.path().exists();
     let saved = saved.into_iter().flat_map(|saved| saved.topics).map(Bytes::from).collect();
-    let (topics, receiver) = watch::channel(Arc::new(saved));
-    let poller =
-        OrderTopicsPoller { topics, nameservers, every, file, has_file, is_failing: false };
-    (receiver, poller.run())
-}
-
-struct OrderTopicsPoller {
-    topics: watch::Sender<Arc<OrderTopics>>,
-    nameservers: NameServers,
-    every: Duration,
-    file: StateFile<OrderTopicsFile>,
-    /// No file is created while no topic is ordered.
-    has_file: bool,
-    is_failing: bool,
-}
-
-impl OrderTopicsPoller {
-    async fn run(mut self) {
-        let mut tick = interval(self.every);
+    let (sender, receiver) = watch::channel(Arc::new(saved));
+    let poll = async move {
+        let mut tick = interval(every);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut list = self.nameservers.watch();
+        let mut list = nameservers.watch();
+        let mut is_failing = false;
         loop {
             tokio::select! {
                 _ = tick.tick() => {}
                 Ok(()) = list.changed() => {}
             }
-            match self.fetch().await {
-                Ok(topics) => {
-                    self.is_failing = false;
-                    self.topics.send_if_modified(|now| {
-                        let changed = **now != topics;
-                        if changed {
-                            tracing::info!(
-                                topics = topics.len(),
-                                "the set of ordered topics changed"
-                            );
-                            *now = Arc::new(topics);
-                        }
-                        changed
-                    });
-                    self.save().await;
-                }
-                Err(why) if !std::mem::replace(&mut self.is_failing, true) => {
-                    tracing::warn!(why, "cannot fetch ordered topics; using the last known set");
-                }
-                Err(_) => {}
+            let fetched = fetch(&nameservers).await;
+            if !is_failing && let Err(why) = &fetched {
+                tracing::warn!(why, "cannot fetch ordered topics; using the last known set");
+            }
+            is_failing = fetched.is_err();
+            let Ok(topics) = fetched.map(Arc::new) else { continue };
+            if *sender.borrow() != topics {
+                tracing::info!(topics = topics.len(), "the set of ordered topics changed");
+                sender.send_replace(Arc::clone(&topics));
+            }
+            has_file |= !topics.is_empty();
+            if has_file && let Err(err) = file.save(OrderTopicsFile::from_topics(&topics)).await {
+                // Retried after the next poll. Until then, a restart loads an outdated set.
+                let file = file.path().display();
+                tracing::error!(%file, %err, "cannot save the ordered topics");
             }
         }
-    }
+    };
+    (receiver, poll)
+}
 
-    async fn fetch(&self) -> Result<OrderTopics, String> {
-        let request =
-            Command::request(GET_KVLIST_BY_NAMESPACE, &[("namespace", NAMESPACE)], Bytes::new());
-        let response = self.nameservers.request(request).await.map_err(|err| err.to_string())?;
-        match response.header.code {
-            // The namespace does not exist if no topic is ordered.
-            QUERY_NOT_FOUND => Ok(OrderTopics::new()),
-            SUCCESS => kv_keys(&response.body).map_err(|err| err.to_string()),
-            code => Err(format!("the name server returned code {code}")),
-        }
-    }
-
-    /// Persists the topics if they have changed.
-    async fn save(&mut self) {
-        let topics = Arc::clone(&self.topics.borrow());
-        self.has_file |= !topics.is_empty();
-        if !self.has_file {
-            return;
-        }
-        if let Err(err) = self.file.save(OrderTopicsFile::from_topics(&topics)).await {
-            // Retried after the next poll. Until then, a restart loads an outdated set.
-            let file = self.file.path().display();
-            tracing::error!(%file, %err, "cannot save the ordered topics");
-        }
+async fn fetch(nameservers: &NameServers) -> Result<OrderTopics, String> {
+    let request =
+        Command::request(GET_KVLIST_BY_NAMESPACE, &[("namespace", NAMESPACE)], Bytes::new());
+    let response = nameservers.request(request).await.map_err(|err| err.to_string())?;
+    match response.header.code {
+        // The namespace does not exist if no topic is ordered.
+        QUERY_NOT_FOUND => Ok(OrderTopics::new()),
+        SUCCESS => kv_keys(&response.body).map_err(|err| err.to_string()),
+        code => Err(format!("the name server returned code {code}")),
     }
 }
 
