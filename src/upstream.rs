@@ -25,7 +25,6 @@ pub mod opaque;
 pub mod order;
 pub mod pool;
 pub(crate) mod probe_cache;
-mod queue_counts;
 pub(crate) mod reachability;
 pub(crate) mod signature_probe;
 pub(crate) mod size_probe;

@@ -25,7 +25,7 @@ use super::pool::Pool;
 use super::reachability::Reachability;
 use super::signature_probe::VerifiedSenders;
 use super::size_probe::SizeProbe;
-use super::topic_probe::TopicCache;
+use super::topic_probe::{TopicCache, TopicProber};
 use crate::config::format_levels;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
@@ -112,13 +112,14 @@ impl BrokerRegistry {
             let last_known = self.without_acl.borrow().contains(&key).then(Arc::default);
             Arc::new(BrokerMetadata {
                 config: Arc::new(ConfigCache::new(last_known)),
-                topics: Arc::new(TopicCache::new(
-                    &broker.name,
-                    nameservers,
-                    cluster,
-                    pool,
-                    new_topics,
-                )),
+                topics: Arc::new(TopicCache::with_prober(TopicProber {
+                    broker: broker.name.clone(),
+                    queue_counts: Default::default(),
+                    new_topics: new_topics.clone(),
+                    nameservers: nameservers.clone(),
+                    cluster: cluster.clone(),
+                    pool: pool.clone(),
+                })),
                 senders: VerifiedSenders::new(),
                 cluster: cluster.clone(),
                 pool: pool.clone(),

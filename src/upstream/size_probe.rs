@@ -49,6 +49,7 @@ pub(crate) enum SizeVerdict {
 }
 
 /// The largest probe that a broker has stored.
+#[derive(Default)]
 struct StoredProbe {
     /// [`BrokerConfig::data_version`] at that time. A restart changes it too.
     data_version: Option<Bytes>,
@@ -60,7 +61,7 @@ pub(crate) struct SizeProbe {
     broker: String,
     cluster: Cluster,
     pool: Pool,
-    largest: Mutex<Option<StoredProbe>>,
+    largest: Mutex<StoredProbe>,
     /// One probe at a time, since its result may apply to the messages that wait.
     turn: Semaphore,
 }
@@ -89,9 +90,8 @@ impl SizeProbe {
             return SizeVerdict::NotProbed;
         }
         let is_known_to_fit = || {
-            self.largest.lock().as_ref().is_some_and(|it| {
-                it.data_version == config.data_version && size.body <= it.body && total <= it.total
-            })
+            let it = self.largest.lock();
+            it.data_version == config.data_version && size.body <= it.body && total <= it.total
         };
         if is_known_to_fit() {
             return SizeVerdict::Fits;
@@ -114,12 +114,11 @@ impl SizeProbe {
     /// A broker limits either the body or the total, so the maximum of each is valid.
     fn record(&self, config: &BrokerConfig, body: usize, total: usize) {
         let mut largest = self.largest.lock();
-        let earlier = largest.take().filter(|it| it.data_version == config.data_version);
-        *largest = Some(StoredProbe {
-            data_version: config.data_version.clone(),
-            body: earlier.as_ref().map_or(body, |it| it.body.max(body)),
-            total: earlier.as_ref().map_or(total, |it| it.total.max(total)),
-        });
+        if largest.data_version != config.data_version {
+            *largest = StoredProbe { data_version: config.data_version.clone(), body, total };
+        }
+        largest.body = largest.body.max(body);
+        largest.total = largest.total.max(total);
     }
 
     /// Uses a connection of its own, because a broker closes it on a frame that is too large.

@@ -13,14 +13,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dashmap::DashMap;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
 
 use super::cluster::Cluster;
 use super::nameservers::NameServers;
 use super::new_topics::NewTopics;
 use super::pool::Pool;
 use super::probe_cache::{ProbeCache, ProbeVerdict, Prober, RETRY_TIMEOUT};
-use super::queue_counts::QueueCounts;
 use crate::acl::Grant;
 use crate::remoting::code::response::{
     INVALID_PARAMETER, MESSAGE_ILLEGAL, NO_PERMISSION, SERVICE_NOT_AVAILABLE,
@@ -34,43 +35,33 @@ use crate::remoting::send::{
     ROLLED_BACK, Send, SendField, is_illegal_queue, is_retry_topic, is_too_large,
 };
 use crate::remoting::stored;
+use crate::util::slowdown::RequestTimeout;
 
 /// System topics that appear in routes although brokers reject sends to them.
 const RESERVED_TOPICS: [&str; 3] = ["SCHEDULE_TOPIC_XXXX", "SELF_TEST_TOPIC", "OFFSET_MOVED_EVENT"];
 /// Not negative, because a negative id would let the broker choose a queue.
 const INVALID_QUEUE_ID: &str = "2147483647";
+const MAX_CACHED_TOPICS: usize = 10_000;
+/// Maximum age of a count that is used to reject a message.
+const MAX_COUNT_AGE: Duration = Duration::from_secs(1);
+/// Kept short because messages wait for the refresh.
+const REFRESH_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 
 /// The topics of one broker.
-pub(crate) type TopicCache<A = TopicProber> = ProbeCache<A>;
+pub(crate) type TopicCache = ProbeCache<TopicProber>;
 
 /// Probes a topic through the name servers and the broker.
 pub(crate) struct TopicProber {
-    broker: String,
-    queues: QueueCounts,
-    new_topics: NewTopics,
-    nameservers: NameServers,
-    cluster: Cluster,
-    pool: Pool,
+    pub(super) broker: String,
+    /// Each topic's queue count and when it was read, to reject an invalid queue id on arrival.
+    pub(super) queue_counts: DashMap<Bytes, (i32, Instant)>,
+    pub(super) new_topics: NewTopics,
+    pub(super) nameservers: NameServers,
+    pub(super) cluster: Cluster,
+    pub(super) pool: Pool,
 }
 
 impl TopicCache {
-    pub(super) fn new(
-        broker: &str,
-        nameservers: &NameServers,
-        cluster: &Cluster,
-        pool: &Pool,
-        new_topics: &NewTopics,
-    ) -> Self {
-        Self::with_prober(TopicProber {
-            broker: broker.to_owned(),
-            queues: QueueCounts::new(broker.to_owned(), nameservers.clone()),
-            new_topics: new_topics.clone(),
-            nameservers: nameservers.clone(),
-            cluster: cluster.clone(),
-            pool: pool.clone(),
-        })
-    }
-
     /// Checks that the broker accepts the topic of this send, creating the topic if necessary.
     pub(crate) async fn ensure(
         self: &Arc<Self>,
@@ -78,7 +69,14 @@ impl TopicCache {
         send: &Header,
         grant: Option<Grant>,
     ) -> ProbeVerdict {
-        let verdict = self.verdict(topic, send, grant).await;
+        let mut verdict = ProbeVerdict::Accepted;
+        if !self.is_cached(topic) {
+            let (sender, probed) = oneshot::channel();
+            // Copies, so that the cache does not keep the whole frame in memory.
+            let (topic, sample) = (Bytes::copy_from_slice(topic), (stored::encode(send), grant));
+            self.check(&topic, &sample, Box::new(move |verdict| drop(sender.send(verdict))));
+            verdict = probed.await.unwrap_or(verdict);
+        }
         let TopicProber { broker, new_topics, .. } = &self.prober;
         let is_new = verdict == ProbeVerdict::Accepted && new_topics.contains(broker, topic);
         if is_new && !new_topics.wait_saved().await {
@@ -88,34 +86,37 @@ impl TopicCache {
         verdict
     }
 
-    async fn verdict(
-        self: &Arc<Self>,
-        topic: &Bytes,
-        send: &Header,
-        grant: Option<Grant>,
-    ) -> ProbeVerdict {
-        if self.is_cached(topic) {
-            return ProbeVerdict::Accepted;
-        }
-        let (sender, verdict) = oneshot::channel();
-        // Copies, so that the cache does not keep the whole frame in memory.
-        let (topic, sample) = (Bytes::copy_from_slice(topic), (stored::encode(send), grant));
-        self.check(&topic, &sample, Box::new(move |verdict| drop(sender.send(verdict))));
-        verdict.await.unwrap_or(ProbeVerdict::Accepted)
-    }
-
     /// Whether the cached count excludes `queue`. Confirm with [`Self::count_if_out_of_range`].
     pub(crate) fn may_be_out_of_range(&self, topic: &Bytes, queue: i32) -> bool {
-        self.prober.queues.may_be_out_of_range(topic, queue)
+        self.prober.queue_counts.get(topic).is_some_and(|counted| queue >= counted.0)
     }
 
     /// Returns the topic's current queue count if `queue` is out of range.
     pub(crate) async fn count_if_out_of_range(&self, topic: &Bytes, queue: i32) -> Option<i32> {
-        self.prober.queues.count_if_out_of_range(topic, queue).await
+        let TopicProber { queue_counts, nameservers, .. } = &self.prober;
+        // The topic may have gained queues.
+        if queue_counts.get(topic).is_none_or(|counted| counted.1.elapsed() >= MAX_COUNT_AGE) {
+            let route =
+                timeout(REFRESH_TIMEOUT.get(), nameservers.route(topic)).await.ok()?.ok()?;
+            self.prober.update_queue_count(topic, &route.body);
+        }
+        let count = queue_counts.get(topic)?.0;
+        (queue >= count).then_some(count)
     }
 }
 
-// === impl TopicProber ===
+impl TopicProber {
+    /// Updates a topic's count from a route response body.
+    fn update_queue_count(&self, topic: &Bytes, route: &[u8]) {
+        if self.queue_counts.len() >= MAX_CACHED_TOPICS {
+            self.queue_counts.clear();
+        }
+        match queue_count(route, &self.broker) {
+            Some(count) => drop(self.queue_counts.insert(topic.clone(), (count, Instant::now()))),
+            None => drop(self.queue_counts.remove(topic)),
+        }
+    }
+}
 
 impl Prober for TopicProber {
     /// The header of a message, as it is stored, and permission to sign for its sender.
@@ -131,7 +132,7 @@ impl Prober for TopicProber {
     async fn probe(&self, topic: &Bytes, (send, grant): &Self::Sample) -> Option<ProbeVerdict> {
         let address = self.cluster.master(&self.broker)?;
         let route = self.nameservers.route(topic).await.ok()?;
-        self.queues.update(topic, &route.body);
+        self.update_queue_count(topic, &route.body);
         match route.header.code {
             SUCCESS if has_no_write_queues(&route.body) => {
                 let topic = String::from_utf8_lossy(topic);
