@@ -12,12 +12,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 use super::broker_config::{BrokerConfig, DelayLevels};
 use super::cluster::Cluster;
 use super::config_cache::ConfigCache;
-use super::config_poller::{ConfigPoller, PollSettings};
 use super::levels_in_effect::LevelsInEffect;
 use super::nameservers::NameServers;
 use super::new_topics::NewTopics;
@@ -37,26 +35,26 @@ pub(crate) type BrokersWithoutAcl = watch::Receiver<BTreeSet<(String, String)>>;
 
 /// The state of all brokers.
 pub(crate) struct BrokerRegistry {
-    nameservers: NameServers,
+    pub(crate) nameservers: NameServers,
     pub(crate) cluster: Cluster,
     pub(crate) pool: Pool,
     pub(crate) new_topics: NewTopics,
     by_master: Mutex<BTreeMap<BrokerId, Arc<BrokerMetadata>>>,
     /// Cluster and name of each broker that was last seen with ACL disabled.
-    without_acl: watch::Sender<BTreeSet<(String, String)>>,
+    pub(super) without_acl: watch::Sender<BTreeSet<(String, String)>>,
     file: StateFile<BrokerAclFile>,
-    levels_in_effect: LevelsInEffect,
+    pub(super) levels_in_effect: LevelsInEffect,
 }
 
 /// The state of one master, which its slaves share.
 pub(crate) struct BrokerMetadata {
-    pub(crate) config: Arc<ConfigCache>,
+    pub(crate) config: ConfigCache,
     pub(crate) topics: Arc<TopicCache>,
     pub(crate) senders: VerifiedSenders,
     pub(crate) cluster: Cluster,
     pub(crate) pool: Pool,
     pub(crate) sizes: SizeProbe,
-    reachability: Arc<Mutex<Reachability>>,
+    pub(super) reachability: Mutex<Reachability>,
     /// Whether a client has connected to its port since the start.
     pub(crate) has_clients: AtomicBool,
 }
@@ -111,7 +109,7 @@ impl BrokerRegistry {
             let key = (broker.cluster.clone(), broker.name.clone());
             let last_known = self.without_acl.borrow().contains(&key).then(Arc::default);
             Arc::new(BrokerMetadata {
-                config: Arc::new(ConfigCache::new(last_known)),
+                config: ConfigCache::new(last_known),
                 topics: Arc::new(TopicCache::with_prober(TopicProber {
                     broker: broker.name.clone(),
                     queue_counts: Default::default(),
@@ -123,7 +121,7 @@ impl BrokerRegistry {
                 senders: VerifiedSenders::new(),
                 cluster: cluster.clone(),
                 pool: pool.clone(),
-                reachability: Arc::default(),
+                reachability: Mutex::default(),
                 has_clients: AtomicBool::new(false),
                 sizes: SizeProbe::new(&broker.name, cluster, pool),
             })
@@ -170,60 +168,20 @@ impl BrokerRegistry {
 
     /// The level table of each master in the syntax of `--delay-levels`, if it is known.
     pub(crate) fn delay_levels(&self) -> BTreeMap<String, Option<String>> {
-        let table = |config: &BrokerConfig| match &config.levels {
-            DelayLevels::Table(levels) => Some(format_levels(levels)),
-            DelayLevels::NotReadYet | DelayLevels::Unavailable => None,
-        };
-        self.master_configs().into_iter().map(|(name, config)| (name, table(&config))).collect()
+        let table = |name: &str| Some(format_levels(&self.delay_levels_of(name)?));
+        self.cluster.masters().keys().map(|name| (name.clone(), table(name))).collect()
     }
 
     /// The last known level table of the master with this name, in ms.
     pub(crate) fn delay_levels_of(&self, broker: &str) -> Option<Vec<i64>> {
-        match &self.master_configs().get(broker)?.levels {
+        let (name, cluster) = self.cluster.master_clusters().remove_entry(broker)?;
+        match &self.get(&BrokerId { cluster, name, id: 0 }).config.peek().value()?.levels {
             DelayLevels::Table(levels) => Some(levels.clone()),
             DelayLevels::NotReadYet | DelayLevels::Unavailable => None,
         }
     }
 
-    /// The last known configuration of each master by name, or an empty one.
-    fn master_configs(&self) -> BTreeMap<String, Arc<BrokerConfig>> {
-        let config_of = |(name, cluster): (String, String)| {
-            let metadata = self.get(&BrokerId { cluster, name: name.clone(), id: 0 });
-            (name, metadata.config.peek().value().cloned().unwrap_or_default())
-        };
-        self.cluster.master_clusters().into_iter().map(config_of).collect()
-    }
-
-    /// Keeps the configuration of every master up to date. Returns only if a poller panics.
-    pub(crate) async fn poll(self: Arc<Self>, settings: PollSettings) -> anyhow::Result<()> {
-        let (mut topology, mut without_acl) = (self.cluster.watch(), self.without_acl.subscribe());
-        let (mut polled, mut pollers) = (BTreeSet::new(), JoinSet::new());
-        pollers.spawn(self.levels_in_effect.keep_saved());
-        loop {
-            let brokers: Vec<_> = topology.borrow_and_update().keys().cloned().collect();
-            for master in brokers.into_iter().filter(|it| it.id == 0 && polled.insert(it.clone())) {
-                let poller = ConfigPoller {
-                    cache: Arc::clone(&self.get(&master).config),
-                    reachability: Arc::clone(&self.get(&master).reachability),
-                    last_complete: Mutex::new(self.levels_in_effect.saved_config(&master)),
-                    master,
-                    cluster: self.cluster.clone(),
-                    pool: self.pool.clone(),
-                    settings: settings.clone(),
-                    levels_in_effect: self.levels_in_effect.clone(),
-                    without_acl: self.without_acl.clone(),
-                };
-                pollers.spawn(poller.run());
-            }
-            tokio::select! {
-                _ = topology.changed() => {}
-                _ = without_acl.changed() => self.save().await,
-                Some(ended) = pollers.join_next() => ended?,
-            }
-        }
-    }
-
-    async fn save(&self) {
+    pub(super) async fn save_without_acl(&self) {
         let saved = BrokerAclFile { without_acl: self.without_acl.borrow().clone() };
         if let Err(err) = self.file.save(saved).await {
             let file = self.file.path().display();

@@ -6,18 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::broker_config::{
     AccountStatus, BrokerAclMode, BrokerConfig, DelayLevels, unsigned_request,
 };
+use super::broker_metadata::{BrokerMetadata, BrokerRegistry};
 use super::client::Client;
-use super::cluster::Cluster;
-use super::config_cache::{ConfigCache, ConfigState};
-use super::levels_in_effect::LevelsInEffect;
-use super::pool::Pool;
-use super::reachability::Reachability;
+use super::config_cache::ConfigState;
 use crate::acl::Acl;
 use crate::clock::since_boot;
 use crate::remoting::code::request::{GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO};
@@ -41,25 +38,48 @@ pub(crate) struct PollSettings {
     pub(crate) own_levels: Option<Arc<[i64]>>,
 }
 
-pub(super) struct ConfigPoller {
-    pub(super) master: BrokerId,
-    pub(super) cache: Arc<ConfigCache>,
-    pub(super) reachability: Arc<Mutex<Reachability>>,
-    pub(super) cluster: Cluster,
-    pub(super) pool: Pool,
-    pub(super) settings: PollSettings,
+impl BrokerRegistry {
+    /// Keeps the configuration of every master up to date. Returns only if a poller panics.
+    pub(crate) async fn poll(self: Arc<Self>, settings: PollSettings) -> anyhow::Result<()> {
+        let (mut topology, mut without_acl) = (self.cluster.watch(), self.without_acl.subscribe());
+        let (mut polled, mut pollers) = (BTreeSet::new(), JoinSet::new());
+        pollers.spawn(self.levels_in_effect.keep_saved());
+        loop {
+            let brokers: Vec<_> = topology.borrow_and_update().keys().cloned().collect();
+            for master in brokers.into_iter().filter(|it| it.id == 0 && polled.insert(it.clone())) {
+                let poller = ConfigPoller {
+                    broker: self.get(&master),
+                    registry: Arc::clone(&self),
+                    last_complete: Mutex::new(self.levels_in_effect.saved_config(&master)),
+                    master,
+                    settings: settings.clone(),
+                };
+                pollers.spawn(poller.run());
+            }
+            tokio::select! {
+                _ = topology.changed() => {}
+                _ = without_acl.changed() => self.save_without_acl().await,
+                Some(ended) = pollers.join_next() => ended?,
+            }
+        }
+    }
+}
+
+struct ConfigPoller {
+    master: BrokerId,
+    broker: Arc<BrokerMetadata>,
+    registry: Arc<BrokerRegistry>,
+    settings: PollSettings,
     /// The last configuration that was published in full.
-    pub(super) last_complete: Mutex<BrokerConfig>,
-    pub(super) levels_in_effect: LevelsInEffect,
-    pub(super) without_acl: watch::Sender<BTreeSet<(String, String)>>,
+    last_complete: Mutex<BrokerConfig>,
 }
 
 impl ConfigPoller {
-    pub(super) async fn run(self) {
-        let mut topology = self.cluster.watch();
+    async fn run(self) {
+        let mut topology = self.broker.cluster.watch();
         loop {
             let address = topology.borrow_and_update().get(&self.master).cloned();
-            self.reachability.lock().on_address_change();
+            self.broker.reachability.lock().on_address_change();
             let poll = async {
                 match &address {
                     Some(address) => self.poll_address(address).await,
@@ -70,7 +90,7 @@ impl ConfigPoller {
                 () = poll => {}
                 _ = topology.wait_for(|now| now.get(&self.master) != address.as_ref()) => {}
             }
-            self.cache.invalidate();
+            self.broker.config.invalidate();
         }
     }
 
@@ -78,18 +98,18 @@ impl ConfigPoller {
         let mut backoff = RETRY_BACKOFF;
         loop {
             let started = Instant::now();
-            let connected = self.pool.client(address).await;
-            self.reachability.lock().on_connect(connected.as_ref().err());
+            let connected = self.broker.pool.client(address).await;
+            self.broker.reachability.lock().on_connect(connected.as_ref().err());
             if let Ok(client) = connected {
-                self.cache.invalidate();
+                self.broker.config.invalidate();
                 tokio::select! {
                     () = client.ended() => {}
                     () = self.poll_connection(&client, address) => {}
                 }
-                if matches!(self.cache.peek(), ConfigState::Current(_)) {
+                if self.broker.config.current().is_some() {
                     backoff.reset();
                 }
-                self.cache.invalidate();
+                self.broker.config.invalidate();
             }
             self.pause(started, backoff.next()).await;
         }
@@ -112,18 +132,18 @@ impl ConfigPoller {
             };
             drop(attempts);
             // The other attempts will get no response.
-            self.reachability.lock().on_response();
+            self.broker.reachability.lock().on_response();
             let is_rejected = account == AccountStatus::Rejected;
             let interval = if is_rejected { REJECTED_POLL_INTERVAL } else { POLL_INTERVAL };
             let earliest = Instant::now() + MIN_INTERVAL;
-            drop(timeout(interval, self.cache.reread_needed.notified()).await);
+            drop(timeout(interval, self.broker.config.reread_needed.notified()).await);
             sleep_until(earliest).await;
         }
     }
 
     /// Waits for `duration`, or less if a client request needs the configuration.
     async fn pause(&self, since: Instant, duration: Duration) {
-        drop(timeout(duration, self.cache.refresh_needed.notified()).await);
+        drop(timeout(duration, self.broker.config.refresh_needed.notified()).await);
         sleep_until(since + MIN_INTERVAL).await;
     }
 
@@ -137,12 +157,12 @@ impl ConfigPoller {
         let requested = Instant::now();
         let publish = |config| self.publish(config, address, requested);
         let fetch = |request| async move {
-            self.reachability.lock().on_request(since_boot());
+            self.broker.reachability.lock().on_request(since_boot());
             let response = client.call(request, RESPONSE_TIMEOUT).await.ok()?;
-            self.reachability.lock().on_response();
+            self.broker.reachability.lock().on_response();
             BrokerConfig::from_response(&response)
         };
-        let is_current = || matches!(self.cache.peek(), ConfigState::Current(_));
+        let is_current = || self.broker.config.current().is_some();
         // Any unsigned request shows whether the broker demands signatures. It does not reveal a
         // white list, which makes no difference under `--acl none`.
         let fallback = async {
@@ -185,13 +205,13 @@ impl ConfigPoller {
     }
 
     fn last(&self) -> BrokerConfig {
-        self.cache.peek().value().map(|last| BrokerConfig::clone(last)).unwrap_or_default()
+        self.broker.config.peek().value().map(|last| BrokerConfig::clone(last)).unwrap_or_default()
     }
 
     fn publish(&self, mut config: BrokerConfig, address: &str, requested: Instant) {
         if config.levels != DelayLevels::NotReadYet {
             let mut earlier = self.last_complete.lock();
-            let is_same_connection = matches!(self.cache.peek(),
+            let is_same_connection = matches!(self.broker.config.peek(),
                 ConfigState::Current(last) if last.levels != DelayLevels::NotReadYet);
             // A restart resets the data version.
             let is_same_version =
@@ -199,17 +219,17 @@ impl ConfigPoller {
             if is_same_connection || is_same_version {
                 config.keep_values_in_effect(&earlier);
             }
-            self.levels_in_effect.record(&self.master, &config);
-            self.cluster.known_brokers().record(address, &config.fingerprint);
+            self.registry.levels_in_effect.record(&self.master, &config);
+            self.broker.cluster.known_brokers().record(address, &config.fingerprint);
             *earlier = config.clone();
         }
         let own_levels = self.settings.own_levels.as_deref();
-        config.report_changes(&self.last(), own_levels, address, self.pool.metrics());
+        config.report_changes(&self.last(), own_levels, address, self.broker.pool.metrics());
         let key = (self.master.cluster.clone(), self.master.name.clone());
-        self.without_acl.send_if_modified(|brokers| match config.acl {
+        self.registry.without_acl.send_if_modified(|brokers| match config.acl {
             BrokerAclMode::Disabled => brokers.insert(key),
             _ => brokers.remove(&key),
         });
-        self.cache.set(config, requested);
+        self.broker.config.set(config, requested);
     }
 }
