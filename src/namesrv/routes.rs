@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::sleep;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::file_format::{RoutesFile, into_table};
 use self::lru_cache::RouteTable;
@@ -21,7 +22,7 @@ use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::metrics::Metrics;
 use crate::remoting::route::{RouteError, ids_are_quoted, with_ids_quoted};
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 /// How the route cache is persisted.
 #[derive(Debug, Clone)]
@@ -43,20 +44,25 @@ impl RouteSettings {
 #[derive(Clone)]
 pub struct LastRoutes {
     shared: Arc<Inner>,
-    flush: mpsc::Sender<oneshot::Sender<()>>,
+    _writer: Arc<DropGuard>,
 }
 
 struct Inner {
     state: Mutex<State>,
     changed: Notify,
+    file: StateFile<RoutesFile>,
+    /// Keeps the writes in order.
+    writing: Semaphore,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
 }
 
+#[derive(Default)]
 struct State {
     table: RouteTable,
     /// Whether there are unsaved changes.
     dirty: bool,
+    has_write_failed: bool,
     /// Cached responses served during the current outage; `None` if there is no outage.
     outage: Option<u64>,
 }
@@ -88,11 +94,13 @@ impl LastRoutes {
     ) -> Self {
         let table = saved.map(|saved| into_table(saved, file.path())).unwrap_or_default();
         tracing::debug!(routes = table.len(), "loaded cached routes");
-        let state = Mutex::new(State { table, dirty: false, outage: None });
-        let shared = Arc::new(Inner { state, changed: Notify::new(), clock, metrics });
-        let (flush, flushes) = mpsc::channel(1);
-        tokio::spawn(run_writer(Arc::clone(&shared), file, write_after, flushes));
-        Self { shared, flush }
+        let state = Mutex::new(State { table, ..State::default() });
+        let (changed, writing) = (Notify::new(), Semaphore::new(1));
+        let shared = Arc::new(Inner { state, changed, file, writing, clock, metrics });
+        let stop = CancellationToken::new();
+        let writer = Arc::clone(&shared).save_changes(write_after);
+        tokio::spawn(stop.clone().run_until_cancelled_owned(writer));
+        Self { shared, _writer: Arc::new(stop.drop_guard()) }
     }
 
     /// Caches a route from a name server. `standard` means that the client expects standard JSON,
@@ -101,17 +109,12 @@ impl LastRoutes {
         let quoted = ids_are_quoted(body)?;
         // Normalize, so that alternating old and new clients do not keep changing the entry.
         let plain = with_ids_quoted(body, false)?;
-        let changed = {
-            let mut state = self.shared.state();
-            if standard && let Some(quoted) = quoted {
-                state.table.quotes = Some(quoted);
-            }
-            let changed = state.table.put(topic, plain.into());
-            state.dirty |= changed;
-            changed
-        };
-        if changed {
-            self.shared.changed.notify_one();
+        let mut state = self.shared.state.lock();
+        if standard && let Some(quoted) = quoted {
+            state.table.quotes = Some(quoted);
+        }
+        if state.table.put(topic, plain.into()) {
+            self.shared.mark_dirty(&mut state);
         }
         Ok(())
     }
@@ -120,21 +123,16 @@ impl LastRoutes {
     /// persists, because a restarted name server knows no topics at first.
     pub fn unknown(&self, topic: &str) {
         let now = self.shared.clock.monotonic();
-        let evicted = {
-            let mut state = self.shared.state();
-            let evicted = state.table.mark_unknown(topic, now);
-            state.dirty |= evicted;
-            evicted
-        };
-        if evicted {
-            self.shared.changed.notify_one();
+        let mut state = self.shared.state.lock();
+        if state.table.mark_unknown(topic, now) {
+            self.shared.mark_dirty(&mut state);
         }
     }
 
     /// The cached route body, with ids quoted as the name server would for this client.
     pub fn last(&self, topic: &str, standard: bool) -> Option<Bytes> {
         let (body, quotes) = {
-            let mut state = self.shared.state();
+            let mut state = self.shared.state.lock();
             let body = state.table.get(topic)?;
             (body, standard && state.table.quotes != Some(false))
         };
@@ -143,14 +141,14 @@ impl LastRoutes {
 
     /// Whether routes are currently served from the cache.
     pub fn is_outage(&self) -> bool {
-        self.shared.state().outage.is_some()
+        self.shared.state.lock().outage.is_some()
     }
 
     /// Records that a response was served from the cache, which starts an outage.
     pub fn served(&self) {
         self.shared.metrics.namesrv_last_known.inc();
         let began = {
-            let mut state = self.shared.state();
+            let mut state = self.shared.state.lock();
             let began = state.outage.is_none();
             *state.outage.get_or_insert(0) += 1;
             began
@@ -165,7 +163,7 @@ impl LastRoutes {
 
     /// Records that a name server has responded, which ends an outage.
     pub fn answered(&self) {
-        let ended = self.shared.state().outage.take();
+        let ended = self.shared.state.lock().outage.take();
         if let Some(served) = ended {
             tracing::info!(served, "name servers have recovered; no longer serving cached routes");
         }
@@ -173,80 +171,46 @@ impl LastRoutes {
 
     /// Waits until all changes are persisted, or the write has failed.
     pub async fn flush(&self) {
-        let (done, written) = oneshot::channel();
-        if self.flush.send(done).await.is_ok() {
-            // An error means that the runtime has shut down.
-            drop(written.await);
-        }
+        self.shared.save().await;
     }
 }
 
 impl Inner {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+    fn mark_dirty(&self, state: &mut State) {
+        if !std::mem::replace(&mut state.dirty, true) {
+            self.changed.notify_one();
+        }
     }
-}
 
-/// Writes the file shortly after each change, and on each flush request.
-async fn run_writer(
-    shared: Arc<Inner>,
-    file: StateFile<RoutesFile>,
-    write_after: Duration,
-    mut flushes: mpsc::Receiver<oneshot::Sender<()>>,
-) {
-    let mut due = None;
-    let mut failing = false;
-    loop {
-        let wait = async {
-            match due {
-                Some(at) => sleep_until(at).await,
-                None => shared.changed.notified().await,
+    /// Writes the file shortly after each change.
+    async fn save_changes(self: Arc<Self>, write_after: Duration) {
+        loop {
+            self.changed.notified().await;
+            sleep(write_after).await;
+            self.save().await;
+        }
+    }
+
+    async fn save(&self) {
+        let _permit = self.writing.acquire().await;
+        let (routes, quotes) = {
+            let mut state = self.state.lock();
+            if !std::mem::take(&mut state.dirty) {
+                return;
             }
+            (state.table.all(), state.table.quotes)
         };
-        let waiter = tokio::select! {
-            () = wait => {
-                if due.is_none() {
-                    due = Some(Instant::now() + write_after);
-                    continue;
-                }
-                None
-            }
-            waiter = flushes.recv() => match waiter {
-                Some(waiter) => Some(waiter),
-                None => return,
-            },
-        };
-        let written = save(&shared, &file).await;
+        let written = self.file.save(RoutesFile::new(&routes, quotes)).await;
+        let had_failed =
+            std::mem::replace(&mut self.state.lock().has_write_failed, written.is_err());
+        let Err(err) = written else { return };
         // Retry a failed write, but log only the first failure.
-        due = written.is_err().then(|| Instant::now() + write_after);
-        match written {
-            Err(why) if !failing => {
-                tracing::error!(file = %file.path().display(), why, "cannot save the route cache");
-                failing = true;
-            }
-            Err(_) => {}
-            Ok(()) => failing = false,
-        }
-        if let Some(waiter) = waiter {
-            let _waiter_dropped = waiter.send(());
+        self.mark_dirty(&mut self.state.lock());
+        if !had_failed {
+            let file = self.file.path().display();
+            tracing::error!(%file, why = err.to_string(), "cannot save the route cache");
         }
     }
-}
-
-async fn save(shared: &Inner, file: &StateFile<RoutesFile>) -> Result<(), String> {
-    let (routes, quotes) = {
-        let mut state = shared.state();
-        if !std::mem::take(&mut state.dirty) {
-            return Ok(());
-        }
-        (state.table.all(), state.table.quotes)
-    };
-    let written = file.save(RoutesFile::new(&routes, quotes)).await;
-    let outcome = written.map_err(|err| err.to_string());
-    if outcome.is_err() {
-        shared.state().dirty = true;
-    }
-    outcome
 }
 
 #[cfg(test)]
