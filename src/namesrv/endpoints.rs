@@ -139,6 +139,8 @@ pub struct Endpoints {
 struct BoundPort {
     port: u16,
     lease: Lease,
+    /// The broker's current real address.
+    target: watch::Sender<Option<String>>,
 }
 
 struct OpenRequest {
@@ -187,7 +189,6 @@ impl Endpoints {
             saved: assigned.clone(),
             assigned,
             file,
-            targets: BTreeMap::new(),
             last_used: BTreeMap::new(),
             clock: settings.clock,
             last_errors: BTreeMap::new(),
@@ -206,18 +207,12 @@ impl Endpoints {
         brokers: impl IntoIterator<Item = &BrokerId>,
     ) -> Result<(), EndpointError> {
         let known = self.bound.load_full();
-        let unknown = |broker: &&BrokerId| match known.get(broker) {
-            Some(bound) => {
-                bound.lease.touch();
-                false
-            }
-            None => true,
-        };
-        let brokers = brokers.into_iter().filter(unknown);
-        let brokers: Vec<_> = brokers.cloned().collect();
-        if brokers.is_empty() {
-            return Ok(());
-        }
+        let is_bound = |broker| known.get(broker).inspect(|it| it.lease.touch()).is_some();
+        let brokers: Vec<_> = brokers.into_iter().filter(|it| !is_bound(*it)).cloned().collect();
+        if brokers.is_empty() { Ok(()) } else { self.open(brokers).await }
+    }
+
+    async fn open(&self, brokers: Vec<BrokerId>) -> Result<(), EndpointError> {
         let (done, outcome) = oneshot::channel();
         let sent = self.requests.send(OpenRequest { brokers, done }).await;
         sent.map_err(|_| EndpointError::Stopping)?;
@@ -226,12 +221,8 @@ impl Endpoints {
 
     /// Waits until port assignment has succeeded or failed for every broker known at startup.
     pub async fn settled(&self) {
-        let (done, outcome) = oneshot::channel();
-        let brokers = Vec::new();
-        if self.requests.send(OpenRequest { brokers, done }).await.is_ok() {
-            // An error means that the task has stopped, so there is nothing to wait for.
-            drop(outcome.await);
-        }
+        // An error means that the task has stopped, so there is nothing to wait for.
+        drop(self.open(Vec::new()).await);
     }
 
     /// The ports that are currently bound, by broker.
@@ -243,7 +234,7 @@ impl Endpoints {
     /// The broker's port, for a route. Keeps it in use.
     pub(super) fn advertised_port(&self, broker: &BrokerId) -> Option<u16> {
         let bound = self.bound.load();
-        let BoundPort { port, lease } = bound.get(broker)?;
+        let BoundPort { port, lease, .. } = bound.get(broker)?;
         lease.touch();
         Some(*port)
     }
@@ -281,8 +272,6 @@ struct EndpointTask {
     /// prevent a restart.
     saved: BTreeMap<BrokerId, u16>,
     file: StateFile<EndpointsFile>,
-    /// The target address of each broker that has listeners.
-    targets: BTreeMap<BrokerId, watch::Sender<Option<String>>>,
     /// When each assigned pair was last used (monotonic clock). Resets on restart.
     last_used: BTreeMap<BrokerId, Duration>,
     clock: Arc<dyn Clock>,
@@ -325,8 +314,11 @@ impl EndpointTask {
     /// Points each listener at its broker's current address, and opens ports for new brokers.
     async fn sync_with_cluster(&mut self) {
         let cluster = self.cluster.borrow_and_update().clone();
-        for (broker, target) in &self.targets {
-            set_target(target, cluster.get(broker));
+        for (broker, BoundPort { target, .. }) in self.published.load().iter() {
+            let address = cluster.get(broker);
+            if target.borrow().as_ref() != address {
+                target.send_replace(address.cloned());
+            }
         }
         self.open_or_log(cluster.into_keys().collect()).await;
     }
@@ -354,7 +346,7 @@ impl EndpointTask {
         let mut pairs = Vec::new();
         let mut outcome = Ok(());
         for broker in brokers {
-            if self.targets.contains_key(broker) {
+            if self.published.load().contains_key(broker) {
                 continue;
             }
             match self.ports.open(broker, &self.assigned) {
@@ -418,19 +410,13 @@ impl EndpointTask {
         self.last_used.remove(broker);
         self.last_errors.remove(broker);
         tracing::info!(?broker, port, "freed a broker's ports after 24 h without use");
-        let Some(target) = self.targets.remove(broker) else { return };
+        let mut bound = BTreeMap::clone(&self.published.load());
+        let Some(BoundPort { port, lease, target }) = bound.remove(broker) else { return };
         // Disconnects any client that is connecting right now.
         target.send_replace(None);
-        let bound = self.published.load_full();
-        self.published.rcu(|bound| {
-            let mut bound = BTreeMap::clone(bound);
-            bound.remove(broker);
-            bound
-        });
-        if let Some(BoundPort { port, lease }) = bound.get(broker) {
-            lease.free();
-            self.ports.mark_free(*port);
-        }
+        self.published.store(Arc::new(bound));
+        lease.free();
+        self.ports.mark_free(port);
     }
 
     async fn save(&mut self) -> Result<(), EndpointError> {
@@ -460,26 +446,12 @@ impl EndpointTask {
         };
         let sent = self.created.send(endpoint).await;
         sent.map_err(|_| EndpointError::Stopping)?;
-        self.targets.insert(broker.clone(), target);
         self.last_used.insert(broker.clone(), self.clock.monotonic());
-        let new = BoundPort { port, lease };
-        self.published.rcu(|bound| {
-            let mut bound = BTreeMap::clone(bound);
-            bound.insert(broker.clone(), new.clone());
-            bound
-        });
+        let mut bound = BTreeMap::clone(&self.published.load());
+        bound.insert(broker, BoundPort { port, lease, target });
+        self.published.store(Arc::new(bound));
         Ok(())
     }
-}
-
-fn set_target(target: &watch::Sender<Option<String>>, address: Option<&String>) {
-    target.send_if_modified(|current| {
-        let changed = current.as_ref() != address;
-        if changed {
-            *current = address.cloned();
-        }
-        changed
-    });
 }
 
 fn is_port_unavailable(err: &io::Error) -> bool {

@@ -170,12 +170,11 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
 
 /// The main ports of all non-overlapping pairs in the range, starting at a position set by `hash`.
 pub(super) fn candidates(first: u16, last: u16, hash: u32) -> impl Iterator<Item = u16> {
-    let all: Vec<u16> =
+    let mut all: Vec<u16> =
         (first..=last).filter(|port| (port - first) % 4 >= VIP && port - VIP > 0).collect();
     let start = (hash as usize).checked_rem(all.len()).unwrap_or(0);
-    let (before, after) = all.split_at(start);
-    let rotated: Vec<u16> = after.iter().chain(before).copied().collect();
-    rotated.into_iter()
+    all.rotate_left(start);
+    all.into_iter()
 }
 
 /// A hash that is stable across machines and releases.
