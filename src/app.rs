@@ -10,11 +10,9 @@ mod descriptor_monitor;
 mod descriptor_plan;
 mod discovery;
 mod disk_monitor;
-mod journal;
 mod peer_state;
 mod ready_notification;
 mod services;
-mod sessions;
 mod shutdown;
 mod signals;
 
@@ -32,7 +30,7 @@ use tokio::time::timeout;
 use self::credentials::AppCredentials;
 use self::descriptor_monitor::{DescriptorMonitor, raise_open_file_limit};
 use self::descriptor_plan::MAX_CLIENTS;
-use self::discovery::{name_servers, open_brokers, track_cluster};
+use self::discovery::{name_servers, open_brokers};
 use self::disk_monitor::DiskMonitor;
 use self::services::SharedServices;
 use self::shutdown::FinalSteps;
@@ -58,11 +56,7 @@ use crate::session::local_requests::LocalRequests;
 use crate::shutdown::{Stop, Stopping};
 use crate::store::{Notice, OpenError, Opening, Recovery, Store};
 use crate::timers::ExpiryService;
-use crate::transfer::Evacuator;
 use crate::upstream::broker_metadata::BrokerRegistry;
-use crate::upstream::cluster::Cluster;
-use crate::upstream::nameservers::NameServers;
-use crate::upstream::pool::Pool;
 use crate::util::budget::Budget;
 
 /// Maximum total bytes of fully buffered frames on all broker ports.
@@ -115,16 +109,10 @@ pub struct App {
     pub admin: SocketAddr,
     /// All metric families.
     pub metrics: Metrics,
-    store: Store,
-    clock: Arc<dyn Clock>,
-    readiness: Readiness,
-    cluster: Cluster,
+    context: Arc<AppContext>,
     recovered: Option<oneshot::Receiver<Result<Recovery, OpenError>>>,
-    on_store_failure: OnStoreFailure,
     stop: Stop,
     final_steps: FinalSteps,
-    lame_duck: Duration,
-    grace: Duration,
     sessions: Arc<session::SessionShared>,
     requests: Arc<LocalRequests>,
     /// Tasks that must finish before the store is closed: the name server facade and dispatch.
@@ -141,10 +129,8 @@ struct AppContext {
     settings: Settings,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
-    nameservers: NameServers,
-    cluster: Cluster,
-    /// The proxy's own connections to brokers.
-    broker_pool: Pool,
+    store: Store,
+    readiness: Readiness,
     brokers: Arc<BrokerRegistry>,
     credentials: AppCredentials,
     budget: Budget,
@@ -182,12 +168,11 @@ impl App {
         let (stop, stopping) = crate::shutdown::stop();
         let readiness = Readiness::new();
         let mut tasks = JoinSet::new();
-        let disk = &store.disk().clone();
         let nameservers =
-            name_servers(config, listen, &credentials, &metrics, disk, &mut tasks).await?;
-        let cluster =
-            track_cluster(config, &nameservers, &credentials, &store, is_new, &readiness).await?;
-        let brokers = open_brokers(config, &nameservers, &cluster, &credentials, &metrics, disk)?;
+            name_servers(config, listen, &credentials, &metrics, store.disk(), &mut tasks).await?;
+        let brokers =
+            open_brokers(config, nameservers, &credentials, &metrics, &store, is_new, &readiness)
+                .await?;
         let (services, evacuator) = SharedServices::open(
             &settings,
             &store,
@@ -200,9 +185,8 @@ impl App {
         let mut context = AppContext {
             clock,
             metrics: metrics.clone(),
-            cluster,
-            nameservers,
-            broker_pool: brokers.pool.clone(),
+            store,
+            readiness,
             brokers,
             credentials,
             budget: Budget::new(FRAME_BUDGET_BYTES.max(4 * settings.max_frame as usize)),
@@ -214,46 +198,29 @@ impl App {
             journal: None,
         };
         context.start_journal(journal, &mut tasks).await?;
-        let config = &context.settings.config;
-        let (sessions, requests) = context.build_sessions(&store, &mut tasks)?;
+        let context = Arc::new(context);
+        let (sessions, requests) = context.build_sessions(&mut tasks)?;
         let mut app = Self {
             namesrv: listen,
             admin: admin.local_addr()?,
             metrics,
-            store,
-            clock: Arc::clone(&context.clock),
-            readiness,
-            cluster: context.cluster.clone(),
+            context: Arc::clone(&context),
             recovered: Some(recovered),
-            on_store_failure: config.on_store_failure,
             stop,
-            final_steps: FinalSteps { journal: context.journal.clone(), ..FinalSteps::default() },
-            lame_duck: config.lame_duck,
-            grace: config.grace,
+            final_steps: FinalSteps::default(),
             sessions,
             requests,
             drain_tasks: JoinSet::new(),
             tasks,
         };
-        app.serve((namesrv, admin), due, evacuator, &context).await?;
+        let descriptors = DescriptorMonitor::start(Arc::clone(&context), Arc::clone(&app.sessions));
+        app.tasks.spawn(descriptors.await.run());
+        app.tasks.spawn(Arc::clone(&app.requests).save_commits());
+        let (gate, status) = app.spawn_admin(admin, evacuator)?;
+        app.spawn_reloaders();
+        app.spawn_network(namesrv, due, gate, status).await?;
+        context.readiness.set(Latch::Ports);
         Ok(app)
-    }
-
-    async fn serve(
-        &mut self,
-        (namesrv, admin): (NameServerPorts, TcpListener),
-        due: mpsc::UnboundedReceiver<Notice>,
-        evacuator: Evacuator,
-        context: &AppContext,
-    ) -> anyhow::Result<()> {
-        let descriptors = DescriptorMonitor::start(context, Arc::clone(&self.sessions)).await;
-        self.tasks.spawn(descriptors.run());
-        self.tasks.spawn(Arc::clone(&self.requests).save_commits());
-        let (gate, status) = self.spawn_admin(admin, context, evacuator)?;
-        self.spawn_reloaders(context);
-        self.spawn_network(namesrv, due, gate, status, context).await?;
-        self.readiness.set(Latch::Ports);
-        Ok(())
     }
 
     /// Waits until the store has recovered and can accept delayed messages.
@@ -268,30 +235,28 @@ impl App {
             took = ?report.took,
             "timerlog recovered"
         );
-        self.readiness.set(Latch::Recovered);
-        let counted = self.store.clone();
+        let AppContext { settings, store, readiness, brokers, .. } = &*self.context;
+        readiness.set(Latch::Recovered);
+        let counted = store.clone();
         self.tasks.spawn(async move {
             while counted.init_due_histogram().await.is_err() {
                 tokio::time::sleep(COUNT_RETRY_DELAY).await;
             }
             Ok(())
         });
-        if self.cluster.bound().borrow().is_foreign() {
+        if brokers.cluster.bound().borrow().is_foreign() {
             // Check again: a data directory with no pending messages may change clusters.
-            let cluster = self.cluster.clone();
-            self.tasks.spawn(async move {
-                cluster.refresh().await;
-                Ok(())
-            });
+            let cluster = brokers.cluster.clone();
+            self.tasks.spawn(async move { cluster.refresh().map(Ok).await });
         }
-        let (store, readiness) = (self.store.clone(), self.readiness.clone());
-        let on_failure = self.on_store_failure;
-        let mut disk_monitor = DiskMonitor::new(store.clone(), Arc::clone(&self.clock));
-        disk_monitor.check(&readiness).await;
+        let (store, readiness) = (store.clone(), readiness.clone());
+        let on_failure = settings.config.on_store_failure;
+        let mut disk_monitor = DiskMonitor::new(Arc::clone(&self.context));
+        disk_monitor.check().await;
         self.tasks.spawn(async move {
             tokio::select! {
                 () = store.failed() => {}
-                () = disk_monitor.watch(&readiness) => {}
+                () = disk_monitor.watch() => {}
             }
             readiness.clear(Latch::StoreHealthy);
             match on_failure {
@@ -326,9 +291,9 @@ impl App {
         due: mpsc::UnboundedReceiver<Notice>,
         gate: StartupGate,
         status: Arc<StatusService>,
-        context: &AppContext,
     ) -> anyhow::Result<()> {
-        let (config, cluster) = (&context.settings.config, &context.cluster);
+        let context = Arc::clone(&self.context);
+        let (config, cluster) = (&context.settings.config, &context.brokers.cluster);
         self.sync_latch(Latch::NameServer, cluster.answered(), |answered| *answered);
         self.sync_latch(Latch::OwnCluster, cluster.bound(), |bound| !bound.is_foreign());
         let (created, endpoints) = mpsc::channel(16);
@@ -341,7 +306,7 @@ impl App {
             file: config.data_dir.join("endpoints.json"),
             clock: Arc::clone(&context.clock),
         };
-        let disk = self.store.disk();
+        let disk = context.store.disk();
         let routes = LastRoutes::try_start(
             disk.clone(),
             RouteSettings::in_dir(&config.data_dir),
@@ -350,15 +315,15 @@ impl App {
         )?;
         let endpoints = Endpoints::try_start(disk.clone(), settings, cluster.clone(), created)?;
         endpoints.settled().await;
-        self.spawn_dispatch(due, gate, context);
-        self.spawn_setup_monitor(endpoints.clone(), context);
+        self.spawn_dispatch(due, gate);
+        self.spawn_setup_monitor(endpoints.clone());
         let (mut ports, senders): (Vec<_>, _) =
             namesrv.into_iter().map(|(listener, it)| ((listener, it.subscribe()), it)).unzip();
         if status.peers.is_enabled() {
             self.tasks.spawn(peer_state::run(status, endpoints.clone(), senders).map(Ok));
         }
         let parts = facade::Parts {
-            nameservers: context.nameservers.clone(),
+            nameservers: context.brokers.nameservers.clone(),
             cluster: cluster.clone(),
             endpoints,
             routes,
@@ -385,7 +350,7 @@ impl App {
         mut value: watch::Receiver<T>,
         is_set: fn(&T) -> bool,
     ) {
-        let readiness = self.readiness.clone();
+        let readiness = self.context.readiness.clone();
         let update = move |value: &T| match is_set(value) {
             true => readiness.set(latch),
             false => readiness.clear(latch),
@@ -410,30 +375,22 @@ impl App {
         });
     }
 
-    fn spawn_dispatch(
-        &mut self,
-        due: mpsc::UnboundedReceiver<Notice>,
-        gate: StartupGate,
-        context: &AppContext,
-    ) {
-        let cluster = context.cluster.clone();
-        let pool = context.broker_pool.clone();
-        let pool_updates = pool.clone().follow(cluster.watch());
-        self.tasks.spawn(async move {
-            pool_updates.await;
-            Ok(())
-        });
+    fn spawn_dispatch(&mut self, due: mpsc::UnboundedReceiver<Notice>, gate: StartupGate) {
+        let context = &self.context;
+        let cluster = context.brokers.cluster.clone();
+        let pool = context.brokers.pool.clone();
+        self.tasks.spawn(pool.clone().follow(cluster.watch()).map(Ok));
         let config = &context.settings.config;
         let mut lane_config = LaneConfig::new(config.park_after);
         lane_config.batches_after = lane_config.batches_after.filter(|_| config.storm_batches);
         let (stop, stopping) = crate::shutdown::stop();
         self.final_steps.dispatch = Some(stop);
         let (dispatcher, controls) = Dispatcher::new(dispatcher::Parts {
-            source: self.store.clone(),
+            source: context.store.clone(),
             due,
             cluster: cluster.clone(),
             pool,
-            nameservers: context.nameservers.clone(),
+            nameservers: context.brokers.nameservers.clone(),
             clock: Arc::clone(&context.clock),
             metrics: context.metrics.clone(),
             stopping,
@@ -444,10 +401,10 @@ impl App {
         drop(context.services.overrides.controls.set(controls));
         let permits = context.journal.as_ref().map(|journal| journal.permits());
         let attempts = &context.services.timers.settings.attempts;
-        self.final_steps.attempts = Some(Arc::clone(attempts));
         self.tasks.spawn(Arc::clone(attempts).run().map(Ok));
-        let disk = self.store.disk().clone();
-        let (parked_lanes, save) = ParkedLanes::load(disk, &config.data_dir, self.clock.wall_ms());
+        let disk = context.store.disk().clone();
+        let (parked_lanes, save) =
+            ParkedLanes::load(disk, &config.data_dir, context.clock.wall_ms());
         self.tasks.spawn(save.map(Ok));
         let timers = Arc::clone(&context.services.timers);
         let expiry = Arc::new(ExpiryService::new(timers, context.metrics.expiry.clone()));

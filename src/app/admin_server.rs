@@ -1,6 +1,5 @@
 //! Starts the admin HTTP server and the background tasks of its services.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{App, AppContext, FIRST_REFRESH_TIMEOUT};
+use super::{App, FIRST_REFRESH_TIMEOUT};
 use crate::admin;
 use crate::admin::audit_log::AuditLogger;
 use crate::admin::auth::{AccessPolicy, AuthState};
@@ -29,20 +28,20 @@ use crate::transfer::{Evacuator, Importer, Reassigner, SavedFiles, TopicCreation
 impl App {
     fn spawn_services(
         &mut self,
-        context: &AppContext,
         evacuator: Evacuator,
         guard: &StartupGuard,
     ) -> Result<AdminServices, LoadError> {
+        let context = Arc::clone(&self.context);
         let (settings, shared) = (&context.settings, &context.services);
         let (timers, peers) = (Arc::clone(&shared.timers), Arc::clone(&shared.peers));
-        let renames = self.rename_detector(context)?;
+        let renames = self.rename_detector()?;
         let missing_brokers = renames.missing_brokers();
         self.tasks.spawn(renames.run().map(Ok));
         let status = Arc::new(StatusService {
             timers: Arc::clone(&timers),
             overrides: Arc::clone(&shared.overrides),
-            cluster: context.cluster.clone(),
-            nameservers: context.nameservers.clone(),
+            cluster: context.brokers.cluster.clone(),
+            nameservers: context.brokers.nameservers.clone(),
             missing_brokers,
             broker_registry: Arc::clone(&context.brokers),
             rates: watch::Sender::default(),
@@ -53,7 +52,7 @@ impl App {
             setup_conditions: shared.setup_conditions.subscribe(),
             health_history: Default::default(),
             peers: Arc::clone(&peers),
-            readiness: self.readiness.clone(),
+            readiness: context.readiness.clone(),
             metrics: context.metrics.clone(),
             observed: context.observed.clone(),
             stopping: context.stopping.clone(),
@@ -67,7 +66,7 @@ impl App {
         let importer = Arc::new(Importer::new(
             Arc::clone(&names),
             files,
-            context.cluster.clone(),
+            context.brokers.cluster.clone(),
             Arc::clone(&shared.overrides),
             TopicCreation {
                 new_topics: context.brokers.new_topics.clone(),
@@ -81,11 +80,10 @@ impl App {
         self.tasks.spawn(task.map(Ok));
         self.final_steps.evacuation = Some(evacuation.clone());
         if peers.is_enabled() {
-            self.spawn_peer_synchronization(context, guard.clone());
-            self.final_steps.peers = Some((Arc::clone(&peers), Arc::clone(&timers)));
+            self.spawn_peer_synchronization(guard.clone());
         }
         let audit = AuditLogger::in_dir(&settings.config.data_dir, Arc::clone(&context.clock));
-        let saved_files = self.start_saved_files(context, &settings.config.data_dir);
+        let saved_files = self.start_saved_files();
         let cancels = Arc::clone(self.requests.cancels());
         Ok(AdminServices {
             timers,
@@ -100,19 +98,21 @@ impl App {
         })
     }
 
-    fn rename_detector(&self, context: &AppContext) -> Result<RenameDetector, LoadError> {
+    fn rename_detector(&self) -> Result<RenameDetector, LoadError> {
+        let context = &self.context;
         let parts = RenameParts {
-            cluster: context.cluster.clone(),
-            nameservers: context.nameservers.clone(),
-            pool: context.broker_pool.clone(),
+            cluster: context.brokers.cluster.clone(),
+            nameservers: context.brokers.nameservers.clone(),
+            pool: context.brokers.pool.clone(),
             overrides: Arc::clone(&context.services.overrides),
             new_topics: context.brokers.new_topics.clone(),
             data_dir: context.settings.config.data_dir.clone(),
         };
-        RenameDetector::new(self.store.disk(), parts)
+        RenameDetector::new(context.store.disk(), parts)
     }
 
-    fn spawn_peer_synchronization(&mut self, context: &AppContext, guard: StartupGuard) {
+    fn spawn_peer_synchronization(&mut self, guard: StartupGuard) {
+        let context = &self.context;
         let peers = Arc::clone(&context.services.peers);
         let introduction = Introduction {
             store: peers.store.clone(),
@@ -121,7 +121,7 @@ impl App {
             host: context.settings.config.advertise.clone(),
         };
         let overrides = Arc::clone(&context.services.overrides);
-        let cluster = context.cluster.clone();
+        let cluster = context.brokers.cluster.clone();
         self.tasks.spawn(async move {
             // Peers are recognized by their brokers.
             drop(timeout(FIRST_REFRESH_TIMEOUT, cluster.refresh()).await);
@@ -129,10 +129,11 @@ impl App {
         });
     }
 
-    fn start_saved_files(&mut self, context: &AppContext, data_dir: &Path) -> Arc<SavedFiles> {
+    fn start_saved_files(&mut self) -> Arc<SavedFiles> {
+        let context = &self.context;
         let peers = &context.services.peers;
-        let files = SavedFiles::new(data_dir, self.store.clone(), Arc::clone(peers));
-        let files = Arc::new(files);
+        let data_dir = &context.settings.config.data_dir;
+        let files = Arc::new(SavedFiles::new(data_dir, context.store.clone(), Arc::clone(peers)));
         if peers.is_enabled() {
             self.tasks.spawn(Arc::clone(&files).watch_copies().map(Ok));
         }
@@ -140,14 +141,15 @@ impl App {
         files
     }
 
-    pub(super) fn spawn_setup_monitor(&mut self, endpoints: Endpoints, context: &AppContext) {
+    pub(super) fn spawn_setup_monitor(&mut self, endpoints: Endpoints) {
+        let context = &self.context;
         let monitor = SetupMonitor {
             settings: context.settings.clone(),
             listen_port: self.namesrv.port(),
             endpoints,
-            cluster: context.cluster.clone(),
+            cluster: context.brokers.cluster.clone(),
             brokers: Arc::clone(&context.brokers),
-            pool: context.broker_pool.clone(),
+            pool: context.brokers.pool.clone(),
             clock: Arc::clone(&context.clock),
             tokens: context.credentials.tokens.clone(),
             verifier: Arc::clone(&context.services.peers.verifier),
@@ -156,12 +158,13 @@ impl App {
         self.tasks.spawn(monitor.run().map(Ok));
     }
 
-    fn spawn_reassigner(&mut self, context: &AppContext) {
+    fn spawn_reassigner(&mut self) {
+        let context = &self.context;
         let Some(journal) = context.journal.clone() else { return };
         let reassigner = Reassigner {
             timers: Arc::clone(&context.services.timers),
             journal,
-            nameservers: context.nameservers.clone(),
+            nameservers: context.brokers.nameservers.clone(),
             new_topics: context.brokers.new_topics.clone(),
             owner: Transferred::owner(&self.admin.to_string(), Some(&context.services.peers.store)),
         };
@@ -172,18 +175,18 @@ impl App {
     pub(super) fn spawn_admin(
         &mut self,
         listener: TcpListener,
-        context: &AppContext,
         evacuator: Evacuator,
     ) -> Result<(StartupGate, Arc<StatusService>), LoadError> {
+        let context = Arc::clone(&self.context);
         let tokens = context.credentials.tokens.clone();
         let (settings, clock, guard) = (&context.settings, &context.clock, StartupGuard::default());
-        let services = self.spawn_services(context, evacuator, &guard)?;
-        self.spawn_reassigner(context);
+        let services = self.spawn_services(evacuator, &guard)?;
+        self.spawn_reassigner();
         let status = Arc::clone(&services.status);
-        let (due, wall) = (self.store.clone(), Arc::clone(clock));
+        let (due, wall) = (context.store.clone(), Arc::clone(clock));
         let mut admin_state = admin::ServerOptions::from(admin::State {
             metrics: context.metrics.clone(),
-            readiness: self.readiness.clone(),
+            readiness: context.readiness.clone(),
             config: Arc::new(settings.config.clone()),
             wheel_stuck_for: Arc::new(move || {
                 let lateness_ms =
@@ -200,16 +203,9 @@ impl App {
             audit: services.audit.clone(),
         };
         admin_state.api = Some((Arc::new(services), gate));
-        let stopping = context.stopping.clone();
-        self.tasks.spawn(async move {
-            admin::serve(listener, admin_state, stopping).await;
-            Ok(())
-        });
+        self.tasks.spawn(admin::serve(listener, admin_state, context.stopping.clone()).map(Ok));
         if let Some(tokens) = tokens {
-            self.tasks.spawn(async move {
-                tokens.watch().await;
-                Ok(())
-            });
+            self.tasks.spawn(async move { tokens.watch().map(Ok).await });
         }
         Ok((guard.gate(), status))
     }

@@ -84,14 +84,14 @@ impl App {
     }
 
     /// Keeps certificates, ACL files and the brokers' configurations up to date.
-    pub(super) fn spawn_reloaders(&mut self, context: &AppContext) {
-        let brokers = Arc::clone(&context.brokers);
-        let credentials = &context.credentials;
+    pub(super) fn spawn_reloaders(&mut self) {
+        let AppContext { settings, brokers, credentials, .. } = &*self.context;
         self.tasks.spawn(credentials.tls.clone().watch_files(self.metrics.clone()));
         self.tasks.spawn(credentials.acl.clone().watch_files());
         let new_topics = brokers.new_topics.clone();
-        self.tasks.spawn(new_topics.maintain(context.nameservers.clone()).map(Ok));
-        let own_levels = context.settings.own_levels().map(Arc::from);
-        self.tasks.spawn(brokers.poll(PollSettings { acl: credentials.acl.clone(), own_levels }));
+        self.tasks.spawn(new_topics.maintain(brokers.nameservers.clone()).map(Ok));
+        let own_levels = settings.own_levels().map(Arc::from);
+        let poll_settings = PollSettings { acl: credentials.acl.clone(), own_levels };
+        self.tasks.spawn(Arc::clone(brokers).poll(poll_settings));
     }
 }

@@ -31,6 +31,12 @@ pub(super) fn has_no_timerlog(config: &Config) -> bool {
     matches!(config.data_dir.join("timerlog").try_exists(), Ok(false))
 }
 
+/// Waits for the recovery. Returns whether it has succeeded, and found no message.
+pub(super) async fn recovers_empty(store: &Store) -> bool {
+    store.wait_recovered().await;
+    store.recovered_end().is_some() && store.pending() == 0
+}
+
 pub(super) fn open_store(
     config: &Config,
     clock: &Arc<dyn Clock>,

@@ -13,14 +13,9 @@ use tokio::time::sleep;
 
 use super::AppContext;
 use super::descriptor_plan::{Inventory, MAX_CLIENTS, Plan};
-use crate::journal::Journal;
-use crate::metrics::{Metrics, Why, why};
-use crate::net::descriptor_budget::DescriptorBudget;
-use crate::peers::Peers;
+use crate::metrics::{Why, why};
 use crate::session::SessionShared;
 use crate::store::open_file_limit;
-use crate::upstream::cluster::Cluster;
-use crate::upstream::nameservers::NameServers;
 
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 /// A limit below this is logged as a warning, because one producer group may reach it.
@@ -38,14 +33,8 @@ pub(super) fn raise_open_file_limit() {
 }
 
 pub(super) struct DescriptorMonitor {
-    budget: DescriptorBudget,
-    data_dir: PathBuf,
-    cluster: Cluster,
-    nameservers: NameServers,
-    peers: Arc<Peers>,
-    journal: Option<Arc<Journal>>,
+    context: Arc<AppContext>,
     sessions: Arc<SessionShared>,
-    metrics: Metrics,
     /// The last successful count.
     files: u64,
     plan: Option<Plan>,
@@ -53,26 +42,15 @@ pub(super) struct DescriptorMonitor {
 
 impl DescriptorMonitor {
     /// Sets the initial descriptor shares before returning.
-    pub(super) async fn start(context: &AppContext, sessions: Arc<SessionShared>) -> Self {
-        let mut monitor = Self {
-            budget: context.descriptors.clone(),
-            data_dir: context.settings.config.data_dir.clone(),
-            cluster: context.cluster.clone(),
-            nameservers: context.nameservers.clone(),
-            peers: Arc::clone(&context.services.peers),
-            journal: context.journal.clone(),
-            sessions,
-            metrics: context.metrics.clone(),
-            files: 0,
-            plan: None,
-        };
+    pub(super) async fn start(context: Arc<AppContext>, sessions: Arc<SessionShared>) -> Self {
+        let mut monitor = Self { context, sessions, files: 0, plan: None };
         monitor.update().await;
         monitor
     }
 
     /// Never returns.
     pub(super) async fn run(mut self) -> anyhow::Result<()> {
-        let mut brokers = self.cluster.watch();
+        let mut brokers = self.context.brokers.cluster.watch();
         loop {
             self.update().await;
             tokio::select! {
@@ -83,19 +61,20 @@ impl DescriptorMonitor {
     }
 
     async fn update(&mut self) {
-        let data_dir = self.data_dir.clone();
+        let AppContext { settings, descriptors, metrics, .. } = &*self.context;
+        let data_dir = settings.config.data_dir.clone();
         if let Ok(Ok(files)) = spawn_blocking(move || count_open_files(&data_dir)).await {
             self.files = files;
         }
         let plan = Plan::new(open_file_limit(), &self.inventory(), self.plan.as_ref());
-        let closed = self.budget.set_shares(plan.shares());
-        self.metrics.session_max_clients.set(plan.clients().cast_signed());
+        let closed = descriptors.set_shares(plan.shares());
+        metrics.session_max_clients.set(plan.clients().cast_signed());
         let promise = |plan: &Plan| (plan.clients(), plan.brokers, plan.is_overcommitted());
         if self.plan.replace(plan).as_ref().map(promise) != Some(promise(&plan)) {
             log_plan(&plan);
         }
         if closed > 0 {
-            self.metrics.session_over_limit.get_or_create(&Why { why: why::SHED }).inc_by(closed);
+            metrics.session_over_limit.get_or_create(&Why { why: why::SHED }).inc_by(closed);
             tracing::error!(
                 closed,
                 "closed the newest client connections, because the store or the cluster needs \
@@ -105,13 +84,14 @@ impl DescriptorMonitor {
     }
 
     fn inventory(&self) -> Inventory {
+        let AppContext { brokers, services, journal, .. } = &*self.context;
         Inventory {
             files: self.files,
-            brokers: self.cluster.watch().borrow().len() as u64,
+            brokers: brokers.cluster.watch().borrow().len() as u64,
             port_pairs: self.sessions.listener_count().div_ceil(2) as u64,
-            name_servers: self.nameservers.addresses().len() as u64,
-            peers: self.peers.count() as u64,
-            journal_queues: self.journal.as_ref().map_or(0, |it| it.queue_count()) as u64,
+            name_servers: brokers.nameservers.addresses().len() as u64,
+            peers: services.peers.count() as u64,
+            journal_queues: journal.as_ref().map_or(0, |it| it.queue_count()) as u64,
         }
     }
 }

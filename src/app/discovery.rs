@@ -7,11 +7,11 @@ use futures_util::FutureExt;
 use tokio::task::JoinSet;
 
 use super::credentials::AppCredentials;
+use super::data_dir::recovers_empty;
 use crate::admin::readiness::{Latch, Readiness};
 use crate::config::Config;
 use crate::config::address_server::AddressServerUrl;
 use crate::disk::Disk;
-use crate::disk::state_file::LoadError;
 use crate::metrics::Metrics;
 use crate::store::Store;
 use crate::upstream::address_server::{AddressServerPoller, OwnAddress};
@@ -48,45 +48,27 @@ pub(super) async fn name_servers(
 
 /// Starts tracking the name servers' brokers. A directory without a record of its cluster is
 /// recovered first, unless it `is_new`.
-pub(super) async fn track_cluster(
+pub(super) async fn open_brokers(
     config: &Config,
-    nameservers: &NameServers,
+    nameservers: NameServers,
     credentials: &AppCredentials,
+    metrics: &Metrics,
     store: &Store,
     is_new: bool,
     readiness: &Readiness,
-) -> Result<Cluster, LoadError> {
+) -> anyhow::Result<Arc<BrokerRegistry>> {
     let settings =
         ClusterSettings { adopt: config.adopt_store, ..ClusterSettings::in_dir(&config.data_dir) };
     let disk = store.disk();
-    let is_empty = async {
-        if is_new {
-            return true;
-        }
-        store.wait_recovered().await;
-        store.recovered_end().is_some() && store.pending() == 0
-    };
+    let is_empty = async { is_new || recovers_empty(store).await };
     let store = store.clone();
     let readiness = readiness.clone();
-    let has_pending = move || readiness.has(Latch::Recovered).then(|| store.pending() > 0);
-    let (nameservers, options) = (nameservers.clone(), credentials.broker_options());
-    Cluster::start_with_store(disk, nameservers, settings, options, Arc::new(has_pending), is_empty)
-        .await
-}
-
-/// The connections to the brokers, and what is known about them.
-pub(super) fn open_brokers(
-    config: &Config,
-    nameservers: &NameServers,
-    cluster: &Cluster,
-    credentials: &AppCredentials,
-    metrics: &Metrics,
-    disk: &Disk,
-) -> anyhow::Result<Arc<BrokerRegistry>> {
-    let options = credentials.broker_options();
-    let pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options);
+    let has_pending =
+        Arc::new(move || readiness.has(Latch::Recovered).then(|| store.pending() > 0));
+    let (servers, options) = (nameservers.clone(), credentials.broker_options());
+    let pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options.clone());
+    let cluster =
+        Cluster::start_with_store(disk, servers, settings, options, has_pending, is_empty).await?;
     pool.set_check(BrokerCheck { cluster: cluster.clone(), nameservers: nameservers.clone() });
-    let data_dir = &config.data_dir;
-    let brokers = BrokerRegistry::new(nameservers.clone(), cluster.clone(), pool, disk, data_dir)?;
-    Ok(Arc::new(brokers))
+    Ok(Arc::new(BrokerRegistry::new(nameservers, cluster, pool, disk, &config.data_dir)?))
 }

@@ -3,27 +3,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::admin::readiness::{Latch, Readiness};
-use crate::clock::Clock;
-use crate::store::Store;
+use super::AppContext;
+use crate::admin::readiness::Latch;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Tracks whether the disk has enough free space to hold new messages.
 pub(super) struct DiskMonitor {
-    store: Store,
-    clock: Arc<dyn Clock>,
+    context: Arc<AppContext>,
     is_low: bool,
 }
 
 impl DiskMonitor {
-    pub(super) fn new(store: Store, clock: Arc<dyn Clock>) -> Self {
-        Self { store, clock, is_low: false }
+    pub(super) fn new(context: Arc<AppContext>) -> Self {
+        Self { context, is_low: false }
     }
 
     /// Checks the free space, updates readiness and logs any change.
-    pub(super) async fn check(&mut self, readiness: &Readiness) {
-        let (store, now) = (self.store.clone(), self.clock.monotonic());
+    pub(super) async fn check(&mut self) {
+        let AppContext { store, clock, readiness, .. } = &*self.context;
+        let (store, now) = (store.clone(), clock.monotonic());
         // The check can block on the disk. It is skipped if the runtime is shutting down.
         let low =
             tokio::task::spawn_blocking(move || store.check_free_space(now)).await.ok().flatten();
@@ -39,10 +38,10 @@ impl DiskMonitor {
         }
     }
 
-    pub(super) async fn watch(&mut self, readiness: &Readiness) {
+    pub(super) async fn watch(&mut self) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            self.check(readiness).await;
+            self.check().await;
         }
     }
 }

@@ -1,22 +1,31 @@
-//! Builds the services that the admin API and recalls share, loading their saved state.
+//! Builds the services that the admin API and the client sessions share, loading their saved state.
 
 use std::sync::Arc;
 
 use anyhow::Context;
+use futures_util::FutureExt;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
+use super::AppContext;
 use super::credentials::AppCredentials;
+use super::data_dir::recovers_empty;
 use crate::api::status::Condition;
 use crate::clock::Clock;
 use crate::config::Settings;
 use crate::dispatch::attempt_bound::AttemptBound;
 use crate::dispatch::override_store::OverrideStore;
+use crate::journal::{JournalParts, JournalSetup};
 use crate::metrics::Metrics;
+use crate::names::NameService;
 use crate::peers::{PeerNetwork, Peers};
+use crate::session;
+use crate::session::local_requests::{LocalRequestParts, LocalRequests};
 use crate::store::Store;
-use crate::timers::{DelayLevelSource, TimerService, TimerSettings};
+use crate::timers::{CancelRounds, DelayLevelSource, TimerService, TimerSettings};
 use crate::transfer::{Evacuator, HandoffFiles};
 use crate::upstream::broker_metadata::BrokerRegistry;
+use crate::upstream::order::{self, OrderSettings};
 
 pub(super) struct SharedServices {
     pub(super) timers: Arc<TimerService>,
@@ -65,21 +74,13 @@ impl SharedServices {
             namesrv: settings.config.namesrv.clone(),
             namesrv_options: credentials.namesrv_options(),
         };
-        let peers = Arc::new(
-            Peers::new(
-                settings.peers.clone(),
-                settings.config.admin,
-                store.disk(),
-                data_dir,
-                store.store_id(),
-                network,
-                token,
-            )
-            .context(
-                "cannot load the saved peer list; restore the file, or delete it and its .version \
-                 file while all peers are running",
-            )?,
-        );
+        let (names, admin) = (settings.peers.clone(), settings.config.admin);
+        let peers =
+            Peers::new(names, admin, store.disk(), data_dir, store.store_id(), network, token);
+        let peers = Arc::new(peers.context(
+            "cannot load the saved peer list; restore the file, or delete it and its .version \
+             file while all peers are running",
+        )?);
         let handoff_files = Arc::new(HandoffFiles::open(data_dir, Arc::clone(&timers))?);
         let evacuator = Evacuator::open(
             Arc::clone(&timers),
@@ -96,4 +97,107 @@ impl SharedServices {
 fn delay_level_source(settings: &Settings, brokers: Arc<BrokerRegistry>) -> DelayLevelSource {
     let own = settings.own_levels().map(<[i64]>::to_vec);
     Box::new(move |broker| own.clone().or_else(|| brokers.delay_levels_of(broker)))
+}
+
+impl AppContext {
+    /// Also resumes the open commits, and returns the handler that retries them.
+    pub(super) fn build_sessions(
+        &self,
+        tasks: &mut JoinSet<anyhow::Result<()>>,
+    ) -> anyhow::Result<(Arc<session::SessionShared>, Arc<LocalRequests>)> {
+        let Self { store, services: SharedServices { timers, peers, overrides, .. }, .. } = self;
+        let data_dir = &self.settings.config.data_dir;
+        let nameservers = self.brokers.nameservers.clone();
+        let (ordered, order_refresh) =
+            order::try_watch(store.disk().clone(), nameservers, OrderSettings::in_dir(data_dir))?;
+        tasks.spawn(order_refresh.map(Ok));
+        let parts = session::SessionParts {
+            clock: Arc::clone(&self.clock),
+            policy: self.settings.config.policy.clone(),
+            ordered,
+            bound: self.brokers.cluster.bound(),
+            holder: Arc::new(store.clone()),
+            budget: self.budget.clone(),
+            metrics: self.metrics.clone(),
+            stopping: self.stopping.clone(),
+            // The descriptor budget sets the limit, which depends on the number of brokers.
+            max_connections: usize::MAX,
+        };
+        let names = NameService::new(
+            Arc::clone(timers),
+            Arc::clone(peers),
+            Arc::clone(overrides),
+            self.journal.clone(),
+            self.metrics.names.clone(),
+        );
+        let request_parts = LocalRequestParts {
+            store: store.clone(),
+            clock: Arc::clone(&self.clock),
+            policy: parts.policy.clone(),
+            retry_delays: self.settings.retry_delays.clone(),
+            max_pending: self.settings.max_pending.clone(),
+            order_topics: parts.ordered.clone(),
+            bound: parts.bound.clone(),
+            cluster: self.brokers.cluster.clone(),
+            pool: self.brokers.pool.clone(),
+            journal: self.journal.clone(),
+            budget: self.budget.clone(),
+            metrics: self.metrics.clone(),
+            stopping: self.stopping.clone(),
+            timers: Arc::clone(timers),
+            names,
+            cancels: CancelRounds::new(Arc::clone(timers), Arc::clone(peers)),
+            peers: Arc::clone(peers),
+            broker_names: overrides.clone(),
+        };
+        let requests = Arc::new(LocalRequests::new(request_parts, data_dir));
+        let extras = self.session_extras(Arc::clone(&requests));
+        let sessions = session::SessionShared::with_extras(parts, extras);
+        requests.resume_commits(|broker, client| sessions.admission(broker, client)).context(
+            "cannot load the open commits; restore open-commits.json, or delete it and its \
+             .version file to leave them to the brokers' check-back",
+        )?;
+        Ok((sessions, requests))
+    }
+
+    /// Adds the journal's task to `tasks`.
+    pub(super) async fn start_journal(
+        &mut self,
+        setup: Option<JournalSetup>,
+        tasks: &mut JoinSet<anyhow::Result<()>>,
+    ) -> anyhow::Result<()> {
+        let Some(setup) = setup else { return JournalSetup::record_disabled(&self.settings) };
+        self.check_first_start(&setup).await?;
+        let parts = JournalParts {
+            overrides: Arc::clone(&self.services.overrides),
+            peers: Arc::clone(&self.services.peers),
+            cluster: self.brokers.cluster.clone(),
+            nameservers: self.brokers.nameservers.clone(),
+            clock: Arc::clone(&self.clock),
+            metrics: self.metrics.clone(),
+            stopping: self.stopping.clone(),
+        };
+        let data_dir = &self.settings.config.data_dir;
+        let store = self.store.clone();
+        let pool = self.brokers.pool.clone();
+        let (journal, task) =
+            setup.start(data_dir, store, pool, Arc::clone(&self.brokers), parts)?;
+        self.journal = Some(journal);
+        tasks.spawn(task);
+        Ok(())
+    }
+
+    /// Fails if the store has messages from a run without a journal, and the journal is already in
+    /// use.
+    async fn check_first_start(&self, setup: &JournalSetup) -> anyhow::Result<()> {
+        if JournalSetup::was_enabled(&self.settings.config.data_dir) {
+            return Ok(());
+        }
+        if recovers_empty(&self.store).await {
+            return Ok(());
+        }
+        let BrokerRegistry { nameservers, cluster, pool, .. } = &*self.brokers;
+        let clock = Arc::clone(&self.clock);
+        setup.check_unused(nameservers, cluster.clone(), pool.clone(), clock).await
+    }
 }

@@ -5,13 +5,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::App;
+use super::services::SharedServices;
+use super::{App, AppContext};
 use crate::admin::readiness::Latch;
-use crate::dispatch::attempt_bound::AttemptBound;
-use crate::journal::Journal;
-use crate::peers::Peers;
 use crate::shutdown::{Stage, Stop};
-use crate::timers::TimerService;
 use crate::transfer::{EvacuatorHandle, SavedFiles, send_cancels_to_peer};
 
 /// The minimum time for sending cancel records to a peer, even after the grace period.
@@ -22,11 +19,8 @@ const MIN_LEAVE_TIME: Duration = Duration::from_secs(1);
 pub(super) struct FinalSteps {
     /// Stops the delivery of due messages.
     pub(super) dispatch: Option<Stop>,
-    pub(super) attempts: Option<Arc<AttemptBound>>,
     /// Hands off the messages that were accepted after an evacuation.
     pub(super) evacuation: Option<EvacuatorHandle>,
-    pub(super) peers: Option<(Arc<Peers>, Arc<TimerService>)>,
-    pub(super) journal: Option<Arc<Journal>>,
     pub(super) saved_files: Option<Arc<SavedFiles>>,
 }
 
@@ -34,48 +28,47 @@ impl App {
     /// Shuts down gracefully: stops serving routes, stops reading frames, then closes everything.
     /// Accepted requests get their response, and the store is synced.
     pub async fn stop(mut self) {
-        if let Some(journal) = &self.final_steps.journal {
+        let context = Arc::clone(&self.context);
+        let AppContext { settings, store, readiness, services, journal, .. } = &*context;
+        let grace = settings.config.grace;
+        if let Some(journal) = journal {
             journal.finish_handovers().await;
         }
         self.stop.enter(Stage::LameDuck);
-        tokio::time::sleep(self.lame_duck).await;
+        tokio::time::sleep(settings.config.lame_duck).await;
         self.stop.enter(Stage::Draining);
-        let deadline = Instant::now() + self.grace;
+        let deadline = Instant::now() + grace;
         if timeout_at(deadline, self.drain()).await.is_err() {
-            tracing::warn!(grace = ?self.grace, "grace period expired; aborting open requests");
+            tracing::warn!(?grace, "grace period expired; aborting open requests");
         }
         self.stop.enter(Stage::Cut);
         self.drain().await;
         let open_commits = self.requests.suspend_commits().await;
         self.requests.names().save_latest_half().await;
-        if let Some(attempts) = &self.final_steps.attempts {
-            attempts.close().await;
-        }
+        services.timers.settings.attempts.close().await;
         // First, so that a standby responds in place of this proxy as soon as possible.
-        if let Some(journal) = &self.final_steps.journal {
+        if let Some(journal) = journal {
             journal.stop().await;
         }
         let has_sent_cancels = open_commits == 0 && self.send_cancels_if_empty(deadline).await;
-        let pending = self.readiness.has(Latch::Recovered).then(|| self.store.pending());
+        let pending = readiness.has(Latch::Recovered).then(|| store.pending());
         tracing::info!(pending, "stopped; pending messages remain on disk");
-        self.store.close().await;
+        store.close().await;
         self.tasks.shutdown().await;
         let has_saved_files = !self.move_saved_files().await;
-        let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
-        let may_leave =
-            is_intact && self.store.is_known_empty() && has_sent_cancels && !has_saved_files;
-        if let Some((peers, _)) = self.final_steps.peers.filter(|_| may_leave) {
-            peers.leave().await;
+        let is_intact = readiness.has(Latch::Recovered) && store.poisoned().is_none();
+        let may_leave = is_intact && store.is_known_empty() && has_sent_cancels && !has_saved_files;
+        if may_leave && services.peers.is_enabled() {
+            services.peers.leave().await;
         }
     }
 
     /// Call it after all tasks have ended, because they can save files. Returns whether none is left.
     async fn move_saved_files(&self) -> bool {
-        let FinalSteps { journal: Some(_), peers: Some(_), saved_files: Some(files), .. } =
-            &self.final_steps
-        else {
-            return true;
-        };
+        let is_in_group =
+            self.context.journal.is_some() && self.context.services.peers.is_enabled();
+        let files = self.final_steps.saved_files.as_ref().filter(|_| is_in_group);
+        let Some(files) = files else { return true };
         let moved = Arc::clone(files).move_to_peers().await;
         if let Err(err) = &moved {
             tracing::error!(
@@ -89,13 +82,15 @@ impl App {
     /// If the store is empty, sends its cancel records to a peer. Returns whether it is empty and
     /// that succeeded.
     async fn send_cancels_if_empty(&self, deadline: Instant) -> bool {
-        let is_recovered = self.readiness.has(Latch::Recovered);
-        let peers = self.final_steps.peers.as_ref().filter(|_| is_recovered);
-        let Some((peers, timers)) = peers else { return false };
+        let AppContext { store, readiness, services, .. } = &*self.context;
+        let SharedServices { peers, timers, .. } = services;
+        if !readiness.has(Latch::Recovered) || !peers.is_enabled() {
+            return false;
+        }
         let pass = async {
             // Queued completions still count as pending.
-            self.store.sync().await?;
-            let is_empty = self.store.is_known_empty();
+            store.sync().await?;
+            let is_empty = store.is_known_empty();
             if is_empty {
                 send_cancels_to_peer(timers, peers).await?;
             }
@@ -118,10 +113,9 @@ impl App {
     /// Waits until all sessions and all of [`App::drain_tasks`] have finished.
     async fn drain(&mut self) {
         self.sessions.ended().await;
-        if let Some(evacuation) =
-            self.final_steps.evacuation.take().filter(|_| self.readiness.has(Latch::Recovered))
-        {
-            evacuation.finish(self.grace / 2).await;
+        let is_recovered = self.context.readiness.has(Latch::Recovered);
+        if let Some(evacuation) = self.final_steps.evacuation.take().filter(|_| is_recovered) {
+            evacuation.finish(self.context.settings.config.grace / 2).await;
         }
         if let Some(dispatch) = &self.final_steps.dispatch {
             dispatch.enter(Stage::Draining);
