@@ -62,8 +62,6 @@ const PING_INTERVAL: Duration = Duration::from_millis(100);
 const PING_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_100);
 /// The ping timeout for a peer whose last request failed.
 const SUSPECT_PING_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(400);
-/// Longer than the interval between synchronizations.
-const OLDER_PEER_MEMORY: Duration = Duration::from_secs(10);
 
 /// The current token for requests that the proxy makes on its own.
 pub(crate) type TokenSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
@@ -162,11 +160,6 @@ impl Peers {
             *self.older_peer_at.lock() = Some(Instant::now());
         }
         Some(process)
-    }
-
-    /// An older peer would log each round as an operator's request.
-    pub(crate) fn have_cancel_rounds(&self) -> bool {
-        self.older_peer_at.lock().is_none_or(|at| at.elapsed() > OLDER_PEER_MEMORY)
     }
 
     fn has_one_responsive_peer(&self) -> bool {

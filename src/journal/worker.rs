@@ -11,6 +11,7 @@
 mod append;
 mod cancels;
 mod claim;
+mod compat;
 mod copy_space;
 mod follow;
 mod load;

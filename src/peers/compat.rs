@@ -1,17 +1,20 @@
 //! Works with peers of earlier releases. Those of 89519ed have no store id, so a transferred message
 //! names its new owner only by address.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use hyper::StatusCode;
 use tokio::time::timeout;
 
-use super::{PeerMembers, PeerNetwork};
+use super::{PeerMembers, PeerNetwork, Peers};
 use crate::api::changes::HasResults;
-use crate::api::client::{AdminClient, Request};
+use crate::api::client::{AdminClient, Request, Response};
+use crate::api::header;
 use crate::api::journal::JournalScope;
+use crate::api::problem::Problem;
 use crate::metrics::Metrics;
 use crate::net::dns;
 use crate::upstream::broker_list::list_brokers;
@@ -20,6 +23,15 @@ use crate::util::slowdown::RequestTimeout;
 
 /// Shorter than the shortest ping, which must not fail because of the peer's name server.
 const OLDER_PEER_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(300);
+/// Longer than the interval between synchronizations.
+const OLDER_PEER_MEMORY: Duration = Duration::from_secs(10);
+
+impl Peers {
+    /// An older peer would log each round as an operator's request.
+    pub(crate) fn have_cancel_rounds(&self) -> bool {
+        self.older_peer_at.lock().is_none_or(|at| at.elapsed() > OLDER_PEER_MEMORY)
+    }
+}
 
 /// Releases up to 7d84e73d do not report their brokers, so their first name server is asked.
 /// `None` if that fails.
@@ -78,5 +90,26 @@ impl LegacyPeers {
             addresses.iter().any(|address| self.0.contains(address)).then_some(name)
         };
         join_all(names.into_iter().map(check)).await.into_iter().flatten().collect()
+    }
+}
+
+/// This proxy has parsed the request, so a peer that cannot is older.
+pub(super) fn is_from_earlier_release(problem: &Problem) -> bool {
+    let is_unknown = |text| problem.detail.contains(text);
+    problem.status() == StatusCode::BAD_REQUEST
+        && ["unknown field", "unknown variant"].into_iter().any(is_unknown)
+}
+
+/// The peer processes that lack the introduction endpoint, by address. They would log each attempt.
+pub(super) type OutdatedPeers = HashMap<String, Option<String>>;
+
+pub(super) fn update_outdated(outdated: &mut OutdatedPeers, responses: &[(String, Response)]) {
+    for (address, response) in responses {
+        let process = response.header(header::PROCESS);
+        if response.0.status() == StatusCode::NOT_FOUND {
+            outdated.insert(address.clone(), process);
+        } else if outdated.get(address) != Some(&process) {
+            outdated.remove(address);
+        }
     }
 }

@@ -1,12 +1,12 @@
 //! Each proxy introduces itself to its peers, so they need no restart when one is added. The
 //! response says whether the peer can serve clients, and at which addresses.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use hyper::{Method, StatusCode};
+use hyper::Method;
 
+use super::compat::{OutdatedPeers, update_outdated};
 use super::members::Member;
 use super::resolution::Resolution;
 use super::{PING_TIMEOUT, Peers};
@@ -14,9 +14,6 @@ use crate::api::client::{Request, Response, WrongServer};
 use crate::api::peers::{Introduction, PeerState, PeerStates};
 use crate::api::{header, path};
 use crate::net::dns;
-
-/// The peer processes that lack the introduction endpoint, by address. They would log each attempt.
-pub(super) type OutdatedPeers = HashMap<String, Option<String>>;
 
 impl Peers {
     /// Updates [`Self::states`].
@@ -31,14 +28,7 @@ impl Peers {
         };
         let mut fan_out = self.fan_out();
         let responses = fan_out.send(request).await;
-        for (address, response) in &responses {
-            let process = response.header(header::PROCESS);
-            if response.0.status() == StatusCode::NOT_FOUND {
-                outdated.insert(address.clone(), process);
-            } else if outdated.get(address) != Some(&process) {
-                outdated.remove(address);
-            }
-        }
+        update_outdated(outdated, &responses);
         let state_of = |(address, response): &(String, Response)| {
             let mut state: PeerState = response.json().ok()?;
             // A sidecar on another machine serves only its own applications.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use hyper::StatusCode;
 
+use super::compat::is_from_earlier_release;
 use crate::api::problem::{Preview, Problem};
 use crate::api::{Merge, Merged};
 
@@ -103,13 +104,6 @@ impl<T: Merge> Responses<T> {
         }
         problem
     }
-}
-
-/// This proxy has parsed the request, so a peer that cannot is older.
-fn is_from_earlier_release(problem: &Problem) -> bool {
-    let is_unknown = |text| problem.detail.contains(text);
-    problem.status() == StatusCode::BAD_REQUEST
-        && ["unknown field", "unknown variant"].into_iter().any(is_unknown)
 }
 
 #[cfg(test)]

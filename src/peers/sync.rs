@@ -10,7 +10,7 @@ use hyper::Method;
 use tokio::time::{Instant, sleep};
 
 use super::addresses::{LOAD_BALANCED_PROBLEM, parse_label};
-use super::introduction::OutdatedPeers;
+use super::compat::OutdatedPeers;
 use super::resolution::Resolution;
 use super::{FanOut, Peers};
 use crate::api::client::Request;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::compat::record_missing_cancels;
 use super::load::Load;
 use super::rewrite::{RewriteProgress, Rewriter};
 use super::{Tenure, TenureStatus, Worker};
@@ -15,7 +16,6 @@ use crate::journal::header::{Base, EntryHeader, EntryKind};
 use crate::journal::outbox::{Acknowledgment, Batch, Mode};
 use crate::journal::queue::Queue;
 use crate::journal::record::put_overrides;
-use crate::store::CancelRecord;
 
 const HEARTBEATS_PER_LEASE: u32 = 5;
 /// How often the position is saved while records are appended, and while none are.
@@ -348,16 +348,6 @@ fn is_replayable(worker: &Worker, header: &EntryHeader) -> bool {
 fn is_drained(worker: &Worker) -> bool {
     let outbox = worker.queue.outbox.lock();
     !outbox.permit.has_attempts() && outbox.is_empty()
-}
-
-/// Tells the store if the queue lacks cancels, because an earlier release wrote its base. That
-/// release may also have made the claim.
-async fn record_missing_cancels(worker: &mut Worker) -> anyhow::Result<()> {
-    if let Some(header) = worker.view.header().filter(|header| header.lacks_former_cancels()) {
-        let record = CancelRecord::unrecorded_before(header.delivered_until_ms());
-        worker.context.store().add_cancels(vec![record]).await?;
-    }
-    Ok(())
 }
 
 /// Returns after a release, or when another entry that may be valid has come first.
