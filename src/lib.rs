@@ -27,6 +27,7 @@
 //! - `timers`: lookup, cancel and reschedule.
 //! - `journal`: copies of held messages on their brokers, leases and takeover.
 //! - `transfer`: export, import and evacuation.
+//! - `overrides`: the state that a group shares: pauses, limits, redirects and the roster.
 //! - `peers`: membership, request forwarding and override synchronization between proxies.
 //! - [`admin`]: the HTTP server for health checks, metrics, the console and the admin API.
 //! - `setup`: compares the settings with the cluster and the peers, for `check` and the status.
@@ -84,6 +85,7 @@ pub mod metrics;
 mod names;
 pub mod namesrv;
 mod net;
+mod overrides;
 mod peers;
 pub mod remoting;
 pub mod session;

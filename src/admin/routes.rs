@@ -44,7 +44,7 @@ use crate::api::transfer::{
     ImportChecked, ImportQuery, KeptFiles, PeerFileQuery, ResolveQuery, SavedFileList,
     SavedFileQuery,
 };
-use crate::dispatch::overrides::Overrides;
+use crate::overrides::Overrides;
 
 const TEXT: &str = "text/plain";
 

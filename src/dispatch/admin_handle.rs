@@ -10,8 +10,8 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use super::lane::{DeliveryStatus, Parked};
-use super::overrides::Overrides;
 use crate::clock::EpochMs;
+use crate::overrides::Overrides;
 use crate::store::{Due, LaneKey, Lsn};
 
 /// A message that is kept but not retried until the next redrive.

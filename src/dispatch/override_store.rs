@@ -11,10 +11,10 @@ use tokio::sync::Semaphore;
 
 use super::admin_handle::Controls;
 use super::attempt_bound::AttemptBound;
-use super::overrides::{Override, Overrides};
 use crate::clock::{Clock, EpochMs};
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
+use crate::overrides::{Override, Overrides};
 use crate::upstream::broker_names::BrokerNames;
 
 /// Maximum number of overrides, including removals that are remembered for peers.

@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep};
 
 use super::failover::Route;
 use super::override_store::OverrideStore;
-use super::overrides::{Override, Overrides};
 use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
+use crate::overrides::{Override, Overrides};
 use crate::remoting::code::response::SUCCESS;
 use crate::upstream::broker_stores::{
     BrokerStores, Candidate, LogStart, Master, Masters, ProbeResult, probe_store,

@@ -19,7 +19,7 @@ use super::outbox::LocalCompletion;
 use super::queue::Queue;
 use super::record::{Record, decode_all, put_hold};
 use crate::clock::EpochMs;
-use crate::dispatch::overrides::Overrides;
+use crate::overrides::Overrides;
 use crate::remoting::stored;
 use crate::store::{
     Changed, Completion, Found, Held, Identity, LookupError, MessageKey, PageOrder, TimerId,

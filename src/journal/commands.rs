@@ -10,8 +10,8 @@ use super::queue::Queue;
 use super::readiness::CopiesWait;
 use super::service::Journal;
 use crate::api::journal::Role;
-use crate::dispatch::overrides::{Listing, drop_command};
-use crate::dispatch::overrides::{Membership, Overrides};
+use crate::overrides::{Listing, drop_command};
+use crate::overrides::{Membership, Overrides};
 use crate::store::BrokerTotals;
 
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -18,7 +18,7 @@ use crate::api::status::ConditionCode::{
 use crate::api::status::{Condition, ConditionCode, ConditionParams, Severity};
 use crate::clock::since_boot;
 use crate::config::times::stamp;
-use crate::dispatch::overrides::drop_command;
+use crate::overrides::drop_command;
 use crate::store::BrokerTotals;
 
 /// A standby that is further behind cannot take over in time.

@@ -24,7 +24,7 @@ use super::record::Record;
 use super::running_loads::{LoadRequest, LoadStage, MAX_WAITING_LOOKUPS, RunningLoad};
 use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
-use crate::dispatch::overrides::Overrides;
+use crate::overrides::Overrides;
 use crate::remoting::stored;
 use crate::store::{
     CancelRecord, Completion, Held, HistoryRecord, Hold, Identity, LookupHashes, MessageKey,

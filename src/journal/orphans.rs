@@ -14,7 +14,7 @@ use super::connection::{name_of_topic, topic_of};
 use super::roster::Roster;
 use super::tail::Tail;
 use crate::api::journal::JournalQueue;
-use crate::dispatch::overrides::{Listing, drop_command};
+use crate::overrides::{Listing, drop_command};
 use crate::sync::Mutex;
 
 /// Longer than the takeover timeout, so that a configured standby claims the queue first.

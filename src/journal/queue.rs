@@ -25,7 +25,7 @@ use super::superseded::{SkippedChanges, Superseded};
 use super::worker::state::SharedState;
 use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
-use crate::dispatch::overrides::{Listing, Overrides};
+use crate::overrides::{Listing, Overrides};
 use crate::store::KeyChange;
 use crate::store::{
     BrokerTotals, CancelFallback, CancelRecord, ChangeConfirmation, DueHistogram, Filter, Held,

@@ -11,7 +11,7 @@ use super::outbox::Mode;
 use super::queue::Queue;
 use super::roster::Roster;
 use crate::api::journal::{JournalQueue, Role};
-use crate::dispatch::overrides::Listing;
+use crate::overrides::Listing;
 use crate::peers::PeerSurvey;
 use crate::store::LaneKey;
 use crate::sync::Mutex;

@@ -6,7 +6,7 @@ use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
 use crate::api::journal::Role;
-use crate::dispatch::overrides::Overrides;
+use crate::overrides::Overrides;
 use crate::shutdown::Stage;
 
 /// A move of messages from an owned queue to this proxy's queue on the target of a redirect.

@@ -30,7 +30,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::last_holds::LastHolds;
-use crate::dispatch::overrides::Overrides;
+use crate::overrides::Overrides;
 use crate::store::{
     CancelRecord, Completed, Completion, EncodedLabels, HistoryDetails, HistoryRecord, Hold,
     LaneKey, MessageKey, TimerId,

@@ -7,7 +7,7 @@ use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
 use crate::api::journal::Role;
-use crate::dispatch::overrides::{Listing, Overrides};
+use crate::overrides::{Listing, Overrides};
 
 /// What is known about the brokers at one moment.
 struct Brokers {

@@ -16,7 +16,7 @@ use super::queue::{Queue, Queues};
 use crate::api::journal::Role;
 use crate::clock::EpochMs;
 use crate::config::journal::parse_name;
-use crate::dispatch::overrides::{ListedQueue, Listing, Membership, Overrides};
+use crate::overrides::{ListedQueue, Listing, Membership, Overrides};
 use crate::shutdown::Stage;
 use crate::store::LaneKey;
 

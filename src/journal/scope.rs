@@ -7,7 +7,7 @@ use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
 use crate::api::journal::{JournalScope, LoadState, Role, SharedJournal};
-use crate::dispatch::overrides::Membership;
+use crate::overrides::Membership;
 use crate::peers::{Extent, MissCheck, ScopeSnapshot};
 
 /// The state of one queue, which decides whether a response covers it.

@@ -12,8 +12,8 @@ use super::{Peers, SHORT_TIMEOUT};
 use crate::api::client::{Request, WrongServer};
 use crate::api::journal::{JournalQueue, JournalScope, Journals};
 use crate::api::path;
-use crate::dispatch::overrides::Overrides;
 use crate::net::dns;
+use crate::overrides::Overrides;
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerSurvey {

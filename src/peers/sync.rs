@@ -19,9 +19,9 @@ use crate::api::status::{Condition, ConditionCode, ConditionParams};
 use crate::api::{Merged, path};
 use crate::clock::Clock;
 use crate::dispatch::override_store::OverrideStore;
-use crate::dispatch::overrides::Overrides;
 use crate::dispatch::startup_gate::StartupGuard;
 use crate::net::dns;
+use crate::overrides::Overrides;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 /// How often each address is sampled in the first round. Later rounds take one sample.

@@ -11,7 +11,7 @@ use super::timer::{Timer, TimerState};
 use super::undecided::Undecided;
 use super::{MAX_BULK_RECORDS, TimerService};
 use crate::clock::EpochMs;
-use crate::dispatch::overrides::Overrides;
+use crate::overrides::Overrides;
 use crate::peers::Peers;
 use crate::store::{LaneKey, LookupError, LookupHashes, UnreplicatedCancels};
 use crate::util::slowdown::RequestTimeout;

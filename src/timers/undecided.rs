@@ -1,6 +1,6 @@
 //! The causes of an undecided outcome.
 
-use crate::dispatch::overrides::explain_name_target;
+use crate::overrides::explain_name_target;
 use crate::store::LookupError;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::acl::Signer;
-use crate::dispatch::overrides::{Overrides, default_target, suggest_redirect};
+use crate::overrides::{Overrides, default_target, suggest_redirect};
 use crate::peers::Peers;
 use crate::remoting::send::SIGNATURE;
 use crate::store::Hold;

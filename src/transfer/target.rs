@@ -15,8 +15,8 @@ use crate::api::status::{Broker, Brokers, Topics};
 use crate::api::transfer::{ImportResult, SavedFile, SavedFileQuery};
 use crate::api::{header, path};
 use crate::config::times::stamp;
-use crate::dispatch::overrides::{Overrides, explain_name_target};
 use crate::net::dns;
+use crate::overrides::{Overrides, explain_name_target};
 use crate::peers::Peers;
 use crate::timers::export_format::LineFormat;
 

@@ -15,7 +15,7 @@ use crate::api::overrides::{
 };
 use crate::api::problem::Problem;
 use crate::config::times::{parse_time, stamp};
-use crate::dispatch::overrides::{Override, Overrides, Pause};
+use crate::overrides::{Override, Overrides, Pause};
 
 const DEFAULT_PAUSE: &str = "1h";
 const MAX_RATE: u32 = 1_000_000;

@@ -14,7 +14,7 @@ use crate::api::problem::Problem;
 use crate::api::status::Status;
 use crate::api::{NoQuery, header, path};
 use crate::config::parse_advertise;
-use crate::dispatch::overrides::Membership;
+use crate::overrides::Membership;
 use axum::Extension;
 use std::net::SocketAddr;
 

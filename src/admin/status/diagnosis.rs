@@ -9,7 +9,7 @@ use crate::api::status::{Broker, Cause, CauseKind, Paused, Remedy, Status, Topic
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::dispatch::admin_handle::{Backlog, BrokerRejection, Overview};
-use crate::dispatch::overrides::Overrides;
+use crate::overrides::Overrides;
 use crate::store::TopicCount;
 use crate::timers::text;
 
@@ -287,7 +287,7 @@ mod tests {
 
     use super::*;
     use crate::dispatch::admin_handle::BrokerOutage;
-    use crate::dispatch::overrides::Pause;
+    use crate::overrides::Pause;
 
     const NOW: EpochMs = 1_800_000_000_000;
 

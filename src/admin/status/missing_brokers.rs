@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::diagnosis::{FORCE_HINT, redirect_remedy};
 use crate::api::status::{Cause, CauseKind};
-use crate::dispatch::overrides::{Overrides, default_target, redirect_command, suggest_redirect};
 use crate::dispatch::renames::MissingBrokers;
+use crate::overrides::{Overrides, default_target, redirect_command, suggest_redirect};
 
 /// `masters` has the cluster of each master.
 pub(super) fn add_commands(

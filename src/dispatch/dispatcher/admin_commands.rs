@@ -10,12 +10,13 @@ use super::results::TOPIC_REJECTIONS;
 use crate::dispatch::admin_handle::{BrokerRejection, DispatchCommand, Overview, ParkedMessage};
 use crate::dispatch::attempt_bound::{AttemptBound, AttemptGate};
 use crate::dispatch::broker_table::BrokerIndex;
+use crate::dispatch::delivery_gates::DeliveryGates;
 use crate::dispatch::lane::DeliveryStatus;
-use crate::dispatch::overrides::{DeliveryGates, Overrides};
 use crate::dispatch::parked_lanes::ParkedLanes;
 use crate::dispatch::permit::PermitSource;
 use crate::dispatch::source::Source;
 use crate::dispatch::startup_gate::StartupGate;
+use crate::overrides::Overrides;
 use crate::store::{LaneId, Lsn};
 
 /// Maximum number of topics with a delivery counter.

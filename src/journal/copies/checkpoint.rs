@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering;
 use serde::{Deserialize, Serialize};
 
 use super::Copies;
-use crate::dispatch::overrides::Overrides;
 use crate::journal::host::{Table, TableBatch};
 use crate::journal::last_holds::OwnerPosition;
 use crate::journal::view::LastEntry;
+use crate::overrides::Overrides;
 use crate::sync::Mutex;
 
 const CHECKPOINT: &[u8] = b"s";

@@ -2,8 +2,8 @@
 //! keep such entries across an upgrade. A new version gets samples of its own.
 
 use super::*;
-use crate::dispatch::overrides::{Override, Overrides, Pause};
 use crate::journal::entry::digest;
+use crate::overrides::{Override, Overrides, Pause};
 
 const SECRET: &str = "sample-secret";
 const OFFSET: u64 = 61;

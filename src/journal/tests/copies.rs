@@ -6,7 +6,6 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::clock::ManualClock;
-use crate::dispatch::overrides::Overrides;
 use crate::journal::copies::{
     Copies, MESSAGES, ReplayPosition, ReplayUpdate, SavedCopies, TOMBSTONES, cancels_from,
 };
@@ -14,6 +13,7 @@ use crate::journal::database::Database;
 use crate::journal::host::OnOpenError;
 use crate::journal::record::put_cancel;
 use crate::journal::view::LastEntry;
+use crate::overrides::Overrides;
 use crate::store::{CancelRecord, LookupHashes};
 
 pub(super) fn create() -> (TempDir, Copies) {

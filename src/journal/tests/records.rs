@@ -1,7 +1,7 @@
 //! The encoding of holds, tombstones and overrides.
 
 use super::*;
-use crate::dispatch::overrides::{Override, Overrides};
+use crate::overrides::{Override, Overrides};
 
 fn one_of_each_kind() -> [Record; 3] {
     let mut overrides = Overrides::default();

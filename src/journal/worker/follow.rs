@@ -16,13 +16,13 @@ use super::load::{LoadSource, start_load};
 use super::{POLL_INTERVAL, Tenure, TenureStatus, Worker};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
-use crate::dispatch::overrides::Overrides;
 use crate::journal::changed_copies::ChangedCopies;
 use crate::journal::copies::Copies;
 use crate::journal::coverage::Coverage;
 use crate::journal::entry::{Entry, PROBE};
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::view::{QueueView, takeover_timeout};
+use crate::overrides::Overrides;
 use crate::shutdown::Stage;
 use crate::store::TimerId;
 

@@ -9,12 +9,12 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{Tenure, Worker};
 use crate::api::journal::Role;
 use crate::clock::EpochMs;
-use crate::dispatch::overrides::Overrides;
 use crate::journal::copies::Copies;
 use crate::journal::header::EntryHeader;
 use crate::journal::loader::{Loader, Precedence};
 use crate::journal::outbox::Mode;
 use crate::journal::running_loads::{LoadRegistration, LoadStage, RunningLoad};
+use crate::overrides::Overrides;
 use crate::sync::Mutex;
 
 /// What a claim adds to the store.

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use super::replay::open_copies;
 use super::{Phase, Standby, Tenure, Worker};
 use crate::api::journal::Role;
-use crate::dispatch::overrides::Listing;
 use crate::journal::host::OnOpenError;
 use crate::journal::outbox::Mode;
 use crate::journal::queue::Queue;
+use crate::overrides::Listing;
 use crate::store::BrokerTotals;
 
 impl Standby {

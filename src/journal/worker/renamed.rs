@@ -15,9 +15,9 @@ use tokio::time::sleep;
 use super::read::QueueTail;
 use super::{POLL_INTERVAL, Phase, Worker};
 use crate::api::journal::Role;
-use crate::dispatch::overrides::{Overrides, QueueMove};
 use crate::journal::entry::{Entry, EntryCodec, digest};
 use crate::journal::queue::Queue;
+use crate::overrides::{Overrides, QueueMove};
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RULED_OUT: usize = 16;

@@ -12,7 +12,6 @@ use tokio::task::spawn_blocking;
 use super::read::{INDEX_LAG, PrefetchedPage};
 use super::{Obstacle, Standby, Worker};
 use crate::clock::since_boot;
-use crate::dispatch::overrides::Overrides;
 use crate::journal::copies::{Copies, ReplayPosition, ReplayUpdate, SavedCopies};
 use crate::journal::entry::{Entry, Unreadable};
 use crate::journal::header::EntryHeader;
@@ -22,6 +21,7 @@ use crate::journal::last_holds::LastHolds;
 use crate::journal::queue_ends::QueueEnds;
 use crate::journal::record::Record;
 use crate::journal::view::{LastEntry, QueueView};
+use crate::overrides::Overrides;
 
 /// The copies, and how far they can be trusted.
 pub(super) struct Replay {

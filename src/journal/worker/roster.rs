@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 
 use super::Worker;
 use super::read::QueueTail;
-use crate::dispatch::overrides::{Listing, Overrides};
 use crate::journal::header::EntryKind;
 use crate::journal::view::LastEntry;
+use crate::overrides::{Listing, Overrides};
 
 /// A proxy that may have owned the queue after this one.
 enum LaterOwner {

@@ -11,10 +11,10 @@ use super::read::PrefetchedPage;
 use super::{POLL_INTERVAL, Standby, Tenure, Worker};
 use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
-use crate::dispatch::overrides::Overrides;
 use crate::journal::entry::PROBE;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::outbox::Mode;
+use crate::overrides::Overrides;
 use crate::shutdown::Stage;
 
 const MAX_SKEW_MS: i64 = 100;

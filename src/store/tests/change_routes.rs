@@ -371,7 +371,7 @@ fn no_route_confirms_a_cancel_that_only_the_master_has() {
 #[test]
 fn an_evacuation_out_of_the_group_stops_the_changes_of_names() {
     let table = Table::new();
-    let mut overrides = crate::dispatch::overrides::Overrides::default();
+    let mut overrides = crate::overrides::Overrides::default();
     overrides.name_targets.insert("store".into(), "elsewhere:9878".into());
     let mut json = serde_json::to_value(&overrides).unwrap();
     json["format"] = 1.into();

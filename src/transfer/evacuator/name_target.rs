@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow};
 
 use crate::dispatch::override_store::OverrideStore;
-use crate::dispatch::overrides::{Override, explain_name_target};
+use crate::overrides::{Override, explain_name_target};
 use crate::peers::Peers;
 use crate::store::MessagePage;
 use crate::transfer::target::{EvacuationTarget, TargetClient};

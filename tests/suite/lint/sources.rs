@@ -16,19 +16,24 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("api", &["config", "net", "sync"]),
     ("remoting", &[]),
     ("acl", &["config", "remoting", "util"]),
+    ("overrides", &[]),
     ("store", &[]),
     ("upstream", &["remoting"]),
     ("intercept", &["remoting", "store"]),
     ("namesrv", &["remoting", "upstream"]),
-    ("dispatch", &["remoting", "store", "upstream"]),
+    ("dispatch", &["overrides", "remoting", "store", "upstream"]),
     ("admission", &["remoting", "intercept", "upstream"]),
-    ("peers", &["upstream", "dispatch"]),
-    ("timers", &["remoting", "store", "intercept", "dispatch", "peers"]),
-    ("journal", &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers"]),
+    ("peers", &["overrides", "upstream", "dispatch"]),
+    ("timers", &["overrides", "remoting", "store", "intercept", "dispatch", "peers"]),
+    (
+        "journal",
+        &["overrides", "remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers"],
+    ),
     ("names", &["remoting", "store", "intercept", "dispatch", "peers", "timers", "journal"]),
     (
         "transfer",
         &[
+            "overrides",
             "remoting",
             "store",
             "upstream",
@@ -58,6 +63,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "admin",
         &[
+            "overrides",
             "remoting",
             "store",
             "upstream",

@@ -12,12 +12,12 @@ use super::ledger::index_of;
 use super::world::{Defect, Shared};
 use crate::clock::EpochMs;
 use crate::dispatch::override_store::OverrideStorage;
-use crate::dispatch::overrides::Overrides;
 use crate::journal::copies::{LOOKUP_KEYS, MESSAGES};
 use crate::journal::host::{
     JournalFiles, OnOpenError, Table, TableBatch, TableFuture, TableVisitor,
 };
 use crate::journal::owner_state::{OwnerState, Urgency};
+use crate::overrides::Overrides;
 use crate::store::{CancelRecord, Completion, Found, Held, TimerId};
 use crate::sync::Mutex;
 

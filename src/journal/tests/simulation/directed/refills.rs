@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::roster::change_overrides;
 use super::{A, B, BROKER, pair_with, status};
 use crate::api::journal::Role;
-use crate::dispatch::overrides::Override;
 use crate::journal::tests::simulation::ledger::index_of;
 use crate::journal::tests::simulation::world::{BROKERS, LEASE, World};
+use crate::overrides::Override;
 
 /// `b` is down, and has lost its directory.
 pub(super) fn start_refill_of_emptied_queue() -> World {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{A, B, BROKER, pair_with};
-use crate::dispatch::overrides::{Listing, Overrides};
 use crate::journal::tests::simulation::world::{LEASE, World};
+use crate::overrides::{Listing, Overrides};
 
 pub(super) fn change_overrides(
     world: &mut World,

@@ -48,7 +48,7 @@ impl Overrides {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dispatch::overrides::Listing;
+    use crate::overrides::Listing;
 
     #[test]
     fn a_return_replaces_an_earlier_removal() {
