@@ -56,6 +56,18 @@ fn reports_settings_without_effect() {
 }
 
 #[test]
+fn warns_until_only_load_balancers_may_send_the_proxy_protocol() {
+    const WARNING: &str = "warn  --proxy-protocol-from: any client can claim any address; \
+                           list only the load balancers";
+    let host = Host::new();
+    for networks in ["0.0.0.0/0", "::/0", "127.0.0.8,0.0.0.0/0"] {
+        host.expect(&format!("check --proxy-protocol-from {networks}"), 0, WARNING);
+    }
+    let output = host.expect("check --proxy-protocol-from 127.0.0.8,127.0.1.0/24", 0, "0 failures");
+    assert!(!output.contains("--proxy-protocol-from"), "{output}");
+}
+
+#[test]
 fn warns_of_a_comment_that_systemd_continues() {
     const WARNING: &str = "line 1: systemd before 254 takes the next line";
     let host = Host::new();
