@@ -23,6 +23,7 @@ mod machine;
 mod options;
 mod pairs;
 mod process;
+mod progress;
 mod report;
 mod sample;
 mod scenarios;
@@ -45,6 +46,7 @@ pub use options::{Options, Part, Shape, Target};
 
 use cleanup::BenchResources;
 use environment::{BenchContext, PROXY};
+use progress::Progress;
 use report::Case;
 pub(crate) use scenarios::Scenario;
 use stub_broker::StubBroker;
@@ -64,9 +66,12 @@ pub(crate) fn run_all(options: Options, scenarios: Vec<Scenario>) -> anyhow::Res
         Arc::new(BenchResources::new(&options.data_dir, options.required_disk_bytes(messages))?);
     let (done, outcome) = oneshot::channel();
     let thread_scratch = Arc::clone(&scratch);
+    let progress = Progress::new();
+    let heartbeat = progress.clone().report_while_silent();
     // Measure on another thread, so that this one can handle signals.
-    thread::spawn(move || done.send(measure(options, &scenarios, thread_scratch)));
+    thread::spawn(move || done.send(measure(options, &scenarios, thread_scratch, progress)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.spawn(heartbeat);
     runtime
         .block_on(async {
             let mut terminate = signal(SignalKind::terminate())?;
@@ -86,6 +91,7 @@ fn measure(
     options: Options,
     scenarios: &[Scenario],
     scratch: Arc<BenchResources>,
+    progress: Progress,
 ) -> anyhow::Result<ExitCode> {
     let machine = machine::describe(&options.data_dir);
     let notes = environment_warnings(&options, &scratch);
@@ -93,6 +99,7 @@ fn measure(
     let bench = BenchContext {
         options,
         scratch,
+        progress,
         stub: StubBroker::start()?,
         binary: std::env::current_exe()?,
         topics: crate::sync::Mutex::default(),
@@ -119,6 +126,7 @@ fn run_scenarios(
     show(&format!("{}\n", machine::summary_line(machine)))?;
     let (mut parts, mut verdicts, mut all_cases) = (Map::new(), Vec::new(), Vec::new());
     for part in scenarios {
+        bench.progress.begin(part.name());
         let cases = scenarios::measure(*part, bench)?;
         show(&format!("\n{}: {}\n", part.name(), part.about()))?;
         cases.iter().try_for_each(|case| show(&format!("\n{}", case.table())))?;

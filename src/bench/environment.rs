@@ -13,6 +13,7 @@ use super::ledger::TimingLedger;
 use super::load_generator::Workload;
 use super::options::{Options, Target};
 use super::process::{IDLE_WINDOW, ProxyProcess, cpu_us, cpu_us_when_idle, memory_mib};
+use super::progress::Progress;
 use super::sample::Sample;
 use super::stub_broker::StubBroker;
 use crate::clock::{Clock, SystemClock};
@@ -26,6 +27,7 @@ pub(super) const PROXY: &str = "proxy";
 pub(super) struct BenchContext {
     pub(super) options: Options,
     pub(super) scratch: Arc<BenchResources>,
+    pub(super) progress: Progress,
     pub(super) stub: StubBroker,
     /// The path of the current executable.
     pub(super) binary: PathBuf,

@@ -45,12 +45,6 @@ pub(crate) enum Scenario {
     Names,
 }
 
-impl From<Part> for Scenario {
-    fn from(part: Part) -> Self {
-        Self::Part(part)
-    }
-}
-
 impl Scenario {
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         let parts = Part::ALL.into_iter().map(|(_, _, part)| Self::Part(part));
@@ -141,13 +135,12 @@ pub(super) fn measure(scenario: Scenario, bench: &BenchContext) -> anyhow::Resul
 
 /// Measures the subjects alternately, `runs` times each, and prints progress to stderr.
 fn alternate<S>(
-    scenario: impl Into<Scenario>,
+    bench: &BenchContext,
     case: String,
     runs: usize,
     subjects: &[(String, S)],
     mut slice: impl FnMut(&S) -> anyhow::Result<Sample>,
 ) -> anyhow::Result<Case> {
-    let scenario = scenario.into().name();
     let mut samples: Vec<_> = subjects.iter().map(|(name, _)| (name.clone(), Vec::new())).collect();
     let mut order = Vec::from_iter(0..subjects.len());
     let mut control = None;
@@ -158,7 +151,9 @@ fn alternate<S>(
             let sample = sample?.measured(STEAL, 100.0 * stolen);
             if let Some((figure, value)) = sample.first_measurement() {
                 let (value, figure) = (format_number(value), figure_label(figure));
-                note!("{scenario}, {case}, run {run} of {runs}: {name}: {value} {figure}");
+                bench
+                    .progress
+                    .report(format!("{case}, run {run} of {runs}: {name}: {value} {figure}"));
             }
             samples[index].1.push(sample);
         }

@@ -5,7 +5,7 @@ use anyhow::{anyhow, ensure};
 use super::{alternate, hold};
 use crate::bench::blocking_client::BlockingConn;
 use crate::bench::environment::{BenchContext, PROXY, Subject, Testbed};
-use crate::bench::options::{Part, Shape};
+use crate::bench::options::Shape;
 use crate::bench::report::Case;
 use crate::bench::sample::Sample;
 use crate::bench::traffic::Traffic;
@@ -35,7 +35,7 @@ pub(super) fn measure(bench: &BenchContext) -> impl Iterator<Item = anyhow::Resu
             true => run_slice(bench, &mut testbed, shape),
             false => hold::measure_rate(bench, &mut testbed, shape, Traffic::Uniform),
         };
-        alternate(Part::Hold, case, bench.options.few_pairs(), &subjects, slice)
+        alternate(bench, case, bench.options.few_pairs(), &subjects, slice)
     })
 }
 

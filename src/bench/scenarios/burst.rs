@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::alternate;
 use super::cold_read::{self, ACCEPTED_PER_S, SHAPE};
 use crate::bench::environment::{BenchContext, Subject, Testbed};
-use crate::bench::options::Part;
 use crate::bench::report::{Case, format_count};
 use crate::bench::sample::Sample;
 use crate::clock::{Clock, EpochMs, SystemClock};
@@ -21,10 +20,10 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let (messages, runs) = (format_count(bench.options.messages), bench.options.runs);
     let near = format!("{messages} messages, accepted seconds before");
     let slice = |subject: &Subject| run_near_slice(bench, subject);
-    let near = alternate(Part::Storm, near, bench.options.few_pairs(), &bench.subjects(), slice)?;
+    let near = alternate(bench, near, bench.options.few_pairs(), &bench.subjects(), slice)?;
     let far = format!("{messages} messages, from a file that is not in the page cache");
     let slice = |binary: &PathBuf| run_far_slice(bench, binary);
-    let far = alternate(Part::Storm, far, runs, &bench.builds(), slice)?;
+    let far = alternate(bench, far, runs, &bench.builds(), slice)?;
     Ok(vec![near, far])
 }
 

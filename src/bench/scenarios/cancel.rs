@@ -8,7 +8,7 @@ use std::cell::RefCell;
 
 use self::deployment::Deployment;
 pub(super) use self::http_cancels::check_cancelled;
-use super::{Scenario, alternate};
+use super::alternate;
 use crate::bench::environment::{BenchContext, Subject};
 use crate::bench::options::Options;
 use crate::bench::report::{Case, format_count};
@@ -52,12 +52,12 @@ fn measure_at(
 ) -> anyhow::Result<Case> {
     let case = format!("{size}: {} pending, 32 in flight", format_count(pending));
     for (name, deployment) in deployments {
-        note!("cancel, {case}: {name}: sending the messages");
+        bench.progress.report(format!("{case}: {name}: sending the messages"));
         deployment.borrow_mut().fill(pending)?;
     }
     for (_, deployment) in deployments {
         deployment.borrow().await_background_work()?;
     }
     let slice = |deployment: &RefCell<Deployment<'_>>| deployment.borrow_mut().run_slice();
-    alternate(Scenario::Cancel, case, bench.options.pairs(), deployments, slice)
+    alternate(bench, case, bench.options.pairs(), deployments, slice)
 }

@@ -16,7 +16,6 @@ use bytes::Bytes;
 
 use super::alternate;
 use crate::bench::environment::BenchContext;
-use crate::bench::options::Part;
 use crate::bench::report::{Case, format_count};
 use crate::bench::sample::Sample;
 use crate::clock::{Clock, SystemClock};
@@ -44,7 +43,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     ];
     let cases = BATCH_SIZES.into_iter().map(|batch| {
         let case = format!("{} messages at a time", format_count(batch));
-        alternate(Part::Disk, case, bench.options.pairs(), &subjects, |subject| {
+        alternate(bench, case, bench.options.pairs(), &subjects, |subject| {
             let per_s = subject(
                 &bench.scratch.fresh_dir("disk")?,
                 batch,

@@ -3,11 +3,11 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use super::{Scenario, alternate};
+use super::alternate;
 use crate::bench::environment::{BenchContext, Testbed};
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
-use crate::bench::options::{Options, Part, Shape};
+use crate::bench::options::{Options, Shape};
 use crate::bench::report::Case;
 use crate::bench::sample::Sample;
 use crate::bench::traffic::Traffic;
@@ -30,7 +30,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
         for (name, subject) in bench.subjects() {
             subjects.push((name.clone(), bench.testbed_in(&name, &subject, 0)?, Traffic::Uniform));
         }
-        compare(bench, Part::Hold.into(), case, subjects, shape)
+        compare(bench, case, subjects, shape)
     });
     cases.collect()
 }
@@ -42,19 +42,20 @@ pub(super) fn shapes(options: &Options) -> Vec<Shape> {
 /// Keeps the subjects running for all slices, and warms them up first.
 pub(super) fn compare(
     bench: &BenchContext,
-    scenario: Scenario,
     case: String,
     subjects: Vec<(String, Testbed, Traffic)>,
     shape: Shape,
 ) -> anyhow::Result<Case> {
+    let warm_ups = bench.options.pairs() / 3;
     let mut warm = Vec::new();
     for (name, mut testbed, traffic) in subjects {
-        for _ in 0..bench.options.pairs() / 3 {
+        for run in 1..=warm_ups {
+            bench.progress.report(format!("{case}, warm-up {run} of {warm_ups}: {name}"));
             measure_rate(bench, &mut testbed, shape, traffic)?;
         }
         warm.push((name, (RefCell::new(testbed), traffic)));
     }
-    alternate(scenario, case, bench.options.pairs(), &warm, |(testbed, traffic)| {
+    alternate(bench, case, bench.options.pairs(), &warm, |(testbed, traffic)| {
         measure_rate(bench, &mut testbed.borrow_mut(), shape, *traffic)
     })
 }

@@ -11,7 +11,7 @@ use anyhow::ensure;
 
 use self::replicated_cluster::ReplicatedCluster;
 pub(super) use self::replicated_cluster::check_target;
-use super::{Scenario, alternate, hold, repeat_during};
+use super::{alternate, hold, repeat_during};
 use crate::api::journal::Role;
 use crate::bench::environment::{BenchContext, PROXY};
 use crate::bench::ledger::{SortedTimes, TimingLedger};
@@ -46,19 +46,17 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
             ("proxy, journal off".to_owned(), through(&unjournaled)?, Traffic::Uniform),
         ];
         let case = format!("{shape} in flight");
-        cases.push(hold::compare(bench, Scenario::Journal, case, subjects, shape)?);
+        cases.push(hold::compare(bench, case, subjects, shape)?);
     }
     let proxy = [(PROXY.to_owned(), ())];
     let case = format!("standby at {} holds a second", format_count(LAG_HOLDS_PER_SEC));
-    cases.push(alternate(Scenario::Journal, case, options.runs, &proxy, |()| {
-        measure_lag(&cluster)
-    })?);
+    cases.push(alternate(bench, case, options.runs, &proxy, |()| measure_lag(&cluster))?);
     for (size, pending) in
         [("small", options.pending.div_ceil(BACKLOG_RATIO)), ("large", options.pending)]
     {
         let case = format!("{size} takeover, {} pending", format_count(pending));
         let slice = |(): &()| takeover::measure(&cluster, pending);
-        cases.push(alternate(Scenario::Journal, case, 1, &proxy, slice)?);
+        cases.push(alternate(bench, case, 1, &proxy, slice)?);
     }
     Ok(cases)
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::alternate;
 use super::burst::{await_burst, due_after_sending};
 use super::cold_read::{ACCEPTED_PER_S, SHAPE};
-use super::{Scenario, alternate};
 use crate::bench::environment::{BenchContext, PROXY, Subject};
 use crate::bench::load_generator::Workload;
 use crate::bench::report::{Case, format_count};
@@ -53,8 +53,7 @@ fn compare(bench: &BenchContext, kinds: &[Kind], runs: usize) -> anyhow::Result<
         bench.stub.set_latency(*latency);
         run_slice(bench, subject, *traffic)
     };
-    let Case { mut subjects, control, .. } =
-        alternate(Scenario::Mixed, messages, runs, &all, slice)?;
+    let Case { mut subjects, control, .. } = alternate(bench, messages, runs, &all, slice)?;
     bench.stub.set_latency(Duration::ZERO);
     let case = |(name, count)| Case { name, subjects: subjects.drain(..count).collect(), control };
     Ok(cases.into_iter().map(case).collect())

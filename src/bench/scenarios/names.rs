@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::alternate;
 use super::reclaim::{MIB, await_size, bytes_in, capacity_formula};
-use super::{Scenario, alternate};
 use crate::bench::environment::BenchContext;
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
@@ -54,7 +54,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let builds = bench.builds().split_off(usize::from(bench.options.against.is_some()));
     let cases = cases.into_iter().map(|(case, plan)| {
         let slice = |binary: &PathBuf| run_slice(bench, binary, plan);
-        alternate(Scenario::Names, case, 1, &builds, slice)
+        alternate(bench, case, 1, &builds, slice)
     });
     cases.collect()
 }
@@ -76,7 +76,7 @@ fn run_slice(bench: &BenchContext, binary: &Path, plan: Plan) -> anyhow::Result<
         rates.push(harmonic_mean(&rounds.collect::<anyhow::Result<Vec<_>>>()?));
         memory.push(memory_mib(process));
         peak_bytes = bytes_in(&data).max(peak_bytes);
-        note!("names, {} % of the replaces sent", 100 * tenth / TENTHS);
+        bench.progress.report(format!("{} % of the replaces sent", 100 * tenth / TENTHS));
     }
     let used_us = cpu_us(process).zip(start_cpu_us).map(|(now, then)| now - then);
     let replaces = (plan.rounds * plan.sends) as f64;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
-use super::{Scenario, alternate};
+use super::alternate;
 use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
 use crate::bench::environment::BenchContext;
 use crate::bench::ledger::{SortedTimes, TimingLedger};
@@ -34,7 +34,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
         let name =
             format!("{name}: {} orders, {}", format_count(messages), plural(topics, "topic"));
         let slice = |binary: &PathBuf| run_slice(bench, binary, messages, topics);
-        alternate(Scenario::Orders, name, 1, &bench.builds(), slice)
+        alternate(bench, name, 1, &bench.builds(), slice)
     });
     cases.collect()
 }

@@ -9,7 +9,7 @@ use crate::bench::cleanup::evict_page_cache;
 use crate::bench::environment::BenchContext;
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
-use crate::bench::options::{Part, Shape};
+use crate::bench::options::Shape;
 use crate::bench::process::{ProxyProcess, bytes_written, memory_mib};
 use crate::bench::report::{Case, format_count};
 use crate::bench::sample::Sample;
@@ -30,7 +30,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
         case.push_str(&format!(", {} within minutes", format_count(bench.options.near)));
     }
     let slice = |binary: &PathBuf| run_slice(bench, binary);
-    Ok(vec![alternate(Part::Pending, case, 1, &bench.builds(), slice)?])
+    Ok(vec![alternate(bench, case, 1, &bench.builds(), slice)?])
 }
 
 fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {

@@ -6,8 +6,8 @@ use std::thread;
 use std::time::Duration;
 
 use super::admin_api::{BULK_SIZE, bulk_cancel, with_background_sends};
+use super::alternate;
 use super::cold_read::SHAPE;
-use super::{Scenario, alternate};
 use crate::bench::admin_client::AdminConn;
 use crate::bench::environment::BenchContext;
 use crate::bench::ledger::TimingLedger;
@@ -26,7 +26,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let messages = format_count(bench.options.pending);
     let case = format!("{messages} messages due in 30 to 60 days, 95% cancelled");
     let slice = |binary: &PathBuf| run_slice(bench, binary);
-    Ok(vec![alternate(Scenario::Reclaim, case, 1, &bench.builds(), slice)?])
+    Ok(vec![alternate(bench, case, 1, &bench.builds(), slice)?])
 }
 
 fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {

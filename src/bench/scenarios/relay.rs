@@ -11,7 +11,7 @@ use super::{alternate, transactions};
 use crate::bench::environment::{BenchContext, PROXY};
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
-use crate::bench::options::{Part, Shape};
+use crate::bench::options::Shape;
 use crate::bench::process::{IDLE_WINDOW, cpu_us_when_idle, start_copy_relay};
 use crate::bench::report::Case;
 use crate::bench::sample::Sample;
@@ -85,7 +85,7 @@ pub(super) fn compare(
         // The first path's median latency in its latest slice.
         let mut direct = None;
         let case = format!("{shape} in flight, {to}");
-        alternate(Part::Relay, case, bench.options.pairs(), paths, |path| {
+        alternate(bench, case, bench.options.pairs(), paths, |path| {
             let sample = run_slice(bench, path, shape)?;
             if std::ptr::eq(&paths[0].1, path) {
                 direct = sample.get("answer_p50_us");

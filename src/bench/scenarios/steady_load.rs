@@ -10,7 +10,6 @@ use rand::{Rng, SeedableRng};
 use super::{alternate, cold_read};
 use crate::bench::environment::{BenchContext, Subject};
 use crate::bench::ledger::SortedTimes;
-use crate::bench::options::Part;
 use crate::bench::report::{Case, format_count};
 use crate::bench::sample::Sample;
 use crate::clock::EpochMs;
@@ -27,10 +26,10 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let rate = format_count(bench.options.rate);
     let case = format!("{rate} messages a second, delays {min_ms} to {max_ms} ms");
     let slice = |subject: &Subject| run_slice(bench, subject);
-    let fresh = alternate(Part::Steady, case, bench.options.runs, &bench.subjects(), slice)?;
+    let fresh = alternate(bench, case, bench.options.runs, &bench.subjects(), slice)?;
     let case = format!("{rate} messages a second, from a file that is not in the page cache");
     let slice = |binary: &PathBuf| run_cold_slice(bench, binary);
-    let cold = alternate(Part::Steady, case, bench.options.runs, &bench.builds(), slice)?;
+    let cold = alternate(bench, case, bench.options.runs, &bench.builds(), slice)?;
     Ok(vec![fresh, cold])
 }
 

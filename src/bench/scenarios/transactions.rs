@@ -10,7 +10,6 @@ use super::alternate;
 use crate::bench::blocking_client::BlockingConn;
 use crate::bench::environment::BenchContext;
 use crate::bench::ledger::SortedTimes;
-use crate::bench::options::Part;
 use crate::bench::report::Case;
 use crate::bench::sample::Sample;
 use crate::clock::{Clock, SystemClock};
@@ -40,9 +39,7 @@ pub(super) fn measure(
         })
         .collect();
     let case = format!("{CONNECTIONS} transactions at a time, to a stub");
-    alternate(Part::Relay, case, bench.options.few_pairs(), &subjects, |path| {
-        run_slice(bench, *path)
-    })
+    alternate(bench, case, bench.options.few_pairs(), &subjects, |path| run_slice(bench, *path))
 }
 
 fn run_slice(bench: &BenchContext, (broker, delay): TransactionPath) -> anyhow::Result<Sample> {

@@ -15,8 +15,8 @@ use crate::bench::process::ProxyProcess;
 use crate::bench::report::{Case, format_count};
 use crate::bench::sample::Sample;
 use crate::bench::scenarios::admin_api::{BULK_SIZE, bulk_cancel};
+use crate::bench::scenarios::alternate;
 use crate::bench::scenarios::pending::far_delay;
-use crate::bench::scenarios::{Scenario, alternate};
 use crate::bench::traffic::{SHARED_KEY, Traffic, key_of};
 use crate::clock::{Clock, SystemClock};
 
@@ -40,7 +40,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let cases = cases.into_iter().map(|(name, earlier)| {
         let case = format!("a key of {} {name} messages", format_count(completed));
         let subjects = [(PROXY.to_owned(), ())];
-        alternate(Scenario::Cancel, case, 1, &subjects, |()| run_slice(bench, earlier, completed))
+        alternate(bench, case, 1, &subjects, |()| run_slice(bench, earlier, completed))
     });
     cases.collect()
 }
