@@ -215,7 +215,7 @@ impl Testbed {
     pub(super) fn add_cpu_time(&self, sample: Sample, messages: usize) -> Sample {
         let now = self.process.and_then(|id| cpu_us_when_idle(id, IDLE_WINDOW));
         let used = now.zip(self.start_cpu_us).map(|(now, then)| now - then);
-        sample.measured_opt("cpu_us_per_message", used.map(|used| used / messages.max(1) as f64))
+        sample.measured("cpu_us_per_message", used.map(|used| used / messages.max(1) as f64))
     }
 
     /// Waits until all accepted messages have arrived, or none has arrived for `idle_timeout`.

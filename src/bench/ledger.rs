@@ -10,7 +10,7 @@ const NANOS_PER_MS: i64 = 1_000_000;
 
 /// The sender, the response readers and the arrival recorder each write their own columns. Message
 /// numbers that are out of range are ignored.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct TimingLedger {
     rows: Vec<MessageTimes>,
     accepted: AtomicUsize,
@@ -32,14 +32,8 @@ struct MessageTimes {
 impl TimingLedger {
     /// Creates a ledger for the message numbers `0..messages`.
     pub(super) fn new(messages: usize) -> Self {
-        Self {
-            rows: (0..messages).map(|_| MessageTimes::default()).collect(),
-            accepted: AtomicUsize::new(0),
-            rejected: AtomicUsize::new(0),
-            arrived: AtomicUsize::new(0),
-            duplicates: AtomicUsize::new(0),
-            clock: SystemClock::new(),
-        }
+        let rows = (0..messages).map(|_| MessageTimes::default()).collect();
+        Self { rows, ..Self::default() }
     }
 
     /// The wall time in nanoseconds.

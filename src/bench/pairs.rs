@@ -42,7 +42,7 @@ impl Ratio {
     /// begins with the subject that has just been measured.
     pub(super) fn control(subjects: &[(String, Vec<Sample>)]) -> Option<Self> {
         let ends = [&subjects.first()?.1, &subjects.last()?.1];
-        let (figure, _) = ends[0].first()?.first_measurement()?;
+        let (figure, _) = ends[0].first()?.measurements.first().copied()?;
         let pairs = (1..ends[0].len()).map(|run| {
             let (earlier, later) = (&ends[run % 2][run - 1], &ends[run % 2][run]);
             if run % 4 < 2 { (earlier, later) } else { (later, earlier) }

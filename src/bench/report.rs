@@ -2,10 +2,12 @@
 //!
 //! Both formats use the same figure names, which end with the unit.
 
+use std::collections::HashSet;
+
 use serde_json::{Map, Value as Json, json};
 
 use super::pairs::Ratio;
-use super::sample::{FigureValue, Sample};
+use super::sample::Sample;
 
 /// The results of one workload: one sample per subject and run.
 #[derive(Debug)]
@@ -37,19 +39,11 @@ impl Case {
 
     /// All figure names in order of first appearance, with counts last.
     fn figures(&self) -> Vec<&'static str> {
-        let (mut measured, mut counted) = (Vec::new(), Vec::new());
-        let samples = self.subjects.iter().flat_map(|(_, samples)| samples);
-        for (name, value) in samples.flat_map(|sample| &sample.0) {
-            let names = match value {
-                FigureValue::Measured(_) => &mut measured,
-                FigureValue::Counted(_) => &mut counted,
-            };
-            if !names.contains(name) {
-                names.push(*name);
-            }
-        }
-        measured.extend(counted);
-        measured
+        let samples = || self.subjects.iter().flat_map(|(_, samples)| samples);
+        let measured = samples().flat_map(|it| &it.measurements).map(|(name, _)| *name);
+        let counted = samples().flat_map(|it| &it.counts).map(|(name, _)| *name);
+        let mut seen = HashSet::new();
+        measured.chain(counted).filter(|name| seen.insert(*name)).collect()
     }
 
     fn aggregate(&self, subject: usize, figure: &str) -> Option<Aggregate> {

@@ -149,7 +149,7 @@ fn alternate<S>(
             let (name, subject) = &subjects[index];
             let (sample, stolen) = cpu_share(STOLEN, || slice(subject));
             let sample = sample?.measured(STEAL, 100.0 * stolen);
-            if let Some((figure, value)) = sample.first_measurement() {
+            if let Some((figure, value)) = sample.measurements.first().copied() {
                 let (value, figure) = (format_number(value), figure_label(figure));
                 bench
                     .progress

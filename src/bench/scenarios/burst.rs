@@ -73,6 +73,6 @@ fn drain(mut testbed: Testbed, due_ms: EpochMs) -> anyhow::Result<Sample> {
         .measured("last_after_s", last as f64 / 1e9 - due_ms as f64 / 1e3);
     let sample = testbed
         .add_cpu_time(sample, testbed.ledger.arrived_count())
-        .measured_opt("most_memory_mib", memory);
+        .measured("most_memory_mib", memory);
     Ok(testbed.ledger.add_lateness(sample))
 }

@@ -37,7 +37,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let subjects = [
         (
             "write and fdatasync".to_owned(),
-            measure_raw_disk as fn(&Path, usize, usize, Duration) -> _,
+            measure_raw_disk as fn(&Path, usize, usize, Duration) -> anyhow::Result<f64>,
         ),
         ("store".to_owned(), measure_store as _),
     ];

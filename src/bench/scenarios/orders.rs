@@ -62,7 +62,7 @@ fn run_slice(
         .measured("answer_p99_ms", ledger.response_times().quantile_ms(0.99))
         .measured("cancels_per_s", latencies.len() as f64 / took.as_secs_f64())
         .measured("cancel_p99_ms", SortedTimes::new(latencies.into_iter()).quantile_ms(0.99))
-        .measured_opt("memory_mib", memory_mib(proxy.process.id))
+        .measured("memory_mib", memory_mib(proxy.process.id))
         .counted("messages", ledger.accepted_count())
         .counted("missing", expected.saturating_sub(proxy.metric("store_pending")? as usize))
         .counted("refused", ledger.rejected_count()))

@@ -90,10 +90,10 @@ fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
             .measured("last_million_answer_p99_ms", last_p99);
     }
     let sample = sample
-        .measured_opt("memory_mib", memory)
+        .measured("memory_mib", memory)
         .measured("start_s", startup_secs)
-        .measured_opt("memory_after_start_mib", memory_mib(proxy.process.id))
-        .measured_opt("disk_bytes_per_message", bytes.map(|bytes| bytes / (far + near) as f64))
+        .measured("memory_after_start_mib", memory_mib(proxy.process.id))
+        .measured("disk_bytes_per_message", bytes.map(|bytes| bytes / (far + near) as f64))
         .counted("messages", far + near - rejected)
         .counted("missing", missing)
         .counted("refused", rejected);

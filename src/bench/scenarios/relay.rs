@@ -92,7 +92,7 @@ pub(super) fn compare(
                 return Ok(sample);
             }
             let added = sample.get("answer_p50_us").zip(direct).map(|(own, first)| own - first);
-            Ok(sample.measured_opt("added_p50_us", added))
+            Ok(sample.measured("added_p50_us", added))
         })
     });
     cases.collect()
@@ -116,7 +116,7 @@ fn run_slice(bench: &BenchContext, path: &RelayPath, shape: Shape) -> anyhow::Re
     Ok(Sample::default()
         .measured("sends_per_s", sent as f64 / took)
         .measured("answer_p50_us", latencies.quantile_ms(0.5) * 1e3)
-        .measured_opt("cpu_us_per_send", used)
+        .measured("cpu_us_per_send", used)
         .counted("messages", sent)
         .counted("refused", ledger.rejected_count()))
 }

@@ -203,7 +203,7 @@ impl<'a> Deployment<'a> {
         let per_s = requests / clock.monotonic().as_secs_f64();
         let cpu_after = self.cpu_us(|id| cpu_us_when_idle(id, IDLE_WINDOW));
         let cpu_us = cpu_after.zip(cpu_before).map(|(now, before)| (now - before) / requests);
-        Ok(sample.measured(figures.per_s, per_s).measured_opt(figures.cpu_us, cpu_us))
+        Ok(sample.measured(figures.per_s, per_s).measured(figures.cpu_us, cpu_us))
     }
 
     fn cpu_us(&self, read: fn(u32) -> Option<f64>) -> Option<f64> {

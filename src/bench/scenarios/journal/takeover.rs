@@ -72,13 +72,13 @@ pub(super) fn measure(cluster: &ReplicatedCluster<'_>, pending: usize) -> anyhow
     let slowest_cancel_ns = cancelled_ns.windows(2).map(|pair| pair[1] - pair[0]).max();
     let total = |count: fn(&TimingLedger) -> usize| count(&backlog.ledger) + count(&probes.ledger);
     Ok(Sample::default()
-        .measured_opt("first_delivery_s", first_delivery)
-        .measured_opt("first_cancel_s", cancelled_ns.first().copied().map(since_kill))
-        .measured_opt("slowest_cancel_s", slowest_cancel_ns.map(|ns| ns as f64 / NANOS_PER_SEC))
+        .measured("first_delivery_s", first_delivery)
+        .measured("first_cancel_s", cancelled_ns.first().copied().map(since_kill))
+        .measured("slowest_cancel_s", slowest_cancel_ns.map(|ns| ns as f64 / NANOS_PER_SEC))
         .measured("loaded_s", since_kill(loaded_ns))
         .measured("handback_s", handback.as_secs_f64())
-        .measured_opt("memory_before_mib", memory_before.into_iter().reduce(f64::max))
-        .measured_opt("memory_during_mib", memory_during.into_iter().reduce(f64::max))
+        .measured("memory_before_mib", memory_before.into_iter().reduce(f64::max))
+        .measured("memory_during_mib", memory_during.into_iter().reduce(f64::max))
         .measured("catch_up_s", catch_up_secs)
         .counted("messages", total(TimingLedger::accepted_count))
         .counted("early", probes.ledger.early_count())
