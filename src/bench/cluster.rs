@@ -13,7 +13,6 @@ use super::blocking_client::{self, BlockingConn};
 use super::ledger::TimingLedger;
 use super::load_generator::{QUEUES, Workload};
 use super::options::{Shape, Target};
-use super::traffic::message_number;
 use crate::clock::{Clock, SystemClock};
 use crate::remoting::broker_message::{BrokerMessage, split_first};
 use crate::remoting::code::request::UPDATE_AND_CREATE_TOPIC;
@@ -122,9 +121,7 @@ impl TempTopic {
         while let Some(bytes) = split_first(&mut response.body) {
             let message =
                 BrokerMessage::read(&bytes).context("the broker sent a corrupt message")?;
-            if let Some(id) = message_number(&message.body) {
-                ledger.record_arrival(id, message.stored_ms * 1_000_000);
-            }
+            ledger.record_body(&message.body, message.stored_ms * 1_000_000);
         }
         response.number("nextBeginOffset")
     }

@@ -28,7 +28,7 @@ pub(super) struct BenchContext {
     pub(super) options: Options,
     pub(super) scratch: Arc<BenchResources>,
     pub(super) progress: Progress,
-    pub(super) stub: StubBroker,
+    pub(super) stub: Arc<StubBroker>,
     /// The path of the current executable.
     pub(super) binary: PathBuf,
     /// The topics created so far, each with the name of its target.

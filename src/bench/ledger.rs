@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
 use super::sample::Sample;
+use super::traffic::message_number;
 use crate::clock::{EpochMs, SystemClock};
 
 const NANOS_PER_MS: i64 = 1_000_000;
@@ -65,6 +66,13 @@ impl TimingLedger {
             self.arrived.fetch_add(1, Ordering::Release);
         } else {
             self.duplicates.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Records the arrival of the message that has this body.
+    pub(super) fn record_body(&self, body: &[u8], at: i64) {
+        if let Some(id) = message_number(body) {
+            self.record_arrival(id, at);
         }
     }
 

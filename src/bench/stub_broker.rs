@@ -16,7 +16,6 @@ use super::blocking_client::BlockingConn;
 use super::ledger::TimingLedger;
 use super::load_generator::{QUEUES, json_integer};
 use super::stub_transactions::HalfMessageStore;
-use super::traffic::message_number;
 use crate::clock::{Clock, SystemClock};
 use crate::config::DEFAULT_DELAY_LEVELS;
 use crate::remoting::batch::Entries;
@@ -26,30 +25,30 @@ use crate::remoting::command::Command;
 /// Runs until the process exits.
 pub(super) struct StubBroker {
     pub(super) address: SocketAddr,
-    ledger: Arc<ArcSwap<TimingLedger>>,
-    latency_us: Arc<AtomicU64>,
+    ledger: ArcSwap<TimingLedger>,
+    latency_us: AtomicU64,
+    half_messages: HalfMessageStore,
 }
 
 impl StubBroker {
-    pub(super) fn start() -> anyhow::Result<Self> {
+    pub(super) fn start() -> anyhow::Result<Arc<Self>> {
         let listener =
             TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot bind a loopback port")?;
-        let address = listener.local_addr()?;
-        let ledger = Arc::new(ArcSwap::from_pointee(TimingLedger::new(0)));
-        let latency_us = Arc::new(AtomicU64::new(0));
-        let (current, current_latency) = (Arc::clone(&ledger), Arc::clone(&latency_us));
-        let half_messages = Arc::new(HalfMessageStore::default());
+        let stub = Arc::new(Self {
+            address: listener.local_addr()?,
+            ledger: ArcSwap::default(),
+            latency_us: AtomicU64::default(),
+            half_messages: HalfMessageStore::default(),
+        });
+        let shared = Arc::clone(&stub);
         thread::spawn(move || {
             for socket in listener.incoming().flatten() {
-                let (ledger, half_messages) = (Arc::clone(&current), Arc::clone(&half_messages));
-                let latency = Duration::from_micros(current_latency.load(Ordering::Relaxed));
+                let stub = Arc::clone(&shared);
                 // On an error, the client sees the connection close.
-                thread::spawn(move || {
-                    serve(socket, address, latency, &ledger, &half_messages).unwrap_or_default()
-                });
+                thread::spawn(move || serve(&stub, socket).unwrap_or_default());
             }
         });
-        Ok(Self { address, ledger, latency_us })
+        Ok(stub)
     }
 
     /// Delays the responses on later connections, like a network with this round-trip time.
@@ -63,13 +62,8 @@ impl StubBroker {
     }
 }
 
-fn serve(
-    socket: TcpStream,
-    address: SocketAddr,
-    latency: Duration,
-    ledger: &ArcSwap<TimingLedger>,
-    half_messages: &HalfMessageStore,
-) -> anyhow::Result<()> {
+fn serve(stub: &StubBroker, socket: TcpStream) -> anyhow::Result<()> {
+    let latency = Duration::from_micros(stub.latency_us.load(Ordering::Relaxed));
     let mut conn = BlockingConn::from_socket(socket)?;
     let mut delayed = (!latency.is_zero())
         .then(|| conn.clone_reader())
@@ -78,7 +72,7 @@ fn serve(
     let half_finder = Finder::new("TRAN_MSG");
     let mut responses = Vec::new();
     while conn.fill()? {
-        let ledger = ledger.load();
+        let ledger = stub.ledger.load();
         let now = ledger.now();
         responses.clear();
         while let Some(frame) = conn.next_frame()? {
@@ -88,22 +82,21 @@ fn serve(
                 Some(request::SEND_MESSAGE | request::SEND_MESSAGE_V2)
                     if half_finder.find(header).is_none() =>
                 {
-                    record_arrival(&ledger, &frame.body(), now);
+                    ledger.record_body(&frame.body(), now);
                     write_send_response(opaque, 1, &mut responses);
                 }
                 Some(request::SEND_BATCH_MESSAGE) => {
                     let mut messages = 0;
                     for entry in Entries::new(&frame.body()) {
-                        record_arrival(&ledger, entry?.body, now);
+                        ledger.record_body(entry?.body, now);
                         messages += 1;
                     }
                     write_send_response(opaque, messages, &mut responses);
                 }
                 _ => {
                     let command = Command::decode(&frame)?;
-                    let reply = half_messages
-                        .handle(&command)
-                        .map_or_else(|| handle_request(&command, address), Ok)?;
+                    let reply = stub.half_messages.handle(&command);
+                    let reply = reply.unwrap_or_else(|| handle_request(&command, stub.address));
                     responses.extend_from_slice(&reply.encode());
                 }
             }
@@ -131,12 +124,6 @@ fn delay_writes(mut conn: BlockingConn, latency: Duration) -> impl FnMut(Vec<u8>
     move |bytes| drop(sender.send((clock.monotonic() + latency, bytes)))
 }
 
-fn record_arrival(ledger: &TimingLedger, body: &[u8], now: i64) {
-    if let Some(id) = message_number(body) {
-        ledger.record_arrival(id, now);
-    }
-}
-
 /// Appends a broker's success response to a send of `messages` messages.
 fn write_send_response(opaque: i64, messages: usize, out: &mut Vec<u8>) {
     let ids = vec!["7F000001000078BF000000000000ABCD"; messages].join(",");
@@ -152,10 +139,10 @@ fn write_send_response(opaque: i64, messages: usize, out: &mut Vec<u8>) {
 }
 
 /// Responds to requests other than sends and transactions.
-fn handle_request(command: &Command, address: SocketAddr) -> anyhow::Result<Command> {
+fn handle_request(command: &Command, address: SocketAddr) -> Command {
     if command.header.code == request::GET_KVLIST_BY_NAMESPACE {
         // No topic has an order configuration.
-        return Ok(command.reply(response::QUERY_NOT_FOUND, None));
+        return command.reply(response::QUERY_NOT_FOUND, None);
     }
     let mut reply = command.reply(response::SUCCESS, None);
     let data =
@@ -173,5 +160,5 @@ fn handle_request(command: &Command, address: SocketAddr) -> anyhow::Result<Comm
         _ => String::new(),
     };
     reply.body = Bytes::from(body);
-    Ok(reply)
+    reply
 }
