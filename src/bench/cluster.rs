@@ -131,10 +131,8 @@ impl TempTopic {
 /// crashes a 4.x broker, which unmaps a topic's files while another thread writes them.
 pub(super) fn delete(topics: &[TempTopic], last: &TempTopic) -> anyhow::Result<()> {
     // Messages are indexed in store order across all topics, so one sent to `last` is a barrier.
-    let ledger = TimingLedger::new(1);
-    let load =
-        Workload { delayed: false, ..Workload::delayed(last.broker, &last.name, 8, &ledger) };
-    load.run_closed_loop(Shape { connections: 1, window: 1 }, |_| Some(0))?;
+    let load = Workload { delayed: false, ..Workload::delayed(last.broker, &last.name, 8, 1) };
+    load.run_closed_loop(Shape::ONE_AT_A_TIME, |_| Some(0))?;
     let clock = SystemClock::new();
     while last.message_count()? == 0 {
         if clock.monotonic() > Duration::from_secs(60) {

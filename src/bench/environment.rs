@@ -23,6 +23,11 @@ use crate::sync::Mutex;
 /// The proxy's name in reports.
 pub(super) const PROXY: &str = "proxy";
 
+/// The scratch directory of the proxy, in scenarios that run one at a time.
+pub(super) const DATA_DIR: &str = "data";
+/// The usual topic on the stub broker.
+pub(super) const TOPIC: &str = "bench";
+
 /// State shared by all scenarios.
 pub(super) struct BenchContext {
     pub(super) options: Options,
@@ -78,19 +83,31 @@ impl BenchContext {
         targets.chain(builds).collect()
     }
 
-    /// Starts a proxy in front of the stub broker, with its clock set `clock_offset`.
+    /// Starts a proxy in front of the stub broker, on the emptied scratch directory `dir`.
     pub(super) fn start_proxy(
         &self,
         binary: &Path,
-        data: &Path,
-        clock_offset: Duration,
+        dir: &str,
+        flags: &[&str],
     ) -> anyhow::Result<ProxyProcess> {
-        ProxyProcess::start(&self.scratch, binary, data, self.stub.address, clock_offset, &[])
+        let data = self.scratch.fresh_dir(dir)?;
+        ProxyProcess::start(&self.scratch, binary, &data, self.stub.address, Duration::ZERO, flags)
+    }
+
+    /// Starts a proxy on what the last one has left in [`DATA_DIR`], with its clock set ahead.
+    pub(super) fn restart(&self, binary: &Path, ahead: Duration) -> anyhow::Result<ProxyProcess> {
+        let data = self.scratch.dir(DATA_DIR);
+        ProxyProcess::start(&self.scratch, binary, &data, self.stub.address, ahead, &[])
+    }
+
+    /// Delayed messages for the usual topic, with a new ledger for `messages` of them.
+    pub(super) fn workload(&self, broker: SocketAddr, messages: usize) -> Workload<'static> {
+        Workload::delayed(broker, TOPIC, self.options.body, messages)
     }
 
     /// Sets up an empty proxy or a new topic, with a ledger for `messages` messages.
     pub(super) fn testbed(&self, subject: &Subject, messages: usize) -> anyhow::Result<Testbed> {
-        self.testbed_in("data", subject, messages)
+        self.testbed_in(DATA_DIR, subject, messages)
     }
 
     pub(super) fn testbed_in(
@@ -100,9 +117,7 @@ impl BenchContext {
         messages: usize,
     ) -> anyhow::Result<Testbed> {
         let start = |binary: &Path, flags: &[&str]| {
-            let (data, stub) = (self.scratch.fresh_dir(dir)?, self.stub.address);
-            let proxy =
-                ProxyProcess::start(&self.scratch, binary, &data, stub, Duration::ZERO, flags)?;
+            let proxy = self.start_proxy(binary, dir, flags)?;
             Ok(self.stub_testbed(proxy, Arc::new(TimingLedger::new(messages))))
         };
         match subject {
@@ -196,10 +211,11 @@ impl Testbed {
     /// A workload of delayed messages for this testbed.
     pub(super) fn workload(&self, body: usize) -> Workload<'_> {
         let topic = match &self.sink {
-            ArrivalSink::Stub(_) => "bench",
+            ArrivalSink::Stub(_) => TOPIC,
             ArrivalSink::Cluster(topics) => &topics[0].name,
         };
-        Workload::delayed(self.broker, topic, body, &self.ledger)
+        let ledger = Arc::clone(&self.ledger);
+        Workload { ledger, ..Workload::delayed(self.broker, topic, body, 0) }
     }
 
     /// Sends through `proxy`, which must be in front of this testbed's cluster, and measures it.

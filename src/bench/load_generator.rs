@@ -4,6 +4,7 @@
 mod send_templates;
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -42,16 +43,16 @@ pub(super) struct Workload<'a> {
     pub(super) traffic: Traffic,
     /// A second topic, which gets a few of the messages.
     pub(super) other_topic: Option<&'a str>,
-    pub(super) ledger: &'a TimingLedger,
+    pub(super) ledger: Arc<TimingLedger>,
 }
 
 impl<'a> Workload<'a> {
-    /// Uniform delayed messages over plain TCP.
+    /// Uniform delayed messages over plain TCP, with a new ledger for `count` of them.
     pub(super) fn delayed(
         broker: SocketAddr,
         topic: &'a str,
         body_size: usize,
-        ledger: &'a TimingLedger,
+        count: usize,
     ) -> Self {
         Self {
             broker,
@@ -63,7 +64,7 @@ impl<'a> Workload<'a> {
             first_number: 0,
             traffic: Traffic::Uniform,
             other_topic: None,
-            ledger,
+            ledger: Arc::new(TimingLedger::new(count)),
         }
     }
 
@@ -83,6 +84,18 @@ impl<'a> Workload<'a> {
             loops.map(|(first, conn)| move || self.run_connection(conn, first, shape, due)),
         )
         .map(drop)
+    }
+
+    /// Like [`Self::run_closed_loop`], for at most `time`. Returns the accepted sends per second.
+    pub(super) fn run_for(
+        &self,
+        time: Duration,
+        shape: Shape,
+        due: impl Fn(usize) -> EpochMs + Sync,
+    ) -> anyhow::Result<f64> {
+        let clock = SystemClock::new();
+        self.run_closed_loop(shape, |id| (clock.monotonic() < time).then(|| due(id)))?;
+        Ok(self.ledger.accepted_count() as f64 / clock.monotonic().as_secs_f64())
     }
 
     /// Sends the messages `first`, `first + shape.connections`, and so on, over one connection.
@@ -127,11 +140,8 @@ impl<'a> Workload<'a> {
             let code = json_integer(frame.header(), b"\"code\":").unwrap_or(-1);
             let opaque =
                 json_integer(frame.header(), b"\"opaque\":").context("a response has no opaque")?;
-            self.ledger.record_response(
-                opaque.saturating_sub(FIRST_OPAQUE as i64) as usize,
-                code as i32,
-                now,
-            );
+            let id = opaque.saturating_sub(FIRST_OPAQUE as i64) as usize;
+            self.ledger.record_response(id, code as i32, now);
             count += 1;
         }
         Ok(Some(count))

@@ -139,6 +139,14 @@ pub struct Shape {
     pub window: usize,
 }
 
+impl Shape {
+    pub(super) const ONE_AT_A_TIME: Self = Self { connections: 1, window: 1 };
+    /// A Java application has one connection, with one request in flight per sending thread.
+    pub(super) const APPLICATION: Self = Self { connections: 1, window: 32 };
+    /// Fills a store quickly.
+    pub(super) const FILL: Self = Self { connections: 4, window: 256 };
+}
+
 impl fmt::Display for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} x {}", self.connections, self.window)

@@ -138,15 +138,15 @@ fn alternate<S>(
     bench: &BenchContext,
     case: String,
     runs: usize,
-    subjects: &[(String, S)],
-    mut slice: impl FnMut(&S) -> anyhow::Result<Sample>,
+    subjects: &mut [(String, S)],
+    mut slice: impl FnMut(&mut S) -> anyhow::Result<Sample>,
 ) -> anyhow::Result<Case> {
     let mut samples: Vec<_> = subjects.iter().map(|(name, _)| (name.clone(), Vec::new())).collect();
     let mut order = Vec::from_iter(0..subjects.len());
     let mut control = None;
     for run in 1..=if runs < MIN_EXTENDED_RUNS { runs } else { runs + runs / 2 } {
         for &index in &order {
-            let (name, subject) = &subjects[index];
+            let (name, subject) = &mut subjects[index];
             let (sample, stolen) = cpu_share(STOLEN, || slice(subject));
             let sample = sample?.measured(STEAL, 100.0 * stolen);
             if let Some((figure, value)) = sample.measurements.first().copied() {

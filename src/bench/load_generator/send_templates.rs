@@ -273,18 +273,16 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use crate::bench::ledger::TimingLedger;
     use crate::bench::traffic::{message_number, order_of};
     use crate::remoting::frame::Frame;
     use crate::remoting::send::Send;
 
     fn render(traffic: Traffic, id: usize) -> Command {
-        let ledger = TimingLedger::new(0);
         let load = Workload {
             clock_offset: Duration::from_millis(5),
             first_number: 1_000_000,
             traffic,
-            ..Workload::delayed(SocketAddr::from(([127, 0, 0, 1], 1)), "t", 100, &ledger)
+            ..Workload::delayed(SocketAddr::from(([127, 0, 0, 1], 1)), "t", 100, 0)
         };
         let mut templates = SendTemplates::new(&load).unwrap();
         let mut bytes = BytesMut::from(templates.render(id, 1_700_000_000_000));

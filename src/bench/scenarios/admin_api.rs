@@ -22,7 +22,6 @@ pub(super) const BULK_SIZE: usize = 50_000;
 /// The number of requests to each of the topics and forecast endpoints.
 const SUMMARY_REQUESTS: usize = 20;
 const MAX_BACKGROUND_SENDS: usize = 500_000;
-const SHAPE: Shape = Shape { connections: 1, window: 1 };
 /// Idle and listing periods of this length alternate, so that noise affects both equally.
 const LIST_PERIOD: Duration = Duration::from_millis(400);
 const ROUNDS: usize = 10;
@@ -60,19 +59,18 @@ pub(super) fn with_background_sends(
     body: usize,
     measure: impl FnOnce(&TimingLedger) -> anyhow::Result<Sample>,
 ) -> anyhow::Result<Sample> {
-    let ledger = TimingLedger::new(MAX_BACKGROUND_SENDS);
-    let load =
-        Workload { first_number, ..Workload::delayed(proxy.broker, "meanwhile", body, &ledger) };
+    let load = Workload::delayed(proxy.broker, "meanwhile", body, MAX_BACKGROUND_SENDS);
+    let load = Workload { first_number, ..load };
     let stopped = AtomicBool::new(false);
     let due = SystemClock::new().wall_ms() + 7_200_000;
     thread::scope(|scope| {
         let holds = scope.spawn(|| {
-            load.run_closed_loop(SHAPE, |_| {
+            load.run_closed_loop(Shape::ONE_AT_A_TIME, |_| {
                 thread::sleep(SEND_INTERVAL);
                 (!stopped.load(Ordering::Relaxed)).then_some(due)
             })
         });
-        let figures = measure(&ledger);
+        let figures = measure(&load.ledger);
         stopped.store(true, Ordering::Relaxed);
         holds.join().map_err(|_| anyhow::anyhow!("the load generator panicked"))??;
         figures

@@ -20,22 +20,22 @@ const BATCH_SIZE: usize = 32;
 /// The single-send baselines: one synchronous producer, and as many messages in flight as with
 /// batches. The batch runs keep one batch in flight per connection.
 const BASELINE_SHAPES: [Shape; 2] =
-    [Shape { connections: 1, window: 1 }, Shape { connections: 4, window: BATCH_SIZE }];
+    [Shape::ONE_AT_A_TIME, Shape { connections: 4, window: BATCH_SIZE }];
 
 pub(super) fn measure(bench: &BenchContext) -> impl Iterator<Item = anyhow::Result<Case>> {
     BASELINE_SHAPES.into_iter().map(|shape| {
         let due = Millis::from(bench.options.delay);
         let case = format!("{shape} in flight, due in {due}, and in batches");
-        let subjects = [
+        let mut subjects = [
             (format!("{PROXY}, alone"), false),
             (format!("{PROXY}, batches of {BATCH_SIZE}"), true),
         ];
         let mut testbed = bench.testbed(&Subject::Build(bench.binary.clone()), 0)?;
-        let slice = |batches: &bool| match batches {
+        let slice = |batches: &mut bool| match batches {
             true => run_slice(bench, &mut testbed, shape),
             false => hold::measure_rate(bench, &mut testbed, shape, Traffic::Uniform),
         };
-        alternate(bench, case, bench.options.few_pairs(), &subjects, slice)
+        alternate(bench, case, bench.options.few_pairs(), &mut subjects, slice)
     })
 }
 

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::alternate;
-use super::cold_read::{self, ACCEPTED_PER_S, SHAPE};
+use super::cold_read::{self, ACCEPTED_PER_S};
 use crate::bench::environment::{BenchContext, Subject, Testbed};
+use crate::bench::options::Shape;
 use crate::bench::report::{Case, format_count};
 use crate::bench::sample::Sample;
 use crate::clock::{Clock, EpochMs, SystemClock};
@@ -19,11 +20,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let (messages, runs) = (format_count(bench.options.messages), bench.options.runs);
     let near = format!("{messages} messages, accepted seconds before");
-    let slice = |subject: &Subject| run_near_slice(bench, subject);
-    let near = alternate(bench, near, bench.options.few_pairs(), &bench.subjects(), slice)?;
+    let slice = |subject: &mut Subject| run_near_slice(bench, subject);
+    let near = alternate(bench, near, bench.options.few_pairs(), &mut bench.subjects(), slice)?;
     let far = format!("{messages} messages, from a file that is not in the page cache");
-    let slice = |binary: &PathBuf| run_far_slice(bench, binary);
-    let far = alternate(bench, far, runs, &bench.builds(), slice)?;
+    let slice = |binary: &mut PathBuf| run_far_slice(bench, binary);
+    let far = alternate(bench, far, runs, &mut bench.builds(), slice)?;
     Ok(vec![near, far])
 }
 
@@ -35,7 +36,7 @@ fn run_near_slice(bench: &BenchContext, subject: &Subject) -> anyhow::Result<Sam
     };
     let due_ms = due_after_sending(bench.options.messages, per_s);
     let load = testbed.workload(bench.options.body);
-    load.run_closed_loop(SHAPE, |id| (id < bench.options.messages).then_some(due_ms))?;
+    load.run_closed_loop(Shape::FILL, |_| Some(due_ms))?;
     drain(testbed, due_ms)
 }
 

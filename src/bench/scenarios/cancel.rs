@@ -4,12 +4,10 @@ mod deployment;
 mod http_cancels;
 mod reused_key;
 
-use std::cell::RefCell;
-
 use self::deployment::Deployment;
 pub(super) use self::http_cancels::check_cancelled;
 use super::alternate;
-use crate::bench::environment::{BenchContext, Subject};
+use crate::bench::environment::{BenchContext, DATA_DIR, Subject};
 use crate::bench::options::Options;
 use crate::bench::report::{Case, format_count};
 
@@ -24,20 +22,20 @@ pub(super) fn peak_pending(options: &Options) -> usize {
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let pending = bench.options.pending;
     let usual = pending.min(USUAL_PENDING);
-    let data = bench.scratch.fresh_dir("data")?;
+    bench.scratch.fresh_dir(DATA_DIR)?;
     let mut deployments = Vec::new();
     for (name, subject) in bench.subjects() {
-        let alone = Deployment::start(bench, &subject, &data.join(&name))?;
-        deployments.push((name.clone(), RefCell::new(alone)));
+        let alone = Deployment::start(bench, &subject, &format!("{DATA_DIR}/{name}"))?;
+        deployments.push((name.clone(), alone));
         if let Subject::Build(binary) = subject {
-            let pair = Deployment::start_pair(bench, &binary, &data.join(format!("{name} pair")))?;
-            deployments.push((format!("{name} with a peer"), RefCell::new(pair)));
+            let pair = Deployment::start_pair(bench, &binary, &format!("{DATA_DIR}/{name} pair"))?;
+            deployments.push((format!("{name} with a peer"), pair));
         }
     }
-    let mut cases = vec![measure_at(bench, &deployments, "usual", usual)?];
+    let mut cases = vec![measure_at(bench, &mut deployments, "usual", usual)?];
     if pending > usual {
-        deployments.retain(|(_, deployment)| deployment.borrow().is_one_proxy());
-        cases.push(measure_at(bench, &deployments, "large", pending)?);
+        deployments.retain(|(_, deployment)| deployment.is_one_proxy());
+        cases.push(measure_at(bench, &mut deployments, "large", pending)?);
     }
     drop(deployments);
     cases.extend(reused_key::measure(bench)?);
@@ -46,18 +44,17 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
 
 fn measure_at(
     bench: &BenchContext,
-    deployments: &[(String, RefCell<Deployment<'_>>)],
+    deployments: &mut [(String, Deployment<'_>)],
     size: &str,
     pending: usize,
 ) -> anyhow::Result<Case> {
     let case = format!("{size}: {} pending, 32 in flight", format_count(pending));
-    for (name, deployment) in deployments {
+    for (name, deployment) in &mut *deployments {
         bench.progress.report(format!("{case}: {name}: sending the messages"));
-        deployment.borrow_mut().fill(pending)?;
+        deployment.fill(pending)?;
     }
-    for (_, deployment) in deployments {
-        deployment.borrow().await_background_work()?;
+    for (_, deployment) in &*deployments {
+        deployment.await_background_work()?;
     }
-    let slice = |deployment: &RefCell<Deployment<'_>>| deployment.borrow_mut().run_slice();
-    alternate(bench, case, bench.options.pairs(), deployments, slice)
+    alternate(bench, case, bench.options.pairs(), deployments, Deployment::run_slice)
 }

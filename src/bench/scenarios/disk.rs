@@ -34,7 +34,7 @@ const RECORD_OVERHEAD_BYTES: usize = 72 + HEADER_BYTES + 73;
 const HEADER_BYTES: usize = 280;
 
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
-    let subjects = [
+    let mut subjects = [
         (
             "write and fdatasync".to_owned(),
             measure_raw_disk as fn(&Path, usize, usize, Duration) -> anyhow::Result<f64>,
@@ -43,7 +43,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     ];
     let cases = BATCH_SIZES.into_iter().map(|batch| {
         let case = format!("{} messages at a time", format_count(batch));
-        alternate(bench, case, bench.options.pairs(), &subjects, |subject| {
+        alternate(bench, case, bench.options.pairs(), &mut subjects, |subject| {
             let per_s = subject(
                 &bench.scratch.fresh_dir("disk")?,
                 batch,

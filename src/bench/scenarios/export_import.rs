@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::repeat_during;
 use crate::bench::admin_client::AdminConn;
 use crate::bench::environment::BenchContext;
-use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
 use crate::bench::process::ProxyProcess;
@@ -51,8 +50,7 @@ pub(super) fn add_figures(
     let export_secs = clock.monotonic().as_secs_f64();
     let count = pages.iter().flatten().filter(|byte| **byte == b'\n').count();
 
-    let other =
-        bench.start_proxy(&bench.binary, &bench.scratch.fresh_dir("other")?, Duration::ZERO)?;
+    let other = bench.start_proxy(&bench.binary, "other", &[])?;
     let (clock, next) = (SystemClock::new(), AtomicUsize::new(0));
     let import = || -> anyhow::Result<()> {
         let mut http = AdminConn::open(other.admin)?;
@@ -84,10 +82,7 @@ fn export_pages(http: &mut AdminConn, count: usize) -> anyhow::Result<Vec<Vec<u8
 
 /// Measures the delayed sends accepted per second.
 fn measure_hold_rate(bench: &BenchContext, proxy: &ProxyProcess) -> anyhow::Result<f64> {
-    let ledger = TimingLedger::new(PERIOD.as_secs() as usize * 400_000);
-    let load = Workload::delayed(proxy.broker, "beside", bench.options.body, &ledger);
-    let clock = SystemClock::new();
-    let due = clock.wall_ms() + 86_400_000;
-    load.run_closed_loop(SHAPE, |_| (clock.monotonic() < PERIOD).then_some(due))?;
-    Ok(ledger.accepted_count() as f64 / clock.monotonic().as_secs_f64())
+    let load = bench.workload(proxy.broker, PERIOD.as_secs() as usize * 400_000);
+    let due = SystemClock::new().wall_ms() + 86_400_000;
+    Workload { topic: "beside", ..load }.run_for(PERIOD, SHAPE, |_| due)
 }

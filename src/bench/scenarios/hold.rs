@@ -1,6 +1,5 @@
 //! Throughput and latency of delayed sends, with a fixed number of sends in flight.
 
-use std::cell::RefCell;
 use std::sync::Arc;
 
 use super::alternate;
@@ -14,10 +13,9 @@ use crate::bench::traffic::Traffic;
 use crate::clock::{Clock, SystemClock};
 use crate::config::units::Millis;
 
-/// A Java application has one connection, with one request in flight per sending thread.
 const SHAPES: [Shape; 4] = [
-    Shape { connections: 1, window: 1 },
-    Shape { connections: 1, window: 32 },
+    Shape::ONE_AT_A_TIME,
+    Shape::APPLICATION,
     Shape { connections: 4, window: 64 },
     Shape { connections: 4, window: 512 },
 ];
@@ -28,7 +26,8 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
         let case = format!("{shape} in flight, due in {}", Millis::from(options.delay));
         let mut subjects = Vec::new();
         for (name, subject) in bench.subjects() {
-            subjects.push((name.clone(), bench.testbed_in(&name, &subject, 0)?, Traffic::Uniform));
+            let testbed = bench.testbed_in(&name, &subject, 0)?;
+            subjects.push((name, (testbed, Traffic::Uniform)));
         }
         compare(bench, case, subjects, shape)
     });
@@ -43,20 +42,18 @@ pub(super) fn shapes(options: &Options) -> Vec<Shape> {
 pub(super) fn compare(
     bench: &BenchContext,
     case: String,
-    subjects: Vec<(String, Testbed, Traffic)>,
+    mut subjects: Vec<(String, (Testbed, Traffic))>,
     shape: Shape,
 ) -> anyhow::Result<Case> {
     let warm_ups = bench.options.pairs() / 3;
-    let mut warm = Vec::new();
-    for (name, mut testbed, traffic) in subjects {
+    for (name, (testbed, traffic)) in &mut subjects {
         for run in 1..=warm_ups {
             bench.progress.report(format!("{case}, warm-up {run} of {warm_ups}: {name}"));
-            measure_rate(bench, &mut testbed, shape, traffic)?;
+            measure_rate(bench, testbed, shape, *traffic)?;
         }
-        warm.push((name, (RefCell::new(testbed), traffic)));
     }
-    alternate(bench, case, bench.options.pairs(), &warm, |(testbed, traffic)| {
-        measure_rate(bench, &mut testbed.borrow_mut(), shape, *traffic)
+    alternate(bench, case, bench.options.pairs(), &mut subjects, |(testbed, traffic)| {
+        measure_rate(bench, testbed, shape, *traffic)
     })
 }
 
@@ -68,16 +65,13 @@ pub(super) fn measure_rate(
     traffic: Traffic,
 ) -> anyhow::Result<Sample> {
     testbed.ledger = Arc::new(TimingLedger::new(bench.options.max_slice_messages()));
-    let clock = SystemClock::new();
-    let due = clock.wall_ms() + bench.options.delay.as_millis() as i64;
+    let due = SystemClock::new().wall_ms() + bench.options.delay.as_millis() as i64;
     testbed.start_cpu_timer();
-    Workload { traffic, ..testbed.workload(bench.options.body) }.run_closed_loop(shape, |_| {
-        (clock.monotonic() < bench.options.short_slice()).then_some(due)
-    })?;
-    let took = clock.monotonic().as_secs_f64();
+    let load = Workload { traffic, ..testbed.workload(bench.options.body) };
+    let per_s = load.run_for(bench.options.short_slice(), shape, |_| due)?;
     let (accepted, latencies) = (testbed.ledger.accepted_count(), testbed.ledger.response_times());
     let sample = Sample::default()
-        .measured("accepted_per_s", accepted as f64 / took)
+        .measured("accepted_per_s", per_s)
         .measured("answer_p50_ms", latencies.quantile_ms(0.5))
         .measured("answer_p99_ms", latencies.quantile_ms(0.99));
     let sample = testbed.add_cpu_time(sample, accepted);

@@ -13,8 +13,8 @@ use self::replicated_cluster::ReplicatedCluster;
 pub(super) use self::replicated_cluster::check_target;
 use super::{alternate, hold, repeat_during};
 use crate::api::journal::Role;
-use crate::bench::environment::{BenchContext, PROXY};
-use crate::bench::ledger::{SortedTimes, TimingLedger};
+use crate::bench::environment::{BenchContext, DATA_DIR, PROXY};
+use crate::bench::ledger::SortedTimes;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
 use crate::bench::report::{Case, format_count};
@@ -38,25 +38,25 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let mut cases = Vec::new();
     for shape in hold::shapes(options) {
         let (unjournaled, owner) =
-            (cluster.start_proxy("data", &[])?, cluster.start_owner()?.proxy);
+            (cluster.start_proxy(DATA_DIR, &[])?, cluster.start_owner()?.proxy);
         let through = |proxy| cluster.testbed(0).map(|it| it.through(proxy));
         let subjects = vec![
-            ("stock levels".to_owned(), cluster.testbed(0)?, Traffic::DelayLevel),
-            (PROXY.to_owned(), through(&owner)?, Traffic::Uniform),
-            ("proxy, journal off".to_owned(), through(&unjournaled)?, Traffic::Uniform),
+            ("stock levels".to_owned(), (cluster.testbed(0)?, Traffic::DelayLevel)),
+            (PROXY.to_owned(), (through(&owner)?, Traffic::Uniform)),
+            ("proxy, journal off".to_owned(), (through(&unjournaled)?, Traffic::Uniform)),
         ];
         let case = format!("{shape} in flight");
         cases.push(hold::compare(bench, case, subjects, shape)?);
     }
-    let proxy = [(PROXY.to_owned(), ())];
+    let mut proxy = [(PROXY.to_owned(), ())];
     let case = format!("standby at {} holds a second", format_count(LAG_HOLDS_PER_SEC));
-    cases.push(alternate(bench, case, options.runs, &proxy, |()| measure_lag(&cluster))?);
+    cases.push(alternate(bench, case, options.runs, &mut proxy, |()| measure_lag(&cluster))?);
     for (size, pending) in
         [("small", options.pending.div_ceil(BACKLOG_RATIO)), ("large", options.pending)]
     {
         let case = format!("{size} takeover, {} pending", format_count(pending));
-        let slice = |(): &()| takeover::measure(&cluster, pending);
-        cases.push(alternate(bench, case, 1, &proxy, slice)?);
+        let slice = |(): &mut ()| takeover::measure(&cluster, pending);
+        cases.push(alternate(bench, case, 1, &mut proxy, slice)?);
     }
     Ok(cases)
 }
@@ -70,17 +70,17 @@ fn measure_lag(cluster: &ReplicatedCluster<'_>) -> anyhow::Result<Sample> {
     let testbed = testbed.through(&owner.proxy);
     let delay_ms = options.delay.as_millis() as i64;
     let count = messages * LAG_CANCELS_PER_SEC / LAG_HOLDS_PER_SEC;
-    let earlier = TimingLedger::new(count);
     let due_ms = SystemClock::new().wall_ms() + delay_ms;
-    Workload { first_number: messages, ledger: &earlier, ..testbed.workload(options.body) }
-        .run_closed_loop(FILL_SHAPE, |_| Some(due_ms))?;
-    standby.await_queue("the standby to catch up", |queue| {
-        queue.copies >= earlier.accepted_count() as u64
-    })?;
-    let cancels = TimingLedger::new(count);
-    let traffic = Traffic::Cancels(Selection { first: messages, count });
-    let cancel_load = Workload { traffic, ledger: &cancels, ..testbed.workload(options.body) };
     let hold_load = testbed.workload(options.body);
+    let other_load =
+        || Workload { topic: hold_load.topic, ..cluster.bench.workload(testbed.broker, count) };
+    let earlier = Workload { first_number: messages, ..other_load() };
+    earlier.run_closed_loop(FILL_SHAPE, |_| Some(due_ms))?;
+    standby.await_queue("the standby to catch up", |queue| {
+        queue.copies >= earlier.ledger.accepted_count() as u64
+    })?;
+    let traffic = Traffic::Cancels(Selection { first: messages, count });
+    let cancels = Workload { traffic, ..other_load() };
     let (clock, mut caught_up_at) = (SystemClock::new(), Duration::ZERO);
     let read_lag_ns = || {
         let (queue, now) = (standby.queue()?, clock.monotonic());
@@ -93,7 +93,7 @@ fn measure_lag(cluster: &ReplicatedCluster<'_>) -> anyhow::Result<Sample> {
     };
     let (took, lags) =
         repeat_during(POLL_INTERVAL, read_lag_ns, || {
-            let loads = [(&hold_load, LAG_HOLDS_PER_SEC), (&cancel_load, LAG_CANCELS_PER_SEC)];
+            let loads = [(&hold_load, LAG_HOLDS_PER_SEC), (&cancels, LAG_CANCELS_PER_SEC)];
             run_parallel(loads.into_iter().map(|(load, rate)| {
                 move || load.run_fixed_rate(LAG_CONNECTIONS, rate, || delay_ms)
             }))?;
@@ -104,7 +104,7 @@ fn measure_lag(cluster: &ReplicatedCluster<'_>) -> anyhow::Result<Sample> {
         .measured("lag_most_ms", lags.quantile_ms(1.0))
         .measured("lag_p99_ms", lags.quantile_ms(0.99))
         .measured("accepted_per_s", ledger.accepted_count() as f64 / took.as_secs_f64())
-        .measured("cancelled_per_s", cancels.accepted_count() as f64 / took.as_secs_f64())
+        .measured("cancelled_per_s", cancels.ledger.accepted_count() as f64 / took.as_secs_f64())
         .measured("answer_p99_ms", ledger.response_times().quantile_ms(0.99))
         .counted("messages", ledger.accepted_count())
         .counted("refused", ledger.rejected_count()))

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use super::alternate;
 use super::burst::{await_burst, due_after_sending};
-use super::cold_read::{ACCEPTED_PER_S, SHAPE};
+use super::cold_read::ACCEPTED_PER_S;
 use crate::bench::environment::{BenchContext, PROXY, Subject};
 use crate::bench::load_generator::Workload;
+use crate::bench::options::Shape;
 use crate::bench::report::{Case, format_count};
 use crate::bench::sample::Sample;
 use crate::bench::traffic::{Traffic, is_for_other_topic};
@@ -49,11 +50,11 @@ fn compare(bench: &BenchContext, kinds: &[Kind], runs: usize) -> anyhow::Result<
         cases.push((format!("{messages}, {case}"), subjects.len()));
         all.extend(subjects.into_iter().map(|(name, subject)| (name, (subject, traffic, latency))));
     }
-    let slice = |(subject, traffic, latency): &(Subject, Traffic, Duration)| {
+    let slice = |(subject, traffic, latency): &mut (Subject, Traffic, Duration)| {
         bench.stub.set_latency(*latency);
         run_slice(bench, subject, *traffic)
     };
-    let Case { mut subjects, control, .. } = alternate(bench, messages, runs, &all, slice)?;
+    let Case { mut subjects, control, .. } = alternate(bench, messages, runs, &mut all, slice)?;
     bench.stub.set_latency(Duration::ZERO);
     let case = |(name, count)| Case { name, subjects: subjects.drain(..count).collect(), control };
     Ok(cases.into_iter().map(case).collect())
@@ -70,7 +71,7 @@ fn run_slice(bench: &BenchContext, subject: &Subject, traffic: Traffic) -> anyho
     };
     let load = testbed.workload(bench.options.body);
     Workload { traffic, other_topic: Some(&other_topic), ..load }
-        .run_closed_loop(SHAPE, |id| Some(due_ms + offset_ms(id)))?;
+        .run_closed_loop(Shape::FILL, |id| Some(due_ms + offset_ms(id)))?;
     await_burst(&mut testbed, due_ms)?;
     let burst = testbed.ledger.lateness(|id| !is_for_other_topic(id));
     let other = testbed.ledger.lateness(is_for_other_topic);

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use super::alternate;
 use super::reclaim::{MIB, await_size, bytes_in, capacity_formula};
-use crate::bench::environment::BenchContext;
-use crate::bench::ledger::TimingLedger;
+use crate::bench::environment::{BenchContext, DATA_DIR};
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
 use crate::bench::process::{ProxyProcess, cpu_us, memory_mib};
@@ -15,7 +14,6 @@ use crate::bench::sample::Sample;
 use crate::bench::traffic::Traffic;
 use crate::clock::{Clock, SystemClock};
 
-const SHAPE: Shape = Shape { connections: 1, window: 32 };
 /// How often each of many names is replaced.
 pub(super) const REPLACES: usize = 100;
 /// A tenth of the rounds is compared, because a single round can meet a compaction.
@@ -51,19 +49,18 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
         ),
     ];
     // Another build may not have names.
-    let builds = bench.builds().split_off(usize::from(bench.options.against.is_some()));
+    let mut builds = bench.builds().split_off(usize::from(bench.options.against.is_some()));
     let cases = cases.into_iter().map(|(case, plan)| {
-        let slice = |binary: &PathBuf| run_slice(bench, binary, plan);
-        alternate(bench, case, 1, &builds, slice)
+        let slice = |binary: &mut PathBuf| run_slice(bench, binary, plan);
+        alternate(bench, case, 1, &mut builds, slice)
     });
     cases.collect()
 }
 
 fn run_slice(bench: &BenchContext, binary: &Path, plan: Plan) -> anyhow::Result<Sample> {
-    let plain_per_s = Sender::start(bench, binary, &bench.scratch.fresh_dir("data")?)?
-        .send(Traffic::Keyed, bench.options.messages)?;
-    let data = bench.scratch.fresh_dir("data")?;
-    let mut sender = Sender::start(bench, binary, &data)?;
+    let plain_per_s = Sender::start(bench, binary)?.send(Traffic::Keyed, bench.options.messages)?;
+    let data = bench.scratch.dir(DATA_DIR);
+    let mut sender = Sender::start(bench, binary)?;
     let process = sender.proxy.process.id;
     let traffic = Traffic::Named { names: plan.names };
     sender.send(traffic, plan.names)?;
@@ -117,22 +114,21 @@ fn harmonic_mean(rates: &[f64]) -> f64 {
 }
 
 impl<'a> Sender<'a> {
-    fn start(bench: &'a BenchContext, binary: &Path, data: &Path) -> anyhow::Result<Self> {
-        let proxy = bench.start_proxy(binary, data, Duration::ZERO)?;
+    fn start(bench: &'a BenchContext, binary: &Path) -> anyhow::Result<Self> {
+        let proxy = bench.start_proxy(binary, DATA_DIR, &[])?;
         proxy.await_key_index()?;
         Ok(Self { bench, proxy, sent: 0, rejected: 0 })
     }
 
     /// Returns the sends per second that got code 0.
     fn send(&mut self, traffic: Traffic, messages: usize) -> anyhow::Result<f64> {
-        let options = &self.bench.options;
-        let ledger = TimingLedger::new(messages);
-        let load = Workload::delayed(self.proxy.broker, "bench", options.body, &ledger);
+        let load = self.bench.workload(self.proxy.broker, messages);
+        let load = Workload { traffic, first_number: self.sent, ..load };
         let clock = SystemClock::new();
-        let due = |_| Some(clock.wall_ms() + options.delay.as_millis() as i64);
-        Workload { traffic, first_number: self.sent, ..load }.run_closed_loop(SHAPE, due)?;
+        let due = |_| clock.wall_ms() + self.bench.options.delay.as_millis() as i64;
+        let per_s = load.run_for(Duration::MAX, Shape::APPLICATION, due)?;
         self.sent += messages;
-        self.rejected += ledger.rejected_count();
-        Ok(ledger.accepted_count() as f64 / clock.monotonic().as_secs_f64())
+        self.rejected += load.ledger.rejected_count();
+        Ok(per_s)
     }
 }

@@ -2,14 +2,13 @@
 //! key. Runs at two sizes and with many topics, to show costs that grow faster than the work.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::ensure;
 
 use super::alternate;
 use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
-use crate::bench::environment::BenchContext;
-use crate::bench::ledger::{SortedTimes, TimingLedger};
+use crate::bench::environment::{BenchContext, DATA_DIR};
+use crate::bench::ledger::SortedTimes;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
 use crate::bench::process::{ProxyProcess, memory_mib};
@@ -20,7 +19,6 @@ use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::disk::run_parallel;
 use crate::util::text::plural;
 
-const SHAPE: Shape = Shape { connections: 1, window: 32 };
 const TIMEOUT_MS: EpochMs = 30 * 60_000;
 const CANCEL_CONNECTIONS: usize = 8;
 const TOPIC: &str = "orders";
@@ -33,8 +31,8 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let cases = cases.into_iter().map(|(name, messages, topics)| {
         let name =
             format!("{name}: {} orders, {}", format_count(messages), plural(topics, "topic"));
-        let slice = |binary: &PathBuf| run_slice(bench, binary, messages, topics);
-        alternate(bench, name, 1, &bench.builds(), slice)
+        let slice = |binary: &mut PathBuf| run_slice(bench, binary, messages, topics);
+        alternate(bench, name, 1, &mut bench.builds(), slice)
     });
     cases.collect()
 }
@@ -45,27 +43,27 @@ fn run_slice(
     messages: usize,
     topics: usize,
 ) -> anyhow::Result<Sample> {
-    let proxy = bench.start_proxy(binary, &bench.scratch.fresh_dir("data")?, Duration::ZERO)?;
-    let (ledger, clock) = (TimingLedger::new(messages), SystemClock::new());
-    let load = Workload::delayed(proxy.broker, TOPIC, bench.options.body, &ledger);
-    Workload { traffic: Traffic::Orders { topics }, ..load }
-        .run_closed_loop(SHAPE, |_| Some(clock.wall_ms() + TIMEOUT_MS))?;
+    let proxy = bench.start_proxy(binary, DATA_DIR, &[])?;
+    let traffic = Traffic::Orders { topics };
+    let load = Workload { topic: TOPIC, traffic, ..bench.workload(proxy.broker, messages) };
+    let clock = SystemClock::new();
+    load.run_closed_loop(Shape::APPLICATION, |_| Some(clock.wall_ms() + TIMEOUT_MS))?;
     let sent_after = clock.monotonic();
     let connection =
         |first| cancel_most(&proxy, (first..messages).step_by(CANCEL_CONNECTIONS), topics);
     let connection = &connection;
     let latencies = run_parallel((0..CANCEL_CONNECTIONS).map(|first| move || connection(first)))?;
     let (latencies, took) = (latencies.concat(), clock.monotonic() - sent_after);
-    let expected = ledger.accepted_count().saturating_sub(latencies.len());
+    let expected = load.ledger.accepted_count().saturating_sub(latencies.len());
     Ok(Sample::default()
         .measured("accepted_per_s", messages as f64 / sent_after.as_secs_f64())
-        .measured("answer_p99_ms", ledger.response_times().quantile_ms(0.99))
+        .measured("answer_p99_ms", load.ledger.response_times().quantile_ms(0.99))
         .measured("cancels_per_s", latencies.len() as f64 / took.as_secs_f64())
         .measured("cancel_p99_ms", SortedTimes::new(latencies.into_iter()).quantile_ms(0.99))
         .measured("memory_mib", memory_mib(proxy.process.id))
-        .counted("messages", ledger.accepted_count())
+        .counted("messages", load.ledger.accepted_count())
         .counted("missing", expected.saturating_sub(proxy.metric("store_pending")? as usize))
-        .counted("refused", ledger.rejected_count()))
+        .counted("refused", load.ledger.rejected_count()))
 }
 
 /// Cancels nine of ten orders by key. Returns the latencies in nanoseconds.

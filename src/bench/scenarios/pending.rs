@@ -6,16 +6,14 @@ use std::time::Duration;
 
 use super::{admin_api, alternate, export_import};
 use crate::bench::cleanup::evict_page_cache;
-use crate::bench::environment::BenchContext;
-use crate::bench::ledger::TimingLedger;
+use crate::bench::environment::{BenchContext, DATA_DIR};
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
-use crate::bench::process::{ProxyProcess, bytes_written, memory_mib};
+use crate::bench::process::{bytes_written, memory_mib};
 use crate::bench::report::{Case, format_count};
 use crate::bench::sample::Sample;
 use crate::clock::{Clock, EpochMs, SystemClock};
 
-const SHAPE: Shape = Shape { connections: 4, window: 256 };
 /// Far messages sent per round. They use up to a quarter of `--near-memory` until they are copied.
 const MESSAGES_PER_ROUND: usize = 1_000_000;
 const HOUR_MS: i64 = 3_600_000;
@@ -29,15 +27,13 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     if bench.options.near > 0 {
         case.push_str(&format!(", {} within minutes", format_count(bench.options.near)));
     }
-    let slice = |binary: &PathBuf| run_slice(bench, binary);
-    Ok(vec![alternate(bench, case, 1, &bench.builds(), slice)?])
+    let slice = |binary: &mut PathBuf| run_slice(bench, binary);
+    Ok(vec![alternate(bench, case, 1, &mut bench.builds(), slice)?])
 }
 
 fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
     let (far, near) = (bench.options.pending, bench.options.near);
-    let data = bench.scratch.fresh_dir("data")?;
-    let start = || bench.start_proxy(binary, &data, Duration::ZERO);
-    let proxy = start()?;
+    let proxy = bench.start_proxy(binary, DATA_DIR, &[])?;
     let clock = SystemClock::new();
     let start_ms = clock.wall_ms();
     let (mut rejected, mut rounds) = (0, Vec::new());
@@ -46,11 +42,11 @@ fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
         // Do not send faster than the proxy copies messages to slot files.
         proxy.await_slot_files(MESSAGES_PER_ROUND)?;
         let messages = MESSAGES_PER_ROUND.min(far - first);
-        let ledger =
-            send_delayed(bench, &proxy, first, messages, |id| start_ms + far_delay(first + id))?;
-        rejected += ledger.rejected_count();
+        let load = Workload { first_number: first, ..bench.workload(proxy.broker, messages) };
+        load.run_closed_loop(Shape::FILL, |id| Some(start_ms + far_delay(first + id)))?;
+        rejected += load.ledger.rejected_count();
         let per_s = messages as f64 / round_clock.monotonic().as_secs_f64();
-        let response_p99_ms = ledger.response_times().quantile_ms(0.99);
+        let response_p99_ms = load.ledger.response_times().quantile_ms(0.99);
         rounds.push((per_s, response_p99_ms));
         if far > MESSAGES_PER_ROUND {
             let (so_far, per_s) = (format_count(first + messages), format_count(per_s as usize));
@@ -66,14 +62,15 @@ fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
         // Near messages need the memory that the far messages still occupy.
         proxy.await_slot_files(0)?;
         let due = clock.wall_ms() + MIN_NEAR_DELAY_MS;
-        rejected += send_delayed(bench, &proxy, far, near, |id| due + (id % 50_000) as i64)?
-            .rejected_count();
+        let load = Workload { first_number: far, ..bench.workload(proxy.broker, near) };
+        load.run_closed_loop(Shape::FILL, |id| Some(due + (id % 50_000) as i64))?;
+        rejected += load.ledger.rejected_count();
     }
     let (memory, first_bytes) = (memory_mib(proxy.process.id), bytes_written(proxy.process.id));
     drop(proxy);
-    evict_page_cache(&data)?;
+    evict_page_cache(&bench.scratch.dir(DATA_DIR))?;
     let clock = SystemClock::new();
-    let proxy = start()?;
+    let proxy = bench.restart(binary, Duration::ZERO)?;
     let startup_secs = clock.monotonic().as_secs_f64();
     // Saturating: a send whose sync timed out is counted as rejected, but is stored.
     let missing = (far + near - rejected).saturating_sub(proxy.metric("store_pending")? as usize);
@@ -102,23 +99,6 @@ fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
     }
     let sample = admin_api::add_figures(sample, &proxy, far)?;
     export_import::add_figures(bench, sample, &proxy, far)
-}
-
-/// Sends `messages` delayed messages and returns their ledger.
-fn send_delayed(
-    bench: &BenchContext,
-    proxy: &ProxyProcess,
-    first: usize,
-    messages: usize,
-    due: impl Fn(usize) -> EpochMs + Sync,
-) -> anyhow::Result<TimingLedger> {
-    let ledger = TimingLedger::new(messages);
-    let load = Workload {
-        first_number: first,
-        ..Workload::delayed(proxy.broker, "bench", bench.options.body, &ledger)
-    };
-    load.run_closed_loop(SHAPE, |id| (id < messages).then(|| due(id)))?;
-    Ok(ledger)
 }
 
 /// A deterministic pseudo-random delay between an hour and a year.

@@ -7,11 +7,9 @@ use std::time::Duration;
 
 use super::admin_api::{BULK_SIZE, bulk_cancel, with_background_sends};
 use super::alternate;
-use super::cold_read::SHAPE;
 use crate::bench::admin_client::AdminConn;
-use crate::bench::environment::BenchContext;
-use crate::bench::ledger::TimingLedger;
-use crate::bench::load_generator::Workload;
+use crate::bench::environment::{BenchContext, DATA_DIR};
+use crate::bench::options::Shape;
 use crate::bench::report::{Case, format_count};
 use crate::bench::sample::Sample;
 use crate::clock::{Clock, EpochMs, SystemClock};
@@ -25,17 +23,17 @@ pub(super) const MIB: f64 = (1 << 20) as f64;
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let messages = format_count(bench.options.pending);
     let case = format!("{messages} messages due in 30 to 60 days, 95% cancelled");
-    let slice = |binary: &PathBuf| run_slice(bench, binary);
-    Ok(vec![alternate(bench, case, 1, &bench.builds(), slice)?])
+    let slice = |binary: &mut PathBuf| run_slice(bench, binary);
+    Ok(vec![alternate(bench, case, 1, &mut bench.builds(), slice)?])
 }
 
 fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
-    let (messages, data) = (bench.options.pending, bench.scratch.fresh_dir("data")?);
-    let proxy = bench.start_proxy(binary, &data, Duration::ZERO)?;
-    let (ledger, start_ms) = (TimingLedger::new(messages), SystemClock::new().wall_ms());
+    let (messages, data) = (bench.options.pending, bench.scratch.dir(DATA_DIR));
+    let proxy = bench.start_proxy(binary, DATA_DIR, &[])?;
+    let load = bench.workload(proxy.broker, messages);
+    let start_ms = SystemClock::new().wall_ms();
     let due = |id| Some(start_ms + 30 * DAY_MS + (id as EpochMs * 7_777_777) % (30 * DAY_MS));
-    Workload::delayed(proxy.broker, "bench", bench.options.body, &ledger)
-        .run_closed_loop(SHAPE, due)?;
+    load.run_closed_loop(Shape::FILL, due)?;
     proxy.await_slot_files(0)?;
     proxy.await_key_index()?;
     let formula = capacity_formula(messages.div_ceil(20), bench.options.body);
@@ -58,7 +56,7 @@ fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
             .measured("answer_p99_ms", p99(idle))
             .measured("answer_while_compacting_p99_ms", p99(compacting)))
     })?;
-    Ok(sample.counted("messages", ledger.accepted_count()))
+    Ok(sample.counted("messages", load.ledger.accepted_count()))
 }
 
 /// The formula of docs/guide/capacity.md, without `--min-free` and the history.

@@ -5,20 +5,16 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::{alternate, transactions};
-use crate::bench::environment::{BenchContext, PROXY};
-use crate::bench::ledger::TimingLedger;
+use crate::bench::environment::{BenchContext, PROXY, TOPIC};
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
 use crate::bench::process::{IDLE_WINDOW, cpu_us_when_idle, start_copy_relay};
 use crate::bench::report::Case;
 use crate::bench::sample::Sample;
-use crate::clock::{Clock, SystemClock};
 
-const SHAPES: [Shape; 2] =
-    [Shape { connections: 1, window: 1 }, Shape { connections: 4, window: 16 }];
+const SHAPES: [Shape; 2] = [Shape::ONE_AT_A_TIME, Shape { connections: 4, window: 16 }];
 
 /// A network path to a broker.
 pub(super) struct RelayPath {
@@ -32,14 +28,14 @@ pub(super) struct RelayPath {
 impl RelayPath {
     /// A path to the stub broker.
     pub(super) fn new(broker: SocketAddr, process: Option<u32>, encrypted: bool) -> Self {
-        Self { broker, topic: "bench".to_owned(), process, encrypted }
+        Self { broker, topic: TOPIC.to_owned(), process, encrypted }
     }
 }
 
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let (scratch, stub) = (&bench.scratch, bench.stub.address);
     // Arrival times are not needed here.
-    bench.stub.set_ledger(&Arc::new(TimingLedger::new(0)));
+    bench.stub.set_ledger(&Arc::default());
     let path = |broker, process| RelayPath::new(broker, process, false);
     let (relay_process, copy) = start_copy_relay(scratch, &bench.binary, stub, &[])?;
     let mut to_stub = vec![
@@ -48,7 +44,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     ];
     let mut proxies = Vec::new();
     for (name, binary) in bench.builds() {
-        let proxy = bench.start_proxy(&binary, &scratch.fresh_dir(&name)?, Duration::ZERO)?;
+        let proxy = bench.start_proxy(&binary, &name, &[])?;
         to_stub.push((name, path(proxy.broker, Some(proxy.process.id))));
         proxies.push(proxy);
     }
@@ -61,12 +57,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let mut to_targets = Vec::new();
     for target in &bench.options.targets {
         let topic = bench.create_topic(target)?;
-        let path = RelayPath {
-            broker: topic.broker,
-            topic: topic.name,
-            process: target.process,
-            encrypted: false,
-        };
+        let path = RelayPath { topic: topic.name, ..path(topic.broker, target.process) };
         to_targets.push((target.name.clone(), path));
     }
     if !to_targets.is_empty() {
@@ -85,9 +76,10 @@ pub(super) fn compare(
         // The first path's median latency in its latest slice.
         let mut direct = None;
         let case = format!("{shape} in flight, {to}");
-        alternate(bench, case, bench.options.pairs(), paths, |path| {
+        let mut subjects: Vec<_> = paths.iter().map(|(name, path)| (name.clone(), path)).collect();
+        alternate(bench, case, bench.options.pairs(), &mut subjects, |path| {
             let sample = run_slice(bench, path, shape)?;
-            if std::ptr::eq(&paths[0].1, path) {
+            if std::ptr::eq(&paths[0].1, *path) {
                 direct = sample.get("answer_p50_us");
                 return Ok(sample);
             }
@@ -99,24 +91,17 @@ pub(super) fn compare(
 }
 
 fn run_slice(bench: &BenchContext, path: &RelayPath, shape: Shape) -> anyhow::Result<Sample> {
-    let ledger = TimingLedger::new(bench.options.max_slice_messages());
-    let load = Workload {
-        delayed: false,
-        encrypted: path.encrypted,
-        ..Workload::delayed(path.broker, &path.topic, bench.options.body, &ledger)
-    };
+    let load = bench.workload(path.broker, bench.options.max_slice_messages());
+    let load = Workload { topic: &path.topic, delayed: false, encrypted: path.encrypted, ..load };
     let cpu = || path.process.and_then(|id| cpu_us_when_idle(id, IDLE_WINDOW));
-    let (before, clock) = (cpu(), SystemClock::new());
-    load.run_closed_loop(shape, |_| {
-        (clock.monotonic() < bench.options.short_slice()).then_some(0)
-    })?;
-    let took = clock.monotonic().as_secs_f64();
-    let (sent, latencies) = (ledger.accepted_count(), ledger.response_times());
+    let before = cpu();
+    let per_s = load.run_for(bench.options.short_slice(), shape, |_| 0)?;
+    let (sent, latencies) = (load.ledger.accepted_count(), load.ledger.response_times());
     let used = cpu().zip(before).map(|(now, then)| (now - then) / sent as f64);
     Ok(Sample::default()
-        .measured("sends_per_s", sent as f64 / took)
+        .measured("sends_per_s", per_s)
         .measured("answer_p50_us", latencies.quantile_ms(0.5) * 1e3)
         .measured("cpu_us_per_send", used)
         .counted("messages", sent)
-        .counted("refused", ledger.rejected_count()))
+        .counted("refused", load.ledger.rejected_count()))
 }

@@ -25,11 +25,11 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let (min_ms, max_ms) = DELAYS_MS.into_inner();
     let rate = format_count(bench.options.rate);
     let case = format!("{rate} messages a second, delays {min_ms} to {max_ms} ms");
-    let slice = |subject: &Subject| run_slice(bench, subject);
-    let fresh = alternate(bench, case, bench.options.runs, &bench.subjects(), slice)?;
+    let slice = |subject: &mut Subject| run_slice(bench, subject);
+    let fresh = alternate(bench, case, bench.options.runs, &mut bench.subjects(), slice)?;
     let case = format!("{rate} messages a second, from a file that is not in the page cache");
-    let slice = |binary: &PathBuf| run_cold_slice(bench, binary);
-    let cold = alternate(bench, case, bench.options.runs, &bench.builds(), slice)?;
+    let slice = |binary: &mut PathBuf| run_cold_slice(bench, binary);
+    let cold = alternate(bench, case, bench.options.runs, &mut bench.builds(), slice)?;
     Ok(vec![fresh, cold])
 }
 

@@ -1,14 +1,13 @@
 //! Relay overhead with TLS clients and a plaintext broker, compared with a copy-only TLS relay.
 
 use std::fs;
-use std::time::Duration;
 
 use anyhow::Context;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 
 use super::relay::{RelayPath, compare};
 use crate::bench::environment::{BenchContext, PROXY};
-use crate::bench::process::{ProxyProcess, start_copy_relay};
+use crate::bench::process::start_copy_relay;
 use crate::bench::report::Case;
 
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
@@ -24,8 +23,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let (relay_process, copy) = start_copy_relay(scratch, &bench.binary, stub, &[cert, key])?;
     // Permissive, because the benchmark looks up the broker address in plaintext.
     let flags = ["--tls", "permissive", "--tls-cert", cert, "--tls-key", key];
-    let data = scratch.fresh_dir("encrypted")?;
-    let proxy = ProxyProcess::start(scratch, &bench.binary, &data, stub, Duration::ZERO, &flags)?;
+    let proxy = bench.start_proxy(&bench.binary, "encrypted", &flags)?;
     let paths = [
         ("bare copy".to_owned(), RelayPath::new(copy, Some(relay_process.id), true)),
         (PROXY.to_owned(), RelayPath::new(proxy.broker, Some(proxy.process.id), true)),

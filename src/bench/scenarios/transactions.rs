@@ -31,7 +31,7 @@ pub(super) fn measure(
     bench: &BenchContext,
     paths: impl Iterator<Item = (String, SocketAddr, bool)>,
 ) -> anyhow::Result<Case> {
-    let subjects: Vec<(String, TransactionPath)> = paths
+    let mut subjects: Vec<(String, TransactionPath)> = paths
         .flat_map(|(name, broker, supports_delay)| {
             let delayed =
                 supports_delay.then(|| (format!("{name}, delayed"), (broker, DELAY_PROPERTY)));
@@ -39,7 +39,7 @@ pub(super) fn measure(
         })
         .collect();
     let case = format!("{CONNECTIONS} transactions at a time, to a stub");
-    alternate(bench, case, bench.options.few_pairs(), &subjects, |path| run_slice(bench, *path))
+    alternate(bench, case, bench.options.few_pairs(), &mut subjects, |path| run_slice(bench, *path))
 }
 
 fn run_slice(bench: &BenchContext, (broker, delay): TransactionPath) -> anyhow::Result<Sample> {

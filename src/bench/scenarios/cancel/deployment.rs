@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::ensure;
 
 use super::http_cancels::cancel_by_key;
-use crate::bench::environment::{BenchContext, Subject};
+use crate::bench::environment::{BenchContext, Subject, TOPIC};
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
@@ -17,8 +17,6 @@ use crate::bench::scenarios::pending::far_delay;
 use crate::bench::traffic::{Selection, Traffic, key_of};
 use crate::clock::{Clock, EpochMs, SystemClock};
 
-const SHAPE: Shape = Shape { connections: 1, window: 32 };
-const FILL_SHAPE: Shape = Shape { connections: 4, window: 256 };
 /// Messages sent before waiting for the slot files to catch up.
 const FILL_ROUND: usize = 1_000_000;
 /// The number of names whose messages are replaced.
@@ -68,7 +66,7 @@ impl<'a> Deployment<'a> {
     pub(super) fn start(
         bench: &'a BenchContext,
         subject: &Subject,
-        dir: &Path,
+        dir: &str,
     ) -> anyhow::Result<Self> {
         let binary = match subject {
             Subject::Build(binary) => binary,
@@ -83,17 +81,17 @@ impl<'a> Deployment<'a> {
                 });
             }
         };
-        Ok(Self::of(bench, vec![start_proxy(bench, binary, dir, &[])?]))
+        Ok(Self::of(bench, vec![bench.start_proxy(binary, dir, &[])?]))
     }
 
     pub(super) fn start_pair(
         bench: &'a BenchContext,
         binary: &Path,
-        dir: &Path,
+        dir: &str,
     ) -> anyhow::Result<Self> {
-        let peer = start_proxy(bench, binary, &dir.join("peer"), &[])?;
+        let peer = bench.start_proxy(binary, &format!("{dir} peer"), &[])?;
         let flags = ["--peers", &peer.admin.to_string()];
-        let first = start_proxy(bench, binary, &dir.join("first"), &flags)?;
+        let first = bench.start_proxy(binary, &format!("{dir} first"), &flags)?;
         Ok(Self::of(bench, vec![first, peer]))
     }
 
@@ -103,7 +101,7 @@ impl<'a> Deployment<'a> {
             brokers: proxies.iter().map(|proxy| proxy.broker).collect(),
             processes: proxies.iter().map(|proxy| proxy.process.id).collect(),
             proxies,
-            topic: "bench".to_owned(),
+            topic: TOPIC.to_owned(),
             start_ms: SystemClock::new().wall_ms(),
             sent: 0,
             cancelled: 0,
@@ -126,7 +124,7 @@ impl<'a> Deployment<'a> {
             for done in (0..share).step_by(FILL_ROUND) {
                 self.proxies.iter().try_for_each(|proxy| proxy.await_slot_files(FILL_ROUND))?;
                 let count = FILL_ROUND.min(share - done);
-                self.hold(broker, Traffic::Keyed, FILL_SHAPE, count, Duration::MAX)?;
+                self.hold(broker, Traffic::Keyed, Shape::FILL, count, Duration::MAX)?;
             }
         }
         self.selection = Selection { first, count: self.sent - first };
@@ -152,7 +150,13 @@ impl<'a> Deployment<'a> {
         let broker = self.brokers[0];
         let first_new = self.sent;
         let hold = |it: &mut Self, traffic| {
-            it.hold(broker, traffic, SHAPE, options.max_slice_messages(), options.short_slice())
+            it.hold(
+                broker,
+                traffic,
+                Shape::APPLICATION,
+                options.max_slice_messages(),
+                options.short_slice(),
+            )
         };
         let mut sample = self.timed(Sample::default(), &HOLDS, |it| hold(it, Traffic::Keyed))?;
         let recent = Selection { first: first_new, count: self.sent - first_new };
@@ -173,7 +177,7 @@ impl<'a> Deployment<'a> {
         if self.proxies[0].metric("names_replaced_total").is_ok() {
             let named = Traffic::Named { names: NAMES };
             if !self.has_names {
-                self.hold(broker, named, SHAPE, NAMES, Duration::MAX)?;
+                self.hold(broker, named, Shape::APPLICATION, NAMES, Duration::MAX)?;
                 self.has_names = true;
             }
             sample = self.timed(sample, &REPLACES, |it| hold(it, named))?;
@@ -217,8 +221,8 @@ impl<'a> Deployment<'a> {
         self.start_ms + if is_target { HOUR_MS + delay % TARGET_SPREAD_MS } else { delay }
     }
 
-    fn workload<'b>(&'b self, broker: SocketAddr, ledger: &'b TimingLedger) -> Workload<'b> {
-        Workload::delayed(broker, &self.topic, self.bench.options.body, ledger)
+    fn workload(&self, broker: SocketAddr, most: usize) -> Workload<'_> {
+        Workload { topic: &self.topic, ..self.bench.workload(broker, most) }
     }
 
     fn hold(
@@ -229,13 +233,10 @@ impl<'a> Deployment<'a> {
         most: usize,
         time: Duration,
     ) -> anyhow::Result<usize> {
-        let ledger = TimingLedger::new(most);
-        let clock = SystemClock::new();
         let first_number = self.sent;
-        Workload { traffic, first_number, ..self.workload(broker, &ledger) }
-            .run_closed_loop(shape, |id| {
-                (clock.monotonic() < time).then(|| self.due_ms(first_number + id))
-            })?;
+        let load = Workload { traffic, first_number, ..self.workload(broker, most) };
+        load.run_for(time, shape, |id| self.due_ms(first_number + id))?;
+        let ledger = load.ledger;
         // A replace is rejected while its lookup is slow, which only lowers the rate.
         if self.has_names && traffic != Traffic::Keyed && ledger.accepted_count() > 0 {
             self.cancelled += ledger.accepted_count() + ledger.rejected_count();
@@ -248,14 +249,11 @@ impl<'a> Deployment<'a> {
     }
 
     fn cancel_as_client(&mut self, broker: SocketAddr, most: usize) -> anyhow::Result<usize> {
-        let ledger = TimingLedger::new(most);
-        let clock = SystemClock::new();
         let traffic = Traffic::Cancels(self.selection);
-        Workload { traffic, first_number: self.selected, ..self.workload(broker, &ledger) }
-            .run_closed_loop(SHAPE, |id| {
-                let due_ms = self.due_ms(self.selection.get(self.selected + id));
-                (clock.monotonic() < self.bench.options.short_slice()).then_some(due_ms)
-            })?;
+        let load = Workload { traffic, first_number: self.selected, ..self.workload(broker, most) };
+        let due = |id| self.due_ms(self.selection.get(self.selected + id));
+        load.run_for(self.bench.options.short_slice(), Shape::APPLICATION, due)?;
+        let ledger = load.ledger;
         self.check_accepted(&ledger, "cancelling")?;
         self.cancelled += ledger.accepted_count();
         Ok(ledger.accepted_count())
@@ -270,7 +268,7 @@ impl<'a> Deployment<'a> {
         let keys = numbers
             .take_while(|_| clock.monotonic() < self.bench.options.short_slice())
             .map(key_of);
-        let cancelled = cancel_by_key(admin, &self.topic, keys, SHAPE.window)?;
+        let cancelled = cancel_by_key(admin, &self.topic, keys, Shape::APPLICATION.window)?;
         self.cancelled += cancelled;
         Ok(cancelled)
     }
@@ -289,14 +287,4 @@ impl<'a> Deployment<'a> {
         self.rejected += rejected;
         Ok(())
     }
-}
-
-fn start_proxy(
-    bench: &BenchContext,
-    binary: &Path,
-    data: &Path,
-    flags: &[&str],
-) -> anyhow::Result<ProxyProcess> {
-    std::fs::create_dir_all(data)?;
-    ProxyProcess::start(&bench.scratch, binary, data, bench.stub.address, Duration::ZERO, flags)
 }

@@ -1,14 +1,11 @@
 //! The latency of a cancel by a key that many completed messages have had, beside a fresh key.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use anyhow::ensure;
 
 use super::http_cancels::{cancel_path, check_cancelled};
 use crate::bench::admin_client::AdminConn;
-use crate::bench::environment::{BenchContext, PROXY};
-use crate::bench::ledger::{SortedTimes, TimingLedger};
+use crate::bench::environment::{BenchContext, DATA_DIR, PROXY, TOPIC};
+use crate::bench::ledger::SortedTimes;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
 use crate::bench::process::ProxyProcess;
@@ -23,9 +20,6 @@ use crate::clock::{Clock, SystemClock};
 const MAX_COMPLETED: usize = 100_000;
 /// Cancels with each of the two keys.
 const CANCELS: usize = 300;
-const TOPIC: &str = "bench";
-const FILL_SHAPE: Shape = Shape { connections: 4, window: 256 };
-const ONE_AT_A_TIME: Shape = Shape { connections: 1, window: 1 };
 
 /// What became of the key's earlier messages.
 #[derive(Clone, Copy)]
@@ -39,23 +33,20 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let cases = [("cancelled", Earlier::Cancelled), ("delivered", Earlier::Delivered)];
     let cases = cases.into_iter().map(|(name, earlier)| {
         let case = format!("a key of {} {name} messages", format_count(completed));
-        let subjects = [(PROXY.to_owned(), ())];
-        alternate(bench, case, 1, &subjects, |()| run_slice(bench, earlier, completed))
+        let mut subjects = [(PROXY.to_owned(), ())];
+        alternate(bench, case, 1, &mut subjects, |()| run_slice(bench, earlier, completed))
     });
     cases.collect()
 }
 
 fn run_slice(bench: &BenchContext, earlier: Earlier, completed: usize) -> anyhow::Result<Sample> {
-    let data = bench.scratch.fresh_dir("data")?;
-    let proxy = bench.start_proxy(&bench.binary, &data, Duration::ZERO)?;
+    let proxy = bench.start_proxy(&bench.binary, DATA_DIR, &[])?;
     complete_messages(bench, &proxy, earlier, completed)?;
     let mut http = AdminConn::open(proxy.admin)?;
     let clock = SystemClock::new();
     let mut hold_and_cancel = |number: usize, traffic: Traffic| {
-        let ledger = TimingLedger::new(1);
-        let load = Workload::delayed(proxy.broker, TOPIC, bench.options.body, &ledger);
-        Workload { traffic, first_number: number, ..load }
-            .run_closed_loop(ONE_AT_A_TIME, |_| Some(clock.wall_ms() + far_delay(number)))?;
+        Workload { traffic, first_number: number, ..bench.workload(proxy.broker, 1) }
+            .run_closed_loop(Shape::ONE_AT_A_TIME, |_| Some(clock.wall_ms() + far_delay(number)))?;
         let key = if traffic == Traffic::Keyed { key_of(number) } else { SHARED_KEY.to_owned() };
         let start = clock.monotonic();
         let response = http.request_ok("DELETE", &cancel_path(TOPIC, &key), "")?;
@@ -83,16 +74,15 @@ fn complete_messages(
     earlier: Earlier,
     count: usize,
 ) -> anyhow::Result<()> {
-    let ledger = Arc::new(TimingLedger::new(count));
-    bench.stub.set_ledger(&ledger);
+    let load = bench.workload(proxy.broker, count);
+    bench.stub.set_ledger(&load.ledger);
     let clock = SystemClock::new();
     let delay_ms = |number| match earlier {
         Earlier::Cancelled => far_delay(number),
         Earlier::Delivered => 3_000,
     };
-    Workload::delayed(proxy.broker, TOPIC, bench.options.body, &ledger)
-        .run_closed_loop(FILL_SHAPE, |number| Some(clock.wall_ms() + delay_ms(number)))?;
-    ensure!(ledger.accepted_count() == count, "the proxy rejected delayed sends");
+    load.run_closed_loop(Shape::FILL, |number| Some(clock.wall_ms() + delay_ms(number)))?;
+    ensure!(load.ledger.accepted_count() == count, "the proxy rejected delayed sends");
     proxy.await_slot_files(0)?;
     proxy.await_key_index()?;
     if let Earlier::Cancelled = earlier {

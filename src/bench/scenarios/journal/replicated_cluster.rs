@@ -71,7 +71,7 @@ impl<'a> ReplicatedCluster<'a> {
         let (testbed, clock) = (cluster.testbed(1)?, SystemClock::new());
         let load = Workload { delayed: false, ..testbed.workload(bench.options.body) };
         loop {
-            load.run_closed_loop(Shape { connections: 1, window: 1 }, |_| Some(0))?;
+            load.run_closed_loop(Shape::ONE_AT_A_TIME, |_| Some(0))?;
             if testbed.ledger.accepted_count() > 0 {
                 return Ok(cluster);
             }

@@ -24,7 +24,6 @@ use crate::bench::scenarios::pending::far_delay;
 use crate::bench::traffic::Selection;
 use crate::clock::{Clock, EpochMs, SystemClock};
 
-const SHAPE: Shape = Shape { connections: 4, window: 256 };
 const PROBES: usize = 100;
 /// More are cancelled until the standby reports itself as the owner.
 const MIN_CANCELS: usize = 200;
@@ -90,7 +89,7 @@ pub(super) fn measure(cluster: &ReplicatedCluster<'_>, pending: usize) -> anyhow
 /// Sends the backlog at full speed. Returns the seconds that the standby then needs to catch up.
 fn fill(backlog: &Testbed, body: usize, standby: &mut JournalProxy) -> anyhow::Result<f64> {
     let start_ms = SystemClock::new().wall_ms();
-    backlog.workload(body).run_closed_loop(SHAPE, |id| Some(start_ms + far_delay(id)))?;
+    backlog.workload(body).run_closed_loop(Shape::FILL, |id| Some(start_ms + far_delay(id)))?;
     let clock = SystemClock::new();
     standby.await_queue("the standby to catch up", |queue| {
         let lag = queue.lag_ms.map(Duration::from_millis);
@@ -142,7 +141,8 @@ fn cancel(http: &mut AdminConn, path: &str) -> anyhow::Result<anyhow::Result<()>
 fn send_probes(probes: &Testbed, body: usize, first_number: usize) -> anyhow::Result<EpochMs> {
     let clock = SystemClock::new();
     let due_ms = clock.wall_ms() + PROBE_DELAY_MS;
-    Workload { first_number, ..probes.workload(body) }.run_closed_loop(SHAPE, |_| Some(due_ms))?;
+    Workload { first_number, ..probes.workload(body) }
+        .run_closed_loop(Shape::FILL, |_| Some(due_ms))?;
     ensure!(probes.ledger.accepted_count() > 0, "the owner accepted no probe message");
     let remaining_ms = due_ms - KILL_MARGIN_MS - clock.wall_ms();
     thread::sleep(Duration::from_millis(remaining_ms.try_into().unwrap_or(0)));
