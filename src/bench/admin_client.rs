@@ -21,7 +21,7 @@ pub(super) struct AdminConn {
     runtime: Runtime,
     sender: SendRequest<Full<Bytes>>,
     /// The pagination cursor of the last response.
-    pub(super) next_cursor: Option<String>,
+    next_cursor: Option<String>,
 }
 
 impl AdminConn {
@@ -53,18 +53,27 @@ impl AdminConn {
         })
     }
 
-    /// Like [`Self::request`], but any status other than 200 is an error.
-    pub(super) fn request_ok(
-        &mut self,
-        method: &str,
-        path: &str,
-        body: &str,
-    ) -> anyhow::Result<Vec<u8>> {
-        self.retry_unavailable(method, path, body, 0)
+    /// Returns the body. Any status other than 200 is an error.
+    pub(super) fn get(&mut self, path: &str) -> anyhow::Result<Vec<u8>> {
+        self.request_ok("GET", path, "", 0)
     }
 
-    /// Like [`Self::request_ok`], but repeats a request that gets 503, up to `retries` times.
-    pub(super) fn retry_unavailable(
+    /// The pages of an export, each requested when it is needed.
+    pub(super) fn export(
+        &mut self,
+        retries: usize,
+    ) -> impl Iterator<Item = anyhow::Result<Vec<u8>>> {
+        let mut after = Some(String::new());
+        std::iter::from_fn(move || {
+            let path = format!("/api/v1/export?limit=5000{}", after.take()?);
+            let page = self.request_ok("GET", &path, "", retries);
+            after = self.next_cursor.take().map(|next| format!("&after={next}"));
+            Some(page)
+        })
+    }
+
+    /// Like [`Self::request`], but requires status 200. Repeats a 503 up to `retries` times.
+    pub(super) fn request_ok(
         &mut self,
         method: &str,
         path: &str,

@@ -24,7 +24,7 @@ pub(super) const QUEUES: usize = 8;
 /// Gives every opaque exactly ten digits, so that it can be overwritten in place.
 pub(super) const FIRST_OPAQUE: usize = 1_000_000_000;
 /// A unique key is this prefix and a ten-digit message number.
-pub(super) const UNIQUE_KEY_PREFIX: &str = "7F0000010A2B63947C6B1A";
+const UNIQUE_KEY_PREFIX: &str = "7F0000010A2B63947C6B1A";
 
 /// The destination and the format of the generated messages.
 pub(super) struct Workload<'a> {
@@ -231,4 +231,9 @@ pub(super) fn json_integer(header: &[u8], key: &[u8]) -> Option<i64> {
     let at = memchr::memmem::find(header, key)? + key.len();
     let digits = header.get(at..)?.iter().take_while(|byte| byte.is_ascii_digit());
     Some(digits.fold(0, |number, digit| number * 10 + i64::from(digit - b'0')))
+}
+
+/// The unique key of the message with this number.
+pub(super) fn unique_key(number: usize) -> String {
+    format!("{UNIQUE_KEY_PREFIX}{number:010}")
 }

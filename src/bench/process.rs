@@ -150,7 +150,7 @@ impl ProxyProcess {
 
     /// Reads one value from `/metrics`.
     pub(super) fn metric(&self, name: &str) -> anyhow::Result<f64> {
-        let response = AdminConn::open(self.admin)?.request_ok("GET", "/metrics", "")?;
+        let response = AdminConn::open(self.admin)?.get("/metrics")?;
         let response = String::from_utf8(response)?;
         let value = response.lines().find_map(|line| {
             line.strip_prefix("rocketmq_timer_proxy_")?.strip_prefix(name)?.strip_prefix(' ')

@@ -8,7 +8,7 @@ use anyhow::ensure;
 
 use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
 use crate::bench::ledger::TimingLedger;
-use crate::bench::load_generator::{UNIQUE_KEY_PREFIX, Workload};
+use crate::bench::load_generator::{Workload, unique_key};
 use crate::bench::options::Shape;
 use crate::bench::process::ProxyProcess;
 use crate::bench::sample::Sample;
@@ -27,11 +27,6 @@ const LIST_PERIOD: Duration = Duration::from_millis(400);
 const ROUNDS: usize = 10;
 const SEND_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The unique key that the load generator gives to message `id`.
-fn unique_key(id: usize) -> String {
-    format!("{UNIQUE_KEY_PREFIX}{id:010}")
-}
-
 /// Adds the admin API figures, unless the binary lacks the endpoints or there are too few messages.
 /// The generator's messages `0..messages` must be pending.
 pub(super) fn add_figures(
@@ -45,7 +40,7 @@ pub(super) fn add_figures(
     }
     // Wait for the key index to catch up.
     let first = format!("/api/v1/timers/{}", unique_key(0));
-    http.retry_unavailable("GET", &first, "", MAX_RETRIES)?;
+    http.request_ok("GET", &first, "", MAX_RETRIES)?;
     with_background_sends(proxy, messages, 1_024, |ledger| {
         let sample = measure_list_impact(sample, &mut http, ledger)?;
         measure_endpoints(sample, proxy, &mut http, messages)
@@ -89,7 +84,7 @@ fn measure_list_impact(
         thread::sleep(LIST_PERIOD);
         let (middle, clock) = (ledger.now(), SystemClock::new());
         while clock.monotonic() < LIST_PERIOD {
-            http.request_ok("GET", "/api/v1/timers?topic=bench&limit=1000", "")?;
+            http.get("/api/v1/timers?topic=bench&limit=1000")?;
         }
         idle.push(start..middle);
         listing.push(middle..ledger.now());
@@ -110,7 +105,7 @@ fn measure_endpoints(
         let mut latencies_ms = Vec::with_capacity(times);
         for i in 0..times {
             let start = clock.monotonic();
-            http.request_ok("GET", &path.replace("KEY", &unique_key(messages - 1 - i)), "")?;
+            http.get(&path.replace("KEY", &unique_key(messages - 1 - i)))?;
             latencies_ms.push((clock.monotonic() - start).as_secs_f64() * 1e3);
         }
         latencies_ms.sort_by(f64::total_cmp);
@@ -126,7 +121,7 @@ fn measure_endpoints(
         for i in 0..CANCELS_PER_CONNECTION {
             let path = format!("/api/v1/timers/{}", unique_key(first * CANCELS_PER_CONNECTION + i));
             // A busy disk causes 503, and a cancel is safe to retry.
-            http.retry_unavailable("DELETE", &path, "", MAX_RETRIES)?;
+            http.request_ok("DELETE", &path, "", MAX_RETRIES)?;
         }
         Ok(())
     };
@@ -149,7 +144,7 @@ fn measure_endpoints(
 /// Cancels the messages with these numbers in one request.
 pub(super) fn bulk_cancel(http: &mut AdminConn, ids: &[usize]) -> anyhow::Result<()> {
     let keys: String = ids.iter().map(|id| unique_key(*id) + "\n").collect();
-    let response = http.retry_unavailable("POST", "/api/v1/timers/cancel", &keys, MAX_RETRIES)?;
+    let response = http.request_ok("POST", "/api/v1/timers/cancel", &keys, MAX_RETRIES)?;
     let cancelled =
         response.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"never ")).count();
     ensure!(cancelled == ids.len(), "only {cancelled} of {} messages were cancelled", ids.len());

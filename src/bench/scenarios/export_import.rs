@@ -41,12 +41,12 @@ pub(super) fn add_figures(
     let (mut baseline_rate, mut exporting_rate) = (0.0, 0.0);
     for _ in 0..ROUNDS {
         baseline_rate += measure_hold_rate(bench, proxy)? / ROUNDS as f64;
-        let export = || export_pages(&mut http, 1).map(drop);
+        let export = || http.export(0).next().transpose().map(drop);
         let (rate, _) = repeat_during(Duration::ZERO, export, || measure_hold_rate(bench, proxy))?;
         exporting_rate += rate / ROUNDS as f64;
     }
     let clock = SystemClock::new();
-    let pages = export_pages(&mut AdminConn::open(proxy.admin)?, PAGES)?;
+    let pages = http.export(0).take(PAGES).collect::<anyhow::Result<Vec<_>>>()?;
     let export_secs = clock.monotonic().as_secs_f64();
     let count = pages.iter().flatten().filter(|byte| **byte == b'\n').count();
 
@@ -55,7 +55,7 @@ pub(super) fn add_figures(
     let import = || -> anyhow::Result<()> {
         let mut http = AdminConn::open(other.admin)?;
         while let Some(page) = pages.get(next.fetch_add(1, Ordering::Relaxed)) {
-            http.request_ok("POST", "/api/v1/import", std::str::from_utf8(page)?)?;
+            http.request_ok("POST", "/api/v1/import", std::str::from_utf8(page)?, 0)?;
         }
         Ok(())
     };
@@ -66,18 +66,6 @@ pub(super) fn add_figures(
         .measured("holds_while_exporting_per_s", exporting_rate)
         .measured("exported_per_s", count as f64 / export_secs)
         .measured("imported_per_s", count as f64 / import_secs))
-}
-
-/// Exports up to `count` pages from the beginning.
-fn export_pages(http: &mut AdminConn, count: usize) -> anyhow::Result<Vec<Vec<u8>>> {
-    let (mut pages, mut after) = (Vec::new(), String::new());
-    while pages.len() < count {
-        let path = format!("/api/v1/export?limit=5000{after}");
-        pages.push(http.request_ok("GET", &path, "")?);
-        let Some(next) = &http.next_cursor else { break };
-        after = format!("&after={next}");
-    }
-    Ok(pages)
 }
 
 /// Measures the delayed sends accepted per second.

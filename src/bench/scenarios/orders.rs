@@ -76,7 +76,7 @@ fn cancel_most(
     let cancel = |id| {
         let ((topic, key), start) = (order_of(TOPIC, topics, id), clock.monotonic());
         let path = format!("/api/v1/timers?topic={topic}&key={key}");
-        let response = http.retry_unavailable("DELETE", &path, "", MAX_RETRIES)?;
+        let response = http.request_ok("DELETE", &path, "", MAX_RETRIES)?;
         let response = String::from_utf8(response)?;
         ensure!(response.contains("\"never\""), "{key} was not cancelled: {response}");
         Ok((clock.monotonic() - start).as_nanos() as i64)

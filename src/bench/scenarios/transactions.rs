@@ -10,6 +10,7 @@ use super::alternate;
 use crate::bench::blocking_client::BlockingConn;
 use crate::bench::environment::BenchContext;
 use crate::bench::ledger::SortedTimes;
+use crate::bench::load_generator::unique_key;
 use crate::bench::report::Case;
 use crate::bench::sample::Sample;
 use crate::clock::{Clock, SystemClock};
@@ -72,7 +73,7 @@ fn run_transaction(
     delay: &str,
     body: usize,
 ) -> anyhow::Result<()> {
-    let key = format!("7F0000010A2B63947C6B1A{id:010}");
+    let key = unique_key(id);
     let properties =
         format!("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}{GROUP}\u{2}UNIQ_KEY\u{1}{key}{delay}");
     let born = SystemClock::new().wall_ms().to_string();

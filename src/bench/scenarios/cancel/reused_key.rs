@@ -49,7 +49,7 @@ fn run_slice(bench: &BenchContext, earlier: Earlier, completed: usize) -> anyhow
             .run_closed_loop(Shape::ONE_AT_A_TIME, |_| Some(clock.wall_ms() + far_delay(number)))?;
         let key = if traffic == Traffic::Keyed { key_of(number) } else { SHARED_KEY.to_owned() };
         let start = clock.monotonic();
-        let response = http.request_ok("DELETE", &cancel_path(TOPIC, &key), "")?;
+        let response = http.request_ok("DELETE", &cancel_path(TOPIC, &key), "", 0)?;
         let took = clock.monotonic() - start;
         check_cancelled(&String::from_utf8(response)?)?;
         anyhow::Ok(took.as_nanos() as i64)

@@ -132,7 +132,7 @@ impl<'a> ReplicatedCluster<'a> {
 impl JournalProxy {
     /// The state of the journal's only queue; the default until the proxy reports it.
     pub(super) fn queue(&mut self) -> anyhow::Result<JournalQueue> {
-        let body = self.admin.request_ok("GET", "/api/v1/journal", "")?;
+        let body = self.admin.get("/api/v1/journal")?;
         let Journals { journals } = serde_json::from_slice(&body)?;
         Ok(journals.into_iter().find(|queue| queue.journal == self.journal).unwrap_or_default())
     }

@@ -15,7 +15,7 @@ use crate::api::path;
 use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
 use crate::bench::environment::Testbed;
 use crate::bench::ledger::TimingLedger;
-use crate::bench::load_generator::{UNIQUE_KEY_PREFIX, Workload, number_in_unique_key};
+use crate::bench::load_generator::{Workload, number_in_unique_key, unique_key};
 use crate::bench::options::Shape;
 use crate::bench::process::{ProxyProcess, memory_mib};
 use crate::bench::sample::Sample;
@@ -111,7 +111,7 @@ fn cancel_during_takeover(
     let mut confirmed_ns = Vec::new();
     let mut owner_ns = None;
     for id in ids.filter(|id| ledger.is_accepted(*id)) {
-        let path = format!("{}/{UNIQUE_KEY_PREFIX}{id:010}", path::TIMERS);
+        let path = format!("{}/{}", path::TIMERS, unique_key(id));
         let clock = SystemClock::new();
         while let Err(err) = cancel(&mut http, &path)? {
             ensure!(clock.monotonic() < CANCEL_TIMEOUT, "no cancel is confirmed: {err}");
@@ -152,14 +152,10 @@ fn send_probes(probes: &Testbed, body: usize, first_number: usize) -> anyhow::Re
 /// Exports the proxy's messages and records each as arrived. Comparing counts would not do: a send
 /// with an error response may be stored, and would hide a lost message.
 fn record_held_messages(proxy: &ProxyProcess, ledger: &TimingLedger) -> anyhow::Result<()> {
-    let (mut http, mut after) = (AdminConn::open(proxy.admin)?, String::new());
-    loop {
-        let path = format!("/api/v1/export?limit=5000{after}");
-        let (page, now) = (http.retry_unavailable("GET", &path, "", MAX_RETRIES)?, ledger.now());
-        for id in page.split(|byte| *byte == b'\n').filter_map(number_in_unique_key) {
-            ledger.record_arrival(id, now);
+    for page in AdminConn::open(proxy.admin)?.export(MAX_RETRIES) {
+        for id in page?.split(|byte| *byte == b'\n').filter_map(number_in_unique_key) {
+            ledger.record_arrival(id, ledger.now());
         }
-        let Some(next) = &http.next_cursor else { return Ok(()) };
-        after = format!("&after={next}");
     }
+    Ok(())
 }
