@@ -32,10 +32,9 @@ use crate::cli::commands::transfer::TransferCommand;
 use crate::config::tls::Identity;
 use crate::config::{Invalid, Settings};
 
-use self::commands::admin::flags::AdminSubcommand;
+use self::commands::admin::flags::{AdminSubcommand, add_common_flags, common_options};
 use self::commands::bench::{BenchArgs, BenchChild};
 use self::commands::serve::ServeArgs;
-use self::commands::transfer::flags::TransferSubcommand;
 pub use self::compat::{Task, parse};
 pub use self::run::main;
 use self::sources::Sources;
@@ -115,23 +114,20 @@ fn into_action(
     matches: &ArgMatches,
     sources: &Sources,
 ) -> Result<Action, Invalid> {
+    let flags = matches.subcommand().map_or(matches, |(_, flags)| flags);
+    let proxy = || {
+        common_options(flags).map_err(|err| Invalid(err.to_string()))?.with_host_settings(sources)
+    };
     let settings_of = |serve: ServeArgs| {
-        let source = matches.subcommand().and_then(|(_, flags)| flags.value_source("delay_levels"));
-        let has_own_levels = source != Some(ValueSource::DefaultValue);
+        let has_own_levels = flags.value_source("delay_levels") != Some(ValueSource::DefaultValue);
         Ok(Box::new(Settings { has_own_levels, ..serve.into_settings()? }))
     };
     match command {
         Command::Serve(serve) => settings_of(*serve).map(Action::Serve),
         Command::Inspect(DataDirArgs { dir }) => Ok(Action::Inspect(dir)),
         Command::Verify(DataDirArgs { dir }) => Ok(Action::Verify(dir)),
-        Command::Admin(admin) => {
-            let (proxy, command) = admin.into_command();
-            Ok(Action::Admin(proxy.with_host_settings(sources)?, Box::new(command)))
-        }
-        Command::Transfer(transfer) => {
-            let (proxy, request) = transfer.into_command();
-            Ok(Action::Transfer(proxy.with_host_settings(sources)?, request))
-        }
+        Command::Admin(admin) => Ok(Action::Admin(proxy()?, Box::new(admin.into_command()))),
+        Command::Transfer(transfer) => Ok(Action::Transfer(proxy()?, transfer)),
         Command::Send(send) => Ok(Action::Send(send)),
         Command::Audit(audit) => Ok(Action::Audit(audit)),
         Command::Check(serve) => settings_of(*serve).map(Action::Check),
@@ -144,7 +140,8 @@ fn into_action(
 
 /// The clap definition of the command line, for shell completions and man pages.
 pub fn command() -> clap::Command {
-    help::group_commands(Cli::command().mut_subcommands(sources::add_flags))
+    let command = Cli::command().mut_subcommands(add_common_flags);
+    help::group_commands(command.mut_subcommands(sources::add_flags))
 }
 
 /// Rewrites `--flag -1s` to `--flag=-1s`. Clap would parse `-1s` as short flags, and its error
@@ -258,7 +255,7 @@ enum Command {
     #[command(flatten)]
     Admin(AdminSubcommand),
     #[command(flatten)]
-    Transfer(TransferSubcommand),
+    Transfer(TransferCommand),
     /// Send a test message, or resend a backup, as a producer.
     ///
     /// Exit codes: 0 all messages were held or sent, 1 a message failed or was delivered early.

@@ -42,7 +42,7 @@ pub fn main() -> ExitCode {
         Action::Inspect(dir) => inspect::inspect(&dir),
         Action::Verify(dir) => inspect::verify(&dir),
         Action::Admin(proxy, command) => run_to_code(admin::run(&proxy, &command)),
-        Action::Transfer(proxy, request) => run_to_code(transfer::run(&proxy, &request)),
+        Action::Transfer(proxy, request) => run_to_code(transfer::run(&proxy, request)),
         Action::Send(send_options) => run_to_code(send::send(&send_options)),
         Action::Audit(audit_options) => run_to_code(audit::audit(&audit_options)),
         Action::Check(settings) => check::become_service_user(&sources)

@@ -46,17 +46,18 @@ pub(crate) struct AdminCommand {
     render: fn(&Response, &Method) -> Rendered,
 }
 
-impl AdminCommand {
-    pub(crate) fn new<T: Render>(request: Request) -> Self {
-        Self {
-            request,
-            fallbacks: Vec::new(),
-            is_lookup_by_id: false,
-            postponement: None,
-            render: render::<T>,
-        }
+/// A single request, whose response is a `T`.
+fn command<T: Render>(request: Request) -> AdminCommand {
+    AdminCommand {
+        request,
+        fallbacks: Vec::new(),
+        is_lookup_by_id: false,
+        postponement: None,
+        render: render::<T>,
     }
+}
 
+impl AdminCommand {
     async fn send(&self, proxy: &AdminOptions) -> anyhow::Result<Response> {
         let mut response = proxy.send(self.request.clone()).await?;
         for fallback in &self.fallbacks {

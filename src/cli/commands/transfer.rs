@@ -1,12 +1,11 @@
 //! `export`, `import` and `evacuate`: transfer held messages, one page at a time.
 
-pub(crate) mod flags;
+mod flags;
 mod takeover;
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Read, Write, stdin, stdout};
-use std::path::PathBuf;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,6 +15,7 @@ use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode};
 use tokio::time::sleep;
 
+pub(crate) use self::flags::TransferCommand;
 use self::takeover::{await_load, is_loading, journal_scope};
 use crate::api::client::Request;
 use crate::api::transfer::{
@@ -43,16 +43,6 @@ const MAX_IN_FLIGHT_PAGES: usize = 3;
 const MAX_TRAILER_BYTES: usize = 100;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_ERRORS_SHOWN: usize = 10;
-
-#[derive(Debug, Clone)]
-pub(crate) enum TransferCommand {
-    /// Write the matching messages to stdout.
-    Export(ExportQuery),
-    /// Import a file, or stdin.
-    Import { file: Option<PathBuf>, query: ImportQuery },
-    /// Transfer all messages to the proxy with the admin address `to` (`HOST:PORT`).
-    Evacuate { to: String, ids: bool },
-}
 
 /// Prints progress periodically.
 struct TransferProgress {
@@ -94,16 +84,22 @@ impl TransferProgress {
 /// Runs the command and prints a summary.
 pub(crate) async fn run(
     proxy: &AdminOptions,
-    command: &TransferCommand,
+    command: TransferCommand,
 ) -> anyhow::Result<ExitCode> {
     match command {
-        TransferCommand::Export(filter) => export(proxy, filter).await,
-        TransferCommand::Import { file: Some(path), query } if path != "-" => {
-            let file = File::open(path).with_context(|| path.display().to_string())?;
-            import(proxy, file, &path.display().to_string(), query).await
+        TransferCommand::Export { topic, from, to } => {
+            export(proxy, ExportQuery { topic, from, to, ..ExportQuery::default() }).await
         }
-        TransferCommand::Import { query, .. } => import(proxy, stdin(), "stdin", query).await,
-        TransferCommand::Evacuate { to, ids } => evacuate(proxy, to, *ids).await,
+        TransferCommand::Import { file, again, ignore_peers } => {
+            let [again, ignore_peers] = [again, ignore_peers].map(|it| it.then_some(true));
+            let query = ImportQuery { again, ignore_peers };
+            let Some(path) = file.filter(|path| path != "-") else {
+                return import(proxy, stdin(), "stdin", &query).await;
+            };
+            let file = File::open(&path).with_context(|| path.display().to_string())?;
+            import(proxy, file, &path.display().to_string(), &query).await
+        }
+        TransferCommand::Evacuate { to, ids } => evacuate(proxy, &to, ids).await,
     }
 }
 
@@ -135,12 +131,11 @@ async fn hand_off(
     }
 }
 
-async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<ExitCode> {
+async fn export(proxy: &AdminOptions, mut query: ExportQuery) -> anyhow::Result<ExitCode> {
     if stdout().is_terminal() {
         bail!("export writes to stdout; redirect it to a file, as in export > timers.jsonl");
     }
     let (mut out, mut progress) = (BufWriter::new(stdout().lock()), TransferProgress::new());
-    let mut query = filter.clone();
     let mut unrecovered = None;
     let mut has_waited = false;
     let result = loop {
@@ -148,10 +143,10 @@ async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<Ex
         let page = response.and_then(|page| Ok((page.bytes()?.clone(), page)));
         let (lines, page) = match page {
             Ok(page) => page,
-            Err(err) if query.after == filter.after => return Err(err),
+            Err(err) if query.after.is_none() => return Err(err),
             Err(err) => break Err(err),
         };
-        if query.after == filter.after && is_loading(&page) && !has_waited {
+        if query.after.is_none() && is_loading(&page) && !has_waited {
             has_waited = await_load(proxy).await?;
             continue;
         }

@@ -4,23 +4,23 @@ mod requests;
 
 use std::path::PathBuf;
 
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{ArgGroup, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 
 use crate::api::messages::StateFilter;
 use crate::api::transfer::Owner;
 use crate::cli::commands::admin::AdminOptions;
+use crate::cli::commands::transfer::TransferCommand;
+use crate::cli::sources::as_setting;
 use crate::cli::value_parsers::{Rate, host_port, rate, schedule_name, time};
 use crate::config;
 
-/// How to connect to the admin API.
+// No doc comment: clap would use it as the description of each command.
 #[derive(Debug, Args)]
-pub(crate) struct ConnectionArgs {
+struct ConnectionArgs {
     /// Admin address of the running proxy, unless the settings file gives it.
     #[arg(
         long,
         value_name = "HOST:PORT",
-        env = "ROCKETMQ_TIMER_PROXY_ADMIN",
-        hide_env_values = true,
         default_value = config::DEFAULT_ADMIN,
         value_parser = host_port
     )]
@@ -28,41 +28,39 @@ pub(crate) struct ConnectionArgs {
 
     /// File with only your admin token, or a proxy's token file, whose first "full" token is used
     /// [default: the --admin-token-file of the settings, for their own admin address].
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ROCKETMQ_TIMER_PROXY_TOKEN_FILE",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 
     /// CA certificates (PEM) for verifying the proxy. Enables HTTPS, which a proxy with --admin-tls
     /// required needs.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ROCKETMQ_TIMER_PROXY_ADMIN_CA",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "FILE")]
     admin_ca: Option<PathBuf>,
 }
 
-impl ConnectionArgs {
-    pub(crate) fn into_options(self, json: bool) -> AdminOptions {
-        let Self { admin, token_file, admin_ca } = self;
-        AdminOptions { admin, token_file, admin_ca, json, ..AdminOptions::default() }
-    }
-}
-
-/// Connection and output flags of the admin commands.
 #[derive(Debug, Args)]
-pub(crate) struct CommonArgs {
-    #[command(flatten)]
-    connection: ConnectionArgs,
-
+struct OutputArgs {
     /// Print the response as JSON.
     #[arg(long)]
     json: bool,
+}
+
+/// Adds the flags that all commands for a running proxy share.
+pub(crate) fn add_common_flags(mut command: Command) -> Command {
+    let is_admin = AdminSubcommand::has_subcommand(command.get_name());
+    if is_admin || TransferCommand::has_subcommand(command.get_name()) {
+        command = ConnectionArgs::augment_args(command)
+            .mut_arg("admin", as_setting)
+            .mut_arg("token_file", as_setting)
+            .mut_arg("admin_ca", as_setting);
+    }
+    if is_admin { OutputArgs::augment_args(command) } else { command }
+}
+
+/// Reads the flags of [`add_common_flags`].
+pub(crate) fn common_options(flags: &ArgMatches) -> Result<AdminOptions, clap::Error> {
+    let ConnectionArgs { admin, token_file, admin_ca } = ConnectionArgs::from_arg_matches(flags)?;
+    let json = matches!(flags.try_get_one("json"), Ok(Some(true)));
+    Ok(AdminOptions { admin, token_file, admin_ca, json, ..AdminOptions::default() })
 }
 
 /// Selects messages by id, key or name.
@@ -95,8 +93,6 @@ pub(crate) enum AdminSubcommand {
     Find {
         #[command(flatten)]
         selector: SelectorArgs,
-        #[command(flatten)]
-        common: CommonArgs,
     },
     /// List held messages by due time.
     List {
@@ -119,8 +115,6 @@ pub(crate) enum AdminSubcommand {
         /// Pagination cursor: the "next" value printed with the previous page.
         #[arg(long, value_name = "CURSOR")]
         after: Option<String>,
-        #[command(flatten)]
-        common: CommonArgs,
     },
     /// Cancel held messages by id, key, name or due time range.
     ///
@@ -156,8 +150,6 @@ pub(crate) enum AdminSubcommand {
         /// Confirmation token, printed when run without --confirm. Cancels the previewed messages.
         #[arg(long, value_name = "TOKEN", conflicts_with = "name")]
         confirm: Option<String>,
-        #[command(flatten)]
-        common: CommonArgs,
     },
     /// Change the due time of held messages.
     ///
@@ -176,38 +168,21 @@ pub(crate) enum AdminSubcommand {
         /// Expected number of matches. Required if more than 100 messages have the key.
         #[arg(long, value_name = "COUNT", requires = "topic")]
         expect: Option<usize>,
-        #[command(flatten)]
-        common: CommonArgs,
     },
     /// Check that the proxy is alive, for container health checks.
     ///
     /// Exit codes: 0 alive, 1 stuck or not responding.
-    Health {
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    Health,
     /// Show overall status, late messages and their causes.
-    Status {
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    Status,
     /// Show message counts, pauses and rate limits per topic.
-    Topics {
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    Topics,
     /// Show overdue messages and delivery errors per broker.
-    Brokers {
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    Brokers,
     /// Show what a proxy in observe mode would hold or reject.
     ///
     /// Groups the delayed sends seen under `serve --mode observe` by client and topic.
-    Observed {
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    Observed,
     /// Show how many messages become due in each time interval.
     Forecast {
         /// Count only this topic.
@@ -216,8 +191,6 @@ pub(crate) enum AdminSubcommand {
         /// Length of each interval, 10s to 366d [default: intervals of increasing length].
         #[arg(long, value_name = "DURATION")]
         step: Option<String>,
-        #[command(flatten)]
-        common: CommonArgs,
     },
     /// Pause delivery for a topic.
     ///
@@ -231,8 +204,6 @@ pub(crate) enum AdminSubcommand {
         /// Reason for the pause, shown by `topics`.
         #[arg(long, default_value = "")]
         reason: String,
-        #[command(flatten)]
-        common: CommonArgs,
     },
     /// Resume delivery for a paused topic.
     ///
@@ -240,8 +211,6 @@ pub(crate) enum AdminSubcommand {
     Resume {
         /// Topic to resume.
         topic: String,
-        #[command(flatten)]
-        common: CommonArgs,
     },
     /// Set or remove the delivery rate limit of a topic.
     ///
@@ -252,8 +221,6 @@ pub(crate) enum AdminSubcommand {
         /// Messages per second, 1 to 1000000, or "off" to remove the limit.
         #[arg(value_parser = rate)]
         per_second: Rate,
-        #[command(flatten)]
-        common: CommonArgs,
     },
     /// Deliver a broker's held messages to another broker.
     ///
@@ -270,8 +237,6 @@ pub(crate) enum AdminSubcommand {
         /// lease; a standby may then deliver them again.
         #[arg(long)]
         force: bool,
-        #[command(flatten)]
-        common: CommonArgs,
     },
     /// Show the journals' owners, standbys and lag, or change a journal at this proxy.
     #[command(group = ArgGroup::new("action"))]
@@ -298,25 +263,18 @@ pub(crate) enum AdminSubcommand {
         /// The broker of the queue to drop.
         #[arg(long, requires = "drop")]
         broker: Option<String>,
-        #[command(flatten)]
-        common: CommonArgs,
     },
     /// List parked messages and why their broker rejects them.
     ///
     /// A message is parked after its broker has rejected it for the proxy's --park-after. It stays
     /// on disk and is retried every hour, or immediately with `redrive`.
-    Parked {
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    Parked,
     /// List the peer proxies and whether they are reachable.
     Peers {
         /// Remove a permanently lost peer, by address, store id or name, so that cancels no longer
         /// wait for it. Also remove it from --peers.
         #[arg(long, value_name = "ADDRESS")]
         remove: Option<String>,
-        #[command(flatten)]
-        common: CommonArgs,
     },
     /// Show or resolve messages in doubt after an interrupted evacuation.
     ///
@@ -328,15 +286,11 @@ pub(crate) enum AdminSubcommand {
         /// duplicates.
         #[arg(long)]
         owner: Option<Owner>,
-        #[command(flatten)]
-        common: CommonArgs,
     },
     /// Retry parked messages now.
     Redrive {
         /// Retry only this topic.
         #[arg(long)]
         topic: Option<String>,
-        #[command(flatten)]
-        common: CommonArgs,
     },
 }

@@ -4,14 +4,10 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use crate::api::transfer::{ExportQuery, ImportQuery};
-use crate::cli::commands::admin::AdminOptions;
-use crate::cli::commands::admin::flags::ConnectionArgs;
-use crate::cli::commands::transfer::TransferCommand;
 use crate::cli::value_parsers::{host_port, time};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum TransferSubcommand {
+pub(crate) enum TransferCommand {
     /// Back up pending messages to stdout as JSON Lines.
     ///
     /// Covers only this proxy, not its peers. The proxy keeps serving. The last line has the
@@ -31,8 +27,6 @@ pub(crate) enum TransferSubcommand {
         /// Export messages due before this time, in the same formats as --from.
         #[arg(long, value_name = "TIME", value_parser = time)]
         to: Option<String>,
-        #[command(flatten)]
-        connection: ConnectionArgs,
     },
     /// Restore messages from an export file.
     ///
@@ -54,8 +48,6 @@ pub(crate) enum TransferSubcommand {
         /// cancelled are restored, and those that it holds become duplicates.
         #[arg(long)]
         ignore_peers: bool,
-        #[command(flatten)]
-        connection: ConnectionArgs,
     },
     /// Transfer all pending messages to another proxy.
     ///
@@ -71,28 +63,5 @@ pub(crate) enum TransferSubcommand {
         /// Print each message's id at the source and target. They differ only with older releases.
         #[arg(long)]
         ids: bool,
-        #[command(flatten)]
-        connection: ConnectionArgs,
     },
-}
-
-impl TransferSubcommand {
-    pub(crate) fn into_command(self) -> (AdminOptions, TransferCommand) {
-        match self {
-            Self::Export { topic, from, to, connection: door } => {
-                let query = ExportQuery { topic, from, to, ..ExportQuery::default() };
-                (door.into_options(false), TransferCommand::Export(query))
-            }
-            Self::Import { file, again, ignore_peers, connection: door } => {
-                let query = ImportQuery {
-                    again: again.then_some(true),
-                    ignore_peers: ignore_peers.then_some(true),
-                };
-                (door.into_options(false), TransferCommand::Import { file, query })
-            }
-            Self::Evacuate { to, ids, connection: door } => {
-                (door.into_options(false), TransferCommand::Evacuate { to, ids })
-            }
-        }
-    }
 }
