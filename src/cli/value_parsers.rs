@@ -1,5 +1,6 @@
 //! Parsers for flag values, with consistent error messages.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -10,6 +11,12 @@ use crate::config::units::{Bytes, Millis, parse_duration, parse_size};
 use crate::config::{Invalid, is_address};
 use crate::intercept::early_dates::EARLY_MS;
 use crate::intercept::schedule::check_name;
+
+/// A list that one value gives. Clap would treat a field of type `Vec` as a repeatable flag.
+pub(super) type List<T> = Vec<T>;
+
+/// The minimum and the maximum.
+type Bounds = (&'static str, &'static str);
 
 /// Parses `IP:PORT`. `localhost` always means 127.0.0.1 and is not resolved.
 pub(super) fn address(text: &str) -> Result<SocketAddr, Invalid> {
@@ -29,42 +36,30 @@ pub(super) fn host_port(text: &str) -> Result<String, Invalid> {
     if is_address(text) { Ok(text.to_owned()) } else { Err(Invalid(why.to_owned())) }
 }
 
-/// Parses a duration in `min..=max`.
-pub(super) fn duration_within(
-    (min, max): (&'static str, &'static str),
-) -> impl Fn(&str) -> Result<Duration, Invalid> + Clone {
-    move |text| {
-        let duration = parse_with_range_hint(text, parse_duration, (min, max))?;
-        let allowed = parse_duration(min)?..=parse_duration(max)?;
-        if allowed.contains(&duration) {
-            return Ok(duration);
-        }
-        let value = Millis::from(duration);
-        Err(Invalid(format!("{value} is outside the range {min} to {max}")))
-    }
+/// Parses a duration in `range`.
+pub(super) fn duration_within(range: Bounds) -> impl Fn(&str) -> Result<Duration, Invalid> + Clone {
+    move |text| parse_within(text, range, parse_duration, Millis::from)
 }
 
-/// Parses a size in `min..=max`.
-pub(super) fn size_within(
-    (min, max): (&'static str, &'static str),
-) -> impl Fn(&str) -> Result<u64, Invalid> + Clone {
-    move |text| {
-        let size = parse_with_range_hint(text, parse_size, (min, max))?;
-        if (parse_size(min)?..=parse_size(max)?).contains(&size) {
-            return Ok(size);
-        }
-        Err(Invalid(format!("{} is outside the range {min} to {max}", Bytes(size))))
-    }
+/// Parses a size in `range`.
+pub(super) fn size_within(range: Bounds) -> impl Fn(&str) -> Result<u64, Invalid> + Clone {
+    move |text| parse_within(text, range, parse_size, Bytes)
 }
 
-/// Parses a value, adding the valid range to any syntax error.
-fn parse_with_range_hint<T>(
+/// Every error names the valid range.
+fn parse_within<T: PartialOrd, Shown: Display>(
     text: &str,
-    parse: impl Fn(&str) -> Result<T, Invalid>,
-    (min, max): (&str, &str),
+    (min, max): Bounds,
+    parse: fn(&str) -> Result<T, Invalid>,
+    show: fn(T) -> Shown,
 ) -> Result<T, Invalid> {
-    parse(text)
-        .map_err(|Invalid(cause)| Invalid(format!("{cause}; the valid range is {min} to {max}")))
+    let with_range =
+        |Invalid(cause)| Invalid(format!("{cause}; the valid range is {min} to {max}"));
+    let value = parse(text).map_err(with_range)?;
+    if (parse(min)?..=parse(max)?).contains(&value) {
+        return Ok(value);
+    }
+    Err(Invalid(format!("{} is outside the range {min} to {max}", show(value))))
 }
 
 /// Validates a time but returns the text, so that a duration is relative to when it is used.

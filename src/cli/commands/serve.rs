@@ -18,7 +18,7 @@ use super::serve::journal_flags::JournalArgs;
 use super::serve::rollout_flags::RolloutArgs;
 use super::serve::tls_flags::TlsArgs;
 use crate::cli::sources::as_setting;
-use crate::cli::value_parsers::{address, duration_within, one_of, size_within};
+use crate::cli::value_parsers::{List, address, duration_within, one_of, size_within};
 use crate::config::broker_map::BrokerMap;
 use crate::config::failover::{FailoverAfter, TopicDurations};
 use crate::config::max_pending::MaxPending;
@@ -60,9 +60,9 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "HOST:PORT[;HOST:PORT]",
-        value_parser = |text: &str| config::address_server::parse_namesrv(text).map(NameServerList)
+        value_parser = config::address_server::parse_namesrv
     )]
-    namesrv: NameServerList,
+    namesrv: List<String>,
 
     /// Address that clients use as their name server. The broker ports use the same IP. Port 0
     /// selects a free port.
@@ -107,9 +107,9 @@ pub(crate) struct ServeArgs {
         long,
         value_name = "LIST",
         default_value = config::DEFAULT_DELAY_LEVELS,
-        value_parser = |text: &str| config::parse_delay_levels(text).map(DelayLevelList)
+        value_parser = config::parse_delay_levels
     )]
-    delay_levels: DelayLevelList,
+    delay_levels: List<i64>,
 
     /// Maximum delay, 1s to 3660d. Longer delays are rejected with code 13, unless --bad-delay is
     /// "relay". Does not apply to delay levels.
@@ -291,9 +291,9 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "HOST:PORT[,HOST:PORT]",
-        value_parser = |text: &str| config::parse_name_servers(&text.replace(',', ";")).map(PeerAddresses)
+        value_parser = |text: &str| config::parse_name_servers(&text.replace(',', ";"))
     )]
-    peers: Option<PeerAddresses>,
+    peers: Option<List<String>>,
 
     /// Name a ready peer in the routes instead of this proxy. A client then keeps sending when the
     /// machine of its name server dies. All clients must reach every proxy's --advertise.
@@ -336,16 +336,6 @@ pub(crate) struct ServeArgs {
     journal: JournalArgs,
 }
 
-/// A newtype, because clap treats a plain `Vec` as a repeatable flag.
-#[derive(Debug, Clone)]
-struct NameServerList(Vec<String>);
-
-#[derive(Debug, Clone)]
-struct PeerAddresses(Vec<String>);
-
-#[derive(Debug, Clone)]
-struct DelayLevelList(Vec<i64>);
-
 impl ServeArgs {
     pub(crate) fn into_settings(self) -> Result<Settings, Invalid> {
         let advertise = match self.advertise {
@@ -360,14 +350,14 @@ impl ServeArgs {
             None => self.listen.ip().to_string(),
         };
         let config = Config {
-            namesrv: self.namesrv.0,
+            namesrv: self.namesrv,
             listen: self.listen,
             advertise,
             broker_ports: self.broker_ports,
             broker_map: self.broker_map,
             data_dir: self.data_dir,
             policy: Policy {
-                delay_levels_ms: self.delay_levels.0,
+                delay_levels_ms: self.delay_levels,
                 max_delay_ms: i64::try_from(self.max_delay.as_millis()).unwrap_or(i64::MAX),
                 bad_delay: self.bad_delay,
                 ordered_topics: self.ordered_topics,
@@ -390,7 +380,7 @@ impl ServeArgs {
         let mut settings = Settings::from(config);
         settings.admin_token_file = self.admin_token_file;
         settings.routes_to_peer = self.route_to_peer;
-        settings.peers = self.peers.map(|PeerAddresses(peers)| peers).unwrap_or_default();
+        settings.peers = self.peers.unwrap_or_default();
         settings.max_frame = self.max_frame;
         settings.expire_after = self.expire_after;
         self.retry_delays.check(settings.config.policy.max_delay_ms)?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 
-use crate::cli::value_parsers::{duration_within, size_within};
+use crate::cli::value_parsers::{List, duration_within, size_within};
 use crate::config::journal::{
     DEFAULT_LEASE, DEFAULT_MAX_DISK_PERCENT, DEFAULT_RATE, DEFAULT_WAIT, JournalSettings,
     parse_name, parse_names,
@@ -28,12 +28,8 @@ pub(crate) struct JournalArgs {
 
     /// Names of up to 16 proxies whose messages this proxy copies, and delivers while they are
     /// down. Its own name is ignored, so all proxies can use the same list [default: none].
-    #[arg(
-        long,
-        value_name = "NAME[,NAME]",
-        value_parser = |text: &str| parse_names(text).map(NameList)
-    )]
-    standby_for: Option<NameList>,
+    #[arg(long, value_name = "NAME[,NAME]", value_parser = parse_names)]
+    standby_for: Option<List<String>>,
 
     /// On a new --data-dir, do not take a stopped peer for one that has never run: it may have the
     /// only copy of its messages. Set it where readiness drives a rolling update on empty disks. The
@@ -87,16 +83,12 @@ pub(crate) struct JournalArgs {
     journal_old_secrets: Option<PathBuf>,
 }
 
-/// A newtype, because clap treats a plain `Vec` as a repeatable flag.
-#[derive(Debug, Clone)]
-struct NameList(Vec<String>);
-
 impl JournalArgs {
     pub(crate) fn into_settings(self) -> JournalSettings {
         JournalSettings {
             is_enabled: self.journal,
             name: self.name.unwrap_or_default(),
-            standby_for: self.standby_for.map(|NameList(names)| names).unwrap_or_default(),
+            standby_for: self.standby_for.unwrap_or_default(),
             waits_for_peers: self.wait_for_peers,
             wait: self.journal_wait,
             lease: self.journal_lease,
