@@ -1,6 +1,5 @@
 //! `check`: tests whether the proxy can run on this machine with the given `serve` settings.
 
-mod broker_settings;
 mod cluster;
 mod data_dir;
 mod journal;
@@ -20,15 +19,20 @@ use std::sync::Arc;
 use self::data_dir::Contents;
 use self::running_proxy::RunningProxy;
 pub(crate) use self::service_user::become_service_user;
-use crate::acl::{AccessRight, Acl};
+use crate::acl::{AccessRight, Acl, Grant};
 use crate::app::App;
 use crate::cli::sources::Sources;
 use crate::cli::text::escaped;
 use crate::config::Settings;
+use crate::metrics::Metrics;
 use crate::peers::{PeerNetwork, PeerVerifier};
 use crate::remoting::code::request::GET_BROKER_CONFIG;
+use crate::remoting::command::Command;
 use crate::setup::{Findings, PeerCheck, REQUEST_TIMEOUT, Verdict, check_broker_flags};
+use crate::upstream::UpstreamError;
+use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
+use crate::upstream::nameservers::{NameServerSettings, NameServers};
 use crate::util::text::plural;
 
 /// The number of connections per peer address, to detect a load balancer.
@@ -82,6 +86,32 @@ impl CheckReport {
     }
 }
 
+/// What the checks that contact the cluster share.
+struct Checker<'a> {
+    report: &'a CheckReport,
+    settings: &'a Settings,
+    /// With the proxy's account, if it has one.
+    signed: ConnectOptions,
+    unsigned: ConnectOptions,
+}
+
+impl Checker<'_> {
+    fn name_servers(&self, addresses: &[String]) -> NameServers {
+        let settings = NameServerSettings::default();
+        NameServers::with_options(addresses, settings, Metrics::new(), self.unsigned.clone())
+    }
+}
+
+async fn connect(address: &str, options: &ConnectOptions) -> Result<Client, UpstreamError> {
+    Client::connect_with(address, REQUEST_TIMEOUT, &Metrics::new(), options).await
+}
+
+/// Sends a request without a body. It is signed if the connection has an account.
+async fn ask(client: &Client, code: i32, ext: &[(&str, &str)]) -> Result<Command, UpstreamError> {
+    let request = Command::request(code, ext, bytes::Bytes::new());
+    client.request(client.sign(request, Some(Grant::for_operator())), REQUEST_TIMEOUT).await
+}
+
 /// Runs all checks. The exit code is 1 if any of them fails.
 pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Result<ExitCode> {
     let report = &CheckReport::default();
@@ -103,12 +133,13 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
         report.warn("--proxy-protocol-from", risk);
     }
 
-    let options = ConnectOptions { tls: tls.upstream.clone(), account: None };
-    let signed = ConnectOptions { account: acl.account, ..options.clone() };
-    let cluster = cluster::check_cluster(report, settings, &signed).await;
+    let unsigned = ConnectOptions { tls: tls.upstream.clone(), account: None };
+    let signed = ConnectOptions { account: acl.account, ..unsigned.clone() };
+    let checker = &Checker { report, settings, signed, unsigned };
+    let cluster = cluster::check_cluster(checker).await;
     report.add(&check_broker_flags(config, &cluster.brokers.keys().cloned().collect()));
-    journal::check_journal(report, settings, &cluster.masters(), &signed).await;
-    retries::check_patterns(report, settings, &cluster.name_servers, options.clone()).await;
+    journal::check_journal(checker, &cluster.masters()).await;
+    retries::check_patterns(checker, &cluster.name_servers).await;
 
     let contents = report.require("--data-dir", data_dir::read(&config.data_dir));
     let running = match contents {
@@ -120,11 +151,9 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     if let Some(contents) = contents.filter(|it| !matches!(it, Contents::New)) {
         let has_messages =
             data_dir::check_contents(report, &config.data_dir, contents, running.as_ref());
-        let bound =
-            data_dir::check_binding(report, config, &cluster.name_servers, &signed, has_messages)
-                .await;
+        let bound = data_dir::check_binding(checker, &cluster.name_servers, has_messages).await;
         if let Some((name_servers, cluster)) = bound.filter(|_| has_messages) {
-            journal::check_first_start(report, settings, &name_servers, cluster, &signed).await;
+            journal::check_first_start(checker, &name_servers, cluster).await;
         }
     } else if config.adopt_store {
         report.warn("--adopt-store", data_dir::NOTHING_TO_ADOPT);
@@ -134,7 +163,7 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
         tls: tls.peers.clone(),
         brokers: Arc::default(),
         namesrv: config.namesrv.clone(),
-        namesrv_options: options,
+        namesrv_options: checker.unsigned.clone(),
     };
     network.brokers.on_poll(Some(&cluster.brokers));
     let peers = PeerCheck {

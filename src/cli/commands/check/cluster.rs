@@ -5,12 +5,10 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use bytes::Bytes;
 
-use super::{CheckReport, REQUEST_TIMEOUT, broker_settings, retries};
-use crate::acl::Grant;
+use super::{CheckReport, Checker, REQUEST_TIMEOUT, ask, connect, retries};
 use crate::clock::{Clock, SystemClock};
 use crate::config::address_server::AddressServerUrl;
-use crate::config::{Config, Settings};
-use crate::metrics::Metrics;
+use crate::config::{Config, format_levels};
 use crate::remoting::code::request::{
     GET_BROKER_CLUSTER_INFO, GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO, QUERY_DATA_VERSION,
 };
@@ -19,8 +17,7 @@ use crate::remoting::route::{BrokerId, broker_addresses};
 use crate::setup::check_clock;
 use crate::upstream::UpstreamError;
 use crate::upstream::address_server::{self, OwnAddress};
-use crate::upstream::broker_config::{self, BrokerAclMode, BrokerConfig};
-use crate::upstream::client::Client;
+use crate::upstream::broker_config::{self, BrokerAclMode, BrokerConfig, DelayLevels};
 use crate::upstream::connect_options::ConnectOptions;
 use crate::util::text::plural;
 
@@ -43,36 +40,32 @@ impl ClusterView {
     }
 }
 
-pub(super) async fn check_cluster(
-    report: &CheckReport,
-    settings: &Settings,
-    signed: &ConnectOptions,
-) -> ClusterView {
-    let unsigned = ConnectOptions { account: None, ..signed.clone() };
+pub(super) async fn check_cluster(checker: &Checker<'_>) -> ClusterView {
+    let Checker { report, settings, signed, unsigned } = checker;
     let mut view = ClusterView::default();
     for address in name_servers(report, &settings.config).await {
         let subject = format!("name server {address}");
-        match brokers(&address, &unsigned).await {
+        match brokers(&address, unsigned).await {
             Ok(brokers) => {
                 match brokers.keys().filter(|broker| broker.id == 0).count() {
                     0 => report.warn(&subject, NO_MASTER),
                     masters => report.pass(&subject, plural(masters, "broker")),
                 }
                 view.brokers.extend(brokers);
-                if is_proxy(&address, &unsigned).await {
+                if is_proxy(&address, unsigned).await {
                     report.warn(&subject, PROXY_AS_NAME_SERVER);
                 }
             }
-            Err(err) => report.fail(&subject, describe_failure(&err, &unsigned)),
+            Err(err) => report.fail(&subject, describe_failure(&err, unsigned)),
         }
         view.name_servers.push(address);
     }
     for (name, address) in &view.masters() {
-        check_broker(report, settings, name, address, &unsigned).await;
+        check_broker(checker, name, address).await;
         if signed.account.is_some() {
             check_account(report, name, address, signed).await;
         }
-        broker_settings::check_settings(report, name, address, signed, settings).await;
+        check_settings(checker, name, address).await;
     }
     view
 }
@@ -97,9 +90,7 @@ async fn brokers(
     address: &str,
     options: &ConnectOptions,
 ) -> anyhow::Result<BTreeMap<BrokerId, String>> {
-    let client = Client::connect_with(address, REQUEST_TIMEOUT, &Metrics::new(), options).await?;
-    let request = Command::request(GET_BROKER_CLUSTER_INFO, &[], Bytes::new());
-    let response = client.request(request, REQUEST_TIMEOUT).await?;
+    let response = ask(&connect(address, options).await?, GET_BROKER_CLUSTER_INFO, &[]).await?;
     broker_addresses(&response.body).context("the server is not a RocketMQ name server")
 }
 
@@ -107,8 +98,7 @@ async fn brokers(
 async fn is_proxy(address: &str, options: &ConnectOptions) -> bool {
     let fields = ["brokerName", "brokerAddr", "clusterName", "brokerId"].map(|name| (name, "0"));
     let request = Command::request(QUERY_DATA_VERSION, &fields, Bytes::from_static(b"{}"));
-    let client = Client::connect_with(address, REQUEST_TIMEOUT, &Metrics::new(), options).await;
-    let Ok(client) = client else { return false };
+    let Ok(client) = connect(address, options).await else { return false };
     let response = client.request(request, REQUEST_TIMEOUT).await;
     response.is_ok_and(|it| it.remark().starts_with("rocketmq-timer-proxy"))
 }
@@ -116,13 +106,8 @@ async fn is_proxy(address: &str, options: &ConnectOptions) -> bool {
 /// Checks that the broker accepts the proxy's account. [`check_broker`] reports connection errors.
 async fn check_account(report: &CheckReport, name: &str, address: &str, options: &ConnectOptions) {
     let subject = format!("--access-key at broker {name}");
-    let request = Command::request(GET_BROKER_CONFIG, &[], Bytes::new());
-    let Ok(client) = Client::connect_with(address, REQUEST_TIMEOUT, &Metrics::new(), options).await
-    else {
-        return;
-    };
-    let request = client.sign(request, Some(Grant::for_operator()));
-    let Ok(response) = client.request(request, REQUEST_TIMEOUT).await else { return };
+    let Ok(client) = connect(address, options).await else { return };
+    let Ok(response) = ask(&client, GET_BROKER_CONFIG, &[]).await else { return };
     match BrokerConfig::from_response(&response).as_ref().map(BrokerConfig::denial) {
         Some(Some(remark)) => report.fail(&subject, remark),
         None => report.warn(&subject, format!("not verified: {}", response.remark())),
@@ -138,38 +123,53 @@ fn describe_failure(err: &anyhow::Error, options: &ConnectOptions) -> String {
     }
 }
 
-async fn check_broker(
-    report: &CheckReport,
-    settings: &Settings,
-    name: &str,
-    address: &str,
-    options: &ConnectOptions,
-) {
+async fn check_broker(checker: &Checker<'_>, name: &str, address: &str) {
+    let Checker { report, settings, unsigned, .. } = checker;
     let subject = format!("broker {name} at {address}");
     let result = async {
-        let client =
-            Client::connect_with(address, REQUEST_TIMEOUT, &Metrics::new(), options).await?;
-        let request = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
-        let response = client.request(request, REQUEST_TIMEOUT).await?;
+        let client = connect(address, unsigned).await?;
+        let response = ask(&client, GET_BROKER_RUNTIME_INFO, &[]).await?;
         let request = broker_config::unsigned_request(GET_BROKER_CONFIG);
         let config = BrokerConfig::from_response(&client.request(request, REQUEST_TIMEOUT).await?);
         anyhow::Ok((response, config.unwrap_or_default()))
     };
-    let result = result.await;
-    if let Ok((_, BrokerConfig { acl: BrokerAclMode::WhiteListed, .. })) = &result {
+    let (response, config) = match result.await {
+        Ok(responses) => responses,
+        Err(err) => return report.fail(&subject, describe_failure(&err, unsigned)),
+    };
+    if config.acl == BrokerAclMode::WhiteListed {
         report.warn(&subject, broker_config::WHITE_LIST_WARNING);
     }
-    if settings.acl.probes && matches!(&result, Ok((_, it)) if it.acl == BrokerAclMode::Disabled) {
+    if settings.acl.probes && config.acl == BrokerAclMode::Disabled {
         report.warn(
             "--acl probe",
             format!("has no effect for broker {name}, which has ACL disabled"),
         );
     }
-    match result {
-        Err(err) => report.fail(&subject, describe_failure(&err, options)),
-        Ok((response, config)) => {
-            retries::check_acl(report, settings, name, &config);
-            report.add(&check_clock(&subject, &response.body, SystemClock::new().wall_ms()));
+    retries::check_acl(checker, name, &config);
+    report.add(&check_clock(&subject, &response.body, SystemClock::new().wall_ms()));
+}
+
+/// The caller reports connection errors.
+async fn check_settings(checker: &Checker<'_>, name: &str, address: &str) {
+    let Checker { report, settings, signed, .. } = checker;
+    let Ok(client) = connect(address, signed).await else { return };
+    let Ok(config) = client.broker_config(REQUEST_TIMEOUT).await else { return };
+    let subject = format!("settings of broker {name}");
+    let warnings = config.warnings(settings.own_levels());
+    for warning in &warnings {
+        report.warn(&subject, warning);
+    }
+    let kind = config.kind;
+    match &config.levels {
+        _ if !warnings.is_empty() => {}
+        DelayLevels::Table(levels) => {
+            report.pass(&subject, format!("{kind}, delay levels {}", format_levels(levels)));
         }
+        DelayLevels::NotReadYet => report.warn(&subject, "not checked: the broker is busy"),
+        DelayLevels::Unavailable => report.warn(
+            &subject,
+            format!("{kind}; its delay levels and limits cannot be read, so they are not checked"),
+        ),
     }
 }

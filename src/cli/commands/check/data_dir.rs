@@ -4,17 +4,14 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::CheckReport;
 use super::running_proxy::RunningProxy;
+use super::{CheckReport, Checker};
 use crate::app::App;
-use crate::config::Config;
 use crate::disk::state_file::survey::{Consequence, find_damaged};
 use crate::disk::{Disk, DiskOp, Fault};
-use crate::metrics::Metrics;
 use crate::store::{Depth, DirectoryState, InspectReport, OpenError, survey_unlocked};
 use crate::upstream::cluster::{Cluster, ClusterSettings};
-use crate::upstream::connect_options::ConnectOptions;
-use crate::upstream::nameservers::{NameServerSettings, NameServers};
+use crate::upstream::nameservers::NameServers;
 use crate::util::text::plural;
 
 const SUBJECT: &str = "--data-dir";
@@ -90,27 +87,21 @@ impl Fault for ReadOnly {
 
 /// Identifies the cluster as `serve` does, without saving the result.
 pub(super) async fn check_binding(
-    report: &CheckReport,
-    config: &Config,
+    checker: &Checker<'_>,
     name_servers: &[String],
-    signed: &ConnectOptions,
     has_messages: bool,
 ) -> Option<(NameServers, Cluster)> {
+    let Checker { report, settings, signed, .. } = checker;
     const UNKNOWN: &str = "its cluster is not checked, because no name server lists a broker";
     if name_servers.is_empty() {
         report.warn(SUBJECT, UNKNOWN);
         return None;
     }
-    let name_servers = NameServers::with_options(
-        name_servers,
-        NameServerSettings::default(),
-        Metrics::new(),
-        ConnectOptions { account: None, ..signed.clone() },
-    );
+    let name_servers = checker.name_servers(name_servers);
     let cluster = Cluster::start_with_store(
         &Disk::new(Arc::new(ReadOnly)),
         name_servers.clone(),
-        ClusterSettings::in_dir(&config.data_dir),
+        ClusterSettings::in_dir(&settings.config.data_dir),
         signed.clone(),
         // Otherwise an empty directory would be rebound, and the difference not reported.
         Arc::new(|| Some(true)),
@@ -125,13 +116,13 @@ pub(super) async fn check_binding(
         Some(_) if !has_messages => {
             report.warn(SUBJECT, "it was used with another cluster; it has no messages, so a start binds it to this one");
         }
-        Some(_) if config.adopt_store => report.warn(
+        Some(_) if settings.config.adopt_store => report.warn(
             "--adopt-store",
             "another cluster's messages will be delivered to this one; remove the flag after one start",
         ),
         Some(refusal) => report.fail(SUBJECT, refusal),
         None if !is_known => report.warn(SUBJECT, UNKNOWN),
-        None if config.adopt_store => report.warn("--adopt-store", NOTHING_TO_ADOPT),
+        None if settings.config.adopt_store => report.warn("--adopt-store", NOTHING_TO_ADOPT),
         None => report.pass(SUBJECT, "it belongs to this cluster"),
     }
     Some((name_servers, cluster))

@@ -4,13 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
-use super::{CheckReport, REQUEST_TIMEOUT};
+use super::{Checker, ask, connect};
 use crate::acl::{Grant, is_denial};
 use crate::api::journal::Replication;
 use crate::clock::SystemClock;
-use crate::config::Settings;
 use crate::config::units::{Millis, approximate_size};
 use crate::journal::{BrokerFacts, JournalSetup, disk_usage, master_config, topic_of};
 use crate::metrics::Metrics;
@@ -20,12 +17,10 @@ use crate::remoting::code::request::{
 use crate::remoting::code::response::{
     FLUSH_SLAVE_TIMEOUT, SLAVE_NOT_AVAILABLE, SUCCESS, TOPIC_NOT_EXIST,
 };
-use crate::remoting::command::Command;
 use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
 use crate::upstream::capabilities::Capability;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
-use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::{Pool, PoolSettings};
 use crate::upstream::size_probe::rolled_back_send;
@@ -36,17 +31,13 @@ const DAY_SECS: f64 = 86_400.0;
 /// A broker waits up to 5 s for its slave.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(8);
 
-pub(super) async fn check_journal(
-    report: &CheckReport,
-    settings: &Settings,
-    masters: &BTreeMap<String, String>,
-    options: &ConnectOptions,
-) {
-    let setup = || JournalSetup::new(settings, options.account.clone());
+pub(super) async fn check_journal(checker: &Checker<'_>, masters: &BTreeMap<String, String>) {
+    let Checker { report, settings, signed, .. } = checker;
+    let setup = || JournalSetup::new(settings, signed.account.clone());
     report.require("journal", report.with_logged_warnings("journal", setup));
     for (name, address) in masters.iter().filter(|_| settings.journal.is_enabled) {
         let subject = format!("journal on broker {name}");
-        if let Err(err) = check_broker(report, &subject, settings, address, options).await {
+        if let Err(err) = check_broker(checker, &subject, address).await {
             report.fail(&subject, format!("{err:#}"));
         }
     }
@@ -54,39 +45,30 @@ pub(super) async fn check_journal(
 
 /// Call it if the data directory has messages.
 pub(super) async fn check_first_start(
-    report: &CheckReport,
-    settings: &Settings,
+    checker: &Checker<'_>,
     name_servers: &NameServers,
     cluster: Cluster,
-    options: &ConnectOptions,
 ) {
+    let Checker { report, settings, signed, .. } = checker;
     // An error has been reported already.
-    let Ok(Some(setup)) = JournalSetup::new(settings, options.account.clone()) else { return };
+    let Ok(Some(setup)) = JournalSetup::new(settings, signed.account.clone()) else { return };
     if !JournalSetup::was_enabled(&settings.config.data_dir) {
-        let pool = Pool::with_options(PoolSettings::brokers(), Metrics::new(), options.clone());
+        let pool = Pool::with_options(PoolSettings::brokers(), Metrics::new(), signed.clone());
         let clock = Arc::new(SystemClock::new());
         report.require("journal", setup.check_unused(name_servers, cluster, pool, clock).await);
     }
 }
 
-async fn check_broker(
-    report: &CheckReport,
-    subject: &str,
-    settings: &Settings,
-    address: &str,
-    options: &ConnectOptions,
-) -> anyhow::Result<()> {
-    let client = Client::connect_with(address, REQUEST_TIMEOUT, &Metrics::new(), options).await?;
-    let call = async |code, ext: &[(&str, &str)]| {
-        let request = Command::request(code, ext, Bytes::new());
-        client.request(client.sign(request, Some(Grant::for_operator())), REQUEST_TIMEOUT).await
-    };
-    let config = master_config(&call(GET_BROKER_CONFIG, &[]).await?, options.account.is_some())?;
+async fn check_broker(checker: &Checker<'_>, subject: &str, address: &str) -> anyhow::Result<()> {
+    let Checker { report, settings, signed, .. } = checker;
+    let client = connect(address, signed).await?;
+    let config =
+        master_config(&ask(&client, GET_BROKER_CONFIG, &[]).await?, signed.account.is_some())?;
     let facts = BrokerFacts::of(&config);
     let needs_administrator =
         config.acl != BrokerAclMode::Disabled && !config.store.is_some_and(|it| it.creates_topics);
     match facts.replication {
-        Replication::Sync => check_slave(report, subject, &client, &config, settings).await,
+        Replication::Sync => check_slave(checker, subject, &client, &config).await,
         Replication::Dledger => report.pass(subject, "the broker replicates with DLedger"),
         Replication::None => report.warn(subject, Replication::NONE_WARNING),
     }
@@ -97,7 +79,8 @@ async fn check_broker(
     {
         let topic = topic_of(name);
         let own = [("topic", &*topic), ("queueId", "0"), ("queueOffset", "0"), ("maxMsgNums", "1")];
-        let response = call(PULL_MESSAGE, &[&IMMEDIATE_PULL_FIELDS[..], &own].concat()).await?;
+        let response =
+            ask(&client, PULL_MESSAGE, &[&IMMEDIATE_PULL_FIELDS[..], &own].concat()).await?;
         let create = format!("`mqadmin updateTopic -b {address} -t {topic} -r 1 -w 1`");
         match response.header.code {
             code if is_denial(code, &response.remark()) => report.fail(
@@ -118,20 +101,15 @@ async fn check_broker(
             _ => report.pass(subject, format!("{topic} exists")),
         }
     }
-    let usage = disk_usage(&call(GET_BROKER_RUNTIME_INFO, &[]).await?.body);
-    report_cost(report, subject, &facts, (usage, journal.max_disk_percent));
+    let usage = disk_usage(&ask(&client, GET_BROKER_RUNTIME_INFO, &[]).await?.body);
+    report_cost(checker, subject, &facts, usage);
     Ok(())
 }
 
 /// Stores a message that no consumer sees, on the first topic that accepts it. Only its response
 /// shows whether a slave is connected.
-async fn check_slave(
-    report: &CheckReport,
-    subject: &str,
-    client: &Client,
-    config: &BrokerConfig,
-    settings: &Settings,
-) {
+async fn check_slave(checker: &Checker<'_>, subject: &str, client: &Client, config: &BrokerConfig) {
+    let Checker { report, settings, .. } = checker;
     // By default, a broker has a topic with its own name.
     let topics = [topic_of(&settings.journal.name)].into_iter().chain(config.name.clone());
     for topic in topics.filter(|_| config.kind.has(Capability::HidesRolledBack)) {
@@ -160,12 +138,9 @@ async fn check_slave(
     );
 }
 
-fn report_cost(
-    report: &CheckReport,
-    subject: &str,
-    facts: &BrokerFacts,
-    (usage, max_percent): (Option<f64>, u8),
-) {
+fn report_cost(checker: &Checker<'_>, subject: &str, facts: &BrokerFacts, usage: Option<f64>) {
+    let Checker { report, settings, .. } = checker;
+    let max_percent = settings.journal.max_disk_percent;
     let passes = |secs: f64| {
         approximate_size((EXAMPLE_BYTES * secs / facts.compaction_period().as_secs_f64()) as u64)
     };

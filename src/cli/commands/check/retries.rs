@@ -1,32 +1,19 @@
 //! Shows to which consumer groups `--retry-delays` applies, and to which topics `--max-pending`.
 
-use super::CheckReport;
+use super::{CheckReport, Checker};
 use crate::config::Settings;
 use crate::config::adoption::Mode;
-use crate::metrics::Metrics;
 use crate::remoting::send::RETRY_PREFIX;
 use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
-use crate::upstream::connect_options::ConnectOptions;
-use crate::upstream::nameservers::{NameServerSettings, NameServers};
 
 const SUBJECT: &str = "--retry-delays";
 
-pub(super) async fn check_patterns(
-    report: &CheckReport,
-    settings: &Settings,
-    name_servers: &[String],
-    options: ConnectOptions,
-) {
+pub(super) async fn check_patterns(checker: &Checker<'_>, name_servers: &[String]) {
+    let Checker { report, settings, .. } = checker;
     if !settings.retry_delays.is_enabled() && !settings.max_pending.is_enabled() {
         return;
     }
-    let name_servers = NameServers::with_options(
-        name_servers,
-        NameServerSettings::default(),
-        Metrics::new(),
-        options,
-    );
-    let Some(topics) = name_servers.topics().await else {
+    let Some(topics) = checker.name_servers(name_servers).topics().await else {
         return report.warn("patterns", "not checked, because no name server lists its topics");
     };
     let topics: Vec<_> = topics.iter().map(String::as_str).collect();
@@ -64,12 +51,8 @@ fn check_groups(report: &CheckReport, settings: &Settings, topics: &[&str]) {
     }
 }
 
-pub(super) fn check_acl(
-    report: &CheckReport,
-    settings: &Settings,
-    name: &str,
-    config: &BrokerConfig,
-) {
+pub(super) fn check_acl(checker: &Checker<'_>, name: &str, config: &BrokerConfig) {
+    let Checker { report, settings, .. } = checker;
     let can_sign = settings.acl.rules.is_some() && settings.acl.own.is_some();
     let cause = match config.acl {
         _ if !settings.retry_delays.is_enabled() => return,
