@@ -176,7 +176,7 @@ async fn identify(Extract(peers): Extract<Arc<Peers>>, request: Request, next: N
     let response = if is_own {
         StatusCode::NO_CONTENT.into_response()
     } else if caller.is_some_and(|process| peers.verifier.is_foreign(process)) {
-        Problem::new(StatusCode::FORBIDDEN, "this proxy belongs to another cluster").into_response()
+        Problem::forbidden("this proxy belongs to another cluster").into_response()
     } else {
         next.run(request).await
     };

@@ -108,7 +108,7 @@ impl AccessPolicy {
             None => {
                 let why = "the admin API requires authentication unless --admin is a loopback address; \
                      start the proxy with --admin-token-file";
-                Err(Problem::new(StatusCode::FORBIDDEN, why))
+                Err(Problem::forbidden(why))
             }
         }
     }
@@ -241,7 +241,7 @@ fn authenticate(tokens: &Tokens, headers: &HeaderMap) -> Result<(Arc<str>, Permi
             "the token {principal} has fewer permissions here than at the proxy that forwarded \
              the request; give all peers the same --admin-token-file"
         );
-        return Err(Problem::new(StatusCode::FORBIDDEN, why));
+        return Err(Problem::forbidden(why));
     }
     Ok((principal, requested.unwrap_or(granted)))
 }
@@ -261,7 +261,7 @@ fn check_permission(
         }
         _ => return Ok(()),
     };
-    Err(Problem::new(StatusCode::FORBIDDEN, format!("the token {principal} {why}")))
+    Err(Problem::forbidden(format!("the token {principal} {why}")))
 }
 
 fn check_host_and_origin(headers: &HeaderMap, method: &Method) -> Result<(), Problem> {
@@ -269,7 +269,7 @@ fn check_host_and_origin(headers: &HeaderMap, method: &Method) -> Result<(), Pro
     if !is_loopback(host) {
         let why = "Host: must be localhost, 127.0.0.1 or [::1], with any port; for other names, \
                    start the proxy with --admin-token-file";
-        return Err(Problem::new(StatusCode::FORBIDDEN, why));
+        return Err(Problem::forbidden(why));
     }
     let is_same_origin = |origin: &str| {
         ["http://", "https://"].iter().any(|scheme| origin.strip_prefix(scheme) == Some(host))
@@ -281,7 +281,7 @@ fn check_host_and_origin(headers: &HeaderMap, method: &Method) -> Result<(), Pro
         && !header_str(headers, &ORIGIN).is_some_and(is_same_origin)
     {
         let why = "Origin: cross-origin requests must not change state";
-        return Err(Problem::new(StatusCode::FORBIDDEN, why));
+        return Err(Problem::forbidden(why));
     }
     Ok(())
 }

@@ -343,10 +343,7 @@ fn journal_routes() -> Vec<Route> {
 
 pub(super) fn router(services: Arc<AdminServices>, auth: &AuthState) -> Router {
     let unknown = |uri: Uri| async move {
-        Problem::new(
-            StatusCode::NOT_FOUND,
-            format!("no such endpoint: {}; GET / lists all endpoints", uri.path()),
-        )
+        Problem::not_found(format!("no such endpoint: {}; GET / lists all endpoints", uri.path()))
     };
     let wrong_method = |uri: Uri| async move {
         Problem::new(

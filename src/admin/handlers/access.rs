@@ -1,7 +1,6 @@
 //! Handlers that show the caller's permission and the audit log.
 
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::{Extension, Json};
 
 use super::extract::{ApiCall, bounded};
@@ -37,12 +36,7 @@ pub(crate) async fn audit_log(State(api): Api, mut call: ApiCall) -> Reply<Audit
     let applications = query.applications.filter(|it| *it);
     call.request = call.request.query(&AuditQuery { applications, limit: query.limit });
     let limit = bounded("limit", query.limit.unwrap_or(50), 1..=1_000)?;
-    let failed = |err| {
-        Problem::new(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            format!("cannot read {}: {err}", kind.file_name()),
-        )
-    };
+    let failed = |err| Problem::internal(format!("cannot read {}: {err}", kind.file_name()));
     call.run_on_all(async {
         Ok(AuditLog { changes: api.audit.recent(kind, limit).await.map_err(failed)? })
     })

@@ -3,7 +3,6 @@
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
 use super::cancel_list::{self, ListedLine};
@@ -161,7 +160,7 @@ async fn read_list(body: Bytes, query: CancelListQuery) -> Result<Vec<ListedLine
     }
     // Reading millions of cells would block the threads that relay traffic.
     let list = run_in_background(move || cancel_list::parse(&body, &query)).await;
-    list.map_err(|err| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, err))?
+    list.map_err(|err| Problem::internal(err))?
 }
 
 fn result_lines(names: &[&str], merged: &mut Merged<BulkResults>, call: &ApiCall) -> String {

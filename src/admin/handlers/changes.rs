@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::HeaderMap;
 
 use super::extract::{ApiCall, Caller, bounded, parse_body, time_range};
 use super::messages::{by_id, by_key, by_schedule_name, find_local};
@@ -401,14 +401,11 @@ fn finish(mut merged: Merged<Changed>, call: &ApiCall) -> Reply<Changed> {
                 let detail = timers::TimerState::Transferred(it.to.clone())
                     .explanation()
                     .unwrap_or_default();
-                return Err(Problem::new(StatusCode::NOT_FOUND, detail));
+                return Err(Problem::not_found(detail));
             }
             None if is_partial => {
                 let missing = [merged.unanswered, merged.problems].concat().join(", ");
-                return Err(Problem::new(
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    format!("undecided: no result from {missing}"),
-                ));
+                return Err(Problem::unavailable(format!("undecided: no result from {missing}")));
             }
             None => return Err(TimerError::NotFound.into()),
         }
@@ -466,7 +463,7 @@ pub(super) fn check_is_from_peer(call: &ApiCall) -> Result<(), Problem> {
     if !call.is_forwarded() {
         let detail = "this endpoint is for other proxies; use DELETE /api/v1/timers/{id} to \
              cancel a message on any proxy";
-        return Err(Problem::new(StatusCode::FORBIDDEN, detail));
+        return Err(Problem::forbidden(detail));
     }
     call.query::<NoQuery>().map(drop)
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
 use bytes::Bytes;
 
 use super::Api;
@@ -21,7 +20,7 @@ use crate::transfer::TransferError;
 pub(crate) async fn put_peer_file(call: ApiCall, _body: Bytes) -> Result<String, Problem> {
     call.query::<PeerFileQuery>()?;
     let detail = "this release keeps no copies; a graceful stop moves the saved files to a peer";
-    Err(Problem::new(StatusCode::CONFLICT, detail))
+    Err(Problem::conflict(detail))
 }
 
 pub(crate) async fn list_peer_files(

@@ -10,17 +10,11 @@ use crate::transfer::TransferError;
 impl From<LookupError> for Problem {
     fn from(err: LookupError) -> Self {
         match err {
-            LookupError::TooMany => Self::new(
-                StatusCode::CONFLICT,
-                format!(
-                    "{err} (over {MAX_MESSAGES} for a key, or {MAX_BULK_RECORDS} in total): give \
+            LookupError::TooMany => Self::conflict(format!(
+                "{err} (over {MAX_MESSAGES} for a key, or {MAX_BULK_RECORDS} in total): give \
                      fewer ids or keys, or a time range"
-                ),
-            ),
-            _ => Self::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                format!("undecided: {err}; retry, or see `warnings` in /ready"),
-            ),
+            )),
+            _ => Self::unavailable(format!("undecided: {err}; retry, or see `warnings` in /ready")),
         }
     }
 }

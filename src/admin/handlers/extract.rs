@@ -93,7 +93,7 @@ impl ApiCall {
             return Ok(());
         }
         let why = format!("the token is not for the topic {topic:?}; add it in --admin-token-file");
-        Err(Problem::new(StatusCode::FORBIDDEN, why))
+        Err(Problem::forbidden(why))
     }
 
     /// Rejects an application token. Use it where only part of a route is open to applications.
@@ -103,7 +103,7 @@ impl ApiCall {
         }
         let why =
             format!("an application token cannot {action}; that requires an operator's token");
-        Err(Problem::new(StatusCode::FORBIDDEN, why))
+        Err(Problem::forbidden(why))
     }
 
     pub(super) fn has_param(&self, parameter: &str) -> bool {

@@ -2,7 +2,6 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
 
 use super::extract::ApiCall;
 use super::{AdminServices, Api, Reply};
@@ -22,9 +21,7 @@ pub(crate) async fn retire(State(api): Api, call: ApiCall) -> CommandReply {
     let JournalQuery { name } = call.query()?;
     // The command must finish even if the caller gives up.
     let retire = async move { respond(&api, journal(&api)?.retire(&name).await) };
-    tokio::spawn(retire)
-        .await
-        .map_err(|err| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, err))?
+    tokio::spawn(retire).await.map_err(|err| Problem::internal(err))?
 }
 
 pub(crate) async fn drop_queue(State(api): Api, call: ApiCall) -> CommandReply {
@@ -48,11 +45,11 @@ pub(crate) async fn acknowledge_loss(State(api): Api, call: ApiCall) -> CommandR
 }
 
 fn journal(api: &AdminServices) -> Result<&Journal, Problem> {
-    let disabled = || Problem::new(StatusCode::CONFLICT, "this proxy runs without --journal");
+    let disabled = || Problem::conflict("this proxy runs without --journal");
     api.status.journal.as_deref().ok_or_else(disabled)
 }
 
 fn respond(api: &AdminServices, result: Result<(), String>) -> CommandReply {
-    result.map_err(|cause| Problem::new(StatusCode::CONFLICT, cause))?;
+    result.map_err(|cause| Problem::conflict(cause))?;
     Ok(Json(Journals { journals: api.status.journals() }))
 }

@@ -2,7 +2,6 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
 use super::extract::{ApiCall, absolute_time, bounded, parse_after, time_range};
@@ -142,9 +141,7 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
         page.body.paginate(limit, query.state.is_some_and(StateFilter::is_completed));
         page.into_response()
     };
-    run_in_background(respond)
-        .await
-        .map_err(|err| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, err))
+    run_in_background(respond).await.map_err(|err| Problem::internal(err))
 }
 
 /// Clients that do not know `lost` recognize a partial result by its `problems`.

@@ -71,12 +71,8 @@ pub(crate) async fn remove(State(api): Api, call: ApiCall) -> Reply<PeerRemoved>
             journal.flush_overrides().await;
         }
         api.peers.members.save().await.map_err(save_error)?;
-        let unknown = || {
-            Problem::new(
-                StatusCode::NOT_FOUND,
-                "no such peer; the peers command lists the known peers",
-            )
-        };
+        let unknown =
+            || Problem::not_found("no such peer; the peers command lists the known peers");
         is_removed.then_some(PeerRemoved { removed: address }).ok_or_else(unknown)
     };
     call.run_on_owners(local).await
@@ -89,7 +85,7 @@ pub(crate) async fn introduce(
     call: ApiCall,
 ) -> Result<Json<PeerState>, Problem> {
     if !call.is_forwarded() {
-        return Err(Problem::new(StatusCode::FORBIDDEN, "this endpoint is for other proxies"));
+        return Err(Problem::forbidden("this endpoint is for other proxies"));
     }
     let introduction: Introduction = call.query()?;
     let mut address: SocketAddr =
@@ -100,7 +96,7 @@ pub(crate) async fn introduce(
     u64::from_str_radix(&introduction.store, 16).map_err(|err| Problem::of("store", err))?;
     parse_advertise(&introduction.host).map_err(|err| Problem::of("host", err))?;
     let accepted = api.peers.accept_introduction(introduction, address).await;
-    accepted.map_err(|err| Problem::new(StatusCode::FORBIDDEN, format!("{address}: {err}")))?;
+    accepted.map_err(|err| Problem::forbidden(format!("{address}: {err}")))?;
     Ok(Json(PeerState::clone(&api.peers.own_state.load())))
 }
 

@@ -122,8 +122,7 @@ pub(crate) async fn config(State(api): Api, call: ApiCall) -> Result<Json<Config
 pub(crate) async fn observed(State(api): Api, mut call: ApiCall) -> Reply<Observations> {
     call.query::<NoQuery>()?;
     let not_observing = || {
-        Problem::new(
-            StatusCode::CONFLICT,
+        Problem::conflict(
             "this proxy holds messages; observations are recorded only with --mode observe",
         )
     };

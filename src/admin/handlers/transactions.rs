@@ -2,7 +2,6 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
 
 use super::Api;
 use super::extract::ApiCall;
@@ -49,5 +48,5 @@ pub(crate) async fn find(
 }
 
 fn undecided(cause: &str) -> Problem {
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("undecided: {cause}"))
+    Problem::unavailable(format!("undecided: {cause}"))
 }
