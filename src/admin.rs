@@ -118,13 +118,10 @@ pub async fn serve(
     options: impl Into<ServerOptions>,
     mut stopping: Stopping,
 ) {
-    let options = options.into();
-    let handshake = options.handshake.clone();
-    let descriptors = options.descriptors.clone();
-    let metrics = options.state.metrics.clone();
+    let options: ServerOptions = options.into();
     let journal = options.api.as_ref().and_then(|(api, _)| api.status.journal.as_ref());
     let fence = journal.map(|journal| journal.fence().clone()).unwrap_or_default();
-    let server = AdminListener::new(router(options), handshake, descriptors, metrics);
+    let server = AdminListener::new(options);
     tokio::select! {
         () = server.run(listener, fence) => {}
         () = stopping.reached(Stage::Cut) => {}

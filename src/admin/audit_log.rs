@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use crate::api::access::AuditEntry as Entry;
 use crate::clock::Clock;
 use crate::config::times::stamp;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 /// The size at which the log is rotated. One rotated file is kept.
 const MAX_FILE_BYTES: u64 = 8 << 20;
@@ -83,7 +83,7 @@ impl AuditLogger {
     /// Buffers an entry and schedules a flush.
     pub(crate) fn record(&self, kind: AuditKind, mut entry: Entry) {
         entry.at = stamp(self.clock.wall_ms());
-        let mut buffer = lock(&self.files(kind).buffer);
+        let mut buffer = self.files(kind).buffer.lock();
         if buffer.len() > MAX_BUFFER_BYTES {
             let file = kind.file_name();
             tracing::error!(
@@ -99,7 +99,7 @@ impl AuditLogger {
             let files = Arc::clone(self.files(kind));
             tokio::spawn(async move {
                 sleep(FLUSH_DELAY).await;
-                tokio::task::spawn_blocking(move || files.write(&lock(&files.path)));
+                tokio::task::spawn_blocking(move || files.write(&files.path.lock()));
             });
         }
     }
@@ -108,7 +108,7 @@ impl AuditLogger {
     pub(crate) async fn recent(&self, kind: AuditKind, count: usize) -> io::Result<Vec<Entry>> {
         let files = Arc::clone(self.files(kind));
         let read = move || {
-            let path = lock(&files.path);
+            let path = files.path.lock();
             files.write(&path);
             let mut text = read_tail(&rotated_path(&path))?;
             // A line truncated by a crash must not run into the next line.
@@ -124,21 +124,17 @@ impl AuditLogger {
 impl Drop for AuditFiles {
     /// A scheduled flush may never run when the process exits.
     fn drop(&mut self) {
-        self.write(&lock(&self.path));
+        self.write(&self.path.lock());
     }
 }
 
 impl AuditFiles {
     fn write(&self, path: &Path) {
-        let lines = std::mem::take(&mut *lock(&self.buffer));
+        let lines = std::mem::take(&mut *self.buffer.lock());
         if let Err(err) = append(path, &lines) {
             tracing::error!(%err, "cannot write the audit log {}", path.display());
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 fn rotated_path(path: &Path) -> PathBuf {

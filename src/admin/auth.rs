@@ -8,13 +8,12 @@
 //! topics, or that knows no application tokens, rejects that, so the result is incomplete instead
 //! of wrong. The suffix can only reduce what a token allows.
 
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
-use axum::extract::{FromRequestParts, Request, State};
+use axum::extract::{Request, State};
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
@@ -124,14 +123,6 @@ pub(crate) struct AuthState {
 /// The authenticated caller: the name of a token, or `loopback`.
 #[derive(Debug, Clone)]
 pub(crate) struct Principal(pub(super) Arc<str>);
-
-impl<S: Sync> FromRequestParts<S> for Principal {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        Ok(parts.extensions.get().cloned().unwrap_or_else(|| Self("nobody".into())))
-    }
-}
 
 /// A response extension: the entries to log instead of the request.
 #[derive(Clone)]

@@ -22,12 +22,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use self::connections::{Connection, Connections};
+use super::ServerOptions;
 use crate::clock::{Clock, SystemClock};
-use crate::metrics::{Metrics, Why, why};
+use crate::metrics::{Why, why};
 use crate::net::accept::accept_unfenced;
-use crate::net::descriptor_budget::DescriptorBudget;
 use crate::net::fence::{Fence, FenceToken};
-use crate::net::handshake::Handshake;
 use crate::net::stream::Stream;
 use crate::util::log_limit::LogLimiter;
 
@@ -40,28 +39,20 @@ pub(crate) struct ClientAddress(pub(crate) SocketAddr);
 
 pub(super) struct AdminListener {
     router: Router,
-    handshake: Handshake,
-    descriptors: DescriptorBudget,
-    metrics: Metrics,
+    options: ServerOptions,
     log: LogLimiter,
     clock: SystemClock,
 }
 
 impl AdminListener {
-    pub(super) fn new(
-        router: Router,
-        handshake: Handshake,
-        descriptors: DescriptorBudget,
-        metrics: Metrics,
-    ) -> Arc<Self> {
-        let log = LogLimiter::default();
-        let clock = SystemClock::new();
-        Arc::new(Self { router, handshake, descriptors, metrics, log, clock })
+    pub(super) fn new(options: ServerOptions) -> Arc<Self> {
+        let router = super::router(options.clone());
+        Arc::new(Self { router, options, log: LogLimiter::default(), clock: SystemClock::new() })
     }
 
     /// Never returns. When it is dropped, each connection closes after its current request.
     pub(super) async fn run(self: Arc<Self>, listener: TcpListener, fence: Fence) {
-        let connections = Connections::new();
+        let connections = Connections::default();
         let failed = |err| {
             if let Some(unlogged) = self.may_log("accept") {
                 tracing::error!(%err, unlogged, "cannot accept connections to the admin address");
@@ -82,12 +73,13 @@ impl AdminListener {
     }
 
     async fn make_room(&self, connections: &Connections) {
-        while connections.count() >= self.descriptors.admin_connections() {
+        while connections.count() >= self.options.descriptors.admin_connections() {
             if connections.evict_one() {
-                self.metrics.session_over_limit.get_or_create(&Why { why: why::ADMIN_PORT }).inc();
+                let metrics = &self.options.state.metrics;
+                metrics.session_over_limit.get_or_create(&Why { why: why::ADMIN_PORT }).inc();
                 if let Some(unlogged) = self.may_log("full") {
                     tracing::warn!(
-                        limit = self.descriptors.admin_connections(),
+                        limit = self.options.descriptors.admin_connections(),
                         unlogged,
                         "too many admin connections; closing the least recently used one"
                     );
@@ -131,12 +123,13 @@ impl AdminListener {
 
     /// `None` if the client is rejected.
     async fn negotiate(&self, socket: TcpStream, peer: SocketAddr) -> Option<(Stream, SocketAddr)> {
-        let reason = match self.handshake.run(socket, peer).await {
+        let reason = match self.options.handshake.run(socket, peer).await {
             Ok((stream, client)) => return Some((stream.into_stream(), client)),
             Err(reason) => reason,
         };
         let kind = reason.kind()?;
-        self.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
+        let metrics = &self.options.state.metrics;
+        metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
         if let Some(unlogged) = self.may_log(kind) {
             tracing::warn!(%peer, %reason, unlogged, "rejected a connection to the admin address");
         }

@@ -13,7 +13,7 @@ use crate::api::access::{Access, AuditLog, AuditQuery};
 use crate::api::problem::Problem;
 
 pub(crate) async fn access(
-    Principal(who): Principal,
+    Extension(Principal(who)): Extension<Principal>,
     Extension(permission): Extension<Permission>,
     call: ApiCall,
 ) -> Result<Json<Access>, Problem> {

@@ -201,8 +201,10 @@ fn parse_query<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
     if let Some((name, _)) = pairs().find(|(_, value)| value.is_empty()) {
         return Err(Problem::of(&name, "is empty"));
     }
-    serde_path_to_error::deserialize(serde_urlencoded::Deserializer::new(pairs()))
-        .map_err(|err| invalid("the query", &err))
+    serde_path_to_error::deserialize(serde_urlencoded::Deserializer::new(pairs())).map_err(|err| {
+        let field = err.path().iter().next().map(ToString::to_string);
+        Problem::of(field.as_deref().unwrap_or("the query"), err.inner())
+    })
 }
 
 /// An empty body is the same as `{}`.
@@ -213,16 +215,6 @@ pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8], example: &str) -> Res
     let parsed =
         parsed.and_then(|parsed| json.end().map(|()| parsed).map_err(|err| err.to_string()));
     parsed.map_err(|err| Problem::of("the body", format!("{err}; expected JSON such as {example}")))
-}
-
-fn invalid(
-    default_field: &str,
-    err: &serde_path_to_error::Error<impl std::fmt::Display>,
-) -> Problem {
-    Problem::of(
-        &err.path().iter().next().map_or_else(|| default_field.to_owned(), ToString::to_string),
-        err.inner(),
-    )
 }
 
 pub(super) fn bounded(

@@ -1,9 +1,9 @@
 //! Pauses, rate limits, redirects and redrives.
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 
 use super::extract::{ApiCall, parse_body};
 use super::{AdminServices, Api, Reply};
@@ -14,6 +14,7 @@ use crate::api::overrides::{
     Redriven, Resumed, TopicQuery, UndoRedirectQuery,
 };
 use crate::api::problem::Problem;
+use crate::clock::EpochMs;
 use crate::config::times::{parse_time, stamp};
 use crate::overrides::{Override, Overrides, Pause};
 
@@ -23,15 +24,16 @@ const MAX_NAME_BYTES: usize = 255;
 const MAX_REASON_BYTES: usize = 4_096;
 
 async fn set(api: &AdminServices, name: &str, value: Override) -> Result<(), Problem> {
-    let (name, now_ms) = (name.to_owned(), api.timers.now_ms());
-    apply(api, move |all| all.set(&name, value, now_ms)).await
+    let name = name.to_owned();
+    apply(api, move |all, now_ms| all.set(&name, value, now_ms)).await
 }
 
 async fn apply(
     api: &AdminServices,
-    change: impl FnOnce(&mut Overrides) + Send + 'static,
+    change: impl FnOnce(&mut Overrides, EpochMs) + Send + 'static,
 ) -> Result<(), Problem> {
-    api.status.overrides.change(change).await.map_err(save_error)?;
+    let now_ms = api.timers.now_ms();
+    api.status.overrides.change(move |all| change(all, now_ms)).await.map_err(save_error)?;
     if let Some(journal) = &api.status.journal {
         journal.flush_overrides().await;
     }
@@ -113,7 +115,7 @@ fn spelling_hints(name: &str, known: &[String]) -> String {
 
 pub(crate) async fn pause(
     State(api): Api,
-    Principal(by): Principal,
+    Extension(Principal(by)): Extension<Principal>,
     mut call: ApiCall,
     body: Bytes,
 ) -> Reply<PauseSet> {
@@ -130,12 +132,8 @@ pub(crate) async fn pause(
         .request
         .json(&PauseRequest { until: Some(until_ms.to_string()), reason: reason.clone() });
     let local = async {
-        set(
-            &api,
-            &topic,
-            Override::Pause(Some(Pause { since_ms: now_ms, until_ms, reason, by: by.to_string() })),
-        )
-        .await?;
+        let pause = Pause { since_ms: now_ms, until_ms, reason, by: by.to_string() };
+        set(&api, &topic, Override::Pause(Some(pause))).await?;
         Ok(PauseSet {
             topic: topic.clone(),
             paused_until: stamp(until_ms),
@@ -225,8 +223,7 @@ pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSe
     let local = async {
         let source = from.clone();
         let target = to.clone();
-        let now_ms = api.timers.now_ms();
-        let change = move |all: &mut Overrides| {
+        let change = move |all: &mut Overrides, now_ms| {
             all.set(&source, value, now_ms);
             if !has_master {
                 all.replace_target(&source, &target, now_ms);
@@ -269,10 +266,8 @@ pub(crate) async fn undo_redirect(State(api): Api, call: ApiCall) -> Reply<Redir
     let from = check_length("from", call.query::<UndoRedirectQuery>()?.from, MAX_NAME_BYTES)?;
     call.run_on_owners(async {
         let source = from.clone();
-        let now_ms = api.timers.now_ms();
-        apply(&api, move |all| all.remove_redirect(&source, now_ms))
-            .await
-            .map(|()| RedirectSet { from, ..RedirectSet::default() })
+        apply(&api, move |all, now_ms| all.remove_redirect(&source, now_ms)).await?;
+        Ok(RedirectSet { from, ..RedirectSet::default() })
     })
     .await
 }
@@ -296,11 +291,8 @@ pub(crate) async fn merge(
     body: Bytes,
 ) -> Result<Json<Overrides>, Problem> {
     call.query::<NoQuery>()?;
-    api.status
-        .overrides
-        .merge(&[parse_body(&body, "the response to GET")?])
-        .await
-        .map_err(save_error)?;
+    let other = parse_body(&body, "the response to GET")?;
+    api.status.overrides.merge(&[other]).await.map_err(save_error)?;
     Ok(Json(api.status.overrides.current()))
 }
 

@@ -1,22 +1,23 @@
 //! Lists and removes peers, and accepts their introductions.
 
-use axum::Json;
+use std::net::SocketAddr;
+
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 
 use super::extract::ApiCall;
-use super::{AdminServices, Api, Reply};
+use super::{Api, Reply};
 use crate::admin::listener::ClientAddress;
 use crate::api::client::Request;
-use crate::api::peers::{Introduction, PeerState};
-use crate::api::peers::{Peer, PeerList, PeerRemoved, ProxyHealth, RemovePeerQuery};
+use crate::api::peers::{
+    Introduction, Peer, PeerList, PeerRemoved, PeerState, ProxyHealth, RemovePeerQuery,
+};
 use crate::api::problem::Problem;
 use crate::api::status::Status;
 use crate::api::{NoQuery, header, path};
 use crate::config::parse_advertise;
 use crate::overrides::Membership;
-use axum::Extension;
-use std::net::SocketAddr;
 
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<PeerList>, Problem> {
     call.query::<NoQuery>()?;
@@ -54,18 +55,22 @@ pub(crate) async fn remove(State(api): Api, call: ApiCall) -> Reply<PeerRemoved>
     let is_by_operator = process.is_none();
     // Remove the peer first, so that the request is not forwarded to it.
     let removed = api.peers.members.remove(&address, process);
+    let overrides = &api.status.overrides;
     // The peer may be known only from the journal roster.
-    let is_listed = api.status.overrides.snapshot().roster.contains_key(&address);
+    let is_listed = overrides.snapshot().roster.contains_key(&address);
     let is_removed = is_listed || !removed.is_empty();
     let mut names: Vec<_> = removed.into_iter().filter_map(|member| member.journal).collect();
     names.extend(is_listed.then(|| address.clone()));
     let local = async {
         let is_selected =
             |store: &str, target: &str| is_by_operator && (store == address || target == address);
-        let was_name_target = api.status.overrides.remove_name_targets(is_selected).await;
+        let was_name_target = overrides.remove_name_targets(is_selected).await;
         let is_removed = was_name_target.map_err(overrides_error)? || is_removed;
         for name in names {
-            set_membership(&api, name, Membership::Removed).await?;
+            let now_ms = overrides.now_ms();
+            let saved =
+                overrides.change(move |all| all.set_membership(&name, Membership::Removed, now_ms));
+            saved.await.map_err(overrides_error)?;
         }
         if let Some(journal) = &api.status.journal {
             journal.flush_overrides().await;
@@ -98,15 +103,6 @@ pub(crate) async fn introduce(
     let accepted = api.peers.accept_introduction(introduction, address).await;
     accepted.map_err(|err| Problem::forbidden(format!("{address}: {err}")))?;
     Ok(Json(PeerState::clone(&api.peers.own_state.load())))
-}
-
-async fn set_membership(api: &AdminServices, name: String, to: Membership) -> Result<(), Problem> {
-    let overrides = &api.status.overrides;
-    let now_ms = overrides.now_ms();
-    overrides
-        .change(move |all| all.set_membership(&name, to, now_ms))
-        .await
-        .map_err(overrides_error)
 }
 
 fn overrides_error(err: std::io::Error) -> Problem {

@@ -1,9 +1,9 @@
 //! The open connections of the admin port, and the choice of one to close.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use slab::Slab;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -17,18 +17,13 @@ const REQUEST_GRACE: Duration = Duration::from_secs(60);
 const RESPONSE_GRACE: Duration = Duration::from_secs(5);
 
 /// Dropping it evicts all connections.
+#[derive(Default)]
 pub(super) struct Connections(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    table: Mutex<Table>,
+    open: Mutex<Slab<Arc<Usage>>>,
     closed: Notify,
-}
-
-#[derive(Default)]
-struct Table {
-    next_number: u64,
-    open: HashMap<u64, Arc<Usage>>,
 }
 
 struct Usage {
@@ -49,37 +44,30 @@ enum Phase {
 /// One connection's entry, removed on drop.
 pub(super) struct Connection {
     shared: Arc<Shared>,
-    number: u64,
+    number: usize,
     usage: Arc<Usage>,
 }
 
 impl Connections {
-    pub(super) fn new() -> Self {
-        Self(Arc::default())
-    }
-
     /// Includes evicted connections that have not closed yet.
     pub(super) fn count(&self) -> usize {
-        self.0.table.lock().open.len()
+        self.0.open.lock().len()
     }
 
     pub(super) fn add(&self) -> Connection {
         let phase = watch::Sender::new((Phase::New, Instant::now()));
         let usage = Arc::new(Usage { phase, evicted: CancellationToken::new() });
-        let mut table = self.0.table.lock();
-        let number = table.next_number;
-        table.next_number += 1;
-        table.open.insert(number, Arc::clone(&usage));
+        let number = self.0.open.lock().insert(Arc::clone(&usage));
         Connection { shared: Arc::clone(&self.0), number, usage }
     }
 
     /// Evicts the connection that has been idle the longest. If none is idle, evicts the one with
     /// the newest request, to spare long-running ones. Returns whether it evicted any.
     pub(super) fn evict_one(&self) -> bool {
-        let table = self.0.table.lock();
+        let open = self.0.open.lock();
         let now = Instant::now();
-        let candidates = table.open.values().filter(|usage| !usage.evicted.is_cancelled());
-        let ranked = candidates.filter_map(|usage| {
+        let candidates = open.iter().filter(|(_, usage)| !usage.evicted.is_cancelled());
+        let ranked = candidates.filter_map(|(_, usage)| {
             let (phase, since) = *usage.phase.borrow();
             let age = now.saturating_duration_since(since);
             match phase {
@@ -100,7 +88,7 @@ impl Connections {
 
 impl Drop for Connections {
     fn drop(&mut self) {
-        self.0.table.lock().open.values().for_each(|usage| usage.evicted.cancel());
+        self.0.open.lock().iter().for_each(|(_, usage)| usage.evicted.cancel());
     }
 }
 
@@ -135,7 +123,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.shared.table.lock().open.remove(&self.number);
+        self.shared.open.lock().remove(self.number);
         self.shared.closed.notify_one();
     }
 }
@@ -150,7 +138,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn evicts_idle_connections_first_and_spares_new_ones() {
-        let connections = Connections::new();
+        let connections = Connections::default();
         let long_request = connections.add();
         let _long = long_request.track(pending::<()>());
         advance(FIRST_REQUEST_GRACE).await;
@@ -173,7 +161,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_connection_that_had_a_request_gets_time_to_close() {
-        let connections = Connections::new();
+        let connections = Connections::default();
         let connection = connections.add();
         let grace = async || {
             let start = Instant::now();
