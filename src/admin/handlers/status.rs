@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 
 use super::extract::{ApiCall, bounded};
 use super::{Api, Reply};
-use crate::admin::status::forecast::{DAY_MS, default_bars, equal_bars};
+use crate::admin::status::forecast::{DAY_MS, bars, default_bars};
 use crate::api::NoQuery;
 use crate::api::activity::Activity;
 use crate::api::problem::Problem;
@@ -74,11 +74,8 @@ pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Foreca
             let step = parse_duration(step).map_err(Problem::in_field("step"))?.as_millis();
             let step =
                 i64::try_from(step).ok().filter(|step| (10_000..=366 * DAY_MS).contains(step));
-            equal_bars(
-                at_ms,
-                step.ok_or_else(|| Problem::of("step", "must be from 10s to 366d"))?,
-                count,
-            )
+            let step = step.ok_or_else(|| Problem::of("step", "must be from 10s to 366d"))?;
+            bars(at_ms, std::iter::repeat_n(step, count))
         }
     };
     // All proxies use the same bars.

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
 use super::DeliveryRates;
 use crate::api::status::{Broker, Cause, CauseKind, Paused, Remedy, Status, Topic};
 use crate::clock::EpochMs;
@@ -54,14 +52,13 @@ pub(crate) fn topics(
     for (topic, limit) in &overrides.rates {
         topics.entry(topic.clone()).or_default().limit = Some(*limit);
     }
-    let mut topics: Vec<_> = topics.into_iter().collect();
     for (topic, state) in &mut topics {
         let rate = rates.by_topic.get(topic.as_bytes()).copied().unwrap_or_default();
         state.per_second = (rate * 10.0).round() / 10.0;
         state.pending = state.pending.max(state.overdue + state.parked);
         topic.clone_into(&mut state.topic);
     }
-    let mut topics: Vec<_> = topics.into_iter().map(|(_, state)| state).collect();
+    let mut topics: Vec<_> = topics.into_values().collect();
     topics.sort_by_key(|state| {
         let is_paused = state.paused.is_some();
         let oldest = state.oldest_ms.filter(|_| !is_paused).unwrap_or(EpochMs::MAX);
@@ -148,19 +145,20 @@ pub(super) fn causes(
     causes.extend(broker_causes(overview, masters));
     for ((topic, broker), backlog) in &overview.backlogs {
         let topic = text(topic);
+        let cause = |kind, messages, why| Cause {
+            kind,
+            topic: Some(topic.clone()),
+            broker: Some(broker.clone()),
+            messages,
+            oldest_ms: backlog.oldest_ms,
+            why,
+            ..Cause::default()
+        };
         if backlog.unwritable {
-            causes.push(Cause {
-                kind: CauseKind::NotWritable,
-                topic: Some(topic.clone()),
-                broker: Some(broker.clone()),
-                messages: backlog.overdue,
-                oldest_ms: backlog.oldest_ms,
-                why: format!(
-                    "not writable for topic {topic}: restore its write permission or write queues"
-                ),
-                remedy: None,
-                proxy: None,
-            });
+            let why = format!(
+                "not writable for topic {topic}: restore its write permission or write queues"
+            );
+            causes.push(cause(CauseKind::NotWritable, backlog.overdue, why));
         }
         let Some(BrokerRejection { remark, rejected_by: by }) = &backlog.last_rejection else {
             continue;
@@ -178,16 +176,8 @@ pub(super) fn causes(
         };
         let path = query("/api/v1/parked/redrive", &[("topic", &topic)]);
         let remedy = Remedy { label: "Retry parked messages".into(), method: "POST".into(), path };
-        causes.push(Cause {
-            kind: CauseKind::Rejected,
-            topic: Some(topic),
-            broker: Some(broker.clone()),
-            messages: backlog.refused.max(1),
-            oldest_ms: backlog.oldest_ms,
-            why,
-            remedy: (backlog.parked > 0).then_some(remedy),
-            proxy: None,
-        });
+        let remedy = (backlog.parked > 0).then_some(remedy);
+        causes.push(Cause { remedy, ..cause(CauseKind::Rejected, backlog.refused.max(1), why) });
     }
     causes.extend(topics.iter().filter_map(override_cause));
     causes.sort_by_key(|cause| std::cmp::Reverse(cause.messages));
@@ -195,35 +185,31 @@ pub(super) fn causes(
 }
 
 fn broker_causes(overview: &Overview, masters: &BTreeMap<String, String>) -> Vec<Cause> {
-    let mut causes = Vec::new();
-    for (name, failure) in &overview.brokers {
-        let Some(failure) = failure.as_ref().filter(|_| !overview.without_lease.contains_key(name))
-        else {
-            continue;
-        };
-        let is_for_broker = |((_, original), backlog): &(&(Bytes, String), &Backlog)| {
+    let cause = |name: &String| {
+        let failure = overview.brokers.get(name)?.as_ref()?;
+        let backlogs = overview.backlogs.iter().filter(|((_, original), backlog)| {
             backlog.failover_to.as_ref().unwrap_or(original) == name
-        };
-        let backlogs: Vec<_> =
-            overview.backlogs.iter().filter(is_for_broker).map(|(_, b)| b).collect();
-        let messages = backlogs.iter().map(|backlog| backlog.overdue).sum();
-        if messages == 0 {
-            continue;
-        }
-        let other = masters.keys().find(|other| *other != name);
-        let remedy = other.map(|to| redirect_remedy(name, to));
-        causes.push(Cause {
+        });
+        let remedy =
+            masters.keys().find(|other| *other != name).map(|to| redirect_remedy(name, to));
+        let waiting = waiting_for(name, backlogs.map(|it| it.1))?;
+        Some(Cause {
             kind: CauseKind::BrokerFailing,
-            topic: None,
-            broker: Some(name.clone()),
-            messages,
-            oldest_ms: backlogs.iter().filter_map(|backlog| backlog.oldest_ms).min(),
             why: failure.error.clone(),
             remedy,
-            proxy: None,
-        });
-    }
-    causes
+            ..waiting
+        })
+    };
+    let with_lease = overview.brokers.keys().filter(|it| !overview.without_lease.contains_key(*it));
+    with_lease.filter_map(cause).collect()
+}
+
+/// A cause with the totals of a broker's backlogs. `None` if no message is overdue.
+fn waiting_for<'a>(broker: &str, all: impl Iterator<Item = &'a Backlog> + Clone) -> Option<Cause> {
+    let messages = all.clone().map(|backlog| backlog.overdue).sum();
+    let oldest_ms = all.filter_map(|backlog| backlog.oldest_ms).min();
+    let broker = Some(broker.to_owned());
+    (messages > 0).then(|| Cause { broker, messages, oldest_ms, ..Cause::default() })
 }
 
 pub(super) fn redirect_remedy(from: &str, to: &str) -> Remedy {
@@ -234,17 +220,11 @@ pub(super) fn redirect_remedy(from: &str, to: &str) -> Remedy {
 /// Offers no remedy, because only a forced redirect helps, and that can duplicate messages.
 fn lease_causes(overview: &Overview) -> Vec<Cause> {
     let cause = |(name, why): (&String, &String)| {
-        let backlogs = || overview.backlogs.iter().filter(|((_, of), _)| of == name).map(|it| it.1);
-        Cause {
-            kind: CauseKind::NoLease,
-            broker: Some(name.clone()),
-            messages: backlogs().map(|backlog| backlog.overdue).sum(),
-            oldest_ms: backlogs().filter_map(|backlog| backlog.oldest_ms).min(),
-            why: format!("{why}{FORCE_HINT}"),
-            ..Cause::default()
-        }
+        let backlogs = overview.backlogs.iter().filter(|((_, of), _)| of == name);
+        let waiting = waiting_for(name, backlogs.map(|it| it.1))?;
+        Some(Cause { kind: CauseKind::NoLease, why: format!("{why}{FORCE_HINT}"), ..waiting })
     };
-    overview.without_lease.iter().map(cause).filter(|cause| cause.messages > 0).collect()
+    overview.without_lease.iter().filter_map(cause).collect()
 }
 
 /// The cause for a topic that is paused or delayed by its rate limit.
@@ -284,6 +264,8 @@ fn query(path: &str, names: &[(&str, &str)]) -> String {
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use bytes::Bytes;
 
     use super::*;
     use crate::dispatch::admin_handle::BrokerOutage;

@@ -14,7 +14,10 @@ const DEFAULT_STEPS: [(i64, usize); 4] =
     [(HOUR_MS / 12, 12), (HOUR_MS, 23), (DAY_MS, 30), (30 * DAY_MS, 12)];
 
 /// Each bar ends at a multiple of its width.
-fn bars(mut start_ms: EpochMs, widths: impl Iterator<Item = i64>) -> Vec<Range<EpochMs>> {
+pub(crate) fn bars(
+    mut start_ms: EpochMs,
+    widths: impl Iterator<Item = i64>,
+) -> Vec<Range<EpochMs>> {
     let next = |width| {
         let end_ms = (start_ms.div_euclid(width) + 1) * width;
         std::mem::replace(&mut start_ms, end_ms)..end_ms
@@ -27,10 +30,6 @@ pub(crate) fn default_bars(start_ms: EpochMs) -> Vec<Range<EpochMs>> {
         start_ms,
         DEFAULT_STEPS.into_iter().flat_map(|(width, count)| std::iter::repeat_n(width, count)),
     )
-}
-
-pub(crate) fn equal_bars(start_ms: EpochMs, width_ms: i64, count: usize) -> Vec<Range<EpochMs>> {
-    bars(start_ms, std::iter::repeat_n(width_ms, count))
 }
 
 impl StatusService {

@@ -30,16 +30,9 @@ impl StatusService {
         }
         let completed = |end, ended_as| {
             let before = after.map(|(at_ms, position)| (at_ms, TimerId(position.0)));
-            store.query_history(
-                HistoryQuery::recent(HistoryFilter {
-                    end,
-                    ended_as,
-                    topic: filter.topic.clone(),
-                    at_ms: filter.due_ms.clone(),
-                    before,
-                }),
-                limit,
-            )
+            let Filter { topic, due_ms: at_ms } = filter.clone();
+            let filter = HistoryFilter { end, ended_as, topic, at_ms, before };
+            store.query_history(HistoryQuery::recent(filter), limit)
         };
         let mut lost = LossReport::default();
         let (records, history) = match state {

@@ -28,17 +28,12 @@ impl Status {
                 )
             }
         });
-        if self.in_doubt > 0 {
-            parts.push(format!(
-                "{} in doubt after an interrupted evacuation",
-                count(self.in_doubt, "is", "are")
-            ));
-        }
-        if self.parked > 0 {
-            parts.push(format!("{} parked", count(self.parked, "is", "are")));
-        }
-        if self.paused > 0 {
-            parts.push(format!("{} overdue in paused topics", count(self.paused, "is", "are")));
+        for (number, state) in [
+            (self.in_doubt, "in doubt after an interrupted evacuation"),
+            (self.parked, "parked"),
+            (self.paused, "overdue in paused topics"),
+        ] {
+            parts.extend((number > 0).then(|| format!("{} {state}", count(number, "is", "are"))));
         }
         parts.extend(self.journal_summary());
         if !excluded.is_empty() {
