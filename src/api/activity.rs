@@ -37,20 +37,19 @@ impl ActivityInterval {
     }
 }
 
+impl Merge for ActivityInterval {
+    fn merge(&mut self, other: Self) {
+        self.produced_per_second = Some(self.produced() + other.produced());
+        self.accepted_per_second += other.accepted_per_second;
+        self.delivered_per_second += other.delivered_per_second;
+        self.oldest_late_ms = self.oldest_late_ms.max(other.oldest_late_ms);
+        combine(&mut self.lateness_p99_ms, other.lateness_p99_ms, f64::max);
+    }
+}
+
 impl Merge for Activity {
     fn merge(&mut self, other: Self) {
-        merge_by(
-            &mut self.intervals,
-            other.intervals,
-            |it| it.from_ms,
-            |own, other| {
-                own.produced_per_second = Some(own.produced() + other.produced());
-                own.accepted_per_second += other.accepted_per_second;
-                own.delivered_per_second += other.delivered_per_second;
-                own.oldest_late_ms = own.oldest_late_ms.max(other.oldest_late_ms);
-                combine(&mut own.lateness_p99_ms, other.lateness_p99_ms, f64::max);
-            },
-        );
+        merge_by(&mut self.intervals, other.intervals, |it| it.from_ms);
         for interval in &mut self.intervals {
             interval.produced_per_second = Some(interval.produced());
         }

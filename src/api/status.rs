@@ -237,24 +237,23 @@ impl std::fmt::Display for QuotaUse {
     }
 }
 
+impl Merge for Topic {
+    fn merge(&mut self, other: Self) {
+        add(&mut self.pending, other.pending);
+        add(&mut self.overdue, other.overdue);
+        add(&mut self.parked, other.parked);
+        self.per_second = ((self.per_second + other.per_second) * 10.0).round() / 10.0;
+        combine(&mut self.oldest_ms, other.oldest_ms, Ord::min);
+        combine(&mut self.next_due, other.next_due, Ord::min);
+        combine(&mut self.limit, other.limit, Ord::max);
+        combine(&mut self.quota, other.quota, Ord::max);
+        combine(&mut self.paused, other.paused, |own, _| own);
+    }
+}
+
 impl Merge for Topics {
     fn merge(&mut self, other: Self) {
-        merge_by(
-            &mut self.topics,
-            other.topics,
-            |it| it.topic.clone(),
-            |own, other| {
-                add(&mut own.pending, other.pending);
-                add(&mut own.overdue, other.overdue);
-                add(&mut own.parked, other.parked);
-                own.per_second = ((own.per_second + other.per_second) * 10.0).round() / 10.0;
-                combine(&mut own.oldest_ms, other.oldest_ms, Ord::min);
-                combine(&mut own.next_due, other.next_due, Ord::min);
-                combine(&mut own.limit, other.limit, Ord::max);
-                combine(&mut own.quota, other.quota, Ord::max);
-                combine(&mut own.paused, other.paused, |own, _| own);
-            },
-        );
+        merge_by(&mut self.topics, other.topics, |it| it.topic.clone());
     }
 }
 
@@ -281,23 +280,22 @@ pub(crate) struct Broker {
     pub(crate) forced: bool,
 }
 
+impl Merge for Broker {
+    fn merge(&mut self, other: Self) {
+        add(&mut self.overdue, other.overdue);
+        add(&mut self.parked, other.parked);
+        combine(&mut self.oldest_ms, other.oldest_ms, Ord::min);
+        combine(&mut self.failing_since, other.failing_since, Ord::min);
+        combine(&mut self.address, other.address, |own, _| own);
+        combine(&mut self.why, other.why, |own, _| own);
+        self.forced |= other.forced;
+        combine(&mut self.redirected_to, other.redirected_to, |own, _| own);
+    }
+}
+
 impl Merge for Brokers {
     fn merge(&mut self, other: Self) {
-        merge_by(
-            &mut self.brokers,
-            other.brokers,
-            |it| it.broker.clone(),
-            |own, other| {
-                add(&mut own.overdue, other.overdue);
-                add(&mut own.parked, other.parked);
-                combine(&mut own.oldest_ms, other.oldest_ms, Ord::min);
-                combine(&mut own.failing_since, other.failing_since, Ord::min);
-                combine(&mut own.address, other.address, |own, _| own);
-                combine(&mut own.why, other.why, |own, _| own);
-                own.forced |= other.forced;
-                combine(&mut own.redirected_to, other.redirected_to, |own, _| own);
-            },
-        );
+        merge_by(&mut self.brokers, other.brokers, |it| it.broker.clone());
     }
 }
 
@@ -321,19 +319,18 @@ pub(crate) struct Bar {
     pub(crate) paused: u64,
 }
 
+impl Merge for Bar {
+    fn merge(&mut self, other: Self) {
+        add(&mut self.due, other.due);
+        add(&mut self.paused, other.paused);
+    }
+}
+
 impl Merge for Forecast {
     fn merge(&mut self, other: Self) {
         self.exact_to_ms = self.exact_to_ms.max(other.exact_to_ms);
         self.fastest_per_second += other.fastest_per_second;
-        merge_by(
-            &mut self.bars,
-            other.bars,
-            |it| it.to_ms,
-            |own, other| {
-                add(&mut own.due, other.due);
-                add(&mut own.paused, other.paused);
-            },
-        );
+        merge_by(&mut self.bars, other.bars, |it| it.to_ms);
     }
 }
 
@@ -413,16 +410,11 @@ fn add(sum: &mut u64, more: u64) {
 }
 
 /// Merges rows with equal keys and appends the others.
-pub(super) fn merge_by<T, K: Eq + Hash>(
-    own: &mut Vec<T>,
-    others: Vec<T>,
-    key: fn(&T) -> K,
-    merge: fn(&mut T, T),
-) {
+pub(super) fn merge_by<T: Merge, K: Eq + Hash>(own: &mut Vec<T>, others: Vec<T>, key: fn(&T) -> K) {
     let positions: HashMap<_, _> = own.iter().map(key).zip(0..).collect();
     for other in others {
         match positions.get(&key(&other)) {
-            Some(&position) => merge(&mut own[position], other),
+            Some(&position) => own[position].merge(other),
             None => own.push(other),
         }
     }
