@@ -36,12 +36,7 @@ impl Findings {
         self.0.push(Finding { verdict, subject, detail: detail.to_string(), peer: None });
     }
 
-    pub(super) fn add_for_peer(
-        &mut self,
-        verdict: Verdict,
-        peer: SocketAddr,
-        detail: impl Display,
-    ) {
+    pub(super) fn add_for_peer(&mut self, verdict: Verdict, peer: SocketAddr, detail: &str) {
         let subject = format!("peer {peer}");
         self.0.push(Finding { verdict, subject, detail: detail.to_string(), peer: Some(peer) });
     }

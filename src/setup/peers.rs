@@ -104,6 +104,7 @@ impl PeerCheck<'_> {
 
     async fn check_address(&self, findings: &mut Findings, client: &AdminClient) -> Responder {
         let address = client.address;
+        let add = &mut |verdict, detail: &str| findings.add_for_peer(verdict, address, detail);
         let admin = self.settings.config.admin;
         let is_remote = !address.ip().is_loopback() && !is_local(address.ip());
         if admin.ip().is_loopback() && is_remote {
@@ -112,26 +113,26 @@ impl PeerCheck<'_> {
                  --group, or set --admin 0.0.0.0:{} and --admin-token-file",
                 admin.port()
             );
-            findings.add_for_peer(Failed, address, problem);
+            add(Failed, &problem);
             return Responder::Unknown;
         }
         let stats = match ProxyStats::fetch(client).await {
             Ok(stats) => stats,
             Err(err) => {
                 let (verdict, problem) = describe_failure(&err);
-                findings.add_for_peer(verdict, address, problem);
+                add(verdict, &problem);
                 return Responder::Unknown;
             }
         };
         if self.count_processes(client).await > 1 {
-            findings.add_for_peer(Failed, address, LOAD_BALANCED_PROBLEM);
+            add(Failed, LOAD_BALANCED_PROBLEM);
             return Responder::Unknown;
         }
         if stats.process.as_ref() == Some(&self.verifier.own_process) {
             return Responder::Own;
         }
-        self.check_tokens(findings, client).await;
-        Responder::Peer(self.check_flags(findings, address, &stats))
+        self.check_tokens(add, client).await;
+        Responder::Peer(self.check_flags(add, &stats))
     }
 
     async fn count_processes(&self, client: &AdminClient) -> usize {
@@ -142,9 +143,8 @@ impl PeerCheck<'_> {
     }
 
     /// Returns the name of the peer's journal.
-    fn check_flags(&self, findings: &mut Findings, peer: SocketAddr, stats: &ProxyStats) -> String {
+    fn check_flags(&self, add: &mut impl FnMut(Verdict, &str), stats: &ProxyStats) -> String {
         let Settings { journal, tls, config, retry_delays, max_pending, .. } = self.settings;
-        let mut add = |verdict, problem: &str| findings.add_for_peer(verdict, peer, problem);
         if stats.flag("peers").is_empty() {
             add(Warning, "it has no --peers, so its cancels miss this proxy's messages");
         } else if tls.admin == ClientTls::Required && stats.flag("admin-ca").is_empty() {
@@ -184,7 +184,7 @@ impl PeerCheck<'_> {
     }
 
     /// A request is forwarded with its caller's token, so the peer must know every token.
-    async fn check_tokens(&self, findings: &mut Findings, client: &AdminClient) {
+    async fn check_tokens(&self, add: &mut impl FnMut(Verdict, &str), client: &AdminClient) {
         let pool = ConnectionPool::default();
         let own_token = self.tokens.and_then(Tokens::peer_token);
         let problem = match permission_at(&pool, client, own_token.as_deref()).await {
@@ -194,23 +194,12 @@ impl PeerCheck<'_> {
                 Some("this proxy's token is an app token there".to_owned())
             }
             Ok(Err(rejection)) => Some(format!("it rejects this proxy ({rejection})")),
-            Err(err) => {
-                let problem = format!("access is not checked: {err}");
-                return findings.add_for_peer(Note, client.address, problem);
-            }
+            Err(err) => return add(Note, &format!("access is not checked: {err}")),
         };
         if let Some(problem) = problem {
-            return findings.add_for_peer(
-                Failed,
-                client.address,
-                format!("{problem}; {SAME_TOKENS}"),
-            );
+            return add(Failed, &format!("{problem}; {SAME_TOKENS}"));
         }
-        findings.add_for_peer(
-            Passed,
-            client.address,
-            "reachable, and accepts this proxy's requests",
-        );
+        add(Passed, "reachable, and accepts this proxy's requests");
         let Some(tokens) = self.tokens.map(Tokens::all) else { return };
         for Token { name, permission, secret } in tokens.iter() {
             let Ok(granted) = permission_at(&pool, client, Some(secret)).await else { return };
@@ -221,7 +210,7 @@ impl PeerCheck<'_> {
                 let problem = format!(
                     "it lacks the token {name}, or gives it fewer permissions; {SAME_TOKENS}"
                 );
-                findings.add_for_peer(verdict, client.address, problem);
+                add(verdict, &problem);
             }
         }
     }
