@@ -16,6 +16,7 @@ mod blocking_client;
 pub mod child;
 mod cleanup;
 mod cluster;
+mod compat;
 mod environment;
 mod ledger;
 mod load_generator;
@@ -42,6 +43,7 @@ use serde_json::{Map, Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
+pub use compat::run;
 pub use options::{Options, Part, Shape, Target};
 
 use cleanup::BenchResources;
@@ -51,14 +53,7 @@ use report::Case;
 pub(crate) use scenarios::Scenario;
 use stub_broker::StubBroker;
 
-/// Runs the benchmark and prints the results. The exit code is 1 if the proxy delivered a message
-/// early or lost one.
-pub fn run(options: Options) -> anyhow::Result<ExitCode> {
-    let scenarios = options.parts.iter().copied().map(Scenario::Part).collect();
-    run_all(options, scenarios)
-}
-
-/// Like [`run`], for `scenarios` instead of [`Options::parts`].
+/// Runs `scenarios` and prints the results. The exit code is 1 if a message was early or lost.
 pub(crate) fn run_all(options: Options, scenarios: Vec<Scenario>) -> anyhow::Result<ExitCode> {
     scenarios.iter().try_for_each(|it| it.check(&options))?;
     let messages = scenarios.iter().map(|it| it.peak_messages(&options)).max().unwrap_or(0);

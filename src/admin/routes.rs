@@ -20,10 +20,13 @@ use crate::api::access::{Access, AuditLog, AuditQuery};
 use crate::api::activity::Activity;
 use crate::api::cancel_list::CancelListQuery;
 use crate::api::cancel_steps::{CancelSteps, StepResults};
-use crate::api::cancelled_keys::{CancelledKeys, CancelledKeysQuery};
 use crate::api::changes::{
     BulkResults, CancelRangeQuery, ChangeByKeyQuery, ChangeByNameQuery, Changed, Recall, Recalled,
     Reschedule,
+};
+use crate::api::compat::{
+    CancelledKeys, CancelledKeysQuery, FileCheck, KeptFiles, PeerFileQuery, PresenceAccepted,
+    PresenceQuery, SavedFileList,
 };
 use crate::api::copies::ChangeCopies;
 use crate::api::journal::{JournalQuery, Journals, QueueQuery};
@@ -34,15 +37,13 @@ use crate::api::overrides::{
     Redriven, Resumed, TopicQuery, UndoRedirectQuery,
 };
 use crate::api::path;
-use crate::api::peers::{Introduction, PeerState};
-use crate::api::peers::{PeerList, PeerRemoved, PresenceAccepted, PresenceQuery, RemovePeerQuery};
+use crate::api::peers::{Introduction, PeerList, PeerRemoved, PeerState, RemovePeerQuery};
 use crate::api::problem::Problem;
 use crate::api::status::{Brokers, Config, Forecast, ForecastQuery, Observations, Status, Topics};
 use crate::api::transactions::{TransactionFound, TransactionQuery};
 use crate::api::transfer::{
-    EvacuateQuery, Evacuated, ExportQuery, FileCheck, HandoffResolved, HandoffStatus, ImportCheck,
-    ImportChecked, ImportQuery, KeptFiles, PeerFileQuery, ResolveQuery, SavedFileList,
-    SavedFileQuery,
+    EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
+    ImportChecked, ImportQuery, ResolveQuery, SavedFileQuery,
 };
 use crate::overrides::Overrides;
 
@@ -145,7 +146,7 @@ fn peer_routes() -> Vec<Route> {
             .body::<NameSteps>()
             .returns::<NameResults>()
             .limits(BodyLimits::SENDS),
-        Route::new(Get, path::NAMES, names::open_steps)
+        Route::new(Get, path::NAMES, compat::open_steps)
             .named("listNameSteps", "for peers of an earlier release: always empty")
             .returns::<NameSteps>(),
         Route::new(Get, path::TRANSACTIONS, transactions::find)

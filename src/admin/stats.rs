@@ -8,7 +8,6 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Metric, Registry};
 use serde::Serialize;
 
-use crate::config::Config;
 use crate::metrics::{ByWhy, Metrics};
 
 /// The response of `/api/v1/stats`. Counters start at zero with each process.
@@ -64,12 +63,7 @@ pub(super) struct Bucket {
 }
 
 impl Stats {
-    /// Takes a snapshot of the metrics.
-    pub fn read(metrics: &Metrics, config: &Config) -> Result<Self, fmt::Error> {
-        Self::with_flags(metrics, config.flags())
-    }
-
-    /// Like [`Self::read`], with the configuration given as flag names and values.
+    /// Takes a snapshot of the metrics, with the configuration given as flag names and values.
     pub fn with_flags(
         metrics: &Metrics,
         flags: Vec<(&'static str, String)>,

@@ -21,7 +21,7 @@ use crate::util::text_file::unquote;
 const MAX_FILE_BYTES: u64 = 128 << 10;
 /// Shorter tokens could be guessed.
 const MIN_TOKEN_LEN: usize = 16;
-/// How the tokens in the shipped deployment files begin, now and in earlier releases.
+/// How the tokens in the shipped deployment files begin, in any release.
 const EXAMPLE_PREFIXES: [&str; 2] = ["example-", "change-me"];
 /// The maximum number of topics per application token.
 const MAX_TOPICS: usize = 32;

@@ -113,22 +113,10 @@ pub(crate) struct MessageResult {
     pub(crate) send: Option<Box<SendIdentity>>,
 }
 
-const REMAINING: &str = "more messages match than one request handles";
-
 impl MessageResult {
     /// A result that names no message.
     pub(crate) fn undecided(why: impl Into<String>) -> Self {
         Self { why: Some(why.into()), ..Self::default() }
-    }
-
-    /// A placeholder result that conveys [`Changed::more`] to peers, because earlier releases
-    /// ignore that field.
-    pub(crate) fn more_placeholder() -> Self {
-        Self::undecided(REMAINING)
-    }
-
-    pub(crate) fn is_more_placeholder(&self) -> bool {
-        self.id.is_empty() && self.why.as_deref() == Some(REMAINING)
     }
 
     /// Takes a copy's outcome if that is worse. An empty id stands for copies that may exist.

@@ -149,22 +149,3 @@ pub(crate) struct BrokerPort {
     pub(crate) id: i64,
     pub(crate) port: u16,
 }
-
-/// Says that a proxy accepts sends, although another one may own its journal.
-#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
-#[serde(rename_all = "camelCase")]
-#[into_params(parameter_in = Query)]
-pub(crate) struct PresenceQuery {
-    /// Its `--name`.
-    #[param(max_length = 64, pattern = "^[A-Za-z0-9_-]+$")]
-    pub(crate) name: String,
-    /// For this long, a request is incomplete without a response from that proxy.
-    pub(crate) valid_ms: u64,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct PresenceAccepted {
-    /// May be less than requested.
-    pub(crate) valid_ms: u64,
-}

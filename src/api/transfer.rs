@@ -1,6 +1,5 @@
 //! Export, import and evacuation.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -56,46 +55,10 @@ pub(crate) struct SavedFileQuery {
     pub(crate) name: String,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub(crate) struct PeerFileQuery {
-    /// The id of the store that has saved the file.
-    pub(crate) store: String,
-    #[param(inline)]
-    pub(crate) kind: SavedKind,
-    pub(crate) name: String,
-    /// Set to append the body to a copy of this length.
-    pub(crate) offset: Option<u64>,
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub(crate) struct SavedFile {
     pub(crate) kind: SavedKind,
     pub(crate) name: String,
-}
-
-/// Tells a peer which copies of a store's files to keep or delete. Unlisted copies are not deleted,
-/// because the store may be an older backup.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub(crate) struct SavedFileList {
-    pub(crate) store: String,
-    pub(crate) keep: BTreeSet<SavedFile>,
-    pub(crate) delete: BTreeSet<SavedFile>,
-}
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-pub(crate) struct KeptFiles {
-    pub(crate) files: BTreeSet<SavedFile>,
-}
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-pub(crate) struct FileCheck {
-    /// Set if this disk may have the only copy of a saved file.
-    pub(crate) problem: Option<String>,
-    /// The directory has never been ready, so a peer may have the files of its predecessor.
-    #[serde(default)]
-    pub(crate) new: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::{MAX_BULK_RECORDS, Timer, TimerError, TimerService};
-use crate::api::cancelled_keys::{CancelledKey, CancelledKeys, MAX_CANCELS_PER_KEY, MissedRequest};
+use crate::api::compat::{CancelledKey, CancelledKeys, MAX_CANCELS_PER_KEY, MissedRequest};
 use crate::api::copies::SendIdentity;
 use crate::clock::EpochMs;
 use crate::remoting::message_id;

@@ -7,13 +7,14 @@ use axum::extract::State;
 use bytes::Bytes;
 
 use super::Api;
+use super::changes::check_is_from_peer;
 use super::extract::{ApiCall, parse_body};
-use crate::api::cancelled_keys::{
-    CancelledKeys, CancelledKeysQuery, MAX_KEY_HASHES, MissedRequest,
+use crate::api::compat::{
+    CancelledKeys, CancelledKeysQuery, FileCheck, KeptFiles, MAX_KEY_HASHES, MissedRequest,
+    PeerFileQuery, PresenceAccepted, PresenceQuery,
 };
-use crate::api::peers::{PresenceAccepted, PresenceQuery};
+use crate::api::names::NameSteps;
 use crate::api::problem::Problem;
-use crate::api::transfer::{FileCheck, KeptFiles, PeerFileQuery};
 use crate::store::KeyRequest;
 use crate::transfer::TransferError;
 
@@ -59,4 +60,10 @@ pub(crate) async fn cancelled_keys(
         found.missed_requests.push(MissedRequest { selector_hash, made_ms });
     }
     Ok(Json(found))
+}
+
+/// A starting peer asks for the withdrawals that are being retried.
+pub(crate) async fn open_steps(call: ApiCall) -> Result<Json<NameSteps>, Problem> {
+    check_is_from_peer(&call)?;
+    Ok(Json(NameSteps::default()))
 }

@@ -25,9 +25,3 @@ pub(crate) async fn run_steps(
     api.names.raise_latest_half(latest_half);
     Ok(Json(api.names.run_here(&steps).await))
 }
-
-/// A starting peer of release bbe34d13 asks for the withdrawals that are being retried.
-pub(crate) async fn open_steps(call: ApiCall) -> Result<Json<NameSteps>, Problem> {
-    check_is_from_peer(&call)?;
-    Ok(Json(NameSteps::default()))
-}

@@ -1,9 +1,23 @@
-//! Converts the responses of peers of release 89519ed, which reports no ids for bulk cancels and
-//! recalls.
+//! Converts results for peers of earlier releases. Release 89519ed reports no ids for bulk cancels
+//! and recalls.
 
-use super::{BulkResults, LineResult, Outcome, RecallOutcome, Recalled, Results};
+use super::{BulkResults, LineResult, MessageResult, Outcome, RecallOutcome, Recalled, Results};
 
-/// That release responds to a peer with the lines of text that users get.
+const REMAINING: &str = "more messages match than one request handles";
+
+impl MessageResult {
+    /// A placeholder result that conveys `Changed::more` to peers, because earlier releases
+    /// ignore that field.
+    pub(crate) fn more_placeholder() -> Self {
+        Self::undecided(REMAINING)
+    }
+
+    pub(crate) fn is_more_placeholder(&self) -> bool {
+        self.id.is_empty() && self.why.as_deref() == Some(REMAINING)
+    }
+}
+
+/// Release 89519ed responds to a peer with the lines of text that users get.
 pub(super) fn bulk_results(body: &[u8]) -> BulkResults {
     BulkResults(String::from_utf8_lossy(body).lines().map(name_result).collect())
 }
@@ -17,7 +31,7 @@ fn name_result(line: &str) -> LineResult {
     LineResult { results: Results::without_id(outcome, None), many: word == "many" }
 }
 
-/// That release reports only the summary.
+/// Release 89519ed reports only the summary.
 pub(super) fn add_recall_result(recalled: &mut Recalled) {
     if !recalled.results.is_empty() {
         return;

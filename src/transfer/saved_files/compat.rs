@@ -11,7 +11,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{SavedFiles, list, path_of, stem_of};
-use crate::api::transfer::{FileCheck, SavedFile, SavedFileList};
+use crate::api::compat::{FileCheck, SavedFileList};
+use crate::api::transfer::SavedFile;
 use crate::disk::access;
 use crate::timers::export_format::without_torn_line;
 

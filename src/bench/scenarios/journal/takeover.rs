@@ -32,7 +32,7 @@ const PROBE_DELAY_MS: EpochMs = 3_000;
 const KILL_MARGIN_MS: EpochMs = 500;
 /// Stop waiting if no probe arrives for this long after loading.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longer than the load, which an earlier release needs before it confirms a cancel.
+/// Longer than the load of the backlog.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(600);
 const NANOS_PER_SEC: f64 = 1e9;
 

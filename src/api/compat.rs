@@ -1,10 +1,12 @@
-//! Queries a peer by key hash. The response lists its cancelled and postponed messages, and the
-//! changes that it recorded for unresponsive proxies.
+//! The requests and responses that only peers of release bbe34d13 use.
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::copies::SendIdentity;
+use super::transfer::{SavedFile, SavedKind};
 
 /// The maximum number of hashes per request.
 pub(crate) const MAX_KEY_HASHES: usize = 400;
@@ -68,6 +70,61 @@ impl CancelledKeysQuery {
         let hashes: Option<Vec<_>> = texts.map(|it| u64::from_str_radix(it, 16).ok()).collect();
         hashes.filter(|hashes| hashes.len() <= MAX_KEY_HASHES)
     }
+}
+
+/// Says that a proxy accepts sends, although another one may own its journal.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[serde(rename_all = "camelCase")]
+#[into_params(parameter_in = Query)]
+pub(crate) struct PresenceQuery {
+    /// Its `--name`.
+    #[param(max_length = 64, pattern = "^[A-Za-z0-9_-]+$")]
+    pub(crate) name: String,
+    /// For this long, a request is incomplete without a response from that proxy.
+    pub(crate) valid_ms: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PresenceAccepted {
+    /// May be less than requested.
+    pub(crate) valid_ms: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct PeerFileQuery {
+    /// The id of the store that has saved the file.
+    pub(crate) store: String,
+    #[param(inline)]
+    pub(crate) kind: SavedKind,
+    pub(crate) name: String,
+    /// Set to append the body to a copy of this length.
+    pub(crate) offset: Option<u64>,
+}
+
+/// Tells a peer which copies of a store's files to keep or delete. Unlisted copies are not deleted,
+/// because the store may be an older backup.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SavedFileList {
+    pub(crate) store: String,
+    pub(crate) keep: BTreeSet<SavedFile>,
+    pub(crate) delete: BTreeSet<SavedFile>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct KeptFiles {
+    pub(crate) files: BTreeSet<SavedFile>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FileCheck {
+    /// Set if this disk may have the only copy of a saved file.
+    pub(crate) problem: Option<String>,
+    /// The directory has never been ready, so a peer may have the files of its predecessor.
+    #[serde(default)]
+    pub(crate) new: bool,
 }
 
 #[cfg(test)]
