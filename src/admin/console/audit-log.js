@@ -8,7 +8,7 @@ import { auditSentence, parseRequest } from "./audit-sentences.js";
 import { badge, dim, field, html, input, select, table, toolbar } from "./dom.js";
 import { formatProxy, formatTime } from "./format.js";
 import { t } from "./i18n.js";
-import { Panel } from "./panel.js";
+import { Panel, viewOf } from "./panel.js";
 import { href, navigate } from "./route.js";
 import { shorten } from "./text.js";
 
@@ -77,5 +77,5 @@ export function auditView(query) {
   });
   by.addEventListener("change", () => navigate(href("audit", { by: by.value })));
   raw.addEventListener("change", () => panel.redraw());
-  return { nodes: [panel.element], refresh: (isPeriodic) => panel.refresh(isPeriodic) };
+  return viewOf([panel]);
 }

@@ -1,6 +1,6 @@
 // The message table: its filter, pages and selection. The URL has the filter, the page and the open message.
 
-/** @import {Message, Messages, ShownState, View} from "./types.js" */
+/** @import {Message, Messages, View} from "./types.js" */
 /** @import {Column} from "./dom.js" */
 /** @import {Filter} from "./message-search.js" */
 
@@ -20,18 +20,7 @@ import { parseTime } from "./time-input.js";
 
 const DEFAULT_SIZE = "50";
 const SIZES = [DEFAULT_SIZE, "200", "500"];
-/** @type {ShownState[]} */
-const FILTER_STATES = [
-  "pending",
-  "overdue",
-  "in-flight",
-  "parked",
-  "in-doubt",
-  "delivered",
-  "cancelled",
-  "replaced",
-  "expired",
-];
+const UNLISTED_STATES = ["moved", "ended"];
 const MAX_SUGGESTIONS = 1_000;
 /** RocketMQ's limit for all properties of a message. */
 const MAX_KEY_LENGTH = 32_767;
@@ -66,7 +55,8 @@ function filterForm(filter) {
   const key = input("key", filter.key, { type: "search", placeholder: "order-4711", maxlength: MAX_KEY_LENGTH });
   const topic = input("topic", filter.topic, { list: "topic-names" });
   const topicNames = html("datalist", { id: "topic-names" });
-  const states = FILTER_STATES.map((it) => /** @type {[string, string]} */ ([it, t(STATES[it][1])]));
+  const listed = Object.entries(STATES).filter(([name]) => !UNLISTED_STATES.includes(name));
+  const states = listed.map(([name, [, label]]) => /** @type {[string, string]} */ ([name, t(label)]));
   const state = select("state", [["", t("Any held")], ...states], filter.state);
   const [from, to] = [timeInput("from", filter.from), timeInput("to", filter.to)];
   const [fromLabel, toLabel] = [html("span"), html("span")];

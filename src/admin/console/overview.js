@@ -9,7 +9,7 @@ import { dim, field, html, select } from "./dom.js";
 import { DAY, HOUR, MINUTE, SECOND, formatCompact, formatDuration, formatNumber, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { overridesPanel } from "./overrides.js";
-import { Panel } from "./panel.js";
+import { Panel, viewOf } from "./panel.js";
 import { href } from "./route.js";
 
 /** @type {{name: string, label: Text, step: string, count: number}[]} */
@@ -163,9 +163,5 @@ export function overviewView(query) {
   new ResizeObserver(() => requestAnimationFrame(() => [activity, forecast].forEach((it) => it.redraw()))).observe(
     activity.element,
   );
-  const panels = [overridesPanel(), activity, forecast];
-  return {
-    nodes: panels.map((it) => it.element),
-    refresh: (isPeriodic) => panels.forEach((it) => it.refresh(isPeriodic)),
-  };
+  return viewOf([overridesPanel(), activity, forecast]);
 }

@@ -1,6 +1,6 @@
 // A section that shows one request's data, or that it is loading, partial, outdated or failed.
 
-/** @import {Merged} from "./types.js" */
+/** @import {Merged, View} from "./types.js" */
 /** @import {Child} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
@@ -108,3 +108,9 @@ function replaceContent(parent, children) {
   if (left) parent.querySelector(".table")?.scrollTo({ left });
   restoreFocus(place);
 }
+
+/** A view that consists of these panels. @param {(Pick<View, "refresh"> & {element: Node})[]} panels @returns {View} */
+export const viewOf = (panels) => ({
+  nodes: panels.map((it) => it.element),
+  refresh: (isPeriodic) => panels.forEach((it) => it.refresh(isPeriodic)),
+});
