@@ -1,0 +1,8 @@
+#!/bin/sh
+# Runs the compiler in the same folder for all clones, because it discards its incremental data if
+# that folder changes. claim_target fills the folder with links to the files of one clone.
+links=${CARGO_TARGET_DIR%/*}/clone
+case $* in
+    *incremental=*) [ "$(realpath -m "$links/Cargo.toml")" != "$(realpath Cargo.toml)" ] || cd "$links" || exit ;;
+esac
+exec "$@"
