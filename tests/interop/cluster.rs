@@ -68,7 +68,7 @@ impl Cluster {
             format!("-Dtls.server.certPath={}", cert_files.cert.display()),
             format!("-Dtls.server.keyPath={}", cert_files.key.display()),
         ];
-        Cluster::start_with(&StockOptions { flags, ..StockOptions::new(version) })
+        Cluster::start_with(&StockOptions { flags, has_tls: true, ..StockOptions::new(version) })
     }
 
     pub(crate) fn start_with(options: &StockOptions<'_>) -> Cluster {
@@ -111,12 +111,21 @@ pub(crate) struct StockOptions<'a> {
     pub(crate) accounts: Option<&'a str>,
     /// Lines of `broker.conf` for the master of a [`Cluster`].
     pub(crate) settings: String,
+    /// Whether the servers also accept TLS, as they do by default. Generating their keys takes
+    /// three quarters of their startup time.
+    pub(crate) has_tls: bool,
 }
 
 impl StockOptions<'_> {
     pub(crate) fn new(version: &str) -> Self {
         let jars = from_env(&dir_variable("JARS", version));
-        StockOptions { jars, flags: Vec::new(), accounts: None, settings: LONG_TIMEOUTS.into() }
+        StockOptions {
+            jars,
+            flags: Vec::new(),
+            accounts: None,
+            settings: LONG_TIMEOUTS.into(),
+            has_tls: false,
+        }
     }
 
     pub(crate) fn with_quick_check_backs(mut self) -> Self {
@@ -205,6 +214,9 @@ pub(crate) fn start_stock(
         format!("-Duser.home={}", dir.display()),
         format!("-Drmq.logback.configurationFile={}", shaded_config.display()),
     ]);
+    if !options.has_tls {
+        command.push("-Dtls.server.mode=disabled".to_owned());
+    }
     command.extend(options.flags.iter().cloned());
     command.extend([
         "-cp".to_owned(),

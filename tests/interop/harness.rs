@@ -38,7 +38,9 @@ pub(crate) fn lock() -> HarnessGuard {
     static LOCK: Mutex<()> = Mutex::new(());
     // Ignore poisoning: each test creates its own topics, so a failure cannot affect the next test.
     let guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    HarnessGuard { harness: HARNESS.get_or_init(|| Harness::start("4.9.7")), _lock: guard }
+    let start =
+        || Harness::start_with(StockOptions { has_tls: true, ..StockOptions::new("4.9.7") });
+    HarnessGuard { harness: HARNESS.get_or_init(start), _lock: guard }
 }
 
 impl HarnessGuard {
@@ -59,7 +61,10 @@ impl Deref for HarnessGuard {
 impl Harness {
     /// Starts a new harness with the given broker version.
     pub(crate) fn start(broker: &str) -> Harness {
-        let mut options = StockOptions::new(broker);
+        Harness::start_with(StockOptions::new(broker))
+    }
+
+    fn start_with(mut options: StockOptions<'_>) -> Harness {
         // Tests check that SQL filters work, and that a hold's response has the broker's region.
         options.settings += &format!("enablePropertyFilter=true\nregionId={REGION}\n");
         Harness::new(Cluster::start_with(&options))

@@ -18,7 +18,8 @@ const SYSTEM_BUSY: i32 = 2;
 
 #[test]
 fn holds_cancels_and_check_backs_work_on_an_unconfigured_broker() {
-    let options = StockOptions { settings: String::new(), ..StockOptions::new("4.9.7") };
+    let options =
+        StockOptions { settings: String::new(), has_tls: true, ..StockOptions::new("4.9.7") };
     let harness = Harness::new(Cluster::start_with(&options));
     let topic = harness.topic("Stock", 1);
     let proxy = ProxyProcess::start(&harness.cluster.namesrv);
