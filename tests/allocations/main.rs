@@ -15,6 +15,7 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use test_support::client::{RawClient, send_v2};
 use test_support::peer::ScriptedPeer;
+use test_support::route::Routes;
 use test_support::{bytes, with_timeout};
 
 const ROUNDS: u64 = 50;
@@ -92,10 +93,8 @@ async fn requests_stay_within_their_allocations() {
     }
     IS_EXCLUDED.set(true);
     let broker = ScriptedPeer::broker().await;
-    let cluster = serde_json::json!({"brokerAddrTable": {
-        "a": {"brokerAddrs": {"0": broker.address()}, "brokerName": "a", "cluster": "c"}
-    }});
-    let namesrv = ScriptedPeer::name_server("{}", &cluster.to_string()).await;
+    let cluster = Routes::new(&[("a", 0, &broker.address())]).in_cluster("c").cluster_body();
+    let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
     let dir = tempfile::tempdir().unwrap();
     let mut settings = Settings::new(&namesrv.address()).unwrap();
     settings.config.listen.set_port(0);

@@ -9,6 +9,7 @@ use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use serde_json::{Value, json};
 use test_support::client::{RawClient, send_v2};
 use test_support::peer::{Act, Reply, ScriptedPeer, without_acl};
+use test_support::route::Routes;
 use test_support::with_timeout;
 
 use crate::clock::{Clock, MINUTE};
@@ -17,13 +18,7 @@ use crate::http::request;
 use crate::process::{ProxyProcess, Settings};
 
 async fn name_server(broker: &ScriptedPeer) -> ScriptedPeer {
-    let address = broker.address();
-    let data = format!(r#"{{"brokerAddrs":{{0:"{address}"}},"brokerName":"a","cluster":"C"}}"#);
-    let queues = r#"{"brokerName":"a","perm":6,"writeQueueNums":4}"#;
-    let route = format!(r#"{{"brokerDatas":[{data}],"queueDatas":[{queues}]}}"#);
-    let cluster =
-        format!(r#"{{"brokerAddrTable":{{"a":{data}}},"clusterAddrTable":{{"C":["a"]}}}}"#);
-    ScriptedPeer::name_server(&route, &cluster).await
+    Routes::new(&[("a", 0, &broker.address())]).in_cluster("C").serve().await
 }
 
 /// Returns the message's id.

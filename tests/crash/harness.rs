@@ -26,6 +26,7 @@ use crate::support::client::RawClient;
 use crate::support::http::request;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 use crate::support::process::{ProxyProcess, Settings};
+use crate::support::route::Routes;
 
 /// Set by soak runs.
 const KILLS_VAR: &str = "ROCKETMQ_TIMER_PROXY_TEST_KILLS";
@@ -282,24 +283,7 @@ pub(crate) async fn get(address: &str, path: &str) -> (u16, serde_json::Value) {
 
 /// A name server that knows one broker.
 pub(crate) async fn name_server(broker: &str) -> ScriptedPeer {
-    let (route, cluster) = routes(broker);
-    ScriptedPeer::name_server(&route, &cluster).await
-}
-
-/// The response bodies for a topic route (105) and cluster info (106) with one broker.
-pub(crate) fn routes(broker: &str) -> (String, String) {
-    let addresses = format!(
-        r#"{{"brokerAddrs":{{0:"{broker}"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}"#
-    );
-    let queues = r#"{"brokerName":"broker-a","perm":6,"readQueueNums":4,"topicSysFlag":0,"writeQueueNums":4}"#;
-    (
-        format!(
-            r#"{{"brokerDatas":[{addresses}],"filterServerTable":{{}},"queueDatas":[{queues}]}}"#
-        ),
-        format!(
-            r#"{{"brokerAddrTable":{{"broker-a":{addresses}}},"clusterAddrTable":{{"DefaultCluster":["broker-a"]}}}}"#
-        ),
-    )
+    Routes::single(broker).serve().await
 }
 
 /// A broker that accepts every send, records it in the ledger, and sometimes responds slowly.

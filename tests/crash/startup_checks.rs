@@ -15,11 +15,12 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio::sync::oneshot;
 
-use crate::harness::{Harness, get, name_server, poll_until, routes, settings};
+use crate::harness::{Harness, get, name_server, poll_until, settings};
 use crate::message_generator::TOPICS;
 use crate::support::client::send_v2;
 use crate::support::peer::ScriptedPeer;
 use crate::support::process::ProxyProcess;
+use crate::support::route::Routes;
 
 /// The contents and modification time of every file under a directory.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
@@ -116,7 +117,7 @@ async fn a_directory_of_another_cluster_waits_until_it_is_adopted() {
     harness.await_accepted(100, 0).await;
     harness.kill();
     load.stop().await;
-    let (_, cluster) = routes(&harness.broker.address());
+    let cluster = Routes::single(&harness.broker.address()).cluster_body();
     let namesrv = ScriptedPeer::name_server("", &cluster.replace("DefaultCluster", "other")).await;
     harness.proxy.settings.upstream = namesrv.address();
     harness.proxy.spawn();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rocketmq_timer_proxy::clock::Clock;
 
 use crate::harness::{
-    Harness, broker_endpoint, broker_script, get, poll_until, query_cluster_info, routes, settings,
+    Harness, broker_endpoint, broker_script, get, poll_until, query_cluster_info, settings,
     unique_loopback_ip,
 };
 use crate::ledger::{Ledger, SendOutcome};
@@ -16,6 +16,7 @@ use crate::message_generator::DelayKind;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 use crate::support::process::ProxyProcess;
+use crate::support::route::Routes;
 
 async fn unused_address() -> SocketAddr {
     let mut peer = ScriptedPeer::start_at((unique_loopback_ip(), 0).into(), |_| Act::Close).await;
@@ -24,7 +25,8 @@ async fn unused_address() -> SocketAddr {
 }
 
 async fn name_server_at(address: SocketAddr, broker: SocketAddr) -> ScriptedPeer {
-    let (route, cluster) = routes(&broker.to_string());
+    let routes = Routes::single(&broker.to_string());
+    let (route, cluster) = (routes.route_body(), routes.cluster_body());
     ScriptedPeer::start_at(address, move |seen| {
         Act::Reply(match seen.code() {
             105 => Reply::body(route.clone()),

@@ -31,7 +31,7 @@ mod memory;
 mod open_commits;
 mod ordered;
 mod other_broker_names;
-pub(crate) mod outage;
+mod outage;
 mod overrides;
 mod past_due_order;
 mod peers;

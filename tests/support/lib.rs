@@ -16,6 +16,7 @@ pub mod http;
 pub mod peer;
 pub mod ports;
 pub mod process;
+pub mod route;
 pub mod seed;
 pub mod tls;
 pub mod tmpfs;

@@ -6,9 +6,9 @@ use std::process::Command;
 use tokio::runtime::Runtime;
 
 use super::{ENV_PREFIX, proxy, text};
-use crate::e2e::harness::cluster_body;
 use crate::support::peer::ScriptedPeer;
 use crate::support::process::{ProxyProcess, Settings};
+use crate::support::route::Routes;
 
 pub(super) const TOKEN: &str = "9b2d4e8c7a615f30";
 
@@ -24,12 +24,7 @@ impl Host {
     pub(super) fn new() -> Self {
         let runtime = Runtime::new().unwrap();
         let broker = runtime.block_on(ScriptedPeer::broker());
-        let address = broker.address();
-        let route = format!(
-            r#"{{"brokerDatas":[{{"brokerAddrs":{{0:"{address}"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}],"filterServerTable":{{}},"queueDatas":[{{"brokerName":"broker-a","perm":6,"readQueueNums":4,"topicSysFlag":0,"writeQueueNums":4}}]}}"#
-        );
-        let cluster = cluster_body(&[("broker-a", 0, &address)], "");
-        let namesrv = runtime.block_on(ScriptedPeer::name_server(&route, &cluster));
+        let namesrv = runtime.block_on(Routes::single(&broker.address()).serve());
         let upstream = namesrv.address();
         let host = Self { dir: tempfile::tempdir().unwrap(), namesrv, broker, runtime, upstream };
         host.write("settings", "");

@@ -20,6 +20,7 @@ pub(crate) use self::journal_queues::JournalQueues;
 use crate::support::bytes;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
+use crate::support::route::Routes;
 
 /// Access keys and secrets.
 pub(crate) const SENDER: (&str, &str) = ("shop-orders", "secret-of-the-shop");
@@ -89,16 +90,10 @@ impl Cluster {
             if seen.request.is_oneway() { Act::Never } else { Act::Raw(response.encode()) }
         })
         .await;
-        let data = format!(
-            r#"{{"brokerAddrs":{{0:"{}"}},"brokerName":"broker-a","cluster":"Shop"}}"#,
-            broker.address()
-        );
-        let queues = r#"{"brokerName":"broker-a","perm":6,"readQueueNums":4,"writeQueueNums":4}"#;
-        let route = format!(r#"{{"brokerDatas":[{data}],"queueDatas":[{queues}]}}"#);
-        let members = r#""clusterAddrTable":{"Shop":["broker-a"]}"#;
-        let cluster = format!(r#"{{"brokerAddrTable":{{"broker-a":{data}}},{members}}}"#);
-        let name_server = ScriptedPeer::name_server(&route, &cluster).await;
-        Self { name_server, broker, route, brokers: cluster, state, has_acl }
+        let routes = Routes::single(&broker.address()).in_cluster("Shop");
+        let name_server = routes.serve().await;
+        let (route, brokers) = (routes.route_body(), routes.cluster_body());
+        Self { name_server, broker, route, brokers, state, has_acl }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, BrokerState> {

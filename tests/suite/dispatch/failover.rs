@@ -15,20 +15,19 @@ use super::{bodies, fill, past, send, until};
 use crate::support::client::send_v2;
 use crate::support::fault::{Fault, FaultRelay};
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
+use crate::support::route::Routes;
 use crate::support::with_timeout;
 
 const MS: Duration = Duration::from_millis(1);
 
 /// Builds a route body from (broker name, write queues, permission).
 pub(super) fn route(brokers: &[(&str, i32, i32)]) -> String {
-    let data = brokers.iter().map(|(name, ..)| {
-        format!(r#"{{"brokerAddrs":{{0:"127.0.0.1:1"}},"brokerName":"{name}","cluster":"c"}}"#)
-    });
-    let queues = brokers.iter().map(|(name, queues, perm)| {
-        format!(r#"{{"brokerName":"{name}","perm":{perm},"writeQueueNums":{queues}}}"#)
-    });
-    let (data, queues): (Vec<_>, Vec<_>) = (data.collect(), queues.collect());
-    format!(r#"{{"brokerDatas":[{}],"queueDatas":[{}]}}"#, data.join(","), queues.join(","))
+    let masters: Vec<_> = brokers.iter().map(|&(name, ..)| (name, 0, "127.0.0.1:1")).collect();
+    let mut routes = Routes::new(&masters).in_cluster("c");
+    for &(name, queues, permission) in brokers {
+        routes = routes.with_queues(name, queues, permission);
+    }
+    routes.route_body()
 }
 
 /// A home broker `a` behind a fault relay, a healthy broker `b`, and a name server.

@@ -17,9 +17,7 @@ use crate::support::with_timeout;
 /// The remark quotes the topic name, which must not be mistaken for a busy response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topic_named_busy_is_not_mistaken_for_overload() {
-    let route = r#"{"brokerDatas":[{"brokerAddrs":{0:"127.0.0.1:1"},"brokerName":"a","cluster":"c"}],
-        "queueDatas":[{"brokerName":"a","perm":6,"readQueueNums":4,"writeQueueNums":4}]}"#;
-    let name_server = ScriptedPeer::name_server(route, "{}").await;
+    let name_server = ScriptedPeer::name_server(&route(&[("a", 4, 6)]), "{}").await;
     let broker = ScriptedPeer::start(|seen| {
         Act::Reply(match seen.ext("e").parse().unwrap() {
             queue @ ..4 => Reply::stored(queue, 0),

@@ -19,6 +19,7 @@ use tempfile::TempDir;
 use crate::compat::http::Admin;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
+use crate::support::route::Routes;
 use crate::support::{bytes, data_dir, with_timeout};
 
 /// The initial wall time: a whole second, unrelated to the real clock.
@@ -276,38 +277,17 @@ fn settings(namesrv: &[String], data_dir: PathBuf) -> Settings {
 
 /// A GET_BROKER_CLUSTER_INFO (106) response body. Broker ids are enclosed in `quote`.
 pub(crate) fn cluster_body(brokers: &[(&str, i64, &str)], quote: &str) -> String {
-    let mut tables = Vec::new();
-    let mut names: Vec<_> = brokers.iter().map(|(name, ..)| *name).collect();
-    names.dedup();
-    for name in &names {
-        let addresses = brokers.iter().filter(|(broker_name, ..)| broker_name == name);
-        let addresses = addresses.map(|(_, id, at)| format!("{quote}{id}{quote}:\"{at}\""));
-        let addresses = addresses.collect::<Vec<_>>().join(",");
-        tables.push(format!(
-            r#""{name}":{{"brokerAddrs":{{{addresses}}},"brokerName":"{name}","cluster":"DefaultCluster"}}"#
-        ));
-    }
-    let (tables, names) = (tables.join(","), names.join("\",\""));
-    format!(
-        r#"{{"brokerAddrTable":{{{tables}}},"clusterAddrTable":{{"DefaultCluster":["{names}"]}}}}"#
-    )
+    Routes::new(brokers).with_id_quote(quote).cluster_body()
 }
 
 /// Starts a name server that routes every topic to all of these brokers. The first broker has eight
 /// queues and the others have four.
 pub(crate) async fn namesrv_for(brokers: &[(&str, i64, &str)]) -> ScriptedPeer {
-    let data = brokers.iter().map(|(name, _, at)| {
-        format!(
-            r#"{{"brokerAddrs":{{0:"{at}"}},"brokerName":"{name}","cluster":"DefaultCluster"}}"#
-        )
-    });
-    let queues = brokers.iter().enumerate().map(|(at, (name, ..))| {
-        let queues = if at == 0 { 8 } else { 4 };
-        format!(r#"{{"brokerName":"{name}","perm":6,"writeQueueNums":{queues}}}"#)
-    });
-    let (data, queues) = (data.collect::<Vec<_>>().join(","), queues.collect::<Vec<_>>().join(","));
-    let route = format!(r#"{{"brokerDatas":[{data}],"queueDatas":[{queues}]}}"#);
-    ScriptedPeer::name_server(&route, &cluster_body(brokers, "")).await
+    let mut routes = Routes::new(brokers);
+    if let Some((first, ..)) = brokers.first() {
+        routes = routes.with_queues(first, 8, 6);
+    }
+    routes.serve().await
 }
 
 /// Polls until `done` returns true, because metrics have no change notification.

@@ -10,12 +10,7 @@ use crate::support::bytes;
 use crate::support::client::send_v2;
 use crate::support::fault::{Fault, FaultRelay};
 use crate::support::peer::ScriptedPeer;
-
-pub(crate) fn route_body(master: &str) -> String {
-    format!(
-        r#"{{"brokerDatas":[{{"brokerAddrs":{{0:"{master}"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}],"filterServerTable":{{}},"queueDatas":[{{"brokerName":"broker-a","perm":6,"readQueueNums":4,"topicSysFlag":0,"writeQueueNums":4}}]}}"#
-    )
-}
+use crate::support::route::Routes;
 
 fn route_request(topic: &str) -> Command {
     Command::request(105, &[("topic", topic)], bytes(""))
@@ -27,7 +22,8 @@ async fn a_restart_without_name_servers_serves_routes_relays_and_holds() {
     let recorder = RecordingBroker::start(&clock).await;
     let broker = recorder.peer.address();
     let cluster = cluster_body(&[("broker-a", 0, &broker)], "");
-    let mut namesrv = ScriptedPeer::name_server(&route_body(&broker), &cluster).await;
+    let mut namesrv =
+        ScriptedPeer::name_server(&Routes::single(&broker).route_body(), &cluster).await;
     let mut proxy = Proxy::start(namesrv.address(), clock.clone()).await;
     proxy.ready().await;
     let before = proxy.namesrv_client().await.call(route_request("T"), 1).await.body;

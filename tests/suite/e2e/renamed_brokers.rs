@@ -10,6 +10,7 @@ use super::harness::{Proxy, TestClock, cluster_body, hold_all, until};
 use super::timer_api::order;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer, ack_sends};
+use crate::support::route::Routes;
 
 /// What a broker keeps on its disk.
 #[derive(Clone, Default)]
@@ -71,17 +72,11 @@ fn namesrv_response(brokers: &[Registration], request: &ReceivedRequest) -> Repl
     }
     let topic = request.ext("topic");
     let has_topic = |it: &&Registration| topic == "Orders" || it.store.topics.contains(&&*topic);
-    let (addresses, queues): (Vec<_>, Vec<_>) = (brokers.iter().filter(has_topic))
-        .map(|Registration { name, address, .. }| {
-            let cluster = "DefaultCluster";
-            let data =
-                json!({"brokerAddrs": {"0": address}, "brokerName": name, "cluster": cluster});
-            (data, json!({"brokerName": name, "perm": 6, "writeQueueNums": 4}))
-        })
-        .unzip();
+    let masters: Vec<_> =
+        brokers.iter().filter(has_topic).map(|it| (it.name, 0, &*it.address)).collect();
     match request.code() {
-        105 if queues.is_empty() => Reply::code(17),
-        105 => Reply::body(json!({"brokerDatas": addresses, "queueDatas": queues}).to_string()),
+        105 if masters.is_empty() => Reply::code(17),
+        105 => Reply::body(Routes::new(&masters).with_id_quote("\"").route_body()),
         _ => Reply::code(22),
     }
 }

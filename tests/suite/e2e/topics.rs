@@ -10,11 +10,10 @@ use rocketmq_timer_proxy::metrics::count;
 use rocketmq_timer_proxy::remoting::command::Command;
 use serde_json::json;
 
-use super::harness::{
-    Proxy, START, TestClock, body_of, cluster_body, hold_all, is_from_proxy, oneway, until,
-};
+use super::harness::{Proxy, START, TestClock, body_of, hold_all, is_from_proxy, oneway, until};
 use crate::support::client::{send_v1, send_v2};
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
+use crate::support::route::Routes;
 use crate::support::with_timeout;
 
 /// The queue id of topic probes. No topic has this queue.
@@ -46,11 +45,8 @@ impl FakeCluster {
             move |seen| state.lock().unwrap().store(seen)
         })
         .await;
-        let at = broker.address();
-        let cluster = cluster_body(&[("broker-a", 0, &at)], "");
-        let route = format!(
-            r#"{{"brokerDatas":[{{"brokerAddrs":{{0:"{at}"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}],"queueDatas":[{{"brokerName":"broker-a","perm":6,"writeQueueNums":4}}]}}"#
-        );
+        let routes = Routes::single(&broker.address());
+        let (route, cluster) = (routes.route_body(), routes.cluster_body());
         let namesrv = ScriptedPeer::start({
             let state = Arc::clone(&state);
             move |seen| {

@@ -13,19 +13,16 @@ use tokio::net::TcpStream;
 use super::{TestFacade, broker, long_timeouts, own_ip};
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
+use crate::support::route::Routes;
 use crate::support::{bytes, with_timeout};
 
 /// A 4.9.8 name server's response to a client older than 4.9.4, with unquoted ids.
 fn route(address: &str) -> String {
-    format!(
-        r#"{{"brokerDatas":[{{"brokerAddrs":{{0:"{address}",1:"10.0.0.9:10911"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}],"filterServerTable":{{}},"queueDatas":[{{"brokerName":"broker-a","perm":6,"readQueueNums":4,"topicSysFlag":0,"writeQueueNums":4}}]}}"#
-    )
+    Routes::new(&[("broker-a", 0, address), ("broker-a", 1, "10.0.0.9:10911")]).route_body()
 }
 
 fn cluster(address: &str) -> String {
-    format!(
-        r#"{{"brokerAddrTable":{{"broker-a":{{"brokerAddrs":{{0:"{address}"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}}},"clusterAddrTable":{{"DefaultCluster":["broker-a"]}}}}"#
-    )
+    Routes::single(address).cluster_body()
 }
 
 const MASTER: &str = "10.0.0.8:10911";

@@ -7,20 +7,17 @@ use super::{TestFacade, broker};
 use crate::support::bytes;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
+use crate::support::route::Routes;
 
 const MASTER: &str = "10.0.0.8:10911";
 
 /// A route with a slave. `q` is the quote around the ids, if any.
 fn route(master: &str, slave: &str, q: &str) -> String {
-    format!(
-        r#"{{"brokerDatas":[{{"brokerAddrs":{{{q}0{q}:"{master}",{q}1{q}:"{slave}"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}],"filterServerTable":{{}},"queueDatas":[{{"brokerName":"broker-a","perm":6,"readQueueNums":4,"topicSysFlag":0,"writeQueueNums":4}}]}}"#
-    )
+    Routes::new(&[("broker-a", 0, master), ("broker-a", 1, slave)]).with_id_quote(q).route_body()
 }
 
 fn cluster(master: &str, slave: &str) -> String {
-    format!(
-        r#"{{"brokerAddrTable":{{"broker-a":{{"brokerAddrs":{{0:"{master}",1:"{slave}"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}}},"clusterAddrTable":{{"DefaultCluster":["broker-a"]}}}}"#
-    )
+    Routes::new(&[("broker-a", 0, master), ("broker-a", 1, slave)]).cluster_body()
 }
 
 /// Acts as a name server of 4.9.4 or later, which quotes ids for clients of those versions.

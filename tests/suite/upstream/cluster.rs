@@ -10,6 +10,7 @@ use rocketmq_timer_proxy::upstream::cluster::{Cluster, ClusterSettings};
 use rocketmq_timer_proxy::upstream::nameservers::{NameServerSettings, NameServers};
 
 use crate::support::peer::{Act, Reply, ScriptedPeer};
+use crate::support::route::Routes;
 use crate::support::with_timeout;
 
 type Table = BTreeMap<BrokerId, String>;
@@ -18,11 +19,8 @@ fn broker(name: &str, id: i64) -> BrokerId {
     BrokerId { cluster: "C".to_owned(), name: name.to_owned(), id }
 }
 
-/// A GET_BROKER_CLUSTER_INFO response body with one broker.
-fn body(name: &str, addresses: &str) -> String {
-    format!(
-        r#"{{"brokerAddrTable":{{"{name}":{{"brokerAddrs":{{{addresses}}},"brokerName":"{name}","cluster":"C"}}}},"clusterAddrTable":{{"C":["{name}"]}}}}"#
-    )
+fn body(replicas: &[(&str, i64, &str)]) -> String {
+    Routes::new(replicas).in_cluster("C").cluster_body()
 }
 
 const NO_BROKERS: &str = r#"{"brokerAddrTable":{},"clusterAddrTable":{}}"#;
@@ -50,14 +48,14 @@ async fn wait_for_table(cluster: &Cluster, expected: &[(BrokerId, &str)]) {
 
 #[tokio::test]
 async fn table_follows_name_server_responses() {
-    let peer = ScriptedPeer::name_server("", &body("a", r#"0:"h:1",1:"h:2""#)).await;
+    let peer = ScriptedPeer::name_server("", &body(&[("a", 0, "h:1"), ("a", 1, "h:2")])).await;
     let cluster = cluster(&peer, Duration::ZERO, None);
     wait_for_table(&cluster, &[(broker("a", 0), "h:1"), (broker("a", 1), "h:2")]).await;
     assert_eq!(cluster.master("a").as_deref(), Some("h:1"));
     assert_eq!(cluster.master("b"), None);
     assert_eq!(cluster.broker_at("h:2"), Some(broker("a", 1)));
     // The roles change: the old slave is the master now.
-    let changed = body("a", r#"0:"h:2""#);
+    let changed = body(&[("a", 0, "h:2")]);
     peer.script(move |_| Act::Reply(Reply::body(changed.clone())));
     wait_for_table(&cluster, &[(broker("a", 0), "h:2")]).await;
     assert_eq!(cluster.master("a").as_deref(), Some("h:2"));
@@ -65,7 +63,7 @@ async fn table_follows_name_server_responses() {
 
 #[tokio::test]
 async fn missing_broker_is_removed_only_after_grace_period() {
-    let peer = ScriptedPeer::name_server("", &body("a", r#"0:"h:1""#)).await;
+    let peer = ScriptedPeer::name_server("", &body(&[("a", 0, "h:1")])).await;
     let cluster = cluster(&peer, Duration::from_secs(3600), None);
     wait_for_table(&cluster, &[(broker("a", 0), "h:1")]).await;
     // A name server that was just restarted.
@@ -73,7 +71,7 @@ async fn missing_broker_is_removed_only_after_grace_period() {
     cluster.refresh().await;
     cluster.refresh().await;
     assert_eq!(cluster.master("a").as_deref(), Some("h:1"));
-    let other = body("b", r#"0:"h:3""#);
+    let other = body(&[("b", 0, "h:3")]);
     peer.script(move |_| Act::Reply(Reply::body(other.clone())));
     cluster.refresh().await;
     wait_for_table(&cluster, &[(broker("a", 0), "h:1"), (broker("b", 0), "h:3")]).await;
@@ -96,7 +94,7 @@ async fn broker_learned_from_route_lasts_until_next_poll() {
 async fn saved_table_survives_restart_without_name_servers() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("brokers.json");
-    let mut peer = ScriptedPeer::name_server("", &body("a", r#"0:"h:1""#)).await;
+    let mut peer = ScriptedPeer::name_server("", &body(&[("a", 0, "h:1")])).await;
     let first = cluster(&peer, Duration::ZERO, Some(&file));
     first.refresh().await;
     assert_eq!(first.master("a").as_deref(), Some("h:1"));
@@ -107,7 +105,7 @@ async fn saved_table_survives_restart_without_name_servers() {
     second.refresh().await;
     assert_eq!(second.master("a").as_deref(), Some("h:1"));
     // A newer response replaces the saved table.
-    let newer = body("a", r#"0:"h:9""#);
+    let newer = body(&[("a", 0, "h:9")]);
     let _peer = ScriptedPeer::start_at(peer.socket_address(), move |_| {
         Act::Reply(Reply::body(newer.clone()))
     })
@@ -120,7 +118,7 @@ async fn corrupt_file_and_invalid_responses_are_ignored() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("brokers.json");
     std::fs::write(&file, "{\"format\":1,\"brokers\":[{").unwrap();
-    let peer = ScriptedPeer::name_server("", &body("a", r#"0:"h:1""#)).await;
+    let peer = ScriptedPeer::name_server("", &body(&[("a", 0, "h:1")])).await;
     let cluster = cluster(&peer, Duration::ZERO, Some(&file));
     wait_for_table(&cluster, &[(broker("a", 0), "h:1")]).await;
     for reply in [Reply::code(1).remark("busy"), Reply::body("[1,2"), Reply::body("")] {

@@ -23,10 +23,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::e2e::harness::{Proxy, START, TestClock, cluster_body, until};
-use crate::e2e::outage::route_body;
 use crate::support::bytes;
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer, ack_sends};
+use crate::support::route::Routes;
 
 const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
@@ -184,7 +184,7 @@ pub(super) async fn open(
 /// A name server with `broker-a` and one ordered topic.
 async fn name_server(broker: &str) -> ScriptedPeer {
     let cluster = cluster_body(&[("broker-a", 0, broker)], "");
-    let route = route_body(broker);
+    let route = Routes::single(broker).route_body();
     ScriptedPeer::start(move |seen| {
         Act::Reply(match seen.code() {
             105 => Reply::body(route.clone()),
