@@ -1,5 +1,6 @@
 //! Routine events, simulated one at a time.
 
+mod expired_queue;
 mod handback;
 mod readiness;
 mod refills;

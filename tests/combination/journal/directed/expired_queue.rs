@@ -1,4 +1,5 @@
-//! The broker deletes all entries while both proxies are down.
+//! The broker deletes all entries while both proxies are down. These cases depend on how peers
+//! are configured and what they respond; the simulation has the others.
 
 use super::{JOURNAL_A, Test};
 use crate::child_guard::poll_until;
@@ -41,13 +42,6 @@ fn a_former_owner_does_not_restore_what_its_successor_has_cancelled() {
 }
 
 #[test]
-fn a_forced_takeover_ends_the_wait_for_the_successor() {
-    let (test, _) = former_owner_returns_first();
-    assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
-    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["messages"] == 2);
-}
-
-#[test]
 fn the_last_owner_refills_the_queue_once_its_peer_is_back() {
     let mut test = Test::pair();
     test.hold();
@@ -79,25 +73,6 @@ fn entries_after_its_release_keep_a_proxy_without_peers_from_refilling() {
 }
 
 #[test]
-fn a_former_owner_waits_for_a_slow_refill_instead_of_setting_its_messages_aside() {
-    let mut test = Test::new(Setup::default());
-    test.group.flags(B).push("--journal-rate=1MiB".into());
-    test.group.start_pair();
-    test.producer.body = Some(vec![7; 100_000]);
-    for _ in 0..30 {
-        test.hold();
-    }
-    test.group.stop(A);
-    test.group.await_owner(B, A);
-    test.group.stop(B);
-    expire_all(&test);
-    test.group.start(A);
-    test.group.start(B);
-    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["messages"] == 30);
-    assert!(test.group.process(A).log().contains("removed=30 set_aside=0"));
-}
-
-#[test]
 fn an_empty_directory_does_not_start_a_queue_anew_whose_messages_a_peer_has() {
     let (mut test, _) = former_owner_returns_first();
     test.group.lose(A);
@@ -107,25 +82,4 @@ fn an_empty_directory_does_not_start_a_queue_anew_whose_messages_a_peer_has() {
     test.group.start(B);
     test.group.start(A);
     test.group.await_problem(A, A, "b had the messages last");
-}
-
-#[test]
-fn a_former_owner_sets_its_messages_aside_if_an_empty_directory_has_started_the_queue_anew() {
-    let mut test = Test::pair();
-    let cancelled = test.hold();
-    test.group.crash(A);
-    test.group.await_owner(B, A);
-    assert_eq!(test.producer.cancel(B, By::Id, cancelled), "never");
-    test.group.lose(B);
-    expire_all(&test);
-    // Its roster may name b.
-    test.broker.expire("RTP_JOURNAL_b", test.broker.end_offset("RTP_JOURNAL_b"));
-    let outdated = tempfile::tempdir().unwrap();
-    std::fs::rename(test.group.data_dir(A), outdated.path().join("data")).unwrap();
-    test.start_owner();
-
-    test.group.lose(A);
-    std::fs::rename(outdated.path().join("data"), test.group.data_dir(A)).unwrap();
-    test.start_owner();
-    assert!(test.group.process(A).log().contains("removed=1 set_aside=1 kept=0"));
 }
