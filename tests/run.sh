@@ -8,21 +8,10 @@ for part in report cache install jars go clients processes released; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"
 done
-for part in prepare groups; do
+for part in prepare groups selection; do
     # shellcheck source=/dev/null
     source "$ROOT/tests/scripts/lib/$part.sh"
 done
-
-# The interop tests of the default run. They need only one 4.9.7 cluster and the 4.9.7 client.
-readonly MAIN_PATHS=(
-    boundary_values:: crash:: delay_properties:: deleted_topics:: leftover_properties:: levels:: message_fidelity::
-    new_topics:: recall::lookup recall::timer_del rejections:: relative_delay:: request_reply:: without_proxy::
-    order::sends_with order::sharding_key transactions::message_reused java_4_9_7
-)
-# The tests of the suite that the default run leaves out. They take a quarter of its time.
-readonly SLOW_SUITE_TESTS=(bench:: damage::no_damaged_file a_request_that_reaches_its_limit)
-# The combination tests that load the machine or start a JVM or a browser. The others mostly wait.
-readonly HEAVY_COMBINATIONS=(seeded:: random:: stock:: released:: console:: during_load:: fills_the_body)
 
 usage() {
     cat <<'TEXT'
@@ -30,18 +19,22 @@ Usage: tests/run.sh [SUITE [ARGUMENT]...]
 
 Times are for two cores, once everything is built. An asterisk means that the suite needs root.
 
-For each change:
+For each change (CI runs the first three):
   (none)*       6 min  Unit tests, the journal's simulation, the suite against mock brokers, crash tests,
                        and the main paths on a stock 4.9.7 cluster with the Java client.
-  --rest       16 min  Features and faults in combination, pairs and journals, other clients and brokers,
-                       the console, the packages, earlier releases as peers, each kind of damage to each
-                       file, and the bench command.
+  --rest       10 min  Features and faults in combination, pairs and journals, other clients and brokers,
+                       the console, the packages, earlier releases as peers, the bench command, and
+                       the main paths with the timeouts of a release build.
   lint          2 min  Format, clippy, shellcheck, ESLint, ruff, the manual's links, and the library's
                        compatibility with the last release. "lint --write" also formats the console.
-  --all*       24 min  The three above, as in CI.
   --test NAME, --lib   Runs cargo test with these arguments: --test combination journal::
 
+Every night:
+  extended*    20 min  The long tests that CI leaves out: more seeds, clients and brokers, broker failovers,
+                       and each kind of damage to each file.
+
 Before a release:
+  --all*       40 min  All of the above.
   interop      12 min  Every client can send with a delay to every line of 4.x, and survives a failover.
   conformance  30 min  The same cases pass on every broker release in every mode. Has its own --help.
   operations*  60 min  A group keeps its promises during routine operations. Needs root. Takes a test filter.
@@ -61,8 +54,8 @@ TEXT
 run_default() {
     prepare_main_paths
     build_tests --lib --bins --test suite --test allocations --test crash --test interop
-    start_group unit memory --lib --bins -- --test-threads 3
-    start_group suite memory --test suite -- --test-threads 6 "${SLOW_SUITE_TESTS[@]/#/--skip=}"
+    start_group unit memory --lib --bins -- --test-threads 3 "${EXTENDED_UNIT[@]/#/--skip=}"
+    start_group suite memory --test suite -- --test-threads 6 "${SLOW_SUITE[@]/#/--skip=}" "${EXTENDED_SUITE[@]/#/--skip=}"
     start_group crash memory --test allocations --test crash -- --test-threads 1
     start_group main-paths disk --test interop -- --test-threads 1 "${MAIN_PATHS[@]}"
     await_groups
@@ -70,13 +63,33 @@ run_default() {
 
 run_rest() {
     prepare_everything
-    build_tests --test suite --test interop --test combination --test conformance
-    start_group interop disk --test interop -- --test-threads 2 "${MAIN_PATHS[@]/#/--skip=}"
-    start_group combination memory --test combination -- --test-threads 7 "${HEAVY_COMBINATIONS[@]/#/--skip=}"
-    await_groups combination
-    start_group heavy-combination memory --test combination -- --test-threads 2 "${HEAVY_COMBINATIONS[@]}"
-    await_groups interop
-    start_group slow-suite memory --test suite -- --test-threads 1 "${SLOW_SUITE_TESTS[@]}"
+    build_tests --test suite --test interop --test combination
+    # Alone and in memory, so that neither other tests nor the disk can make a timeout expire.
+    ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN=1 start_group real-timeouts memory --test interop -- --test-threads 1 \
+        "${REAL_TIMEOUTS[@]}"
+    await_groups
+    start_group interop disk --test interop -- --test-threads 2 \
+        "${MAIN_PATHS[@]/#/--skip=}" "${EXTENDED_INTEROP[@]/#/--skip=}"
+    start_group combination memory --test combination -- --test-threads 7 \
+        "${HEAVY_COMBINATION[@]/#/--skip=}" "${EXTENDED_COMBINATION[@]/#/--skip=}"
+    await_groups 1
+    start_group heavy-combination memory --test combination -- --test-threads 2 \
+        "${HEAVY_COMBINATION[@]}" "${EXTENDED_COMBINATION[@]/#/--skip=}"
+    await_groups 1
+    start_group slow-suite memory --test suite -- --test-threads 1 "${SLOW_SUITE[@]}" "${EXTENDED_SUITE[@]/#/--skip=}"
+    await_groups
+}
+
+run_extended() {
+    prepare_everything
+    build_tests --lib --test suite --test interop --test combination --test conformance
+    start_group extended-interop disk --test interop -- --test-threads 2 "${EXTENDED_INTEROP[@]}"
+    start_group extended-combination memory --test combination -- --test-threads 2 "${EXTENDED_COMBINATION[@]}"
+    await_groups 1
+    start_group extended-unit memory --lib -- --test-threads 1 "${EXTENDED_UNIT[@]}"
+    await_groups 1
+    start_group extended-suite memory --test suite -- --test-threads 1 "${EXTENDED_SUITE[@]}"
+    await_groups 1
     start_group conformance disk --test conformance --
     start_group doc disk --doc --
     await_groups
@@ -114,7 +127,7 @@ main() {
     case $suite in
         -h | --help) usage && exit ;;
         conformance | examples | fuzz | kubernetes | lint | portable | soak | walkthrough) exec "$ROOT/tests/scripts/$suite.sh" "${@:2}" ;;
-        --all | --rest | interop | openapi) (($# == 1)) || usage_error "$suite takes no arguments" ;;
+        --all | --rest | extended | interop | openapi) (($# == 1)) || usage_error "$suite takes no arguments" ;;
         '' | alerts | operations | -*) ;;
         *) usage_error "there is no suite $suite" ;;
     esac
@@ -128,9 +141,11 @@ main() {
     case $suite in
         '') run_default; report_totals ;;
         --rest) run_rest; report_totals ;;
+        extended) run_extended; report_totals ;;
         --all)
             run_default
             run_rest
+            run_extended
             tests/scripts/lint.sh || record_failure lint
             report_totals
             ;;

@@ -5,6 +5,11 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
+    inputs:
+      suite:
+        description: A suite of tests/run.sh to run instead of .ci/run.
+        type: string
+        required: true
 
 permissions:
   contents: read
@@ -28,4 +33,9 @@ jobs:
           init-shell: none
       # The workspace belongs to the runner's user, and the job runs as root.
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - if: ${{ !inputs.suite }}
+        run: .ci/run
+      - if: ${{ inputs.suite }}
+        run: tests/run.sh "$SUITE"
+        env:
+          SUITE: ${{ inputs.suite }}

@@ -10,6 +10,8 @@ permissions:
 jobs:
   test:
     uses: ./.github/workflows/ci.yml
+    with:
+      suite: --all
 
   build:
     runs-on: ubuntu-24.04

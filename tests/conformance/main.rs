@@ -3,8 +3,8 @@
 //! clients and a stock broker, and the `ledger` compares every acknowledgement with what a stock
 //! consumer reads over a direct connection.
 //!
-//! Run it with `./tests/run.sh conformance`. `./tests/run.sh --all` runs only 4.8.0 with DLedger,
-//! and `permissions`.
+//! Run it with `./tests/run.sh conformance`. `./tests/run.sh extended` runs only 4.8.0 with
+//! DLedger, and `permissions`.
 //!
 //! Variables, each prefixed with `ROCKETMQ_TIMER_PROXY_TEST_`:
 //!

@@ -57,10 +57,10 @@ record_failure() {
     FAILED_STEPS+=("$1")
 }
 
-# await_groups [NAME]: returns when that group has ended, or all of them.
+# await_groups [COUNT]: returns when at most that many groups are running, by default none.
 await_groups() {
     local name next=$((SECONDS + PROGRESS_SECONDS))
-    while ((${#RUNNING_GROUPS[@]} > 0)) && [[ $# == 0 || -v RUNNING_GROUPS[$1] ]]; do
+    while ((${#RUNNING_GROUPS[@]} > ${1:-0})); do
         sleep 0.5
         for name in "${!RUNNING_GROUPS[@]}"; do
             is_running "${RUNNING_GROUPS[$name]}" || finish_group "$name"

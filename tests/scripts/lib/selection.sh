@@ -1,0 +1,104 @@
+# shellcheck shell=bash
+# shellcheck disable=SC2034 # read by tests/run.sh
+# Which command runs which tests. An entry matches every test whose name contains it.
+# CI runs every test that is neither ignored nor in an EXTENDED list.
+
+# The interop tests of the default run. They need only one 4.9.7 cluster and the 4.9.7 client.
+readonly MAIN_PATHS=(
+    boundary_values:: crash:: delay_properties:: deleted_topics:: leftover_properties:: levels:: message_fidelity::
+    new_topics:: recall::lookup recall::timer_del rejections:: relative_delay:: request_reply:: without_proxy::
+    order::sends_with order::sharding_key transactions::message_reused java_4_9_7
+)
+
+# The interop tests that --rest runs with the timeouts of a release build.
+readonly REAL_TIMEOUTS=(
+    delay_properties::every_delay_property
+    named_messages::recipes_work_with_java_4_9_7
+    recall::timer_del
+    transactions::commit_keeps_the_due_time_with_java_4_9_7
+)
+
+# The tests of the suite that the default run leaves to --rest.
+readonly SLOW_SUITE=(bench::)
+
+# The combination tests that load the machine or start a JVM or a browser. The others mostly wait.
+readonly HEAVY_COMBINATION=(seeded:: random:: stock:: released:: console:: during_load::)
+
+readonly EXTENDED_UNIT=(
+    # More seeds and crash points for what other tests cover.
+    far_crash::no_crash_on_a_disk_that_is_often_full
+    fault_sweep::the_store_outlasts
+    handback::a_crash_at_any_time
+    simulation::a_change_reaches_a_send
+    simulation::restarts_during_an_outage
+    simulation::seeds_that_have_found_faults
+    # They test the simulation's own checks.
+    simulation::a_cancelled_message_that_returns_is_detected
+    simulation::a_freeze_needs
+    simulation::a_lease_that_outlasts_a_freeze_is_detected
+    simulation::a_lookup_that_misses_an_unloaded_message_is_detected
+    simulation::a_takeover_before_the_end_of_the_lease_is_detected
+    simulation::ignoring_the_offset_of_an_append_is_detected
+)
+
+readonly EXTENDED_SUITE=(
+    a_request_that_reaches_its_limit
+    bench::optional_scenarios
+    bench::the_cancel_scenario
+    bench::the_names_scenario
+    damage::no_damaged_file
+)
+
+readonly EXTENDED_INTEROP=(
+    # The same feature with another client, broker or certificate.
+    _with_other_clients
+    bursts::batching_preserves_messages_from_java_4_3_0
+    bursts::batching_preserves_messages_from_java_5_3_3
+    bursts::batching_preserves_messages_on_broker
+    every_version::
+    legacy_tls::
+    recipes_work_with_java_4_3_0
+    recipes_work_with_java_5_3_3
+    tls::tls_works_from_stock_clients
+    # They wait for the intervals of stock brokers and clients.
+    disconnects::master_crash
+    failover::
+    idle_connections::
+    named_messages::watchdog::
+    several_proxies::client_leaves
+    stock_settings::
+    # Shorter tests cover these features.
+    acl::recall_requires
+    acl::send_that_would_fail
+    console::
+    mqadmin::messages::
+    retry_delays::takeover::
+    several_proxies::rolling_restart
+)
+
+readonly EXTENDED_COMBINATION=(
+    # Directed tests and the simulation cover these features.
+    journal::seeded::
+    names_keep_their_promises_on_a_pair
+    pair::seeded::
+    random::store_faults
+    # The interop tests have these brokers, and a takeover.
+    journal::stock::
+    stock::broker_4_9_7
+    # Large backlogs.
+    during_load::a_paused_load
+    during_load::an_evacuation
+    fills_the_body
+    handback::a_forced_redirect
+    # Details of the console.
+    console::conditions::dead_broker
+    console::conditions::full_disk
+    console::display::every_column
+    console::display::keys_are
+    console::display::language
+    console::messages::a_reschedule_in_the_repeated_hour
+    console::messages::peer_that_is_down
+    console::overrides::overrides_name
+    console::overrides::parked_messages
+    console::reverse_proxy::console_works_under_a_path_without_tokens
+)
