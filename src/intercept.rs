@@ -12,6 +12,7 @@ pub mod hold;
 mod java_number;
 pub(crate) mod observe_mode;
 pub mod order;
+pub(crate) mod recurrence;
 mod request_reply;
 pub(crate) mod schedule;
 pub(crate) mod send_back;

@@ -15,13 +15,15 @@ const MAX_NAME_BYTES: usize = 128;
 /// The longest `--max-delay`.
 const MAX_EXPIRE_MS: u64 = 3_660 * 86_400_000;
 /// September 2001. An earlier delivery time is a placeholder for no delay.
-const MIN_DUE_MS: EpochMs = 1_000_000_000_000;
+pub(super) const MIN_DUE_MS: EpochMs = 1_000_000_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NameMode {
     Replace,
     Keep,
     Cancel,
+    /// Replaces it with a series.
+    Repeat,
 }
 
 impl NameMode {
@@ -31,6 +33,7 @@ impl NameMode {
             Self::Replace => "replace",
             Self::Keep => "keep",
             Self::Cancel => "cancel",
+            Self::Repeat => "repeat",
         }
     }
 }

@@ -55,6 +55,15 @@ pub mod name {
     pub(crate) const SCHEDULE_STAMP: &str = "SCHEDULE_STAMP";
     /// Delivery removes them, so that a forwarded message replaces no other.
     pub(crate) const SCHEDULE: [&str; 3] = [SCHEDULE_NAME, SCHEDULE_MODE, SCHEDULE_EXPIRE_MS];
+    /// The interval or cron expression of a series.
+    pub(crate) const SCHEDULE_REPEAT: &str = "SCHEDULE_REPEAT";
+    /// The time zone of a cron expression.
+    pub(crate) const SCHEDULE_ZONE: &str = "SCHEDULE_ZONE";
+    /// The time after which a series has no occurrence.
+    pub(crate) const SCHEDULE_UNTIL: &str = "SCHEDULE_UNTIL";
+    /// The rule of a series. An occurrence does not have them.
+    pub(crate) const RULE: [&str; 4] =
+        [SCHEDULE_REPEAT, SCHEDULE_ZONE, SCHEDULE_UNTIL, START_DELIVER_TIME];
     /// The due time of a message that was held. It informs consumers and requests no further delay.
     pub const DUE_TIMESTAMP: &str = "DUE_TIMESTAMP";
     /// Whether a broker waits for flush and replication before responding.

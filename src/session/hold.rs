@@ -259,7 +259,9 @@ impl RequestContext {
 fn to_member(member: &BatchMember, record: impl Fn(&BatchMember) -> Hold) -> Member {
     match member.schedule.naming.clone() {
         None => Member::Unnamed(record(member)),
-        Some(Naming { name, mode: NameMode::Replace }) => Member::Replace(name, record(member)),
+        Some(Naming { name, mode: NameMode::Replace | NameMode::Repeat }) => {
+            Member::Replace(name, record(member))
+        }
         Some(Naming { name, mode: NameMode::Keep }) => Member::Keep(name, record(member)),
         Some(Naming { name, mode: NameMode::Cancel }) => Member::Cancel(name),
     }

@@ -14,6 +14,7 @@
 //! 0x01 n {name}                    SCHEDULE_NAME
 //! 0x01 o {time}.{store id}         the stamp of a named message; not indexed
 //! 0x01 x {ms}                      SCHEDULE_EXPIRE_MS; not indexed
+//! 0x01 p                           a series, whose rule is in its request
 //! 0x01 t {text}                    a committed transaction; 89519ed wrote `a` and `f` instead
 //! ```
 //!
@@ -49,6 +50,7 @@ pub(super) mod kind {
     pub(crate) const NAME: u8 = b'n';
     pub(crate) const STAMP: u8 = b'o';
     pub(crate) const EXPIRY: u8 = b'x';
+    pub(crate) const SERIES: u8 = b'p';
     pub(crate) const TRANSACTION: u8 = b't';
 }
 
@@ -66,6 +68,7 @@ pub(crate) enum Mark<'a> {
     Name(&'a str),
     Stamp(Stamp),
     Expiry(u64),
+    Series,
     Transaction(&'a str),
     /// The kind is `a` or `f`. Such marks are searched for, but no longer written.
     LegacyTransaction(char, &'a str),
@@ -128,6 +131,7 @@ impl<'a> Mark<'a> {
                 Some(Self::Stamp(Stamp { time: number(time)?, store: number(store)? }))
             }
             "x" => number(value).map(Self::Expiry),
+            "p" if value.is_empty() => Some(Self::Series),
             "t" => Some(Self::Transaction(value)),
             "a" => Some(Self::LegacyTransaction('a', value)),
             "f" => Some(Self::LegacyTransaction('f', value)),
@@ -185,6 +189,7 @@ impl fmt::Display for Mark<'_> {
             Self::Name(name) => write!(f, "{prefix}n{name}"),
             Self::Stamp(Stamp { time, store }) => write!(f, "{prefix}o{time:x}.{store:x}"),
             Self::Expiry(lateness_ms) => write!(f, "{prefix}x{lateness_ms:x}"),
+            Self::Series => write!(f, "{prefix}p"),
             Self::Transaction(text) => write!(f, "{prefix}t{text}"),
             Self::LegacyTransaction(kind, text) => write!(f, "{prefix}{kind}{text}"),
         }

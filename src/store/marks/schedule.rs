@@ -1,4 +1,4 @@
-//! The marks of named and expiring messages.
+//! The marks of named, recurring and expiring messages.
 
 use super::{Mark, kind};
 use crate::api::names::Stamp;
@@ -57,6 +57,22 @@ impl Hold {
     pub(crate) fn set_expiry_ms(&mut self, lateness_ms: u64) {
         self.remove_marks(|mark| matches!(mark, Mark::Expiry(_)));
         self.add_mark(&Mark::Expiry(lateness_ms));
+    }
+
+    pub(crate) fn is_series(&self) -> bool {
+        self.mark_of_kind(kind::SERIES).is_some()
+    }
+
+    pub(crate) fn set_series(&mut self) {
+        if !self.is_series() {
+            self.add_mark(&Mark::Series);
+        }
+    }
+
+    /// Moves a series to its next occurrence, which no broker can have yet.
+    pub(crate) fn advance_to(&mut self, due_ms: EpochMs) {
+        self.set_due(due_ms);
+        self.remove_marks(|mark| mark == Mark::MaybeSent);
     }
 
     /// Whether a proxy has applied the message's `SCHEDULE_` properties. An earlier release ignores
