@@ -147,9 +147,40 @@ impl Store {
         let rewrite = Rewrite::new(hold, self.shared.max_record_bytes)?;
         let write_record = move |queue: &CommitQueue, due, maybe_sent, on_durable| {
             let (hold, len) = rewrite.finish(maybe_sent);
-            queue.reschedule(QueuedReschedule { id, due, hold, len, on_durable });
+            queue.reschedule(QueuedReschedule {
+                id,
+                due,
+                hold,
+                len,
+                is_advance: false,
+                on_durable,
+            });
         };
         Ok(self.withdraw_then((id, position), topic, maybe_sent, write_record).await?)
+    }
+
+    /// Reschedules a series that is leaving the dispatcher. Writes no history entry and no floor,
+    /// because the series stays pending. After a failure, the same occurrence is due again.
+    pub(crate) fn advance(&self, due: Due, held: Held, next_ms: EpochMs, done: DurableCallback) {
+        let Held { id, mut hold } = held;
+        hold.advance_to(next_ms);
+        let (hold, len) = match Rewrite::new(hold, self.shared.max_record_bytes) {
+            Ok(rewrite) => rewrite.finish(false),
+            Err(err) => return done(Err(err)),
+        };
+        let guard = self.shared.withdrawn.insert(id, due.lsn);
+        self.shared.withdrawn.take_maybe_sent(id);
+        let on_durable = Box::new(move |result: Result<_, _>| {
+            guard.release(result.is_ok(), true);
+            done(result);
+        });
+        let advance = QueuedReschedule { id, due, hold, len, is_advance: true, on_durable };
+        self.shared.queue.reschedule(advance);
+    }
+
+    /// False while an advance would fail, because the disk is full or has failed.
+    pub(crate) fn can_advance(&self) -> bool {
+        !self.shared.space.blocks_advances() && self.poisoned().is_none()
     }
 
     async fn completed_or_unknown(&self, id: TimerId) -> Result<Changed, ChangeError> {
@@ -373,6 +404,7 @@ impl WithdrawnMessage {
             due,
             hold,
             len,
+            is_advance: false,
             on_durable: Box::new(move |result| guard.release(result.is_ok(), maybe_sent)),
         });
     }

@@ -2,6 +2,7 @@
 //! accepted messages to slot files and to record their completion.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
@@ -27,6 +28,8 @@ pub(super) struct FreeSpace {
     min_free: u64,
     gauge: Gauge,
     last: Mutex<LastCheck>,
+    /// An advance has failed, and no segment could be allocated since.
+    blocks_advances: AtomicBool,
 }
 
 #[derive(Default)]
@@ -43,7 +46,7 @@ impl FreeSpace {
 
     /// `min_free` is the threshold in bytes; 0 disables it.
     pub(super) fn new(disk: Disk, dir: PathBuf, min_free: u64, gauge: Gauge) -> Self {
-        Self { disk, dir, min_free, gauge, last: Mutex::default() }
+        Self { disk, dir, min_free, gauge, last: Mutex::default(), blocks_advances: false.into() }
     }
 
     /// Checks the free space, unless it was checked recently. `now` is monotonic time.
@@ -68,6 +71,14 @@ impl FreeSpace {
                 last.low = false;
             }
         }
+    }
+
+    pub(super) fn blocks_advances(&self) -> bool {
+        self.blocks_advances.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_blocks_advances(&self, is_blocked: bool) {
+        self.blocks_advances.store(is_blocked, Ordering::Release);
     }
 
     /// Returns the rejection for a new hold if free space is low.

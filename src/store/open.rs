@@ -299,6 +299,11 @@ impl Engine {
         self.record_recovered_near_time(&initial.dues, &mut far);
         let mut writer = Writer {
             ctx: Arc::clone(&self.ctx),
+            series_format: lock_and_format::SeriesFormat::new(
+                &self.ctx.options.dir,
+                *format,
+                disk.clone(),
+            ),
             boundaries,
             uncopied: Vec::new(),
             far_completions: Vec::new(),

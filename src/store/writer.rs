@@ -14,6 +14,7 @@ use super::error::HoldError;
 use super::free_space::FreeSpace;
 use super::hold_outcome::Outcome;
 use super::level::{Boundaries, Level, UncopiedMessage};
+use super::log::lock_and_format::SeriesFormat;
 use super::log::timerlog::{Timerlog, record_len};
 use super::message::{Due, Hold, Home, Lsn, TimerId};
 use super::queues::holds::QueuedHold;
@@ -39,6 +40,7 @@ const MAX_LINGER: Duration = Duration::from_millis(1);
 pub(super) struct Writer {
     pub(super) ctx: Arc<StoreContext>,
     pub(super) log: Timerlog,
+    pub(super) series_format: SeriesFormat,
     pub(super) boundaries: Boundaries,
     /// Far messages and completions to pass to the far thread after the next sync.
     pub(super) uncopied: Vec<UncopiedMessage>,
@@ -81,7 +83,8 @@ impl Writer {
     /// Runs until the queue closes; the log is synced when it returns.
     pub(super) fn run(mut self) {
         loop {
-            let retry_in = (!self.completions.is_empty()).then_some(RETRY_INTERVAL);
+            let lacks_space = !self.completions.is_empty() || self.space.blocks_advances();
+            let retry_in = lacks_space.then_some(RETRY_INTERVAL);
             let idle_limit = self.sync_in().into_iter().chain(retry_in).min();
             let work = self.ctx.queue.take(idle_limit, self.linger());
             let closing = work.closed;
@@ -282,7 +285,7 @@ impl Writer {
     fn write_batch(&mut self) -> io::Result<()> {
         let mut is_first = true;
         loop {
-            match self.log.write() {
+            match self.series_format.write_if_needed().and_then(|()| self.log.write()) {
                 Err(err) if is_temporary(&err) && !self.ctx.queue.is_closing() => {
                     if std::mem::take(&mut is_first) {
                         tracing::error!(%err, "cannot write the timerlog for now; retrying");
@@ -316,6 +319,7 @@ impl Writer {
             let lsn = self.log.add_hold(&hold, level, len);
             let lsn =
                 lsn.ok_or_else(|| io::Error::other("a record unexpectedly exceeds its segment"))?;
+            self.series_format.note(&hold);
             waiters.push((TimerId(lsn.0), waiter));
             encoded.push(EncodedHold { hold, len, lsn, level });
         }

@@ -16,11 +16,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::Disk;
 use crate::store::error::OpenError;
+use crate::store::message::Hold;
 use crate::util::random::new_rng;
 
 /// The format that this release writes. Format 3 means that a journal may exist, and 4 adds cancel
 /// records. The files of older formats are read as they are.
 const FORMAT_VERSION: u64 = 4;
+/// The format of a directory that has had a series.
+const SERIES_VERSION: u64 = 5;
 const OLDEST_VERSION: u64 = 2;
 
 /// Tests need tiny segments, so the largest client frame is not required to fit.
@@ -181,14 +184,11 @@ pub(crate) fn read_or_create(
     match std::fs::read(&path) {
         Ok(bytes) => {
             let format = parse(&path, &bytes)?;
-            let is_current = |file: FormatFile| file.format == FORMAT_VERSION;
+
             // Write only if needed: the disk may be full.
-            if !serde_json::from_slice(&bytes).is_ok_and(is_current) {
-                write(&path, format, disk)?;
-                tracing::info!(
-                    format = FORMAT_VERSION,
-                    "raised the format of the data directory; earlier releases no longer open it"
-                );
+            if version_in(&bytes) < FORMAT_VERSION {
+                raise(&path, format, FORMAT_VERSION, disk)
+                    .map_err(OpenError::io("cannot write", &path))?;
             }
             Ok(format)
         }
@@ -196,20 +196,64 @@ pub(crate) fn read_or_create(
             reject_orphaned_log(dir, &path)?;
             let first = SegmentSeq(new_rng().random_range(0..MAX_FIRST_LSN / segment_bytes));
             let format = Format { store_id: new_rng().random(), segment_bytes, first };
-            write(&path, format, disk)?;
+            write(&path, format, FORMAT_VERSION, disk)
+                .map_err(OpenError::io("cannot write", &path))?;
             Ok(format)
         }
         Err(err) => Err(OpenError::io("cannot read", &path)(err)),
     }
 }
 
-fn write(path: &Path, format: Format, disk: &Disk) -> Result<(), OpenError> {
+/// Raises the directory's format before its first series is written.
+pub(crate) struct SeriesFormat {
+    path: PathBuf,
+    format: Format,
+    disk: Disk,
+    is_needed: bool,
+    is_written: bool,
+}
+
+impl SeriesFormat {
+    pub(crate) fn new(dir: &Path, format: Format, disk: Disk) -> Self {
+        let path = dir.join("FORMAT");
+        let is_written = std::fs::read(&path).is_ok_and(|it| version_in(&it) == SERIES_VERSION);
+        Self { path, format, disk, is_needed: false, is_written }
+    }
+
+    /// Call it for each new message.
+    pub(crate) fn note(&mut self, hold: &Hold) {
+        self.is_needed |= hold.is_series();
+    }
+
+    pub(crate) fn write_if_needed(&mut self) -> std::io::Result<()> {
+        if self.is_needed && !self.is_written {
+            raise(&self.path, self.format, SERIES_VERSION, &self.disk)?;
+            self.is_written = true;
+        }
+        Ok(())
+    }
+}
+
+fn version_in(bytes: &[u8]) -> u64 {
+    serde_json::from_slice(bytes).map_or(0, |file: FormatFile| file.format)
+}
+
+fn raise(path: &Path, format: Format, version: u64, disk: &Disk) -> std::io::Result<()> {
+    write(path, format, version, disk)?;
+    tracing::info!(
+        format = version,
+        "raised the format of the data directory; earlier releases no longer open it"
+    );
+    Ok(())
+}
+
+fn write(path: &Path, format: Format, version: u64, disk: &Disk) -> std::io::Result<()> {
     let Format { store_id, segment_bytes, first } = format;
     let (store, first_segment) = (format!("{store_id:016x}"), first.0);
-    let on_disk = FormatFile { format: FORMAT_VERSION, store, segment_bytes, first_segment };
+    let on_disk = FormatFile { format: version, store, segment_bytes, first_segment };
     let mut text = serde_json::to_vec(&on_disk).unwrap_or_default();
     text.push(b'\n');
-    disk.replace(path, &text).map_err(OpenError::io("cannot write", path))
+    disk.replace(path, &text)
 }
 
 /// A timerlog without FORMAT means that the file was lost, not that the directory is new.
@@ -228,12 +272,12 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Format, OpenError> {
     let value: serde_json::Value =
         serde_json::from_slice(bytes).map_err(|err| invalid(err.to_string()))?;
     match value.get("format").and_then(serde_json::Value::as_u64) {
-        Some(OLDEST_VERSION..=FORMAT_VERSION) => {}
-        Some(found) if found > FORMAT_VERSION => {
+        Some(OLDEST_VERSION..=SERIES_VERSION) => {}
+        Some(found) if found > SERIES_VERSION => {
             return Err(OpenError::Newer {
                 path: path.to_path_buf(),
                 found,
-                known: FORMAT_VERSION,
+                known: SERIES_VERSION,
             });
         }
         _ => return Err(invalid("missing or unsupported format version".into())),
@@ -266,7 +310,7 @@ impl Format {
         if !dir_of(dir).exists() && !dir.join("FORMAT").exists() {
             std::fs::create_dir_all(dir).unwrap();
             let format = Self::for_test(rand::random(), segment_bytes);
-            write(&dir.join("FORMAT"), format, disk).unwrap();
+            write(&dir.join("FORMAT"), format, FORMAT_VERSION, disk).unwrap();
         }
     }
 }

@@ -153,6 +153,11 @@ impl Timerlog {
         self.wait_for_spares(1)
     }
 
+    /// Ensures that [`Timerlog::rotate`] would succeed.
+    pub(crate) fn ensure_next_segment(&mut self) -> io::Result<()> {
+        self.wait_for_spares(SPARE_SEGMENTS)
+    }
+
     /// Blocks until `count` spare segments exist. Fails only if a new attempt fails.
     fn wait_for_spares(&mut self, count: usize) -> io::Result<()> {
         let mut tried = false;

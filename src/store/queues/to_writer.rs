@@ -42,6 +42,8 @@ pub(crate) struct QueuedReschedule {
     /// The updated message; `len` is the size of its record.
     pub(crate) hold: Hold,
     pub(crate) len: u64,
+    /// Whether it moves a series to its next occurrence.
+    pub(crate) is_advance: bool,
     pub(crate) on_durable: DurableCallback,
 }
 

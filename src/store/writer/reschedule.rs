@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::Writer;
+use super::{Writer, reject_if_temporary};
 use crate::store::cancel_record::CancelRecord;
 use crate::store::error::HoldError;
 use crate::store::export_tracker::Rescheduled;
@@ -17,6 +17,10 @@ use crate::store::replication::StoredRecord;
 impl Writer {
     /// Reschedules withdrawn messages, and replies to each request once it is durable.
     pub(super) fn reschedule(&mut self, requests: Vec<QueuedReschedule>) -> io::Result<()> {
+        if self.space.blocks_advances() {
+            let rejection = reject_if_temporary(self.log.ensure_next_segment())?;
+            self.space.set_blocks_advances(rejection.is_some());
+        }
         let mut added = Vec::new();
         for mut request in requests {
             request.due = self.untrack(request.due);
@@ -24,6 +28,9 @@ impl Writer {
             match self.add_reschedule(&request, level, &mut added)? {
                 Ok(lsn) => added.push((request, level, lsn)),
                 Err(full) => {
+                    if request.is_advance {
+                        self.space.set_blocks_advances(true);
+                    }
                     self.restore_schedule(request.due);
                     (request.on_durable)(Err(full));
                 }
@@ -32,25 +39,37 @@ impl Writer {
         self.persist_reschedules(&mut added)
     }
 
-    /// Adds the record to the batch. Like a control record, it may use the last spare segment.
+    /// Adds the record to the batch. Like a control record, a reschedule may use the last spare
+    /// segment. An advance may not, or series would leave no room for their own cancels.
     fn add_reschedule(
         &mut self,
         request: &QueuedReschedule,
         level: Level,
         added: &mut Vec<(QueuedReschedule, Level, Lsn)>,
     ) -> io::Result<Result<Lsn, HoldError>> {
+        let mut next_segment: fn(&mut _, _) -> _ = Timerlog::rotate_for_control;
+        if request.is_advance {
+            if let Some(full) = reject_if_temporary(self.log.ensure_spare())? {
+                return Ok(Err(full));
+            }
+            next_segment = Timerlog::rotate;
+        }
         loop {
             let replaced = (request.id, request.due);
             if let Some(lsn) = self.log.add_reschedule(&request.hold, replaced, level, request.len)
             {
                 // Recovery derives the same from the RESCHEDULE record.
                 let place = (request.due.due_ms, request.due.lsn);
-                self.ctx.inbox.cancels.add([(lsn, CancelRecord::replaced(place))]);
+                let record = CancelRecord {
+                    is_transient: request.is_advance,
+                    ..CancelRecord::replaced(place)
+                };
+                self.ctx.inbox.cancels.add([(lsn, record)]);
                 return Ok(Ok(lsn));
             }
             self.persist_reschedules(added)?;
             self.commit(Vec::new())?;
-            if let Some(full) = self.rotate(Timerlog::rotate_for_control)? {
+            if let Some(full) = self.rotate(next_segment)? {
                 return Ok(Err(full));
             }
         }
@@ -81,7 +100,7 @@ impl Writer {
 
     /// Schedules the new record. The message keeps its reservation in the memory budget.
     fn schedule_replacement(&mut self, request: QueuedReschedule, level: Level, lsn: Lsn) {
-        let QueuedReschedule { id, due: old, hold, len, on_durable: ended } = request;
+        let QueuedReschedule { id, due: old, hold, len, on_durable: ended, .. } = request;
         let lane = self.ctx.lanes.acquire(&hold.lane, 1);
         let (len, home) = (record_len(len), Home::default());
         let due = Due { due_ms: hold.due_ms, lsn, len, lane, home };
