@@ -26,6 +26,7 @@ use crate::config::Invalid;
 use crate::config::acl::AclSettings;
 use crate::remoting::code::response::NO_PERMISSION;
 use crate::remoting::command::Command;
+use crate::remoting::header::Header;
 use crate::util::reload::{self, Reloadable, read_text};
 use crate::util::text_file::unquote;
 
@@ -176,6 +177,21 @@ impl Acl {
         let rules = self.rules.as_ref()?.load();
         rules.identify(request, client_ip(client)).ok()??.sign(&mut probe);
         Some(probe)
+    }
+
+    /// Fails like a broker if the account that signed this send may no longer publish to its topic.
+    pub(crate) fn check_sender(&self, header: Header) -> Result<(), String> {
+        let Some(rules) = &self.rules else { return Ok(()) };
+        let send = Command { header, ..Command::request(0, &[], Default::default()) };
+        let key = send.header.ext.get(signature::ACCESS_KEY).map_or(&[][..], |key| key);
+        let key = String::from_utf8_lossy(key);
+        match rules.load().may_send(&key, &send) {
+            Some(true) => Ok(()),
+            Some(false) | None => Err(format!(
+                "{DENIAL_PREFIX}the account {key}, which registered this series, has no PUB \
+                 permission on the topic in --acl-dir"
+            )),
+        }
     }
 
     /// Whether the rules list the proxy's account without the permissions for this send.

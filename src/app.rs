@@ -42,10 +42,13 @@ use crate::config::{OnStoreFailure, Settings};
 use crate::dispatch::dispatcher::{self, Dispatcher, Failover};
 use crate::dispatch::lane::LaneConfig;
 use crate::dispatch::parked_lanes::ParkedLanes;
+use crate::dispatch::send_checks::SendChecks;
+use crate::dispatch::series::SeriesAdvancer;
 use crate::dispatch::startup_gate::StartupGate;
 use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::{Journal, JournalSetup};
 use crate::metrics::Metrics;
+use crate::names::series_checker;
 use crate::namesrv::endpoints::{EndpointSettings, Endpoints, NewEndpoint};
 use crate::namesrv::facade::{self, ClientRouting};
 use crate::namesrv::routes::{LastRoutes, RouteSettings};
@@ -409,8 +412,15 @@ impl App {
         let timers = Arc::clone(&context.services.timers);
         let expiry = Arc::new(ExpiryService::new(timers, context.metrics.expiry.clone()));
         self.tasks.spawn(Arc::clone(&expiry).run_gauge_updates().map(Ok));
+        let (names_to_check, checker) = series_checker(Arc::clone(&context.names));
+        self.tasks.spawn(checker.map(Ok));
+        let series = SeriesAdvancer::new(
+            self.store.clone(),
+            context.credentials.acl.clone(),
+            names_to_check,
+        );
         let dispatcher = dispatcher
-            .with_expirer(expiry)
+            .with_checks(Arc::new(SendChecks { expirer: expiry, series }))
             .with_parked_lanes(parked_lanes)
             .with_gates(context.services.overrides.current(), gate, permits)
             .with_attempt_bound(Arc::clone(attempts))

@@ -21,7 +21,6 @@ pub mod classify;
 mod delivery_gates;
 pub mod dispatcher;
 mod event;
-pub(crate) mod expiry;
 pub mod failover;
 mod flow_control;
 pub mod forward;
@@ -34,7 +33,9 @@ pub(crate) mod permit;
 mod poison_suspects;
 pub(crate) mod renames;
 mod send_attempt;
+pub(crate) mod send_checks;
 mod send_round;
+pub(crate) mod series;
 pub mod source;
 pub(crate) mod startup_gate;
 

@@ -16,7 +16,7 @@ use prometheus_client::registry::Registry;
 
 use self::health::HealthMetrics;
 use self::journal::JournalMetrics;
-use self::schedule::{ExpiryMetrics, NameMetrics};
+use self::schedule::{ExpiryMetrics, NameMetrics, SeriesMetrics};
 use self::table::metric_table;
 
 /// The `why` label.
@@ -372,6 +372,7 @@ metric_table! {
         pub topics: TopicMetrics = TopicMetrics::register,
         pub(crate) names: NameMetrics = NameMetrics::register,
         pub(crate) expiry: ExpiryMetrics = ExpiryMetrics::register,
+        pub(crate) series: SeriesMetrics = SeriesMetrics::register,
         pub(crate) journal: JournalMetrics = JournalMetrics::register,
         pub(crate) health: HealthMetrics = HealthMetrics::register,
         registry: Arc<Registry> = |_| Arc::default(),

@@ -21,10 +21,10 @@ use super::batching::unsign;
 use super::body_budget::BudgetShare;
 use super::broker_table::BrokerIndex;
 use super::event::{DispatchError, DispatchEvent};
-use super::expiry::{Expirer, ExpiryCheck};
 use super::isolated_send::{IsolatedResult, IsolatedSend, ping};
 use super::master_watch::MasterWatch;
 use super::send_attempt::{SendJob, SendOutcome, depends_on_version, prepare_send};
+use super::send_checks::{CheckResults, SendChecks};
 use super::send_round::{RequestResult, SendRound};
 use super::source::Source;
 use crate::clock::Clock;
@@ -60,7 +60,7 @@ pub(super) struct BrokerWorker<S> {
     pub(super) budget: BudgetShare,
     pub(super) batch_support: BatchSupport,
     pub(super) without_acl: Option<BrokersWithoutAcl>,
-    pub(super) expirer: Option<Arc<dyn Expirer>>,
+    pub(super) checks: Option<Arc<SendChecks>>,
     pub(super) stopping: Stopping,
     pub(super) events: UnboundedSender<DispatchEvent>,
 }
@@ -90,7 +90,7 @@ struct LoadedJobs {
     /// See [`BrokerWorker::needs_config`].
     config: Option<Arc<BrokerConfig>>,
     held: Vec<(Due, Result<Held, ReadError>)>,
-    expiry: ExpiryCheck,
+    checked: CheckResults,
 }
 
 impl<S: Source> BrokerWorker<S> {
@@ -206,7 +206,7 @@ impl<S: Source> BrokerWorker<S> {
             batch_target: self.batch_support.current(self.clock.monotonic()),
             clock: Arc::clone(&self.clock),
             retries: self.retries.clone(),
-            expirer: self.expirer.clone(),
+            checks: self.checks.clone(),
             stopping: self.stopping.clone(),
         };
         Some(Box::pin(isolated.run(job)))
@@ -224,7 +224,7 @@ impl<S: Source> BrokerWorker<S> {
         let (source, pool) = (self.source.clone(), self.pool.clone());
         let master = MasterWatch::lookup(&self.cluster, &self.broker);
         let needs_config = self.needs_config();
-        let expirer = self.expirer.clone();
+        let checks = self.checks.clone();
         let permits: Vec<_> = jobs.iter().map(|job| Some(job.permit.as_ref()?.permit())).collect();
         let clock = Arc::clone(&self.clock);
         Box::pin(async move {
@@ -243,8 +243,8 @@ impl<S: Source> BrokerWorker<S> {
             }
             // Check expiry last. If a later step failed, the retry would save the expired messages
             // again.
-            let expiry = ExpiryCheck::run(expirer.as_deref(), &held, &permits, &*clock).await;
-            Ok(LoadedJobs { client, config, held, expiry })
+            let checked = CheckResults::of(checks.as_deref(), &held, &permits, &*clock).await;
+            Ok(LoadedJobs { client, config, held, checked })
         })
     }
 
@@ -259,7 +259,7 @@ impl<S: Source> BrokerWorker<S> {
         jobs: Vec<SendJob>,
         loaded: Result<LoadedJobs, SendOutcome>,
     ) -> Result<Vec<SendRound>, DispatchError> {
-        let LoadedJobs { client, config, held, mut expiry } = match loaded {
+        let LoadedJobs { client, config, held, mut checked } = match loaded {
             Ok(loaded) => loaded,
             Err(outcome) => {
                 for job in jobs {
@@ -276,10 +276,9 @@ impl<S: Source> BrokerWorker<S> {
         let mut rounds: Vec<Vec<(SendJob, Command)>> = Vec::with_capacity(jobs.len());
         for (mut job, (due, held)) in jobs.into_iter().zip(held) {
             assert_eq!(job.attempt.due, due, "read results must be in request order");
-            let prepared = expiry.take(due.lsn).and_then(|deadline_ms| {
-                job.deadline_ms = deadline_ms;
-                prepare_send(&held, &mut job, client.release())
-            });
+            let prepared = checked
+                .apply(&mut job)
+                .and_then(|()| prepare_send(&held, &mut job, client.release()));
             let mut send = match prepared {
                 Ok(send) => send,
                 Err(outcome) => {

@@ -38,10 +38,10 @@ use super::broker_worker::BrokerWorker;
 use super::delivery_gates::{DeliveryGates, Gate};
 pub use super::event::DispatchError;
 use super::event::DispatchEvent;
-use super::expiry::Expirer;
 use super::lane::{Lane, LaneConfig};
 use super::parked_lanes::ParkedLanes;
 use super::poison_suspects::PoisonSuspects;
+use super::send_checks::SendChecks;
 use super::source::Source;
 use crate::clock::Clock;
 use crate::config::failover::FailoverAfter;
@@ -126,8 +126,8 @@ pub struct Dispatcher<S> {
     /// `None`: every delivery may create its topic.
     new_topics: Option<NewTopics>,
     parked_lanes: Option<ParkedLanes>,
-    /// `None`: no message expires.
-    expirer: Option<Arc<dyn Expirer>>,
+    /// `None`: no message expires or repeats.
+    checks: Option<Arc<SendChecks>>,
     suspects: PoisonSuspects,
     /// The messages that a broker may have stored without confirming them. They are never spilled,
     /// so `--near-memory` limits their number.
@@ -173,7 +173,7 @@ impl<S: Source> Dispatcher<S> {
             without_acl: None,
             new_topics: None,
             parked_lanes: None,
-            expirer: None,
+            checks: None,
             suspects: PoisonSuspects::default(),
             unconfirmed: HashSet::new(),
             in_flight: InFlight::default(),
@@ -337,7 +337,7 @@ impl<S: Source> Dispatcher<S> {
                 budget: self.body_budget.share(),
                 batch_support: BatchSupport::new(self.parts.pace.batches_after.is_some()),
                 without_acl: self.without_acl.clone(),
-                expirer: self.expirer.clone(),
+                checks: self.checks.clone(),
                 stopping: self.parts.stopping.clone(),
                 events: self.events_tx.clone(),
             };

@@ -6,6 +6,9 @@
 //! the due time or the broker's own timer would act on them.
 
 use bytes::Bytes;
+use jiff::Timestamp;
+use jiff::tz::Offset;
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::acl::signature::remove_credentials;
 use crate::acl::{Grant, Signer};
@@ -16,7 +19,7 @@ use crate::remoting::header::{Header, VERSION_4_9_7};
 use crate::remoting::properties::name;
 use crate::remoting::send::{SIGNATURE, Send, SendField};
 use crate::remoting::stored::StoredError;
-use crate::store::Held;
+use crate::store::{Held, Hold};
 use crate::upstream::capabilities::{BrokerKind, Capability};
 
 /// With longer properties, an added due time could exceed the broker's limit of 32,767 bytes.
@@ -78,6 +81,9 @@ pub(super) fn batchable_send(
             && has(Capability::HonorsTimerOutMs)
             && delays.deliver_ms <= Some(delays.due_ms);
         delays.replace(&mut send.header, held.hold.accepted_ms, has_live_timer && !keeps_timer);
+    }
+    if held.hold.is_series() {
+        make_occurrence(&mut send.header, &held.hold);
     }
     if has_schedule {
         remove(&mut send.header, &name::SCHEDULE);
@@ -156,6 +162,29 @@ impl DelayProperties {
     }
 }
 
+/// Makes a series look like a message that was sent at its due time.
+fn make_occurrence(header: &mut Header, hold: &Hold) {
+    remove(header, &name::RULE);
+    set_property(header, name::DUE_TIMESTAMP, &hold.due_ms.to_string());
+    set_property(header, name::UNIQ_KEY, &occurrence_key(hold));
+    header.set_field(SendField::BornTimestamp, hold.due_ms.to_string());
+}
+
+/// A unique key that depends only on the topic, the name and the due time.
+///
+/// Java tools read bytes 10 to 13 as the time since the start of the month, in their own time zone,
+/// and search from then on. The time here is a day early, which suits every zone.
+fn occurrence_key(hold: &Hold) -> String {
+    const DAY_MS: i64 = 86_400_000;
+    let name = hold.name().unwrap_or_default().as_bytes();
+    let hash = xxh3_128(&[&hold.lane.topic, name, &hold.due_ms.to_be_bytes()].join(&b' '));
+    let early_ms = hold.due_ms.saturating_sub(DAY_MS);
+    let day =
+        Timestamp::from_millisecond(early_ms).map_or(1, |it| Offset::UTC.to_datetime(it).day());
+    let in_month_ms = i64::from(day - 1) * DAY_MS + early_ms.rem_euclid(DAY_MS);
+    format!("{:020X}{in_month_ms:08X}{:04X}", hash >> 48, hash & 0xFFFF)
+}
+
 fn add_missing_flags(header: &mut Header) {
     for field in [SendField::UnitMode, SendField::Batch] {
         let key = field.key(header.code);
@@ -218,7 +247,7 @@ fn set_property(header: &mut Header, name: &str, value: &str) {
 mod tests {
     use super::*;
     use crate::remoting::stored;
-    use crate::store::{Hold, LaneKey, TimerId};
+    use crate::store::{LaneKey, TimerId};
 
     fn held(code: i32, ext: &[(&str, &str)]) -> Held {
         let mut header = Header {

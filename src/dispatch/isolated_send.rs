@@ -11,9 +11,9 @@ use bytes::Bytes;
 
 use super::batch_support::BatchTarget;
 use super::event::DispatchError;
-use super::expiry::{Expirer, ExpiryCheck};
 use super::master_watch::MasterWatch;
 use super::send_attempt::{SILENCE_TIMEOUT, SendJob, SendOutcome, prepare_send};
+use super::send_checks::{CheckResults, SendChecks};
 use super::send_round::SendRound;
 use super::source::Source;
 use crate::clock::Clock;
@@ -36,7 +36,7 @@ pub(super) struct IsolatedSend<S> {
     pub(super) batch_target: Option<Arc<BatchTarget>>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) retries: ByWhy,
-    pub(super) expirer: Option<Arc<dyn Expirer>>,
+    pub(super) checks: Option<Arc<SendChecks>>,
     pub(super) stopping: Stopping,
 }
 
@@ -52,12 +52,11 @@ impl<S: Source> IsolatedSend<S> {
     pub(super) async fn run(mut self, mut job: SendJob) -> Result<IsolatedResult, DispatchError> {
         let mut held = self.source.read(vec![job.attempt.due]).await;
         let permits = [job.permit.as_ref().map(|guard| guard.permit())];
-        let mut expiry =
-            ExpiryCheck::run(self.expirer.as_deref(), &held, &permits, &*self.clock).await;
-        job.deadline_ms = match expiry.take(job.attempt.due.lsn) {
-            Ok(deadline_ms) => deadline_ms,
-            Err(outcome) => return Ok(IsolatedResult { job, outcome, batch_rejected_by: None }),
-        };
+        let mut checked =
+            CheckResults::of(self.checks.as_deref(), &held, &permits, &*self.clock).await;
+        if let Err(outcome) = checked.apply(&mut job) {
+            return Ok(IsolatedResult { job, outcome, batch_rejected_by: None });
+        }
         let (_, held) = held.pop().ok_or(DispatchError::StoreGone)?;
         let mut disconnected_by = None;
         loop {

@@ -11,6 +11,7 @@ use super::classify::{Judgement, is_maybe_stored};
 use super::forward::{self, Credentials};
 use super::lane::Attempt;
 use super::permit::PermitGuard;
+use super::series::Occurrence;
 use crate::clock::{Clock, EpochMs};
 use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::remoting::command::Command;
@@ -54,6 +55,8 @@ pub(super) struct SendJob {
     pub(super) is_counted: bool,
     /// Set when the message is read.
     pub(super) credentials: Credentials,
+    /// Set when a series is read.
+    pub(super) occurrence: Option<Box<Occurrence>>,
     /// `None` without a journal.
     pub(super) permit: Option<PermitGuard>,
 }
@@ -78,6 +81,7 @@ impl SendJob {
             maybe_stored: false,
             is_counted,
             credentials: Credentials::default(),
+            occurrence: None,
             permit: None,
         }
     }
@@ -110,10 +114,12 @@ pub(super) enum SendOutcome {
     Early,
     /// The stored record cannot be read or decoded; nothing was sent.
     Unreadable { error: String },
-    /// The message expired and was saved to a file; nothing was sent. This value omits the body.
+    /// The account that registered the series may no longer publish; nothing was sent.
+    Denied { remark: String },
+    /// The message has expired; nothing was sent. This value omits the body.
     Expired(Box<Held>),
-    /// The message has expired, but cannot be saved; nothing was sent.
-    ExpiredUnsaved,
+    /// An expired message cannot be saved, or a series could not advance; nothing was sent.
+    AwaitsDisk,
     /// The process is shutting down, the round was cut short or the lease has ended; nothing was sent.
     NotStarted,
 }

@@ -1,4 +1,4 @@
-//! The metrics of named and expiring messages.
+//! The metrics of named, recurring and expiring messages.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -35,5 +35,14 @@ metric_table! {
     other fields {
         /// The messages in those files. Only the status shows it.
         pub(crate) unsent_messages: Gauge = |_| Gauge::default(),
+    }
+}
+
+metric_table! {
+    pub(crate) struct SeriesMetrics, prefix "series_" {
+        /// Occurrences of series that a broker has stored.
+        pub(crate) delivered: Counter,
+        /// Times that a series has skipped ahead, because its occurrence had expired.
+        pub(crate) expired: Counter,
     }
 }

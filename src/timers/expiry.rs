@@ -16,7 +16,7 @@ use self::files::ExpiredFiles;
 use self::line_counter::LineCounter;
 use super::{TimerService, export_format};
 use crate::clock::EpochMs;
-use crate::dispatch::expiry::Expirer;
+use crate::dispatch::send_checks::Expirer;
 use crate::metrics::schedule::ExpiryMetrics;
 use crate::store::{Due, Held, Hold, HoldError, NEVER_EXPIRES};
 use crate::sync::Mutex;
@@ -126,6 +126,6 @@ impl Expirer for ExpiryService {
     fn complete(&self, due: Due, held: &Held, maybe_sent: bool) {
         let maybe_sent = maybe_sent || self.timers.maybe_sent_before_start(due.lsn, &held.hold);
         self.timers.store.complete_expired(due, held, maybe_sent);
-        self.metrics.messages.inc();
+        self.metrics.messages.inc_by((!held.hold.is_series()).into());
     }
 }

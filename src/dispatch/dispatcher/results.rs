@@ -102,8 +102,12 @@ impl<S: Source> Dispatcher<S> {
                 self.redrive_at.get_or_insert(now + REDRIVE_AFTER);
                 self.with_lane(id, |state| state.lane.unreadable(job.attempt));
             }
-            SendOutcome::Expired(held) => self.on_expired(job.attempt, &held),
-            SendOutcome::ExpiredUnsaved => self.on_expired_unsaved(job.attempt, now),
+            SendOutcome::Expired(held) => self.on_expired(job, &held),
+            SendOutcome::AwaitsDisk => self.await_disk(job.attempt, now),
+            SendOutcome::Denied { remark } => {
+                let cause = Parked::Refused(response::SYSTEM_ERROR);
+                self.on_rejection(broker, job.attempt, cause, &remark, now);
+            }
             SendOutcome::NotStarted => {
                 self.with_lane(id, |state| state.lane.untried(job.attempt, now))
             }
@@ -175,11 +179,13 @@ impl<S: Source> Dispatcher<S> {
     fn on_stored(
         &mut self,
         broker: BrokerIndex,
-        job: SendJob,
+        mut job: SendJob,
         lesser: Option<&'static str>,
         lateness: Duration,
         now: Duration,
     ) {
+        self.parts.metrics.series.delivered.inc_by(job.occurrence.is_some().into());
+        let has_advanced = self.advance_series(&mut job, self.parts.clock.wall_ms());
         let SendJob { attempt, mut identity, stored_at, .. } = job;
         let due = attempt.due;
         self.suspects.clear(due.lsn);
@@ -200,7 +206,9 @@ impl<S: Source> Dispatcher<S> {
         if let Some(identity) = &mut identity {
             identity.set_delivered(&self.brokers[broker].name, stored_at, attempt.rejections());
         }
-        self.parts.source.complete(due, identity.as_ref());
+        if !has_advanced {
+            self.parts.source.complete(due, identity.as_ref());
+        }
         self.retry_rejected_topic(due.lane, broker);
         let Some(state) = self.lanes.get_mut(&due.lane) else {
             return;

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Dispatcher;
-use crate::dispatch::expiry::Expirer;
+use crate::clock::EpochMs;
 use crate::dispatch::lane::Attempt;
+use crate::dispatch::send_attempt::SendJob;
+use crate::dispatch::send_checks::SendChecks;
 use crate::dispatch::source::Source;
 use crate::store::{Due, Held, Lsn, SpillRequest, Withdrawal, Withdrawn};
 
-/// How long a message waits for another attempt to save it.
-const SAVE_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How long a message waits for the disk before its next attempt.
+const DISK_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl<S: Source> Dispatcher<S> {
     /// Under memory pressure, returns each lane's excess messages to the store.
@@ -70,28 +72,40 @@ impl<S: Source> Dispatcher<S> {
         }
     }
 
-    pub(crate) fn with_expirer(self, expirer: Arc<dyn Expirer>) -> Self {
-        Self { expirer: Some(expirer), ..self }
+    pub(crate) fn with_checks(self, checks: Arc<SendChecks>) -> Self {
+        Self { checks: Some(checks), ..self }
     }
 
-    pub(super) fn on_expired(&mut self, attempt: Attempt, held: &Held) {
-        let due = attempt.due;
+    /// Returns false unless the job is a series with an occurrence after `after_ms`.
+    pub(super) fn advance_series(&self, job: &mut SendJob, after_ms: EpochMs) -> bool {
+        self.checks.as_ref().zip(job.occurrence.take()).is_some_and(|(checks, occurrence)| {
+            checks.series.advance(*occurrence, job.attempt.due, after_ms, &mut job.permit)
+        })
+    }
+
+    pub(super) fn on_expired(&mut self, mut job: SendJob, held: &Held) {
+        let due = job.attempt.due;
         self.suspects.clear(due.lsn);
         self.parts.metrics.dispatch_overdue.dec();
         let maybe_sent = self.unconfirmed.remove(&due.lsn);
-        if let Some(expirer) = &self.expirer {
-            expirer.complete(due, held, maybe_sent);
+        if let Some(checks) = &self.checks {
+            self.parts.metrics.series.expired.inc_by(job.occurrence.is_some().into());
+            let lateness_ms =
+                checks.expirer.deadline_ms(&held.hold).map_or(0, |it| it - due.due_ms);
+            if !self.advance_series(&mut job, self.parts.clock.wall_ms() - lateness_ms) {
+                checks.expirer.complete(due, held, maybe_sent);
+            }
         }
         if let Some(state) = self.lanes.get_mut(&due.lane) {
             self.gates.refund(&state.key.topic);
-            state.lane.expired(attempt);
+            state.lane.expired(job.attempt);
         }
     }
 
-    pub(super) fn on_expired_unsaved(&mut self, attempt: Attempt, now: Duration) {
+    pub(super) fn await_disk(&mut self, attempt: Attempt, now: Duration) {
         if let Some(state) = self.lanes.get_mut(&attempt.due.lane) {
             self.gates.refund(&state.key.topic);
-            state.lane.postpone(attempt, now + SAVE_RETRY_DELAY);
+            state.lane.postpone(attempt, now + DISK_RETRY_DELAY);
         }
     }
 }
