@@ -166,7 +166,12 @@ impl Admission {
             AdmissionAction::Retry { .. } => self.send_back_right(config)?,
             _ => right,
         };
-        let signer = self.choose_signer(request, action, right, config)?;
+        let mut signer = self.choose_signer(request, action, right, config)?;
+        if matches!(action, AdmissionAction::Hold { cancels: true, .. })
+            && request.header.properties().get(name::SCHEDULE_REPEAT).is_some()
+        {
+            signer = self.series_signer(request, signer, config)?;
+        }
         // The broker sees the other requests itself, and `check_access` has covered those that cancel.
         if self.acl.has_rules()
             && matches!(
@@ -298,6 +303,29 @@ impl Admission {
             is_commit: matches!(action, AdmissionAction::Commit),
         }
         .choose()
+    }
+
+    /// A series must stop when its sender loses the permission, so the proxy must be able to check
+    /// that before each occurrence.
+    fn series_signer(
+        &self,
+        send: &Command,
+        chosen: Signer,
+        config: &BrokerConfig,
+    ) -> Result<Signer, Rejection> {
+        let can_recheck = chosen.grant().is_some() && self.acl.has_verified(send, &self.client);
+        let problem = match config.acl {
+            BrokerAclMode::Disabled if !can_recheck => return Ok(Signer::Sender),
+            _ if config.has_acl_v2 => "ACL 2.0 cannot authorize the occurrences of a series",
+            _ if can_recheck || !self.acl.has_rules() => return Ok(chosen),
+            _ if chosen.grant().is_none() => {
+                "a series needs an account for the proxy (--access-key)"
+            }
+            _ => {
+                "a series needs a sender that is authorized by its signature, not by a whitelisted address"
+            }
+        };
+        Err(Rejection::acl_setup(&self.broker.name, problem))
     }
 
     fn check_transactions(&self, kind: BrokerKind) -> Result<(), Rejection> {

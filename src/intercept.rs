@@ -16,6 +16,7 @@ pub(crate) mod recurrence;
 mod request_reply;
 pub(crate) mod schedule;
 pub(crate) mod send_back;
+pub(crate) mod series;
 pub(crate) mod signature_status;
 pub(crate) mod transaction_marks;
 pub(crate) mod validate;

@@ -120,6 +120,15 @@ pub(crate) struct Survivor {
     pub(crate) is_protected: bool,
 }
 
+/// The occurrence that a series will send next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PendingOccurrence {
+    pub(crate) due_ms: i64,
+    /// Its rule does not give this time.
+    pub(crate) is_rescheduled: bool,
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct NameResult {
@@ -140,6 +149,9 @@ pub(crate) struct NameResult {
     pub(crate) latest_half: u64,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) survivor: Option<Survivor>,
+    /// The earliest one of the series that a search has found.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) occurrence: Option<PendingOccurrence>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) key_hashes: Vec<u64>,
     #[serde(skip_serializing_if = "is_default")]
@@ -159,6 +171,9 @@ pub(crate) struct NameResult {
     /// This proxy's own store could not be searched.
     #[serde(skip)]
     pub(crate) has_failed: bool,
+    /// A peer runs a release without series.
+    #[serde(skip)]
+    pub(crate) lacks_series_support: bool,
 }
 
 impl NameResult {
@@ -178,6 +193,7 @@ impl NameResult {
         self.recent_half = self.recent_half.max(other.recent_half);
         self.latest_half = self.latest_half.max(other.latest_half);
         self.survivor = self.survivor.into_iter().chain(other.survivor).max_by_key(|it| it.stamp);
+        self.occurrence = self.occurrence.into_iter().chain(other.occurrence).min();
         self.key_hashes.extend(other.key_hashes);
         self.has_open_commit |= other.has_open_commit;
         self.late = self.late.take().or(other.late);
@@ -193,6 +209,7 @@ impl NameResult {
             pending: self.pending.max(second.pending),
             highest: self.highest.max(second.highest),
             late: self.late.or(second.late),
+            occurrence: second.occurrence.or(self.occurrence),
             ..second
         }
     }
@@ -221,12 +238,17 @@ impl NameResult {
 
 /// One result for each step.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct NameResults {
     pub(crate) results: Vec<NameResult>,
+    /// False for releases before 0.4.0.
+    #[serde(default)]
+    pub(crate) supports_series: bool,
 }
 
 impl Merge for NameResults {
     fn merge(&mut self, other: Self) {
+        self.supports_series &= other.supports_series;
         let mut others = other.results.into_iter();
         for own in &mut self.results {
             own.include(
@@ -259,8 +281,10 @@ mod tests {
 
     #[test]
     fn a_missing_result_is_undecided() {
-        let mut own = NameResults { results: vec![NameResult::default(); 2] };
-        own.merge(NameResults { results: vec![NameResult::default()] });
+        let mut own =
+            NameResults { results: vec![NameResult::default(); 2], supports_series: true };
+        own.merge(NameResults { results: vec![NameResult::default()], supports_series: false });
+        assert!(!own.supports_series);
         assert_eq!(
             Vec::from_iter(own.results.iter().map(|it| it.undecided.is_some())),
             [false, true]

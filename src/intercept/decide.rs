@@ -1,4 +1,4 @@
-//! Decides whether a send is relayed, held or rejected. Policies P1 to P21 are defined in
+//! Decides whether a send is relayed, held or rejected. Policies P1 to P22 are defined in
 //! `docs/reference/semantics.md`.
 //!
 //! The session calls this for every send that may request a delay. The functions are pure: they do
@@ -9,6 +9,7 @@ use super::batch;
 use super::delay::{Excerpt, Fault, Kind, RequestedDelay, has_level};
 use super::request_reply::ReplyExpectation;
 use super::schedule::{NameMode, Schedule};
+use super::series::first_occurrence;
 use crate::clock::EpochMs;
 use crate::config::units::Millis;
 use crate::config::{BadDelay, Policy};
@@ -82,6 +83,12 @@ pub fn decide(command: &Command, arrival_ms: EpochMs, master: bool, policy: &Pol
         let remark = "SCHEDULE_MODE must be replace in a transaction, because the response to a \
                       commit reaches no producer: send it as an ordinary message";
         return reject(why::HALF, remark.to_owned());
+    }
+    if schedule.mode() == Some(NameMode::Repeat) {
+        return match first_occurrence(command, arrival_ms, policy) {
+            Ok(due_ms) => Decision::Hold { due_ms, kind: name::SCHEDULE_REPEAT },
+            Err(remark) => reject(why::ILLEGAL, remark),
+        };
     }
     if let Some(decision) =
         decider.decide_scheduled(&schedule, delay, send.properties(), arrival_ms)
@@ -339,6 +346,9 @@ impl Decider<'_> {
         let delay = RequestedDelay::of(properties, arrival_ms, self.policy);
         let decision = match schedule {
             Err(remark) => reject(why::BATCH, remark),
+            Ok(schedule) if schedule.mode() == Some(NameMode::Repeat) => {
+                reject(why::BATCH, "a series must be sent singly".to_owned())
+            }
             // This entry cancels a held message, which the broker does not know about.
             Ok(_) if properties.get(name::TIMER_DEL_UNIQKEY).is_some() => {
                 Decision::Hold { due_ms: arrival_ms, kind: name::TIMER_DEL_UNIQKEY }

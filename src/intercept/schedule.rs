@@ -75,6 +75,11 @@ impl Schedule {
                 Some(Naming { name, mode: mode.map_or(Ok(NameMode::Replace), parse_mode)? })
             }
         };
+        let is_single =
+            naming.as_ref().is_none_or(|it| matches!(it.mode, NameMode::Replace | NameMode::Keep));
+        if is_single && properties.get(name::SCHEDULE_REPEAT).is_some() {
+            return Err("SCHEDULE_REPEAT needs SCHEDULE_NAME and SCHEDULE_MODE=repeat".to_owned());
+        }
         Ok(Self { naming, expire_ms: expire_ms.map(parse_expiry).transpose()? })
     }
 
@@ -146,7 +151,8 @@ fn parse_mode(mode: &[u8]) -> Result<NameMode, String> {
         b"replace" => Ok(NameMode::Replace),
         b"keep" => Ok(NameMode::Keep),
         b"cancel" => Ok(NameMode::Cancel),
-        _ => Err(format!("SCHEDULE_MODE={} is not replace, keep or cancel", Excerpt(mode))),
+        b"repeat" => Ok(NameMode::Repeat),
+        _ => Err(format!("SCHEDULE_MODE={} is not replace, keep, cancel or repeat", Excerpt(mode))),
     }
 }
 
@@ -193,7 +199,7 @@ mod tests {
             ("SCHEDULE_NAME=;KEYS=k", "SCHEDULE_NAME is empty"),
             ("SCHEDULE_NAME=a;SCHEDULE_MODE=", "SCHEDULE_MODE is empty"),
             ("SCHEDULE_MODE=cancel", "needs a SCHEDULE_NAME"),
-            ("SCHEDULE_NAME=a;SCHEDULE_MODE=CANCEL", "is not replace, keep or cancel"),
+            ("SCHEDULE_NAME=a;SCHEDULE_MODE=CANCEL", "is not replace, keep, cancel or repeat"),
             ("SCHEDULE_NAME=a;TIMER_DEL_UNIQKEY=A1", "cannot be combined"),
             ("SCHEDULE_EXPIRE_MS=0", "from 1 to"),
             ("SCHEDULE_EXPIRE_MS=-5", "from 1 to"),

@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
 use super::floors::Floor;
+use super::series::pending_occurrence;
 use super::table::{NameGuard, hash_of};
 use crate::api::names::{
     NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Survivor,
@@ -50,7 +51,7 @@ impl NameService {
         // Read the floors after the search, because a message's floor is written before it is
         // removed.
         self.find_floors(steps, &mut results).await;
-        NameResults { results }
+        NameResults { results, supports_series: true }
     }
 
     /// Searches this proxy's store for the name. Returns the result and the matching records.
@@ -80,6 +81,7 @@ impl NameService {
         let unique_keys = unique_keys.filter(|key| !key.is_empty()).take(MAX_KEY_HASHES);
         let mut result = NameResult {
             pending: records.len(),
+            occurrence: records.iter().filter_map(|it| pending_occurrence(&it.held.hold)).min(),
             latest_due_ms: records.iter().map(|it| it.held.hold.latest_due_ms()).max().unwrap_or(0),
             highest: newest.map(|it| it.held.hold.stamp()).unwrap_or_default(),
             key_hashes: unique_keys.map(|key| unique_key_hash(key)).collect(),

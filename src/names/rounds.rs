@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::NameService;
 use crate::api::client::Request;
-use crate::api::names::{MAX_STEPS, NameResult, NameStep, NameSteps};
+use crate::api::names::{MAX_STEPS, NameResult, NameResults, NameStep, NameSteps};
 use crate::api::{Merged, path};
 use crate::peers::Extent;
 use crate::util::rounds::Rounds;
@@ -95,13 +95,16 @@ impl NameService {
         let older: Vec<_> = older
             .map(|(peer, _)| format!("{peer} runs a release that does not support named messages"))
             .collect();
-        let (mut results, mut missing) = match responses.merge() {
+        let (NameResults { mut results, supports_series }, mut missing) = match responses.merge() {
             Ok(Merged { body, unanswered, problems }) => {
-                (body.results, Merged { body: (), unanswered, problems })
+                (body, Merged { body: (), unanswered, problems })
             }
             Err(problem) => return vec![NameResult::undecided(problem); steps.steps.len()],
         };
         self.table.raise_latest_half(results.iter().map(|it| it.latest_half).max().unwrap_or(0));
+        for result in &mut results {
+            result.lacks_series_support = !supports_series || !older.is_empty();
+        }
         missing.problems.extend(older.into_iter().chain(peers.unsearched()));
         if let Err(cause) = missing.into_complete() {
             for result in &mut results {

@@ -8,6 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
 use super::local::{Matches, replacement_of};
+use super::series::inherit_occurrence;
 use super::table::{NameGuard, Progress, Stamper, hash_of};
 use super::transactions::floor_until_ms;
 use crate::api::names::{
@@ -61,6 +62,13 @@ pub(crate) struct Applied {
     pub(crate) undecided: Option<String>,
 }
 
+/// Why a request has changed nothing.
+pub(crate) enum NotApplied {
+    /// A retry may succeed.
+    Unavailable(String),
+    Illegal(&'static str),
+}
+
 /// Where the outcome of a member comes from.
 #[derive(Clone)]
 enum Source {
@@ -108,27 +116,42 @@ impl Member {
 impl NamedSend {
     /// A `keep` must not replace a message that an incomplete search has missed.
     fn check_keeps(&self, found: &[NameResult]) -> Result<(), String> {
-        for (name, found) in self.names.iter().zip(found) {
-            let Some(cause) = found.undecided.as_ref().filter(|_| found.current().is_none()) else {
-                continue;
-            };
-            if self
-                .members
-                .iter()
-                .any(|it| matches!(it, Member::Keep(own, _) if *own == name.of.name))
-            {
-                return Err(format!("cannot tell whether the name is pending: {cause}"));
-            }
+        let mut missed = self.found_for_keeps(found).filter(|it| it.current().is_none());
+        match missed.find_map(|it| it.undecided.as_ref()) {
+            Some(cause) => Err(format!("cannot tell whether the name is pending: {cause}")),
+            None => Ok(()),
         }
-        Ok(())
+    }
+
+    fn found_for_keeps<'a>(&self, found: &'a [NameResult]) -> impl Iterator<Item = &'a NameResult> {
+        let keeps = self.members.iter().filter(|it| matches!(it, Member::Keep(..)));
+        keeps.filter_map(|it| found.get(self.position_of(it)?))
+    }
+
+    /// The position of the member's name in `names`.
+    fn position_of(&self, member: &Member) -> Option<usize> {
+        self.names.binary_search_by_key(&member.name()?, |it| &it.of.name).ok()
+    }
+
+    fn registers_series(&self) -> bool {
+        matches!(&self.members[..], [Member::Replace(_, hold)] if hold.is_series())
+    }
+
+    fn check_series(&self, found: &[NameResult]) -> Result<(), &'static str> {
+        if self.found_for_keeps(found).any(|it| it.occurrence.is_some()) {
+            Err("SCHEDULE_MODE=keep cannot be used with the name of a series")
+        } else if self.registers_series() && found.iter().any(|it| it.lacks_series_support) {
+            Err("a peer of this proxy does not support series; upgrade every proxy to 0.4.0")
+        } else {
+            Ok(())
+        }
     }
 
     /// Applies the members in order. `None` if a name has run out of stamps.
     fn plan(&mut self, found: &[NameResult], stamper: &mut Stamper<'_>) -> Option<Plan> {
         let mut plan = Plan { names: found.iter().map(NamePlan::of).collect(), ..Plan::default() };
         for member in std::mem::take(&mut self.members) {
-            let position = |name| self.names.binary_search_by_key(&name, |it| &it.of.name).ok();
-            let at = member.name().and_then(position);
+            let at = self.position_of(&member);
             let submitted = Source::Submitted(plan.holds.len());
             let is_keep = matches!(member, Member::Keep(..));
             let source = match (member, at) {
@@ -149,6 +172,7 @@ impl NamedSend {
                         _ => stamper.next(&self.names[at], found[at].latest_time())?,
                     };
                     hold.set_name(&name, stamp);
+                    inherit_occurrence(&mut hold, found[at].occurrence);
                     hold.inherit_latest_due(
                         found[at].latest_due_ms.max(plan.names[at].latest_due_ms),
                     );
@@ -248,22 +272,24 @@ impl NameService {
         mut send: NamedSend,
         members: Vec<Member>,
         submit: impl FnOnce(Vec<Hold>) -> F,
-    ) -> Result<Applied, String> {
+    ) -> Result<Applied, NotApplied> {
         let store = self.timers.store.store_id();
         send.members = members;
         let deadline = send.started + SUBMIT_TIMEOUT.get();
         let has_keep = send.members.iter().any(|member| matches!(member, Member::Keep(..)));
         let search =
             NameSearch { wants_survivor: has_keep, awaits_commits: has_keep, ..<_>::default() };
-        let (found, records) = self.search(&send, search).await?;
-        self.check_may_submit(&send.broker, deadline)?;
+        let (found, records) = self.search(&send, search).await.map_err(NotApplied::Unavailable)?;
+        send.check_series(&found).map_err(NotApplied::Illegal)?;
+        self.check_may_submit(&send.broker, deadline).map_err(NotApplied::Unavailable)?;
         let planned = self.table.stamp(send.arrival_ms, store, |stamper| {
             let mut plan = send.plan(&found, stamper)?;
             let stored = submit(std::mem::take(&mut plan.holds));
             Some((plan, stored))
         });
         let _was_set = send.progress.submitted.set(());
-        let (plan, stored) = planned.ok_or(NO_STAMP_LEFT)?;
+        let (plan, stored) =
+            planned.ok_or_else(|| NotApplied::Unavailable(NO_STAMP_LEFT.into()))?;
         let stored = stored.await;
         let outcome = |source: &Source| match source {
             Source::Submitted(at) => stored[*at].clone(),
@@ -366,9 +392,19 @@ impl NameService {
         }
         let step =
             |it: &NameGuard| NameStep { of: it.of.clone(), action: NameAction::Find(search) };
-        let steps = send.names.iter().map(step).collect();
+
         let rounds = if search.wants_floor { &self.commit_rounds } else { &self.send_rounds };
-        (self.run_everywhere(rounds, steps).await, None)
+        let series_floor =
+            || send.names.first().filter(|_| send.registers_series()).map(NameGuard::floor);
+        loop {
+            let floor_before = series_floor();
+            let steps = send.names.iter().map(step).collect();
+            let found = self.run_everywhere(rounds, steps).await;
+            // A search can miss both series of a concurrent registration, and so an overdue occurrence.
+            if series_floor() == floor_before || found.iter().any(|it| it.pending > 0) {
+                return (found, None);
+            }
+        }
     }
 
     /// A send that has been stalled here must not replace or cancel what its producer has sent since.

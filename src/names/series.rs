@@ -1,5 +1,4 @@
-//! Ends a series that an unconfirmed request has replaced. Unlike a single message, it would
-//! otherwise run forever.
+//! Keeps exactly one series running for a name, without skipping an occurrence.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +8,11 @@ use tokio::time::sleep;
 
 use super::NameService;
 use crate::api::names::{
-    NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, TopicAndName, WithdrawalCause,
+    NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, PendingOccurrence, TopicAndName,
+    WithdrawalCause,
 };
+use crate::intercept::recurrence::Recurrence;
+use crate::store::Hold;
 
 const MAX_QUEUED_NAMES: usize = 100_000;
 /// Few enough that the lookups of requests do not wait long behind them.
@@ -18,7 +20,23 @@ const NAMES_PER_ROUND: usize = 256;
 /// Lets names share a round, and lets the other series of a name finish the same occurrence.
 const LINGER: Duration = Duration::from_millis(250);
 
-/// Returns the queue for the names of series, and the task that checks them.
+pub(super) fn pending_occurrence(hold: &Hold) -> Option<PendingOccurrence> {
+    let is_rescheduled = !Recurrence::of_record(hold)?.has_occurrence_at(hold.due_ms);
+    Some(PendingOccurrence { due_ms: hold.due_ms, is_rescheduled })
+}
+
+/// Gives a new series the overdue or rescheduled occurrence of the one that it replaces.
+pub(super) fn inherit_occurrence(hold: &mut Hold, pending: Option<PendingOccurrence>) {
+    if let Some(PendingOccurrence { due_ms, is_rescheduled }) = pending
+        && (is_rescheduled || due_ms <= hold.accepted_ms)
+        && Recurrence::of_record(hold).is_some_and(|rule| rule.start_ms <= Some(due_ms))
+    {
+        hold.due_ms = hold.due_ms.min(due_ms);
+    }
+}
+
+/// Returns a queue for the names of series, and the task that finishes their unconfirmed replaces.
+/// Unlike a single message, a replaced series would otherwise run forever.
 pub(crate) fn series_checker(
     service: Arc<NameService>,
 ) -> (mpsc::Sender<TopicAndName>, impl Future<Output = ()>) {

@@ -26,7 +26,7 @@ const DELAY_SUFFIXES: [&[u8]; 6] = [
 
 /// The prefix of the properties of named and expiring messages, and the rest of each name.
 static SCHEDULE_STEM: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("SCHEDULE_"));
-const SCHEDULE_SUFFIXES: [&[u8]; 3] = [b"NAME", b"MODE", b"EXPIRE_MS"];
+const SCHEDULE_SUFFIXES: [&[u8]; 4] = [b"NAME", b"MODE", b"EXPIRE_MS", b"REPEAT"];
 
 /// The property that marks a half message.
 static HALF_MARKER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("TRAN_MSG"));

@@ -21,6 +21,9 @@ use super::send::SendField;
 
 /// The current format version.
 const VERSION: u8 = 1;
+/// The same layout, for a series. A release that would deliver it only once cannot decode it. So if
+/// such a release takes a series over, it parks it, and the series survives.
+const SERIES_VERSION: u8 = 2;
 
 /// A stored header that cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -44,10 +47,15 @@ pub fn encode(header: &Header) -> Bytes {
     out.into()
 }
 
+/// Gives a result of [`encode`] the version for a series.
+pub(crate) fn for_series(header: &[u8]) -> Bytes {
+    [SERIES_VERSION].into_iter().chain(header.iter().copied().skip(1)).collect()
+}
+
 /// Decodes a stored header. Ext values share the memory of `bytes`.
 pub fn decode(bytes: &Bytes) -> Result<Header, StoredError> {
     let mut rest = &bytes[..];
-    if take::<1>(&mut rest)? != [VERSION] {
+    if !matches!(take(&mut rest)?, [VERSION | SERIES_VERSION]) {
         return Err(StoredError("unknown version"));
     }
     let code = i32::from_le_bytes(take(&mut rest)?);
@@ -70,7 +78,7 @@ pub fn decode(bytes: &Bytes) -> Result<Header, StoredError> {
 /// The tag of a stored send, which is empty if it has none. `None` if the header is unreadable.
 /// Runs for every delivery, so unlike [`decode`] it does not allocate.
 pub(crate) fn tag(header: &[u8]) -> Option<&[u8]> {
-    let mut rest = header.strip_prefix(&[VERSION])?;
+    let mut rest = header.strip_prefix(&[VERSION]).or(header.strip_prefix(&[SERIES_VERSION]))?;
     let code = rest.try_get_i32_le().ok()?;
     let _release = rest.try_get_i32_le().ok()?;
     let _language = take_text(&mut rest).ok()?;

@@ -17,6 +17,7 @@ use crate::intercept::delay::level_above_table;
 use crate::intercept::hold::signed_record;
 use crate::intercept::order::is_ordered;
 use crate::intercept::schedule::{NameMode, Naming, Schedule};
+use crate::intercept::series::into_series;
 use crate::intercept::validate::{self, StoredSize};
 use crate::metrics::{Why, why};
 use crate::names::{Member, NamedSend};
@@ -259,9 +260,10 @@ impl RequestContext {
 fn to_member(member: &BatchMember, record: impl Fn(&BatchMember) -> Hold) -> Member {
     match member.schedule.naming.clone() {
         None => Member::Unnamed(record(member)),
-        Some(Naming { name, mode: NameMode::Replace | NameMode::Repeat }) => {
-            Member::Replace(name, record(member))
+        Some(Naming { name, mode: NameMode::Repeat }) => {
+            Member::Replace(name, into_series(record(member)))
         }
+        Some(Naming { name, mode: NameMode::Replace }) => Member::Replace(name, record(member)),
         Some(Naming { name, mode: NameMode::Keep }) => Member::Keep(name, record(member)),
         Some(Naming { name, mode: NameMode::Cancel }) => Member::Cancel(name),
     }

@@ -13,7 +13,7 @@ use crate::api::names::TopicAndName;
 use crate::intercept::hold::PendingResponse;
 use crate::intercept::schedule::{KEPT_REMARK, NameMode, Naming};
 use crate::metrics::why;
-use crate::names::{Applied, Member, NamedSend};
+use crate::names::{Applied, Member, NamedSend, NotApplied};
 use crate::remoting::code::response::{
     FLUSH_DISK_TIMEOUT, ILLEGAL_OPERATION, MESSAGE_ILLEGAL, SUCCESS, SYSTEM_BUSY,
 };
@@ -61,7 +61,12 @@ impl RequestContext {
             drop(spent);
             let applied = match applied {
                 Ok(applied) => applied,
-                Err(cause) => {
+                Err(NotApplied::Illegal(remark)) => {
+                    this.shared.record_failed_send(why::ILLEGAL, remark.to_owned());
+                    return this
+                        .respond((pending.error_response(MESSAGE_ILLEGAL, remark), None), permit);
+                }
+                Err(NotApplied::Unavailable(cause)) => {
                     let remark = format!("{cause}{NOTHING_STORED}");
                     this.shared.record_failed_send(why::UNAVAILABLE, remark.clone());
                     let response = pending.error_response(SYSTEM_BUSY, &remark);

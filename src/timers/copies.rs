@@ -23,6 +23,7 @@ use crate::api::copies::{ChangeCopies, SendIdentity};
 use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::intercept::delay::{Kind, RequestedDelay};
+use crate::intercept::recurrence::Recurrence;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::Send;
 use crate::remoting::{message_id, stored};
@@ -74,7 +75,10 @@ impl Timer {
         let request = header.as_ref().and_then(Send::of);
         send.set_requested_delay(request.map_or(Properties::new(&[]), |it| it.properties()));
         send.born_ms = request.and_then(|it| it.born_ms());
-        if self.first_record().is_some() {
+        if let Some(rule) = Recurrence::of_record(hold) {
+            // The recall handle of a series has its first occurrence.
+            send.sent_due_ms = rule.next_after(hold.accepted_ms);
+        } else if self.first_record().is_some() {
             send.sent_due_ms = Some(hold.due_ms);
         }
     }

@@ -1,0 +1,56 @@
+//! Checks the send that registers a series, and marks its record (policy P22). Does no I/O.
+
+use super::delay::{Kind, has_level};
+use super::recurrence::Recurrence;
+use crate::clock::EpochMs;
+use crate::config::Policy;
+use crate::config::times::utc;
+use crate::config::units::Millis;
+use crate::remoting::command::Command;
+use crate::remoting::stored;
+use crate::store::Hold;
+
+/// Each occurrence writes the whole message to the timerlog and to the journal.
+const MAX_BODY_BYTES: usize = 64 << 10;
+const MAX_PROPERTIES_BYTES: usize = 16 << 10;
+
+/// Fails with the remark for the producer.
+pub(super) fn first_occurrence(
+    send: &Command,
+    arrival_ms: EpochMs,
+    policy: &Policy,
+) -> Result<EpochMs, String> {
+    let properties = send.header.properties();
+    let is_other_delay = |kind: &Kind| match kind {
+        Kind::StartDeliverTime => false,
+        Kind::Level => has_level(properties),
+        _ => properties.get(kind.property()).is_some(),
+    };
+    if let Some(other) = Kind::ALL.into_iter().find(is_other_delay).map(Kind::property) {
+        return Err(format!("a series cannot have {other}; set its start with __STARTDELIVERTIME"));
+    }
+    if send.body.len() > MAX_BODY_BYTES || properties.len() > MAX_PROPERTIES_BYTES {
+        return Err("a series can have a body of 64 KiB and properties of 16 KiB at most".into());
+    }
+    let rule = Recurrence::of(&send.header)?;
+    match (rule.next_after(arrival_ms), rule.until_ms) {
+        (Some(first_ms), _) if first_ms.saturating_sub(arrival_ms) <= policy.max_delay_ms => {
+            Ok(first_ms)
+        }
+        (Some(first_ms), _) => Err(format!(
+            "the first occurrence is at {}; the maximum delay is {} (--max-delay)",
+            utc(first_ms),
+            Millis(policy.max_delay_ms.into())
+        )),
+        (None, Some(until_ms)) => {
+            Err(format!("no occurrence is left before SCHEDULE_UNTIL, which is {}", utc(until_ms)))
+        }
+        (None, None) => Err("SCHEDULE_REPEAT matches no date".to_owned()),
+    }
+}
+
+/// Turns the record of a registration into a series.
+pub(crate) fn into_series(mut hold: Hold) -> Hold {
+    hold.set_series();
+    Hold { header: stored::for_series(&hold.header), ..hold }
+}
