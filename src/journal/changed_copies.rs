@@ -80,7 +80,8 @@ impl ChangedCopies {
         let discarded = self.discard(&found).await?;
         let places: HashSet<_> = discarded.iter().map(|it| place_of(&it.held)).collect();
         let is_rewrite = |(record, _): &(Record, Bytes)| match record {
-            Record::Hold(key, hold) => places.contains(&(hold.due_ms, *key)),
+            // Both proxies may have advanced a series to the same occurrence.
+            Record::Hold(key, hold) => !hold.is_series() && places.contains(&(hold.due_ms, *key)),
             _ => false,
         };
         // A rewritten message would be reordered behind the messages with the same due time that
@@ -150,6 +151,9 @@ impl ChangedCopies {
             let page = retry(list).await?;
             ensure!(page.losses.is_empty(), "some messages cannot be read");
             for (_, Held { id, hold }) in page.messages {
+                if id.0 < self.unjournaled_from && hold.is_series() {
+                    continue;
+                }
                 ensure!(id.0 >= self.unjournaled_from, "a reschedule was not journaled");
                 ensure!(hold.reassignments() == 0, "a reassignment was not journaled");
             }
@@ -162,9 +166,13 @@ impl ChangedCopies {
         record.held.id.0 < self.unjournaled_from
     }
 
-    /// Fails unless this version of the message is journaled.
+    /// Fails unless this version of the message is journaled. Any version of a series will do: at worst,
+    /// an occurrence is repeated.
     fn check_version(&self, record: &Found) -> anyhow::Result<()> {
-        ensure!(record.lsn.0 < self.unjournaled_from, "a reschedule was not journaled");
+        ensure!(
+            record.lsn.0 < self.unjournaled_from || record.held.hold.is_series(),
+            "a reschedule was not journaled"
+        );
         Ok(())
     }
 
@@ -212,11 +220,14 @@ impl ChangedCopies {
             missed.insert(place_of(&record.held).1);
         }
         // A reschedule from before the takeover may have replaced such a record.
-        let latest = self.find(&missed).await?;
-        latest
-            .iter()
-            .filter(|it| self.is_journaled(it))
-            .try_for_each(|it| self.check_version(it))?;
+        let tried: HashSet<_> = records.iter().map(|it| it.lsn).collect();
+        for latest in self.find(&missed).await?.iter().filter(|it| self.is_journaled(it)) {
+            self.check_version(latest)?;
+            ensure!(
+                !latest.held.hold.is_series() || tried.contains(&latest.lsn),
+                "a series has advanced meanwhile"
+            );
+        }
         Ok(discarded)
     }
 
