@@ -29,6 +29,8 @@ pub(crate) use self::record::{ExportEntry, ExportRecord, TEMPLATE_TOPIC};
 use crate::acl::{ProxyAccount, Signer, export_seal};
 use crate::clock::EpochMs;
 use crate::intercept::hold;
+use crate::intercept::recurrence::Recurrence;
+use crate::intercept::series::into_series;
 use crate::intercept::signature_status::SignatureStatus;
 use crate::remoting::command::Command;
 use crate::remoting::message_id;
@@ -90,6 +92,7 @@ fn to_line(
         accepted_ms: Some(hold.accepted_ms),
         broker: Some(hold.lane.broker_name().to_owned()),
         ordered: hold.lane.ordered.then_some(true),
+        series: hold.is_series().then_some(true),
         client: Some(hold.client.clone()),
         marks: Some(marks(&lossy_text(&hold.keys)).to_owned()).filter(|marks| !marks.is_empty()),
         seal,
@@ -141,6 +144,11 @@ pub(crate) fn read(
     hold.set_journal_id(None);
     if is_backup {
         hold.set_restored();
+    }
+    if source.is_series || hold.is_series() {
+        Recurrence::of(&send.header)?;
+        hold.name().ok_or("marks: a series needs the mark of its name")?;
+        hold = into_series(hold);
     }
     if hold.lane.broker_name() != hold.lane.broker {
         return Err("broker: not a broker name".to_owned());

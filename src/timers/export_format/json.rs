@@ -77,6 +77,8 @@ line_fields! {
     "acceptedMs" => accepted_ms: EpochMs,
     "broker" => broker: String,
     "ordered" => ordered: bool,
+    /// Releases before 0.4.0 reject it. They would deliver a series only once.
+    "series" => series: bool,
     "client" => client: String,
     "code" => code: i32,
     "version" => version: i32,
