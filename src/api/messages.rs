@@ -70,6 +70,7 @@ pub(crate) enum StateFilter {
     Replaced,
     Expired,
     InDoubt,
+    Series,
 }
 
 impl StateFilter {
@@ -127,6 +128,19 @@ pub(crate) enum EndedAs {
     Expired,
 }
 
+/// The rule of a series.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Series {
+    /// Its `SCHEDULE_REPEAT`.
+    pub(crate) repeat: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) zone: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) until: Option<String>,
+    /// Up to three occurrences after the one at `due`. Empty once the series has ended.
+    pub(crate) next: Vec<String>,
+}
+
 /// Where a broker stored a message.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -178,6 +192,9 @@ pub(crate) struct Message {
     /// Its `SCHEDULE_NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
+    /// Only for a series.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) series: Option<Series>,
     /// When a held message expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) expires: Option<String>,

@@ -117,7 +117,7 @@ pub(crate) struct KeyQuery {
     /// What the indexes are searched for. The two may be equal.
     hashes: [u64; 2],
     is_unique_key: bool,
-    /// The key is the mark of a name.
+    /// The key is the mark of a name, or that of all series.
     is_name: bool,
 }
 
@@ -138,6 +138,11 @@ impl KeyQuery {
     pub(crate) fn name(topic: &[u8], name: &str) -> Self {
         let query = Self::any_key(Some(topic), Mark::Name(name).to_string().as_bytes());
         Self { hashes: [query.hashes[1]; 2], is_name: true, ..query }
+    }
+
+    /// Matches every series. As for a name, a search returns no completed message.
+    pub(crate) fn series(topic: Option<&[u8]>) -> Self {
+        Self { is_name: true, ..Self::any_key(topic, Mark::Series.to_string().as_bytes()) }
     }
 
     pub(super) fn is_name(&self) -> bool {

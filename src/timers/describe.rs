@@ -4,15 +4,18 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::timer::{Timer, TimerState};
-use crate::api::messages::{Delivered, EndedAs, Message, MessageState};
+use crate::api::messages::{Delivered, EndedAs, Message, MessageState, Series};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
+use crate::intercept::recurrence::Recurrence;
+use crate::remoting::properties::name;
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
 use crate::store::{HistoryDetails, Hold, producer_keys};
 
 /// The bit of `sysFlag` for a body that the producer compressed.
 const COMPRESSED: i32 = 1;
+const SHOWN_OCCURRENCES: usize = 3;
 
 impl Timer {
     pub(crate) fn describe(&self, now_ms: EpochMs) -> Message {
@@ -64,6 +67,7 @@ impl Timer {
                 .map(|it| message_tag(it).unwrap_or_default())
                 .or_else(|| labels?.tag.map(text)),
             name: hold.and_then(Hold::name).map(str::to_owned).or_else(|| labels?.name.map(text)),
+            series: hold.and_then(|it| describe_series(it, state.is_held(), now_ms)),
             history_only: hold.is_none(),
             keys_truncated: labels.is_some_and(|it| it.is_truncated),
             ..Message::default()
@@ -101,6 +105,20 @@ impl Timer {
             offset: details.offset,
         })
     }
+}
+
+fn describe_series(hold: &Hold, is_held: bool, now_ms: EpochMs) -> Option<Series> {
+    let rule = Recurrence::of_record(hold)?;
+    let header = stored::decode(&hold.header).ok()?;
+    let [repeat, zone] = header.properties().find([name::SCHEDULE_REPEAT, name::SCHEDULE_ZONE]);
+    let first_ms = rule.next_after(hold.due_ms.max(now_ms)).filter(|_| is_held);
+    let times = std::iter::successors(first_ms, |it| rule.next_after(*it));
+    Some(Series {
+        repeat: text(repeat?),
+        zone: zone.map(text),
+        until: rule.until_ms.map(stamp),
+        next: times.take(SHOWN_OCCURRENCES).map(stamp).collect(),
+    })
 }
 
 pub(crate) fn add_contents(message: &mut Message, hold: &Hold) {

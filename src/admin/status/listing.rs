@@ -8,9 +8,10 @@ use crate::api::messages::{EndedAs, Message, MessageState, Messages, StateFilter
 use crate::config::times::stamp;
 use crate::dispatch::lane::Parked;
 use crate::store::{
-    End, Filter, Found, HistoryFilter, HistoryQuery, LookupError, LossReport, Place, TimerId,
+    End, Filter, Found, HistoryFilter, HistoryQuery, KeyQuery, LookupError, LossReport, Lsn, Place,
+    TimerId,
 };
-use crate::timers::{Timer, TimerState};
+use crate::timers::{BULK_TIMEOUT, MAX_BULK_RECORDS, Timer, TimerState};
 use crate::util::background::run_in_background;
 
 impl StatusService {
@@ -48,6 +49,7 @@ impl StatusService {
                 (self.dispatched(true, &filter, after, limit, &mut lost).await?, Vec::new())
             }
             Some(StateFilter::InDoubt) => (self.in_doubt(&filter, after, limit).await?, Vec::new()),
+            Some(StateFilter::Series) => (self.series(&filter, after, limit).await?, Vec::new()),
             Some(StateFilter::Delivered) => (Vec::new(), completed(End::Delivered, None).await?),
             Some(StateFilter::Cancelled) => (Vec::new(), completed(End::Cancelled, None).await?),
             Some(StateFilter::Replaced) => {
@@ -65,7 +67,7 @@ impl StatusService {
             }
             let messages: Vec<_> = timers
                 .iter()
-                .map(|it| Message { place: cursor_of(it), ..it.describe(now_ms) })
+                .map(|it| Message { place: cursor_of(it, state), ..it.describe(now_ms) })
                 .collect();
             (timers, messages)
         };
@@ -113,6 +115,23 @@ impl StatusService {
             }
         }
         Ok(records)
+    }
+
+    /// In the order of their registration, because their due times change between pages.
+    async fn series(
+        &self,
+        filter: &Filter,
+        after: Option<Place>,
+        limit: usize,
+    ) -> Result<Vec<Found>, LookupError> {
+        let query = KeyQuery::series(filter.topic.as_deref());
+        let mut all =
+            self.timers.store.search_key(&query, MAX_BULK_RECORDS, BULK_TIMEOUT.get()).await?.open;
+        let place = |it: &Found| (it.held.hold.accepted_ms, Lsn(it.held.public_id().0));
+        all.retain(|it| filter.due_ms.contains(&it.held.hold.due_ms) && Some(place(it)) > after);
+        all.sort_by_cached_key(place);
+        all.truncate(limit);
+        Ok(all)
     }
 
     async fn in_doubt(
@@ -182,7 +201,10 @@ fn is_on_page(position: Place, topic: &[u8], filter: &Filter, after: Option<Plac
         && filter.topic.as_ref().is_none_or(|it| it == topic)
 }
 
-fn cursor_of(timer: &Timer) -> Option<String> {
+fn cursor_of(timer: &Timer, state: Option<StateFilter>) -> Option<String> {
+    if state == Some(StateFilter::Series) {
+        return Some(cursor(timer.accepted_ms, timer.id.0));
+    }
     let held = timer.record.as_ref().map(|it| cursor(it.held.hold.due_ms, it.lsn.0));
     held.or_else(|| timer.history.as_ref().map(|it| cursor(it.ending.at_ms, it.ending.id.0)))
 }

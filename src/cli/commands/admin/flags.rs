@@ -106,7 +106,7 @@ pub(crate) enum AdminSubcommand {
         /// List messages due before this time, in the same formats as --from.
         #[arg(long, value_name = "TIME", value_parser = time)]
         to: Option<String>,
-        /// List only messages in this state. Completed messages are listed most recent first.
+        /// List only messages in this state, or only series. Completed messages are listed most recent first.
         #[arg(long)]
         state: Option<StateFilter>,
         /// Maximum number of messages, up to 10000 [default: 100].

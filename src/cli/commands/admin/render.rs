@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::Exit;
 use crate::api::changes::{Changed, Outcome};
-use crate::api::messages::{MatchedBy, Message, Messages};
+use crate::api::messages::{MatchedBy, Message, Messages, Series};
 use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
 use crate::api::peers::{PeerList, PeerRemoved};
 use crate::api::status::{Brokers, Forecast, Live, Observations, Topics};
@@ -56,6 +56,12 @@ fn state(message: &Message) -> Option<String> {
     cell(state.ok()?.as_str()?)
 }
 
+fn rule(series: &Series) -> String {
+    let until = named("until", series.until.clone().map(Text::date));
+    let parts = [cell(&series.repeat), named("in", series.zone.as_ref()), until];
+    Vec::from_iter(parts.into_iter().flatten()).join(" ")
+}
+
 impl Render for Message {
     fn render(&self, text: &mut Text) {
         let it = self.clone();
@@ -76,6 +82,11 @@ impl Render for Message {
             ("reason", it.why),
             ("due", it.due.map(Text::date)),
             ("dueMs", it.due_ms.and_then(cell)),
+            ("repeat", it.series.as_ref().map(rule)),
+            (
+                "next",
+                it.series.map(|it| Vec::from_iter(it.next.into_iter().map(Text::date)).join(", ")),
+            ),
             ("expires", it.expires.map(Text::date)),
             ("accepted", it.accepted.map(Text::date)),
             ("client", it.client),
@@ -98,8 +109,19 @@ impl Render for Messages {
         if let (Some(_), [one]) = (self.by, &self.messages[..]) {
             return one.render(text);
         }
-        let headings =
-            ["ID", "STATE", "COMPLETED", "DUE", "TOPIC", "TAG", "KEYS", "NAME", "REASON", "PROXY"];
+        let headings = [
+            "ID",
+            "STATE",
+            "COMPLETED",
+            "DUE",
+            "TOPIC",
+            "TAG",
+            "KEYS",
+            "NAME",
+            "REPEAT",
+            "REASON",
+            "PROXY",
+        ];
         text.table(headings, &self.messages, |message| {
             let it = message.clone();
             [
