@@ -17,6 +17,7 @@ use crate::cli::value_parsers::{delay, duration_within, schedule_name};
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::DEFAULT_LISTEN;
 use crate::config::times::parse_time;
+use crate::intercept::recurrence::Recurrence;
 use crate::intercept::schedule::NameMode;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::SendField;
@@ -63,6 +64,16 @@ pub(crate) struct SendArgs {
     #[arg(long, requires = "name")]
     mode: Option<NameMode>,
 
+    /// Repeat the message at this interval (30s) or by this cron expression ('0 9 * * MON-FRI').
+    /// --delay sets the earliest occurrence.
+    #[arg(long, value_name = "RULE", requires = "name", conflicts_with = "mode")]
+    repeat: Option<String>,
+    /// Time zone of a cron expression, such as Asia/Shanghai.
+    #[arg(long, requires = "repeat")]
+    zone: Option<String>,
+    /// Time after which the series has no occurrence, in the forms of --delay.
+    #[arg(long, value_name = "TIME", requires = "repeat", value_parser = delay)]
+    until: Option<String>,
     /// Save the message to a file instead of delivering it later than this after its due time.
     #[arg(long, value_name = "DURATION", conflicts_with = "from", value_parser = duration_within(("1ms", "3660d")))]
     expire: Option<Duration>,
@@ -73,7 +84,8 @@ pub(crate) struct SendArgs {
 
     /// Send all messages in this cancel backup or export file, even if they are still held. The
     /// file is validated first, then renamed to FILE.sent. Unsent lines are written to FILE.rest.
-    /// It also sends a file of expired messages. A named message never replaces a pending one.
+    /// It also sends a file of expired messages. A named message never replaces a pending one,
+    /// but a series is registered again.
     #[arg(long, value_name = "FILE", conflicts_with = "topic")]
     from: Option<PathBuf>,
 
@@ -131,6 +143,10 @@ pub(crate) async fn send(options: &SendArgs) -> anyhow::Result<ExitCode> {
 /// A saved message is older than the pending message of its name, and so must not replace it. One
 /// that has expired is sent as an ordinary message, unless a wrong clock made it expire.
 fn for_restore(mut record: ExportRecord, now_ms: EpochMs) -> ExportRecord {
+    if let Ok(rule) = Recurrence::of(&record.send.header) {
+        record.due_ms = rule.start_ms;
+        return record;
+    }
     let properties = record.properties();
     let restored = if record.has_expired(now_ms) {
         properties.without(&name::SCHEDULE)
@@ -159,11 +175,17 @@ impl SendArgs {
             record.due_ms = Some(parse_time(due, now_ms).context("--delay")?);
         }
         let expire_ms = self.expire.map(|lateness| lateness.as_millis().to_string());
+        let until = self.until.as_ref().map(|it| parse_time(it, now_ms).map(|ms| ms.to_string()));
+        let until = until.transpose().context("--until")?;
+        let mode = if self.repeat.is_some() { Some(NameMode::Repeat) } else { self.mode };
         let properties = [
             (name::KEYS, self.keys.as_deref()),
             (name::TAGS, self.tag.as_deref()),
             (name::SCHEDULE_NAME, self.name.as_deref()),
-            (name::SCHEDULE_MODE, self.mode.map(NameMode::as_str)),
+            (name::SCHEDULE_MODE, mode.map(NameMode::as_str)),
+            (name::SCHEDULE_REPEAT, self.repeat.as_deref()),
+            (name::SCHEDULE_ZONE, self.zone.as_deref()),
+            (name::SCHEDULE_UNTIL, until.as_deref()),
             (name::SCHEDULE_EXPIRE_MS, expire_ms.as_deref()),
         ];
         let properties = properties.into_iter().filter_map(|(name, value)| Some((name, value?)));

@@ -12,6 +12,7 @@ use crate::acl::{Grant, ProxyAccount, Signer};
 use crate::cli::text::Text;
 use crate::clock::EpochMs;
 use crate::intercept::delay::Kind;
+use crate::intercept::recurrence::Recurrence;
 use crate::intercept::schedule::{KEPT_REMARK, NameMode, Schedule};
 use crate::metrics::Metrics;
 use crate::net::tls::UpstreamConnector;
@@ -115,6 +116,7 @@ impl Producer {
             client.request(request, REQUEST_TIMEOUT).await.map_err(|err| to.explain(&err))
         };
         let mut request = request(record, &to)?;
+        let due_ms = Recurrence::of(&request.header).map_or(due_ms, |rule| rule.next_after(now_ms));
         let mut response = attempt(request.clone()).await?;
         if response.header.code == response::SYSTEM_BUSY
             && response.remark().contains(NOTHING_STORED)
@@ -229,6 +231,8 @@ fn describe_named(
         describe_unconfirmed(response, id)
     } else if mode == NameMode::Cancel {
         (SendOutcome::Sent, "cancelled: no message of this name is pending any more".to_owned())
+    } else if mode == NameMode::Repeat {
+        (SendOutcome::Sent, format!("repeats from {}  id {id}", Text::time(due_ms)))
     } else if remark == KEPT_REMARK {
         (SendOutcome::Sent, format!("not stored  id {id}: {remark}"))
     } else {
