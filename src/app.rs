@@ -412,7 +412,7 @@ impl App {
         let timers = Arc::clone(&context.services.timers);
         let expiry = Arc::new(ExpiryService::new(timers, context.metrics.expiry.clone()));
         self.tasks.spawn(Arc::clone(&expiry).run_gauge_updates().map(Ok));
-        let (names_to_check, checker) = series_checker(Arc::clone(&context.names));
+        let (names_to_check, checker) = series_checker(Arc::clone(self.requests.names()));
         self.tasks.spawn(checker.map(Ok));
         let series = SeriesAdvancer::new(
             self.store.clone(),

@@ -11,7 +11,7 @@ import { definitions, dim, html, toolbar } from "./dom.js";
 import { formatExactTime, formatPrincipal, formatProxy, formatRelative } from "./format.js";
 import { t, translateParts } from "./i18n.js";
 import { actionButtons } from "./message-actions.js";
-import { isCompleted, messagePath, orEmpty, stateBadge, stateText } from "./message-search.js";
+import { isCompleted, messagePath, orEmpty, ruleText, stateBadge, stateText } from "./message-search.js";
 import { Panel, missingProxies } from "./panel.js";
 import { waitingReason } from "./parked.js";
 import { escapeName } from "./text.js";
@@ -76,6 +76,8 @@ function timeline(message, log) {
     [message.accepted, t("Accepted"), message.client],
     [message.dueMs, t("Due")],
     [message.expires, t("Expires")],
+    ...(message.series?.next ?? []).map((at) => /** @type {[string, string]} */ ([at, t("Due again")])),
+    [message.series?.until, t("End of the series")],
     [message.ended, stateText(message), place],
     ...requests.map((it) => {
       const title = it.request.startsWith("DELETE") ? t("Cancel request handled") : t("Reschedule request handled");
@@ -117,6 +119,7 @@ const render = (message, body, log) => [
   definitions([
     [t("Topic"), message.topic],
     [t("Name"), escapeName(message.name ?? "")],
+    [t("Repeats"), ruleText(message)],
     [t("Tag"), escapeName(message.tag ?? "")],
     [t("Keys"), escapeName(message.keys ?? "")],
     [t("Unique key"), escapeName(message.uniqueKey ?? "")],

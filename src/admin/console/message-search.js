@@ -23,6 +23,7 @@ export const STATES = {
   cancelled: ["warning", "Cancelled"],
   replaced: ["neutral", "Replaced"],
   expired: ["bad", "Expired"],
+  series: ["neutral", "Series"],
   moved: ["neutral", "Transferred"],
   ended: ["neutral", "Completed"],
 };
@@ -49,6 +50,9 @@ export const messageLabel = ({ keys, uniqueKey, id }) => (keys?.trim() ? keys : 
 
 /** @param {string} state */
 export const isCompleted = (state) => COMPLETED_STATES.includes(state);
+
+/** @param {Message} message */
+export const ruleText = ({ series }) => series && series.repeat + (series.zone ? ` (${series.zone})` : "");
 
 /** @param {string} id */
 export const messagePath = (id) => `timers/${encodeURIComponent(id)}`;
@@ -108,7 +112,8 @@ function matcher({ topic, state, from, to }) {
     const atMs = isCompleted(state) ? Date.parse(message.ended ?? "") : (message.dueMs ?? NaN);
     const isInRange = (!from && !to) || (atMs >= fromMs && atMs < toMs);
     // As in a list, `cancelled` includes replaced and expired messages.
-    const hasState = !state || states.includes(message.state) || state === message.endedAs;
+    const isListedSeries = state === "series" && !!message.series && !isCompleted(message.state);
+    const hasState = !state || states.includes(message.state) || state === message.endedAs || isListedSeries;
     return isInRange && hasState && (!topic || (message.topic ?? topic) === topic);
   };
 }

@@ -11,7 +11,7 @@ import { formatEditableTime, formatProxy, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { actionButtons } from "./message-actions.js";
 import { endingNote, openDetail } from "./message-detail.js";
-import { STATES, isCompleted, loadPage, messageLabel, stateBadge } from "./message-search.js";
+import { STATES, isCompleted, loadPage, messageLabel, ruleText, stateBadge } from "./message-search.js";
 import { Panel, missingProxies } from "./panel.js";
 import { parkedToolbar, waitingReason } from "./parked.js";
 import { currentRoute, href, navigate } from "./route.js";
@@ -152,6 +152,7 @@ function columns(filter, messages) {
   const optional = [
     { label: t("Completed"), kind: "time", cell: (it) => formatTime(it.ended) },
     { label: t("Reason"), kind: "text", cell: reason },
+    { label: t("Repeats"), cell: ruleText },
     { label: t("Tag"), cell: (it) => it.tag },
     { label: t("Broker"), cell: (it) => it.broker },
     { label: t("Proxy"), cell: (it) => formatProxy(it.proxy) },

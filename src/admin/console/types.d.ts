@@ -104,7 +104,7 @@ export type MessageState =
 export type EndedAs = "replaced" | "expired";
 
 /** What a badge shows, and what the filter selects. */
-export type ShownState = MessageState | EndedAs;
+export type ShownState = MessageState | EndedAs | "series";
 
 export interface Message {
   id: string;
@@ -127,6 +127,7 @@ export interface Message {
   name?: string;
   /** Only for a held message. */
   expires?: string;
+  series?: { repeat: string; zone?: string; until?: string; next: string[] };
   properties?: Record<string, string>;
   body?: string;
   bodyBase64?: string;

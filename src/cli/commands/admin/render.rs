@@ -133,6 +133,7 @@ impl Render for Messages {
                 it.tag.map(|tag| truncated(&tag, MAX_KEY_COLUMNS)),
                 it.keys.map(|keys| truncated(&keys, MAX_KEY_COLUMNS)),
                 it.name.map(|name| truncated(&name, MAX_KEY_COLUMNS)),
+                it.series.as_ref().map(rule),
                 it.why,
                 it.proxy,
             ]
