@@ -207,6 +207,13 @@ impl Writer {
             };
             // The count is approximate: holds may have timed out, and groups are taken whole.
             waiting = waiting.saturating_sub(holds.len());
+            if let Err(err) = self.series_format.prepare_for(holds.iter().map(|it| &it.hold)) {
+                self.reject_taken(
+                    holds,
+                    &HoldError::NoSpace(format!("cannot write FORMAT: {err}")),
+                );
+                return reject_if_temporary(Err(err)).map(drop);
+            }
             if !holds.is_empty() {
                 self.commit(holds)?;
                 continue;
@@ -234,6 +241,12 @@ impl Writer {
             tracing::error!(%reason, "rejecting new delayed messages");
         }
         self.rejected += self.ctx.queue.reject(waiting, reason);
+    }
+
+    fn reject_taken(&self, holds: Vec<QueuedHold>, reason: &HoldError) {
+        self.ctx.counts.release(holds.len() as u64);
+        self.ctx.queue.mark_in_flight(holds.into_iter().map(|it| (TimerId(0), it.waiter)));
+        self.ctx.queue.finish_holds(|_| Outcome::Refused(reason.clone()));
     }
 
     /// Adds `holds` to the batch, writes it, syncs it if the flush mode requires that, acknowledges
@@ -285,7 +298,7 @@ impl Writer {
     fn write_batch(&mut self) -> io::Result<()> {
         let mut is_first = true;
         loop {
-            match self.series_format.write_if_needed().and_then(|()| self.log.write()) {
+            match self.log.write() {
                 Err(err) if is_temporary(&err) && !self.ctx.queue.is_closing() => {
                     if std::mem::take(&mut is_first) {
                         tracing::error!(%err, "cannot write the timerlog for now; retrying");
@@ -319,7 +332,6 @@ impl Writer {
             let lsn = self.log.add_hold(&hold, level, len);
             let lsn =
                 lsn.ok_or_else(|| io::Error::other("a record unexpectedly exceeds its segment"))?;
-            self.series_format.note(&hold);
             waiters.push((TimerId(lsn.0), waiter));
             encoded.push(EncodedHold { hold, len, lsn, level });
         }

@@ -209,7 +209,7 @@ pub(crate) struct SeriesFormat {
     path: PathBuf,
     format: Format,
     disk: Disk,
-    is_needed: bool,
+
     is_written: bool,
 }
 
@@ -217,16 +217,14 @@ impl SeriesFormat {
     pub(crate) fn new(dir: &Path, format: Format, disk: Disk) -> Self {
         let path = dir.join("FORMAT");
         let is_written = std::fs::read(&path).is_ok_and(|it| version_in(&it) == SERIES_VERSION);
-        Self { path, format, disk, is_needed: false, is_written }
+        Self { path, format, disk, is_written }
     }
 
-    /// Call it for each new message.
-    pub(crate) fn note(&mut self, hold: &Hold) {
-        self.is_needed |= hold.is_series();
-    }
-
-    pub(crate) fn write_if_needed(&mut self) -> std::io::Result<()> {
-        if self.is_needed && !self.is_written {
+    pub(crate) fn prepare_for<'a>(
+        &mut self,
+        mut holds: impl Iterator<Item = &'a Hold>,
+    ) -> std::io::Result<()> {
+        if !self.is_written && holds.any(Hold::is_series) {
             raise(&self.path, self.format, SERIES_VERSION, &self.disk)?;
             self.is_written = true;
         }
