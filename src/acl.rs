@@ -181,7 +181,15 @@ impl Acl {
 
     /// Fails like a broker if the account that signed this send may no longer publish to its topic.
     pub(crate) fn check_sender(&self, header: Header) -> Result<(), String> {
-        let Some(rules) = &self.rules else { return Ok(()) };
+        let rules = match (&self.rules, &self.account) {
+            (Some(rules), _) => rules,
+            // The proxy signs nothing, so the broker decides.
+            (None, None) => return Ok(()),
+            (None, Some(_)) => return Err(
+                "this series was registered under --acl file; set it, or register the series again"
+                    .to_owned(),
+            ),
+        };
         let send = Command { header, ..Command::request(0, &[], Default::default()) };
         let key = send.header.ext.get(signature::ACCESS_KEY).map_or(&[][..], |key| key);
         let key = String::from_utf8_lossy(key);
