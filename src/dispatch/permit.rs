@@ -62,3 +62,11 @@ impl Drop for PermitGuard {
         self.0.attempts.fetch_sub(1, SeqCst);
     }
 }
+
+#[cfg(test)]
+impl DeliveryPermit {
+    /// Counts as an attempt in flight until the result is dropped.
+    pub(crate) fn simulate_attempt(self: &Arc<Self>) -> Box<dyn Send> {
+        Box::new(self.start_attempt())
+    }
+}

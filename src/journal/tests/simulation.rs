@@ -52,6 +52,7 @@ fn random_faults_keep_the_guarantees() {
         assert!(mean(|it| it.takeovers) >= 2);
         assert!(mean(|it| it.acknowledged) >= 40);
         assert!(mean(|it| it.cancelled) >= 5);
+        assert!(mean(|it| it.advances) >= 10);
         assert!(mean(|it| it.lookups_during_loads) >= 1);
     }
 }

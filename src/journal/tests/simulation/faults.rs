@@ -67,7 +67,7 @@ struct Run {
     world: World,
     rng: StdRng,
     losses: Losses,
-    cuts_links: bool,
+    is_extended: bool,
     /// When each machine's process starts, if it is not running.
     start_at: [Duration; MACHINES],
     /// Earlier copies of the directories of `a` and `b`.
@@ -86,12 +86,13 @@ pub(super) fn run(seed: u64, losses: Losses, defect: Option<Defect>) -> Outcome 
     run_with(seed, losses, defect, false)
 }
 
-/// Link cuts are optional, so that the seeds that have found faults keep their meaning.
+/// Only an extended run has link cuts and series, so that the seeds that have found faults keep
+/// their meaning.
 pub(super) fn run_with(
     seed: u64,
     losses: Losses,
     defect: Option<Defect>,
-    cuts_links: bool,
+    is_extended: bool,
 ) -> Outcome {
     let mut rng = StdRng::seed_from_u64(seed);
     let replication = if losses == Losses::Disks { Replication::Sync } else { Replication::None };
@@ -104,7 +105,7 @@ pub(super) fn run_with(
         world,
         rng,
         losses,
-        cuts_links,
+        is_extended,
         start_at: Default::default(),
         backups: Default::default(),
         recovering_since: None,
@@ -118,6 +119,7 @@ pub(super) fn run_with(
     run.end_faults();
     run.world.settle();
     run.world.drain();
+    run.world.await_series();
     run.world.outcome()
 }
 
@@ -135,8 +137,11 @@ impl Run {
             let fault = *FAULTS.choose(&mut self.rng).unwrap();
             self.inject(fault);
         }
-        if self.cuts_links && self.rng.random_ratio(1, 200) {
+        if self.is_extended && self.rng.random_ratio(1, 200) {
             self.inject(Fault::LinkCut);
+        }
+        if self.is_extended && self.rng.random_ratio(1, 40) {
+            self.send_series();
         }
         if self.rng.random_ratio(1, 3) {
             self.make_request();
@@ -155,6 +160,17 @@ impl Run {
     fn any_broker(&mut self) -> &'static str {
         let count = self.world.shared.state.lock().brokers.len();
         BROKERS[self.rng.random_range(0..count)]
+    }
+
+    fn send_series(&mut self) {
+        let broker = self.any_broker();
+        let period_ms = self.rng.random_range(500..4_000);
+        let delay_ms = self.rng.random_range(0..period_ms);
+        let machine = &self.world.machines[self.rng.random_range(0..JOURNALS.len())];
+        let now = self.world.now();
+        if let Some(process) = machine.process.as_ref().filter(|it| it.is_serving(now)) {
+            process.enter(|app| app.send_series(broker, delay_ms, period_ms));
+        }
     }
 
     fn make_request(&mut self) {

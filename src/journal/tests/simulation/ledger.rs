@@ -28,6 +28,10 @@ pub(super) enum Violation {
     DeliveredAgain {
         message: usize,
     },
+    /// A series has more than one record in the end.
+    RunsTwice {
+        message: usize,
+    },
     /// A change has reached a message that was sent after it was confirmed.
     ChangedLaterMessage {
         message: usize,
@@ -60,6 +64,7 @@ pub(super) struct Outcome {
     /// The confirmed changes by key.
     pub(super) changes: u64,
     pub(super) deliveries: u64,
+    pub(super) advances: u64,
     pub(super) set_aside: u64,
     pub(super) lookups_during_loads: u64,
     /// A hash of every appended entry.
@@ -71,6 +76,10 @@ pub(super) struct Message {
     pub(super) journal: String,
     pub(super) broker: String,
     pub(super) key: String,
+    /// Only a series has one.
+    pub(super) period_ms: Option<i64>,
+    /// The due time of each delivery of a series.
+    pub(super) occurrences: Vec<EpochMs>,
     /// A change of its key was confirmed after it was sent.
     pub(super) is_covered: bool,
     /// It got no code 0, and the contract lets it take effect after a change.
@@ -108,7 +117,11 @@ pub(super) fn index_of(hold: &Hold) -> usize {
 impl Message {
     /// Whether its queue's owner must have it.
     pub(super) fn is_pending(&self) -> bool {
-        self.is_acknowledged && self.deliveries == 0 && !self.may_be_cancelled
+        self.is_acknowledged && !self.has_ended_by_delivery() && !self.may_be_cancelled
+    }
+
+    fn has_ended_by_delivery(&self) -> bool {
+        self.deliveries > 0 && self.period_ms.is_none()
     }
 }
 
@@ -172,6 +185,36 @@ impl Ledger {
         }
     }
 
+    /// Records an occurrence, and returns the first one after `now_ms`.
+    pub(super) fn advance(&mut self, index: usize, due_ms: EpochMs, now_ms: EpochMs) -> EpochMs {
+        let message = &mut self.messages[index];
+        message.occurrences.push(due_ms);
+        self.outcome.advances += 1;
+        let period_ms = message.period_ms.unwrap();
+        now_ms + period_ms - (now_ms - due_ms) % period_ms
+    }
+
+    /// Checks a series of which the running proxies have this many `records`.
+    pub(super) fn check_series(
+        &self,
+        index: usize,
+        records: usize,
+        since_ms: EpochMs,
+    ) -> Option<Violation> {
+        let series = &self.messages[index];
+        let has_one_owner = series.is_acknowledged && !series.is_in_two_directories;
+        let is_running = records > 0 && series.occurrences.last() > Some(&since_ms);
+        if has_one_owner && records > 1 {
+            Some(Violation::RunsTwice { message: index })
+        } else if has_one_owner && records > 0 && series.is_cancelled {
+            Some(Violation::Stuck { cause: format!("the cancelled series {index} is pending") })
+        } else if series.is_pending() && !is_running {
+            Some(Violation::Missing { message: index, at: "the end".to_owned() })
+        } else {
+            None
+        }
+    }
+
     pub(super) fn confirm_delivery(&mut self, index: usize) {
         self.messages[index].is_delivery_confirmed = true;
     }
@@ -181,13 +224,16 @@ impl Ledger {
         self.messages[index].may_be_cancelled = true;
     }
 
-    /// The outcome was `never`.
+    /// The outcome was `never`, or a series has certainly ended.
     pub(super) fn confirm_cancel(&mut self, index: usize) {
         tracing::debug!(index, "cancelled");
         let message = &mut self.messages[index];
         message.is_cancelled = true;
         self.outcome.cancelled += 1;
-        if message.is_acknowledged && !message.is_in_two_directories && message.deliveries > 0 {
+        if message.is_acknowledged
+            && !message.is_in_two_directories
+            && message.has_ended_by_delivery()
+        {
             self.report(Violation::CancelledButDelivered { message: index });
         }
     }

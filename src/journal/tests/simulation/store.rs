@@ -149,7 +149,7 @@ impl MemoryStore {
         })
     }
 
-    /// The message must be withdrawn. Tells the ledger when a retry would get `never`.
+    /// The message must be withdrawn. Tells the ledger when the cancel is confirmed.
     pub(super) fn cancel(&self, held: Held, completion: Completion) {
         let tombstone = Identity::of(&held).completion(completion, self.disk.shared.wall_ms());
         let lane = held.hold.lane.clone();
@@ -158,14 +158,15 @@ impl MemoryStore {
         let names = Some(LookupHashes::of_message(&held).collect());
         let on_delay = move || store.complete_unconfirmed(delayed, completion);
         let store = self.clone();
-        let then = move |replicated| {
+        let then = move |replicated: Replicated| {
+            let ends_series = held.hold.is_series() && replicated == Replicated::Done;
             let completion = match replicated {
                 Replicated::Done => completion,
                 Replicated::Bypassed => Completion::MaybeDelivered,
                 Replicated::OwnerChanged(_) => Completion::Transferred,
             };
             drop(store.complete(&held, completion));
-            if completion == Completion::Cancelled {
+            if completion == Completion::Cancelled || ends_series {
                 let index = index_of(&held.hold);
                 drop(store.write(move |it| it.disk.shared.ledger.lock().confirm_cancel(index)));
             }
@@ -286,7 +287,12 @@ impl JournalStore for MemoryStore {
     }
 
     fn has_completed<'a>(&'a self, record: &'a Found) -> BoxFuture<'a, bool> {
-        Box::pin(ready(self.read(|it| !it.messages.contains_key(&record.held.id))))
+        let Held { id, hold } = &record.held;
+        let current = self.read(|it| it.messages.get(id).map(|it| it.lsn));
+        // An advance completes the record, although the series stays pending.
+        let has_advanced =
+            hold.is_series() && current != Some(record.lsn) && !self.withdrawn.lock().contains(id);
+        Box::pin(ready(current.is_none() || has_advanced))
     }
 
     fn totals_by_broker(

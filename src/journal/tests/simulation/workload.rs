@@ -38,12 +38,31 @@ impl Application {
 
     /// Returns the message's index in the ledger.
     pub(super) fn send(&self, broker: &str, delay_ms: i64, body_bytes: usize) -> usize {
+        self.submit(broker, delay_ms, body_bytes, None)
+    }
+
+    /// Like [`Self::send`], for a series that only a cancel ends.
+    pub(super) fn send_series(&self, broker: &str, delay_ms: i64, period_ms: i64) -> usize {
+        self.submit(broker, delay_ms, 10, Some(period_ms))
+    }
+
+    fn submit(
+        &self,
+        broker: &str,
+        delay_ms: i64,
+        body_bytes: usize,
+        period_ms: Option<i64>,
+    ) -> usize {
         let accepted_ms = self.shared.wall_ms();
         let due_ms = accepted_ms + delay_ms;
         let name = &self.journal.context.settings.name;
         let index = self.shared.ledger.lock().add(name, broker, due_ms);
-        tracing::debug!(index, broker, delay_ms, "sending");
-        let template = hold(index as u64);
+        tracing::debug!(index, broker, delay_ms, ?period_ms, "sending");
+        let mut template = hold(index as u64);
+        if period_ms.is_some() {
+            template.set_series();
+            self.shared.ledger.lock().messages[index].period_ms = period_ms;
+        }
         let lane = LaneKey { broker: broker.to_owned(), ..template.lane.clone() };
         let body = vec![b'x'; body_bytes].into();
         let shared = Arc::clone(&self.shared);
@@ -109,6 +128,10 @@ impl Application {
             }
             let index = index_of(&found.held.hold);
             self.shared.ledger.lock().deliver(index, now_ms);
+            if found.held.hold.is_series() {
+                self.advance(found.held, now_ms, permit.simulate_attempt());
+                continue;
+            }
             let completed = self.complete(found.held, Completion::Delivered);
             let shared = Arc::clone(&self.shared);
             tokio::spawn(async move {
@@ -117,6 +140,18 @@ impl Application {
                 }
             });
         }
+    }
+
+    /// Moves a withdrawn series to its next occurrence. Its attempt lasts until that is synced.
+    fn advance(&self, mut held: Held, now_ms: EpochMs, attempt: Box<dyn Send>) {
+        let index = index_of(&held.hold);
+        let next_ms = self.shared.ledger.lock().advance(index, held.hold.due_ms, now_ms);
+        held.hold.advance_to(next_ms);
+        let stored = self.store.reschedule(held);
+        tokio::spawn(async move {
+            stored.await;
+            drop(attempt);
+        });
     }
 
     /// Completes a withdrawn message in the journal and then in the store, and returns how.

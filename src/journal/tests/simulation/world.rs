@@ -349,15 +349,36 @@ impl World {
         });
     }
 
-    /// Runs until every acknowledged message has been delivered or cancelled.
+    /// Runs until every acknowledged single message has been delivered or cancelled.
     pub(super) fn drain(&mut self) {
         self.wait_for(|world| {
             let ledger = world.shared.ledger.lock();
             let is_excused = |is_set_aside| is_set_aside && world.allows_set_aside;
             let mut messages = ledger.messages.iter();
-            let message =
-                messages.position(|it| it.is_pending() && !is_excused(it.is_set_aside))?;
+            let message = messages.position(|it| {
+                it.is_pending() && it.period_ms.is_none() && !is_excused(it.is_set_aside)
+            })?;
             Some(Violation::Missing { message, at: "the end".to_owned() })
+        });
+    }
+
+    /// Runs until every pending series has had another occurrence, and has exactly one record.
+    pub(super) fn await_series(&mut self) {
+        let since_ms = self.shared.wall_ms();
+        self.wait_for(|world| {
+            let mut stored = Vec::new();
+            for machine in world.machines.iter().filter(|it| it.process.is_some()) {
+                let directory = machine.directory.lock();
+                stored.extend(directory.messages.values().map(|it| index_of(&it.held.hold)));
+            }
+            let ledger = world.shared.ledger.lock();
+            let mut all =
+                ledger.messages.iter().enumerate().filter(|(_, it)| it.period_ms.is_some());
+            all.find_map(|(index, series)| {
+                let records = stored.iter().filter(|it| **it == index).count();
+                let is_excused = records == 0 && series.is_set_aside && world.allows_set_aside;
+                ledger.check_series(index, records, since_ms).filter(|_| !is_excused)
+            })
         });
     }
 

@@ -314,3 +314,32 @@ fn a_crash_while_the_own_queue_is_read_again_loses_nothing() {
     }
     assert!(interrupted > 0);
 }
+
+#[test]
+fn an_unjournaled_advance_repeats_one_occurrence_and_needs_no_reload() {
+    // With the long period, both proxies advance to the same occurrence.
+    for period_ms in [1_000, HOUR_MS] {
+        let mut world = pair();
+        let before = local_ids(&world, A);
+        let due_ms = world.shared.wall_ms() + 1_000;
+        let series = world.process(A).enter(|app| app.send_series(BROKER, 1_000, period_ms));
+        world.run_for(Duration::from_millis(700));
+        // The lease outlasts the due time.
+        let until = world.now() + 2 * LEASE;
+        world.shared.state.lock().cut_until[A] = until;
+        world.run_for(Duration::from_millis(400));
+        assert_eq!(find(&world, A, series).unwrap().held.hold.due_ms, due_ms + period_ms);
+
+        take_over(&mut world);
+        world.start_process(A);
+        world.settle();
+        world.run_for(2 * LEASE);
+        assert!(before.is_subset(&local_ids(&world, A)), "the queue was reloaded");
+        assert_eq!((stored(&world, A).len(), stored(&world, B).len()), (MESSAGES + 1, 0));
+        assert!(find(&world, A, series).unwrap().held.hold.due_ms > world.shared.wall_ms());
+        let occurrences = world.shared.ledger.lock().messages[series].occurrences.clone();
+        assert_eq!(occurrences[..2], [due_ms; 2]);
+        assert!(occurrences[1..].is_sorted_by(|one, next| one < next), "{occurrences:?}");
+        assert_nothing_lost(&world);
+    }
+}
