@@ -24,6 +24,7 @@ mod replaced;
 mod restored_copies;
 mod scripted_journal;
 mod segment_removal;
+mod series;
 mod slot_compaction;
 mod timeouts;
 mod unconfirmed_cancels;

@@ -22,7 +22,7 @@ pub(super) struct FaultSwitch {
 }
 
 impl FaultSwitch {
-    fn failing(op: DiskOp, errno: i32) -> Arc<Self> {
+    pub(super) fn failing(op: DiskOp, errno: i32) -> Arc<Self> {
         Self::new(op, Some(errno), u32::MAX)
     }
 
@@ -91,7 +91,7 @@ impl EndsWithLog for Path {
 }
 
 const EIO: i32 = 5;
-const ENOSPC: i32 = 28;
+pub(super) const ENOSPC: i32 = 28;
 
 /// Fails `op` during a hold. `is_delivered` says whether that message must still be delivered.
 fn poisoned_by(op: DiskOp, is_delivered: bool) {

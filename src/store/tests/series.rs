@@ -1,0 +1,248 @@
+//! A series stays one pending message through its advances, crashes and a full disk.
+
+use std::sync::mpsc::{Receiver, channel};
+
+use super::crash::snapshot;
+use super::disk_faults::{ENOSPC, FaultSwitch};
+use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::keys::retry_until_ready;
+use super::withdraw::{cancel, change};
+use super::*;
+use crate::api::names::Stamp;
+use crate::clock::since_boot;
+use crate::disk::DiskOp;
+
+const NEAR_AND_FAR_PERIODS: [i64; 3] = [1_000, 3 * HOUR, 30 * DAY];
+
+/// Its first occurrence is due at once.
+fn series(body_bytes: usize) -> Hold {
+    let mut series = hold(NOW, &vec![7; body_bytes]);
+    series.set_name("report", Stamp { time: 1, store: 1 });
+    series.set_series();
+    series
+}
+
+/// Waits for the only due message.
+fn next_occurrence(fixture: &mut StoreFixture) -> (Due, Held) {
+    let dues = fixture.wait_due(1);
+    assert_eq!(dues.len(), 1);
+    let (due, held) = fixture.read(dues).remove(0);
+    (due, held.unwrap())
+}
+
+fn start_advance(fixture: &mut StoreFixture, period_ms: i64) -> Receiver<Result<(), HoldError>> {
+    let (due, held) = next_occurrence(fixture);
+    let (sender, result) = channel();
+    let done = move |result: Result<(), HoldError>| sender.send(result).unwrap();
+    fixture.store.advance(due, held, due.due_ms + period_ms, Box::new(done));
+    result
+}
+
+fn advance(fixture: &mut StoreFixture, period_ms: i64) -> Result<(), HoldError> {
+    start_advance(fixture, period_ms).recv().unwrap()
+}
+
+fn restart(fixture: StoreFixture, dir: &Path) -> StoreFixture {
+    let now_ms = fixture.clock.wall_ms();
+    fixture.close();
+    StoreFixture::start(options(dir), ManualClock::new(now_ms))
+}
+
+/// The due time of the directory's only pending record.
+fn recovered_due_ms(dir: &Path, id: TimerId) -> EpochMs {
+    let mut fixture = StoreFixture::start(options(dir), ManualClock::new(NOW + 400 * DAY));
+    assert_eq!((fixture.store.pending(), fixture.recovery.damaged), (1, 0));
+    let (due, held) = next_occurrence(&mut fixture);
+    assert_eq!((held.id, held.hold.is_series()), (id, true));
+    fixture.close();
+    due.due_ms
+}
+
+#[test]
+fn an_advance_keeps_the_id_clears_maybe_sent_and_writes_no_history_or_floor() {
+    for period_ms in NEAR_AND_FAR_PERIODS {
+        let dir = tempfile::tempdir().unwrap();
+        let history = Duration::from_hours(1);
+        let mut fixture = StoreFixture::open(Options { history, ..options(dir.path()) });
+        let mut first = series(10);
+        first.set_maybe_sent();
+        let id = fixture.hold(first).unwrap();
+        for number in 1..=3 {
+            advance(&mut fixture, period_ms).unwrap();
+            assert!(!fixture.store.is_withdrawn(id));
+            assert!(retry_until_ready(|| block_on(fixture.store.ended(id))).is_none());
+            let floors =
+                retry_until_ready(|| block_on(fixture.store.find_floors(&[("T", "report")])));
+            assert_eq!(floors, [0]);
+            if period_ms > HOUR {
+                fixture.flush_to_slots(0);
+            }
+            let held = fixture.find(id).unwrap().held;
+            assert_eq!((held.id, held.hold.due_ms), (id, NOW + number * period_ms));
+            assert!(!held.hold.is_maybe_sent());
+            assert_eq!(held.hold.name(), Some("report"));
+            fixture.clock.set_wall(held.hold.due_ms);
+        }
+        fixture.close();
+        assert_eq!(recovered_due_ms(dir.path(), id), NOW + 3 * period_ms);
+    }
+}
+
+#[test]
+fn a_crash_during_an_advance_leaves_exactly_one_record() {
+    for period_ms in NEAR_AND_FAR_PERIODS {
+        // An image from before the sync has the written record.
+        for (op, expected_ms) in [(DiskOp::Write, NOW), (DiskOp::Sync, NOW + period_ms)] {
+            let dir = tempfile::tempdir().unwrap();
+            let switch = FaultSwitch::blocking(op);
+            let mut fixture =
+                StoreFixture::open(Options { fault: switch.clone(), ..options(dir.path()) });
+            let id = fixture.hold(series(10)).unwrap();
+            fixture.await_writer();
+            let blocked = switch.block_writer();
+            let result = start_advance(&mut fixture, period_ms);
+            blocked.recv().unwrap();
+            assert!(fixture.store.is_withdrawn(id) && result.try_recv().is_err());
+            let before = snapshot(dir.path());
+            switch.open_gate();
+            result.recv().unwrap().unwrap();
+            let after = snapshot(dir.path());
+            fixture.close();
+            assert_eq!(recovered_due_ms(before.path(), id), expected_ms);
+            assert_eq!(recovered_due_ms(after.path(), id), NOW + period_ms);
+        }
+    }
+}
+
+#[test]
+fn only_the_first_series_raises_the_format() {
+    let dir = tempfile::tempdir().unwrap();
+    let version = || {
+        let bytes = std::fs::read(dir.path().join("FORMAT")).unwrap();
+        serde_json::from_slice::<serde_json::Value>(&bytes).unwrap()["format"].as_u64()
+    };
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    fixture.hold(hold(NOW, b"single")).unwrap();
+    fixture = restart(fixture, dir.path());
+    assert_eq!(version(), Some(4));
+    fixture.hold(series(10)).unwrap();
+    assert_eq!(version(), Some(5));
+    fixture = restart(fixture, dir.path());
+    assert_eq!((version(), fixture.store.pending()), (Some(5), 2));
+    fixture.close();
+}
+
+/// Advances a series until that fails for lack of space.
+fn fill_disk(dir: &Path) -> (StoreFixture, Arc<FaultSwitch>, TimerId) {
+    let switch = FaultSwitch::failing(DiskOp::Allocate, ENOSPC);
+    let mut fixture = StoreFixture::open(Options { fault: switch.clone(), ..options(dir) });
+    // It stays pending, so no segment can be removed.
+    fixture.hold(hold(NOW + 4 * MINUTE, b"single")).unwrap();
+    let id = fixture.hold(series(2_000)).unwrap();
+    assert!(fixture.store.can_advance());
+    switch.set(true);
+    let failure = (0..50).find_map(|number| {
+        fixture.clock.set_wall(NOW + number * 1_000);
+        advance(&mut fixture, 1_000).err()
+    });
+    assert!(matches!(failure, Some(HoldError::NoSpace(_))), "{failure:?}");
+    assert!(!fixture.store.can_advance());
+    assert_eq!((fixture.store.poisoned(), fixture.store.pending()), (None, 2));
+    (fixture, switch, id)
+}
+
+#[test]
+fn advances_leave_the_reserved_segment_for_changes() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut fixture, _, id) = fill_disk(dir.path());
+    let mut queued = fixture.wait_due(1);
+    // Its record is no smaller than the one that did not fit.
+    let reschedule = move |store: &Store| block_on(store.reschedule(id, NOW + MINUTE));
+    assert_eq!(change(&mut fixture, &mut queued, reschedule), Changed::Done { maybe_sent: true });
+    assert_eq!(cancel(&mut fixture, &mut queued, id), Changed::Done { maybe_sent: true });
+    assert!(!fixture.store.can_advance());
+    fixture = restart(fixture, dir.path());
+    assert_eq!(fixture.store.pending(), 1);
+    fixture.close();
+}
+
+#[test]
+fn a_series_continues_from_the_same_occurrence_once_the_disk_has_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut fixture, switch, id) = fill_disk(dir.path());
+    switch.set(false);
+    wait_until("a new segment", || fixture.store.can_advance());
+    advance(&mut fixture, 1_000).unwrap();
+    assert_eq!(fixture.find(id).unwrap().held.hold.due_ms, fixture.clock.wall_ms() + 1_000);
+    assert_eq!(cancel(&mut fixture, &mut Vec::new(), id), Changed::Done { maybe_sent: false });
+    fixture.close();
+}
+
+fn run_series(options: Options, occurrences: u64) -> (StoreFixture, TimerId) {
+    let mut fixture = StoreFixture::open(options);
+    let id = fixture.hold(series(100)).unwrap();
+    for _ in 0..occurrences {
+        advance(&mut fixture, 1_000).unwrap();
+        fixture.clock.advance(Duration::from_secs(1));
+    }
+    (fixture, id)
+}
+
+/// The size of the files directly in `dir`.
+fn bytes_in(dir: &Path) -> u64 {
+    let entries = std::fs::read_dir(dir).unwrap().flatten();
+    entries.filter_map(|it| it.metadata().ok()).filter(|it| it.is_file()).map(|it| it.len()).sum()
+}
+
+fn find_by_key(fixture: &StoreFixture) -> Vec<TimerId> {
+    let found = retry_until_ready(|| block_on(fixture.store.find_key(None, b"order-1", 10)));
+    found.iter().map(|it| it.held.id).collect()
+}
+
+#[test]
+fn past_occurrences_take_no_space() {
+    let dir = tempfile::tempdir().unwrap();
+    // They fill about 40 segments, and their cancel records would take over 100 kB.
+    let (mut fixture, id) = run_series(options(dir.path()), 2_000);
+    assert_eq!(find_by_key(&fixture), [id]);
+    assert_eq!(fixture.store.cancel_bytes(), 0);
+    wait_until("the removal of their files", || {
+        fixture.clock.advance(ROUND_INTERVAL / 10);
+        files(dir.path(), ".log").len() <= 5 && bytes_in(&dir.path().join("far")) < 50_000
+    });
+    fixture = restart(fixture, dir.path());
+    assert_eq!(fixture.store.pending(), 1);
+    assert_eq!(find_by_key(&fixture), [id]);
+    assert!(matches!(cancel(&mut fixture, &mut Vec::new(), id), Changed::Done { .. }));
+    fixture = restart(fixture, dir.path());
+    assert_eq!(fixture.store.pending(), 0);
+    fixture.close();
+}
+
+fn timed<T>(what: &str, run: impl FnOnce() -> T) -> T {
+    let started = since_boot();
+    let result = run();
+    println!("  {what}: {:?}", since_boot() - started);
+    result
+}
+
+#[test]
+#[ignore = "a measurement with 100,000 syncs"]
+fn prints_the_cost_of_many_occurrences() {
+    for occurrences in [1, 100_000] {
+        let dir = tempfile::tempdir().unwrap();
+        let defaults = Options::new(dir.path().to_path_buf(), Flush::Sync, 1 << 20);
+        let (fixture, id) = run_series(defaults, occurrences);
+        println!("occurrences: {occurrences}");
+        for name in ["timerlog", "far"] {
+            println!("  {name}: {} bytes", bytes_in(&dir.path().join(name)));
+        }
+        assert!(timed("lookup by id", || fixture.find(id)).is_some());
+        assert_eq!(timed("lookup by key", || find_by_key(&fixture)), [id]);
+        let mut fixture = timed("restart", || restart(fixture, dir.path()));
+        assert!(timed("first lookup after it", || fixture.find(id)).is_some());
+        let changed = timed("cancel", || cancel(&mut fixture, &mut Vec::new(), id));
+        assert!(matches!(changed, Changed::Done { .. }));
+        fixture.close();
+    }
+}
