@@ -21,12 +21,13 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 11] = [
+pub const TARGETS: [Target; 12] = [
     Target { name: "frames", run: session::fuzz::frames, seeds: seeds::streams },
     Target { name: "json-header", run: header::fuzz::json, seeds: seeds::json_headers },
     Target { name: "binary-header", run: header::fuzz::binary, seeds: seeds::binary_headers },
     Target { name: "properties", run: protocol::properties, seeds: seeds::properties },
     Target { name: "batches", run: protocol::batch, seeds: seeds::batches },
+    Target { name: "series-rules", run: protocol::series_rule, seeds: seeds::series_rules },
     Target { name: "routes", run: protocol::route, seeds: seeds::routes },
     Target { name: "acl-files", run: acl::fuzz::file, seeds: seeds::acl_files },
     Target { name: "import-lines", run: protocol::import_line, seeds: seeds::import_lines },

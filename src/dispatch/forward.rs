@@ -246,6 +246,7 @@ fn set_property(header: &mut Header, name: &str, value: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::names::Stamp;
     use crate::remoting::stored;
     use crate::store::{LaneKey, TimerId};
 
@@ -429,6 +430,40 @@ mod tests {
             forbid_topic_creation(&mut send.header);
             assert_eq!(send.header.ext.get(keys[1]).unwrap(), "");
             assert_eq!(signed_content(&send), signed_content(&original));
+        }
+    }
+
+    fn occurrence(name: &str, due_ms: i64) -> Hold {
+        let mut hold = Hold { due_ms, ..held(310, &[]).hold };
+        hold.set_name(name, Stamp { time: 1, store: 1 });
+        hold
+    }
+
+    #[test]
+    fn bytes_10_to_13_of_an_occurrence_key_are_the_time_in_the_month_a_day_earlier() {
+        for (due_ms, expected) in [
+            // 15 January 2027, 08:00 UTC: 13 days and 8 hours.
+            (1_800_000_000_000, "44AA2000"),
+            // The start of 2 January, and the millisecond before it.
+            (1_798_848_000_000, "00000000"),
+            (1_798_847_999_999, "9FA523FF"),
+        ] {
+            let key = occurrence_key(&occurrence("report", due_ms));
+            assert_eq!((key.len(), &key[20..28]), (32, expected));
+            assert!(key.bytes().all(|it| b"0123456789ABCDEF".contains(&it)), "{key}");
+        }
+    }
+
+    #[test]
+    fn an_occurrence_key_depends_only_on_the_topic_the_name_and_the_due_time() {
+        let key = occurrence_key(&occurrence("report", 77));
+        let mut other = Hold { accepted_ms: 5, unique_key: "AB".into(), ..held(10, &[]).hold };
+        other.set_name("report", Stamp { time: 2, store: 2 });
+        other.lane.broker.push('2');
+        assert_eq!(occurrence_key(&other), key);
+        other.lane.topic = "U".into();
+        for different in [other, occurrence("backup", 77), occurrence("report", 78)] {
+            assert_ne!(occurrence_key(&different)[..20], key[..20]);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Fuzz targets for properties, batches, routes and import lines.
+//! Fuzz targets for properties, batches, routes, import lines and the rules of series.
 
 use bytes::Bytes;
 
@@ -6,6 +6,7 @@ use super::seeds::NOW_MS;
 use crate::config::Policy;
 use crate::intercept::batch::split_batch;
 use crate::intercept::decide::{Decision, decide};
+use crate::intercept::recurrence::Recurrence;
 use crate::intercept::validate;
 use crate::remoting::batch::{Entries, put_entry};
 use crate::remoting::command::Command;
@@ -110,6 +111,23 @@ pub(super) fn import_line(input: &[u8]) -> bool {
         assert_eq!((again.due_ms, &again.lane, &again.body), (hold.due_ms, &hold.lane, &hold.body));
         assert_eq!(again.unique_key, hold.unique_key);
         stored::decode(&again.header).unwrap();
+    }
+    true
+}
+
+/// The occurrences of a rule increase and stay within its bounds. Properties may follow the rule.
+pub(super) fn series_rule(input: &[u8]) -> bool {
+    const PREFIX: &[u8] = b"SCHEDULE_NAME\x01n\x02SCHEDULE_MODE\x01repeat\x02SCHEDULE_REPEAT\x01";
+    let request = send(310, &[PREFIX, input].concat(), b"x");
+    let Ok(rule) = Recurrence::of(&request.header) else { return false };
+    let mut after_ms = NOW_MS;
+    for _ in 0..4 {
+        let Some(next_ms) = rule.next_after(after_ms) else { break };
+        assert!(next_ms > after_ms);
+        assert!(rule.start_ms.is_none_or(|start_ms| start_ms <= next_ms));
+        assert!(rule.until_ms.is_none_or(|until_ms| next_ms <= until_ms));
+        assert!(rule.has_occurrence_at(next_ms));
+        after_ms = next_ms;
     }
     true
 }

@@ -101,3 +101,17 @@ pub(super) fn journal_entries() -> Vec<Vec<u8>> {
     entries.extend(holds().chunks(2).map(|holds| journal::fuzz::encode(holds).unwrap().into()));
     entries
 }
+
+pub(super) fn series_rules() -> Vec<Vec<u8>> {
+    let rules = [
+        "30s",
+        "1h;__STARTDELIVERTIME=0;SCHEDULE_UNTIL=1800007200000",
+        "0 9 * * MON-FRI;SCHEDULE_ZONE=Asia/Shanghai;SCHEDULE_UNTIL=2030-12-31T23:59:59+08:00",
+        "0 0/20 * * * ? *;SCHEDULE_ZONE=UTC",
+        "@daily;SCHEDULE_ZONE=America/Santiago",
+        // They start shortly before the clocks go forward and back.
+        "30 2 * * *;SCHEDULE_ZONE=Europe/Berlin;__STARTDELIVERTIME=1806100000000",
+        "30 2 * * *;SCHEDULE_ZONE=Europe/Berlin;__STARTDELIVERTIME=1824850000000",
+    ];
+    rules.map(|it| it.replace('=', "\u{1}").replace(';', "\u{2}").into_bytes()).into()
+}

@@ -165,6 +165,16 @@ mod tests {
     }
 
     #[test]
+    fn a_series_differs_only_in_its_version() {
+        let header = header(310, 407, b"JAVA", &[(b"i", b"TAGS\x01paid\x02")]);
+        let single = encode(&header);
+        let series = for_series(&single);
+        assert_eq!((series[0], &series[1..]), (2, &single[1..]));
+        assert_eq!(tag(&series), Some(&b"paid"[..]));
+        assert_eq!(decode(&series), Ok(header));
+    }
+
+    #[test]
     fn opaque_flag_and_remark_are_not_stored() {
         let mut sent = header(10, 407, b"GO", &[(b"topic", b"T")]);
         let kept = sent.clone();
@@ -185,7 +195,7 @@ mod tests {
             corrupt.extend_from_slice(bytes);
             decode(&corrupt.into())
         };
-        assert_eq!(with(0, &[2]), Err(StoredError("unknown version")));
+        assert_eq!(with(0, &[3]), Err(StoredError("unknown version")));
         assert_eq!(with(9, &[200, 1]), Err(StoredError("truncated string")));
         let over = Err(StoredError("varint exceeds 32 bits"));
         assert_eq!(with(9, &[0xff, 0xff, 0xff, 0xff, 0x10]), over);

@@ -344,10 +344,10 @@ mod tests {
     #[test]
     fn newer_format_is_rejected_and_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
-        let text = br#"{"format":5,"surprise":true}"#;
+        let text = br#"{"format":6,"surprise":true}"#;
         std::fs::write(dir.path().join("FORMAT"), text).unwrap();
         let err = read_or_create(dir.path(), 1 << 20, &disk()).unwrap_err();
-        assert!(matches!(err, OpenError::Newer { found: 5, known: 4, .. }), "{err}");
+        assert!(matches!(err, OpenError::Newer { found: 6, known: 5, .. }), "{err}");
         assert_eq!(std::fs::read(dir.path().join("FORMAT")).unwrap(), text);
     }
 
