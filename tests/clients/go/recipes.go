@@ -68,6 +68,34 @@ func send(producer rocketmq.Producer, message *primitive.Message) (bool, error) 
 
 // END docs/guide/named-messages.md
 
+// startPolling registers a series. Repeating that is safe, so it retries until the result is confirmed.
+func startPolling(producer rocketmq.Producer, topic, feedID string) error {
+	for attempt := 0; attempt < 45; attempt++ {
+		message := primitive.NewMessage(topic, []byte("poll "+feedID))
+		message.WithProperty("SCHEDULE_NAME", "poll:"+feedID)
+		message.WithProperty("SCHEDULE_MODE", "repeat")
+		message.WithProperty("SCHEDULE_REPEAT", "*/2 * * * * ?")
+		message.WithProperty("SCHEDULE_ZONE", "Asia/Shanghai")
+		result, err := producer.SendSync(context.Background(), message)
+		if err == nil && result.Status == primitive.SendOK {
+			return nil
+		}
+		if err != nil && strings.HasPrefix(err.Error(), "CODE: 13,") {
+			return err
+		}
+		time.Sleep(time.Second)
+	}
+	return fmt.Errorf("the registration of %s is unconfirmed", feedID)
+}
+
+func stopPolling(producer rocketmq.Producer, topic, feedID string) error {
+	message := primitive.NewMessage(topic, []byte("cancel"))
+	message.WithProperty("SCHEDULE_NAME", "poll:"+feedID)
+	message.WithProperty("SCHEDULE_MODE", "cancel")
+	_, err := send(producer, message)
+	return err
+}
+
 // runRecipes calls the guide's recipes, as tests/clients/README.md describes.
 func runRecipes(nameServers, topic string) error {
 	resolver := primitive.NewPassthroughResolver(strings.Split(nameServers, ";"))
@@ -108,6 +136,10 @@ func callRecipe(sender rocketmq.Producer, topic string, words []string) (string,
 	case "orderPaid":
 		inTime, err := orderPaid(sender, topic, words[1])
 		return fmt.Sprintf("returned %t", inTime), err
+	case "startPolling":
+		return "returned", startPolling(sender, topic, words[1])
+	case "stopPolling":
+		return "returned", stopPolling(sender, topic, words[1])
 	case "sendWithoutDueTime":
 		_, err := send(sender, primitive.NewMessage(topic, []byte(words[1])))
 		return "returned", err

@@ -50,9 +50,37 @@ def send(body: str, properties: dict[str, str]) -> None:
 
 # END docs/guide/named-messages.md
 
+
+def start_polling(feed_id: str) -> None:
+    """Registers a series. Repeating that is safe, so it retries until the result is confirmed."""
+    deadline = time.time() + 60
+    while True:
+        message = Message(topic)
+        message.set_body(f"poll {feed_id}")
+        message.set_property("SCHEDULE_NAME", f"poll:{feed_id}")
+        message.set_property("SCHEDULE_MODE", "repeat")
+        message.set_property("SCHEDULE_REPEAT", "*/2 * * * * ?")
+        message.set_property("SCHEDULE_ZONE", "Asia/Shanghai")
+        try:
+            status = producer.send_sync(message).status
+            if status == SendStatus.OK:
+                return
+            raise RocketMQException(f"unconfirmed: {status.name}")
+        except RocketMQException:
+            if time.time() > deadline:
+                raise
+        time.sleep(1)
+
+
+def stop_polling(feed_id: str) -> None:
+    send("cancel", {"SCHEDULE_NAME": f"poll:{feed_id}", "SCHEDULE_MODE": "cancel"})
+
+
 METHODS = {
     "orderPlaced": order_placed,
     "orderPaid": order_paid,
+    "startPolling": start_polling,
+    "stopPolling": stop_polling,
     "sendWithoutDueTime": lambda body: send(body, {}),
 }
 

@@ -1,6 +1,7 @@
 //! The recipes of docs/guide/named-messages.md, run with Java, RocketMQ-Spring, Go and Python.
 
 mod recipes;
+mod series;
 mod takeover;
 mod watchdog;
 

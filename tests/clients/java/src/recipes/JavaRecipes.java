@@ -91,6 +91,31 @@ public final class JavaRecipes {
     }
     // END docs/guide/named-messages.md
 
+    /** Registers a series. Repeating that is safe, so it retries until the result is confirmed. */
+    void startPolling(String feedId) throws Exception {
+        Message message = new Message(topic, ("poll " + feedId).getBytes(UTF_8));
+        message.putUserProperty("SCHEDULE_NAME", "poll:" + feedId);
+        message.putUserProperty("SCHEDULE_MODE", "repeat");
+        message.putUserProperty("SCHEDULE_REPEAT", "*/2 * * * * ?");
+        message.putUserProperty("SCHEDULE_ZONE", "Asia/Shanghai");
+        for (int attempt = 0; attempt < 45; attempt++) {
+            try {
+                if (producer.send(message).getSendStatus() == SendStatus.SEND_OK) return;
+            } catch (MQBrokerException | MQClientException | RemotingException e) {
+                if (responseCode(e) == 13) throw e;
+            }
+            Thread.sleep(1_000);
+        }
+        throw new IllegalStateException("the registration is unconfirmed");
+    }
+
+    void stopPolling(String feedId) throws Exception {
+        Message message = new Message(topic, "cancel".getBytes(UTF_8));
+        message.putUserProperty("SCHEDULE_NAME", "poll:" + feedId);
+        message.putUserProperty("SCHEDULE_MODE", "cancel");
+        send(message);
+    }
+
     void sendWithoutDueTime(String body) throws Exception {
         send(new Message(topic, body.getBytes(UTF_8)));
     }
