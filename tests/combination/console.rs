@@ -8,6 +8,7 @@ mod messages;
 mod overrides;
 mod parked;
 mod reverse_proxy;
+mod series;
 mod translations;
 
 use serde_json::{Value, json};

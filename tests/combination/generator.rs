@@ -3,6 +3,7 @@
 //! Each seed enables only a random subset of the actions (swarm testing). A few actions that meet
 //! repeatedly reach deeper states than all of them used once.
 
+pub(crate) mod series;
 pub(crate) mod store;
 
 use rand::rngs::StdRng;

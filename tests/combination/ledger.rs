@@ -2,13 +2,16 @@
 
 pub(crate) mod audit;
 pub(crate) mod retries;
+pub(crate) mod series;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 
 use self::retries::Retry;
+use self::series::SeriesRequest;
 use crate::accounts::{Account, Sender};
 use crate::clock::Timeline;
 use crate::contract::Signer;
@@ -169,6 +172,8 @@ pub(crate) struct Ledger {
     /// Indexed by [`MessageId`].
     pub(crate) entries: Vec<Entry>,
     pub(crate) retries: Vec<Retry>,
+    /// The requests for each name, in order.
+    pub(crate) series: BTreeMap<&'static str, Vec<SeriesRequest>>,
     pub(crate) clock: Timeline,
     /// A response may have been lost to a fault or a crash, which permits duplicates.
     pub(crate) responses_lost: bool,

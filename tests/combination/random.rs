@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use crate::generator::{generate, store};
+use crate::generator::{generate, series, store};
 use crate::report::{Case, Report, run_all};
 use crate::runner::run_on_model;
 use crate::seed::{seed, seed_override};
@@ -80,6 +80,12 @@ fn generated_scenarios_keep_the_guarantees() {
 #[test]
 fn store_faults_keep_the_guarantees() {
     run_seeds(STORE_SEEDS.into_iter(), REQUIRED_STORE_COVERAGE, store::generate, run_on_model);
+}
+
+#[test]
+fn series_keep_the_guarantees() {
+    let required = ["series: cancelled", "series: delivered", "series: running"];
+    run_seeds(0..4, &required, series::generate, run_on_model);
 }
 
 /// Runs the `fixed` seeds, unless the variables `SEED` and `SECONDS` select others.

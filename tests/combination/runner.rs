@@ -3,6 +3,7 @@
 mod faults;
 mod retries;
 mod send;
+mod series;
 mod settle;
 mod store;
 mod timers;
@@ -41,6 +42,9 @@ pub(crate) fn run(scenario: &Scenario, backend: &dyn Backend) -> Report {
     }
     if scenario.setup.store.is_some() {
         backend.create_topic(timeouts::TOPIC);
+    }
+    if scenario.steps.iter().any(|step| matches!(step, Step::Series { .. })) {
+        backend.create_topic(series::TOPIC);
     }
     if scenario.steps.iter().any(Step::is_send_back) {
         backend.create_topic(&scenario.retry_topic());
@@ -119,6 +123,7 @@ impl Runner<'_> {
             Step::SendBack(id) => self.send_back(id),
             Step::Cancel(id) => self.cancel(id),
             Step::Reschedule(id, delay_ms) => self.reschedule(id, delay_ms),
+            Step::Series { name, is_cancel } => series::change(self, name, is_cancel),
             Step::Idle(ms) => sleep(Duration::from_millis(ms)),
             Step::Inject(codes, fault) => self.inject(codes, fault),
             Step::Heal => self.heal(),

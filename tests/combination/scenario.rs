@@ -77,6 +77,11 @@ pub(crate) enum Step {
     Cancel(MessageId),
     /// Reschedules through the admin API, to this many milliseconds from now.
     Reschedule(MessageId, i64),
+    /// Registers or cancels a series. Needs the real clock and a model broker without ACL.
+    Series {
+        name: &'static str,
+        is_cancel: bool,
+    },
     /// Lets time pass, so that later steps meet messages as they fall due. No check relies on it.
     Idle(u64),
     /// Applies a fault to requests with these codes until `Heal`. Faults at the beginning of a

@@ -20,6 +20,7 @@ Each run has a fresh seed, unless ROCKETMQ_TIMER_PROXY_TEST_SEED is set.
   cancels     30 min  cancels with retries, clock steps, tiny budgets, imports and corrupt files
   clients      4 min  10,000 clients, or as many as the hard limit of open files allows
   memory              the memory formula of the capacity guide, with skewed workloads
+  series       5 min  100,000 series, or ROCKETMQ_TIMER_PROXY_TEST_SERIES, on a pair with journals, with a release build
   simulation  20 min  10,000 seeds of the journal's simulation, or JOURNAL_SEEDS; not part of the whole
   turnover     8 min  memory, disk, startup and latency before and after 2,000,000 cancels, with a release build
 TEXT
@@ -43,6 +44,14 @@ soak_memory() {
     cargo test --locked --test suite skewed_workloads_fit_the_documented_memory -- --ignored --nocapture
 }
 
+soak_series() {
+    say "Measuring series with a one-minute interval on a pair with journals"
+    local binary=${ROCKETMQ_TIMER_PROXY_TEST_BINARY:-}
+    [[ -n $binary ]] || cargo build --locked --release
+    ROCKETMQ_TIMER_PROXY_TEST_BINARY=${binary:-$CARGO_TARGET_DIR/release/rocketmq-timer-proxy} \
+        tests/run.sh --test combination series::capacity:: -- --ignored --nocapture
+}
+
 soak_turnover() {
     say "Keeping 200,000 messages pending while ten times as many are sent and cancelled"
     [[ -n ${ROCKETMQ_TIMER_PROXY_TEST_BINARY:-} ]] || cargo build --locked --release
@@ -52,7 +61,7 @@ soak_turnover() {
 
 main() {
     [[ $* != @(-h|--help) ]] || { usage && exit; }
-    [[ $* == @(|cancels|clients|memory|simulation|turnover) ]] || usage_error "there is no part $*"
+    [[ $* == @(|cancels|clients|memory|series|simulation|turnover) ]] || usage_error "there is no part $*"
     prepare_cache
     install_needed
     claim_target
@@ -73,6 +82,7 @@ main() {
     fi
     [[ $* != @(|clients) ]] || soak_clients
     [[ $* != @(|memory) ]] || soak_memory
+    [[ $* != @(|series) ]] || soak_series
     [[ $* != @(|turnover) ]] || soak_turnover
     if [[ -n $* ]]; then
         say "OK"

@@ -12,6 +12,7 @@ mod peers;
 mod saved_files;
 mod seeded;
 pub(super) mod sender;
+mod series;
 mod transactions;
 mod upgrade;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Runner;
+use super::{Runner, series};
 use crate::ledger::audit::Evidence;
 use crate::ledger::{Entry, Obligation};
 use crate::model::Model;
@@ -23,6 +23,7 @@ impl Runner<'_> {
             self.restore_secrets();
         }
         let timers = self.settle("all deliveries");
+        series::finish(&mut self);
         if self.setup.store.is_some() {
             self.finish_timeouts();
         }

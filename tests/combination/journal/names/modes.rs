@@ -143,7 +143,7 @@ fn invalid_properties_are_rejected_with_their_cause_and_change_nothing() {
         ("SCHEDULE_NAME", "order 4711", "contains a space"),
         ("SCHEDULE_NAME", &long, "has 129 bytes"),
         ("SCHEDULE_NAME", "", "SCHEDULE_NAME is empty"),
-        ("SCHEDULE_MODE", "Cancel", "is not replace, keep or cancel"),
+        ("SCHEDULE_MODE", "Cancel", "is not replace, keep, cancel or repeat"),
         ("SCHEDULE_EXPIRE_MS", "-1", "is not a number of milliseconds"),
         ("SCHEDULE_EXPIRE_MS", "1800000000000", "not a date"),
     ] {

@@ -73,7 +73,7 @@ impl NamedSender {
         self.clients.get_mut(&at)
     }
 
-    fn call(&mut self, at: Side, request: Packet) -> Packet {
+    pub(super) fn call(&mut self, at: Side, request: Packet) -> Packet {
         let request = self.credentials.sign(request);
         let timeout = self.timeout;
         let Some(client) = self.connect(at) else { return Packet::new(CLOSED, &[]) };

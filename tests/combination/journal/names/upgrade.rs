@@ -1,6 +1,7 @@
 //! The names that release bbe34d13 wrote keep their meaning, during and after a rolling upgrade.
 
 use super::sender::named;
+use super::series::takeover::{check_older_peer, check_older_standby};
 use super::{NAME, Test, assert_response};
 use crate::cluster::from_env;
 use crate::journal::{A, B, TOPIC};
@@ -49,4 +50,12 @@ fn names_outlast_a_rolling_upgrade() {
     test.apply(B, "cancel");
     assert_eq!(test.group.members[A].endpoint.import(&exported), ["known"]);
     test.finish(&[&kept, &half.0]);
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn a_release_with_names_but_without_series_ends_no_series() {
+    let release = "ROCKETMQ_TIMER_PROXY_TEST_RELEASED_BBE34D13";
+    check_older_peer(release);
+    check_older_standby(release);
 }

@@ -1,0 +1,65 @@
+//! Series in the commands and in the API.
+
+use std::fs;
+
+use super::{Stepped, await_condition};
+use crate::journal::names::{NAME, Test};
+use crate::journal::{A, B, TOPIC};
+
+#[test]
+fn the_commands_register_show_and_restore_a_series() {
+    const RULE: &str = "0 9 * * MON-FRI";
+    let test = Test::single(&[]);
+    let send = |flags: &[&str], code| {
+        let common = ["send", "--topic", TOPIC, "--name", NAME, "--repeat", RULE];
+        test.expect_exit(A, &[&common[..], flags].concat(), code)
+    };
+    assert!(send(&[], 1).contains("SCHEDULE_ZONE"));
+    send(&["--mode=keep"], 64);
+    let output = send(&["--zone=Asia/Shanghai", "--delay=1h", "--until=30d"], 0);
+    assert!(output.contains("repeats from"), "{output}");
+    for command in [["find", NAME], ["list", "--state=series"]] {
+        let output = test.expect_exit(A, &command, 0);
+        assert!(output.contains(RULE) && output.contains("Asia/Shanghai"), "{output}");
+    }
+    let before = test.list_series(A).remove(0);
+    assert_eq!(before["series"]["next"].as_array().unwrap().len(), 3);
+    assert!(before["series"]["until"].is_string(), "{before}");
+
+    let file = test.group.members[A].dir.path().join("export.jsonl");
+    fs::write(&file, test.run(A, &["export"]).stdout).unwrap();
+    assert!(fs::read_to_string(&file).unwrap().contains(r#""series":true"#));
+    test.expect_exit(A, &["cancel", "--topic", TOPIC, "--name", NAME], 0);
+    assert!(test.list_series(A).is_empty());
+    test.expect_exit(A, &["send", "--from", file.to_str().unwrap()], 0);
+    let after = test.list_series(A).remove(0);
+    assert_eq!([&after["series"], &after["dueMs"]], [&before["series"], &before["dueMs"]]);
+}
+
+#[test]
+fn pages_have_each_series_once_although_all_advance_between_them() {
+    let mut run = Stepped::peers();
+    let names = ["a", "b", "c", "d", "e"];
+    for (number, name) in names.into_iter().enumerate() {
+        run.register([A, B][number % 2], name);
+    }
+    run.test.apply(A, "replace");
+    let mut listed = Vec::new();
+    let mut after = String::new();
+    for hour in 1..=4 {
+        let path = format!("timers?state=series&limit=2{after}");
+        let page = run.test.group.api(A, "GET", &path, "").json();
+        let rows = page["messages"].as_array().unwrap();
+        assert!(rows.len() <= 2, "{page}");
+        listed.extend(rows.iter().map(|row| row["name"].as_str().unwrap().to_owned()));
+        let Some(next) = page["next"].as_str() else { break };
+        after = format!("&after={next}");
+        run.set_hour(hour);
+        await_condition("all advances", || {
+            let rows = run.test.list_series(A);
+            rows.iter().filter(|row| row["dueMs"] == run.time_of(hour + 1)).count() == names.len()
+        });
+    }
+    listed.sort();
+    assert_eq!(listed, names);
+}

@@ -1,0 +1,110 @@
+//! Repeated, concurrent, unconfirmed and invalid registrations.
+
+use std::thread::scope;
+
+use super::{Stepped, await_condition, series};
+use crate::journal::names::sender::{DUE, NamedSender, named};
+use crate::journal::names::{NAME, Test, assert_response};
+use crate::journal::{A, B, TOPIC};
+use crate::scenario::{Fault, HOUR, Kind};
+use crate::wire::Record;
+use crate::wire::response::{ILLEGAL, OK, UNCONFIRMED};
+
+#[test]
+fn concurrent_registrations_leave_one_series_with_the_overdue_occurrence() {
+    let mut run = Stepped::peers();
+    run.register(A, NAME);
+    run.test.expect_exit(A, &["pause", TOPIC, "--for=12h"], 0);
+    run.set_hour(1);
+    scope(|scope| {
+        for at in [A, B, A, B] {
+            let mut sender = NamedSender::new(&run.test.group);
+            let messages = [(); 5].map(|()| run.hourly(NAME));
+            let timeline = &run.clocks[A].1;
+            scope.spawn(move || {
+                for message in messages {
+                    await_condition("a registration", || {
+                        let attempt = Record { born_ms: timeline.now(), ..message.clone() };
+                        sender.send_as_born(at, Kind::Single, &[attempt]).code == OK
+                    });
+                }
+            });
+        }
+    });
+    run.await_due(1);
+    run.test.expect_exit(A, &["resume", TOPIC], 0);
+    run.await_due(2);
+    run.deliver(2);
+    assert_eq!(run.delivered_hours(NAME), [1, 2]);
+}
+
+#[test]
+fn a_registration_during_a_delivery_skips_no_occurrence() {
+    for at in [A, B] {
+        let mut run = Stepped::peers();
+        run.register(A, NAME);
+        run.begin_delivery(1, Fault::Slow(300));
+        run.register(at, NAME);
+        run.test.broker.heal();
+        run.await_due(2);
+        run.deliver(2);
+        let hours = run.delivered_hours(NAME);
+        assert!(matches!(hours[..], [1, 2] | [1, 1, 2]), "{hours:?}");
+    }
+}
+
+#[test]
+fn an_advance_finishes_an_unconfirmed_registration() {
+    let mut run = Stepped::peers();
+    run.register(B, NAME);
+    run.test.group.crash(B);
+    let newest = run.hourly(NAME);
+    assert_eq!(run.send(A, &newest).code, UNCONFIRMED);
+    run.test.start(B);
+    for at in [A, B] {
+        await_condition("both series", || run.test.list_series(at).len() == 2);
+    }
+    run.deliver(1);
+    await_condition("the replace", || run.test.metric(B, "store_pending") == 0);
+    run.await_due(2);
+    run.deliver(2);
+    assert_eq!(run.test.list_series(A)[0]["uniqueKey"], newest.key());
+    let hours = run.delivered_hours(NAME);
+    assert!(matches!(hours[..], [1, 2] | [1, 1, 2]), "{hours:?}");
+}
+
+#[test]
+fn an_invalid_registration_gets_code_13_and_changes_nothing() {
+    let mut test = Test::single(&["--max-delay=2d"]);
+    let mut valid = series(NAME, "1h");
+    valid.set(DUE, valid.born_ms + HOUR);
+    test.accept(A, &valid);
+    let too_late = (valid.born_ms + 72 * HOUR).to_string();
+    for (property, value, remark) in [
+        ("SCHEDULE_REPEAT", "999ms", "from 1s"),
+        ("SCHEDULE_REPEAT", "30", "with a unit"),
+        ("SCHEDULE_REPEAT", "0 9 * * *", "needs a SCHEDULE_ZONE"),
+        ("SCHEDULE_REPEAT", "0 9 * * 1-5", "write names"),
+        ("SCHEDULE_REPEAT", "0 9 1 * MON", "restricts both"),
+        ("SCHEDULE_ZONE", "Beijing", "IANA"),
+        ("SCHEDULE_UNTIL", "1500000000000", "no occurrence is left"),
+        ("SCHEDULE_MODE", "replace", "SCHEDULE_MODE=repeat"),
+        ("TIMER_DELAY_SEC", "5", "TIMER_DELAY_SEC"),
+        ("DELAY", "3", "DELAY"),
+        (DUE, too_late.as_str(), "--max-delay"),
+    ] {
+        let mut message = series(NAME, "1h");
+        message.set(property, value);
+        assert_response(&test.send(A, &message), ILLEGAL, remark);
+    }
+    let large = Record { body: vec![b'x'; (64 << 10) + 1].into(), ..series(NAME, "1h") };
+    assert_response(&test.send(A, &large), ILLEGAL, "64 KiB");
+    assert_response(&test.send(A, &named(NAME, "repeat", 0)), ILLEGAL, "needs SCHEDULE_REPEAT");
+    assert_response(&test.send(A, &named(NAME, "keep", HOUR)), ILLEGAL, "name of a series");
+    for kind in [Kind::Batch, Kind::Half] {
+        assert_eq!(test.sender.send(A, kind, &[series(NAME, "1h")]).code, ILLEGAL, "{kind:?}");
+    }
+    assert_eq!(test.state(A, &valid), "pending");
+    let single = test.apply(A, "replace");
+    test.finish(&[&single]);
+}

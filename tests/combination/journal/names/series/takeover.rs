@@ -1,0 +1,102 @@
+//! Series in a journal, and beside older releases. These tests run in real time.
+
+use super::{await_condition, due_of, series};
+use crate::child_guard::now_ms;
+use crate::cluster::from_env;
+use crate::journal::names::sender::named;
+use crate::journal::names::{NAME, Test, assert_response};
+use crate::journal::{A, B};
+use crate::scenario::{Fault, Kind, Setup};
+use crate::wire::request::ALL_SENDS;
+use crate::wire::response::{ILLEGAL, NOT_CANCELLED, OK};
+
+const WITHOUT_NAMES: &str = "ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6";
+
+/// Waits for an occurrence that is not due yet.
+fn await_occurrence(test: &Test) {
+    let start_ms = now_ms();
+    let has_arrived = || test.occurrences(NAME).iter().any(|it| due_of(it) > start_ms);
+    await_condition("an occurrence", has_arrived);
+}
+
+fn running_series() -> Test {
+    let mut test = Test::journal_pair();
+    test.accept(A, &series(NAME, "1s"));
+    await_occurrence(&test);
+    test
+}
+
+#[test]
+fn an_advance_that_the_journal_has_missed_causes_no_reload() {
+    let mut test = running_series();
+    // The broker stores the occurrence, but not the advance. A slow machine may miss that window.
+    test.broker.inject(ALL_SENDS, Fault::Slow(300));
+    await_condition("a delivery", || test.metric(A, "dispatch_in_flight") > 0);
+    test.broker.inject(ALL_SENDS, Fault::DropRequest);
+    let advanced_ms = now_ms() + 600;
+    await_condition("the advance", || now_ms() > advanced_ms);
+    test.group.crash(A);
+    test.broker.heal();
+    test.group.await_owner(B, A);
+    await_occurrence(&test);
+
+    test.start(A);
+    test.group.await_pair();
+    await_occurrence(&test);
+    await_condition("one series", || [A, B].map(|at| test.metric(at, "store_pending")) == [1, 0]);
+    let log = test.group.process(A).log();
+    assert!(!log.contains("removed the messages that it covers"), "{log}");
+}
+
+#[test]
+fn a_cancel_at_the_standby_outlasts_the_handback() {
+    let mut test = running_series();
+    test.group.crash(A);
+    test.group.await_owner(B, A);
+    await_occurrence(&test);
+    let response = test.confirm(B, Kind::Single, &[named(NAME, "cancel", 0)]);
+    assert!([OK, NOT_CANCELLED].contains(&response.code), "{response:?}");
+    let delivered = test.delivered();
+    test.start(A);
+    test.group.await_pair();
+    test.await_nothing_pending();
+    assert_eq!(test.delivered(), delivered);
+}
+
+/// `release` is the variable with the path of its binary.
+pub(in crate::journal::names) fn check_older_peer(release: &str) {
+    let mut test = Test::new(Setup::default());
+    test.group.members[B].settings.binary = from_env(release);
+    test.start_peers();
+    await_condition("the peer", || test.group.api(A, "GET", "timers?key=none", "").status == 404);
+    assert_response(&test.send(A, &series(NAME, "1h")), ILLEGAL, "upgrade every proxy");
+    assert_eq!(test.metric(A, "store_pending"), 0);
+}
+
+/// `release` is the variable with the path of its binary.
+pub(in crate::journal::names) fn check_older_standby(release: &str) {
+    let mut test = running_series();
+    test.group.stop(B);
+    test.group.lose(B);
+    test.group.members[B].settings.binary = from_env(release);
+    test.group.start(B);
+    test.group.await_pair();
+    test.group.await_journal_readiness(B);
+    test.group.lose(A);
+    test.group.await_owner(B, A);
+    await_condition("a failed read", || test.group.process(B).log().contains("unknown version"));
+
+    test.start(A);
+    test.group.await_owner(A, A);
+    await_occurrence(&test);
+}
+
+#[test]
+fn an_older_peer_prevents_a_registration() {
+    check_older_peer(WITHOUT_NAMES);
+}
+
+#[test]
+fn an_older_standby_does_not_end_a_series() {
+    check_older_standby(WITHOUT_NAMES);
+}
