@@ -36,6 +36,32 @@ test_clients() {
     expect_delayed_message
     take reference/compatibility.md 'httpclient' | run_client node.js "$(client_dir node)/node_modules"
     expect_delayed_message
+    test_series
+}
+
+test_series() {
+    run guide/series.md '--repeat'
+    run guide/series.md '--state series'
+    expect 'MON-FRI'
+    run guide/series.md 'cancel --topic'
+
+    { echo 'producer.setNamesrvAddr("127.0.0.1:9877"); producer.start();' && take guide/series.md 'putUserProperty'; } |
+        run_client Plain.java "$(jars_dir "$RELEASE")"
+    expect_series
+    take guide/series.md 'WithProperty' | run_client main.go "$ROOT/tests/clients/go"
+    expect_series
+    {
+        echo 'producer = Producer("orders"); producer.set_name_server_address("127.0.0.1:9877"); producer.start()'
+        take guide/series.md 'set_property'
+    } | run_client python.py "$(client_dir python)"
+    expect_series
+}
+
+# Exactly one series is pending, and it has the guide's rule. Cancels it.
+expect_series() {
+    shell "$NAME list --state series --json | jq -r '.messages | select(length == 1)[0].series.repeat'"
+    expect 'MON-FRI$'
+    shell "$NAME cancel --topic Orders --name daily-report"
 }
 
 # Completes Java code that only changes a message.
@@ -52,6 +78,10 @@ run_client() {
     case $1 in
         *.java) shell "javac -proc:none -cp '$2/*' $1; java -Duser.home=. -cp '.:$2/*' ${1%.java}" ;;
         *.py) shell "PYTHONPATH=$2 python3 $1" ;;
+        *.go)
+            (cd "$2" && go build -o "$WORK/$HOST/home/example" "$WORK/$HOST/home/$1")
+            shell ./example
+            ;;
         *.js) shell "NODE_PATH=$2 node $1" ;;
     esac
 }

@@ -28,7 +28,7 @@ prepare() {
     prepare_packages "$@"
     hash jq man 2>/dev/null || apt_install jq man-db
     fetch_jars openapi
-    for client in java5 spring ons python node; do
+    for client in java5 spring ons go python node; do
         install_client $client
     done
     install_compilers
