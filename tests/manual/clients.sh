@@ -51,7 +51,7 @@ test_series() {
     take guide/series.md 'WithProperty' | run_client main.go "$ROOT/tests/clients/go"
     expect_series
     {
-        echo 'producer = Producer("orders"); producer.set_name_server_address("127.0.0.1:9877"); producer.start()'
+        echo 'producer = Producer("orders"); producer.set_namesrv_addr("127.0.0.1:9877"); producer.start()'
         take guide/series.md 'set_property'
     } | run_client python.py "$(client_dir python)"
     expect_series
@@ -79,7 +79,7 @@ run_client() {
         *.java) shell "javac -proc:none -cp '$2/*' $1; java -Duser.home=. -cp '.:$2/*' ${1%.java}" ;;
         *.py) shell "PYTHONPATH=$2 python3 $1" ;;
         *.go)
-            (cd "$2" && go build -o "$WORK/$HOST/home/example" "$WORK/$HOST/home/$1")
+            GOMODCACHE=$CACHE/go go build -C "$2" -modcacherw -o "$WORK/$HOST/home/example" "$WORK/$HOST/home/$1"
             shell ./example
             ;;
         *.js) shell "NODE_PATH=$2 node $1" ;;

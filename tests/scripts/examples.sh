@@ -6,7 +6,7 @@ set -euo pipefail
 shopt -s extglob inherit_errexit
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
-for part in "$ROOT"/deploy/lib/{report,cache,install,jars,clients,processes,cluster}.sh \
+for part in "$ROOT"/deploy/lib/{report,cache,install,jars,go,clients,processes,cluster}.sh \
     "$ROOT"/tests/scripts/lib/{hosts,examples}.sh "$ROOT"/tests/manual/*.sh; do
     # shellcheck source=/dev/null
     source "$part"
@@ -27,8 +27,9 @@ prepare() {
     local client
     prepare_packages "$@"
     hash jq man 2>/dev/null || apt_install jq man-db
+    compile_go_locked
     fetch_jars openapi
-    for client in java5 spring ons go python node; do
+    for client in java5 spring ons python node; do
         install_client $client
     done
     install_compilers
