@@ -27,7 +27,7 @@ prepare() {
     local client
     prepare_packages "$@"
     hash jq man 2>/dev/null || apt_install jq man-db
-    compile_go_locked
+    compile_go
     fetch_jars openapi
     for client in java5 spring ons python node; do
         install_client $client
