@@ -151,9 +151,6 @@ impl ChangedCopies {
             let page = retry(list).await?;
             ensure!(page.losses.is_empty(), "some messages cannot be read");
             for (_, Held { id, hold }) in page.messages {
-                if id.0 < self.unjournaled_from && hold.is_series() {
-                    continue;
-                }
                 ensure!(id.0 >= self.unjournaled_from, "a reschedule was not journaled");
                 ensure!(hold.reassignments() == 0, "a reassignment was not journaled");
             }

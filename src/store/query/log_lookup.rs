@@ -61,7 +61,7 @@ impl Finder {
         let all = self.log_candidates(&|_| vec![found.held.id.0].into(), from, limit, |_| true)?;
         // Hashes can collide, so a pending record is always read.
         let is_earlier = |it: &LogPosition| {
-            let offset = self.files.format.locate(it.lsn).1;
+            let offset = self.files.dir.format.locate(it.lsn).1;
             it.lsn < found.lsn && it.segment.completed.lock().contains(offset)
         };
         Ok(all.records.into_iter().filter(is_earlier).map(|it| it.lsn).collect())
