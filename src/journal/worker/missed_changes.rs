@@ -229,18 +229,20 @@ impl ChangeApplier<'_> {
     }
 
     async fn list_unjournaled(&self, missed: &mut MissedChanges) -> anyhow::Result<()> {
-        let first_id = missed.unlisted.start;
-        while !missed.unlisted.is_empty() {
-            let order = PageOrder::Lsn(missed.unlisted.clone());
+        let mut from = Some(missed.unlisted.start).filter(|_| !missed.unlisted.is_empty());
+        while let Some(start) = from {
+            // A series may have advanced beyond the range.
+            let order = PageOrder::Lsn(start..u64::MAX);
             let page = self.context.store().list(&self.queue.lane_broker, order, false).await?;
             for (_, held) in &page.messages {
                 // Skip messages from another store: the changes were applied there.
-                if held.id.0 >= first_id && !held.hold.has_origin() {
+                if missed.unlisted.contains(&held.id.0) && !held.hold.has_origin() {
                     missed.add(held);
                 }
             }
-            missed.unlisted.start = page.next.map_or(missed.unlisted.end, |(_, lsn)| lsn.0 + 1);
+            from = page.next.map(|(_, lsn)| lsn.0 + 1);
         }
+        missed.unlisted.start = missed.unlisted.end;
         Ok(())
     }
 
@@ -259,8 +261,15 @@ impl ChangeApplier<'_> {
         let store = self.context.store();
         let ids = Vec::from_iter(pass.actions.keys().copied());
         let mut pending = Vec::new();
+        let mut ended_series = Vec::new();
         for found in store.find_by_ids(&ids).await? {
-            if let Some(action) = pass.actions.get(&found.held.id)
+            let action = pass.actions.get(&found.held.id);
+            if found.held.hold.is_series()
+                && matches!(action, Some(Action::Cancel | Action::SetAside))
+            {
+                ended_series.push(found.clone());
+            }
+            if let Some(action) = action
                 && !store.has_completed(&found).await
             {
                 pending.push((found, *action));
@@ -272,9 +281,23 @@ impl ChangeApplier<'_> {
         self.context.set_aside(self.queue, unclear, SET_ASIDE_CAUSE).await?;
         let changes = pending.iter().map(|(found, action)| self.apply_action(found, *action));
         try_join_all(changes).await?;
+        for record in &ended_series {
+            self.check_ended(record).await?;
+        }
         let messages = pending.len();
         let broker = &self.queue.broker;
         tracing::info!(broker, messages, "applied a standby's changes to unjournaled messages");
+        Ok(())
+    }
+
+    /// Fails if a series has advanced past the record that was to end it, so that the pass repeats.
+    async fn check_ended(&self, record: &Found) -> anyhow::Result<()> {
+        let store = self.context.store();
+        let has_completed = store.has_completed(record).await;
+        let records = store.find_by_ids(&[record.held.id]).await?;
+        let has_newer =
+            records.iter().any(|it| it.held.id == record.held.id && it.lsn > record.lsn);
+        anyhow::ensure!(has_completed && !has_newer, "a series has advanced meanwhile");
         Ok(())
     }
 
