@@ -73,10 +73,15 @@ impl Reassigner {
         let mut writable_topics = HashMap::new();
         let mut first_loss = None;
         let mut cursor = Some(None);
+        let end = self.timers.store.log_end();
         while let Some(after) = cursor {
             let scan = Scan::of_broker(reassignment.source().to_owned(), PageOrder::Due(after));
-            let mut page =
-                self.timers.store.scan(scan.with_bodies(true)).await?.check_completions()?;
+            let mut page = self
+                .timers
+                .store
+                .scan(scan.before(end).with_bodies(true))
+                .await?
+                .check_completions()?;
             for topic in page.messages.iter().map(|(_, held)| &held.hold.lane.topic) {
                 if !writable_topics.contains_key(topic) {
                     let is_writable = self.prepare_topic(topic, reassignment.target()).await?;
@@ -198,7 +203,9 @@ impl Reassigner {
     /// Returns `None` if the message is skipped in favor of its delivery or another request.
     async fn withdraw(&self, lsn: Lsn, held: &Held) -> anyhow::Result<Option<WithdrawnMessage>> {
         let is_in_doubt = self.timers.in_doubt.load().iter().any(|it| it.ids.contains(&held.id));
-        if is_in_doubt || held.hold.due_ms.abs_diff(self.timers.now_ms()) <= DUE_MARGIN_MS {
+        let is_due_soon = held.hold.due_ms.abs_diff(self.timers.now_ms()) <= DUE_MARGIN_MS;
+        // A series does not leave by its delivery.
+        if is_in_doubt || (is_due_soon && !held.hold.is_series()) {
             return Ok(None);
         }
         self.timers.store.begin_change(held).map(drop).map_err(|cause| anyhow!(cause))?;

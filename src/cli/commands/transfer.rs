@@ -357,7 +357,9 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
         after = page.next;
         // A proxy that is shutting down transfers later messages itself before it exits.
         let rest_follows = page.stopping && after.is_none() && !was_loading;
-        let is_last_pass = (moved == 0 && !was_loading) || has_failed || pass == MAX_PASSES;
+        // A series can advance between its listing and its transfer.
+        let is_done = moved == 0 && page.pending == 0 && !was_loading;
+        let is_last_pass = is_done || has_failed || pass == MAX_PASSES;
         if all_rejected || rest_follows || after.is_none() && is_last_pass {
             note!(
                 "transferred {} to {to}, {} remaining at this proxy",

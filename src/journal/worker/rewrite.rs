@@ -61,6 +61,8 @@ struct Page {
 pub(super) struct RewriteProgress {
     /// The base and the cursor of the current pass.
     pass: Option<(Base, Option<Place>)>,
+    /// The records from this position on reach the queue after that base.
+    pass_start: u64,
     /// The due time from which cancels remain to be appended.
     cancels_from_ms: Option<EpochMs>,
     /// Whether the current backfill has started to append the cancels.
@@ -123,7 +125,14 @@ impl Rewriter {
             && let Some((lsn, Held { id, hold })) = page.messages.pop_front()
         {
             let key = MessageKey::of(id, &hold);
-            let is_in_queue = is_catch_up && is_loaded_copy(&StoredRecord { lsn, id, hold: &hold });
+            let is_in_queue = match purpose {
+                Purpose::CatchUp(_) => is_loaded_copy(&StoredRecord { lsn, id, hold: &hold }),
+                // Advances land ahead of the cursor, so rewriting them might never end.
+                Purpose::Compaction => {
+                    hold.is_series() && lsn.0 != id.0 && lsn.0 >= self.progress.pass_start
+                }
+                Purpose::Backfill(_) | Purpose::Cancels => false,
+            };
             if !is_in_queue && !self.changed.contains(&key) {
                 put_hold(&mut batch.records, key, &hold);
             }
@@ -191,6 +200,7 @@ impl Rewriter {
         let starts_pass = is_idle && needs_pass(worker, tenure, header);
         if starts_pass {
             self.progress.pass = Some((worker.next_base(worker.context.keys.current().id), None));
+            self.progress.pass_start = worker.queue.outbox.lock().stored_end();
         }
         if starts_pass || (needs_backfill && !self.progress.has_backfill_cancels) {
             self.progress.cancels_from_ms = Some(worker.context.wall_ms());
