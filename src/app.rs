@@ -415,7 +415,7 @@ impl App {
         let (names_to_check, checker) = series_checker(Arc::clone(self.requests.names()));
         self.tasks.spawn(checker.map(Ok));
         let series = SeriesAdvancer::new(
-            self.store.clone(),
+            context.store.clone(),
             context.credentials.acl.clone(),
             names_to_check,
         );

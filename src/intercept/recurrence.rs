@@ -2,8 +2,8 @@
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
 
 use super::delay::Excerpt;
 use super::java_number::{ParsedLong, parse_long};
@@ -73,7 +73,8 @@ impl Recurrence {
             }
             Pattern::Cron(cron, zone) => {
                 let second = Timestamp::from_second((earliest_ms - 1).div_euclid(1_000)).ok()?;
-                let next = cron.find_next_occurrence(&second.to_zoned(zone.clone()), false).ok()?;
+                let local = ZonedDateTime::new(second, zone.clone());
+                let next = cron.find_next_occurrence(&local, false).ok()?;
                 next.timestamp().as_millisecond()
             }
         };
