@@ -1,6 +1,6 @@
 //! Connects and authenticates to a proxy's admin API.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,9 +91,4 @@ pub(crate) fn connect_address(admin: SocketAddr) -> SocketAddr {
         ip => ip,
     };
     SocketAddr::new(ip, admin.port())
-}
-
-/// Whether this machine has the address. Sends nothing.
-pub(crate) fn is_local(ip: IpAddr) -> bool {
-    UdpSocket::bind((ip, 0)).is_ok()
 }

@@ -5,11 +5,12 @@
 use std::fs::File;
 use std::path::PathBuf;
 
-use super::connection::{AdminOptions, connect_name, is_local};
+use super::connection::{AdminOptions, connect_address, connect_name};
 use crate::cli::group::{FlagValues, with_derived};
 use crate::cli::sources::Sources;
 use crate::cli::value_parsers::{address, host_port};
 use crate::config::{DEFAULT_ADMIN, Invalid};
+use crate::net::local_address::is_local;
 
 impl AdminOptions {
     /// A mistake in the settings is an error only if the user has named their file.
@@ -58,7 +59,7 @@ impl AdminOptions {
     }
 
     fn is_on_this_machine(&self) -> bool {
-        address(&self.admin).is_ok_and(|admin| is_local(admin.ip()))
+        address(&self.admin).is_ok_and(|admin| is_local(connect_address(admin).ip()))
     }
 
     fn apply_credentials(&mut self, values: &FlagValues) {

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use super::CheckReport;
 use crate::api::client::AdminClient;
-use crate::cli::commands::admin::connection::{connect_address, is_local};
+use crate::cli::commands::admin::connection::connect_address;
 use crate::config::Settings;
 use crate::config::broker_map::BrokerMap;
 use crate::config::tls::ClientTls;
+use crate::net::local_address::is_local;
 use crate::net::tls::UpstreamConnector;
 use crate::setup::ProxyStats;
 
