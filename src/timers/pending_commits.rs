@@ -168,6 +168,19 @@ fn key_hashes(unique_key: &[u8], keys: &[u8]) -> Arc<[u64]> {
 }
 
 impl PendingCommit {
+    /// Replaces the keys with those of a later guard for the same commit. A cancel that already
+    /// waits for the commit keeps waiting.
+    pub(crate) fn with_keys_of(mut self, later: Option<Self>) -> Self {
+        if let Some(later) = &later {
+            let pending = &mut self.all.state.lock().pending;
+            for key in std::mem::replace(&mut self.keys, Arc::clone(&later.keys)).iter() {
+                pending.remove(&(*key, self.number));
+            }
+            pending.extend(self.keys.iter().map(|key| (*key, self.number)));
+        }
+        self
+    }
+
     /// The hash of the unique key is the last.
     pub(crate) fn key_hashes(&self) -> &[u64] {
         &self.keys
@@ -201,6 +214,19 @@ mod tests {
             tokio::join!(biased; commits.wait(&keys, Duration::from_millis(600)), replace);
         assert!(open.is_empty());
         assert_eq!(commits.wait(&keys, Duration::from_millis(600)).await, keys);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cancel_keeps_waiting_for_a_commit_whose_keys_become_known() {
+        let commits = Arc::new(PendingCommits::new(None));
+        let first = commits.begin(b"A1");
+        let keys = [PendingCommits::hash_of(b"A1")];
+        let fetch = async { first.with_keys_of(Some(commits.begin_with_keys(b"A1", b"order"))) };
+        let (open, guard) =
+            tokio::join!(biased; commits.wait(&keys, Duration::from_secs(1)), fetch);
+        assert_eq!(open, keys);
+        drop(guard);
+        assert!(commits.state.lock().pending.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

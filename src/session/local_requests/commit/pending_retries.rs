@@ -170,8 +170,8 @@ impl OpenCommit {
         let mut retries = all.get_mut(&self.key).into_iter().flatten();
         let Some(retry) = retries.find(|it| Arc::ptr_eq(&it.token, &self.entry)) else { return };
         retry.identity = commit.identity;
-        retry.pending =
-            commit.all_keys.take().or(retry.pending.take()).filter(|_| !commit.needs_rollback);
+        let pending = retry.pending.take().map(|it| it.with_keys_of(commit.all_keys.take()));
+        retry.pending = pending.or(commit.all_keys.take()).filter(|_| !commit.needs_rollback);
         if retry.saved.progress != progress {
             Arc::make_mut(&mut retry.saved).progress = progress;
             self.registry.record_change(&all);

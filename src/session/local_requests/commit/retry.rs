@@ -72,7 +72,7 @@ impl LocalRequests {
         if is_check_back(&commit.request) && commit.identity.is_some_and(is_open) {
             return;
         }
-        let pending = commit.all_keys.take().unwrap_or(pending);
+        let pending = pending.with_keys_of(commit.all_keys.take());
         let saved = SavedCommit::of(&commit, &pending);
         // A copy, so that the frame's memory is released.
         match saved.request() {
