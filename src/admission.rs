@@ -82,6 +82,21 @@ pub(crate) enum AdmissionAction<'a> {
     Read,
 }
 
+impl AdmissionAction<'_> {
+    fn right(self, request: &Command) -> AccessRight {
+        match self {
+            Self::Read if request.header.code == QUERY_MESSAGE => AccessRight::Topic,
+            // ACL 1.0 requires no topic permission for these either.
+            Self::Read | Self::Commit => AccessRight::Connect,
+            Self::Hold { .. }
+            | Self::Retry { .. }
+            | Self::ReadLevels
+            | Self::Prepare
+            | Self::Cancel => AccessRight::Topic,
+        }
+    }
+}
+
 /// The result of admitting a request.
 #[derive(Debug, Clone)]
 pub(crate) struct Admitted {
@@ -138,16 +153,7 @@ impl Admission {
         let Some(state) = &self.state else {
             return Ok(Admitted { signer: Signer::Sender, config: ConfigState::Unknown });
         };
-        let right = match action {
-            AdmissionAction::Read if request.header.code == QUERY_MESSAGE => AccessRight::Topic,
-            // ACL 1.0 requires no topic permission for these either.
-            AdmissionAction::Read | AdmissionAction::Commit => AccessRight::Connect,
-            AdmissionAction::Hold { .. }
-            | AdmissionAction::Retry { .. }
-            | AdmissionAction::ReadLevels
-            | AdmissionAction::Prepare
-            | AdmissionAction::Cancel => AccessRight::Topic,
-        };
+        let right = action.right(request);
         if matches!(
             action,
             AdmissionAction::Read
@@ -176,7 +182,9 @@ impl Admission {
         if self.acl.has_rules()
             && matches!(
                 action,
-                AdmissionAction::Hold { cancels: false, .. } | AdmissionAction::Commit
+                AdmissionAction::Hold { cancels: false, .. }
+                    | AdmissionAction::Retry { .. }
+                    | AdmissionAction::Commit
             )
         {
             self.confirm_rules(state, request, config).await?;

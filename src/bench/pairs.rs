@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     fn sample(rate: u32, steal: f64) -> Sample {
-        Sample::default().measured("rate", rate.into()).measured(STEAL, steal)
+        Sample::default().measured("rate", f64::from(rate)).measured(STEAL, steal)
     }
 
     #[test]

@@ -195,7 +195,7 @@ impl LocalRequests {
         let pending = store.pending_of(topic);
         // Counting the journals is slow, and matters only beyond this proxy's own share.
         if let Some(journal) = journal.as_ref().filter(|_| pending >= limit) {
-            limit = limit.saturating_mul(1 + journal.journals_taken_over());
+            limit = max_pending.limit(topic, journal.journals_taken_over()).unwrap_or(limit);
         }
         if pending < limit {
             return Ok(());

@@ -471,7 +471,7 @@ impl Far {
         entries.last().map(|it| it.due_ms)
     }
 
-    /// The only write path to slot files. Commits `delta` with the new timerlog `position`. Nothing
+    /// Commits `delta` with the new timerlog `position`. Nothing
     /// takes effect if a step fails, so the source may release its messages only afterwards.
     fn commit(&mut self, mut delta: CheckpointDelta, position: Lsn) -> io::Result<()> {
         self.ctx.metrics.store_far_bytes.inc_by(delta.bytes);

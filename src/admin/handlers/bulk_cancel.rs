@@ -160,7 +160,7 @@ async fn read_list(body: Bytes, query: CancelListQuery) -> Result<Vec<ListedLine
     }
     // Reading millions of cells would block the threads that relay traffic.
     let list = run_in_background(move || cancel_list::parse(&body, &query)).await;
-    list.map_err(|err| Problem::internal(err))?
+    list.map_err(Problem::internal)?
 }
 
 fn result_lines(names: &[&str], merged: &mut Merged<BulkResults>, call: &ApiCall) -> String {

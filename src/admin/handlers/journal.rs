@@ -21,7 +21,7 @@ pub(crate) async fn retire(State(api): Api, call: ApiCall) -> CommandReply {
     let JournalQuery { name } = call.query()?;
     // The command must finish even if the caller gives up.
     let retire = async move { respond(&api, journal(&api)?.retire(&name).await) };
-    tokio::spawn(retire).await.map_err(|err| Problem::internal(err))?
+    tokio::spawn(retire).await.map_err(Problem::internal)?
 }
 
 pub(crate) async fn drop_queue(State(api): Api, call: ApiCall) -> CommandReply {
@@ -50,6 +50,6 @@ fn journal(api: &AdminServices) -> Result<&Journal, Problem> {
 }
 
 fn respond(api: &AdminServices, result: Result<(), String>) -> CommandReply {
-    result.map_err(|cause| Problem::conflict(cause))?;
+    result.map_err(Problem::conflict)?;
     Ok(Json(Journals { journals: api.status.journals() }))
 }

@@ -141,7 +141,7 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
         page.body.paginate(limit, query.state.is_some_and(StateFilter::is_completed));
         page.into_response()
     };
-    run_in_background(respond).await.map_err(|err| Problem::internal(err))
+    run_in_background(respond).await.map_err(Problem::internal)
 }
 
 /// Clients that do not know `lost` recognize a partial result by its `problems`.

@@ -47,7 +47,7 @@ async fn each_client_gets_its_expected_id_quoting() {
     let plain = body("h:1");
     for fetched in [plain.clone(), quoted(&plain)] {
         routes.learn("T", &fetched.into(), true).unwrap();
-        let quotes = routes.shared.state().table.quotes;
+        let quotes = routes.shared.state.lock().table.quotes;
         let standard = if quotes == Some(true) { quoted(&plain) } else { plain.clone() };
         assert_eq!(cached(&routes, "T", true), Some(standard), "{quotes:?}");
         assert_eq!(cached(&routes, "T", false), Some(plain.clone()));

@@ -89,7 +89,6 @@ impl PendingReader<'_> {
     pub(in super::super) fn read(
         &self,
         state: &FileState,
-
         visit: Visit<'_>,
     ) -> io::Result<Option<Loss>> {
         let Err(failure) = self.read_file(state, visit) else { return Ok(None) };
@@ -145,7 +144,6 @@ impl PendingReader<'_> {
         &self,
         file: &SlotFile,
         state: &FileState,
-
         visit: Visit<'_>,
     ) -> Result<(), ReadFailure> {
         let listed = early_completions::read(self.dir, state);
@@ -167,7 +165,6 @@ impl PendingReader<'_> {
         &self,
         file: &SlotFile,
         state: &FileState,
-
         visit: Visit<'_>,
     ) -> Result<(), ReadFailure> {
         let rebuild = || SlotIndex::in_memory(file, state, &mut |_| {});

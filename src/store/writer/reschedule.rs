@@ -60,10 +60,8 @@ impl Writer {
             {
                 // Recovery derives the same from the RESCHEDULE record.
                 let place = (request.due.due_ms, request.due.lsn);
-                let record = CancelRecord {
-                    is_transient: request.is_advance,
-                    ..CancelRecord::replaced(place)
-                };
+                let mut record = CancelRecord::replaced(place);
+                record.is_transient = request.is_advance;
                 self.ctx.inbox.cancels.add([(lsn, record)]);
                 return Ok(Ok(lsn));
             }

@@ -67,9 +67,9 @@ impl Catalog {
         let is_open =
             |it: &&FileState| it.slot == slot && accepts_appends(it) && !self.is_sealed(it.number);
         let committed =
-            self.files.values().rfind(is_open).and_then(|it| self.state(delta, it.number));
+            || self.files.values().rfind(is_open).and_then(|it| self.state(delta, it.number));
         // A missing file gets a successor, and is reported when it is sealed.
-        if let Some(state) = modified.copied().or(committed.filter(accepts_appends))
+        if let Some(state) = modified.copied().or_else(|| committed().filter(accepts_appends))
             && let Some(file) = if_exists(self.file(state.number))?
         {
             return Ok((file, state));
