@@ -171,7 +171,9 @@ impl LastRoutes {
 
     /// Waits until all changes are persisted, or the write has failed.
     pub async fn flush(&self) {
-        self.shared.save().await;
+        let shared = Arc::clone(&self.shared);
+        // The write must finish even if the caller gives up.
+        drop(tokio::spawn(async move { shared.save().await }).await);
     }
 }
 

@@ -73,6 +73,9 @@ pub(crate) type HasMessages = Arc<dyn Fn() -> Option<bool> + Send + Sync>;
 #[derive(Debug, Clone)]
 pub struct Cluster {
     state: Arc<PublishedState>,
+    /// A clone of these reports the changes since the start.
+    reachable: watch::Receiver<bool>,
+    binding: watch::Receiver<ClusterBinding>,
     refresh_tx: mpsc::Sender<oneshot::Sender<()>>,
     _task: Arc<DropGuard>,
 }
@@ -131,8 +134,9 @@ impl Cluster {
     ) -> Self {
         let (refresh_tx, refresh_rx) = mpsc::channel(16);
         let stop = CancellationToken::new();
+        let (reachable, binding) = (state.reachable.subscribe(), state.binding.subscribe());
         tokio::spawn(stop.clone().run_until_cancelled_owned(task(refresh_rx)));
-        Self { state, refresh_tx, _task: Arc::new(stop.drop_guard()) }
+        Self { state, reachable, binding, refresh_tx, _task: Arc::new(stop.drop_guard()) }
     }
 
     pub(crate) fn known_brokers(&self) -> &Arc<KnownBrokers> {
@@ -141,7 +145,7 @@ impl Cluster {
 
     /// Watches whether the latest name server poll succeeded.
     pub fn answered(&self) -> watch::Receiver<bool> {
-        self.state.reachable.subscribe()
+        self.reachable.clone()
     }
 
     /// Whether the name server in use last listed no broker, or none of the known masters. After a
@@ -152,7 +156,7 @@ impl Cluster {
 
     /// Watches the clusters that held messages are bound to.
     pub fn bound(&self) -> watch::Receiver<ClusterBinding> {
-        self.state.binding.subscribe()
+        self.binding.clone()
     }
 
     /// Addresses of all masters, by broker name.
