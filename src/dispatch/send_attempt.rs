@@ -5,14 +5,15 @@
 
 use std::time::Duration;
 
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::classify::{Judgement, is_maybe_stored};
 use super::forward::{self, Credentials};
 use super::lane::Attempt;
 use super::permit::PermitGuard;
-use super::series::Occurrence;
 use crate::clock::{Clock, EpochMs};
+use crate::intercept::recurrence::Recurrence;
 use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::remoting::command::Command;
 use crate::remoting::stored;
@@ -89,6 +90,14 @@ impl SendJob {
     pub(super) fn bytes(&self) -> usize {
         self.attempt.due.len as usize
     }
+}
+
+/// A series whose occurrence is being delivered.
+#[derive(Debug)]
+pub(super) struct Occurrence {
+    pub(super) held: Held,
+    pub(super) rule: Recurrence,
+    pub(super) memory: OwnedSemaphorePermit,
 }
 
 /// The result of a job.

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::permit::DeliveryPermit;
-use super::send_attempt::{SendJob, SendOutcome};
-use super::series::{Occurrence, SeriesAdvancer};
+use super::send_attempt::{Occurrence, SendJob, SendOutcome};
+use super::series::SeriesAdvancer;
 use crate::clock::{Clock, EpochMs};
 use crate::store::{Due, Held, Hold, Lsn, ReadError};
 

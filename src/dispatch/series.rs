@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc};
 
 use super::permit::PermitGuard;
-use super::send_attempt::SendOutcome;
+use super::send_attempt::{Occurrence, SendOutcome};
 use crate::acl::{Acl, Signer};
 use crate::api::names::TopicAndName;
 use crate::clock::{EpochMs, since_boot};
@@ -24,14 +24,6 @@ pub(crate) struct SeriesAdvancer {
     names_to_check: mpsc::Sender<TopicAndName>,
     memory: Arc<Semaphore>,
     log: LogLimiter,
-}
-
-/// A series whose occurrence is being delivered.
-#[derive(Debug)]
-pub(super) struct Occurrence {
-    held: Held,
-    rule: Recurrence,
-    memory: OwnedSemaphorePermit,
 }
 
 impl SeriesAdvancer {

@@ -392,7 +392,6 @@ impl NameService {
         }
         let step =
             |it: &NameGuard| NameStep { of: it.of.clone(), action: NameAction::Find(search) };
-
         let rounds = if search.wants_floor { &self.commit_rounds } else { &self.send_rounds };
         let series_floor =
             || send.names.first().filter(|_| send.registers_series()).map(NameGuard::floor);

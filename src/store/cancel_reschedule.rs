@@ -166,7 +166,10 @@ impl Store {
         hold.advance_to(next_ms);
         let (hold, len) = match Rewrite::new(hold, self.shared.max_record_bytes) {
             Ok(rewrite) => rewrite.finish(false),
-            Err(err) => return done(Err(err)),
+            Err(err) => {
+                tracing::error!(id = id.0, %err, "a series cannot advance; register it again");
+                return done(Err(err));
+            }
         };
         let guard = self.shared.withdrawn.insert(id, due.lsn);
         self.shared.withdrawn.take_maybe_sent(id);

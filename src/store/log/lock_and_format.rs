@@ -184,7 +184,6 @@ pub(crate) fn read_or_create(
     match std::fs::read(&path) {
         Ok(bytes) => {
             let format = parse(&path, &bytes)?;
-
             // Write only if needed: the disk may be full.
             if version_in(&bytes) < FORMAT_VERSION {
                 raise(&path, format, FORMAT_VERSION, disk)
@@ -209,7 +208,6 @@ pub(crate) struct SeriesFormat {
     path: PathBuf,
     format: Format,
     disk: Disk,
-
     is_written: bool,
 }
 

@@ -21,7 +21,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("upstream", &["remoting"]),
     ("intercept", &["remoting", "store"]),
     ("namesrv", &["remoting", "upstream"]),
-    ("dispatch", &["overrides", "remoting", "store", "upstream"]),
+    ("dispatch", &["overrides", "remoting", "store", "upstream", "intercept"]),
     ("admission", &["remoting", "intercept", "upstream"]),
     ("peers", &["overrides", "upstream", "dispatch"]),
     ("timers", &["overrides", "remoting", "store", "intercept", "dispatch", "peers"]),
