@@ -81,6 +81,19 @@ impl Recurrence {
         self.until_ms.is_none_or(|until_ms| next_ms <= until_ms).then_some(next_ms)
     }
 
+    /// Leaves out the cron times that no `--max-delay` allows at `now_ms`. For a rule that never
+    /// matches, a search would otherwise go through thousands of years, and take seconds.
+    pub(super) fn within_longest_delay(mut self, now_ms: EpochMs) -> Self {
+        const YEAR_MS: i64 = 365 * 86_400_000;
+        let last_year = 1971 + now_ms.saturating_add(*INTERVALS_MS.end()) / YEAR_MS;
+        if let Pattern::Cron(cron, _) = &mut self.pattern
+            && let Ok(limited) = CronParser::new().parse(&format!("* * * * * * 1970-{last_year}"))
+        {
+            cron.pattern.years = limited.pattern.years;
+        }
+        self
+    }
+
     pub(crate) fn has_occurrence_at(&self, at_ms: EpochMs) -> bool {
         self.next_after(at_ms.saturating_sub(1)) == Some(at_ms)
     }

@@ -32,7 +32,7 @@ pub(super) fn first_occurrence(
     if send.body.len() > MAX_BODY_BYTES || properties.len() > MAX_PROPERTIES_BYTES {
         return Err("a series can have a body of 64 KiB and properties of 16 KiB at most".into());
     }
-    let rule = Recurrence::of(&send.header)?;
+    let rule = Recurrence::of(&send.header)?.within_longest_delay(arrival_ms);
     match (rule.next_after(arrival_ms), rule.until_ms) {
         (Some(first_ms), _) if first_ms.saturating_sub(arrival_ms) <= policy.max_delay_ms => {
             Ok(first_ms)
@@ -45,7 +45,7 @@ pub(super) fn first_occurrence(
         (None, Some(until_ms)) => {
             Err(format!("no occurrence is left before SCHEDULE_UNTIL, which is {}", utc(until_ms)))
         }
-        (None, None) => Err("SCHEDULE_REPEAT matches no date".to_owned()),
+        (None, None) => Err("SCHEDULE_REPEAT matches no date in the next ten years".to_owned()),
     }
 }
 

@@ -116,3 +116,15 @@ fn a_bad_rule_is_explained() {
         assert!(remark.contains(expected), "{rule}: {remark}");
     }
 }
+
+#[test]
+fn a_registration_searches_only_as_far_as_the_longest_delay() {
+    let rule = |text| parse(text, "SCHEDULE_ZONE=America/New_York").unwrap();
+    let first = |text| rule(text).within_longest_delay(NOW_MS).next_after(NOW_MS);
+    // Daylight saving skips every match.
+    assert_eq!(first("* * 2 ? 3 SUN#2"), None);
+    // These are in 2036 and in 2044.
+    assert!(first("0 0 * 2 FRI#5").is_some());
+    assert_eq!(first("0 0 * 2 MON#5"), None);
+    assert!(rule("0 0 * 2 MON#5").next_after(NOW_MS).is_some());
+}
