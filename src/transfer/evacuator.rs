@@ -454,13 +454,21 @@ impl Evacuator {
     }
 
     async fn finish(&mut self, limit: Duration) -> Result<(), TransferError> {
+        const MAX_FINAL_PASSES: u32 = 10;
         let Some(to) = self.final_target.take() else { return Ok(()) };
         let started = Instant::now();
-        let mut after = None;
-        while let Some(next) = self.page(&to, (after, MAX_MESSAGES)).await?
-            && started.elapsed() < limit
-        {
-            after = Some(next);
+        // A pass misses a series that advances between its listing and its transfer.
+        for _ in 0..MAX_FINAL_PASSES {
+            let mut after = None;
+            while let Some(next) = self.page(&to, (after, MAX_MESSAGES)).await?
+                && started.elapsed() < limit
+            {
+                after = Some(next);
+            }
+            let has_failed = started.elapsed() >= limit || !self.unreported.refused.is_empty();
+            if has_failed || self.timers.store.pending_with_unloaded() == 0 {
+                break;
+            }
         }
         if !self.losses.is_empty() {
             return Err(TransferError::PartialEvacuation(self.losses.to_string()));
