@@ -275,6 +275,7 @@ impl NameService {
     ) -> Result<Applied, NotApplied> {
         let store = self.timers.store.store_id();
         send.members = members;
+        let is_series = send.registers_series();
         let deadline = send.started + SUBMIT_TIMEOUT.get();
         let has_keep = send.members.iter().any(|member| matches!(member, Member::Keep(..)));
         let search =
@@ -314,6 +315,9 @@ impl NameService {
             self.keep_until_synced(std::mem::take(&mut send.names));
         } else if self.has_unjournaled_hold(&send.broker, &stored) {
             applied.undecided = Some("the new message is not journaled yet".to_owned());
+            Box::pin(self.withdraw_from_own_queue(&send, steps, &mut applied)).await;
+        } else if is_series && applied.undecided.is_some() {
+            // A series that the search has missed may have an overdue occurrence to pass on.
             Box::pin(self.withdraw_from_own_queue(&send, steps, &mut applied)).await;
         } else {
             let records = records.filter(|_| plan.sources.len() == 1);
