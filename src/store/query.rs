@@ -117,7 +117,7 @@ pub(crate) struct KeyQuery {
     /// What the indexes are searched for. The two may be equal.
     hashes: [u64; 2],
     is_unique_key: bool,
-    /// The key is the mark of a name, or that of all series.
+    /// The key is the mark of a name.
     is_name: bool,
 }
 
@@ -140,9 +140,9 @@ impl KeyQuery {
         Self { hashes: [query.hashes[1]; 2], is_name: true, ..query }
     }
 
-    /// Matches every series. As for a name, a search returns no completed message.
+    /// Matches every series.
     pub(crate) fn series(topic: Option<&[u8]>) -> Self {
-        Self { is_name: true, ..Self::any_key(topic, Mark::Series.to_string().as_bytes()) }
+        Self::any_key(topic, Mark::Series.to_string().as_bytes())
     }
 
     pub(super) fn is_name(&self) -> bool {

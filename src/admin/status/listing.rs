@@ -8,10 +8,9 @@ use crate::api::messages::{EndedAs, Message, MessageState, Messages, StateFilter
 use crate::config::times::stamp;
 use crate::dispatch::lane::Parked;
 use crate::store::{
-    End, Filter, Found, HistoryFilter, HistoryQuery, KeyQuery, LookupError, LossReport, Lsn, Place,
-    TimerId,
+    End, Filter, Found, HistoryFilter, HistoryQuery, LookupError, LossReport, Lsn, Place, TimerId,
 };
-use crate::timers::{BULK_TIMEOUT, MAX_BULK_RECORDS, Timer, TimerState};
+use crate::timers::{MAX_BULK_RECORDS, Timer, TimerState};
 use crate::util::background::run_in_background;
 
 impl StatusService {
@@ -124,14 +123,20 @@ impl StatusService {
         after: Option<Place>,
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
-        let query = KeyQuery::series(filter.topic.as_deref());
         let mut all =
-            self.timers.store.search_key(&query, MAX_BULK_RECORDS, BULK_TIMEOUT.get()).await?.open;
+            self.timers.store.find_series(filter.topic.as_deref(), MAX_BULK_RECORDS).await?;
         let place = |it: &Found| (it.held.hold.accepted_ms, Lsn(it.held.public_id().0));
         all.retain(|it| filter.due_ms.contains(&it.held.hold.due_ms) && Some(place(it)) > after);
         all.sort_by_cached_key(place);
-        all.truncate(limit);
-        Ok(all)
+        let (mut page, mut rest) = (Vec::new(), all.into_iter().map(Timer::from));
+        while page.len() < limit && rest.len() > 0 {
+            let mut timers = Vec::from_iter(rest.by_ref().take(limit - page.len()));
+            self.timers.inspect_or_fail(&mut timers).await?;
+            page.extend(
+                timers.into_iter().filter(|it| it.state.may_be_held()).filter_map(|it| it.record),
+            );
+        }
+        Ok(page)
     }
 
     async fn in_doubt(
