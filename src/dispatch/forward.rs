@@ -457,6 +457,8 @@ mod tests {
     #[test]
     fn an_occurrence_key_depends_only_on_the_topic_the_name_and_the_due_time() {
         let key = occurrence_key(&occurrence("report", 77));
+        // Consumers compare the keys from proxies of different releases.
+        assert_eq!(&key[..20], "1CA4BAA650672393A9F5");
         let mut other = Hold { accepted_ms: 5, unique_key: "AB".into(), ..held(10, &[]).hold };
         other.set_name("report", Stamp { time: 2, store: 2 });
         other.lane.broker.push('2');

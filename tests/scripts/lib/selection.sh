@@ -27,8 +27,9 @@ readonly HEAVY_COMBINATION=(seeded:: random:: stock:: released:: console:: durin
 readonly EXTENDED_UNIT=(
     # More seeds and crash points for what other tests cover.
     far_crash::no_crash_on_a_disk_that_is_often_full
-    fault_sweep::the_store_outlasts
+    fault_sweep::
     handback::a_crash_at_any_time
+    the_copies_of_an_interrupted_load_outlast
     simulation::a_change_reaches_a_send
     simulation::restarts_during_an_outage
     simulation::seeds_that_have_found_faults
@@ -47,6 +48,7 @@ readonly EXTENDED_SUITE=(
     bench::the_cancel_scenario
     bench::the_names_scenario
     damage::no_damaged_file
+    damage::remedies::a_remedy_for_a_state_file
 )
 
 readonly EXTENDED_INTEROP=(
@@ -72,6 +74,7 @@ readonly EXTENDED_INTEROP=(
     acl::send_that_would_fail
     console::
     mqadmin::messages::
+    named_messages::takeover::
     retry_delays::takeover::
     several_proxies::rolling_restart
 )
