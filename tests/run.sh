@@ -20,7 +20,7 @@ Usage: tests/run.sh [SUITE [ARGUMENT]...]
 Times are for two cores, once everything is built. An asterisk means that the suite needs root.
 
 For each change (CI runs the first three):
-  (none)*       6 min  Unit tests, the journal's simulation, the suite against mock brokers, crash tests,
+  (none)*       7 min  Unit tests, the journal's simulation, the suite against mock brokers, crash tests,
                        and the main paths on a stock 4.9.7 cluster with the Java client.
   --rest       10 min  Features and faults in combination, pairs and journals, other clients and brokers,
                        the console, the packages, earlier releases as peers, the bench command, and
