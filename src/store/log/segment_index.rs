@@ -60,6 +60,8 @@ pub(crate) struct SegmentContents {
     pub(crate) holds: Vec<SegmentEntry>,
     pub(crate) lanes: Vec<LaneKey>,
     key_hashes: Vec<u64>,
+    /// The entries that [`SegmentContents::supersede`] has changed, as they were. Not in the file.
+    pub(crate) superseded: Vec<SegmentEntry>,
     pub(crate) completions: Vec<(Lsn, EpochMs)>,
     /// Whether the segment contains RESCHEDULE records.
     pub(crate) rescheduled: bool,
@@ -125,6 +127,18 @@ impl SegmentContents {
         self.holds.push(SegmentEntry { due_ms, offset, len, lane, first_key, keys, level });
     }
 
+    /// Removes the keys of the record at `replaced`, if it is in this segment. The last message,
+    /// which is at `lsn`, has replaced it. So a lookup finds one record of a series per segment.
+    pub(crate) fn supersede(&mut self, replaced: Lsn, lsn: Lsn) {
+        let Some(last) = self.holds.last() else { return };
+        let start = lsn.0 - u64::from(last.offset);
+        let lsn_of = |hold: &SegmentEntry| Lsn(start + u64::from(hold.offset));
+        if let Ok(index) = self.holds.binary_search_by_key(&replaced, lsn_of) {
+            self.superseded.push(self.holds[index]);
+            self.holds[index].keys = 0;
+        }
+    }
+
     /// Returns the lane's index, adding the lane if needed. The id makes the lookup cheap, but ids
     /// are reused, so the key is compared too.
     fn lane(&mut self, key: &LaneKey, id: LaneId) -> u32 {
@@ -148,6 +162,7 @@ impl SegmentContents {
         let completed: HashSet<u64> = self.completions.iter().filter_map(offset_here).collect();
         self.completions.retain(|completion| offset_here(completion).is_none());
         let (hashes, before) = (std::mem::take(&mut self.key_hashes), self.holds.len());
+        self.superseded.clear();
         let kept = &mut self.key_hashes;
         self.holds.retain_mut(|hold| {
             let stays = !completed.contains(&hold.offset.into());
@@ -199,12 +214,9 @@ impl SegmentContents {
         self.end = snapshot.end;
     }
 
-    /// Returns the offset and key hashes of the message at `index`.
-    pub(crate) fn keys_of(&self, index: usize) -> (u32, &[u64]) {
-        let Some(hold) = self.holds.get(index) else { return (0, &[]) };
+    pub(crate) fn keys_of(&self, hold: &SegmentEntry) -> &[u64] {
         let first = hold.first_key as usize;
-        let hashes = self.key_hashes.get(first..first + hold.keys as usize);
-        (hold.offset, hashes.unwrap_or_default())
+        self.key_hashes.get(first..first + hold.keys as usize).unwrap_or_default()
     }
 
     /// Encodes the index file.
@@ -398,7 +410,8 @@ mod tests {
         assert_eq!(read.completions, [(Lsn(64), 30), (Lsn(8_256), EpochMs::MIN)]);
         assert_eq!((read.pruned, read.held(), read.key_hashes.len()), (1, 3, 3));
         let hash = key_hash(b"t1", b"k1");
-        let with_hash = (0..read.holds.len()).filter(|at| read.keys_of(*at).1.contains(&hash));
+        let with_hash =
+            (0..read.holds.len()).filter(|at| read.keys_of(&read.holds[*at]).contains(&hash));
         assert_eq!(with_hash.count(), 1);
     }
 

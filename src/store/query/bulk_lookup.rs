@@ -139,16 +139,9 @@ impl Finder {
         // their hash.
         let by_position = query.ids.keys().filter_map(|id| self.log_position(Lsn(id.0)));
         let mut found = BTreeMap::new();
-        let mut outdated = BTreeSet::new();
-        for record in by_hash.records.into_iter().rev().chain(by_position) {
-            if outdated.contains(&record.lsn) {
-                continue;
-            }
+        for record in by_hash.records.into_iter().chain(by_position) {
             let held = self.read_in_log(&record, on_corrupt)?;
             if let Some(hit) = held.and_then(|held| query.found(held, record.lsn)) {
-                if !found.contains_key(&hit.held.id) {
-                    outdated.extend(self.earlier_occurrences(&hit, Lsn(0), usize::MAX)?);
-                }
                 insert_latest(&mut found, hit);
             }
             if found.len() > limit {

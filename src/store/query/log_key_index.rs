@@ -1,7 +1,7 @@
 //! In-memory indexes from key hash to offset for timerlog segments. Built on the first lookup,
 //! because most stores are never queried.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
 
@@ -38,9 +38,8 @@ pub(crate) struct SealedKeyIndex {
 
 impl SealedKeyIndex {
     pub(crate) fn of(contents: &SegmentContents) -> Self {
-        let keys = (0..contents.holds.len()).flat_map(|at| {
-            let (offset, hashes) = contents.keys_of(at);
-            hashes.iter().map(move |hash| (short_hash(*hash), offset))
+        let keys = contents.holds.iter().flat_map(|hold| {
+            contents.keys_of(hold).iter().map(|hash| (short_hash(*hash), hold.offset))
         });
         let mut offsets: Vec<_> = keys.collect();
         offsets.sort_unstable();
@@ -151,11 +150,13 @@ struct State {
     seq: SegmentSeq,
     /// The offsets of the indexed messages. These and each key's offsets ascend, as in the log.
     messages: Vec<u32>,
+    /// How many of the segment's superseded records have been removed.
+    superseded: usize,
     lanes: usize,
     topics: Vec<Bytes>,
-    /// The first offset of each hash. Most keys occur once, so a `Vec` for each would waste memory.
+    /// The first offset of each hash. Most keys occur once, so a set for each would waste memory.
     first_offsets: HashMap<u32, u32>,
-    later_offsets: HashMap<u32, Vec<u32>>,
+    later_offsets: HashMap<u32, BTreeSet<u32>>,
 }
 
 /// The result of a search in the active segment.
@@ -176,14 +177,13 @@ impl ActiveKeyIndex {
         limit: usize,
     ) -> ActiveMatches {
         let state = self.caught_up(segments);
-        let from = from(state.seq);
+        let from = u32::try_from(from(state.seq)).unwrap_or(u32::MAX);
         let hashes = hashes(&state.topics);
         let lists = hashes.as_ref().iter().copied().map(short_hash).filter_map(|hash| {
             let first = *state.first_offsets.get(&hash)?;
-            let later = state.later_offsets.get(&hash).map_or(&[][..], Vec::as_slice);
-            let later = &later[later.partition_point(|offset| u64::from(*offset) < from)..];
-            let first = (u64::from(first) >= from).then_some(first);
-            Some(first.into_iter().chain(later.iter().copied()))
+            let later =
+                state.later_offsets.get(&hash).into_iter().flat_map(move |it| it.range(from..));
+            Some((first >= from).then_some(first).into_iter().chain(later.copied()))
         });
         let end = state.messages.last().map_or(0, |last| u64::from(*last) + 1);
         ActiveMatches { seq: state.seq, offsets: merge_sorted(lists, limit), end }
@@ -208,26 +208,20 @@ impl ActiveKeyIndex {
 }
 
 impl State {
-    /// Indexes the next batch of new messages. Returns `true` if more remain.
+    /// Applies the next batch of changes. Returns `true` if more remain.
     fn catch_up(&mut self, seq: SegmentSeq, contents: &SegmentContents) -> bool {
         if seq != self.seq || contents.holds.len() < self.messages.len() {
             *self = Self { seq, ..Self::default() };
         }
-        let end = contents.holds.len().min(self.messages.len() + MESSAGES_PER_LOCK);
-        for at in self.messages.len()..end {
-            let (offset, hashes) = contents.keys_of(at);
-            self.messages.push(offset);
-            for hash in hashes {
-                let hash = short_hash(*hash);
-                // A message may have one key twice.
-                if *self.first_offsets.entry(hash).or_insert(offset) == offset {
-                    continue;
-                }
-                let offsets = self.later_offsets.entry(hash).or_default();
-                if offsets.last() != Some(&offset) {
-                    offsets.push(offset);
-                }
+        for hold in contents.superseded.iter().skip(self.superseded).take(MESSAGES_PER_LOCK) {
+            self.superseded += 1;
+            if Some(&hold.offset) <= self.messages.last() {
+                contents.keys_of(hold).iter().for_each(|hash| self.remove(*hash, hold.offset));
             }
+        }
+        for hold in contents.holds.iter().skip(self.messages.len()).take(MESSAGES_PER_LOCK) {
+            self.messages.push(hold.offset);
+            contents.keys_of(hold).iter().for_each(|hash| self.insert(*hash, hold.offset));
         }
         if contents.lanes.len() > self.lanes {
             self.topics.extend(topics(contents, self.lanes));
@@ -235,7 +229,28 @@ impl State {
             self.topics.dedup();
         }
         self.lanes = contents.lanes.len();
-        end < contents.holds.len()
+        self.messages.len() < contents.holds.len() || self.superseded < contents.superseded.len()
+    }
+
+    fn insert(&mut self, hash: u64, offset: u32) {
+        let hash = short_hash(hash);
+        // A message may have one key twice.
+        if *self.first_offsets.entry(hash).or_insert(offset) != offset {
+            self.later_offsets.entry(hash).or_default().insert(offset);
+        }
+    }
+
+    fn remove(&mut self, hash: u64, offset: u32) {
+        let hash = short_hash(hash);
+        let later = self.later_offsets.get_mut(&hash);
+        if self.first_offsets.get(&hash) == Some(&offset) {
+            match later.and_then(BTreeSet::pop_first) {
+                Some(next) => self.first_offsets.insert(hash, next),
+                None => self.first_offsets.remove(&hash),
+            };
+        } else if let Some(later) = later {
+            later.remove(&offset);
+        }
     }
 }
 

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::Found;
 use super::log_key_index::SealedKeyIndex;
 use super::{Finder, LookupError, OnCorrupt, corrupt_record, lookup_io_error};
 use crate::store::encoding::u32_at;
@@ -45,26 +44,6 @@ impl Finder {
             }
         }
         Ok(None)
-    }
-
-    /// If `found` is a series, the records of its earlier occurrences from `from` on. A lookup
-    /// that has `found` need not read them.
-    pub(super) fn earlier_occurrences(
-        &self,
-        found: &Found,
-        from: Lsn,
-        limit: usize,
-    ) -> Result<Vec<Lsn>, LookupError> {
-        if !found.held.hold.is_series() {
-            return Ok(Vec::new());
-        }
-        let all = self.log_candidates(&|_| vec![found.held.id.0].into(), from, limit, |_| true)?;
-        // Hashes can collide, so a pending record is always read.
-        let is_earlier = |it: &LogPosition| {
-            let offset = self.files.dir.format.locate(it.lsn).1;
-            it.lsn < found.lsn && it.segment.completed.lock().contains(offset)
-        };
-        Ok(all.records.into_iter().filter(is_earlier).map(|it| it.lsn).collect())
     }
 
     pub(super) fn log_position(&self, lsn: Lsn) -> Option<LogPosition> {

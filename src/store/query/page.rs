@@ -237,20 +237,15 @@ impl Finder {
             let completed = self.completed_among(&unread, &in_slots);
             unread.retain(|lsn| !completed.contains(lsn));
         }
-        let mut skipped = candidates - unread.len();
+        let skipped = candidates - unread.len();
         let convert = |held: Held, lsn| request.query.matches(&held).then(|| Found::new(held, lsn));
         let mut found = Vec::with_capacity(unread.len());
-        for record in in_log.records.iter().rev() {
+        for record in &in_log.records {
             if unread.contains(&record.lsn)
                 && let Some(held) = self.read_in_log(record, OnCorrupt::Fail)?
             {
                 unread.remove(&record.lsn);
-                let Some(hit) = convert(held, record.lsn) else { continue };
-                if !request.skips_completed {
-                    let earlier = self.earlier_occurrences(&hit, request.from, request.limit)?;
-                    skipped += earlier.iter().filter(|lsn| unread.remove(lsn)).count();
-                }
-                found.push(hit);
+                found.extend(convert(held, record.lsn));
             }
         }
         in_slots.retain(|location| unread.contains(&location.lsn));

@@ -11,6 +11,8 @@ use super::*;
 use crate::api::names::Stamp;
 use crate::clock::since_boot;
 use crate::disk::DiskOp;
+use crate::store::KeyQuery;
+use crate::store::query::page::PageRequest;
 
 const NEAR_AND_FAR_PERIODS: [i64; 3] = [1_000, 3 * HOUR, 30 * DAY];
 
@@ -217,6 +219,38 @@ fn past_occurrences_take_no_space() {
     fixture = restart(fixture, dir.path());
     assert_eq!(fixture.store.pending(), 0);
     fixture.close();
+}
+
+#[test]
+fn a_lookup_reads_one_record_of_a_series_per_segment() {
+    for period_ms in [1_000, HOUR] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut fixture = StoreFixture::open(options(dir.path()));
+        let id = fixture.hold(series(10)).unwrap();
+        let assert_one_record = |fixture: &StoreFixture| {
+            let latest = fixture.find(id).unwrap();
+            for query in [KeyQuery::name(b"T", "report"), KeyQuery::series(None)] {
+                wait_until("the removal of past slot files", || {
+                    fixture.clock.advance(ROUND_INTERVAL / 10);
+                    let request = PageRequest::first(query.clone(), 100);
+                    let page = block_on(fixture.store.shared.finder.read_page_of(request));
+                    page.is_ok_and(|it| {
+                        it.skipped == 0 && it.found == std::slice::from_ref(&latest)
+                    })
+                });
+            }
+        };
+        for number in 1..=12 {
+            fixture.clock.set_wall(fixture.clock.wall_ms().max(NOW + (number - 1) * period_ms));
+            advance(&mut fixture, period_ms).unwrap();
+            if number % 4 == 0 {
+                assert_one_record(&fixture);
+            }
+        }
+        fixture = restart(fixture, dir.path());
+        assert_one_record(&fixture);
+        fixture.close();
+    }
 }
 
 fn timed<T>(what: &str, run: impl FnOnce() -> T) -> T {
