@@ -89,13 +89,12 @@ impl TimerService {
         let mut selected = self.selected_ids(&open).filter(|_| operation != Operation::Inspect);
         self.follow_reassignments(&mut open, &mut selected, deadline).await;
         open.retain(|it| it.state.may_be_held());
+        let is_probe = operation == Operation::Inspect;
+        let last_retry =
+            if is_probe { deadline.min(Instant::now() + PROBE_TIMEOUT.get()) } else { deadline };
         while !open.is_empty() {
             let probe_time = PROBE_TIMEOUT.get() + Duration::from_millis(open.len() as u64);
-            let until = if operation == Operation::Inspect {
-                Instant::now() + probe_time
-            } else {
-                deadline
-            };
+            let until = if is_probe { Instant::now() + probe_time } else { deadline };
             self.attempt(&mut open, operation, until).await;
             let mut ended: Vec<_> = open
                 .iter_mut()
@@ -112,11 +111,9 @@ impl TimerService {
                     .for_each(|it| it.state = TimerState::Unknown(err.clone().into()));
             }
             self.follow_reassignments(&mut open, &mut selected, deadline).await;
-            open.retain(|it| it.state == TimerState::Changing);
-            if open.is_empty()
-                || operation == Operation::Inspect
-                || Instant::now() + RETRY_INTERVAL >= deadline
-            {
+            // A series changes with each occurrence, so a lookup waits for that too.
+            open.retain(|it| it.state == TimerState::Changing && (!is_probe || it.is_series()));
+            if open.is_empty() || Instant::now() + RETRY_INTERVAL >= last_retry {
                 break;
             }
             sleep(RETRY_INTERVAL).await;

@@ -141,6 +141,10 @@ impl Timer {
         self.record.as_ref().filter(|it| it.lsn.0 == self.id.0).map(|it| &it.held.hold)
     }
 
+    pub(super) fn is_series(&self) -> bool {
+        self.record.as_ref().is_some_and(|it| it.held.hold.is_series())
+    }
+
     pub(super) fn has_id(&self, id: Option<TimerId>) -> bool {
         id.is_some_and(|id| [self.id, self.local_id].contains(&id))
     }

@@ -1,14 +1,9 @@
 //! Duplicate detection for imports: finds the local originals or earlier copies of messages.
 
 use std::collections::{BTreeMap, HashMap};
-use std::time::Duration;
-
-use tokio::time::{Instant, sleep};
 
 use crate::store::{BulkQuery, HistoryGap, HistoryQuery, LookupError, Origin};
-use crate::timers::{CHANGE_TIMEOUT, MAX_BULK_RECORDS, Timer, TimerService, TimerState};
-
-const ADVANCE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+use crate::timers::{MAX_BULK_RECORDS, Timer, TimerService};
 
 /// A local message that is the same as an imported one.
 #[derive(Clone)]
@@ -87,16 +82,6 @@ async fn find_in_topic(
     }
     let mut timers = Timer::join(records, history.records);
     service.inspect(&mut timers).await;
-    let deadline = Instant::now() + CHANGE_TIMEOUT.get();
-    let is_advancing = |it: &Timer| {
-        it.state == TimerState::Changing && it.record.iter().any(|it| it.held.hold.is_series())
-    };
-    for timer in &mut timers {
-        while is_advancing(timer) && Instant::now() < deadline {
-            sleep(ADVANCE_POLL_INTERVAL).await;
-            service.inspect(std::slice::from_mut(timer)).await;
-        }
-    }
 
     for (position, timer) in timers.iter().enumerate() {
         let origins: Vec<_> = match (&timer.record, &timer.history) {
