@@ -29,6 +29,9 @@ pub(super) const RECALL_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_
 /// How long a request waits for a matching send that is being committed or stored.
 pub(crate) const UNSTORED_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(600);
 
+const REPLACED_SERIES: &str =
+    "a later send has replaced this series, and may still be running; address it by its name";
+
 impl TimerService {
     /// Covers the sends that are not stored yet. Those in the network are rejected on arrival.
     pub(super) async fn begin_change(&self, targets: &mut [Target], max_wait: Duration) {
@@ -62,7 +65,9 @@ impl TimerService {
         timers: impl IntoIterator<Item = &'a Timer>,
     ) -> Results {
         let mut results = Results::default();
+        let mut is_replaced_series = true;
         for timer in timers {
+            is_replaced_series &= target.is_replaced_series(timer);
             // Such a selection does not include the copies, so a second round needs their identity.
             let is_original =
                 timer.has_id(target.id) || matches!(target.coverage, Coverage::Topic(_));
@@ -70,6 +75,10 @@ impl TimerService {
                 operation.new_due_ms().filter(|_| timer.state == TimerState::Rescheduled);
             let send = is_original.then(|| SendIdentity { new_due_ms, ..timer.send_identity() });
             self.add_result(timer, send, &mut results);
+        }
+        for result in results.messages.iter_mut().filter(|_| is_replaced_series) {
+            result.outcome = result.outcome.max(Outcome::MaybeDelivered);
+            result.why = Some(REPLACED_SERIES.to_owned());
         }
         target.report(&mut results);
         results

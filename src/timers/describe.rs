@@ -74,7 +74,7 @@ impl Timer {
         }
     }
 
-    fn ended_as(&self) -> Option<EndedAs> {
+    pub(super) fn ended_as(&self) -> Option<EndedAs> {
         self.history.as_ref()?.ended_as()
     }
 

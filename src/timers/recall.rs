@@ -106,12 +106,16 @@ impl<'a> RecallRequest<'a> {
             }
             Fit::Key => {
                 self.service.apply(&mut timers, Operation::Cancel, deadline).await;
-                Ok(self.service.results(&timers))
+                Ok(self.results_of(&timers))
             }
             Fit::CurrentDue | Fit::OriginalDue => {
                 self.cancel_with_copies(target, timers, deadline).await
             }
         }
+    }
+
+    fn results_of(&self, cancelled: &[Timer]) -> Results {
+        self.service.results_of(Operation::Cancel, &Target::of_recall(self.recall), cancelled)
     }
 
     /// Reports on messages that may or may not be the recall's target. Never reports success.
@@ -156,7 +160,7 @@ impl<'a> RecallRequest<'a> {
         let (mut proven, mut possible): (Vec<_>, Vec<_>) = timers.into_iter().partition(is_proven);
         possible.retain(|it| sent.may_be_same_send(&it.send_identity()));
         self.service.apply(&mut proven, Operation::Cancel, deadline).await;
-        let mut results = self.service.results(&proven);
+        let mut results = self.results_of(&proven);
         let Results { messages, transferred, .. } = self.service.results_of_copies(sent, &possible);
         results.transferred.extend(transferred);
         for copy in messages {

@@ -6,6 +6,7 @@ use super::timer::Timer;
 use super::topic_scope::TopicScope;
 use super::undecided::Undecided;
 use crate::api::changes::{MessageResult, Outcome, Recall, Results};
+use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
 use crate::store::{HistoryQuery, KeyRequest, TimerId, key_hash, unique_key_hash};
 
@@ -77,6 +78,14 @@ impl Target {
 
     pub(super) fn hashes(&self) -> impl Iterator<Item = u64> + use<> {
         [self.id.map(|id| id.0), self.key_hash, self.topic_key_hash].into_iter().flatten()
+    }
+
+    /// Whether this is the id or the unique key of a series that has been replaced.
+    pub(super) fn is_replaced_series(&self, timer: &Timer) -> bool {
+        let is_unique_key = |hash| timer.send_identity().key_hash == Some(hash);
+        timer.ended_as() == Some(EndedAs::Replaced)
+            && timer.is_series()
+            && (timer.has_id(self.id) || self.key_hash.is_some_and(is_unique_key))
     }
 
     pub(super) fn history_query<'a>(

@@ -143,6 +143,7 @@ impl Timer {
 
     pub(super) fn is_series(&self) -> bool {
         self.record.as_ref().is_some_and(|it| it.held.hold.is_series())
+            || self.details().is_some_and(|it| it.labels.is_series())
     }
 
     pub(super) fn has_id(&self, id: Option<TimerId>) -> bool {

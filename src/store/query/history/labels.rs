@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! u8 flags │ u8 unique key bytes │ u8 tag bytes │ unique key │ tag │ [u8 name bytes │ name] │ keys
-//! flags: 1 truncated, 2 has a name, 4 replaced, 8 expired
+//! flags: 1 truncated, 2 has a name, 4 replaced, 8 expired, 16 series
 //! ```
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ const TRUNCATED: u8 = 1;
 const HAS_NAME: u8 = 2;
 const REPLACED: u8 = 4;
 const EXPIRED: u8 = 8;
+const SERIES: u8 = 16;
 
 /// Finds the tag in [`Hold::header`], which the store cannot decode. `None` if it is unreadable.
 pub(crate) type TagReader = fn(&[u8]) -> Option<&[u8]>;
@@ -45,7 +46,12 @@ pub(crate) struct Labels<'a> {
 impl EncodedLabels {
     pub(super) fn of(hold: &Hold, read_tag: TagReader) -> Self {
         let name = hold.name().map(str::as_bytes);
-        Self::new(&hold.unique_key, read_tag(&hold.header), name, producer_keys(&hold.keys))
+        let mut labels =
+            Self::new(&hold.unique_key, read_tag(&hold.header), name, producer_keys(&hold.keys));
+        if hold.is_series() {
+            labels.set_flag(SERIES);
+        }
+        labels
     }
 
     pub(super) fn new(
@@ -72,14 +78,22 @@ impl EncodedLabels {
     }
 
     pub(super) fn set_ended_as(&mut self, ended_as: EndedAs) {
+        self.set_flag(match ended_as {
+            EndedAs::Replaced => REPLACED,
+            EndedAs::Expired => EXPIRED,
+        });
+    }
+
+    fn set_flag(&mut self, flag: u8) {
         let mut bytes = self.0.to_vec();
         if let Some(flags) = bytes.first_mut() {
-            *flags |= match ended_as {
-                EndedAs::Replaced => REPLACED,
-                EndedAs::Expired => EXPIRED,
-            };
+            *flags |= flag;
         }
         self.0 = bytes.into();
+    }
+
+    pub(crate) fn is_series(&self) -> bool {
+        self.0.first().is_some_and(|flags| flags & SERIES != 0)
     }
 
     pub(super) fn ended_as(&self) -> Option<EndedAs> {

@@ -116,3 +116,33 @@ fn every_route_ends_a_series_during_a_delivery() {
         run.begin_delivery(hour, Fault::Slow(300));
     });
 }
+
+#[test]
+fn a_cancel_of_an_earlier_registration_is_not_confirmed() {
+    let mut run = Stepped::peers();
+    let register = |at| {
+        let mut message = run.hourly("report");
+        message.set("KEYS", "shared");
+        (run.accept(at, &message), message)
+    };
+    let [(receipt, first), (_, second)] = [A, B].map(register);
+    run.deliver(1);
+    for at in [A, B] {
+        for word in [receipt.get("msgId"), first.key()] {
+            let single = run.test.group.api(at, "DELETE", &format!("timers/{word}"), "");
+            assert_eq!(single.json()["messages"][0]["outcome"], "maybe", "{single:?}");
+            assert!(single.body.contains("by its name"), "{single:?}");
+            let bulk =
+                run.test.group.api(at, "POST", &format!("timers/cancel?topic={TOPIC}"), word);
+            assert!(bulk.body.contains("by its name"), "{bulk:?}");
+        }
+        let handle = receipt.get("recallHandle");
+        let ext = [("producerGroup", GROUP), ("topic", TOPIC), ("recallHandle", handle)];
+        assert_ne!(run.test.sender.call(at, Packet::new(request::RECALL, &ext)).code, OK);
+    }
+    run.deliver(2);
+    let path = format!("timers?topic={TOPIC}&key={}", second.get("KEYS"));
+    let by_key = run.test.group.api(A, "DELETE", &path, "");
+    assert!(by_key.status == 200 && !by_key.body.contains("maybe"), "{by_key:?}");
+    assert!(run.test.list_series(A).is_empty());
+}
