@@ -61,7 +61,10 @@ impl Signer {
             return record;
         }
         match Self::decode(&record) {
-            Ok((header, Self::Proxy(_))) => Self::Sender.encode(&header),
+            Ok((header, Self::Proxy(_))) => {
+                let encoded = Self::Sender.encode(&header);
+                if stored::is_for_series(&record) { stored::for_series(&encoded) } else { encoded }
+            }
             _ => record,
         }
     }
@@ -83,6 +86,14 @@ pub(crate) fn has_reserved_field(header: &Header) -> bool {
 mod tests {
     use super::*;
     use crate::remoting::command::Command;
+
+    #[test]
+    fn a_series_keeps_its_version_without_the_grant() {
+        let header = Command::request(310, &[("a", "b")], Bytes::new()).header;
+        let [granted, plain] = [Signer::Proxy(Grant(())), Signer::Sender]
+            .map(|it| stored::for_series(&it.encode(&header)));
+        assert_eq!(Signer::without_grant(granted), plain);
+    }
 
     #[test]
     fn fields_written_by_a_client_never_change_the_decision() {

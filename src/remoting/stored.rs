@@ -52,6 +52,10 @@ pub(crate) fn for_series(header: &[u8]) -> Bytes {
     [SERIES_VERSION].into_iter().chain(header.iter().copied().skip(1)).collect()
 }
 
+pub(crate) fn is_for_series(header: &[u8]) -> bool {
+    header.first() == Some(&SERIES_VERSION)
+}
+
 /// Decodes a stored header. Ext values share the memory of `bytes`.
 pub fn decode(bytes: &Bytes) -> Result<Header, StoredError> {
     let mut rest = &bytes[..];
