@@ -7,7 +7,7 @@ use jiff::{Timestamp, ZonedDateTime};
 
 use super::delay::Excerpt;
 use super::java_number::{ParsedLong, parse_long};
-use super::schedule::{MIN_DUE_MS, NameMode, name_hash};
+use super::schedule::{LONGEST_DELAY_MS, MIN_DUE_MS, NameMode, name_hash};
 use crate::clock::EpochMs;
 use crate::config::times::rfc3339;
 use crate::config::units::parse_duration;
@@ -18,8 +18,7 @@ use crate::remoting::stored;
 use crate::store::Hold;
 
 const MAX_VALUE_BYTES: usize = 512;
-/// From one second to the longest `--max-delay`.
-const INTERVALS_MS: std::ops::RangeInclusive<i64> = 1_000..=3_660 * 86_400_000;
+const INTERVALS_MS: std::ops::RangeInclusive<i64> = 1_000..=LONGEST_DELAY_MS;
 /// The year 2286. A later time is in another unit.
 const MAX_TIME_MS: EpochMs = 10 * MIN_DUE_MS;
 
@@ -85,7 +84,7 @@ impl Recurrence {
     /// matches, a search would otherwise go through thousands of years, and take seconds.
     pub(super) fn within_longest_delay(mut self, now_ms: EpochMs) -> Self {
         const YEAR_MS: i64 = 365 * 86_400_000;
-        let last_year = 1971 + now_ms.saturating_add(*INTERVALS_MS.end()) / YEAR_MS;
+        let last_year = 1971 + now_ms.saturating_add(LONGEST_DELAY_MS) / YEAR_MS;
         if let Pattern::Cron(cron, _) = &mut self.pattern
             && let Ok(limited) = CronParser::new().parse(&format!("* * * * * * 1970-{last_year}"))
         {

@@ -13,7 +13,7 @@ pub(crate) const KEPT_REMARK: &str = "kept the pending message of this name";
 
 const MAX_NAME_BYTES: usize = 128;
 /// The longest `--max-delay`.
-const MAX_EXPIRE_MS: u64 = 3_660 * 86_400_000;
+pub(crate) const LONGEST_DELAY_MS: i64 = 3_660 * 86_400_000;
 /// September 2001. An earlier delivery time is a placeholder for no delay.
 pub(super) const MIN_DUE_MS: EpochMs = 1_000_000_000_000;
 
@@ -161,9 +161,9 @@ fn parse_expiry(value: &[u8]) -> Result<u64, String> {
         ParsedLong::Valid(number) => u64::try_from(number).ok(),
         _ => None,
     };
-    number.filter(|ms| (1..=MAX_EXPIRE_MS).contains(ms)).ok_or_else(|| {
+    number.filter(|ms| (1..=LONGEST_DELAY_MS.cast_unsigned()).contains(ms)).ok_or_else(|| {
         format!(
-            "SCHEDULE_EXPIRE_MS={} is not a number of milliseconds from 1 to {MAX_EXPIRE_MS}; it \
+            "SCHEDULE_EXPIRE_MS={} is not a number of milliseconds from 1 to {LONGEST_DELAY_MS}; it \
              takes the greatest acceptable lateness, not a date",
             Excerpt(value)
         )

@@ -108,8 +108,8 @@ impl Timer {
 }
 
 fn describe_series(hold: &Hold, is_held: bool, now_ms: EpochMs) -> Option<Series> {
-    let rule = Recurrence::of_record(hold)?;
-    let header = stored::decode(&hold.header).ok()?;
+    let header = hold.is_series().then(|| stored::decode(&hold.header))?.ok()?;
+    let rule = Recurrence::of(&header).ok()?;
     let [repeat, zone] = header.properties().find([name::SCHEDULE_REPEAT, name::SCHEDULE_ZONE]);
     let first_ms = rule.next_after(hold.due_ms.max(now_ms)).filter(|_| is_held);
     let times = std::iter::successors(first_ms, |it| rule.next_after(*it));

@@ -11,6 +11,7 @@ use super::header::{self, as_text};
 use super::json::{Line, TextMap};
 use crate::api::names::Stamp;
 use crate::clock::EpochMs;
+use crate::intercept::schedule::LONGEST_DELAY_MS;
 use crate::intercept::validate;
 use crate::remoting::code::request::SEND_MESSAGE;
 use crate::remoting::command::Command;
@@ -25,8 +26,6 @@ pub(crate) const TEMPLATE_TOPIC: &str = "TBW102";
 const MIN_DUE_MS: EpochMs = 1_000_000_000_000;
 /// The years 2001 to 2286, in seconds since 1970.
 const EPOCH_SECONDS: std::ops::Range<EpochMs> = 1_000_000_000..10_000_000_000;
-/// The longest `--max-delay`.
-const MAX_DELAY_MS: i64 = 3_660 * 86_400_000;
 /// How far the clock may be behind that of the proxy that accepted a message.
 const CLOCK_MARGIN_MS: i64 = 86_400_000;
 /// Errors quote the input, which can be megabytes long.
@@ -263,7 +262,7 @@ fn check_due(due_ms: EpochMs, now_ms: EpochMs) -> Result<EpochMs, String> {
         "looks like a time in seconds"
     } else if due_ms < MIN_DUE_MS {
         "is before September 2001"
-    } else if due_ms.saturating_sub(now_ms) > MAX_DELAY_MS + CLOCK_MARGIN_MS {
+    } else if due_ms.saturating_sub(now_ms) > LONGEST_DELAY_MS + CLOCK_MARGIN_MS {
         "is more than 3660 days ahead"
     } else {
         return Ok(due_ms);
