@@ -5,6 +5,7 @@ mod handback;
 mod readiness;
 mod refills;
 mod roster;
+mod series;
 
 use std::time::Duration;
 
