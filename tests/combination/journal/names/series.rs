@@ -5,9 +5,11 @@ mod cancels;
 mod capacity;
 mod commands;
 mod faults;
+mod link;
 mod occurrences;
 mod registrations;
 pub(super) mod takeover;
+mod transfers;
 
 use serde_json::Value;
 

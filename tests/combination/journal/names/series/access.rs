@@ -8,8 +8,9 @@ use super::Stepped;
 use crate::accounts::{Account, Sender, acl_file};
 use crate::journal::A;
 use crate::journal::names::{NAME, Test, assert_response};
-use crate::scenario::Setup;
-use crate::wire::response::ILLEGAL;
+use crate::scenario::{Fault, Setup};
+use crate::wire::request::RECALL;
+use crate::wire::response::{ILLEGAL, OK};
 
 fn write_rules(test: &Test, rules: &str) {
     let dir = test.group.members[A].dir.path();
@@ -18,7 +19,11 @@ fn write_rules(test: &Test, rules: &str) {
 }
 
 fn start(rules: &str) -> Stepped {
-    let mut run = Stepped::new(Test::new(Setup { broker_acl: true, ..Setup::default() }));
+    start_on(Test::new(Setup { broker_acl: true, ..Setup::default() }), rules)
+}
+
+fn start_on(test: Test, rules: &str) -> Stepped {
+    let mut run = Stepped::new(test);
     write_rules(&run.test, rules);
     let group = &mut run.test.group;
     let dir = format!("--acl-dir={}", group.members[A].dir.path().display());
@@ -65,4 +70,17 @@ fn a_whitelisted_address_cannot_register_a_series() {
     run.test.sender.credentials = Sender::Unsigned;
     assert_response(&run.send(A, &run.hourly(NAME)), ILLEGAL, "whitelisted address");
     run.test.finish(&[]);
+}
+
+#[test]
+fn acl_2_allows_a_named_message_but_no_series() {
+    let test = Test::new(Setup::default());
+    // The broker reports ACL 2.0 in the line after its name, and passes every permission probe.
+    test.broker.configure(|it| it.reported_name = Some("broker-a\nauthenticationEnabled=true"));
+    test.broker.inject(&[RECALL], Fault::Reject(OK));
+    let mut run = start_on(test, &acl_file());
+    let single = run.test.apply(A, "replace");
+    let remark = "ACL 2.0 cannot authorize the occurrences";
+    assert_response(&run.send(A, &run.hourly(NAME)), ILLEGAL, remark);
+    run.test.finish(&[&single]);
 }

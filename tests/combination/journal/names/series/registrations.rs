@@ -2,11 +2,12 @@
 
 use std::thread::scope;
 
+use super::link::Link;
 use super::{Stepped, await_condition, series};
 use crate::journal::names::sender::{DUE, NamedSender, named};
 use crate::journal::names::{NAME, Test, assert_response};
 use crate::journal::{A, B, TOPIC};
-use crate::scenario::{Fault, HOUR, Kind};
+use crate::scenario::{Fault, HOUR, Kind, Setup};
 use crate::wire::Record;
 use crate::wire::response::{ILLEGAL, OK, UNCONFIRMED};
 
@@ -51,6 +52,30 @@ fn a_registration_during_a_delivery_skips_no_occurrence() {
         let hours = run.delivered_hours(NAME);
         assert!(matches!(hours[..], [1, 2] | [1, 1, 2]), "{hours:?}");
     }
+}
+
+#[test]
+fn a_registration_whose_search_is_undecided_skips_no_occurrence() {
+    let mut run = Stepped::new(Test::new(Setup::default()));
+    let links = [A, B].map(|side| Link::to(&run.test.group.members[side].endpoint.admin));
+    for (side, other) in [(A, B), (B, A)] {
+        run.test.group.flags(side).push(format!("--peers={}", links[other].address));
+        run.test.start(side);
+    }
+    run.register(B, NAME);
+    run.await_due(1);
+    run.test.expect_exit(A, &["pause", TOPIC, "--for=12h"], 0);
+    run.set_hour(2);
+
+    // A withdrawal would still reach the series.
+    links[B].drop_requests_with(Some(r#""find""#));
+    assert_eq!(run.send(A, &run.hourly(NAME)).code, UNCONFIRMED);
+    links[B].drop_requests_with(None);
+    run.register(A, NAME);
+    run.await_due(1);
+    run.test.expect_exit(A, &["resume", TOPIC], 0);
+    run.await_due(3);
+    assert_eq!(run.delivered_hours(NAME), [1]);
 }
 
 #[test]
