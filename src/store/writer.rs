@@ -289,7 +289,7 @@ impl Writer {
         }
         self.ctx.timer.insert(near);
         self.ctx.timer.announce(None);
-        self.notify_far();
+        self.publish_synced();
         synced
     }
 
@@ -374,7 +374,7 @@ impl Writer {
 
     fn sync(&mut self) -> io::Result<()> {
         self.sync_log()?;
-        self.notify_far();
+        self.publish_synced();
         Ok(())
     }
 
@@ -388,11 +388,12 @@ impl Writer {
         Ok(())
     }
 
-    /// Passes buffered updates to the far thread, but only if they are synced: an unsynced record
-    /// may be lost and its LSN reused. All written far messages must be registered first, because
-    /// the far thread assumes it has everything before the reported position.
-    fn notify_far(&mut self) {
+    /// Reclaims finished segments and passes buffered updates to the far thread, but only if they
+    /// are synced: an unsynced record may be lost and its LSN reused. All written messages must be
+    /// registered first, because the far thread assumes it has everything before the position.
+    fn publish_synced(&mut self) {
         if !self.log.is_dirty() {
+            self.log.reclaim();
             let (position, oldest) = (self.log.end(), self.log.oldest());
             let now_ms = self.ctx.clock.wall_ms();
             let Self { ctx, uncopied, far_completions, .. } = self;

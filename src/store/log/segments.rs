@@ -129,6 +129,10 @@ impl Segments {
         self.files.read().keys().copied().collect()
     }
 
+    pub(crate) fn oldest(&self) -> Option<SegmentSeq> {
+        self.files.read().keys().next().copied()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.files.read().len()
     }

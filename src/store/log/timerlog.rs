@@ -432,11 +432,10 @@ impl Timerlog {
         self.positions.synced < self.positions.written
     }
 
-    /// Syncs the open segment, then reclaims finished segments.
+    /// Syncs the open segment.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
         self.disk.sync(&self.open.file, &self.open.path)?;
         self.positions.set_synced(self.positions.written);
-        self.reclaim();
         Ok(())
     }
 
@@ -478,7 +477,10 @@ impl Timerlog {
     /// checkpointed. Goes strictly oldest first, because a segment may hold completions for older
     /// ones. Requires a synced record in the open segment, so that recovery can treat an all-blank
     /// log as data loss.
-    fn reclaim(&mut self) {
+    ///
+    /// Every written hold must have been registered, or a lookup could miss both records of a
+    /// rescheduled message.
+    pub(crate) fn reclaim(&mut self) {
         if self.positions.synced <= self.format.lsn(self.open.seq, HEADER_LEN) {
             return;
         }

@@ -132,12 +132,13 @@ impl Finder {
         limit: usize,
         on_corrupt: OnCorrupt,
     ) -> Result<BTreeMap<TimerId, Found>, LookupError> {
+        // An id is the LSN of the message's first record. Later records are indexed with the id as
+        // their hash.
+        let by_position =
+            Vec::from_iter(query.ids.keys().filter_map(|id| self.log_position(Lsn(id.0))));
         let hashes: Vec<_> = query.hashes().collect();
         let by_hash =
             self.log_candidates(&|_| hashes.as_slice().into(), Lsn(0), usize::MAX, |_| true)?;
-        // An id is the LSN of the message's first record. Later records are indexed with the id as
-        // their hash.
-        let by_position = query.ids.keys().filter_map(|id| self.log_position(Lsn(id.0)));
         let mut found = BTreeMap::new();
         for record in by_hash.records.into_iter().chain(by_position) {
             let held = self.read_in_log(&record, on_corrupt)?;

@@ -46,6 +46,7 @@ impl Finder {
         Ok(None)
     }
 
+    /// Call it before [`Self::log_candidates`], which then finds what has replaced a removed record.
     pub(super) fn log_position(&self, lsn: Lsn) -> Option<LogPosition> {
         let segment = self.files.segments.get(self.files.dir.format.locate(lsn).0)?;
         Some(LogPosition { segment, lsn })
@@ -60,6 +61,23 @@ impl Finder {
         limit: usize,
         include: impl Fn(&Segment) -> bool,
     ) -> Result<LogCandidates, LookupError> {
+        loop {
+            let oldest = self.files.segments.oldest();
+            let found = self.search_segments(hashes, from, limit, &include)?;
+            // A message of a removed segment may have been rescheduled since the search began.
+            if self.files.segments.oldest() == oldest {
+                return Ok(found);
+            }
+        }
+    }
+
+    fn search_segments<'a>(
+        &self,
+        hashes: &dyn Fn(&[Bytes]) -> Cow<'a, [u64]>,
+        from: Lsn,
+        limit: usize,
+        include: impl Fn(&Segment) -> bool,
+    ) -> Result<LogCandidates, LookupError> {
         let format = &self.files.dir.format;
         let (first_seq, first_offset) = format.locate(from);
         let start = |seq| if seq == first_seq { first_offset } else { 0 };
@@ -68,7 +86,6 @@ impl Finder {
         let mut records = Vec::new();
         let numbers = self.files.segments.numbers().into_iter();
         for seq in numbers.filter(|seq| (first_seq..=active.seq).contains(seq)) {
-            // If the segment has just been removed, its pending messages are in slot files.
             let Some(segment) = self.files.segments.get(seq).filter(|it| include(it)) else {
                 continue;
             };

@@ -154,8 +154,10 @@ impl Finder {
 
     fn search_log(&self, request: PageRequest) -> Result<PageSearch, LookupError> {
         let hashes = |topics: &[_]| request.query.hashes(topics);
+        let by_position =
+            Vec::from_iter(request.positions().filter_map(|lsn| self.log_position(lsn)));
         let mut in_log = self.log_candidates(&hashes, request.from, request.limit + 1, |_| true)?;
-        in_log.records.extend(request.positions().filter_map(|lsn| self.log_position(lsn)));
+        in_log.records.extend(by_position);
         Ok(PageSearch { request, in_log })
     }
 

@@ -10,7 +10,7 @@ pub(super) const HOUR: i64 = 60 * MINUTE;
 pub(super) const DAY: i64 = 24 * HOUR;
 /// The maximum delay before the far thread starts a round.
 pub(super) const ROUND_INTERVAL: Duration = Duration::from_secs(15);
-const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 /// Polls until another thread makes `done` true. Does not advance the manual clock.

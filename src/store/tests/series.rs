@@ -4,15 +4,15 @@ use std::sync::mpsc::{Receiver, channel};
 
 use super::crash::snapshot;
 use super::disk_faults::{ENOSPC, FaultSwitch};
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, WAIT_TIMEOUT, wait_until};
 use super::keys::retry_until_ready;
 use super::withdraw::{cancel, change};
 use super::*;
 use crate::api::names::Stamp;
 use crate::clock::since_boot;
 use crate::disk::DiskOp;
-use crate::store::KeyQuery;
 use crate::store::query::page::PageRequest;
+use crate::store::{BulkQuery, KeyQuery, LookupError};
 
 const NEAR_AND_FAR_PERIODS: [i64; 3] = [1_000, 3 * HOUR, 30 * DAY];
 
@@ -251,6 +251,36 @@ fn a_lookup_reads_one_record_of_a_series_per_segment() {
         assert_one_record(&fixture);
         fixture.close();
     }
+}
+
+/// Repeats a search while the advances of a series fill and reclaim segments.
+fn assert_always_found(search: impl Fn(&Store, TimerId) -> Result<usize, LookupError> + Sync) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let id = fixture.hold(series(5_000)).unwrap();
+    let store = fixture.store.clone();
+    std::thread::scope(|scope| {
+        let advances = scope.spawn(|| {
+            for _ in 0..300 {
+                advance(&mut fixture, 1).unwrap();
+                fixture.clock.advance(Duration::from_millis(1));
+            }
+        });
+        while !advances.is_finished() {
+            assert_eq!(retry_until_ready(|| search(&store, id)), 1);
+        }
+    });
+    fixture.close();
+}
+
+#[test]
+fn a_lookup_finds_a_series_whose_segment_is_being_reclaimed() {
+    let name = KeyQuery::name(b"T", "report");
+    assert_always_found(|store, _| {
+        Ok(block_on(store.search_key(&name, 9, WAIT_TIMEOUT))?.open.len())
+    });
+    assert_always_found(|store, id| Ok(block_on(store.find_record(id))?.iter().count()));
+    assert_always_found(|store, id| Ok(block_on(store.find_all(BulkQuery::ids([id]), 9))?.len()));
 }
 
 fn timed<T>(what: &str, run: impl FnOnce() -> T) -> T {

@@ -92,7 +92,7 @@ impl Writer {
         for (request, level, lsn) in added.drain(..) {
             self.schedule_replacement(request, level, lsn);
         }
-        self.notify_far();
+        self.publish_synced();
         Ok(())
     }
 
