@@ -72,7 +72,7 @@ impl RangeCancel<'_> {
             return self.save_and_cancel(timers, targets, set).await;
         }
         let (mut records, losses) =
-            self.service.store.list_page(filter, None, MAX_MESSAGES + 1).await?;
+            self.service.store.list_with_rescheduled(filter, MAX_MESSAGES + 1).await?;
         // Ignore unindexed records: they are never delivered, and would fail every range.
         if let Some(loss) = losses.iter().find(|loss| loss.kind != LossKind::Unindexed) {
             let cause = format!("{loss}. Nothing was cancelled: give a range without that time");
