@@ -259,6 +259,11 @@ impl Store {
         self.shared.withdrawn.contains(id)
     }
 
+    /// Increases whenever a failed change makes a withdrawn record pending again.
+    pub(crate) fn undone_withdrawals(&self) -> u64 {
+        self.shared.counts.undone_withdrawals()
+    }
+
     /// Returns when all earlier holds and completions are durable, whatever the flush mode.
     pub(crate) async fn sync(&self) -> Result<(), HoldError> {
         self.request(|reply| self.shared.queue.sync(Box::new(|done| drop(reply.send(done))))).await

@@ -2,7 +2,7 @@
 //!
 //! The store only reports whether a record was pending. If it was not, the possible causes are
 //! checked in lifecycle order: another request has withdrawn the message, the history has its
-//! completion, it has a newer record, or it has a cancel record.
+//! completion, it has a newer record, it has a cancel record, or a failed change has put it back.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -95,7 +95,9 @@ impl TimerService {
         while !open.is_empty() {
             let probe_time = PROBE_TIMEOUT.get() + Duration::from_millis(open.len() as u64);
             let until = if is_probe { Instant::now() + probe_time } else { deadline };
+            let undone_withdrawals = self.store.undone_withdrawals();
             self.attempt(&mut open, operation, until).await;
+            let may_have_returned = self.store.undone_withdrawals() != undone_withdrawals;
             let mut ended: Vec<_> = open
                 .iter_mut()
                 .filter(|it| it.state == TimerState::Ended)
@@ -111,6 +113,11 @@ impl TimerService {
                     .for_each(|it| it.state = TimerState::Unknown(err.clone().into()));
             }
             self.follow_reassignments(&mut open, &mut selected, deadline).await;
+            for timer in
+                open.iter_mut().filter(|it| may_have_returned && it.state == TimerState::Ended)
+            {
+                timer.state = TimerState::Changing;
+            }
             // A series changes with each occurrence, so a lookup waits for that too.
             open.retain(|it| it.state == TimerState::Changing && (!is_probe || it.is_series()));
             if open.is_empty() || Instant::now() + RETRY_INTERVAL >= last_retry {
