@@ -75,7 +75,7 @@ impl ChangedCopies {
     /// Applies the next records of the queue, and the completions that the store has made so far.
     pub(super) async fn apply(&mut self, records: Vec<(Record, Bytes)>) -> anyhow::Result<()> {
         let changed: BTreeSet<_> = records.iter().filter_map(|(it, _)| key_of(it)).collect();
-        let mut found = self.find(&changed).await?;
+        let mut found = self.find(&self.without_copies(changed.clone()).await?).await?;
         found.retain(|it| self.is_journaled(it));
         let discarded = self.discard(&found).await?;
         let places: HashSet<_> = discarded.iter().map(|it| place_of(&it.held)).collect();
@@ -171,6 +171,23 @@ impl ChangedCopies {
             "a reschedule was not journaled"
         );
         Ok(())
+    }
+
+    /// Drops the keys of messages that have already left the store. A series changes many times.
+    async fn without_copies(
+        &self,
+        keys: BTreeSet<MessageKey>,
+    ) -> anyhow::Result<BTreeSet<MessageKey>> {
+        let filter = move |copies: &Copies| {
+            let mut rest = BTreeSet::new();
+            for key in keys {
+                if !copies.contains(key)? {
+                    rest.insert(key);
+                }
+            }
+            Ok(rest)
+        };
+        self.copies.run(filter).await
     }
 
     /// The latest records of the queue's messages with these keys, pending or not.
