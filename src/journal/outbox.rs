@@ -140,7 +140,8 @@ pub(super) struct Outbox {
     buffered_from: u64,
     /// After the last record that the store has reported.
     stored_end: u64,
-    /// The position after the last reschedule that the store has reported.
+    /// The position after the last reschedule that the store has reported. Advances do not count,
+    /// because a lost one only repeats an occurrence.
     pub(super) rescheduled_end: u64,
     /// The due times of unconfirmed reschedules. A successor would not know about such a delivery.
     rescheduled_ms: VecDeque<EpochMs>,
@@ -217,7 +218,9 @@ impl Outbox {
         self.stored_end = last.lsn.0 + 1;
         // A backfill skips the old record of a rescheduled message, so wait for the new one.
         for record in records.iter().filter(|it| it.id.0 != it.lsn.0) {
-            self.rescheduled_end = record.lsn.0 + 1;
+            if !record.is_advance {
+                self.rescheduled_end = record.lsn.0 + 1;
+            }
             for waiter in self.waiters.iter_mut().filter(|it| it.first_lsn == record.id.0) {
                 waiter.lsn = record.lsn.0;
             }

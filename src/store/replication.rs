@@ -26,6 +26,14 @@ pub(crate) struct StoredRecord<'a> {
     pub(crate) lsn: Lsn,
     pub(crate) id: TimerId,
     pub(crate) hold: &'a Hold,
+    /// Whether it moves a series to its next occurrence.
+    pub(crate) is_advance: bool,
+}
+
+impl<'a> StoredRecord<'a> {
+    pub(crate) fn new(lsn: Lsn, id: TimerId, hold: &'a Hold) -> Self {
+        Self { lsn, id, hold, is_advance: false }
+    }
 }
 
 /// What became of a completion in the journal.

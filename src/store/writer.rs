@@ -267,11 +267,11 @@ impl Writer {
             return Ok(());
         }
         // The journal's append overlaps the sync. The acknowledgment waits for both.
-        self.replicate(encoded.iter().map(|EncodedHold { hold, lsn, .. }| StoredRecord {
-            lsn: *lsn,
-            id: TimerId(lsn.0),
-            hold,
-        }));
+        self.replicate(
+            encoded
+                .iter()
+                .map(|EncodedHold { hold, lsn, .. }| StoredRecord::new(*lsn, TimerId(lsn.0), hold)),
+        );
         let synced = match self.ctx.options.flush {
             Flush::Sync => self.sync_log(),
             Flush::Async => Ok(()),

@@ -44,7 +44,7 @@ fn flush(outbox: &mut Outbox, code: Option<i32>) {
 }
 
 fn store_record(outbox: &mut Outbox, lsn: u64, id: u64, hold: &Hold) {
-    outbox.add_stored(&[StoredRecord { lsn: Lsn(lsn), id: TimerId(id), hold }]);
+    outbox.add_stored(&[StoredRecord::new(Lsn(lsn), TimerId(id), hold)]);
 }
 
 fn store(outbox: &mut Outbox, lsn: u64) {
@@ -94,11 +94,8 @@ fn a_batch_has_the_changes_in_order_until_it_is_confirmed() {
 #[test]
 fn a_batch_never_splits_a_commit_and_covers_only_its_own_records() {
     let (mut outbox, holds) = (owner(), [10, 20].map(|lsn| (lsn, hold(lsn))));
-    let commit = holds.each_ref().map(|(lsn, hold)| StoredRecord {
-        lsn: Lsn(*lsn),
-        id: TimerId(*lsn),
-        hold,
-    });
+    let commit =
+        holds.each_ref().map(|(lsn, hold)| StoredRecord::new(Lsn(*lsn), TimerId(*lsn), hold));
     outbox.add_stored(&commit);
     let cancel = complete(&mut outbox, 10, Completion::Cancelled);
     store(&mut outbox, 30);
@@ -452,4 +449,15 @@ fn a_send_that_is_rescheduled_before_its_backfill_waits_for_the_new_record() {
         outbox.confirm(&Acknowledgment { coverage, ..ack(&Batch::default(), Some(0)) });
         assert_eq!(result(&send), expected);
     }
+}
+
+#[test]
+fn only_a_reschedule_needs_the_ownership_file_saved() {
+    let (mut outbox, hold) = (owner(), hold(10));
+    store_record(&mut outbox, 20, 10, &hold);
+    outbox.add_stored(&[StoredRecord {
+        is_advance: true,
+        ..StoredRecord::new(Lsn(30), TimerId(10), &hold)
+    }]);
+    assert_eq!(outbox.rescheduled_end, 21);
 }

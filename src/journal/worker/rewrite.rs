@@ -126,7 +126,7 @@ impl Rewriter {
         {
             let key = MessageKey::of(id, &hold);
             let is_in_queue = match purpose {
-                Purpose::CatchUp(_) => is_loaded_copy(&StoredRecord { lsn, id, hold: &hold }),
+                Purpose::CatchUp(_) => is_loaded_copy(&StoredRecord::new(lsn, id, &hold)),
                 // Advances land ahead of the cursor, so rewriting them might never end.
                 Purpose::Compaction => {
                     hold.is_series() && lsn.0 != id.0 && lsn.0 >= self.progress.pass_start

@@ -58,7 +58,7 @@ impl Writer {
             let replaced = (request.id, request.due);
             if let Some(lsn) = self.log.add_reschedule(&request.hold, replaced, level, request.len)
             {
-                // Recovery derives the same from the RESCHEDULE record.
+                // Recovery derives it from the RESCHEDULE record, but never as transient.
                 let place = (request.due.due_ms, request.due.lsn);
                 let mut record = CancelRecord::replaced(place);
                 record.is_transient = request.is_advance;
@@ -88,6 +88,7 @@ impl Writer {
             lsn: *lsn,
             id: request.id,
             hold: &request.hold,
+            is_advance: request.is_advance,
         }));
         for (request, level, lsn) in added.drain(..) {
             self.schedule_replacement(request, level, lsn);

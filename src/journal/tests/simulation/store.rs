@@ -40,7 +40,7 @@ async fn commit(requests: Vec<Write>, disk: &MemoryDisk, replicator: &dyn Replic
             Write::Hold(hold, callback) => {
                 let (lsn, id) = (Lsn(log_end), TimerId(log_end));
                 log_end += RECORD_BYTES;
-                replicator.on_stored(&[StoredRecord { lsn, id, hold: &hold }]);
+                replicator.on_stored(&[StoredRecord::new(lsn, id, &hold)]);
                 holds.push((Found { lsn, held: Held { id, hold: *hold } }, callback));
             }
             Write::Other(write) => others.push(write),
@@ -122,13 +122,26 @@ impl MemoryStore {
 
     /// The message must be withdrawn.
     pub(super) fn reschedule(&self, held: Held) -> BoxFuture<'static, ()> {
+        self.rewrite(held, false)
+    }
+
+    pub(super) fn advance(&self, held: Held) -> BoxFuture<'static, ()> {
+        self.rewrite(held, true)
+    }
+
+    fn rewrite(&self, held: Held, is_advance: bool) -> BoxFuture<'static, ()> {
         self.write(move |store| {
             let mut directory = store.disk.directory.lock();
             let lsn = Lsn(directory.log_end);
             directory.log_end += RECORD_BYTES;
             directory.messages.insert(held.id, Found { lsn, held: held.clone() });
             drop(directory);
-            store.replicator.on_stored(&[StoredRecord { lsn, id: held.id, hold: &held.hold }]);
+            store.replicator.on_stored(&[StoredRecord {
+                lsn,
+                id: held.id,
+                hold: &held.hold,
+                is_advance,
+            }]);
             store.withdrawn.lock().remove(&held.id);
         })
     }

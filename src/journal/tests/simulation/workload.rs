@@ -147,7 +147,7 @@ impl Application {
         let index = index_of(&held.hold);
         let next_ms = self.shared.ledger.lock().advance(index, held.hold.due_ms, now_ms);
         held.hold.advance_to(next_ms);
-        let stored = self.store.reschedule(held);
+        let stored = self.store.advance(held);
         tokio::spawn(async move {
             stored.await;
             drop(attempt);

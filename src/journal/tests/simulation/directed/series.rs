@@ -36,7 +36,7 @@ async fn advance_after(app: Application, delay: Duration) -> bool {
     assert!(app.store.withdraw(&found));
     let next_ms = found.held.hold.due_ms + HOUR_MS;
     found.held.hold.advance_to(next_ms);
-    app.store.reschedule(found.held).await;
+    app.store.advance(found.held).await;
     true
 }
 
