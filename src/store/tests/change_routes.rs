@@ -139,6 +139,37 @@ async fn cancel_topic(timers: &TimerService, topic: String) -> Option<Results> {
     }
 }
 
+pub(super) fn services(fixture: &StoreFixture, dir: &Path) -> Arc<NameService> {
+    let store = &fixture.store;
+    let clock: Arc<dyn Clock> = Arc::new(fixture.clock.clone());
+    let attempts =
+        Arc::new(AttemptBound::load(dir, None, store.clone(), Arc::clone(&clock)).unwrap());
+    let overrides =
+        OverrideStore::load(store.disk(), dir, Arc::clone(&clock), Arc::clone(&attempts));
+    let settings = TimerSettings {
+        history: Duration::from_hours(72),
+        backup_dir: dir.join("cancelled"),
+        expired_dir: dir.join("expired"),
+        expire_after: <_>::default(),
+        account: None,
+        paused_at_start: BTreeMap::new(),
+        attempts,
+        delay_levels: Box::new(|_| None),
+        journal_lease: None,
+    };
+    let timers = TimerService::new(store.clone(), clock, settings);
+    let network = PeerNetwork {
+        tls: None,
+        brokers: Arc::default(),
+        namesrv: vec![],
+        namesrv_options: <_>::default(),
+    };
+    let admin = ([127, 0, 0, 1], 0).into();
+    let peers = Peers::new(vec![], admin, store.disk(), dir, 1, network, Box::new(|| None));
+    let metrics = fixture.metrics.names.clone();
+    NameService::new(timers.into(), peers.unwrap().into(), overrides.unwrap().into(), None, metrics)
+}
+
 struct Table {
     fixture: StoreFixture,
     journal: Arc<ScriptedJournal>,
@@ -184,40 +215,7 @@ impl Table {
     }
 
     fn services(&self) -> Arc<NameService> {
-        let (store, dir) = (&self.fixture.store, self.dir.path());
-        let clock: Arc<dyn Clock> = Arc::new(self.fixture.clock.clone());
-        let attempts =
-            Arc::new(AttemptBound::load(dir, None, store.clone(), Arc::clone(&clock)).unwrap());
-        let overrides =
-            OverrideStore::load(store.disk(), dir, Arc::clone(&clock), Arc::clone(&attempts));
-        let settings = TimerSettings {
-            history: Duration::from_hours(72),
-            backup_dir: dir.join("cancelled"),
-            expired_dir: dir.join("expired"),
-            expire_after: <_>::default(),
-            account: None,
-            paused_at_start: BTreeMap::new(),
-            attempts,
-            delay_levels: Box::new(|_| None),
-            journal_lease: None,
-        };
-        let timers = TimerService::new(store.clone(), clock, settings);
-        let network = PeerNetwork {
-            tls: None,
-            brokers: Arc::default(),
-            namesrv: vec![],
-            namesrv_options: <_>::default(),
-        };
-        let admin = ([127, 0, 0, 1], 0).into();
-        let peers = Peers::new(vec![], admin, store.disk(), dir, 1, network, Box::new(|| None));
-        let metrics = self.fixture.metrics.names.clone();
-        NameService::new(
-            timers.into(),
-            peers.unwrap().into(),
-            overrides.unwrap().into(),
-            None,
-            metrics,
-        )
+        services(&self.fixture, self.dir.path())
     }
 
     /// The routes that confirm their change: without, and with another match. None of them may

@@ -2,6 +2,7 @@
 
 use std::sync::mpsc::{Receiver, channel};
 
+use super::change_routes::services;
 use super::crash::snapshot;
 use super::disk_faults::{ENOSPC, FaultSwitch};
 use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, WAIT_TIMEOUT, wait_until};
@@ -13,6 +14,7 @@ use crate::clock::since_boot;
 use crate::disk::DiskOp;
 use crate::store::query::page::PageRequest;
 use crate::store::{BulkQuery, Filter, KeyQuery, LookupError};
+use crate::timers::{Operation, Timer, TimerState};
 
 const NEAR_AND_FAR_PERIODS: [i64; 3] = [1_000, 3 * HOUR, 30 * DAY];
 
@@ -177,6 +179,33 @@ fn a_series_continues_from_the_same_occurrence_once_the_disk_has_space() {
     advance(&mut fixture, 1_000).unwrap();
     assert_eq!(fixture.find(id).unwrap().held.hold.due_ms, fixture.clock.wall_ms() + 1_000);
     assert_eq!(cancel(&mut fixture, &mut Vec::new(), id), Changed::Done { maybe_sent: false });
+    fixture.close();
+}
+
+#[test]
+fn a_cancel_that_meets_a_failed_advance_ends_the_series() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut fixture, _, id) = fill_disk(dir.path());
+    let mut timers = [Timer::from(fixture.find(id).unwrap())];
+    let (due, held) = next_occurrence(&mut fixture);
+    let names = block_on(async { services(&fixture, dir.path()) });
+    let cancel = std::thread::spawn(move || {
+        let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
+        block_on(names.timers().apply(&mut timers, Operation::Cancel, deadline));
+        timers[0].state.clone()
+    });
+    let withdrawal = loop {
+        if let Notice::Withdraw(withdrawal) = fixture.notices.blocking_recv().unwrap() {
+            break withdrawal;
+        }
+    };
+    let answer = move |result: Result<(), HoldError>| {
+        assert!(result.is_err());
+        withdrawal.answer(Withdrawn::Gone);
+    };
+    fixture.store.advance(due, held, due.due_ms + 1_000, Box::new(answer));
+    let state = change(&mut fixture, &mut Vec::new(), |_| Ok(cancel.join().unwrap()));
+    assert_eq!((state, fixture.store.pending()), (TimerState::MaybeDelivered, 1));
     fixture.close();
 }
 
