@@ -75,6 +75,29 @@ fn report_deliveries(records: &[Record], window: &Range<i64>) -> usize {
     keys.len()
 }
 
+/// Times the work that must finish although the series keep advancing.
+fn measure_operations(group: &mut Group) {
+    let mut timed = |what: &str, run: fn(&mut Group)| {
+        let start = Instant::now();
+        run(group);
+        eprintln!("{what}: {:?}", start.elapsed());
+    };
+    timed("compaction", |group| {
+        let compactions = || group.process(A).log().matches("journal compacted").count();
+        let before = compactions();
+        assert_eq!(group.api(A, "POST", "journal/compact?name=a", "").status, 200);
+        await_condition("a compaction", || compactions() > before);
+    });
+    timed("takeover", |group| {
+        group.crash(A);
+        group.await_owner(B, A);
+    });
+    timed("handback", |group| {
+        group.start(A);
+        group.await_pair();
+    });
+}
+
 #[test]
 #[ignore = "./tests/run.sh soak series"]
 fn every_series_is_delivered_every_minute() {
@@ -102,6 +125,10 @@ fn every_series_is_delivered_every_minute() {
         }
     }
     sleep(GRACE);
+    measure_operations(&mut group);
+    let minutes = (now_ms() - window.end) / MINUTE + 1;
+    let disturbed = window.end..window.end + minutes * MINUTE;
+    sleep(Duration::from_millis((disturbed.end - now_ms()).max(0) as u64) + GRACE);
     let cancel = format!("timers?topic={TOPIC}&name=job-1");
     let requests = [("DELETE", cancel.as_str()), ("GET", "timers?state=series&limit=100")];
     let statuses = requests.map(|(method, path)| {
@@ -112,6 +139,9 @@ fn every_series_is_delivered_every_minute() {
         response.status
     });
     [A, B].into_iter().for_each(|side| group.crash(side));
-    assert_eq!(report_deliveries(&cluster.read_topic(TOPIC), &window), MINUTES * count);
+    let records = cluster.read_topic(TOPIC);
+    assert_eq!(report_deliveries(&records, &window), MINUTES * count);
+    eprintln!("with those operations:");
+    assert_eq!(report_deliveries(&records, &disturbed), minutes as usize * count);
     assert_eq!(statuses, [200; 2]);
 }
