@@ -82,7 +82,7 @@ spec:
                 topologyKey: kubernetes.io/hostname
       containers:
         - name: timer-proxy
-          image: "rocketmq-timer-proxy:0.3.0"
+          image: "rocketmq-timer-proxy:0.4.0"
           imagePullPolicy: IfNotPresent
           args: [serve]
           env:
