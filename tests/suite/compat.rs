@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! export ROCKETMQ_TIMER_PROXY_TEST_RECORD=/path/to/COMMIT
-//! cargo test --test suite compat:: -- --ignored --skip formats::
+//! cargo test --test suite compat:: -- --ignored --skip formats:: --skip series::
 //! ./tests/run.sh --test combination journal::released:: -- --ignored
 //! ```
 //!
@@ -25,6 +25,8 @@ mod openapi;
 use std::path::{Path, PathBuf};
 
 const RELEASES: [&str; 4] = ["89519ed", "0cd96f6", "bbe34d13", "7d84e73d"];
+/// What release 0.4.0 wrote for series; see `data/series.rs`.
+const SERIES_SAMPLES: &str = "series";
 
 /// The directory with the recordings of one release.
 pub(crate) struct Release(PathBuf);
@@ -53,7 +55,11 @@ impl Release {
 
     /// The format of the directories that it writes without a journal.
     fn format(&self) -> u64 {
-        if self.0.ends_with("89519ed") || self.0.ends_with("0cd96f6") { 2 } else { 4 }
+        match self.0.file_name().unwrap().to_str().unwrap() {
+            "89519ed" | "0cd96f6" => 2,
+            SERIES_SAMPLES => 5,
+            _ => 4,
+        }
     }
 
     fn path(&self, file: &str) -> PathBuf {

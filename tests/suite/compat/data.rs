@@ -2,6 +2,7 @@
 //! delivered once, intact, in order, never early, and with a signature that the broker accepts.
 
 mod record;
+mod series;
 
 use std::fs;
 use std::path::{Path, PathBuf};

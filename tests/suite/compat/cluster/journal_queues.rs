@@ -19,13 +19,17 @@ impl JournalQueues {
         offset
     }
 
+    pub(crate) fn entries(&self, topic: &str) -> &[Bytes] {
+        self.0.get(topic).map_or(&[][..], Vec::as_slice)
+    }
+
     /// Returns `None` for a request that is not about a journal.
     pub(super) fn handle(&mut self, seen: &ReceivedRequest) -> Option<Reply> {
         let topic = seen.ext(if seen.code() == 310 { "b" } else { "topic" });
         if !topic.starts_with("RTP_JOURNAL_") {
             return None;
         }
-        let queue = self.0.get(&topic).map_or(&[][..], Vec::as_slice);
+        let queue = self.entries(&topic);
         match seen.code() {
             11 => Some(pull(&topic, queue, seen.ext("queueOffset").parse().unwrap())),
             30 => Some(Reply::code(0).with("offset", &queue.len().to_string())),

@@ -161,7 +161,7 @@ async fn record_setup(release: &Release, binary: &Path, setup: Setup) {
 }
 
 /// Runs a command of the proxy's binary against it, and returns the output.
-fn run_command(proxy: &ProxyProcess, args: &[&str]) -> String {
+pub(super) fn run_command(proxy: &ProxyProcess, args: &[&str]) -> String {
     let mut command = Command::new(&proxy.settings.binary);
     let output = command.args(args).args(["--admin", &proxy.admin]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -169,7 +169,7 @@ fn run_command(proxy: &ProxyProcess, args: &[&str]) -> String {
 }
 
 /// Segments are preallocated, so their zeros are turned into holes first.
-fn archive(data: &Path, archive: &Path) {
+pub(super) fn archive(data: &Path, archive: &Path) {
     let scratch = tempfile::tempdir().unwrap();
     let mut copy = Command::new("cp");
     copy.args(["-a", "--sparse=always"]).arg(data).arg(scratch.path());

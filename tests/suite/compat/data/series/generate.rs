@@ -1,0 +1,125 @@
+//! Has this build write the samples of series. Existing samples are never replaced.
+//!
+//! ```text
+//! cargo test --test suite compat::data::series::generate -- --ignored
+//! ```
+
+use std::path::Path;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rocketmq_timer_proxy::clock::{Clock, SystemClock};
+use serde_json::{Value, json};
+
+use super::{
+    ARCHIVE, EXPORT, JOURNAL_ENTRIES, JOURNAL_FLAGS, JOURNAL_MESSAGES, JOURNAL_TOPIC, await_series,
+    occurrences, rule_of,
+};
+use crate::compat::cluster::{Cluster, QUEUE, TOPIC};
+use crate::compat::data::record::{archive, run_command};
+use crate::compat::data::{Manifest, Message, Setup, body_of};
+use crate::compat::http::Admin;
+use crate::compat::{Release, SERIES_SAMPLES};
+use crate::e2e::harness::until;
+use crate::support::TEST_TIMEOUT;
+use crate::support::client::send_v2;
+use crate::support::data_dir::create_small;
+use crate::support::process::{ProxyProcess, Settings};
+
+const CANCELLED: &str = "far-advanced-cancelled";
+/// Registered before a restart, so that the far ones are in slot files.
+const EARLY: &[&str] = &["near", "far", "cron", "near-advanced", "far-advanced", CANCELLED];
+/// Registered just before the kill.
+const LATE: &[&str] = &["far-advanced-late"];
+
+fn start_proxy(cluster: &Cluster, dir: &Path, flags: &[&str]) -> ProxyProcess {
+    let settings = Settings::new(crate::BINARY, cluster.name_server.address(), dir).flags(flags);
+    create_small(&settings.data_dir);
+    ProxyProcess::start(settings)
+}
+
+/// Waits for the first advance of each series that has "advanced" in its name.
+async fn register(cluster: &Cluster, proxy: &ProxyProcess, names: &[&str]) {
+    let admin = Admin::at(&proxy.admin);
+    admin.ok("GET /ready").await;
+    let mut producer = cluster.producer(&proxy.namesrv).await;
+    for &name in names {
+        let (rule, period_ms) = rule_of(name);
+        let advances = name.contains("advanced");
+        let start_ms = SystemClock::new().wall_ms() + if advances { 3_000 } else { period_ms };
+        let properties = format!(
+            "UNIQ_KEY\u{1}{name}\u{2}TAGS\u{1}{name}\u{2}SCHEDULE_NAME\u{1}{name}\u{2}\
+             SCHEDULE_MODE\u{1}repeat\u{2}SCHEDULE_REPEAT\u{1}{rule}\u{2}\
+             SCHEDULE_ZONE\u{1}Asia/Shanghai\u{2}__STARTDELIVERTIME\u{1}{start_ms}\u{2}"
+        );
+        producer.call(send_v2(TOPIC, QUEUE, &properties, body_of(name))).await;
+        if advances {
+            let is_next = |row: &Value| row["name"] == name && row["dueMs"] == start_ms + period_ms;
+            await_series(&admin, |rows| rows.iter().any(is_next)).await;
+            assert!(occurrences(cluster).contains(&(name.to_owned(), start_ms)), "{name}");
+        }
+    }
+}
+
+/// Registers the late series and cancels one. Returns those that remain.
+async fn finish(cluster: &Cluster, proxy: &ProxyProcess) -> Vec<Message> {
+    register(cluster, proxy, LATE).await;
+    let admin = Admin::at(&proxy.admin);
+    // A journal confirms the cancel only after the advances before it.
+    admin.ok(&format!("DELETE /api/v1/timers?topic={TOPIC}&name={CANCELLED}")).await;
+    let rows = await_series(&admin, |rows| rows.len() == EARLY.len() + LATE.len() - 1).await;
+    let message = |row: &Value| {
+        let [name, id, state] =
+            ["name", "id", "state"].map(|field| row[field].as_str().unwrap().to_owned());
+        Message { name, id, state, due_ms: row["dueMs"].as_i64().unwrap(), half: None }
+    };
+    rows.iter().map(message).collect()
+}
+
+async fn write_directory_and_export(samples: &Release) {
+    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    let mut proxy = start_proxy(&cluster, dir.path(), &[]);
+    register(&cluster, &proxy, EARLY).await;
+    until("a slot file", || data.join("far/0000000001.slot").exists()).await;
+    proxy.terminate();
+    assert!(proxy.exit_within(TEST_TIMEOUT).success());
+    proxy.spawn();
+    proxy.await_ready();
+    let messages = finish(&cluster, &proxy).await;
+    samples.write(EXPORT, &run_command(&proxy, &["export"]));
+    proxy.kill();
+    let manifest = Manifest {
+        killed_ms: SystemClock::new().wall_ms(),
+        broker_address: cluster.broker.address(),
+        halves: Vec::new(),
+        messages,
+    };
+    samples.write(&Setup::NoAcl.file("manifest.json"), &format!("{:#}\n", json!(manifest)));
+    archive(&data, &samples.path(ARCHIVE));
+}
+
+async fn write_journal(samples: &Release) {
+    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut proxy = start_proxy(&cluster, dir.path(), JOURNAL_FLAGS);
+    Admin::at(&proxy.admin).wait_for("GET /api/v1/journal", r#""role":"owner""#).await;
+    register(&cluster, &proxy, EARLY).await;
+    let messages = finish(&cluster, &proxy).await;
+    proxy.kill();
+    samples.write(JOURNAL_MESSAGES, &format!("{:#}\n", json!(messages)));
+    let entries = cluster.state().journals.entries(JOURNAL_TOPIC).to_vec();
+    let lines: String = entries.iter().map(|entry| STANDARD.encode(entry) + "\n").collect();
+    samples.write(JOURNAL_ENTRIES, &lines);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "writes into the source tree"]
+async fn generate() {
+    let samples = Release::named(SERIES_SAMPLES);
+    assert!(!samples.path(JOURNAL_ENTRIES).exists(), "the samples exist already");
+    std::fs::create_dir_all(&samples.0).unwrap();
+    write_directory_and_export(&samples).await;
+    write_journal(&samples).await;
+}
