@@ -115,6 +115,7 @@ prepare_operations() {
     hash ip haproxy 2>/dev/null || apt_install iproute2 haproxy
     claim_target
     export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_BBE34D13 bbe34d13
+    export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_7D84E73D 7d84e73d
     [[ -z ${ROCKETMQ_TIMER_PROXY_TEST_BINARY:-} ]] || return 0
     scratch_dir dir
     unclaimed cargo build --locked --release

@@ -27,7 +27,7 @@ use crate::wire::response::{BUSY, OK};
 use crate::wire::{Packet, Record};
 
 /// A registration. Its tag is its name, which an occurrence does not have.
-fn series(name: &str, rule: &str) -> Record {
+pub(super) fn series(name: &str, rule: &str) -> Record {
     let mut message = named(name, "repeat", 0);
     message.set("SCHEDULE_REPEAT", rule);
     message.set("TAGS", name);

@@ -1,12 +1,19 @@
 //! The names that release bbe34d13 wrote keep their meaning, during and after a rolling upgrade.
+//! Neither it nor 0.3.0 ends a series.
 
 use super::sender::named;
-use super::series::takeover::{check_older_peer, check_older_standby};
+use super::series::series;
+use super::series::takeover::{
+    await_occurrence, check_older_peer, check_older_standby, series_at_older_standby,
+};
 use super::{NAME, Test, assert_response};
 use crate::cluster::from_env;
 use crate::journal::{A, B, TOPIC};
+use crate::process::{ProxyProcess, Settings};
 use crate::scenario::{Decision, HOUR, Setup};
-use crate::wire::response::OK;
+use crate::wire::response::{ILLEGAL, OK};
+
+const RELEASE_0_3_0: &str = "ROCKETMQ_TIMER_PROXY_TEST_RELEASED_7D84E73D";
 
 #[test]
 #[ignore = "./tests/run.sh operations"]
@@ -58,4 +65,73 @@ fn a_release_with_names_but_without_series_ends_no_series() {
     let release = "ROCKETMQ_TIMER_PROXY_TEST_RELEASED_BBE34D13";
     check_older_peer(release);
     check_older_standby(release);
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn release_0_3_0_as_a_peer_prevents_a_registration() {
+    check_older_peer(RELEASE_0_3_0);
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn release_0_3_0_opens_a_directory_without_series() {
+    let mut test = Test::single(&[]);
+    test.apply(A, "replace");
+    let pending = test.apply(A, "replace");
+    test.accept(A, &named("paid", "replace", HOUR));
+    test.accept(A, &named("paid", "cancel", 0));
+    test.group.stop(A);
+    test.group.members[A].settings.binary = from_env(RELEASE_0_3_0);
+    test.start(A);
+    test.await_state(A, &pending, "pending");
+    test.finish(&[&pending]);
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn release_0_3_0_refuses_a_directory_with_a_series() {
+    let mut test = Test::single(&[]);
+    test.accept(A, &series(NAME, "1s"));
+    test.group.stop(A);
+    let current = test.group.members[A].settings.clone();
+    let released = Settings { binary: from_env(RELEASE_0_3_0), ..current };
+    let log = ProxyProcess::try_start(released).unwrap_err();
+    assert!(log.contains("written by a newer release (format 5;"), "{log}");
+    test.start(A);
+    await_occurrence(&test);
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn release_0_3_0_rejects_a_registration_and_an_exported_series() {
+    let mut test = Test::single(&[]);
+    test.group.members[B].settings.binary = from_env(RELEASE_0_3_0);
+    test.start(B);
+    let registration = series(NAME, "1d");
+    assert_response(&test.send(B, &registration), ILLEGAL, "is not replace, keep or cancel");
+    test.accept(A, &registration);
+    let export = test.group.api(A, "GET", &format!("export?topic={TOPIC}&to=4d"), "").body;
+    let response = test.group.api(B, "POST", "import", &export);
+    assert!(response.body.contains("unknown field `series`"), "{export}: {response:?}");
+    assert_eq!(test.metric(B, "store_pending"), 0);
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn release_0_3_0_as_a_standby_hands_a_series_back() {
+    check_older_standby(RELEASE_0_3_0);
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn release_0_3_0_as_a_standby_keeps_a_series_until_its_upgrade() {
+    let mut test = series_at_older_standby(RELEASE_0_3_0);
+    assert_eq!(test.metric(B, "store_pending"), 1);
+    test.group.stop(B);
+    let current = test.group.members[A].settings.binary.clone();
+    test.group.members[B].settings.binary = current;
+    test.start(B);
+    test.group.await_owner(B, A);
+    await_occurrence(&test);
 }

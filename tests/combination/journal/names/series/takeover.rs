@@ -13,7 +13,7 @@ use crate::wire::response::{ILLEGAL, NOT_CANCELLED, OK};
 const WITHOUT_NAMES: &str = "ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6";
 
 /// Waits for an occurrence that is not due yet.
-fn await_occurrence(test: &Test) {
+pub(in crate::journal::names) fn await_occurrence(test: &Test) {
     let start_ms = now_ms();
     let has_arrived = || test.occurrences(NAME).iter().any(|it| due_of(it) > start_ms);
     await_condition("an occurrence", has_arrived);
@@ -73,8 +73,8 @@ pub(in crate::journal::names) fn check_older_peer(release: &str) {
     assert_eq!(test.metric(A, "store_pending"), 0);
 }
 
-/// `release` is the variable with the path of its binary.
-pub(in crate::journal::names) fn check_older_standby(release: &str) {
+/// `a` is lost, and `b` has taken its series over with the binary in the variable `release`.
+pub(in crate::journal::names) fn series_at_older_standby(release: &str) -> Test {
     let mut test = running_series();
     test.group.stop(B);
     test.group.lose(B);
@@ -85,7 +85,12 @@ pub(in crate::journal::names) fn check_older_standby(release: &str) {
     test.group.lose(A);
     test.group.await_owner(B, A);
     await_condition("a failed read", || test.group.process(B).log().contains("unknown version"));
+    test
+}
 
+/// `release` is the variable with the path of its binary.
+pub(in crate::journal::names) fn check_older_standby(release: &str) {
+    let mut test = series_at_older_standby(release);
     test.start(A);
     test.group.await_owner(A, A);
     await_occurrence(&test);
