@@ -536,31 +536,6 @@ impl Store {
         Ok(RunningExport { id, start })
     }
 
-    /// The first page of a list, plus the messages that it has missed because they were
-    /// rescheduled meanwhile.
-    pub(crate) async fn list_with_rescheduled(
-        &self,
-        filter: &Filter,
-        limit: usize,
-    ) -> Result<(Vec<Found>, Vec<Loss>), LookupError> {
-        let export = self.begin_export(filter.due_ms.clone(), None)?;
-        let page = self.list_page(filter, None, limit).await;
-        let replaced = self.exports().replaced(export.id, None, usize::MAX);
-        self.exports().end(export.id);
-        let (mut listed, losses) = page?;
-        let ids = BTreeSet::from_iter(listed.iter().map(|it| it.held.id));
-        let is_wanted = |Found { held, .. }: &Found| {
-            filter.due_ms.contains(&held.hold.due_ms)
-                && filter.topic.as_ref().is_none_or(|it| *it == held.hold.lane.topic)
-        };
-        for (_, message) in replaced.ok_or(LookupError::Busy)? {
-            if !ids.contains(&message.id) {
-                listed.extend(self.shared.finder.find(message.id).await?.filter(is_wanted));
-            }
-        }
-        Ok((listed, losses))
-    }
-
     /// Prepares for the page after a cursor. An export that is no longer tracked is checked for
     /// reschedules and gets a new id. The returned losses are the data that this check could not
     /// read. Returns `None` if resuming could miss a message.

@@ -13,7 +13,7 @@ use crate::api::names::Stamp;
 use crate::clock::since_boot;
 use crate::disk::DiskOp;
 use crate::store::query::page::PageRequest;
-use crate::store::{BulkQuery, Filter, KeyQuery, LookupError};
+use crate::store::{BulkQuery, KeyQuery, LookupError};
 use crate::timers::{Operation, Timer, TimerState};
 
 const NEAR_AND_FAR_PERIODS: [i64; 3] = [1_000, 3 * HOUR, 30 * DAY];
@@ -310,12 +310,7 @@ fn a_lookup_finds_a_series_whose_segment_is_being_reclaimed() {
     });
     assert_always_found(|store, id| Ok(block_on(store.find_record(id))?.iter().count()));
     assert_always_found(|store, id| Ok(block_on(store.find_all(BulkQuery::ids([id]), 9))?.len()));
-}
-
-#[test]
-fn the_list_for_a_range_cancel_has_a_series_that_advances_meanwhile() {
-    let all = Filter::default();
-    assert_always_found(|store, _| Ok(block_on(store.list_with_rescheduled(&all, 9))?.0.len()));
+    assert_always_found(|store, _| Ok(block_on(store.find_series(None, 9))?.len()));
 }
 
 fn timed<T>(what: &str, run: impl FnOnce() -> T) -> T {
