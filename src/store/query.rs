@@ -277,7 +277,12 @@ impl Finder {
             return Ok(in_log);
         }
         self.key_index.wait_caught_up().await?;
-        self.run_batched(move |finder| finder.find_in_slots(id)).await
+        let find = move |finder: &Self| match finder.find_in_slots(id)? {
+            // It may have been rescheduled into the timerlog meanwhile.
+            None => finder.find_in_log(id, OnCorrupt::Fail),
+            found => Ok(found),
+        };
+        self.run_batched(find).await
     }
 
     /// Returns the first `limit` messages that match, whether or not they are pending.

@@ -89,12 +89,12 @@ impl Finder {
         on_corrupt: OnCorrupt,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
         // Fails until recovery has published the first checkpoint.
-        self.key_index.latest()?;
+        let generation = self.key_index.latest()?.generation;
         let is_small =
             bulk.keys.len() + bulk.unique_key_hashes.len() + bulk.ids.len() <= MAX_BATCHED_KEYS;
         let query = Arc::clone(&bulk);
         let in_log = move |finder: &Self| finder.find_all_in_log(&query, limit, on_corrupt);
-        let mut found = self.run_by_size(is_small, in_log).await?;
+        let mut found = self.run_by_size(is_small, in_log.clone()).await?;
         // Messages removed from the timerlog during the search are in slot files.
         self.key_index.wait_caught_up().await?;
         let query = Arc::clone(&bulk);
@@ -111,6 +111,11 @@ impl Finder {
         });
         let in_files = in_files.await?.ok_or(LookupError::TooMany)?;
         in_files.into_values().flatten().for_each(|hit| insert_latest(&mut found, hit));
+        // A slot file may be gone, because its message has been rescheduled into the timerlog.
+        if self.key_index.latest()?.generation != generation {
+            let in_log = self.run_by_size(is_small, in_log).await?;
+            in_log.into_values().for_each(|hit| insert_latest(&mut found, hit));
+        }
         if found.len() > limit {
             return Err(LookupError::TooMany);
         }

@@ -66,6 +66,9 @@ pub(in crate::store) struct Page {
 pub(super) struct PageSearch {
     request: PageRequest,
     in_log: LogCandidates,
+    /// The checkpoint before the search. A later one may lack the slot file of a message that has
+    /// been rescheduled into the log meanwhile.
+    generation: u64,
 }
 
 pub(super) enum Attempt {
@@ -153,12 +156,13 @@ impl Finder {
     }
 
     fn search_log(&self, request: PageRequest) -> Result<PageSearch, LookupError> {
+        let generation = self.key_index.latest()?.generation;
         let hashes = |topics: &[_]| request.query.hashes(topics);
         let by_position =
             Vec::from_iter(request.positions().filter_map(|lsn| self.log_position(lsn)));
         let mut in_log = self.log_candidates(&hashes, request.from, request.limit + 1, |_| true)?;
         in_log.records.extend(by_position);
-        Ok(PageSearch { request, in_log })
+        Ok(PageSearch { request, in_log, generation })
     }
 
     /// A store without slot files needs no key index, and neither does an id that is in the log.
@@ -205,7 +209,7 @@ impl Finder {
             false => Vec::new(),
         };
         self.key_index.with_cursor(|cursor| {
-            let locate = |PageSearch { request, in_log }: &PageSearch| {
+            let locate = |PageSearch { request, in_log, .. }: &PageSearch| {
                 let mut locations = Vec::new();
                 for &hash in request.query.hashes(&topics).iter() {
                     cursor.locate(hash, request.from, request.limit + 1, &mut locations)?;
@@ -226,7 +230,7 @@ impl Finder {
     /// candidates, so none is missing before the end of the page.
     fn read_candidates(
         &self,
-        PageSearch { request, in_log }: &PageSearch,
+        PageSearch { request, in_log, generation }: &PageSearch,
         mut in_slots: Vec<SlotLocation>,
     ) -> Result<Page, LookupError> {
         let mut unread = BTreeSet::new();
@@ -255,7 +259,8 @@ impl Finder {
             self.read_locations(in_slots, OnCorrupt::Fail, convert)?.into_values().flatten(),
         );
         let next = cut.map_or(in_log.end, |cut| cut.min(in_log.end));
-        Ok(Page { found, skipped, next, is_last: cut.is_none() })
+        let is_last = cut.is_none() && self.key_index.latest()?.generation == *generation;
+        Ok(Page { found, skipped, next, is_last })
     }
 
     /// Returns those of `records` that are known to be neither pending nor withdrawn. `in_slots`
