@@ -90,8 +90,7 @@ impl TimerService {
         self.follow_reassignments(&mut open, &mut selected, deadline).await;
         open.retain(|it| it.state.may_be_held());
         let is_probe = operation == Operation::Inspect;
-        let last_retry =
-            if is_probe { deadline.min(Instant::now() + PROBE_TIMEOUT.get()) } else { deadline };
+        let mut last_retry = deadline;
         while !open.is_empty() {
             let probe_time = PROBE_TIMEOUT.get() + Duration::from_millis(open.len() as u64);
             let until = if is_probe { Instant::now() + probe_time } else { deadline };
@@ -119,7 +118,13 @@ impl TimerService {
                 timer.state = TimerState::Changing;
             }
             // A series changes with each occurrence, so a lookup waits for that too.
-            open.retain(|it| it.state == TimerState::Changing && (!is_probe || it.is_series()));
+            open.retain(|it| {
+                it.state == TimerState::Changing
+                    && (!is_probe || may_have_returned || it.is_series())
+            });
+            if is_probe {
+                last_retry = last_retry.min(Instant::now() + PROBE_TIMEOUT.get());
+            }
             if open.is_empty() || Instant::now() + RETRY_INTERVAL >= last_retry {
                 break;
             }
