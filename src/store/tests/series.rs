@@ -305,9 +305,7 @@ fn assert_always_found(search: impl Fn(&Store, TimerId) -> Result<usize, LookupE
 #[test]
 fn a_lookup_finds_a_series_whose_segment_is_being_reclaimed() {
     let name = KeyQuery::name(b"T", "report");
-    assert_always_found(|store, _| {
-        Ok(block_on(store.search_key(&name, 9, WAIT_TIMEOUT))?.open.len())
-    });
+    assert_always_found(|store, _| Ok(block_on(store.lookup(&name, 9))?.len()));
     assert_always_found(|store, id| Ok(block_on(store.find_record(id))?.iter().count()));
     assert_always_found(|store, id| Ok(block_on(store.find_all(BulkQuery::ids([id]), 9))?.len()));
     assert_always_found(|store, _| Ok(block_on(store.find_series(None, 9))?.len()));

@@ -134,7 +134,7 @@ fn a_cancel_of_an_earlier_registration_is_not_confirmed() {
             assert!(single.body.contains("by its name"), "{single:?}");
             let bulk =
                 run.test.group.api(at, "POST", &format!("timers/cancel?topic={TOPIC}"), word);
-            assert!(bulk.body.contains("by its name"), "{bulk:?}");
+            assert!(bulk.body.starts_with("maybe "), "{bulk:?}");
         }
         let handle = receipt.get("recallHandle");
         let ext = [("producerGroup", GROUP), ("topic", TOPIC), ("recallHandle", handle)];
