@@ -129,7 +129,7 @@ pub(crate) trait Merge: DeserializeOwned {
 }
 
 /// The combined response of all proxies.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Merged<T> {
     #[serde(flatten)]
     pub(crate) body: T,

@@ -14,6 +14,7 @@ pub(super) mod messages;
 pub(super) mod names;
 pub(super) mod overrides;
 pub(super) mod peers;
+pub(super) mod range_cancel;
 pub(super) mod status;
 pub(super) mod transactions;
 pub(super) mod transfer;

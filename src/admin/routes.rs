@@ -13,7 +13,7 @@ use super::auth::{AuthState, BodyLimits, RoutePolicy, authorize};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
     AdminServices, access, bulk_cancel, cancel_steps, changes, compat, journal, messages, names,
-    overrides, peers, status, transactions, transfer,
+    overrides, peers, range_cancel, status, transactions, transfer,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
@@ -74,7 +74,7 @@ fn message_routes() -> Vec<Route> {
             .or_query::<NameQuery>()
             .returns_merged::<Messages>()
             .slow(),
-        Route::new(Delete, path::TIMERS, changes::cancel)
+        Route::new(Delete, path::TIMERS, range_cancel::cancel)
             .named("cancelMessages", "cancel by key, name or due time")
             .for_applications()
             .query::<ChangeByKeyQuery>()

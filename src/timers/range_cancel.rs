@@ -1,6 +1,6 @@
 //! Cancels a topic's messages by due time: previewed first, saved to a file, and then cancelled.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -93,10 +93,11 @@ impl RangeCancel<'_> {
             let results = self.service.results_of(Operation::Cancel, &targets[0], []);
             return Ok(Changed::new(MatchedBy::Filter, results));
         }
-        // A hash, so that the token survives a restart if the range still has the same messages.
         let ids = timers.iter().map(|it| it.local_id).collect::<Vec<_>>();
+        // The token survives a restart or a takeover if the range still has the same messages.
         let mut hash = Xxh3::new();
-        ids.iter().for_each(|id| hash.update(&id.0.to_le_bytes()));
+        let public_ids = BTreeSet::from_iter(timers.iter().map(|it| it.id));
+        public_ids.iter().for_each(|id| hash.update(&id.0.to_le_bytes()));
         let confirm = format!("{:016x}", hash.digest());
         let set = PreviewedSet { token: confirm.clone(), query: self.query.clone(), ids, more };
         if set.is_confirmed_by(self.query) {

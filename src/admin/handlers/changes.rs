@@ -5,35 +5,31 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
 
-use super::extract::{ApiCall, Caller, bounded, parse_body, time_range};
+use super::extract::{ApiCall, Caller, bounded, parse_body};
 use super::messages::{by_id, by_key, by_schedule_name, find_local};
 use super::{AdminServices, Api, Reply};
 use crate::api::cancel_steps::CancelStep;
 use crate::api::changes::{
-    BulkResults, CancelRangeQuery, ChangeByKeyQuery, ChangeQuery, Changed, MessageResult, Outcome,
-    Recall, Recalled, Reschedule, Results, Time,
+    BulkResults, ChangeByKeyQuery, ChangeQuery, Changed, MessageResult, Outcome, Recall, Recalled,
+    Reschedule, Results, Time,
 };
 use crate::api::client::Request;
 use crate::api::copies::ChangeCopies;
 use crate::api::messages::{MatchedBy, Messages};
-use crate::api::problem::{Preview, Problem};
+use crate::api::problem::Problem;
 use crate::api::recall::RecallStep;
 use crate::api::{Merged, NoQuery, header, path};
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::Millis;
-use crate::peers::Extent;
-use crate::store::Filter;
 use crate::timers::{
-    self, CopyRound, MAX_MESSAGES, Operation, Originals, RangeCancel, RecallRequest, Selector,
-    TimerError, check_count,
+    self, CopyRound, MAX_MESSAGES, Operation, Originals, RecallRequest, Selector, TimerError,
+    check_count,
 };
 
 /// A due time from a peer can be this far in the past.
 const MAX_CLOCK_DIFFERENCE_MS: i64 = 3_600_000;
 /// Exceeds the time for which a request is repeated during a handover.
 const REPEAT_PERIOD_MS: i64 = 3_000;
-/// Added to a preview's token if a peer did not respond. It matches no proxy's own token.
-const MISSING_TOKEN: &str = "0000000000000000";
 
 pub(crate) async fn cancel_one(
     State(api): Api,
@@ -53,14 +49,6 @@ pub(crate) async fn reschedule_one(
     call.query::<NoQuery>()?;
     let operation = new_due_time(&api, &body, &mut call)?;
     Ok(with_due_time(change_by_id(&api, &name, operation, call).await?, operation))
-}
-
-pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
-    if !call.has_key_or_name() && (call.has_param("from") || call.has_param("to")) {
-        call.check_is_operator("cancel by due time")?;
-        return Box::pin(cancel_range(&api, call)).await;
-    }
-    change_by_key(&api, Operation::Cancel, call).await
 }
 
 pub(crate) async fn reschedule(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<Changed> {
@@ -149,7 +137,11 @@ async fn change(
     finish(changed, &call)
 }
 
-async fn change_by_key(api: &AdminServices, operation: Operation, call: ApiCall) -> Reply<Changed> {
+pub(super) async fn change_by_key(
+    api: &AdminServices,
+    operation: Operation,
+    call: ApiCall,
+) -> Reply<Changed> {
     let query = match call.has_param("name") {
         true => ChangeQuery::Name(call.query()?),
         false => ChangeQuery::Key(call.query()?),
@@ -305,65 +297,15 @@ pub(super) fn has_no_message_id(results: &Results) -> bool {
     results.transferred.is_empty() && results.messages.iter().all(|it| it.id.is_empty())
 }
 
-async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> {
-    let query: CancelRangeQuery = call.query()?;
-    let due_ms = time_range(query.from.as_deref(), query.to.as_deref(), api.timers.now_ms())?;
-    let filter = Filter { topic: Some(query.topic.clone().into()), due_ms };
-    let mut all = call
-        .peers
-        .gather(&call.request, async {
-            Ok(RangeCancel { service: &api.timers, query: &query }.run(&filter).await?)
-        })
-        .await;
-    for (_, changed) in &mut all.bodies {
-        // Earlier releases do not say whether they reached their limit.
-        let Results { messages, transferred, .. } = &changed.results;
-        changed.more.get_or_insert(messages.len() + transferred.len() >= MAX_MESSAGES);
-    }
-    let is_used =
-        |token| all.bodies.iter().any(|(_, it)| it.confirmed.iter().any(|used| used == token));
-    if query.confirm.as_ref().is_some_and(|tokens| tokens.split(',').all(is_used)) {
-        // Ignore messages that have entered the range at other proxies since the preview.
-        all.errors.retain(|(_, problem)| !problem.is_preview());
-    } else if all.errors.iter().any(|(_, it)| it.is_preview())
-        && all.bodies.iter().all(|(_, it)| has_no_message_id(&it.results))
-    {
-        if !all.unanswered.is_empty() {
-            let missing = Preview { confirm: MISSING_TOKEN.to_owned(), ..Preview::default() };
-            all.errors.push((String::new(), missing.into()));
-        }
-        let mut problem = all.into_problem();
-        if query.confirm.is_some() && problem.is_preview() {
-            problem.detail.insert_str(0, "the token has expired or is for another request; ");
-        }
-        return Err(problem);
-    }
-    let mut changed = all.merge()?;
-    // Also cancel retry copies, which may lie outside the range. The original's backup covers them.
-    // Include undecided originals: they may be withdrawn, and so be missing from the next preview.
-    let is_saved = |it: &MessageResult| {
-        matches!(it.outcome, Outcome::Cancelled | Outcome::MaybeDelivered | Outcome::Undecided)
-    };
-    let originals = with_ids(&mut changed.body.results).filter(|(_, it)| is_saved(it)).collect();
-    // Copies are looked up by key. While a journal loads, such lookups are served separately from
-    // lists.
-    call.peers = call.peers.for_messages(Extent::Names);
-    let missing = extend_to_copies(api, Operation::Cancel, originals, &mut call).await;
-    changed.add_missing(missing);
-    let mut tokens = query.confirm.iter().flat_map(|it| it.split(','));
-    if !changed.is_partial() && tokens.any(|token| token == MISSING_TOKEN) {
-        changed.problems.push("the preview was incomplete; preview the range again".to_owned());
-    }
-    finish(changed, &call)
-}
-
-fn with_ids(results: &mut Results) -> impl Iterator<Item = (String, &mut MessageResult)> {
+pub(super) fn with_ids(
+    results: &mut Results,
+) -> impl Iterator<Item = (String, &mut MessageResult)> {
     results.messages.iter_mut().map(|it| (it.id.clone(), it))
 }
 
 /// Applies the change to retry copies, and returns the proxies that gave no result. Does nothing
 /// for a peer's request, because that peer runs the second round.
-async fn extend_to_copies(
+pub(super) async fn extend_to_copies(
     api: &AdminServices,
     operation: Operation,
     mut originals: Originals<'_>,
@@ -376,7 +318,7 @@ async fn extend_to_copies(
 }
 
 /// Finalizes the response, unless the caller is a peer that merges it with others first.
-fn finish(mut merged: Merged<Changed>, call: &ApiCall) -> Reply<Changed> {
+pub(super) fn finish(mut merged: Merged<Changed>, call: &ApiCall) -> Reply<Changed> {
     merged.body.results.messages.retain(|it| !it.is_more_placeholder());
     if call.is_forwarded() && merged.body.more == Some(true) {
         merged.body.results.messages.push(MessageResult::more_placeholder());

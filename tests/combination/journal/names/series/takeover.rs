@@ -5,7 +5,7 @@ use crate::child_guard::now_ms;
 use crate::cluster::from_env;
 use crate::journal::names::sender::named;
 use crate::journal::names::{NAME, Test, assert_response};
-use crate::journal::{A, B};
+use crate::journal::{A, B, TOPIC};
 use crate::scenario::{Fault, Kind, Setup};
 use crate::wire::request::ALL_SENDS;
 use crate::wire::response::{ILLEGAL, NOT_CANCELLED, OK};
@@ -61,6 +61,28 @@ fn a_cancel_at_the_standby_outlasts_the_handback() {
     test.group.await_pair();
     test.await_nothing_pending();
     assert_eq!(test.delivered(), delivered);
+}
+
+#[test]
+fn a_range_cancel_covers_a_peer_that_has_stopped_since_its_preview() {
+    for has_later_message in [false, true] {
+        let mut test = Test::journal_pair();
+        for (at, name) in [(A, "first"), (A, "second"), (B, "third")] {
+            test.accept(at, &series(name, "1d"));
+        }
+        let range = format!("timers?topic={TOPIC}&to=3d");
+        let preview = test.group.api(B, "DELETE", &range, "").json();
+        assert_eq!(preview["count"], 3, "{preview}");
+        if has_later_message {
+            test.accept(A, &series("later", "1d"));
+        }
+        test.group.stop(A);
+        test.group.await_owner(B, A);
+        let confirm = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
+        let response = test.group.api(B, "DELETE", &confirm, "").json();
+        assert_eq!(response["complete"], !has_later_message, "{response}");
+        assert_eq!(test.list_series(B).len(), if has_later_message { 3 } else { 0 });
+    }
 }
 
 /// `release` is the variable with the path of its binary.

@@ -1,0 +1,129 @@
+//! Cancels a topic's messages by due time, at all proxies.
+
+use std::time::Duration;
+
+use axum::extract::State;
+use tokio::time::{Instant, sleep};
+
+use super::changes::{change_by_key, extend_to_copies, finish, has_no_message_id, with_ids};
+use super::extract::{ApiCall, time_range};
+use super::{AdminServices, Api, Reply};
+use crate::api::Merged;
+use crate::api::changes::{CancelRangeQuery, Changed, MessageResult, Outcome, Results};
+use crate::api::problem::Preview;
+use crate::peers::{Extent, Responses};
+use crate::store::Filter;
+use crate::timers::{MAX_MESSAGES, Operation, RangeCancel};
+
+/// Added to a preview's token if a peer did not respond. It matches no proxy's own token.
+const MISSING_TOKEN: &str = "0000000000000000";
+/// How long a request waits for a journal that is changing owners.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A cancel by key or name has the same route.
+pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
+    if !call.has_key_or_name() && (call.has_param("from") || call.has_param("to")) {
+        call.check_is_operator("cancel by due time")?;
+        return Box::pin(cancel_range(&api, call)).await;
+    }
+    change_by_key(&api, Operation::Cancel, call).await
+}
+
+async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> {
+    let query: CancelRangeQuery = call.query()?;
+    let due_ms = time_range(query.from.as_deref(), query.to.as_deref(), api.timers.now_ms())?;
+    let filter = Filter { topic: Some(query.topic.clone().into()), due_ms };
+    let mut all = run_rounds(api, &mut call, query.clone(), &filter).await;
+    for (_, changed) in &mut all.bodies {
+        // Earlier releases do not say whether they reached their limit.
+        let Results { messages, transferred, .. } = &changed.results;
+        changed.more.get_or_insert(messages.len() + transferred.len() >= MAX_MESSAGES);
+    }
+    if query.confirm.is_some() && tokens_of(&query).all(|it| is_used(it, &all)) {
+        // Ignore messages that have entered the range at other proxies since the preview.
+        all.errors.retain(|(_, problem)| !problem.is_preview());
+    } else if all.errors.iter().any(|(_, it)| it.is_preview())
+        && all.bodies.iter().all(|(_, it)| has_no_message_id(&it.results))
+    {
+        if !all.unanswered.is_empty() {
+            let missing = Preview { confirm: MISSING_TOKEN.to_owned(), ..Preview::default() };
+            all.errors.push((String::new(), missing.into()));
+        }
+        let mut problem = all.into_problem();
+        if query.confirm.is_some() && problem.is_preview() {
+            problem.detail.insert_str(0, "the token has expired or is for another request; ");
+        }
+        return Err(problem);
+    }
+    let mut changed = all.merge()?;
+    if !changed.is_partial() && tokens_of(&query).any(|token| token == MISSING_TOKEN) {
+        changed.problems.push("the preview was incomplete; preview the range again".to_owned());
+    }
+    // Copies are looked up by key. While a journal loads, such lookups are served separately from
+    // lists.
+    call.peers = call.peers.for_messages(Extent::Names);
+    let attempt = |call| cancel_copies(api, changed.clone(), call);
+    call.across_handover(api, |it| changed.is_partial() || !it.is_partial(), attempt).await
+}
+
+/// Cancels retry copies, which may lie outside the range. The original's backup covers them.
+async fn cancel_copies(
+    api: &AdminServices,
+    mut changed: Merged<Changed>,
+    mut call: ApiCall,
+) -> Reply<Changed> {
+    // Include undecided originals: they may be withdrawn, and so be missing from the next preview.
+    let is_saved = |it: &MessageResult| {
+        matches!(it.outcome, Outcome::Cancelled | Outcome::MaybeDelivered | Outcome::Undecided)
+    };
+    let originals = with_ids(&mut changed.body.results).filter(|(_, it)| is_saved(it)).collect();
+    let missing = extend_to_copies(api, Operation::Cancel, originals, &mut call).await;
+    changed.add_missing(missing);
+    finish(changed, &call)
+}
+
+/// Each proxy uses one token per round. One that has taken over a peer's messages since the
+/// preview needs another round for that peer's token.
+async fn run_rounds(
+    api: &AdminServices,
+    call: &mut ApiCall,
+    mut query: CancelRangeQuery,
+    filter: &Filter,
+) -> Responses<Changed> {
+    let deadline = api.timers.settings.journal_lease.map(|_| Instant::now() + HANDOVER_TIMEOUT);
+    let peers = call.peers.clone();
+    let mut finished = Vec::new();
+    loop {
+        call.peers = peers.clone();
+        let local =
+            async { Ok(RangeCancel { service: &api.timers, query: &query }.run(filter).await?) };
+        let mut all = call.peers.gather(&call.request.clone().query(&query), local).await;
+        let (used, unused): (Vec<_>, Vec<_>) =
+            tokens_of(&query).filter(|it| *it != MISSING_TOKEN).partition(|it| is_used(it, &all));
+        let awaits_owner = !all.unanswered.is_empty() && Some(Instant::now()) < deadline;
+        let needs_round = if used.is_empty() { awaits_owner } else { !unused.is_empty() };
+        if !needs_round || !peers.has_peers() {
+            all.bodies.splice(..0, finished);
+            return all;
+        }
+        finished.extend(
+            all.bodies
+                .into_iter()
+                .filter(|(_, it)| !it.confirmed.is_empty() || !has_no_message_id(&it.results)),
+        );
+        if used.is_empty() {
+            sleep(RETRY_INTERVAL).await;
+        } else {
+            query.confirm = Some(unused.join(","));
+        }
+    }
+}
+
+fn tokens_of(query: &CancelRangeQuery) -> impl Iterator<Item = &str> {
+    query.confirm.iter().flat_map(|it| it.split(','))
+}
+
+fn is_used(token: &str, all: &Responses<Changed>) -> bool {
+    all.bodies.iter().any(|(_, it)| it.confirmed.iter().any(|used| used == token))
+}
