@@ -56,9 +56,17 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
         }
         return Err(problem);
     }
+    let has_cancelled = all.bodies.iter().any(|(_, it)| !it.confirmed.is_empty());
+    let is_missed = |token| {
+        token == MISSING_TOKEN
+            || (has_cancelled && !is_used(token, &all) && !has_unreported_token(&all))
+    };
+    let has_missed_part = tokens_of(&query).any(is_missed);
     let mut changed = all.merge()?;
-    if !changed.is_partial() && tokens_of(&query).any(|token| token == MISSING_TOKEN) {
-        changed.problems.push("the preview was incomplete; preview the range again".to_owned());
+    if has_missed_part && !changed.is_partial() {
+        changed
+            .problems
+            .push("the preview was incomplete or is outdated; preview the range again".to_owned());
     }
     // Copies are looked up by key. While a journal loads, such lookups are served separately from
     // lists.
@@ -103,15 +111,11 @@ async fn run_rounds(
             tokens_of(&query).filter(|it| *it != MISSING_TOKEN).partition(|it| is_used(it, &all));
         let awaits_owner = !all.unanswered.is_empty() && Some(Instant::now()) < deadline;
         let needs_round = if used.is_empty() { awaits_owner } else { !unused.is_empty() };
-        if !needs_round || !peers.has_peers() {
+        if !needs_round || !peers.has_peers() || has_unreported_token(&all) {
             all.bodies.splice(..0, finished);
             return all;
         }
-        finished.extend(
-            all.bodies
-                .into_iter()
-                .filter(|(_, it)| !it.confirmed.is_empty() || !has_no_message_id(&it.results)),
-        );
+        finished.extend(all.bodies.into_iter().filter(|(_, it)| !it.confirmed.is_empty()));
         if used.is_empty() {
             sleep(RETRY_INTERVAL).await;
         } else {
@@ -126,4 +130,9 @@ fn tokens_of(query: &CancelRangeQuery) -> impl Iterator<Item = &str> {
 
 fn is_used(token: &str, all: &Responses<Changed>) -> bool {
     all.bodies.iter().any(|(_, it)| it.confirmed.iter().any(|used| used == token))
+}
+
+/// Earlier releases do not say which token they have used.
+fn has_unreported_token(all: &Responses<Changed>) -> bool {
+    all.bodies.iter().any(|(_, it)| it.confirmed.is_empty() && !has_no_message_id(&it.results))
 }
