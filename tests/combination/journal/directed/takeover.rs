@@ -115,8 +115,11 @@ fn commit_at_a_proxy_that_is_still_recovering_is_held_once() {
     let half = test.producer.send(A, Kind::Half, HOUR);
     test.producer.end(Some(A), half, Decision::Commit);
     test.group.process(B).signal(Signal::CONT);
-    test.producer.connect(B).unwrap();
-    let is_closed = || test.broker.open_halves().is_empty().then_some(());
+    let is_closed = || {
+        // After a freeze that outlasts its lease, b closes its first connections.
+        test.producer.connect(B)?;
+        test.broker.open_halves().is_empty().then_some(())
+    };
     poll_until(TIMEOUT, || "the rollback".into(), is_closed);
     test.group.await_pair();
     test.finish();
