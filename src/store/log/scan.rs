@@ -178,11 +178,8 @@ fn add_record(
             let replaced = record.replaced()?;
             let contents = &mut found.contents;
             contents.completions.extend(replaced.map(|ReplacedRecord { key, .. }| (key.1, key.0)));
-            let len = u32_of(record.len());
-            contents.add_hold(&held.hold, replaced, record.level()?, lane, u32_of(offset), len);
-            if let Some(replaced) = replaced.filter(|_| held.hold.is_series()) {
-                contents.supersede(replaced.key.1, record.lsn);
-            }
+            let (position, len) = ((record.lsn, u32_of(offset)), u32_of(record.len()));
+            contents.add_hold(&held.hold, replaced, record.level()?, lane, position, len);
         }
         RecordKind::Complete => {
             found.contents.completions.extend(record.completions()?);

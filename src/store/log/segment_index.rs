@@ -102,14 +102,14 @@ impl SegmentContents {
         (self.near_until > 0).then(|| i64::from(self.near_until) * TEN_MINUTES)
     }
 
-    /// Adds the message whose record has `len` bytes at `offset`. `id` is its current lane id.
+    /// Adds the message whose record has `len` bytes at `lsn`. `id` is its current lane id.
     pub(crate) fn add_hold(
         &mut self,
         hold: &Hold,
         replaced: Option<ReplacedRecord>,
         level: Level,
         id: LaneId,
-        offset: u32,
+        (lsn, offset): (Lsn, u32),
         len: u32,
     ) {
         let lane = self.lane(&hold.lane, id);
@@ -125,13 +125,14 @@ impl SegmentContents {
             self.near_until = self.near_until.max(until.min(u32::MAX >> 2));
         }
         self.holds.push(SegmentEntry { due_ms, offset, len, lane, first_key, keys, level });
+        if let Some(replaced) = replaced.filter(|_| hold.is_series()) {
+            self.supersede(replaced.key.1, lsn.0 - u64::from(offset));
+        }
     }
 
-    /// Removes the keys of the record at `replaced`, if it is in this segment. The last message,
-    /// which is at `lsn`, has replaced it. So a lookup finds one record of a series per segment.
-    pub(crate) fn supersede(&mut self, replaced: Lsn, lsn: Lsn) {
-        let Some(last) = self.holds.last() else { return };
-        let start = lsn.0 - u64::from(last.offset);
+    /// Removes the keys of the record at `replaced`, if it is in this segment, which begins at
+    /// `start`. So a lookup finds one record of a series per segment.
+    fn supersede(&mut self, replaced: Lsn, start: u64) {
         let lsn_of = |hold: &SegmentEntry| Lsn(start + u64::from(hold.offset));
         if let Ok(index) = self.holds.binary_search_by_key(&replaced, lsn_of) {
             self.superseded.push(self.holds[index]);
@@ -340,11 +341,15 @@ mod tests {
         }
     }
 
+    fn at(offset: u32) -> (Lsn, u32) {
+        (FORMAT.lsn(SegmentSeq(2), offset.into()), offset)
+    }
+
     fn sample() -> SegmentContents {
         let mut contents = SegmentContents { end: 4000, ..SegmentContents::default() };
-        contents.add_hold(&hold(30, "t1", "k1 k2"), None, Level::Near, LaneId(0), 64, 100);
-        contents.add_hold(&hold(-10, "t2", ""), None, Level::Day, LaneId(1), 164, 100);
-        contents.add_hold(&hold(30, "t1", " k1 "), None, Level::Near, LaneId(0), 264, 100);
+        contents.add_hold(&hold(30, "t1", "k1 k2"), None, Level::Near, LaneId(0), at(64), 100);
+        contents.add_hold(&hold(-10, "t2", ""), None, Level::Day, LaneId(1), at(164), 100);
+        contents.add_hold(&hold(30, "t1", " k1 "), None, Level::Near, LaneId(0), at(264), 100);
         contents.completions.push((Lsn(64), 30));
         contents
     }
@@ -361,7 +366,7 @@ mod tests {
         assert_eq!(read.lanes, contents.lanes);
         assert_eq!(read.lanes.len(), 2);
         let mut again = sample();
-        again.add_hold(&hold(30, "t3", ""), None, Level::Near, LaneId(1), 364, 100);
+        again.add_hold(&hold(30, "t3", ""), None, Level::Near, LaneId(1), at(364), 100);
         assert_eq!(again.lanes.len(), 3, "a lane id can be reused for another lane");
         assert_eq!(read.completions, contents.completions);
         assert_eq!(read.end, 4000);
@@ -377,7 +382,7 @@ mod tests {
         segments.open_next(SegmentSeq(2), sample());
         let snapshot = segments.snapshot();
         let mut sealed = segments.with_open(|_, contents| {
-            contents.add_hold(&hold(5, "t1", "k1"), None, Level::Near, LaneId(0), 4000, 100);
+            contents.add_hold(&hold(5, "t1", "k1"), None, Level::Near, LaneId(0), at(4000), 100);
             contents.completions.push((Lsn(164), -10));
             contents.end = 4100;
             SegmentContents::decode(

@@ -325,10 +325,7 @@ impl Timerlog {
             self.open.rescheduled.store(true, Ordering::Release);
         }
         self.segments.with_open(|_, contents| {
-            contents.add_hold(hold, replaced, level, lane, offset as u32, len);
-            if let Some(replaced) = replaced.filter(|_| hold.is_series()) {
-                contents.supersede(replaced.key.1, lsn);
-            }
+            contents.add_hold(hold, replaced, level, lane, (lsn, offset as u32), len);
         });
         let usage = self.usage.entry(seq).or_default();
         usage.pending += 1;
