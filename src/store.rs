@@ -51,6 +51,7 @@ mod reader;
 mod recovery;
 mod removal;
 mod replication;
+mod reschedule_watchers;
 mod set_aside;
 mod thread;
 mod topic_counts;

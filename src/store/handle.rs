@@ -290,6 +290,31 @@ impl Store {
         Ok((found, losses))
     }
 
+    /// The first page of [`Store::list_page`], but it omits no message that is rescheduled
+    /// meanwhile.
+    pub(crate) async fn list_with_rescheduled(
+        &self,
+        filter: &Filter,
+        limit: usize,
+    ) -> Result<(Vec<Found>, Vec<Loss>), LookupError> {
+        let wanted = filter.clone();
+        let is_wanted = move |hold: &Hold| wanted.matches(hold.due_ms, &hold.lane);
+        let rescheduled = self.shared.queue.reschedules.watch(is_wanted.clone());
+        let (mut found, losses) = self.list_page(filter, None, limit).await?;
+        let mut unlisted = std::mem::take(&mut *rescheduled.lock());
+        for listed in &found {
+            unlisted.remove(&listed.held.id);
+        }
+        while found.len() < limit
+            && let Some(id) = unlisted.pop_first()
+        {
+            let latest = self.shared.finder.find(id).await?;
+            found.extend(latest.filter(|it| is_wanted(&it.held.hold) && self.is_current(&it.held)));
+        }
+        found.sort_by_key(|it| (it.held.hold.due_ms, it.lsn));
+        Ok((found, losses))
+    }
+
     /// Reads a page of pending messages. Consistency and cost are as for [`Store::list`].
     pub(crate) async fn scan(&self, scan: Scan) -> Result<MessagePage, LookupError> {
         self.shared.finder.scan(scan, self.set_aside_losses()?).await

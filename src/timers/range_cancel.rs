@@ -1,6 +1,6 @@
 //! Cancels a topic's messages by due time: previewed first, saved to a file, and then cancelled.
 
-use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::resolve::{Operation, with_deadline};
 use super::target::Target;
 use super::timer::{Timer, TimerState};
 use super::undecided::Undecided;
-use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
+use super::{BULK_TIMEOUT, MAX_MESSAGES, TimerError, TimerService};
 use crate::acl::ProxyAccount;
 use crate::api::changes::{CancelRangeQuery, Changed};
 use crate::api::messages::MatchedBy;
@@ -72,16 +72,13 @@ impl RangeCancel<'_> {
             return self.save_and_cancel(timers, targets, set).await;
         }
         let (records, losses) =
-            self.service.store.list_page(filter, None, MAX_MESSAGES + 1).await?;
+            self.service.store.list_with_rescheduled(filter, MAX_MESSAGES + 1).await?;
         // Ignore unindexed records: they are never delivered, and would fail every range.
         if let Some(loss) = losses.iter().find(|loss| loss.kind != LossKind::Unindexed) {
             let cause = format!("{loss}. Nothing was cancelled: give a range without that time");
             return Err(LookupError::Io(cause).into());
         }
         let mut timers = Timer::join(records, Vec::new());
-        if timers.len() <= MAX_MESSAGES {
-            timers.extend(self.unlisted_series(filter, &timers).await?);
-        }
         let more = timers.len() > MAX_MESSAGES;
         timers.truncate(MAX_MESSAGES);
         if timers.is_empty() {
@@ -113,24 +110,6 @@ impl RangeCancel<'_> {
             .map(|it| it.describe(self.service.now_ms()))
             .collect();
         Err(TimerError::Unconfirmed(Preview { count, samples, confirm, more }))
-    }
-
-    /// A list can miss a series that advances during its scan.
-    async fn unlisted_series(
-        &self,
-        filter: &Filter,
-        listed: &[Timer],
-    ) -> Result<Vec<Timer>, LookupError> {
-        let listed: HashSet<_> = listed.iter().map(|it| it.local_id).collect();
-        let mut all =
-            self.service.store.find_series(filter.topic.as_deref(), MAX_BULK_RECORDS).await?;
-        all.retain(|it| {
-            filter.due_ms.contains(&it.held.hold.due_ms) && !listed.contains(&it.held.id)
-        });
-        let mut timers = Timer::join(all, Vec::new());
-        self.service.inspect_or_fail(&mut timers).await?;
-        timers.retain(|it| it.state.may_be_held());
-        Ok(timers)
     }
 
     async fn save_and_cancel(

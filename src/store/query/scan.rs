@@ -52,8 +52,8 @@ impl Filter {
         (self.due_ms.end, Lsn(0))
     }
 
-    fn matches(&self, entry: &SlotEntry, lane: &LaneKey) -> bool {
-        self.due_ms.contains(&entry.due_ms)
+    pub(in crate::store) fn matches(&self, due_ms: EpochMs, lane: &LaneKey) -> bool {
+        self.due_ms.contains(&due_ms)
             && self.topic.as_ref().is_none_or(|topic| *topic == lane.topic)
     }
 }
@@ -167,7 +167,7 @@ impl Scan {
 
     fn matches(&self, entry: &SlotEntry, lane: &LaneKey) -> bool {
         entry.lsn < self.before
-            && self.filter.matches(entry, lane)
+            && self.filter.matches(entry.due_ms, lane)
             && self.broker.as_ref().is_none_or(|it| *it == lane.broker)
     }
 

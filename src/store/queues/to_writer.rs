@@ -26,6 +26,7 @@ use crate::store::log::segment_index::LogSnapshot;
 use crate::store::log::timerlog::{Backlogged, CompactionRange};
 use crate::store::message::{Due, Hold, Lsn, TimerId};
 use crate::store::near::order_gate::Withdrawal;
+use crate::store::reschedule_watchers::RescheduleWatchers;
 use crate::sync::{Condvar, Mutex, MutexGuard};
 
 /// How long a completion may wait to share a write with other records.
@@ -161,6 +162,7 @@ pub(crate) struct CommitQueue {
     stall: Duration,
     clock: Arc<dyn Clock>,
     pub(crate) exports: ExportTracker,
+    pub(crate) reschedules: RescheduleWatchers,
 }
 
 impl CommitQueue {
@@ -180,7 +182,8 @@ impl CommitQueue {
         let failed = watch::Sender::new(false);
         let exports = ExportTracker::new(Arc::clone(&clock));
         let state = Mutex::new(state);
-        Self { state, work, watchdog, failed, stall, clock, exports }
+        let reschedules = RescheduleWatchers::default();
+        Self { state, work, watchdog, failed, stall, clock, exports, reschedules }
     }
 
     /// Wakes the writer if it sleeps. Unlocks first, because the writer needs the lock right away.

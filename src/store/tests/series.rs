@@ -311,6 +311,12 @@ fn a_lookup_finds_a_series_whose_segment_is_being_reclaimed() {
     assert_always_found(|store, _| Ok(block_on(store.find_series(None, 9))?.len()));
 }
 
+#[test]
+fn a_range_has_a_series_whose_segment_is_being_reclaimed() {
+    let all = crate::store::Filter::default();
+    assert_always_found(|store, _| Ok(block_on(store.list_with_rescheduled(&all, 9))?.0.len()));
+}
+
 fn timed<T>(what: &str, run: impl FnOnce() -> T) -> T {
     let started = since_boot();
     let result = run();

@@ -66,7 +66,10 @@ impl Finder {
             // Aggregate by lane position first, which is cheaper than by lane key.
             let mut totals = HashMap::<u32, Pending>::new();
             for entry in pending {
-                if lanes.get(entry.lane as usize).is_some_and(|lane| filter.matches(entry, lane)) {
+                if lanes
+                    .get(entry.lane as usize)
+                    .is_some_and(|lane| filter.matches(entry.due_ms, lane))
+                {
                     let one = Pending::one(entry.due_ms, entry.len);
                     totals.entry(entry.lane).and_modify(|sum| *sum = sum.and(one)).or_insert(one);
                 }
