@@ -35,6 +35,14 @@ const BACKUP_TIMEOUT: Duration = Duration::from_secs(PURGED_RETENTION.as_secs() 
 pub(super) struct Previews(Mutex<VecDeque<PreviewedSet>>);
 
 impl Previews {
+    /// A repeated preview replaces the earlier one.
+    fn insert(&self, set: PreviewedSet) {
+        let mut sets = self.0.lock();
+        sets.retain(|it| it.token != set.token || !it.is_for(&set.query));
+        sets.push_front(set);
+        sets.truncate(MAX_PREVIEWS);
+    }
+
     fn confirmed_by(&self, query: &CancelRangeQuery) -> Option<PreviewedSet> {
         self.0.lock().iter().find(|set| set.is_confirmed_by(query)).cloned()
     }
@@ -50,9 +58,13 @@ struct PreviewedSet {
 }
 
 impl PreviewedSet {
-    fn is_confirmed_by(&self, query: &CancelRangeQuery) -> bool {
+    fn is_for(&self, query: &CancelRangeQuery) -> bool {
         let own = &self.query;
         (&own.topic, &own.from, &own.to) == (&query.topic, &query.from, &query.to)
+    }
+
+    fn is_confirmed_by(&self, query: &CancelRangeQuery) -> bool {
+        self.is_for(query)
             && query.confirm.iter().flat_map(|it| it.split(',')).any(|token| token == self.token)
     }
 }
@@ -101,9 +113,7 @@ impl RangeCancel<'_> {
             return self.save_and_cancel(timers, targets, set).await;
         }
         let count = timers.len();
-        let mut previews = self.service.previews.0.lock();
-        previews.push_front(set);
-        previews.truncate(MAX_PREVIEWS);
+        self.service.previews.insert(set);
         let samples = timers
             .iter()
             .take(MAX_PREVIEW_SAMPLES)
@@ -183,4 +193,25 @@ pub(crate) fn write_backup(
         disk.publish(&file.into_inner()?, path)
     };
     write().inspect_err(|_| drop(disk.unlink(&temporary(path))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_preview_evicts_no_other() {
+        let preview = |topic: &str| {
+            let token = "1".to_owned();
+            let confirm = Some(token.clone());
+            let query = CancelRangeQuery { topic: topic.to_owned(), from: None, to: None, confirm };
+            PreviewedSet { token, query, ids: Vec::new(), more: false }
+        };
+        let previews = Previews::default();
+        previews.insert(preview("first"));
+        (0..MAX_PREVIEWS).for_each(|_| previews.insert(preview("repeated")));
+        for topic in ["first", "repeated"] {
+            assert!(previews.confirmed_by(&preview(topic).query).is_some(), "{topic}");
+        }
+    }
 }

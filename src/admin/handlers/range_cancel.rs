@@ -17,7 +17,8 @@ use crate::timers::{MAX_MESSAGES, Operation, RangeCancel};
 
 /// Added to a preview's token if a peer did not respond. It matches no proxy's own token.
 const MISSING_TOKEN: &str = "0000000000000000";
-/// How long a request waits for a journal that is changing owners.
+/// How long a request waits for a journal that is changing owners. This is not the wait of
+/// `across_handover`: no client timeout limits it, and each attempt is a scan.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
