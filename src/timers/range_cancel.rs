@@ -93,6 +93,9 @@ impl RangeCancel<'_> {
         let mut timers = Timer::join(records, Vec::new());
         let more = timers.len() > MAX_MESSAGES;
         timers.truncate(MAX_MESSAGES);
+        // A list that needs several scans can meet a rescheduled message twice.
+        let mut seen = BTreeSet::new();
+        timers.retain(|it| seen.insert(it.local_id));
         if timers.is_empty() {
             self.service.check_after_lookup(&mut targets).await;
             // An unreplicated cancel can be of any topic, and must not fail a peer's preview.
