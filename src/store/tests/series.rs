@@ -313,7 +313,7 @@ fn a_lookup_finds_a_series_whose_segment_is_being_reclaimed() {
 
 #[test]
 fn a_range_has_a_series_whose_segment_is_being_reclaimed() {
-    let all = crate::store::Filter::default();
+    let all = Filter::default();
     assert_always_found(|store, _| Ok(block_on(store.list_with_rescheduled(&all, 9))?.0.len()));
 }
 
