@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use hyper::StatusCode;
 use tokio::time::Instant;
 
 use super::addresses::label;
@@ -21,6 +22,14 @@ use crate::api::journal::JournalScope;
 use crate::api::problem::Problem;
 use crate::api::{Merge, Merged, header};
 use crate::clock::since_boot;
+
+/// Calls `read` with the owners according to `own` and the peers' last responses.
+fn with_last_owners<T>(peers: &Peers, own: &JournalScope, read: impl FnOnce(Owners<'_>) -> T) -> T {
+    let remote = peers.last_scopes.load();
+    let scopes: Vec<_> = remote.iter().cloned().chain([own.clone()]).collect();
+    let members = peers.members.all();
+    read(Owners { scopes: &scopes, members: &members, is_in_group: peers.is_standby() })
+}
 
 /// Forwards one request to the peers, possibly in several rounds.
 #[derive(Clone)]
@@ -162,16 +171,30 @@ impl FanOut {
         own: &JournalScope,
         candidates: &[Candidate],
     ) -> Vec<String> {
-        let remote = peers.last_scopes.load();
-        let scopes: Vec<_> = remote.iter().cloned().chain([own.clone()]).collect();
-        let members = peers.members.all();
-        let owners = Owners { scopes: &scopes, members: &members, is_in_group: peers.is_standby() };
-        let is_skipped = |address: &SocketAddr| match peers.is_suspect(*address) {
-            true => !owners.needs(&address.to_string()),
-            false => self.extent == Some(Extent::Names) && owners.is_replaced(&address.to_string()),
-        };
-        let addresses = candidates.iter().map(|peer| peer.client.address);
-        addresses.filter(is_skipped).map(|address| address.to_string()).collect()
+        with_last_owners(peers, own, |owners| {
+            let is_skipped = |address: &SocketAddr| match peers.is_suspect(*address) {
+                true => !owners.needs(&address.to_string()),
+                false => {
+                    self.extent == Some(Extent::Names) && owners.is_replaced(&address.to_string())
+                }
+            };
+            let addresses = candidates.iter().map(|peer| peer.client.address);
+            addresses.filter(is_skipped).map(|address| address.to_string()).collect()
+        })
+    }
+
+    /// Whether a response counts as none. A returning peer is unavailable while its store recovers,
+    /// and its standby responds for it.
+    fn is_ignored(
+        &self,
+        own: Option<&ScopeSnapshot>,
+        from: SocketAddr,
+        response: &Response,
+    ) -> bool {
+        let (Some(peers), Some(own)) = (&self.peers, own) else { return false };
+        self.extent == Some(Extent::Overview)
+            && response.0.status() == StatusCode::SERVICE_UNAVAILABLE
+            && with_last_owners(peers, &own.scope, |owners| owners.is_replaced(&from.to_string()))
     }
 
     /// Executes a cancel or reschedule. A message in transit can be missed by both its owners, so
@@ -281,7 +304,8 @@ impl FanOut {
         for (peer, response) in candidates.into_iter().zip(sent) {
             let address = peer.client.address;
             let name = peer.client.name;
-            let Some(response) = response else {
+            let Some(response) = response.filter(|it| !self.is_ignored(own_scope, address, it))
+            else {
                 self.unanswered.extend(peer.is_configured.then(|| address.to_string()));
                 continue;
             };
