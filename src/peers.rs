@@ -86,6 +86,8 @@ pub(crate) struct Peers {
     /// The journal scopes of the peers in the last round.
     last_scopes: ArcSwap<Vec<JournalScope>>,
     handover: Handover,
+    /// Separate, because a list can miss an owner that a lookup does not need.
+    list_handover: Handover,
     /// When a peer of release 0.3.0 or earlier has last responded.
     older_peer_at: Mutex<Option<Instant>>,
     /// What this proxy tells its peers.
@@ -129,6 +131,7 @@ impl Peers {
             journal: OnceLock::new(),
             last_scopes: ArcSwap::default(),
             handover: Handover::default(),
+            list_handover: Handover::default(),
             older_peer_at: Mutex::default(),
             own_state: ArcSwap::default(),
             states: ArcSwap::default(),

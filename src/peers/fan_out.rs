@@ -75,6 +75,10 @@ impl FanOut {
         self.peers.is_some()
     }
 
+    pub(crate) fn extent(&self) -> Option<Extent> {
+        self.extent
+    }
+
     pub(super) fn scopes(&self) -> &[JournalScope] {
         &self.scopes
     }
@@ -155,10 +159,11 @@ impl FanOut {
             return BTreeSet::from_iter(owners.unrecovered()).into_iter().collect();
         }
         missing = owners.missing(missing);
-        if self.extent == Some(Extent::Names) {
+        if matches!(self.extent, Some(Extent::Names | Extent::Overview)) {
             // A former owner still has its copies of the messages, and cannot change them.
             let changing = self.scopes.iter().flat_map(|it| it.changing.iter().chain(&it.unread));
-            peers.handover.observe(missing.iter().chain(changing).cloned().collect(), since_boot());
+            let absent = missing.iter().chain(changing).cloned().collect();
+            peers.handover_of(self.extent).observe(absent, since_boot());
         }
         missing.into_iter().collect()
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::Peers;
+use super::{Extent, Peers};
 use crate::clock::since_boot;
 use crate::sync::Mutex;
 
@@ -57,6 +57,14 @@ impl Peers {
 
     pub(crate) fn handover_wait_from(&self, started: Duration) -> HandoverWait<'_> {
         HandoverWait { handover: &self.handover, deadline: started + MAX_WAIT }
+    }
+
+    pub(crate) fn handover_wait_for(&self, extent: Option<Extent>) -> HandoverWait<'_> {
+        HandoverWait { handover: self.handover_of(extent), ..self.handover_wait() }
+    }
+
+    pub(super) fn handover_of(&self, extent: Option<Extent>) -> &Handover {
+        if extent == Some(Extent::Overview) { &self.list_handover } else { &self.handover }
     }
 }
 

@@ -128,7 +128,7 @@ impl ApiCall {
         if !self.peers.has_peers() {
             return attempt(self).await;
         }
-        let wait = api.peers.handover_wait();
+        let wait = api.peers.handover_wait_for(self.peers.extent());
         loop {
             let result = attempt(self.clone()).await;
             let is_final = match &result {

@@ -65,6 +65,19 @@ pub(crate) async fn show(
     find(&api, &by_id(&api, &name, &call)?, body, call).await
 }
 
+/// Reads at all proxies, and repeats that across a handover.
+async fn read_on_all<F: Future<Output = Result<Messages, Problem>>>(
+    api: &AdminServices,
+    call: ApiCall,
+    local: impl Fn() -> F,
+) -> Reply<Messages> {
+    let attempt = |mut call: ApiCall| {
+        let local = local();
+        async move { call.run_on_all(local).await }
+    };
+    call.across_handover(api, |found| !found.is_partial(), attempt).await
+}
+
 async fn find(
     api: &AdminServices,
     selector: &Selector,
@@ -74,10 +87,8 @@ async fn find(
     if body == Some(true) {
         call.check_is_operator("read bodies")?;
     }
-    let attempt = |mut call: ApiCall| async move {
-        call.run_on_all(find_local(api, selector, body == Some(true))).await
-    };
-    let mut found = call.across_handover(api, |found| !found.is_partial(), attempt).await?;
+    let mut found =
+        read_on_all(api, call, || find_local(api, selector, body == Some(true))).await?;
     found.body.hide_former_owners();
     Ok(found)
 }
@@ -132,9 +143,8 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
         Filter { topic: query.topic.map(Into::into), due_ms },
         parse_after(query.after.as_deref())?,
     );
-    let mut page = call
-        .run_on_all(async { Ok(api.status.list(query.state, filter, after, limit).await?) })
-        .await?;
+    let local = || async { Ok(api.status.list(query.state, filter.clone(), after, limit).await?) };
+    let mut page = read_on_all(&api, call, local).await?;
     add_losses_to_problems(&mut page);
     // Encoding thousands of messages would block the threads that relay traffic.
     let respond = move || {
@@ -152,14 +162,14 @@ fn add_losses_to_problems(page: &mut Merged<Messages>) {
 pub(crate) async fn parked(State(api): Api, mut call: ApiCall) -> Reply<Messages> {
     call.query::<NoQuery>()?;
     call.peers = call.peers.for_messages(Extent::Overview);
-    let local = async {
+    let local = || async {
         let page = api
             .status
             .list(Some(StateFilter::Parked), Filter::default(), None, DEFAULT_PAGE_SIZE)
             .await?;
         Ok(Messages { count: Some(api.status.controls()?.parked().await.len()), ..page })
     };
-    let Json(mut page) = call.run_on_all(local).await?;
+    let Json(mut page) = read_on_all(&api, call, local).await?;
     add_losses_to_problems(&mut page);
     page.body.paginate(DEFAULT_PAGE_SIZE, false);
     Ok(Json(page))

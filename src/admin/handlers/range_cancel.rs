@@ -1,9 +1,7 @@
 //! Cancels a topic's messages by due time, at all proxies.
 
-use std::time::Duration;
-
 use axum::extract::State;
-use tokio::time::{Instant, sleep};
+use axum::http::StatusCode;
 
 use super::changes::{change_by_key, extend_to_copies, finish, has_no_message_id, with_ids};
 use super::extract::{ApiCall, time_range};
@@ -17,10 +15,6 @@ use crate::timers::{MAX_MESSAGES, Operation, RangeCancel};
 
 /// Added to a preview's token if a peer did not respond. It matches no proxy's own token.
 const MISSING_TOKEN: &str = "0000000000000000";
-/// How long a request waits for a journal that is changing owners. This is not the wait of
-/// `across_handover`: no client timeout limits it, and each attempt is a scan.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A cancel by key or name has the same route.
 pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
@@ -93,15 +87,16 @@ async fn cancel_copies(
 }
 
 /// Each proxy uses one token per round. One that has taken over a peer's messages since the
-/// preview needs another round for that peer's token.
+/// preview needs another round for that peer's token. Rounds also repeat across a handover, even
+/// if no token is left, because the result is incomplete while an owner is missing.
 async fn run_rounds(
     api: &AdminServices,
     call: &mut ApiCall,
     mut query: CancelRangeQuery,
     filter: &Filter,
 ) -> Responses<Changed> {
-    let deadline = api.timers.settings.journal_lease.map(|_| Instant::now() + HANDOVER_TIMEOUT);
     let peers = call.peers.clone();
+    let mut wait = api.peers.handover_wait_for(peers.extent());
     let mut finished = Vec::new();
     loop {
         call.peers = peers.clone();
@@ -110,19 +105,25 @@ async fn run_rounds(
         let mut all = call.peers.gather(&call.request.clone().query(&query), local).await;
         let (used, unused): (Vec<_>, Vec<_>) =
             tokens_of(&query).filter(|it| *it != MISSING_TOKEN).partition(|it| is_used(it, &all));
-        let awaits_owner = !all.unanswered.is_empty() && Some(Instant::now()) < deadline;
-        let needs_round = if used.is_empty() { awaits_owner } else { !unused.is_empty() };
-        if !needs_round || !peers.has_peers() || has_unreported_token(&all) {
+        let has_next_token = !used.is_empty() && !unused.is_empty();
+        if !used.is_empty() {
+            query.confirm = has_next_token.then(|| unused.join(","));
+            wait = api.peers.handover_wait_for(peers.extent());
+        }
+        let needs_round = peers.has_peers()
+            && !has_unreported_token(&all)
+            && (has_next_token || (is_undecided(&all) && wait.should_repeat().await));
+        if !needs_round {
             all.bodies.splice(..0, finished);
             return all;
         }
         finished.extend(all.bodies.into_iter().filter(|(_, it)| !it.confirmed.is_empty()));
-        if used.is_empty() {
-            sleep(RETRY_INTERVAL).await;
-        } else {
-            query.confirm = Some(unused.join(","));
-        }
     }
+}
+
+fn is_undecided(all: &Responses<Changed>) -> bool {
+    !all.unanswered.is_empty()
+        || all.errors.iter().any(|(_, it)| it.status() == StatusCode::SERVICE_UNAVAILABLE)
 }
 
 fn tokens_of(query: &CancelRangeQuery) -> impl Iterator<Item = &str> {

@@ -2,6 +2,8 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::sync::mpsc::{TryRecvError, channel};
+use std::time::{Duration, Instant};
 
 use rocketmq_timer_proxy::config::times::stamp;
 use rustix::process::Signal;
@@ -57,6 +59,45 @@ fn a_standby_claims_at_once_after_a_graceful_stop() {
     test.group.stop(A);
     test.group.await_owner(B, A);
     assert_eq!(test.producer.cancel(B, By::Id, held), "never");
+}
+
+/// Repeats a request at b during `event`. It must be complete, unless the machine is so busy that
+/// the proxy's wait for the handover has ended.
+fn assert_complete_during(test: &mut Test, (method, path): (&str, &str), event: fn(&mut Test)) {
+    const HANDOVER_WAIT: Duration = Duration::from_millis(1_500);
+    let (endpoint, started) = (test.group.members[B].endpoint.clone(), Instant::now());
+    std::thread::scope(|scope| {
+        let (_running, finished) = channel::<()>();
+        scope.spawn(move || {
+            while finished.try_recv() == Err(TryRecvError::Empty) {
+                let response = endpoint.api(method, path, "");
+                let is_partial =
+                    ["unanswered", "problems"].iter().any(|it| response.json()[it][0].is_string());
+                let is_complete = response.status == 200 && !is_partial;
+                assert!(is_complete || started.elapsed() >= HANDOVER_WAIT, "{response:?}");
+            }
+        });
+        event(test);
+    });
+}
+
+#[test]
+fn lists_and_range_cancels_are_complete_while_a_peer_restarts() {
+    for method in ["GET", "DELETE"] {
+        let mut test = Test::pair();
+        test.send(B, OK);
+        let mut path = format!("timers?topic={TOPIC}&to=3h");
+        if method == "DELETE" {
+            let preview = test.group.api(B, method, &path, "").json();
+            path = format!("{path}&confirm={}", preview["confirm"].as_str().unwrap());
+        }
+        test.group.stop(A);
+        test.group.await_owner(B, A);
+        assert_complete_during(&mut test, (method, &path), |test| {
+            test.group.start(A);
+            test.group.await_pair();
+        });
+    }
 }
 
 #[test]
