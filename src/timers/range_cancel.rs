@@ -1,6 +1,6 @@
 //! Cancels a topic's messages by due time: previewed first, saved to a file, and then cancelled.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
-use xxhash_rust::xxh3::Xxh3;
 
+use super::previews::PreviewedSet;
 use super::resolve::{Operation, with_deadline};
 use super::target::Target;
 use super::timer::{Timer, TimerState};
@@ -17,71 +17,35 @@ use super::undecided::Undecided;
 use super::{BULK_TIMEOUT, MAX_MESSAGES, TimerError, TimerService};
 use crate::acl::ProxyAccount;
 use crate::api::changes::{CancelRangeQuery, Changed};
+use crate::api::journal::JournalScope;
 use crate::api::messages::MatchedBy;
 use crate::api::problem::Preview;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
-use crate::store::{Filter, Held, LookupError, LossKind, PURGED_RETENTION, TimerId};
-use crate::sync::Mutex;
+use crate::store::{Filter, Held, LookupError, LossKind, PURGED_RETENTION};
 use crate::timers::export_format;
 
 const MAX_PREVIEW_SAMPLES: usize = 10;
-const MAX_PREVIEWS: usize = 64;
 /// Half of the retention time, which leaves the other half for the cancels.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(PURGED_RETENTION.as_secs() / 2);
-
-/// Recent previews. They pin the message set, which changes for a range such as "the next hour".
-#[derive(Default)]
-pub(super) struct Previews(Mutex<VecDeque<PreviewedSet>>);
-
-impl Previews {
-    /// A repeated preview replaces the earlier one.
-    fn insert(&self, set: PreviewedSet) {
-        let mut sets = self.0.lock();
-        sets.retain(|it| it.token != set.token || !it.is_for(&set.query));
-        sets.push_front(set);
-        sets.truncate(MAX_PREVIEWS);
-    }
-
-    fn confirmed_by(&self, query: &CancelRangeQuery) -> Option<PreviewedSet> {
-        self.0.lock().iter().find(|set| set.is_confirmed_by(query)).cloned()
-    }
-}
-
-#[derive(Clone)]
-struct PreviewedSet {
-    token: String,
-    query: CancelRangeQuery,
-    ids: Vec<TimerId>,
-    /// Whether the range had more messages.
-    more: bool,
-}
-
-impl PreviewedSet {
-    fn is_for(&self, query: &CancelRangeQuery) -> bool {
-        let own = &self.query;
-        (&own.topic, &own.from, &own.to) == (&query.topic, &query.from, &query.to)
-    }
-
-    fn is_confirmed_by(&self, query: &CancelRangeQuery) -> bool {
-        self.is_for(query)
-            && query.confirm.iter().flat_map(|it| it.split(',')).any(|token| token == self.token)
-    }
-}
 
 pub(crate) struct RangeCancel<'a> {
     pub(crate) service: &'a TimerService,
     pub(crate) query: &'a CancelRangeQuery,
+    /// The journals that this proxy has as the request begins.
+    pub(crate) scope: JournalScope,
 }
 
 impl RangeCancel<'_> {
     /// `filter` is the query's range as of now.
     pub(crate) async fn run(&self, filter: &Filter) -> Result<Changed, TimerError> {
         let mut targets = [Target::due_times(self.query.topic.as_bytes(), filter.due_ms.clone())];
-        if let Some(set) = self.service.previews.confirmed_by(self.query) {
-            let mut timers = self.service.by_local_ids(&set.ids).await?;
+        let sets = self.service.previews.confirmed_by(self.query, &self.scope);
+        if !sets.is_empty() {
+            let ids: Vec<_> = sets.iter().flat_map(|it| &it.ids).copied().collect();
+            let mut timers = self.service.by_local_ids(&ids).await?;
             self.service.replace_reassigned(&mut timers).await;
-            return self.save_and_cancel(timers, targets, set).await;
+            return self.save_and_cancel(timers, targets, sets).await;
         }
         let (records, losses) =
             self.service.store.list_with_rescheduled(filter, MAX_MESSAGES + 1).await?;
@@ -105,18 +69,16 @@ impl RangeCancel<'_> {
             let results = self.service.results_of(Operation::Cancel, &targets[0], []);
             return Ok(Changed::new(MatchedBy::Filter, results));
         }
-        let ids = timers.iter().map(|it| it.local_id).collect::<Vec<_>>();
-        // The token survives a restart or a takeover if the range still has the same messages.
-        let mut hash = Xxh3::new();
-        let public_ids = BTreeSet::from_iter(timers.iter().map(|it| it.id));
-        public_ids.iter().for_each(|id| hash.update(&id.0.to_le_bytes()));
-        let confirm = format!("{:016x}", hash.digest());
-        let set = PreviewedSet { token: confirm.clone(), query: self.query.clone(), ids, more };
-        if set.is_confirmed_by(self.query) {
-            return self.save_and_cancel(timers, targets, set).await;
+        let mut sets = PreviewedSet::by_journal(self.query, &self.scope, &timers, more);
+        if sets.iter().any(|it| it.is_confirmed_by(self.query)) {
+            sets.retain(|it| it.is_confirmed_by(self.query));
+            let ids: BTreeSet<_> = sets.iter().flat_map(|it| &it.ids).collect();
+            timers.retain(|it| ids.contains(&it.local_id));
+            return self.save_and_cancel(timers, targets, sets).await;
         }
         let count = timers.len();
-        self.service.previews.insert(set);
+        let confirm = Vec::from_iter(sets.iter().map(|it| it.token.as_str())).join(",");
+        sets.into_iter().for_each(|set| self.service.previews.insert(set));
         let samples = timers
             .iter()
             .take(MAX_PREVIEW_SAMPLES)
@@ -125,12 +87,15 @@ impl RangeCancel<'_> {
         Err(TimerError::Unconfirmed(Preview { count, samples, confirm, more }))
     }
 
+    /// `sets` is not empty.
     async fn save_and_cancel(
         &self,
         timers: Vec<Timer>,
         mut targets: [Target; 1],
-        PreviewedSet { token, more, .. }: PreviewedSet,
+        sets: Vec<PreviewedSet>,
     ) -> Result<Changed, TimerError> {
+        let more = sets.iter().any(|it| it.more);
+        let confirmed: Vec<_> = sets.into_iter().map(|it| it.token).collect();
         // Only what is in the backup may be cancelled.
         let is_held =
             |it: &Timer| it.state.may_be_held() && !matches!(it.state, TimerState::InDoubt(_));
@@ -139,7 +104,7 @@ impl RangeCancel<'_> {
         with_deadline(Instant::now() + BULK_TIMEOUT.get(), read).await?;
         let mut saved = None;
         if !held.is_empty() {
-            let save = timeout(BACKUP_TIMEOUT, self.save(&held, &token));
+            let save = timeout(BACKUP_TIMEOUT, self.save(&held, &confirmed[0]));
             saved = Some(save.await.map_err(|_| LookupError::Busy)??);
         }
         let deadline = Instant::now() + BULK_TIMEOUT.get();
@@ -147,7 +112,7 @@ impl RangeCancel<'_> {
         let results =
             self.service.results_of(Operation::Cancel, &targets[0], others.iter().chain(&held));
         let changed = Changed::new(MatchedBy::Filter, results);
-        Ok(Changed { saved, more: Some(more), confirmed: vec![token], ..changed })
+        Ok(Changed { saved, more: Some(more), confirmed, ..changed })
     }
 
     /// Reads one body at a time. Returns the file's path within the data directory.
@@ -196,25 +161,4 @@ pub(crate) fn write_backup(
         disk.publish(&file.into_inner()?, path)
     };
     write().inspect_err(|_| drop(disk.unlink(&temporary(path))))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_repeated_preview_evicts_no_other() {
-        let preview = |topic: &str| {
-            let token = "1".to_owned();
-            let confirm = Some(token.clone());
-            let query = CancelRangeQuery { topic: topic.to_owned(), from: None, to: None, confirm };
-            PreviewedSet { token, query, ids: Vec::new(), more: false }
-        };
-        let previews = Previews::default();
-        previews.insert(preview("first"));
-        (0..MAX_PREVIEWS).for_each(|_| previews.insert(preview("repeated")));
-        for topic in ["first", "repeated"] {
-            assert!(previews.confirmed_by(&preview(topic).query).is_some(), "{topic}");
-        }
-    }
 }

@@ -86,9 +86,9 @@ async fn cancel_copies(
     finish(changed, &call)
 }
 
-/// Each proxy uses one token per round. One that has taken over a peer's messages since the
-/// preview needs another round for that peer's token. Rounds also repeat across a handover, even
-/// if no token is left, because the result is incomplete while an owner is missing.
+/// A proxy first uses the tokens of its own previews. It needs another round for a journal that it
+/// has gained since. Rounds also repeat across a handover, even if no token is left, because the
+/// result is incomplete while an owner is missing.
 async fn run_rounds(
     api: &AdminServices,
     call: &mut ApiCall,
@@ -100,8 +100,10 @@ async fn run_rounds(
     let mut finished = Vec::new();
     loop {
         call.peers = peers.clone();
-        let local =
-            async { Ok(RangeCancel { service: &api.timers, query: &query }.run(filter).await?) };
+        let scope =
+            api.peers.scope_snapshot(Extent::Overview).map(|it| it.scope).unwrap_or_default();
+        let cancel = RangeCancel { service: &api.timers, query: &query, scope };
+        let local = async { Ok(cancel.run(filter).await?) };
         let mut all = call.peers.gather(&call.request.clone().query(&query), local).await;
         let (used, unused): (Vec<_>, Vec<_>) =
             tokens_of(&query).filter(|it| *it != MISSING_TOKEN).partition(|it| is_used(it, &all));

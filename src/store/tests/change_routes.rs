@@ -15,6 +15,7 @@ use super::*;
 use crate::api::cancel_steps::{CancelStep, ForwardedStep};
 use crate::api::changes::{self, CancelRangeQuery, Recall, Results};
 use crate::api::copies::{ChangeCopies, SendIdentity};
+use crate::api::journal::JournalScope;
 use crate::api::names::{
     NameAction, NameStep, NameWithdrawal, Stamp, TopicAndName, WithdrawalCause,
 };
@@ -132,7 +133,8 @@ async fn cancel_topic(timers: &TimerService, topic: String) -> Option<Results> {
     let filter = Filter { topic: Some(topic.clone().into()), ..Filter::default() };
     let mut query = CancelRangeQuery { topic, from: None, to: None, confirm: None };
     loop {
-        match (RangeCancel { service: timers, query: &query }).run(&filter).await {
+        let scope = JournalScope::default();
+        match (RangeCancel { service: timers, query: &query, scope }).run(&filter).await {
             Err(TimerError::Unconfirmed(preview)) => query.confirm = Some(preview.confirm),
             changed => return Some(changed.ok()?.results),
         }
