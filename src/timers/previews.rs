@@ -31,11 +31,10 @@ impl Previews {
         query: &CancelRangeQuery,
         scope: &JournalScope,
     ) -> Vec<PreviewedSet> {
-        let is_here = |set: &PreviewedSet| set.journal.iter().all(|it| scope.owned.contains(it));
         self.0
             .lock()
             .iter()
-            .filter(|it| it.is_confirmed_by(query) && is_here(it))
+            .filter(|it| it.is_confirmed_by(query) && !it.has_left(scope))
             .cloned()
             .collect()
     }
@@ -47,8 +46,9 @@ pub(super) struct PreviewedSet {
     /// Depends only on the messages' public ids, so it survives a restart or a change of owner.
     pub(super) token: String,
     query: CancelRangeQuery,
-    /// Set if this proxy had the whole journal.
-    journal: Option<String>,
+    journal: String,
+    /// Whether another proxy had queues of the journal at the time of the preview.
+    was_shared: bool,
     pub(super) ids: Vec<TimerId>,
     /// Whether the range had more messages.
     pub(super) more: bool,
@@ -70,11 +70,17 @@ impl PreviewedSet {
         let pin = |(journal, timers): (&str, Vec<&Timer>)| Self {
             token: token_of(&timers),
             query: query.clone(),
-            journal: scope.owned.get(journal).cloned(),
+            journal: journal.to_owned(),
+            was_shared: has_other_owner(scope, journal),
             ids: timers.iter().map(|it| it.local_id).collect(),
             more,
         };
         journals.into_iter().map(pin).collect()
+    }
+
+    fn has_left(&self, scope: &JournalScope) -> bool {
+        let is_still_shared = self.was_shared && scope.shared.contains_key(&self.journal);
+        has_other_owner(scope, &self.journal) && !is_still_shared
     }
 
     fn is_for(&self, query: &CancelRangeQuery) -> bool {
@@ -86,6 +92,11 @@ impl PreviewedSet {
         self.is_for(query)
             && query.confirm.iter().flat_map(|it| it.split(',')).any(|token| token == self.token)
     }
+}
+
+/// Whether another proxy may have a queue of the journal. A broker that is down does not count.
+fn has_other_owner(scope: &JournalScope, journal: &str) -> bool {
+    scope.followed.contains(journal) || scope.changing.contains(journal)
 }
 
 fn token_of(timers: &[&Timer]) -> String {
@@ -106,7 +117,8 @@ mod tests {
             let token = "1".to_owned();
             let confirm = Some(token.clone());
             let query = CancelRangeQuery { topic: topic.to_owned(), from: None, to: None, confirm };
-            PreviewedSet { token, query, journal: None, ids: Vec::new(), more: false }
+            let journal = String::new();
+            PreviewedSet { token, query, journal, was_shared: false, ids: Vec::new(), more: false }
         };
         let previews = Previews::default();
         previews.insert(preview("first"));
