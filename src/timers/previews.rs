@@ -7,7 +7,8 @@ use xxhash_rust::xxh3::Xxh3;
 use super::timer::Timer;
 use crate::api::changes::CancelRangeQuery;
 use crate::api::journal::JournalScope;
-use crate::store::{LaneKey, TimerId};
+use crate::clock::EpochMs;
+use crate::store::{Held, LaneKey, TimerId};
 use crate::sync::Mutex;
 
 const MAX_PREVIEWS: usize = 64;
@@ -40,6 +41,27 @@ impl Previews {
     }
 }
 
+#[derive(Clone)]
+pub(super) struct PreviewedMessage {
+    pub(super) id: TimerId,
+    pub(super) local_id: TimerId,
+    accepted_ms: EpochMs,
+}
+
+impl From<&Timer> for PreviewedMessage {
+    fn from(timer: &Timer) -> Self {
+        Self { id: timer.id, local_id: timer.local_id, accepted_ms: timer.accepted_ms }
+    }
+}
+
+impl PreviewedMessage {
+    /// A message gets a new local id when it returns from another proxy.
+    pub(super) fn has_returned_as(&self, held: &Held) -> bool {
+        held.id > self.local_id
+            && (held.public_id(), held.hold.accepted_ms) == (self.id, self.accepted_ms)
+    }
+}
+
 /// The previewed messages of one journal, or of a proxy without a journal.
 #[derive(Clone)]
 pub(super) struct PreviewedSet {
@@ -49,7 +71,7 @@ pub(super) struct PreviewedSet {
     journal: String,
     /// Whether another proxy had queues of the journal at the time of the preview.
     was_shared: bool,
-    pub(super) ids: Vec<TimerId>,
+    pub(super) messages: Vec<PreviewedMessage>,
     /// Whether the range had more messages.
     pub(super) more: bool,
 }
@@ -72,7 +94,7 @@ impl PreviewedSet {
             query: query.clone(),
             journal: journal.to_owned(),
             was_shared: has_other_owner(scope, journal),
-            ids: timers.iter().map(|it| it.local_id).collect(),
+            messages: timers.into_iter().map(PreviewedMessage::from).collect(),
             more,
         };
         journals.into_iter().map(pin).collect()
@@ -118,7 +140,14 @@ mod tests {
             let confirm = Some(token.clone());
             let query = CancelRangeQuery { topic: topic.to_owned(), from: None, to: None, confirm };
             let journal = String::new();
-            PreviewedSet { token, query, journal, was_shared: false, ids: Vec::new(), more: false }
+            PreviewedSet {
+                token,
+                query,
+                journal,
+                was_shared: false,
+                messages: Vec::new(),
+                more: false,
+            }
         };
         let previews = Previews::default();
         previews.insert(preview("first"));

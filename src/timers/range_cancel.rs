@@ -14,7 +14,7 @@ use super::resolve::{Operation, with_deadline};
 use super::target::Target;
 use super::timer::{Timer, TimerState};
 use super::undecided::Undecided;
-use super::{BULK_TIMEOUT, MAX_MESSAGES, TimerError, TimerService};
+use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
 use crate::acl::ProxyAccount;
 use crate::api::changes::{CancelRangeQuery, Changed};
 use crate::api::journal::JournalScope;
@@ -22,7 +22,7 @@ use crate::api::messages::MatchedBy;
 use crate::api::problem::Preview;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
-use crate::store::{Filter, Held, LookupError, LossKind, PURGED_RETENTION};
+use crate::store::{BulkQuery, Filter, Held, LookupError, LossKind, PURGED_RETENTION};
 use crate::timers::export_format;
 
 const MAX_PREVIEW_SAMPLES: usize = 10;
@@ -42,9 +42,7 @@ impl RangeCancel<'_> {
         let mut targets = [Target::due_times(self.query.topic.as_bytes(), filter.due_ms.clone())];
         let sets = self.service.previews.confirmed_by(self.query, &self.scope);
         if !sets.is_empty() {
-            let ids: Vec<_> = sets.iter().flat_map(|it| &it.ids).copied().collect();
-            let mut timers = self.service.by_local_ids(&ids).await?;
-            self.service.replace_reassigned(&mut timers).await;
+            let timers = self.find_previewed(&sets).await?;
             return self.save_and_cancel(timers, targets, sets).await;
         }
         let (records, losses) =
@@ -72,7 +70,8 @@ impl RangeCancel<'_> {
         let mut sets = PreviewedSet::by_journal(self.query, &self.scope, &timers, more);
         if sets.iter().any(|it| it.is_confirmed_by(self.query)) {
             sets.retain(|it| it.is_confirmed_by(self.query));
-            let ids: BTreeSet<_> = sets.iter().flat_map(|it| &it.ids).collect();
+            let ids: BTreeSet<_> =
+                sets.iter().flat_map(|it| &it.messages).map(|it| it.local_id).collect();
             timers.retain(|it| ids.contains(&it.local_id));
             return self.save_and_cancel(timers, targets, sets).await;
         }
@@ -85,6 +84,22 @@ impl RangeCancel<'_> {
             .map(|it| it.describe(self.service.now_ms()))
             .collect();
         Err(TimerError::Unconfirmed(Preview { count, samples, confirm, more }))
+    }
+
+    async fn find_previewed(&self, sets: &[PreviewedSet]) -> Result<Vec<Timer>, LookupError> {
+        let messages: Vec<_> = sets.iter().flat_map(|it| &it.messages).collect();
+        let mut ids: Vec<_> = messages.iter().map(|it| it.local_id).collect();
+        let by_public_id = BulkQuery::ids(messages.iter().map(|it| it.id));
+        for (positions, record) in
+            self.service.store.find_all(by_public_id, MAX_BULK_RECORDS).await?
+        {
+            if positions.iter().any(|at| messages[*at].has_returned_as(&record.held)) {
+                ids.push(record.held.id);
+            }
+        }
+        let mut timers = self.service.by_local_ids(&ids).await?;
+        self.service.replace_reassigned(&mut timers).await;
+        Ok(timers)
     }
 
     /// `sets` is not empty.

@@ -87,21 +87,29 @@ fn a_range_cancel_covers_a_peer_that_has_stopped_since_its_preview() {
 
 #[test]
 fn a_range_cancel_covers_a_peer_that_has_returned_since_its_preview() {
-    let mut test = Test::journal_pair();
-    for (at, name) in [(A, "first"), (A, "second"), (B, "third")] {
-        test.accept(at, &series(name, "1d"));
+    for stops_again in [false, true] {
+        let mut test = Test::journal_pair();
+        for (at, name) in [(A, "first"), (A, "second"), (B, "third")] {
+            test.accept(at, &series(name, "1d"));
+        }
+        test.group.stop(A);
+        test.group.await_owner(B, A);
+        let range = format!("timers?topic={TOPIC}&to=3d");
+        let preview = test.group.api(B, "DELETE", &range, "").json();
+        assert_eq!(preview["count"], 3, "{preview}");
+        test.group.start(A);
+        test.group.await_pair();
+        if stops_again {
+            test.group.stop(A);
+            test.group.await_owner(B, A);
+        }
+        let confirm = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
+        let response = test.group.api(B, "DELETE", &confirm, "").json();
+        assert_eq!(response["complete"], true, "{response}");
+        let outcomes = response["messages"].as_array().unwrap().iter().map(|it| &it["outcome"]);
+        assert_eq!(Vec::from_iter(outcomes), ["never"; 3], "{response}");
+        assert_eq!(test.list_series(B).len(), 0);
     }
-    test.group.stop(A);
-    test.group.await_owner(B, A);
-    let range = format!("timers?topic={TOPIC}&to=3d");
-    let preview = test.group.api(B, "DELETE", &range, "").json();
-    assert_eq!(preview["count"], 3, "{preview}");
-    test.group.start(A);
-    test.group.await_pair();
-    let confirm = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
-    let response = test.group.api(B, "DELETE", &confirm, "").json();
-    assert_eq!(response["complete"], true, "{response}");
-    assert_eq!(test.list_series(B).len(), 0);
 }
 
 /// `release` is the variable with the path of its binary.
