@@ -20,6 +20,7 @@ const STORE: [&str; 46] = [
     "corruption",
     "loss",
     "export_tracker",
+    "reschedule_watchers",
     "thread",
     "level",
     "hold_outcome",
