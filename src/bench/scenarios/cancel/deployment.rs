@@ -42,6 +42,8 @@ pub(super) struct Deployment<'a> {
     has_names: bool,
     /// Sends that a target has rejected since the last slice.
     rejected: usize,
+    /// The older messages that unconfirmed replaces have left pending, as of the last slice.
+    unreplaced: usize,
     /// The messages of the last fill, and how many of them have been cancelled.
     selection: Selection,
     selected: usize,
@@ -107,6 +109,7 @@ impl<'a> Deployment<'a> {
             cancelled: 0,
             has_names: false,
             rejected: 0,
+            unreplaced: 0,
             selection: Selection { first: 0, count: 0 },
             selected: 0,
         }
@@ -185,9 +188,14 @@ impl<'a> Deployment<'a> {
         let counts = self.proxies.iter().map(|proxy| proxy.metric("store_pending"));
         let pending = counts.sum::<anyhow::Result<f64>>()? as usize;
         let expected = self.pending();
-        ensure!(pending <= expected, "{pending} messages are pending instead of {expected}");
         let refused = std::mem::take(&mut self.rejected);
-        Ok(sample.counted("missing", expected - pending).counted("refused", refused))
+        // Any refused replace may have been unconfirmed (code 10), and so have stored its message.
+        ensure!(
+            pending <= expected + self.unreplaced + refused,
+            "{pending} messages are pending instead of {expected}, with {refused} refused replaces"
+        );
+        self.unreplaced = pending.saturating_sub(expected);
+        Ok(sample.counted("missing", expected.saturating_sub(pending)).counted("refused", refused))
     }
 
     fn pending(&self) -> usize {
