@@ -111,8 +111,7 @@ impl PreviewedSet {
     }
 
     pub(super) fn is_confirmed_by(&self, query: &CancelRangeQuery) -> bool {
-        self.is_for(query)
-            && query.confirm.iter().flat_map(|it| it.split(',')).any(|token| token == self.token)
+        self.is_for(query) && query.tokens().any(|token| token == self.token)
     }
 }
 

@@ -35,7 +35,7 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
         let Results { messages, transferred, .. } = &changed.results;
         changed.more.get_or_insert(messages.len() + transferred.len() >= MAX_MESSAGES);
     }
-    if query.confirm.is_some() && tokens_of(&query).all(|it| is_used(it, &all)) {
+    if query.confirm.is_some() && query.tokens().all(|it| is_used(it, &all)) {
         // Ignore messages that have entered the range at other proxies since the preview.
         all.errors.retain(|(_, problem)| !problem.is_preview());
     } else if all.errors.iter().any(|(_, it)| it.is_preview())
@@ -56,7 +56,7 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
         token == MISSING_TOKEN
             || (has_cancelled && !is_used(token, &all) && !has_unreported_token(&all))
     };
-    let has_missed_part = tokens_of(&query).any(is_missed);
+    let has_missed_part = query.tokens().any(is_missed);
     let mut changed = all.merge()?;
     if has_missed_part && !changed.is_partial() {
         changed
@@ -106,7 +106,7 @@ async fn run_rounds(
         let local = async { Ok(cancel.run(filter).await?) };
         let mut all = call.peers.gather(&call.request.clone().query(&query), local).await;
         let (used, unused): (Vec<_>, Vec<_>) =
-            tokens_of(&query).filter(|it| *it != MISSING_TOKEN).partition(|it| is_used(it, &all));
+            query.tokens().filter(|it| *it != MISSING_TOKEN).partition(|it| is_used(it, &all));
         let has_next_token = !used.is_empty() && !unused.is_empty();
         if !used.is_empty() {
             query.confirm = has_next_token.then(|| unused.join(","));
@@ -126,10 +126,6 @@ async fn run_rounds(
 fn is_undecided(all: &Responses<Changed>) -> bool {
     !all.unanswered.is_empty()
         || all.errors.iter().any(|(_, it)| it.status() == StatusCode::SERVICE_UNAVAILABLE)
-}
-
-fn tokens_of(query: &CancelRangeQuery) -> impl Iterator<Item = &str> {
-    query.confirm.iter().flat_map(|it| it.split(','))
 }
 
 fn is_used(token: &str, all: &Responses<Changed>) -> bool {

@@ -65,3 +65,9 @@ pub(crate) struct CancelRangeQuery {
     /// The token from the preview, which is this request without `confirm`.
     pub(crate) confirm: Option<String>,
 }
+
+impl CancelRangeQuery {
+    pub(crate) fn tokens(&self) -> impl Iterator<Item = &str> {
+        self.confirm.iter().flat_map(|it| it.split(','))
+    }
+}
