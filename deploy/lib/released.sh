@@ -25,7 +25,7 @@ build_release() {
         claim_target
         # With other settings than this source has, the build replaces none of its results but the program.
         quietly "$CACHE/logs/release.log" "Building release $release, once" \
-            env CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
+            env CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_CODEGEN_UNITS=16 CARGO_INCREMENTAL=0 \
             cargo build --locked --manifest-path "$source/Cargo.toml" --bin rocketmq-timer-proxy || exit 1
         cp "$CARGO_TARGET_DIR/debug/rocketmq-timer-proxy" "$binary.new"
         mv "$binary.new" "$binary"
