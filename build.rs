@@ -8,7 +8,13 @@ const VARIABLE: &str = "SOURCE_COMMIT";
 
 fn main() {
     println!("cargo::rerun-if-env-changed={VARIABLE}");
-    let commit = std::env::var(VARIABLE).ok().or_else(checked_out_commit);
+    // Naming the commit rebuilds every target after each commit, so only release builds do it.
+    let is_release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
+    let commit = match std::env::var(VARIABLE) {
+        Ok(commit) => Some(commit),
+        Err(_) if is_release => checked_out_commit(),
+        Err(_) => Some("dev".to_owned()),
+    };
     println!("cargo::rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
     if std::env::var("OPT_LEVEL").is_ok_and(|level| level == "0") {
         println!("cargo::rustc-cfg=unoptimized");
