@@ -9,6 +9,12 @@ use rocketmq_timer_proxy::cli;
 #[global_allocator]
 static HEAP: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// jemalloc's options. Memory that a burst needed returns to the system within a second, not ten.
+#[expect(unsafe_code, reason = "jemalloc finds its options by this symbol")]
+// SAFETY: it replaces jemalloc's weak `const char *`, and points to a terminated string.
+#[unsafe(export_name = "_rjem_malloc_conf")]
+static HEAP_OPTIONS: &u8 = &c"dirty_decay_ms:1000,muzzy_decay_ms:0".to_bytes_with_nul()[0];
+
 /// A static glibc has only `files` and `dns` built in. For any other source in `nsswitch.conf`, it
 /// would load the host's plugin, which needs the host's glibc.
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]

@@ -100,6 +100,16 @@ fn version_matches_the_package() {
 }
 
 #[test]
+fn the_allocator_reads_its_options_from_the_binary() {
+    let mut command = proxy(&["--version"]);
+    let report = command.env("_RJEM_MALLOC_CONF", "stats_print:true").output().unwrap().stderr;
+    let report = text(&report);
+    for option in ["dirty_decay_ms: 1000 ", "muzzy_decay_ms: 0 ", "background_thread: true "] {
+        assert!(report.contains(&format!("opt.{option}")), "no {option} in {report}");
+    }
+}
+
+#[test]
 fn usage_errors_name_the_cause_and_exit_with_64() {
     const SERVE: [&str; 3] = ["serve", "--namesrv", "10.0.0.1:9876"];
     for (args, expected) in [
