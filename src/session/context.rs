@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::SessionShared;
@@ -48,12 +49,9 @@ impl RequestContext {
     /// Runs a task that a graceful shutdown waits for.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut stopping = self.shared.stopping.clone();
-        self.shared.tasks.spawn(async move {
-            tokio::select! {
-                () = task => {}
-                () = stopping.reached(Stage::Cut) => {}
-            }
-        });
+        let cut = async move { stopping.reached(Stage::Cut).await };
+        // An async block would store `task` twice, which doubles the allocation.
+        self.shared.tasks.spawn(stream::once(task).take_until(cut).collect::<()>());
     }
 
     /// Responds with an error. It is logged too, since C++ and Python clients hide the remark.
