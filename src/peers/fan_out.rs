@@ -94,7 +94,7 @@ impl FanOut {
     /// Like [`Self::gather`], but `request` builds a separate request for each peer address.
     pub(crate) async fn gather_each<T: Merge>(
         &mut self,
-        request: impl Fn(&str) -> Request,
+        request: impl Fn(&str) -> Request + Sync,
         local: impl Future<Output = Result<T, Problem>>,
     ) -> Responses<T> {
         let snapshot = self.own_scope();
@@ -105,7 +105,7 @@ impl FanOut {
             return self.combine(own_scope, Vec::new()).with_local(local);
         }
         let (local, remote) =
-            join(local, Box::pin(self.send_each(own_scope, |address, _| request(address)))).await;
+            join(local, Box::pin(self.send_each(own_scope, &|address, _| request(address)))).await;
         self.combine(own_scope, remote).with_local(local)
     }
 
@@ -224,11 +224,11 @@ impl FanOut {
     pub(crate) async fn ask_after_search<T: Merge>(
         &mut self,
         own_scope: Option<&ScopeSnapshot>,
-        request: impl Fn(bool) -> Request,
+        request: impl Fn(bool) -> Request + Sync,
     ) -> Responses<T> {
         let may_delegate = self.may_delegate();
-        let send = self.send_each(own_scope, |_, peers| request(may_delegate && peers == 1));
-        let remote = Box::pin(send).await;
+        let request = |_: &str, peers| request(may_delegate && peers == 1);
+        let remote = Box::pin(self.send_each(own_scope, &request)).await;
         self.combine(own_scope, remote)
     }
 
@@ -271,16 +271,16 @@ impl FanOut {
     /// One response per peer, with its address.
     pub(crate) async fn send(
         &mut self,
-        request: impl Fn(&str) -> Request,
+        request: impl Fn(&str) -> Request + Sync,
     ) -> Vec<(String, Response)> {
-        self.send_each(None, |address, _| request(address)).await
+        self.send_each(None, &|address, _| request(address)).await
     }
 
     /// `request` gets a peer's address and the number of peers.
     async fn send_each(
         &mut self,
         own_scope: Option<&ScopeSnapshot>,
-        request: impl Fn(&str, usize) -> Request,
+        request: &(dyn Fn(&str, usize) -> Request + Sync),
     ) -> Vec<(String, Response)> {
         self.scopes.clear();
         let Some(peers) = self.peers.clone() else { return Vec::new() };

@@ -67,43 +67,56 @@ impl<T: Merge> Responses<T> {
         let mut bodies = std::mem::take(&mut self.bodies).into_iter().map(|(_, body)| body);
         let Some(mut body) = bodies.next() else { return Err(self.into_problem()) };
         bodies.for_each(|other| body.merge(other));
-        let errors = self.errors.iter().filter(|(_, problem)| !problem.is_not_found());
-        let problems = errors.map(|(proxy, problem)| format!("{proxy}: {problem}")).collect();
+        let problems = describe_failures(&self.errors);
         Ok(Merged { body, unanswered: self.unanswered, problems })
     }
 
     /// The most informative error.
     pub(crate) fn into_problem(self) -> Problem {
-        let (previews, others): (Vec<_>, Vec<_>) =
-            self.errors.into_iter().partition(|(_, it)| it.is_preview());
-        let preview = previews.into_iter().map(|(_, it)| *it.preview).reduce(Preview::and);
-        let other = others.into_iter().min_by_key(|(_, problem)| problem.is_not_found());
-        let mut problem = match (other, preview) {
-            (Some((proxy, mut problem)), _) if !problem.is_not_found() => {
-                if proxy != LOCAL {
-                    problem.detail = format!("{proxy}: {problem}");
-                }
-                problem
-            }
-            (_, Some(preview)) => preview.into(),
-            (Some((_, not_found)), None) if self.unanswered.is_empty() => match self.unsearched {
-                Some(cause) => {
-                    Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("undecided: {cause}"))
-                }
-                None => not_found,
-            },
-            _ => {
-                let detail = "undecided: not found at the proxies that responded";
-                let mut problem = Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail);
-                problem.unanswered.clone_from(&self.unanswered);
-                problem
-            }
-        };
-        if !self.unanswered.is_empty() {
-            problem.detail += &format!("; no response from {}", self.unanswered.join(", "));
-        }
-        problem
+        most_informative(self.errors, &self.unanswered, self.unsearched)
     }
+}
+
+/// Describes each error other than "not found".
+fn describe_failures(errors: &[(String, Problem)]) -> Vec<String> {
+    let failures = errors.iter().filter(|(_, problem)| !problem.is_not_found());
+    failures.map(|(proxy, problem)| format!("{proxy}: {problem}")).collect()
+}
+
+fn most_informative(
+    errors: Vec<(String, Problem)>,
+    unanswered: &[String],
+    unsearched: Option<String>,
+) -> Problem {
+    let (previews, others): (Vec<_>, Vec<_>) =
+        errors.into_iter().partition(|(_, it)| it.is_preview());
+    let preview = previews.into_iter().map(|(_, it)| *it.preview).reduce(Preview::and);
+    let other = others.into_iter().min_by_key(|(_, problem)| problem.is_not_found());
+    let mut problem = match (other, preview) {
+        (Some((proxy, mut problem)), _) if !problem.is_not_found() => {
+            if proxy != LOCAL {
+                problem.detail = format!("{proxy}: {problem}");
+            }
+            problem
+        }
+        (_, Some(preview)) => preview.into(),
+        (Some((_, not_found)), None) if unanswered.is_empty() => match unsearched {
+            Some(cause) => {
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("undecided: {cause}"))
+            }
+            None => not_found,
+        },
+        _ => {
+            let detail = "undecided: not found at the proxies that responded";
+            let mut problem = Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail);
+            problem.unanswered = unanswered.to_vec();
+            problem
+        }
+    };
+    if !unanswered.is_empty() {
+        problem.detail += &format!("; no response from {}", unanswered.join(", "));
+    }
+    problem
 }
 
 #[cfg(test)]
