@@ -16,8 +16,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
-use tokio::task::spawn_blocking;
-
 use self::rules::AclRules;
 pub(crate) use self::rules::AuthMethod;
 use self::signature::Secret;
@@ -28,6 +26,7 @@ use crate::remoting::code::response::NO_PERMISSION;
 use crate::remoting::command::Command;
 use crate::remoting::header::Header;
 use crate::util::reload::{self, Reloadable, read_text};
+use crate::util::task::spawn_blocking;
 use crate::util::text_file::unquote;
 
 /// Size limit of `--secret-key-file`.

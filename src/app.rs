@@ -61,6 +61,7 @@ use crate::store::{Notice, OpenError, Opening, Recovery, Store};
 use crate::timers::ExpiryService;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::util::budget::Budget;
+use crate::util::task::JoinSetExt;
 
 /// Maximum total bytes of fully buffered frames on all broker ports.
 const FRAME_BUDGET_BYTES: usize = 64 << 20;
@@ -217,8 +218,8 @@ impl App {
             tasks,
         };
         let descriptors = DescriptorMonitor::start(Arc::clone(&context), Arc::clone(&app.sessions));
-        app.tasks.spawn(descriptors.await.run());
-        app.tasks.spawn(Arc::clone(&app.requests).save_commits());
+        app.tasks.spawn_boxed(descriptors.await.run());
+        app.tasks.spawn_boxed(Arc::clone(&app.requests).save_commits());
         let (gate, status) = app.spawn_admin(admin, evacuator)?;
         app.spawn_reloaders();
         app.spawn_network(namesrv, due, gate, status).await?;
@@ -241,7 +242,7 @@ impl App {
         let AppContext { settings, store, readiness, brokers, .. } = &*self.context;
         readiness.set(Latch::Recovered);
         let counted = store.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             while counted.init_due_histogram().await.is_err() {
                 tokio::time::sleep(COUNT_RETRY_DELAY).await;
             }
@@ -250,13 +251,13 @@ impl App {
         if brokers.cluster.bound().borrow().is_foreign() {
             // Check again: a data directory with no pending messages may change clusters.
             let cluster = brokers.cluster.clone();
-            self.tasks.spawn(async move { cluster.refresh().map(Ok).await });
+            self.tasks.spawn_boxed(async move { cluster.refresh().map(Ok).await });
         }
         let (store, readiness) = (store.clone(), readiness.clone());
         let on_failure = settings.config.on_store_failure;
         let mut disk_monitor = DiskMonitor::new(Arc::clone(&self.context));
         disk_monitor.check().await;
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             tokio::select! {
                 () = store.failed() => {}
                 () = disk_monitor.watch() => {}
@@ -323,7 +324,7 @@ impl App {
         let (mut ports, senders): (Vec<_>, _) =
             namesrv.into_iter().map(|(listener, it)| ((listener, it.subscribe()), it)).unzip();
         if status.peers.is_enabled() {
-            self.tasks.spawn(peer_state::run(status, endpoints.clone(), senders).map(Ok));
+            self.tasks.spawn_boxed(peer_state::run(status, endpoints.clone(), senders).map(Ok));
         }
         let parts = facade::Parts {
             nameservers: context.brokers.nameservers.clone(),
@@ -338,7 +339,7 @@ impl App {
         };
         let handshake = context.handshake(&context.credentials.tls.clients);
         let descriptors = context.descriptors.clone();
-        self.drain_tasks.spawn(async move {
+        self.drain_tasks.spawn_boxed(async move {
             peer_state::first_round(&mut ports).await;
             facade::run(ports, parts, handshake, descriptors).await;
             Ok(())
@@ -359,7 +360,7 @@ impl App {
             false => readiness.clear(latch),
         };
         update(&value.borrow_and_update());
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             while value.changed().await.is_ok() {
                 update(&value.borrow_and_update());
             }
@@ -370,7 +371,7 @@ impl App {
     /// Starts a listener for each new broker endpoint.
     fn spawn_sessions(&mut self, mut created: mpsc::Receiver<NewEndpoint>, host: Option<IpAddr>) {
         let sessions = Arc::clone(&self.sessions);
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             while let Some(endpoint) = created.recv().await {
                 session::listener::open(endpoint, host, &sessions);
             }
@@ -382,7 +383,7 @@ impl App {
         let context = &self.context;
         let cluster = context.brokers.cluster.clone();
         let pool = context.brokers.pool.clone();
-        self.tasks.spawn(pool.clone().follow(cluster.watch()).map(Ok));
+        self.tasks.spawn_boxed(pool.clone().follow(cluster.watch()).map(Ok));
         let config = &context.settings.config;
         let mut lane_config = LaneConfig::new(config.park_after);
         lane_config.batches_after = lane_config.batches_after.filter(|_| config.storm_batches);
@@ -404,16 +405,16 @@ impl App {
         drop(context.services.overrides.controls.set(controls));
         let permits = context.journal.as_ref().map(|journal| journal.permits());
         let attempts = &context.services.timers.settings.attempts;
-        self.tasks.spawn(Arc::clone(attempts).run().map(Ok));
+        self.tasks.spawn_boxed(Arc::clone(attempts).run().map(Ok));
         let disk = context.store.disk().clone();
         let (parked_lanes, save) =
             ParkedLanes::load(disk, &config.data_dir, context.clock.wall_ms());
-        self.tasks.spawn(save.map(Ok));
+        self.tasks.spawn_boxed(save.map(Ok));
         let timers = Arc::clone(&context.services.timers);
         let expiry = Arc::new(ExpiryService::new(timers, context.metrics.expiry.clone()));
-        self.tasks.spawn(Arc::clone(&expiry).run_gauge_updates().map(Ok));
+        self.tasks.spawn_boxed(Arc::clone(&expiry).run_gauge_updates().map(Ok));
         let (names_to_check, checker) = series_checker(Arc::clone(self.requests.names()));
-        self.tasks.spawn(checker.map(Ok));
+        self.tasks.spawn_boxed(checker.map(Ok));
         let series = SeriesAdvancer::new(
             context.store.clone(),
             context.credentials.acl.clone(),
@@ -425,7 +426,7 @@ impl App {
             .with_gates(context.services.overrides.current(), gate, permits)
             .with_attempt_bound(Arc::clone(attempts))
             .with_broker_registry(&context.brokers);
-        self.drain_tasks.spawn(async move {
+        self.drain_tasks.spawn_boxed(async move {
             // Refresh first: if the directory was copied, the saved brokers may belong to another
             // cluster. They are still used if no name server responds.
             drop(timeout(FIRST_REFRESH_TIMEOUT, cluster.refresh()).await);

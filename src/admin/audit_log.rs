@@ -13,6 +13,7 @@ use crate::api::access::AuditEntry as Entry;
 use crate::clock::Clock;
 use crate::config::times::stamp;
 use crate::sync::Mutex;
+use crate::util::task::{spawn_blocking, spawn_boxed};
 
 /// The size at which the log is rotated. One rotated file is kept.
 const MAX_FILE_BYTES: u64 = 8 << 20;
@@ -97,9 +98,9 @@ impl AuditLogger {
         buffer.push(b'\n');
         if is_first {
             let files = Arc::clone(self.files(kind));
-            tokio::spawn(async move {
+            spawn_boxed(async move {
                 sleep(FLUSH_DELAY).await;
-                tokio::task::spawn_blocking(move || files.write(&files.path.lock()));
+                spawn_blocking(move || files.write(&files.path.lock()));
             });
         }
     }
@@ -117,7 +118,7 @@ impl AuditLogger {
             let lines = text.split(|byte| *byte == b'\n').rev();
             Ok(lines.filter_map(|line| serde_json::from_slice(line).ok()).take(count).collect())
         };
-        tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
+        spawn_blocking(read).await.map_err(io::Error::other)?
     }
 }
 

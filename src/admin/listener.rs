@@ -29,6 +29,7 @@ use crate::net::accept::accept_unfenced;
 use crate::net::fence::{Fence, FenceToken};
 use crate::net::stream::Stream;
 use crate::util::log_limit::LogLimiter;
+use crate::util::task::spawn_boxed;
 
 /// The interval between evictions while a new connection waits for a slot.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
@@ -68,7 +69,7 @@ impl AdminListener {
             self.make_room(&connections).await;
             let serve = Arc::clone(&self).serve(socket, peer, connections.add(), token.clone());
             let token = token.clone();
-            tokio::spawn(async move { token.guard(serve).await });
+            spawn_boxed(async move { token.guard(serve).await });
         }
     }
 

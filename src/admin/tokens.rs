@@ -15,6 +15,7 @@ use subtle::ConstantTimeEq;
 use crate::config::Invalid;
 use crate::config::topics::Pattern;
 use crate::util::reload::{self, Reloadable, read_text};
+use crate::util::task::spawn_blocking;
 use crate::util::text_file::unquote;
 
 /// Enough for about 1,000 tokens.
@@ -109,7 +110,7 @@ impl Tokens {
             poll.wait().await;
             let entries = Arc::clone(&self.entries);
             // Fails only while the runtime shuts down.
-            drop(tokio::task::spawn_blocking(move || entries.reload_if_changed()).await);
+            drop(spawn_blocking(move || entries.reload_if_changed()).await);
         }
     }
 }

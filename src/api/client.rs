@@ -32,6 +32,7 @@ use super::status::Live;
 use super::{header, path};
 use crate::net::stream::MaybeTlsStream;
 use crate::net::tls::UpstreamConnector;
+use crate::util::task::spawn_boxed;
 
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// Far more than a proxy sends, so that most other servers are recognized by their response.
@@ -294,7 +295,7 @@ impl AdminClient {
         let written = Arc::default();
         let stream = WriteTracker { stream: stream.into_stream(), progress: Arc::clone(&written) };
         let (sender, task) = handshake(TokioIo::new(stream)).await?;
-        Ok(Connection { sender, written, _task: AbortOnDropHandle::new(tokio::spawn(task)) })
+        Ok(Connection { sender, written, _task: AbortOnDropHandle::new(spawn_boxed(task)) })
     }
 
     fn encode(&self, request: &Request) -> anyhow::Result<hyper::Request<Full<Bytes>>> {

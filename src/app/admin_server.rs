@@ -24,6 +24,7 @@ use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
 use crate::namesrv::endpoints::Endpoints;
 use crate::setup::SetupMonitor;
 use crate::transfer::{Evacuator, Importer, Reassigner, SavedFiles, TopicCreation};
+use crate::util::task::JoinSetExt;
 
 impl App {
     fn spawn_services(
@@ -36,7 +37,7 @@ impl App {
         let (timers, peers) = (Arc::clone(&shared.timers), Arc::clone(&shared.peers));
         let renames = self.rename_detector()?;
         let missing_brokers = renames.missing_brokers();
-        self.tasks.spawn(renames.run().map(Ok));
+        self.tasks.spawn_boxed(renames.run().map(Ok));
         let status = Arc::new(StatusService {
             timers: Arc::clone(&timers),
             overrides: Arc::clone(&shared.overrides),
@@ -59,7 +60,7 @@ impl App {
             settings: settings.clone(),
             journal: context.journal.clone(),
         });
-        self.tasks.spawn(TopicSampler(Arc::clone(&status)).run().map(Ok));
+        self.tasks.spawn_boxed(TopicSampler(Arc::clone(&status)).run().map(Ok));
         let (files, is_observe_mode) =
             (Arc::clone(&shared.handoff_files), settings.adoption.mode == Mode::Observe);
         let names = Arc::clone(self.requests.names());
@@ -75,9 +76,9 @@ impl App {
             context.journal.clone(),
             is_observe_mode,
         ));
-        self.tasks.spawn(Arc::clone(&importer).recover().map(Ok));
+        self.tasks.spawn_boxed(Arc::clone(&importer).recover().map(Ok));
         let (evacuation, task) = evacuator.start(guard.clone());
-        self.tasks.spawn(task.map(Ok));
+        self.tasks.spawn_boxed(task.map(Ok));
         self.final_steps.evacuation = Some(evacuation.clone());
         if peers.is_enabled() {
             self.spawn_peer_synchronization(guard.clone());
@@ -122,7 +123,7 @@ impl App {
         };
         let overrides = Arc::clone(&context.services.overrides);
         let cluster = context.brokers.cluster.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             // Peers are recognized by their brokers.
             drop(timeout(FIRST_REFRESH_TIMEOUT, cluster.refresh()).await);
             peers.synchronize(overrides, introduction, guard).map(Ok).await
@@ -135,7 +136,7 @@ impl App {
         let data_dir = &context.settings.config.data_dir;
         let files = Arc::new(SavedFiles::new(data_dir, context.store.clone(), Arc::clone(peers)));
         if peers.is_enabled() {
-            self.tasks.spawn(Arc::clone(&files).watch_copies().map(Ok));
+            self.tasks.spawn_boxed(Arc::clone(&files).watch_copies().map(Ok));
         }
         self.final_steps.saved_files = Some(Arc::clone(&files));
         files
@@ -155,7 +156,7 @@ impl App {
             verifier: Arc::clone(&context.services.peers.verifier),
             conditions: context.services.setup_conditions.clone(),
         };
-        self.tasks.spawn(monitor.run().map(Ok));
+        self.tasks.spawn_boxed(monitor.run().map(Ok));
     }
 
     fn spawn_reassigner(&mut self) {
@@ -168,7 +169,7 @@ impl App {
             new_topics: context.brokers.new_topics.clone(),
             owner: Transferred::owner(&self.admin.to_string(), Some(&context.services.peers.store)),
         };
-        self.tasks.spawn(reassigner.run().map(Ok));
+        self.tasks.spawn_boxed(reassigner.run().map(Ok));
     }
 
     /// The returned gate opens when deliveries may start.
@@ -203,9 +204,10 @@ impl App {
             audit: services.audit.clone(),
         };
         admin_state.api = Some((Arc::new(services), gate));
-        self.tasks.spawn(admin::serve(listener, admin_state, context.stopping.clone()).map(Ok));
+        self.tasks
+            .spawn_boxed(admin::serve(listener, admin_state, context.stopping.clone()).map(Ok));
         if let Some(tokens) = tokens {
-            self.tasks.spawn(async move { tokens.watch().map(Ok).await });
+            self.tasks.spawn_boxed(async move { tokens.watch().map(Ok).await });
         }
         Ok((guard.gate(), status))
     }

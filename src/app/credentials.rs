@@ -13,6 +13,7 @@ use crate::net::handshake::Handshake;
 use crate::net::tls::{ClientAcceptor, Tls};
 use crate::session;
 use crate::session::local_requests::LocalRequests;
+use crate::util::task::JoinSetExt;
 
 use crate::upstream::config_poller::PollSettings;
 use crate::upstream::connect_options::ConnectOptions;
@@ -86,12 +87,12 @@ impl App {
     /// Keeps certificates, ACL files and the brokers' configurations up to date.
     pub(super) fn spawn_reloaders(&mut self) {
         let AppContext { settings, brokers, credentials, .. } = &*self.context;
-        self.tasks.spawn(credentials.tls.clone().watch_files(self.metrics.clone()));
-        self.tasks.spawn(credentials.acl.clone().watch_files());
+        self.tasks.spawn_boxed(credentials.tls.clone().watch_files(self.metrics.clone()));
+        self.tasks.spawn_boxed(credentials.acl.clone().watch_files());
         let new_topics = brokers.new_topics.clone();
-        self.tasks.spawn(new_topics.maintain(brokers.nameservers.clone()).map(Ok));
+        self.tasks.spawn_boxed(new_topics.maintain(brokers.nameservers.clone()).map(Ok));
         let own_levels = settings.own_levels().map(Arc::from);
         let poll_settings = PollSettings { acl: credentials.acl.clone(), own_levels };
-        self.tasks.spawn(Arc::clone(brokers).poll(poll_settings));
+        self.tasks.spawn_boxed(Arc::clone(brokers).poll(poll_settings));
     }
 }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::AppContext;
@@ -16,6 +15,7 @@ use super::descriptor_plan::{Inventory, MAX_CLIENTS, Plan};
 use crate::metrics::{Why, why};
 use crate::session::SessionShared;
 use crate::store::open_file_limit;
+use crate::util::task::spawn_blocking;
 
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 /// A limit below this is logged as a warning, because one producer group may reach it.

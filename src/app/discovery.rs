@@ -21,6 +21,7 @@ use crate::upstream::cluster::{Cluster, ClusterSettings};
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
 use crate::upstream::pool::{Pool, PoolSettings};
 use crate::util::slowdown;
+use crate::util::task::JoinSetExt;
 
 /// `listen` is the bound address of `--listen`. An address server's poller is added to `tasks`.
 pub(super) async fn name_servers(
@@ -42,7 +43,7 @@ pub(super) async fn name_servers(
     let own = OwnAddress { listen, advertise: config.advertise.clone() };
     let dir = &config.data_dir;
     let poller = AddressServerPoller::start(url, own, nameservers.clone(), disk, dir).await?;
-    tasks.spawn(poller.run().map(Ok));
+    tasks.spawn_boxed(poller.run().map(Ok));
     Ok(nameservers)
 }
 

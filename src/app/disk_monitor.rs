@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::AppContext;
 use crate::admin::readiness::Latch;
+use crate::util::task::spawn_blocking;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -24,8 +25,7 @@ impl DiskMonitor {
         let AppContext { store, clock, readiness, .. } = &*self.context;
         let (store, now) = (store.clone(), clock.monotonic());
         // The check can block on the disk. It is skipped if the runtime is shutting down.
-        let low =
-            tokio::task::spawn_blocking(move || store.check_free_space(now)).await.ok().flatten();
+        let low = spawn_blocking(move || store.check_free_space(now)).await.ok().flatten();
         match &low {
             Some(reason) if !self.is_low => tracing::error!(%reason, "rejecting delayed sends"),
             None if self.is_low => tracing::info!("disk space recovered; accepting delayed sends"),

@@ -26,6 +26,7 @@ use crate::timers::{CancelRounds, DelayLevelSource, TimerService, TimerSettings}
 use crate::transfer::{Evacuator, HandoffFiles};
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::order::{self, OrderSettings};
+use crate::util::task::JoinSetExt;
 
 pub(super) struct SharedServices {
     pub(super) timers: Arc<TimerService>,
@@ -110,7 +111,7 @@ impl AppContext {
         let nameservers = self.brokers.nameservers.clone();
         let (ordered, order_refresh) =
             order::try_watch(store.disk().clone(), nameservers, OrderSettings::in_dir(data_dir))?;
-        tasks.spawn(order_refresh.map(Ok));
+        tasks.spawn_boxed(order_refresh.map(Ok));
         let parts = session::SessionParts {
             clock: Arc::clone(&self.clock),
             policy: self.settings.config.policy.clone(),
@@ -183,7 +184,7 @@ impl AppContext {
         let (journal, task) =
             setup.start(data_dir, store, pool, Arc::clone(&self.brokers), parts)?;
         self.journal = Some(journal);
-        tasks.spawn(task);
+        tasks.spawn_boxed(task);
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::util::reload;
+use crate::util::task::spawn_boxed;
 
 /// None of the three signals ends the process once this has been created, even after it is dropped.
 pub(crate) struct Signals {
@@ -27,7 +28,7 @@ impl Signals {
         Ok(Self {
             terminate: signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?,
             interrupt: signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?,
-            _reloads: AbortOnDropHandle::new(tokio::spawn(reloads)),
+            _reloads: AbortOnDropHandle::new(spawn_boxed(reloads)),
         })
     }
 

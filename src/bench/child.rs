@@ -21,6 +21,7 @@ use crate::config::Settings;
 use crate::config::tls::Identity;
 use crate::net::stream::Stream;
 use crate::net::tls::ClientAcceptor;
+use crate::util::task::spawn_boxed;
 
 /// Runs the proxy with its clock set ahead.
 pub(crate) async fn run_proxy(
@@ -47,7 +48,7 @@ pub(crate) async fn run_copy_relay(
         client.set_nodelay(true)?;
         broker.set_nodelay(true)?;
         let acceptor = acceptor.clone();
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             let mut client = match acceptor {
                 Some(acceptor) => acceptor.accept(client).await?.into_stream(),
                 None => Stream::Left(client),

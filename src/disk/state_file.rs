@@ -15,12 +15,12 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::xxh3_128;
 
 use self::encoding::Decoded;
 use super::{Disk, access, dir_of};
 use crate::sync::Mutex;
+use crate::util::task::spawn_blocking;
 
 /// The largest file is the route cache: 16 MiB, in the worst case with every byte escaped.
 const MAX_FILE_BYTES: u64 = 160 << 20;
@@ -137,29 +137,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> StateFile<T> {
     }
 
     pub(crate) fn save_blocking(&self, value: &T) -> io::Result<()> {
-        let UntypedFile { disk, path, policy, known } = &*self.file;
-        let hash = hash_of(value)?;
-        let mut known = known.lock();
-        if known.hash == Some(hash) {
-            return Ok(());
-        }
-        known.hash = None;
-        if *policy == Policy::Cache {
-            disk.replace(path, &encoding::to_text(value, 0)?)?;
-            known.hash = Some(hash);
-            return Ok(());
-        }
-        let recorded = read_version(path)?.unwrap_or_default();
-        known.generation = known.generation.max(recorded).saturating_add(1);
-        disk.replace(path, &encoding::to_text(value, known.generation)?)?;
-        // The value is durable, so the save succeeds even if this write fails. The next save
-        // retries it.
-        let version = encoding::to_text(&NoFields {}, known.generation)?;
-        match disk.replace(&version_path(path), &version) {
-            Ok(()) => known.hash = Some(hash),
-            Err(err) => tracing::warn!(file = %path.display(), %err, "cannot write a version file"),
-        }
-        Ok(())
+        self.file.save(hash_of(value)?, &|generation| encoding::to_text(value, generation))
     }
 }
 
@@ -176,6 +154,32 @@ impl<T> fmt::Debug for StateFile<T> {
 }
 
 impl UntypedFile {
+    /// `hash` is that of the value. `encode` returns the contents of the file for a generation.
+    fn save(&self, hash: u128, encode: &dyn Fn(u64) -> io::Result<Vec<u8>>) -> io::Result<()> {
+        let Self { disk, path, policy, known } = self;
+        let mut known = known.lock();
+        if known.hash == Some(hash) {
+            return Ok(());
+        }
+        known.hash = None;
+        if *policy == Policy::Cache {
+            disk.replace(path, &encode(0)?)?;
+            known.hash = Some(hash);
+            return Ok(());
+        }
+        let recorded = read_version(path)?.unwrap_or_default();
+        known.generation = known.generation.max(recorded).saturating_add(1);
+        disk.replace(path, &encode(known.generation)?)?;
+        // The value is durable, so the save succeeds even if this write fails. The next save
+        // retries it.
+        let version = encoding::to_text(&NoFields {}, known.generation)?;
+        match disk.replace(&version_path(path), &version) {
+            Ok(()) => known.hash = Some(hash),
+            Err(err) => tracing::warn!(file = %path.display(), %err, "cannot write a version file"),
+        }
+        Ok(())
+    }
+
     fn remove(&self) -> io::Result<()> {
         let mut known = self.known.lock();
         known.hash = None;

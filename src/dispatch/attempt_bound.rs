@@ -14,7 +14,6 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 pub(crate) use self::state_file::last_write_lead_ms;
@@ -23,6 +22,7 @@ use crate::clock::{Clock, EpochMs, since_boot};
 use crate::disk::state_file::LoadError;
 use crate::store::{Hold, Lsn, Store, TimerId};
 use crate::sync::Mutex;
+use crate::util::task::spawn_blocking;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// How far in the future a heartbeat's recorded time is. A reboot takes longer than this.

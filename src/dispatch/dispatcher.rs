@@ -55,6 +55,7 @@ use crate::upstream::new_topics::NewTopics;
 use crate::upstream::pool::Pool;
 use crate::util::log_limit::LogLimiter;
 use crate::util::random::new_rng;
+use crate::util::task::{JoinSetExt, spawn_boxed};
 
 /// Memory budget for the bodies of in-flight messages.
 const BODY_BUDGET_BYTES: usize = 64 << 20;
@@ -204,7 +205,7 @@ impl<S: Source> Dispatcher<S> {
     /// Delivers until [`Stage::Draining`], then waits briefly for outstanding responses. A panic in
     /// any dispatch task is returned as an error.
     pub async fn run(self) -> Result<(), DispatchError> {
-        match AbortOnDropHandle::new(tokio::spawn(self.event_loop())).await {
+        match AbortOnDropHandle::new(spawn_boxed(self.event_loop())).await {
             Ok(outcome) => outcome,
             Err(err) => Err(panic_error(err)),
         }
@@ -341,7 +342,7 @@ impl<S: Source> Dispatcher<S> {
                 stopping: self.parts.stopping.clone(),
                 events: self.events_tx.clone(),
             };
-            self.tasks.spawn(worker.run(incoming));
+            self.tasks.spawn_boxed(worker.run(incoming));
             let mut broker = DispatchBroker::new(name.to_owned(), jobs);
             broker.master = self.parts.cluster.master(name);
             broker

@@ -16,6 +16,7 @@ use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
 use crate::overrides::{Override, Overrides};
 use crate::upstream::broker_names::BrokerNames;
+use crate::util::task::spawn_boxed;
 
 /// Maximum number of overrides, including removals that are remembered for peers.
 const MAX_ENTRIES: usize = 10_000;
@@ -120,7 +121,7 @@ impl OverrideStore {
         change: impl FnOnce(&mut Overrides) + Send + 'static,
     ) -> io::Result<()> {
         let this = Arc::clone(self);
-        tokio::spawn(async move { this.apply(change).await }).await?
+        spawn_boxed(async move { this.apply(change).await }).await?
     }
 
     /// Removes the name targets for which `select(store_id, address)` is true. Returns whether
@@ -153,7 +154,7 @@ impl OverrideStore {
             return;
         }
         let this = Arc::clone(self);
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             let Ok(_permit) = this.write_lock.try_acquire() else { return };
             drop(this.save(Overrides::clone(&this.snapshot())).await);
         });

@@ -22,7 +22,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use tokio::task::spawn_blocking;
 
 pub(super) use self::checkpoint::{ReplayPosition, ReplayUpdate, SavedCopies};
 use self::index_entry::IndexEntry;
@@ -33,6 +32,7 @@ use crate::clock::EpochMs;
 use crate::intercept::transaction_marks::is_transaction_mark;
 use crate::store::{CancelRecord, Completion, HistoryQuery, LookupHashes, MessageKey, TimerId};
 use crate::sync::Mutex;
+use crate::util::task::spawn_blocking;
 
 pub(super) const MESSAGES: u8 = b'm';
 pub(super) const TOMBSTONES: u8 = b'h';

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::task::spawn_blocking;
 
 use super::database::Database;
 use super::host::{JournalFiles, OnOpenError, Table, TableFuture};
@@ -19,6 +18,7 @@ use crate::disk::Disk;
 use crate::store::Held;
 use crate::sync::Mutex;
 use crate::timers::write_backup;
+use crate::util::task::spawn_blocking;
 
 pub(super) struct JournalDirectory {
     owner_files: OwnerFiles,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::context::JournalContext;
@@ -21,6 +21,7 @@ use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::store::Lsn;
 use crate::util::reload::PollTimer;
+use crate::util::task::{JoinSetExt, spawn_blocking};
 
 const TICK: Duration = Duration::from_millis(25);
 const METRICS_INTERVAL: Duration = Duration::from_millis(250);
@@ -84,14 +85,14 @@ impl Supervisor {
         let unloaded = unloaded.map(|queue| queue.lane_broker.clone()).collect();
         let Journal { roster, readiness, orphans, .. } = &*self.journal;
         let journal = self.journal();
-        self.tasks.spawn(sample(self.journal(), unloaded));
-        self.tasks.spawn(roster.clone().maintain());
-        self.tasks.spawn(Arc::clone(readiness).survey_peers());
-        self.tasks.spawn(watch_topic_routes(roster.clone()));
-        self.tasks.spawn(Arc::clone(orphans).watch_group());
-        self.tasks.spawn(Arc::clone(orphans).watch_topics(move || journal.is_starting()));
-        self.tasks.spawn(watch_files(self.journal()));
-        self.tasks.spawn(delete_unused_copies(self.journal()));
+        self.tasks.spawn_boxed(sample(self.journal(), unloaded));
+        self.tasks.spawn_boxed(roster.clone().maintain());
+        self.tasks.spawn_boxed(Arc::clone(readiness).survey_peers());
+        self.tasks.spawn_boxed(watch_topic_routes(roster.clone()));
+        self.tasks.spawn_boxed(Arc::clone(orphans).watch_group());
+        self.tasks.spawn_boxed(Arc::clone(orphans).watch_topics(move || journal.is_starting()));
+        self.tasks.spawn_boxed(watch_files(self.journal()));
+        self.tasks.spawn_boxed(delete_unused_copies(self.journal()));
         let mut next_metrics = Duration::ZERO;
         loop {
             self.journal.context.fence.check();
@@ -131,7 +132,7 @@ impl Supervisor {
                 let queues = Arc::clone(&self.journal.queues);
                 queue.outbox.lock().set_recovered_end(log_end.0);
                 let worker = Worker::new(Arc::clone(context), queues, queue, state.as_ref());
-                self.tasks.spawn(worker.run(state, log_end.0));
+                self.tasks.spawn_boxed(worker.run(state, log_end.0));
             }
         }
     }

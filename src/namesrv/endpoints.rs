@@ -33,6 +33,7 @@ use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::remoting::route::{AddressMapper, BrokerId};
 use crate::upstream::cluster::Cluster;
+use crate::util::task::spawn_boxed;
 
 /// A port pair is freed after this long without a route or a connection.
 const UNUSED_PORT_EXPIRY: Duration = Duration::from_secs(24 * 3600);
@@ -197,7 +198,7 @@ impl Endpoints {
             created,
         };
         let stop = CancellationToken::new();
-        tokio::spawn(stop.clone().run_until_cancelled_owned(task.run(receiver)));
+        spawn_boxed(stop.clone().run_until_cancelled_owned(task.run(receiver)));
         Self { bound, advertise, cluster, requests, _task: Arc::new(stop.drop_guard()) }
     }
 

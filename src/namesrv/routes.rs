@@ -23,6 +23,7 @@ use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::metrics::Metrics;
 use crate::remoting::route::{RouteError, ids_are_quoted, with_ids_quoted};
 use crate::sync::Mutex;
+use crate::util::task::spawn_boxed;
 
 /// How the route cache is persisted.
 #[derive(Debug, Clone)]
@@ -99,7 +100,7 @@ impl LastRoutes {
         let shared = Arc::new(Inner { state, changed, file, writing, clock, metrics });
         let stop = CancellationToken::new();
         let writer = Arc::clone(&shared).save_changes(write_after);
-        tokio::spawn(stop.clone().run_until_cancelled_owned(writer));
+        spawn_boxed(stop.clone().run_until_cancelled_owned(writer));
         Self { shared, _writer: Arc::new(stop.drop_guard()) }
     }
 
@@ -173,7 +174,7 @@ impl LastRoutes {
     pub async fn flush(&self) {
         let shared = Arc::clone(&self.shared);
         // The write must finish even if the caller gives up.
-        drop(tokio::spawn(async move { shared.save().await }).await);
+        drop(spawn_boxed(async move { shared.save().await }).await);
     }
 }
 

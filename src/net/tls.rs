@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::rustls::crypto::{CryptoProvider, aws_lc_rs};
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -31,6 +30,7 @@ use crate::config::tls::{BrokerTls, ClientTls, Identity, TlsSettings};
 use crate::metrics::Metrics;
 use crate::net::stream::MaybeTlsStream;
 use crate::util::reload::{self, Reloadable};
+use crate::util::task::spawn_blocking;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);

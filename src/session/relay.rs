@@ -26,6 +26,7 @@ use crate::metrics::Why;
 use crate::net::reset::ClientStream;
 use crate::net::stream::MaybeTlsStream;
 use crate::shutdown::Stage;
+use crate::util::task::spawn_boxed;
 
 /// How much unread data is discarded before a close, to avoid a TCP reset.
 const MAX_DISCARD_BYTES: usize = 1024 * 1024;
@@ -109,7 +110,7 @@ async fn connect_and_relay(
         CloseReason::Client(Some(_)) => drop(broker.socket().set_zero_linger()),
         CloseReason::Broker(Some(_)) => {}
         CloseReason::ConsumerMoved => {
-            tokio::spawn(keep_registered(broker, session.shared.stopping.clone()));
+            spawn_boxed(keep_registered(broker, session.shared.stopping.clone()));
         }
         _ => close(&mut broker).await,
     }

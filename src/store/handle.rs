@@ -40,6 +40,7 @@ use super::topic_counts::DueHistogram;
 use super::withdrawn::WithdrawnSet;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
+use crate::util::task::spawn_blocking;
 
 /// Limits the memory and scan size of a listing that encounters many unreadable records.
 const MAX_LISTED_LOSSES: usize = 10_000;
@@ -216,7 +217,7 @@ impl Store {
     /// Writes the history that is still in memory, so that it survives a crash of the process.
     pub(crate) async fn flush_history(&self) {
         let history = Arc::clone(&self.shared.history);
-        drop(tokio::task::spawn_blocking(move || history.flush()).await);
+        drop(spawn_blocking(move || history.flush()).await);
     }
 
     /// The random id that identifies this data directory.

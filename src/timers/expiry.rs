@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use self::files::ExpiredFiles;
@@ -21,6 +20,7 @@ use crate::metrics::schedule::ExpiryMetrics;
 use crate::store::{Due, Held, Hold, HoldError, NEVER_EXPIRES};
 use crate::sync::Mutex;
 use crate::util::log_limit::LogLimiter;
+use crate::util::task::spawn_blocking;
 
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 

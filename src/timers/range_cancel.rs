@@ -24,6 +24,7 @@ use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
 use crate::store::{BulkQuery, Filter, Held, LookupError, LossKind, PURGED_RETENTION};
 use crate::timers::export_format;
+use crate::util::task::spawn_blocking;
 
 const MAX_PREVIEW_SAMPLES: usize = 10;
 /// Half of the retention time, which leaves the other half for the cancels.
@@ -145,8 +146,7 @@ impl RangeCancel<'_> {
             0 => Err(io::Error::other("the request was abandoned")),
             _ => runtime.block_on(store.find_with_body(id)).map_err(io::Error::other),
         });
-        tokio::task::spawn_blocking(move || write_backup(&path, account.as_deref(), messages))
-            .await??;
+        spawn_blocking(move || write_backup(&path, account.as_deref(), messages)).await??;
         drop(request);
         Ok(format!("cancelled/{name}"))
     }

@@ -18,12 +18,12 @@ use std::sync::atomic::Ordering;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 
 use crate::api::transfer::ImportOutcome;
 use crate::clock::EpochMs;
 use crate::disk::state_file::{self, LoadError, Policy, StateFile};
 use crate::timers::TimerService;
+use crate::util::task::spawn_blocking;
 
 const OUTGOING: &str = "outgoing.json";
 const ACTIVITY: &str = "activity.json";

@@ -27,6 +27,7 @@ use crate::timers::export_format::{self, ImportedMessage};
 use crate::timers::{Operation, TimerService, TimerState, text};
 use crate::upstream::cluster::Cluster;
 use crate::util::background::run_in_background;
+use crate::util::task::spawn_boxed;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(8);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
@@ -175,7 +176,7 @@ impl Importer {
             }
             Ok(results)
         };
-        tokio::spawn(work).await.map_err(|_| HoldError::Closed)?
+        spawn_boxed(work).await.map_err(|_| HoldError::Closed)?
     }
 
     /// Takes the cancel records of an evacuating proxy. Returns when they are durable.

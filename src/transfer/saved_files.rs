@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::TransferError;
@@ -19,6 +18,7 @@ use crate::disk::access;
 use crate::peers::Peers;
 use crate::store::{HoldError, Store};
 use crate::sync::Mutex;
+use crate::util::task::spawn_blocking;
 
 const KINDS: [SavedKind; 3] =
     [SavedKind::SetAside, SavedKind::UndecidedCommits, SavedKind::Expired];

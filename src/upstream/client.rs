@@ -35,6 +35,7 @@ use crate::remoting::code::request::GET_BROKER_CONFIG;
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::{FLAG_ONEWAY, Header};
+use crate::util::task::spawn_boxed;
 
 /// Frames queued for the writer. The callers' own budgets bound their total size.
 const WRITE_QUEUE_FRAMES: usize = 1024;
@@ -183,8 +184,8 @@ impl Client {
         queue: mpsc::Receiver<OutgoingFrame>,
         state: &Arc<ConnectionState>,
     ) {
-        tokio::spawn(writer::run(write, queue, Arc::clone(state)));
-        tokio::spawn(reader::run(read, outgoing.clone().downgrade(), Arc::clone(state)));
+        spawn_boxed(writer::run(write, queue, Arc::clone(state)));
+        spawn_boxed(reader::run(read, outgoing.clone().downgrade(), Arc::clone(state)));
     }
 
     /// Sends a request with a new opaque and waits for the response. A response that arrives after
@@ -268,7 +269,7 @@ impl Client {
     /// Closes the connection for all its users as soon as the peer is silent. Requests still in
     /// flight then fail with [`UpstreamError::Closed`]; the peer may have executed them.
     pub(crate) fn retire(&self) {
-        tokio::spawn(Arc::clone(&self.shared.state).close_when_idle());
+        spawn_boxed(Arc::clone(&self.shared.state).close_when_idle());
     }
 
     /// When data was last received, or when the connection was opened.

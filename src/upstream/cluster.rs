@@ -32,6 +32,7 @@ use super::nameservers::NameServers;
 use crate::disk::Disk;
 use crate::disk::state_file::LoadError;
 use crate::remoting::route::BrokerId;
+use crate::util::task::spawn_boxed;
 
 /// Settings for polling and persisting the broker table.
 #[derive(Debug, Clone)]
@@ -135,7 +136,7 @@ impl Cluster {
         let (refresh_tx, refresh_rx) = mpsc::channel(16);
         let stop = CancellationToken::new();
         let (reachable, binding) = (state.reachable.subscribe(), state.binding.subscribe());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(task(refresh_rx)));
+        spawn_boxed(stop.clone().run_until_cancelled_owned(task(refresh_rx)));
         Self { state, reachable, binding, refresh_tx, _task: Arc::new(stop.drop_guard()) }
     }
 

@@ -21,6 +21,7 @@ use crate::remoting::code::request::{GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO}
 use crate::remoting::route::BrokerId;
 use crate::sync::Mutex;
 use crate::util::backoff::Backoff;
+use crate::util::task::JoinSetExt;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// While the broker rejects the proxy's account, so that a corrected secret takes effect soon.
@@ -43,7 +44,7 @@ impl BrokerRegistry {
     pub(crate) async fn poll(self: Arc<Self>, settings: PollSettings) -> anyhow::Result<()> {
         let (mut topology, mut without_acl) = (self.cluster.watch(), self.without_acl.subscribe());
         let (mut polled, mut pollers) = (BTreeSet::new(), JoinSet::new());
-        pollers.spawn(self.levels_in_effect.keep_saved());
+        pollers.spawn_boxed(self.levels_in_effect.keep_saved());
         loop {
             let brokers: Vec<_> = topology.borrow_and_update().keys().cloned().collect();
             for master in brokers.into_iter().filter(|it| it.id == 0 && polled.insert(it.clone())) {
@@ -54,7 +55,7 @@ impl BrokerRegistry {
                     master,
                     settings: settings.clone(),
                 };
-                pollers.spawn(poller.run());
+                pollers.spawn_boxed(poller.run());
             }
             tokio::select! {
                 _ = topology.changed() => {}

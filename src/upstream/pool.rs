@@ -26,6 +26,7 @@ use crate::remoting::route::BrokerId;
 use crate::sync::Mutex;
 use crate::util::backoff::Backoff;
 use crate::util::random::new_rng;
+use crate::util::task::spawn_boxed;
 
 /// Timeouts and intervals of a pool.
 #[derive(Debug, Clone)]
@@ -273,7 +274,7 @@ impl Pool {
             connect_now: Arc::clone(&connect_now),
             reachable: None,
         };
-        tokio::spawn(stop.clone().run_until_cancelled_owned(connector.run()));
+        spawn_boxed(stop.clone().run_until_cancelled_owned(connector.run()));
         let handles = (state.clone(), Arc::clone(&connect_now));
         let entry = PoolEntry { state, connect_now, _task: stop.drop_guard() };
         entries.insert(address.to_owned(), entry);

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::util::backoff::Backoff;
 use crate::util::slowdown::RequestTimeout;
+use crate::util::task::spawn_boxed;
 
 /// How long messages wait for a probe. Together with up to 2 s for the disk, this stays below the
 /// clients' 3 s timeout.
@@ -140,7 +141,7 @@ impl<A: Prober> ProbeCache<A> {
         }
         if starts_probe {
             let (cache, key, sample) = (Arc::clone(self), key.clone(), sample.clone());
-            tokio::spawn(async move {
+            spawn_boxed(async move {
                 cache.run_probes(&key, &sample).await;
                 drop(permit);
             });

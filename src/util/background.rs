@@ -91,5 +91,7 @@ pub(crate) async fn run_in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
     let threads = THREADS.as_ref().map_err(|err| io::Error::new(err.kind(), err.to_string()))?;
+    // Boxed for the reason given in `task`.
+    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     threads.spawn_blocking(work).await.map_err(io::Error::other)
 }

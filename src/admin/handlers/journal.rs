@@ -9,6 +9,7 @@ use crate::api::NoQuery;
 use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::problem::Problem;
 use crate::journal::Journal;
+use crate::util::task::spawn_boxed;
 
 type CommandReply = Result<Json<Journals>, Problem>;
 
@@ -21,7 +22,7 @@ pub(crate) async fn retire(State(api): Api, call: ApiCall) -> CommandReply {
     let JournalQuery { name } = call.query()?;
     // The command must finish even if the caller gives up.
     let retire = async move { respond(&api, journal(&api)?.retire(&name).await) };
-    tokio::spawn(retire).await.map_err(Problem::internal)?
+    spawn_boxed(retire).await.map_err(Problem::internal)?
 }
 
 pub(crate) async fn drop_queue(State(api): Api, call: ApiCall) -> CommandReply {

@@ -18,6 +18,7 @@ use crate::dispatch::source::Source;
 use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::store::{LaneId, LaneKey};
 use crate::util::log_limit::LogLimiter;
+use crate::util::task::JoinSetExt;
 
 /// Interval and number of name server polls while waiting for a new master.
 const MASTER_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -189,7 +190,7 @@ impl<S: Source> Dispatcher<S> {
         }
         while let Some(topic) = self.routes.next() {
             let (nameservers, events) = (self.parts.nameservers.clone(), self.events_tx.clone());
-            self.tasks.spawn(async move {
+            self.tasks.spawn_boxed(async move {
                 let route = route_lookup::fetch(&nameservers, &topic).await;
                 // The dispatcher is only dropped at shutdown.
                 drop(events.send(DispatchEvent::Route { topic, route }));
@@ -222,7 +223,7 @@ impl<S: Source> Dispatcher<S> {
         }
         self.fast_poll_until = now + MASTER_POLL_INTERVAL * MASTER_POLL_COUNT;
         let cluster = self.parts.cluster.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             for _ in 0..MASTER_POLL_COUNT {
                 tokio::time::sleep(MASTER_POLL_INTERVAL).await;
                 cluster.refresh().await;
@@ -248,7 +249,7 @@ impl<S: Source> Dispatcher<S> {
         let (cluster, pool) = (self.parts.cluster.clone(), self.parts.pool.clone());
         let mut wait = wait.mul_f64(0.75 + 0.25 * jitter);
         let mut master = cluster.master(&name);
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             let up = loop {
                 let probe = async {
                     tokio::time::sleep(wait).await;

@@ -7,6 +7,7 @@ use tokio::task::JoinHandle;
 
 use super::{Standby, Worker};
 use crate::store::HoldError;
+use crate::util::task::spawn_boxed;
 
 /// The latest attempt to free the space of completed messages.
 pub(super) struct Reclaim {
@@ -48,7 +49,7 @@ impl Standby {
         }
         let copies = Arc::clone(&replay.copies);
         let live_bytes = header.replay_bytes();
-        let task = tokio::spawn(async move {
+        let task = spawn_boxed(async move {
             if let Err(err) = copies.run(move |copies| copies.reclaim(live_bytes)).await {
                 tracing::warn!(%err, "cannot free space in journal/copies");
             }

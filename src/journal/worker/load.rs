@@ -16,6 +16,7 @@ use crate::journal::outbox::Mode;
 use crate::journal::running_loads::{LoadRegistration, LoadStage, RunningLoad};
 use crate::overrides::Overrides;
 use crate::sync::Mutex;
+use crate::util::task::spawn_boxed;
 
 /// What a claim adds to the store.
 pub(super) struct LoadSource {
@@ -144,7 +145,7 @@ pub(super) fn start_load(
         base_ms,
         precedence: Mutex::new(precedence),
     };
-    let task = tokio::spawn(async move {
+    let task = spawn_boxed(async move {
         let result = loader.run(overrides, requests).await;
         loader.queue.wakeup.notify_one();
         result

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use futures_util::future::{OptionFuture, join};
-use tokio::task::spawn_blocking;
 
 use super::read::{INDEX_LAG, PrefetchedPage};
 use super::{Obstacle, Standby, Worker};
@@ -22,6 +21,7 @@ use crate::journal::queue_ends::QueueEnds;
 use crate::journal::record::Record;
 use crate::journal::view::{LastEntry, QueueView};
 use crate::overrides::Overrides;
+use crate::util::task::spawn_blocking;
 
 /// The copies, and how far they can be trusted.
 pub(super) struct Replay {

@@ -28,6 +28,7 @@ use crate::journal::host::Connection;
 use crate::journal::outbox::{Batch, is_loaded_copy};
 use crate::journal::record::{put_cancel, put_hold};
 use crate::store::{CancelRecord, Held, Lsn, MessageKey, PageOrder, Place, StoredRecord};
+use crate::util::task::spawn_boxed;
 
 /// A pass starts when a replay would read this many times the pending bytes, plus the slack.
 const MAX_REPLAY_FACTOR: u64 = 3;
@@ -238,7 +239,7 @@ impl Rewriter {
         list: impl Future<Output = anyhow::Result<Page>> + Send + 'static,
     ) {
         let delay = self.not_before.saturating_sub(since_boot());
-        let task = tokio::spawn(async move {
+        let task = spawn_boxed(async move {
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
@@ -288,7 +289,7 @@ impl Rewriter {
             self.next_expiry_check =
                 since_boot() + worker.context.settings.lease * EXPIRY_CHECK_LEASES;
             let connection = Arc::clone(connection);
-            let task = tokio::spawn(async move { connection.bounds().await });
+            let task = spawn_boxed(async move { connection.bounds().await });
             self.expiry_check = Some(AbortOnDropHandle::new(task));
         }
     }

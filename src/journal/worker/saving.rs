@@ -10,6 +10,7 @@ use super::{Tenure, Worker};
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::Urgency;
 use crate::journal::view::LastEntry;
+use crate::util::task::spawn_boxed;
 
 impl Tenure {
     pub(super) async fn finish_saving(&mut self) {
@@ -66,7 +67,7 @@ impl Tenure {
         let is_idle = self.saving.as_ref().is_none_or(JoinHandle::is_finished);
         if is_idle {
             let task = self.save_task(worker, worker.view.last.as_ref(), Urgency::Optional);
-            self.saving = Some(tokio::spawn(async move { drop(task.await) }));
+            self.saving = Some(spawn_boxed(async move { drop(task.await) }));
         }
         is_idle
     }

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{SavedFiles, list, path_of, stem_of};
@@ -15,6 +14,7 @@ use crate::api::compat::{FileCheck, SavedFileList};
 use crate::api::transfer::SavedFile;
 use crate::disk::access;
 use crate::timers::export_format::without_torn_line;
+use crate::util::task::spawn_blocking;
 
 const COPIES_DIR: &str = "peer-files";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -4,12 +4,12 @@ use std::io;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
-use tokio::task::spawn_blocking;
 
 use super::{SavedFiles, list, path_of};
 use crate::api::transfer::SavedFile;
 use crate::disk::access;
 use crate::transfer::target::TargetClient;
+use crate::util::task::spawn_blocking;
 
 impl SavedFiles {
     /// Call this once no task can save more files. Fails if any file is not moved.

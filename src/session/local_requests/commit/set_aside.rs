@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -20,6 +19,7 @@ use crate::intercept::hold::record;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::store::{Held, TimerId};
 use crate::timers::write_backup;
+use crate::util::task::spawn_blocking;
 
 /// Brokers keep a half message for 72 hours by default, and for 48 with the sample configuration.
 const MAX_HALF_AGE_MS: i64 = 24 * 3_600_000;
