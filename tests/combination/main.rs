@@ -38,11 +38,7 @@
 mod accounts;
 mod alerts;
 mod backend;
-#[path = "../interop/browser.rs"]
-#[allow(dead_code, reason = "shared with the interop tests")]
-mod browser;
 mod client;
-mod clock;
 mod console;
 mod contract;
 mod directed;
@@ -50,12 +46,6 @@ mod dns;
 mod endpoint;
 mod forwarder;
 mod generator;
-#[path = "../interop"]
-#[allow(dead_code, reason = "shared with the interop tests")]
-mod interop {
-    pub(crate) mod child_guard;
-    pub(crate) mod cluster;
-}
 mod journal;
 mod ledger;
 mod model;
@@ -70,9 +60,10 @@ mod runner;
 mod scenario;
 mod stock;
 mod timeouts;
-mod wire;
 
-use interop::{child_guard, cluster};
-use test_support::{http, ports, process, seed, tls as certificates, variable};
+use test_support::{
+    browser, child_guard, clock, cluster, http, ports, process, seed, tls as certificates,
+    variable, wire,
+};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");

@@ -24,13 +24,6 @@ mod cases;
 mod changes;
 mod combination;
 mod fixture;
-#[path = "../interop"]
-#[allow(dead_code, reason = "shared with the interop tests")]
-mod interop {
-    pub(crate) mod child_guard;
-    pub(crate) mod cluster;
-    pub(crate) mod driver;
-}
 mod ledger;
 mod matrix;
 mod page;
@@ -38,14 +31,10 @@ mod permissions;
 mod proxy;
 mod results;
 mod stock;
-#[path = "../combination/wire.rs"]
-#[allow(dead_code, reason = "shared with the combination tests")]
-mod wire;
 
 use std::time::Duration;
 
-use interop::{child_guard, cluster, driver};
-use test_support::{http, ports, process, tls as certificates, variable};
+use test_support::{child_guard, cluster, driver, http, ports, process, variable, wire};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
 

@@ -13,15 +13,7 @@
 )]
 #![allow(clippy::disallowed_methods, reason = "real processes run on the real clock")]
 
-#[allow(dead_code, reason = "shared with the combination tests")]
-mod browser;
 mod cases;
-mod child_guard;
-#[path = "../combination/clock.rs"]
-#[allow(dead_code, reason = "shared with the combination tests")]
-mod clock;
-mod cluster;
-mod driver;
 mod frame_recorder;
 mod harness;
 mod pair;
@@ -29,6 +21,8 @@ mod proxy;
 mod slow_network;
 mod sockets;
 
-use test_support::{http, ports, process, tls as certificates};
+use test_support::{
+    browser, child_guard, clock, cluster, driver, http, ports, process, tls as certificates,
+};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");

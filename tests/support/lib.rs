@@ -1,4 +1,4 @@
-//! Shared test support: a scripted broker or name server, a fault-injecting relay and a raw client.
+//! Shared test support: scripted and stock brokers, clients, a fault-injecting relay and a browser.
 //! It relies on the wire protocol, never on the components under test.
 
 #![allow(
@@ -9,8 +9,16 @@
     reason = "only tests use this crate, and a panic here fails the test"
 )]
 
+pub mod browser;
+#[expect(clippy::disallowed_methods, reason = "real processes run on the real clock")]
+pub mod child_guard;
 pub mod client;
+pub mod clock;
+#[expect(clippy::disallowed_methods, reason = "real processes run on the real clock")]
+pub mod cluster;
 pub mod data_dir;
+#[expect(clippy::disallowed_methods, reason = "real processes run on the real clock")]
+pub mod driver;
 pub mod fault;
 pub mod http;
 pub mod peer;
@@ -20,6 +28,7 @@ pub mod route;
 pub mod seed;
 pub mod tls;
 pub mod tmpfs;
+pub mod wire;
 
 use std::future::Future;
 use std::time::Duration;

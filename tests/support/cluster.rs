@@ -1,7 +1,7 @@
 //! A stock name server and broker, started from the jars that tests/run.sh provides.
 
-pub(crate) mod broker_config;
-pub(crate) mod replicated;
+pub mod broker_config;
+pub mod replicated;
 
 use std::fs;
 use std::io::{Read, Write};
@@ -13,15 +13,15 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use self::broker_config::{BrokerPorts, LONG_TIMEOUTS, QUICK_CHECK_BACKS, identity};
-use crate::certificates::CertFiles;
 use crate::child_guard::{ChildGuard, poll_until};
 use crate::ports::ReservedPorts;
+use crate::tls::CertFiles;
 
 /// The broker's name in routes.
-pub(crate) const BROKER_NAME: &str = "stock-broker";
+pub const BROKER_NAME: &str = "stock-broker";
 
 /// A small heap, fast startup, and the module access that a 4.x broker needs on a modern JDK.
-pub(crate) const JVM_FLAGS: &[&str] = &[
+pub const JVM_FLAGS: &[&str] = &[
     "-Xms256m",
     "-Xmx768m",
     "-XX:+UseSerialGC",
@@ -38,23 +38,23 @@ pub(crate) const JVM_FLAGS: &[&str] = &[
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// One name server and one master. Both are killed on drop or when the test process exits.
-pub(crate) struct Cluster {
+pub struct Cluster {
     /// `127.0.0.1:port` of the name server.
-    pub(crate) namesrv: String,
+    pub namesrv: String,
     /// `127.0.0.1:port` of the broker.
-    pub(crate) broker: String,
+    pub broker: String,
     _broker: ChildGuard,
     namesrv_process: ChildGuard,
 }
 
 impl Cluster {
     /// Starts the given RocketMQ version and waits until the broker is registered.
-    pub(crate) fn start(version: &str) -> Cluster {
+    pub fn start(version: &str) -> Cluster {
         Cluster::start_with(&StockOptions::new(version))
     }
 
     /// Like [`Cluster::start`], with ACL enabled. `accounts` is the content of `plain_acl.yml`.
-    pub(crate) fn start_with_acl(version: &str, accounts: &str) -> Cluster {
+    pub fn start_with_acl(version: &str, accounts: &str) -> Cluster {
         Cluster::start_with(&StockOptions {
             accounts: Some(accounts),
             ..StockOptions::new(version)
@@ -62,7 +62,7 @@ impl Cluster {
     }
 
     /// Like [`Cluster::start`], with a TLS certificate for both servers.
-    pub(crate) fn start_with_tls(version: &str, cert_files: &CertFiles) -> Cluster {
+    pub fn start_with_tls(version: &str, cert_files: &CertFiles) -> Cluster {
         let flags = vec![
             "-Dtls.test.mode.enable=false".to_owned(),
             format!("-Dtls.server.certPath={}", cert_files.cert.display()),
@@ -71,29 +71,29 @@ impl Cluster {
         Cluster::start_with(&StockOptions { flags, has_tls: true, ..StockOptions::new(version) })
     }
 
-    pub(crate) fn start_with(options: &StockOptions<'_>) -> Cluster {
+    pub fn start_with(options: &StockOptions<'_>) -> Cluster {
         let (namesrv, namesrv_process) = start_namesrv(options);
         let (broker, broker_process) = start_broker(options, &namesrv, BROKER_NAME);
         Cluster { namesrv, broker, _broker: broker_process, namesrv_process }
     }
 
     /// Starts another master. Dropping the guard kills it with SIGKILL.
-    pub(crate) fn add_master(&self, version: &str, name: &str) -> ChildGuard {
+    pub fn add_master(&self, version: &str, name: &str) -> ChildGuard {
         start_broker(&StockOptions::new(version), &self.namesrv, name).1
     }
 
     /// The port of [`Cluster::broker`].
-    pub(crate) fn broker_port(&self) -> u16 {
+    pub fn broker_port(&self) -> u16 {
         port_of(&self.broker).expect("a port")
     }
 
     /// Whether a consumer of the group is registered with the broker.
-    pub(crate) fn has_consumer(&self, group: &str) -> bool {
+    pub fn has_consumer(&self, group: &str) -> bool {
         consumer_ports(&self.broker, group).is_some_and(|ports| !ports.is_empty())
     }
 
     /// Creates a scratch directory that is removed with the cluster.
-    pub(crate) fn scratch(&self) -> PathBuf {
+    pub fn scratch(&self) -> PathBuf {
         static NEXT: AtomicU32 = AtomicU32::new(1);
         let name = format!("client-{}", NEXT.fetch_add(1, Ordering::Relaxed));
         let dir = self.namesrv_process.dir().join(name);
@@ -103,21 +103,21 @@ impl Cluster {
 }
 
 /// Startup options for a stock name server or broker.
-pub(crate) struct StockOptions<'a> {
-    pub(crate) jars: PathBuf,
+pub struct StockOptions<'a> {
+    pub jars: PathBuf,
     /// Additional JVM flags, which take precedence.
-    pub(crate) flags: Vec<String>,
+    pub flags: Vec<String>,
     /// The content of `plain_acl.yml`.
-    pub(crate) accounts: Option<&'a str>,
+    pub accounts: Option<&'a str>,
     /// Lines of `broker.conf` for the master of a [`Cluster`].
-    pub(crate) settings: String,
+    pub settings: String,
     /// Whether the servers also accept TLS, as they do by default. Generating their keys takes
     /// three quarters of their startup time.
-    pub(crate) has_tls: bool,
+    pub has_tls: bool,
 }
 
 impl StockOptions<'_> {
-    pub(crate) fn new(version: &str) -> Self {
+    pub fn new(version: &str) -> Self {
         let jars = from_env(&dir_variable("JARS", version));
         StockOptions {
             jars,
@@ -128,30 +128,30 @@ impl StockOptions<'_> {
         }
     }
 
-    pub(crate) fn with_quick_check_backs(mut self) -> Self {
+    pub fn with_quick_check_backs(mut self) -> Self {
         self.settings += QUICK_CHECK_BACKS;
         self
     }
 }
 
 /// The environment variable that tests/run.sh sets to a version's `JARS` or `CLASSES` directory.
-pub(crate) fn dir_variable(kind: &str, version: &str) -> String {
+pub fn dir_variable(kind: &str, version: &str) -> String {
     format!("ROCKETMQ_TIMER_PROXY_TEST_{kind}_{}", version.replace('.', "_"))
 }
 
 /// Reads a path set by tests/run.sh. Panics if it is unset, so that no test is silently skipped.
-pub(crate) fn from_env(name: &str) -> PathBuf {
+pub fn from_env(name: &str) -> PathBuf {
     let value = std::env::var_os(name)
         .unwrap_or_else(|| panic!("{name} is not set: run ./tests/run.sh, which sets it"));
     PathBuf::from(value)
 }
 
 /// Creates a scratch directory that the caller must remove.
-pub(crate) fn scratch_dir(prefix: &str) -> PathBuf {
+pub fn scratch_dir(prefix: &str) -> PathBuf {
     tempfile::Builder::new().prefix(prefix).tempdir().expect("a scratch directory").keep()
 }
 
-pub(crate) fn start_namesrv(options: &StockOptions<'_>) -> (String, ChildGuard) {
+pub fn start_namesrv(options: &StockOptions<'_>) -> (String, ChildGuard) {
     let dir = scratch_dir("interop-namesrv");
     let ports = ReservedPorts::new(1);
     let conf = dir.join("ns.conf");
@@ -166,11 +166,7 @@ pub(crate) fn start_namesrv(options: &StockOptions<'_>) -> (String, ChildGuard) 
     (address, process.with_ports(ports))
 }
 
-pub(crate) fn start_broker(
-    options: &StockOptions<'_>,
-    namesrv: &str,
-    name: &str,
-) -> (String, ChildGuard) {
+pub fn start_broker(options: &StockOptions<'_>, namesrv: &str, name: &str) -> (String, ChildGuard) {
     let dir = scratch_dir("interop-broker");
     let ports = BrokerPorts::new();
     let conf = dir.join("broker.conf");
@@ -187,7 +183,7 @@ pub(crate) fn start_broker(
 }
 
 /// Runs a main class with the configuration file `conf`, and `dir` as its home directory.
-pub(crate) fn start_stock(
+pub fn start_stock(
     options: &StockOptions<'_>,
     class: &str,
     conf: &Path,
@@ -231,7 +227,7 @@ pub(crate) fn start_stock(
 
 /// Gives a broker its topics, by name and number of queues, before it starts. That saves waiting
 /// for registrations, and for followers to copy them.
-pub(crate) fn write_topics<'a>(store: &Path, topics: impl IntoIterator<Item = (&'a str, usize)>) {
+pub fn write_topics<'a>(store: &Path, topics: impl IntoIterator<Item = (&'a str, usize)>) {
     let entry = |(name, queues): (&str, usize)| {
         let config = json!({
             "topicName": name, "perm": 6, "readQueueNums": queues, "writeQueueNums": queues,
@@ -244,7 +240,7 @@ pub(crate) fn write_topics<'a>(store: &Path, topics: impl IntoIterator<Item = (&
     fs::write(store.join("config/topics.json"), text).expect("topics.json is written");
 }
 
-pub(crate) fn log_config(log: &Path) -> String {
+pub fn log_config(log: &Path) -> String {
     format!(
         "<configuration><appender name=\"file\" class=\"ch.qos.logback.core.FileAppender\">\
          <file>{}</file><encoder><pattern>%d %p %t %m%n</pattern></encoder></appender>\
@@ -259,7 +255,7 @@ fn cluster_info(namesrv: &str) -> Option<String> {
 }
 
 /// The response body of GET_ROUTEINFO_BY_TOPIC.
-pub(crate) fn route(namesrv: &str, topic: &str) -> Option<String> {
+pub fn route(namesrv: &str, topic: &str) -> Option<String> {
     request(namesrv, 105, &format!(r#"{{"topic":"{topic}"}}"#))
 }
 
@@ -273,7 +269,7 @@ fn consumer_ports(broker: &str, group: &str) -> Option<Vec<u16>> {
     body["connectionSet"].as_array()?.iter().map(port).collect()
 }
 
-pub(crate) fn port_of(address: &str) -> Option<u16> {
+pub fn port_of(address: &str) -> Option<u16> {
     address.rsplit(':').next()?.parse().ok()
 }
 
@@ -283,11 +279,11 @@ fn request(address: &str, code: u16, fields: &str) -> Option<String> {
 }
 
 /// Sends one request on a new connection. Returns the response's JSON header and its body.
-pub(crate) fn exchange(address: &str, code: u16, fields: &str) -> Option<(Value, String)> {
+pub fn exchange(address: &str, code: u16, fields: &str) -> Option<(Value, String)> {
     exchange_with_body(address, code, fields, &[])
 }
 
-pub(crate) fn exchange_with_body(
+pub fn exchange_with_body(
     address: &str,
     code: u16,
     fields: &str,

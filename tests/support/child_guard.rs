@@ -22,7 +22,7 @@ rm -rf "$dir"
 "#;
 
 /// Kills a process and removes its scratch directory on drop, or when the test process exits.
-pub(crate) struct ChildGuard {
+pub struct ChildGuard {
     shell: Child,
     stdin: Option<ChildStdin>,
     dir: PathBuf,
@@ -31,7 +31,7 @@ pub(crate) struct ChildGuard {
 
 impl ChildGuard {
     /// Runs `command` with `dir` as its scratch directory. Output goes to `dir/output.log`.
-    pub(crate) fn spawn(command: &[String], env: &[(&str, &str)], dir: PathBuf) -> ChildGuard {
+    pub fn spawn(command: &[String], env: &[(&str, &str)], dir: PathBuf) -> ChildGuard {
         let mut shell = Command::new("sh")
             .args(["-c", GUARD_SCRIPT, "child-guard"])
             .arg(&dir)
@@ -47,24 +47,24 @@ impl ChildGuard {
     }
 
     /// Keeps the ports reserved for as long as the process runs.
-    pub(crate) fn with_ports(mut self, ports: ReservedPorts) -> ChildGuard {
+    pub fn with_ports(mut self, ports: ReservedPorts) -> ChildGuard {
         self.ports = Some(ports);
         self
     }
 
     /// Sends the process a signal, such as `STOP`.
-    pub(crate) fn signal(&self, name: &str) {
+    pub fn signal(&self, name: &str) {
         let mut input = self.stdin.as_ref().expect("stdin is piped");
         writeln!(input, "{name}").expect("the guard shell is running");
     }
 
     /// The scratch directory.
-    pub(crate) fn dir(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         &self.dir
     }
 
     /// The end of the process's output, for diagnosing a failed start.
-    pub(crate) fn output_tail(&self) -> String {
+    pub fn output_tail(&self) -> String {
         tail(&self.dir.join("output.log"), 2000)
     }
 }
@@ -79,7 +79,7 @@ impl Drop for ChildGuard {
 }
 
 /// The last `max` bytes of a file, or an empty string if it cannot be read.
-pub(crate) fn tail(path: &Path, max: usize) -> String {
+pub fn tail(path: &Path, max: usize) -> String {
     let bytes = std::fs::read(path).unwrap_or_default();
     let from = bytes.len().saturating_sub(max);
     String::from_utf8_lossy(bytes.get(from..).unwrap_or_default()).into_owned()
@@ -87,7 +87,7 @@ pub(crate) fn tail(path: &Path, max: usize) -> String {
 
 /// Polls `ready` until it returns a value, because external processes send no notifications. Panics
 /// after `timeout`; `describe` names what was expected.
-pub(crate) fn poll_until<T>(
+pub fn poll_until<T>(
     timeout: Duration,
     describe: impl Fn() -> String,
     mut ready: impl FnMut() -> Option<T>,
@@ -103,12 +103,12 @@ pub(crate) fn poll_until<T>(
 }
 
 /// Wall-clock milliseconds since the Unix epoch.
-pub(crate) fn now_ms() -> i64 {
+pub fn now_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970");
     i64::try_from(since.as_millis()).expect("the timestamp fits in i64")
 }
 
 /// Opens a file for appending, and creates it if necessary.
-pub(crate) fn append_to(path: &Path) -> File {
+pub fn append_to(path: &Path) -> File {
     File::options().create(true).append(true).open(path).expect("the log file opens")
 }

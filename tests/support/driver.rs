@@ -18,29 +18,29 @@ use crate::cluster::{JVM_FLAGS, dir_variable, from_env, log_config};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
 /// The default in `Timeouts.java`.
-pub(crate) const SEND_TIMEOUT_MS: i64 = 60_000;
+pub const SEND_TIMEOUT_MS: i64 = 60_000;
 
 /// A stock Java client version and its JVM flags.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Client {
-    pub(crate) version: &'static str,
-    pub(crate) flags: &'static [&'static str],
+pub struct Client {
+    pub version: &'static str,
+    pub flags: &'static [&'static str],
 }
 
 impl Client {
-    pub(crate) const JAVA_4_3_0: Client = Client { version: "4.3.0", flags: &[] };
-    pub(crate) const JAVA_4_9_7: Client = Client { version: "4.9.7", flags: &[] };
+    pub const JAVA_4_3_0: Client = Client { version: "4.3.0", flags: &[] };
+    pub const JAVA_4_9_7: Client = Client { version: "4.9.7", flags: &[] };
     /// Uses binary headers.
-    pub(crate) const JAVA_4_9_7_BINARY: Client =
+    pub const JAVA_4_9_7_BINARY: Client =
         Client { version: "4.9.7", flags: &["-Drocketmq.serialize.type=ROCKETMQ"] };
     /// Rebalances every 2 s instead of every 20 s.
-    pub(crate) const JAVA_4_9_7_EAGER: Client =
+    pub const JAVA_4_9_7_EAGER: Client =
         Client { version: "4.9.7", flags: &["-Drocketmq.client.rebalance.waitInterval=2000"] };
-    pub(crate) const JAVA_5_3_3: Client = Client { version: "5.3.3", flags: &[] };
+    pub const JAVA_5_3_3: Client = Client { version: "5.3.3", flags: &[] };
 }
 
 /// A Java driver process. It exits when its stdin closes, so it never outlives the test process.
-pub(crate) struct Driver {
+pub struct Driver {
     stdin: Mutex<ChildStdin>,
     output: Arc<DriverOutput>,
     next_id: AtomicU64,
@@ -64,87 +64,87 @@ struct OutputState {
 /// A consumed message. Times are wall-clock milliseconds.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Message {
-    pub(crate) topic: String,
-    pub(crate) queue_id: i32,
-    pub(crate) queue_offset: i64,
-    pub(crate) msg_id: String,
-    pub(crate) uniq_key: String,
-    pub(crate) offset_msg_id: String,
-    pub(crate) transaction_id: Option<String>,
-    pub(crate) born_timestamp: i64,
-    pub(crate) store_timestamp: i64,
+pub struct Message {
+    pub topic: String,
+    pub queue_id: i32,
+    pub queue_offset: i64,
+    pub msg_id: String,
+    pub uniq_key: String,
+    pub offset_msg_id: String,
+    pub transaction_id: Option<String>,
+    pub born_timestamp: i64,
+    pub store_timestamp: i64,
     /// When the consumer received it; absent in query results.
-    pub(crate) arrived_ms: Option<i64>,
-    pub(crate) reconsume_times: i32,
-    pub(crate) flag: i32,
-    pub(crate) sys_flag: i32,
-    pub(crate) body_length: usize,
-    pub(crate) body_sha256: String,
+    pub arrived_ms: Option<i64>,
+    pub reconsume_times: i32,
+    pub flag: i32,
+    pub sys_flag: i32,
+    pub body_length: usize,
+    pub body_sha256: String,
     /// The body, if it is short and valid UTF-8.
-    pub(crate) body: Option<String>,
-    pub(crate) properties: BTreeMap<String, String>,
+    pub body: Option<String>,
+    pub properties: BTreeMap<String, String>,
 }
 
 /// The outcome of a send. `result` is present on success, except for one-way sends.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Sent {
-    pub(crate) ok: bool,
+pub struct Sent {
+    pub ok: bool,
     /// Whether the status was `SEND_OK`. A transaction has no other part of a `result`.
     #[serde(default)]
-    pub(crate) acknowledged: bool,
-    pub(crate) exception: Option<String>,
-    pub(crate) code: Option<i32>,
-    pub(crate) text: Option<String>,
+    pub acknowledged: bool,
+    pub exception: Option<String>,
+    pub code: Option<i32>,
+    pub text: Option<String>,
     /// The text of the innermost exception, which has the remark of a rejected transaction.
     #[allow(dead_code, reason = "read by the conformance suite")]
-    pub(crate) cause: Option<String>,
+    pub cause: Option<String>,
     /// Wall-clock milliseconds just before the send; `answered_ms` is taken just after it returns.
-    pub(crate) sent_ms: i64,
-    pub(crate) answered_ms: i64,
+    pub sent_ms: i64,
+    pub answered_ms: i64,
     /// The id assigned by the client library, even if the send failed.
-    pub(crate) uniq_key: Option<String>,
+    pub uniq_key: Option<String>,
     /// The reply body, in request-reply mode.
-    pub(crate) reply: Option<String>,
+    pub reply: Option<String>,
     #[serde(flatten)]
-    pub(crate) result: Option<SendResult>,
+    pub result: Option<SendResult>,
 }
 
 /// The client library's `SendResult`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct SendResult {
-    pub(crate) send_status: String,
-    pub(crate) msg_id: String,
-    pub(crate) offset_msg_id: String,
-    pub(crate) offset_id: OffsetId,
-    pub(crate) broker_name: String,
-    pub(crate) queue_id: i32,
-    pub(crate) queue_offset: i64,
-    pub(crate) region_id: Option<String>,
-    pub(crate) trace_on: bool,
+pub struct SendResult {
+    pub send_status: String,
+    pub msg_id: String,
+    pub offset_msg_id: String,
+    pub offset_id: OffsetId,
+    pub broker_name: String,
+    pub queue_id: i32,
+    pub queue_offset: i64,
+    pub region_id: Option<String>,
+    pub trace_on: bool,
     /// Available in clients since 5.3.2.
-    pub(crate) recall_handle: Option<String>,
+    pub recall_handle: Option<String>,
 }
 
 /// An offsetMsgId, decoded by the client library.
 #[derive(Clone, Debug, Deserialize)]
-pub(crate) struct OffsetId {
-    pub(crate) address: String,
-    pub(crate) offset: i64,
+pub struct OffsetId {
+    pub address: String,
+    pub offset: i64,
 }
 
 impl Sent {
     /// Returns the result. Panics if the send failed or was one-way.
-    pub(crate) fn result(&self) -> &SendResult {
+    pub fn result(&self) -> &SendResult {
         self.result.as_ref().unwrap_or_else(|| panic!("the send has no result: {self:?}"))
     }
 }
 
 impl Driver {
     /// Starts a driver that keeps client logs and state in `home`.
-    pub(crate) fn start(home: &Path, client: Client) -> Driver {
+    pub fn start(home: &Path, client: Client) -> Driver {
         // mqadmin requires this logging configuration.
         fs::create_dir_all(home.join("conf")).expect("the conf directory is created");
         fs::write(home.join("conf/logback_tools.xml"), log_config(&home.join("tools.log")))
@@ -176,14 +176,14 @@ impl Driver {
     }
 
     /// Runs a command and asserts that it succeeds.
-    pub(crate) fn call_ok(&self, command: &Value) -> Value {
+    pub fn call_ok(&self, command: &Value) -> Value {
         let reply = self.finish(self.begin(command));
         assert_eq!(reply["ok"], json!(true), "{command} failed: {reply}");
         reply
     }
 
     /// Sends a command without waiting. Pass the returned id to [`Driver::finish`].
-    pub(crate) fn begin(&self, command: &Value) -> u64 {
+    pub fn begin(&self, command: &Value) -> u64 {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let mut line = command.clone();
         line["id"] = json!(id);
@@ -193,13 +193,13 @@ impl Driver {
     }
 
     /// Waits for the reply to command `id`.
-    pub(crate) fn finish(&self, id: u64) -> Value {
+    pub fn finish(&self, id: u64) -> Value {
         let describe = || format!("no reply to command {id}");
         self.output.wait(REPLY_TIMEOUT, describe, |state| state.replies.remove(&id))
     }
 
     /// Waits until `consumer` has received at least `count` messages, and returns all of them.
-    pub(crate) fn messages(&self, consumer: &str, count: usize, timeout: Duration) -> Vec<Message> {
+    pub fn messages(&self, consumer: &str, count: usize, timeout: Duration) -> Vec<Message> {
         let describe = || {
             let so_far = self.received(consumer);
             let bodies: Vec<_> =
@@ -290,19 +290,19 @@ impl DriverOutput {
 // === Clients ===
 
 /// A producer in the driver, stopped on drop.
-pub(crate) struct Producer<'a> {
+pub struct Producer<'a> {
     driver: &'a Driver,
     name: String,
 }
 
 impl<'a> Producer<'a> {
     /// A producer without retries, so that each send is one frame.
-    pub(crate) fn start(driver: &'a Driver, namesrv: &str) -> Producer<'a> {
+    pub fn start(driver: &'a Driver, namesrv: &str) -> Producer<'a> {
         Producer::start_with(driver, namesrv, &json!({}))
     }
 
     /// Like [`Producer::start`], with extra `producer.start` fields such as createTopicKey or vip.
-    pub(crate) fn start_with(driver: &'a Driver, namesrv: &str, extra: &Value) -> Producer<'a> {
+    pub fn start_with(driver: &'a Driver, namesrv: &str, extra: &Value) -> Producer<'a> {
         let name = unique_name("producer");
         let mut command = extra.clone();
         command["cmd"] = json!("producer.start");
@@ -313,12 +313,12 @@ impl<'a> Producer<'a> {
     }
 
     /// The producer group.
-    pub(crate) fn group(&self) -> String {
+    pub fn group(&self) -> String {
         format!("producers-{}", self.name)
     }
 
     /// Starts threads that send continuously and retry each message until it succeeds.
-    pub(crate) fn start_load(&self, threads: u32, send: &Send) -> Load<'_> {
+    pub fn start_load(&self, threads: u32, send: &Send) -> Load<'_> {
         let mut command = send.0.clone();
         command.insert("cmd".into(), json!("load.start"));
         command.insert("producer".into(), json!(self.name));
@@ -328,12 +328,12 @@ impl<'a> Producer<'a> {
     }
 
     /// Sends and waits for success or failure.
-    pub(crate) fn send(&self, send: &Send) -> Sent {
+    pub fn send(&self, send: &Send) -> Sent {
         self.finish(self.begin(send))
     }
 
     /// Recalls a held message by its handle.
-    pub(crate) fn recall(&self, topic: &str, handle: &str) -> Value {
+    pub fn recall(&self, topic: &str, handle: &str) -> Value {
         let command = json!({
             "cmd": "recall", "producer": self.name, "topic": topic, "handle": handle,
         });
@@ -341,14 +341,14 @@ impl<'a> Producer<'a> {
     }
 
     /// Sends and asserts success.
-    pub(crate) fn must_send(&self, send: &Send) -> Sent {
+    pub fn must_send(&self, send: &Send) -> Sent {
         let sent = self.send(send);
         assert!(sent.ok, "{:?} failed: {sent:?}", send.0);
         sent
     }
 
     /// Starts a send without waiting. Pass the returned id to [`Producer::finish`].
-    pub(crate) fn begin(&self, send: &Send) -> u64 {
+    pub fn begin(&self, send: &Send) -> u64 {
         let mut command = send.0.clone();
         command.insert("cmd".into(), json!("send"));
         command.insert("producer".into(), json!(self.name));
@@ -356,7 +356,7 @@ impl<'a> Producer<'a> {
     }
 
     /// Waits for the outcome of send `id`.
-    pub(crate) fn finish(&self, id: u64) -> Sent {
+    pub fn finish(&self, id: u64) -> Sent {
         let reply = self.driver.finish(id);
         serde_json::from_value(reply.clone()).unwrap_or_else(|e| panic!("{e}: {reply}"))
     }
@@ -369,44 +369,44 @@ impl Drop for Producer<'_> {
 }
 
 /// A running load generator.
-pub(crate) struct Load<'a>(&'a Producer<'a>);
+pub struct Load<'a>(&'a Producer<'a>);
 
 /// The statistics of a finished [`Load`].
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct LoadStats {
+pub struct LoadStats {
     /// Number of messages sent. Each one eventually succeeded.
-    pub(crate) sent: i64,
+    pub sent: i64,
     /// Number of failed attempts.
-    pub(crate) failed: i64,
-    pub(crate) slowest_ms: i64,
+    pub failed: i64,
+    pub slowest_ms: i64,
     /// The outcome of the slowest attempt.
-    pub(crate) slowest: String,
+    pub slowest: String,
 }
 
 impl Load<'_> {
     /// Stops after each thread has sent its current message.
-    pub(crate) fn stop(self) -> LoadStats {
+    pub fn stop(self) -> LoadStats {
         let reply = self.0.driver.call_ok(&json!({"cmd": "load.stop", "producer": self.0.name}));
         serde_json::from_value(reply.clone()).unwrap_or_else(|e| panic!("{e}: {reply}"))
     }
 }
 
 /// A push consumer in the driver, stopped on drop.
-pub(crate) struct Consumer<'a> {
+pub struct Consumer<'a> {
     driver: &'a Driver,
     name: String,
 }
 
 impl<'a> Consumer<'a> {
     /// Starts consuming from the first offset. Returns once queues are assigned.
-    pub(crate) fn start(driver: &'a Driver, namesrv: &str, topic: &str) -> Consumer<'a> {
+    pub fn start(driver: &'a Driver, namesrv: &str, topic: &str) -> Consumer<'a> {
         Consumer::start_with(driver, namesrv, topic, &json!({}))
     }
 
     /// Like [`Consumer::start`], with extra `consumer.start` fields, for example the filter
     /// `{"expression": "A || B"}` or `{"sql": "k = 'v'"}`.
-    pub(crate) fn start_with(
+    pub fn start_with(
         driver: &'a Driver,
         namesrv: &str,
         topic: &str,
@@ -423,17 +423,17 @@ impl<'a> Consumer<'a> {
     }
 
     /// The consumer group.
-    pub(crate) fn group(&self) -> String {
+    pub fn group(&self) -> String {
         format!("consumers-{}", self.name)
     }
 
     /// The messages received so far.
-    pub(crate) fn received(&self) -> Vec<Message> {
+    pub fn received(&self) -> Vec<Message> {
         self.driver.received(&self.name)
     }
 
     /// Waits for at least `count` messages, and returns all that were received.
-    pub(crate) fn messages(&self, count: usize, timeout: Duration) -> Vec<Message> {
+    pub fn messages(&self, count: usize, timeout: Duration) -> Vec<Message> {
         self.driver.messages(&self.name, count, timeout)
     }
 }
@@ -451,28 +451,28 @@ fn unique_name(prefix: &str) -> String {
 
 /// A builder for the driver's `send` command.
 #[derive(Clone, Debug)]
-pub(crate) struct Send(Map<String, Value>);
+pub struct Send(Map<String, Value>);
 
 impl Send {
     /// A synchronous send with a text body.
-    pub(crate) fn new(topic: &str, body: &str) -> Send {
+    pub fn new(topic: &str, body: &str) -> Send {
         Send(Map::new()).with("topic", topic).with("body", body)
     }
 
     /// Sets a command field: mode, key, tags, keys, bodySize, flag, wait, delayLevel or timeoutMs.
-    pub(crate) fn with(mut self, field: &str, value: impl Into<Value>) -> Send {
+    pub fn with(mut self, field: &str, value: impl Into<Value>) -> Send {
         self.0.insert(field.into(), value.into());
         self
     }
 
     /// Combines `sends` into one batch.
-    pub(crate) fn batch(sends: &[Send]) -> Send {
+    pub fn batch(sends: &[Send]) -> Send {
         let all = sends.iter().map(|send| Value::Object(send.0.clone()));
         Send(Map::new()).with("batch", all.collect::<Vec<_>>())
     }
 
     /// Requests a delay. `kind` is the name of a `Message` setter or of a raw property.
-    pub(crate) fn with_delay(self, kind: &str, value: &str) -> Send {
+    pub fn with_delay(self, kind: &str, value: &str) -> Send {
         if !kind.starts_with("set") {
             return self.property(kind, value);
         }
@@ -485,7 +485,7 @@ impl Send {
     }
 
     /// Sets a raw message property.
-    pub(crate) fn property(mut self, name: &str, value: impl ToString) -> Send {
+    pub fn property(mut self, name: &str, value: impl ToString) -> Send {
         let properties = self.0.entry("properties").or_insert_with(|| json!({}));
         properties[name] = json!(value.to_string());
         self

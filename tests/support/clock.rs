@@ -2,14 +2,14 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::LazyLock;
 
 use crate::child_guard::now_ms;
 use crate::process::Settings;
 
-pub(crate) const MINUTE: i64 = 60_000;
+pub const MINUTE: i64 = 60_000;
 /// Midnight UTC on 2030-01-01. A fixed date gives a seed the same slots in every run.
 const FIRST_DAY_MS: i64 = 1_893_456_000_000;
 /// The size of `struct clock_file` in `clock/preload.c`.
@@ -17,7 +17,7 @@ const FILE_BYTES: u64 = 8 + 256 * 8;
 
 /// What a proxy's clock has shown. By default that is the real time.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Timeline {
+pub struct Timeline {
     earlier: Vec<Period>,
     current: Period,
 }
@@ -38,37 +38,37 @@ impl Default for Period {
 }
 
 impl Timeline {
-    pub(crate) fn now(&self) -> i64 {
+    pub fn now(&self) -> i64 {
         now_ms() + self.current.offset_ms
     }
 
     /// The highest reading so far. A message that is due later has never been due.
-    pub(crate) fn peak(&self) -> i64 {
+    pub fn peak(&self) -> i64 {
         self.peak_between(0, now_ms())
     }
 
     /// A cancel of a message that is due later is certain. After a crash, the proxy knows the peak
     /// only up to its next heartbeat, which matters once the clock is behind that.
-    pub(crate) fn attempt_bound(&self) -> i64 {
+    pub fn attempt_bound(&self) -> i64 {
         const HEARTBEAT_LEAD_MS: i64 = 20_000;
         self.peak() + if self.was_set_back() { HEARTBEAT_LEAD_MS } else { 0 }
     }
 
     /// The highest reading between two real times.
-    pub(crate) fn peak_between(&self, from_ms: i64, to_ms: i64) -> i64 {
+    pub fn peak_between(&self, from_ms: i64, to_ms: i64) -> i64 {
         let periods = self.earlier.iter().chain([&self.current]);
         let overlapping = periods
             .filter(|period| period.start_ms <= to_ms && from_ms.min(to_ms) <= period.end_ms);
         overlapping.map(|period| period.end_ms.min(to_ms) + period.offset_ms).max().unwrap()
     }
 
-    pub(crate) fn was_set_back(&self) -> bool {
+    pub fn was_set_back(&self) -> bool {
         let periods = self.earlier.iter().chain([&self.current]);
         !periods.map(|period| period.offset_ms).is_sorted()
     }
 
     /// Records a step that took effect between two real times.
-    pub(crate) fn record_step(&mut self, by_ms: i64, started_ms: i64, finished_ms: i64) {
+    pub fn record_step(&mut self, by_ms: i64, started_ms: i64, finished_ms: i64) {
         self.earlier.push(Period { end_ms: finished_ms, ..self.current });
         self.current.start_ms = started_ms;
         self.current.offset_ms += by_ms;
@@ -76,14 +76,14 @@ impl Timeline {
 }
 
 /// Controls the clock of every process that is started with the settings it was installed in.
-pub(crate) struct Clock {
+pub struct Clock {
     file: File,
     index: u8,
 }
 
 impl Clock {
     /// The clock starts at this time of day.
-    pub(crate) fn install(settings: &mut Settings, time_of_day_ms: i64) -> (Self, Timeline) {
+    pub fn install(settings: &mut Settings, time_of_day_ms: i64) -> (Self, Timeline) {
         static LIBRARY: LazyLock<PathBuf> = LazyLock::new(compile_library);
         let path = settings.data_dir.with_file_name("clock");
         let file = File::create(&path).unwrap();
@@ -97,7 +97,7 @@ impl Clock {
         (clock, Timeline { earlier: Vec::new(), current })
     }
 
-    pub(crate) fn step(&mut self, timeline: &mut Timeline, by_ms: i64) {
+    pub fn step(&mut self, timeline: &mut Timeline, by_ms: i64) {
         let started_ms = now_ms();
         self.publish(timeline.current.offset_ms + by_ms);
         timeline.record_step(by_ms, started_ms, now_ms());
@@ -113,14 +113,15 @@ impl Clock {
 
 /// Uses the C compiler that linking the tests needs anyway.
 fn compile_library() -> PathBuf {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/combination/clock/preload.c");
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/clock/preload.c");
+    let test_binary = std::env::current_exe().unwrap();
+    let dir = test_binary.parent().unwrap();
     // Another run of the tests may be using the library, so it is replaced atomically.
     let output = tempfile::NamedTempFile::new_in(dir).unwrap();
     let mut command = Command::new("cc");
     command.args(["-shared", "-fPIC", "-O1", "-pthread", source, "-ldl", "-o"]).arg(output.path());
     assert!(command.status().expect("a C compiler named cc").success(), "{command:?} failed");
-    let library = dir.join("combination-clock.so");
+    let library = dir.join("test-clock.so");
     output.persist(&library).unwrap();
     library
 }

@@ -16,7 +16,7 @@ use crate::child_guard::{ChildGuard, poll_until, tail};
 use crate::ports::ReservedPorts;
 
 /// Queues per topic.
-pub(crate) const QUEUES: usize = 4;
+pub const QUEUES: usize = 4;
 const VERSION: &str = "4.9.7";
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(180);
 const PROBE_TOPIC: &str = "Probe";
@@ -24,8 +24,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(40);
 const DLEDGER_ATTEMPTS: usize = 3;
 
 /// The running processes, killed on drop. Members are identified by their index.
-pub(crate) struct ReplicaGroup {
-    pub(crate) namesrv: String,
+pub struct ReplicaGroup {
+    pub namesrv: String,
     members: Vec<Member>,
     /// Its directory holds the members' stores, so that they survive restarts.
     namesrv_process: ChildGuard,
@@ -42,7 +42,7 @@ struct Member {
 impl ReplicaGroup {
     /// Three DLedger members that have stored a message. A new group can elect a leader and still
     /// reject every send as busy; such a group is replaced.
-    pub(crate) fn dledger(topics: &[&str]) -> Self {
+    pub fn dledger(topics: &[&str]) -> Self {
         for _ in 0..DLEDGER_ATTEMPTS {
             let group = Self::start_dledger(&[topics, &[PROBE_TOPIC]].concat());
             let deadline = Instant::now() + PROBE_TIMEOUT;
@@ -86,7 +86,7 @@ impl ReplicaGroup {
     }
 
     /// A synchronous master (member 0) and its slave (member 1).
-    pub(crate) fn master_and_slave(topics: &[&str]) -> Self {
+    pub fn master_and_slave(topics: &[&str]) -> Self {
         let roles = ["brokerId=0\nbrokerRole=SYNC_MASTER", "brokerId=1\nbrokerRole=SLAVE"];
         Self::start(&roles.map(str::to_owned), topics)
     }
@@ -106,19 +106,19 @@ impl ReplicaGroup {
     }
 
     /// A directory that is removed with the group.
-    pub(crate) fn directory(&self, name: &str) -> PathBuf {
+    pub fn directory(&self, name: &str) -> PathBuf {
         let directory = self.namesrv_process.dir().join(name);
         fs::create_dir_all(&directory).unwrap();
         directory
     }
 
     /// Kills a member with SIGKILL. Its store remains.
-    pub(crate) fn kill(&mut self, member: usize) {
+    pub fn kill(&mut self, member: usize) {
         self.members[member].process = None;
     }
 
     /// Starts a member on its existing ports and store.
-    pub(crate) fn restart(&mut self, member: usize) {
+    pub fn restart(&mut self, member: usize) {
         self.kill(member);
         let Member { config, process, .. } = &mut self.members[member];
         let (class, home) = ("org.apache.rocketmq.broker.BrokerStartup", "interop-replica");
@@ -126,7 +126,7 @@ impl ReplicaGroup {
     }
 
     /// Restarts a slave as the master, as an operator does after losing the master.
-    pub(crate) fn promote(&mut self, member: usize) {
+    pub fn promote(&mut self, member: usize) {
         let config = &self.members[member].config;
         // The last occurrence of a property takes precedence.
         let text = fs::read_to_string(config).unwrap() + "brokerId=0\nbrokerRole=ASYNC_MASTER\n";
@@ -134,23 +134,23 @@ impl ReplicaGroup {
         self.restart(member);
     }
 
-    pub(crate) fn signal(&self, member: usize, signal: &str) {
+    pub fn signal(&self, member: usize, signal: &str) {
         self.members[member].process.as_ref().expect("the member is running").signal(signal);
     }
 
     /// The member that the name server lists as master.
-    pub(crate) fn master(&self) -> Option<usize> {
+    pub fn master(&self) -> Option<usize> {
         self.registered().get(&0).copied()
     }
 
     /// Waits until the name server lists a master other than `old`.
-    pub(crate) fn await_new_master(&self, old: usize) {
+    pub fn await_new_master(&self, old: usize) {
         let describe = || format!("a successor of member {old}: {:?}", self.registered());
         poll_until(REGISTRATION_TIMEOUT, describe, || self.master().filter(|new| *new != old));
     }
 
     /// Waits until every member is registered with a role, and returns the master.
-    pub(crate) fn await_all_members(&self) -> usize {
+    pub fn await_all_members(&self) -> usize {
         let describe = || format!("all members to register: {:?}", self.registered());
         poll_until(REGISTRATION_TIMEOUT, describe, || {
             let ids = self.registered();
@@ -161,7 +161,7 @@ impl ReplicaGroup {
 
     /// The client's and the master's port of each connection that the master lists for a consumer
     /// group. The list can include closed connections.
-    pub(crate) fn consumer_connections(&self, group: &str) -> Option<Vec<(u16, u16)>> {
+    pub fn consumer_connections(&self, group: &str) -> Option<Vec<(u16, u16)>> {
         let master = &self.members[self.master()?].address;
         let master_port = port_of(master)?;
         Some(consumer_ports(master, group)?.into_iter().map(|port| (port, master_port)).collect())

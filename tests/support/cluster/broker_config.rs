@@ -6,18 +6,18 @@ use std::path::Path;
 use crate::ports::ReservedPorts;
 
 /// A broker rejects a send that has waited for 200 ms, which happens on a busy machine.
-pub(crate) const LONG_TIMEOUTS: &str = "waitTimeMillsInSendQueue=30000\n\
+pub const LONG_TIMEOUTS: &str = "waitTimeMillsInSendQueue=30000\n\
     waitTimeMillsInTransactionQueue=30000\nosPageCacheBusyTimeOutMills=30000\n";
 
 /// A broker checks back on an open transaction every 30 or 60 s, and 15 times at most.
-pub(crate) const QUICK_CHECK_BACKS: &str = "transactionCheckInterval=2000\n\
+pub const QUICK_CHECK_BACKS: &str = "transactionCheckInterval=2000\n\
     transactionTimeOut=1000\ntransactionOpBatchInterval=100\ntransactionCheckMax=1000\n";
 
 /// A broker also listens two ports below its own (VIP channel) and one above (replication).
-pub(crate) struct BrokerPorts(ReservedPorts);
+pub struct BrokerPorts(ReservedPorts);
 
 impl BrokerPorts {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self(ReservedPorts::new(4))
     }
 
@@ -25,7 +25,7 @@ impl BrokerPorts {
         self.0.first + 2
     }
 
-    pub(crate) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.listen())
     }
 }
@@ -37,7 +37,7 @@ impl From<BrokerPorts> for ReservedPorts {
 }
 
 /// The lines that give a broker its name, addresses and directory. A later line overrides them.
-pub(crate) fn identity(name: &str, ports: &BrokerPorts, namesrv: &str, store: &Path) -> String {
+pub fn identity(name: &str, ports: &BrokerPorts, namesrv: &str, store: &Path) -> String {
     format!(
         "brokerClusterName=stock\nbrokerName={name}\nbrokerIP1=127.0.0.1\nbrokerIP2=127.0.0.1\n\
          listenPort={listen}\nhaListenPort={replication}\nnamesrvAddr={namesrv}\n{paths}",
@@ -47,7 +47,7 @@ pub(crate) fn identity(name: &str, ports: &BrokerPorts, namesrv: &str, store: &P
     )
 }
 
-pub(crate) fn store_paths(store: &Path) -> String {
+pub fn store_paths(store: &Path) -> String {
     let store = store.display();
     format!("storePathRootDir={store}\nstorePathCommitLog={store}/commitlog\n")
 }

@@ -14,7 +14,7 @@ use crate::ports::ReservedPorts;
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A browser with one open page. Dropping it closes the browser.
-pub(crate) struct Browser {
+pub struct Browser {
     driver: Child,
     port: ReservedPorts,
     session: String,
@@ -22,12 +22,12 @@ pub(crate) struct Browser {
 
 impl Browser {
     /// Opens `url` with console logging enabled.
-    pub(crate) fn open(url: &str) -> Self {
+    pub fn open(url: &str) -> Self {
         Self::open_in("en", url)
     }
 
     /// `language` is the browser's preferred one. Its zone is UTC+8, which has no daylight saving.
-    pub(crate) fn open_in(language: &str, url: &str) -> Self {
+    pub fn open_in(language: &str, url: &str) -> Self {
         let program = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_CHROMEDRIVER")
             .expect("run this test through tests/run.sh, which provides a browser");
         // With port 0, it takes a free IPv6 port and exits if the same IPv4 port is in use.
@@ -62,17 +62,17 @@ impl Browser {
         browser
     }
 
-    pub(crate) fn go(&self, url: &str) {
+    pub fn go(&self, url: &str) {
         self.post("/url", &json!({ "url": url }));
     }
 
-    pub(crate) fn set_zone(&self, zone: &str) {
+    pub fn set_zone(&self, zone: &str) {
         let command =
             json!({"cmd": "Emulation.setTimezoneOverride", "params": {"timezoneId": zone}});
         self.post("/goog/cdp/execute", &command);
     }
 
-    pub(crate) fn reload(&self) {
+    pub fn reload(&self) {
         self.post("/refresh", &json!({}));
     }
 
@@ -89,25 +89,25 @@ impl Browser {
     }
 
     /// Runs JavaScript in the page and returns the result.
-    pub(crate) fn run(&self, script: &str) -> Value {
+    pub fn run(&self, script: &str) -> Value {
         self.post("/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
     /// The visible text of the selected element, or nothing if there is no such element.
-    pub(crate) fn text(&self, selector: &str) -> String {
+    pub fn text(&self, selector: &str) -> String {
         let script = "return document.querySelector(arguments[0])?.innerText";
         let text = self.post("/execute/sync", &json!({ "script": script, "args": [selector] }));
         text.as_str().unwrap_or_default().to_owned()
     }
 
     /// Waits until the visible text of the selected element contains `text`.
-    pub(crate) fn wait_for_text(&self, selector: &str, text: &str) {
+    pub fn wait_for_text(&self, selector: &str, text: &str) {
         let describe = || format!("{text:?} in {selector}; found {:?}", self.text(selector));
         poll_until(BROWSER_TIMEOUT, describe, || self.text(selector).contains(text).then_some(()));
     }
 
     /// Waits until `count` elements match.
-    pub(crate) fn wait_for_count(&self, selector: &str, count: usize) {
+    pub fn wait_for_count(&self, selector: &str, count: usize) {
         let script = "return document.querySelectorAll(arguments[0]).length";
         let read = || self.post("/execute/sync", &json!({ "script": script, "args": [selector] }));
         let page = || self.run("return document.body.innerText");
@@ -129,18 +129,18 @@ impl Browser {
     }
 
     /// Waits until the element is enabled.
-    pub(crate) fn click(&self, selector: &str) {
+    pub fn click(&self, selector: &str) {
         self.command(&format!("{selector}:not(:disabled)"), "click", &json!({}));
     }
 
     /// Focuses the element, and replaces its text by typing.
-    pub(crate) fn type_into(&self, selector: &str, text: &str) {
+    pub fn type_into(&self, selector: &str, text: &str) {
         self.command(selector, "clear", &json!({}));
         self.command(selector, "value", &json!({ "text": text }));
     }
 
     /// A window cannot be as narrow as a phone, so the viewport is emulated.
-    pub(crate) fn resize(&self, width: u32, height: u32) {
+    pub fn resize(&self, width: u32, height: u32) {
         let params =
             json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
         let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": params });
@@ -148,7 +148,7 @@ impl Browser {
     }
 
     /// Returns the errors logged to the browser console.
-    pub(crate) fn errors(&self) -> Value {
+    pub fn errors(&self) -> Value {
         let all = self.post("/se/log", &json!({ "type": "browser" }));
         let severe = all.as_array().into_iter().flatten().filter(|line| {
             // Network errors are expected: the page also tries a key as a message id.

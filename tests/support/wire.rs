@@ -11,57 +11,57 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::frame::{Frame, SerializeType};
 
 /// Request codes.
-pub(crate) mod request {
-    pub(crate) const SEND_V1: i32 = 10;
-    pub(crate) const PULL: i32 = 11;
-    pub(crate) const QUERY: i32 = 12;
-    pub(crate) const CREATE_TOPIC: i32 = 17;
-    pub(crate) const CONFIG: i32 = 26;
-    pub(crate) const RUNTIME_INFO: i32 = 28;
-    pub(crate) const OFFSET_BY_TIME: i32 = 29;
-    pub(crate) const MAX_OFFSET: i32 = 30;
-    pub(crate) const MIN_OFFSET: i32 = 31;
-    pub(crate) const VIEW: i32 = 33;
-    pub(crate) const HEARTBEAT: i32 = 34;
-    pub(crate) const SEND_BACK: i32 = 36;
-    pub(crate) const END_TRANSACTION: i32 = 37;
-    pub(crate) const CONSUMER_LIST: i32 = 38;
-    pub(crate) const CHECK_BACK: i32 = 39;
-    pub(crate) const ROUTE: i32 = 105;
-    pub(crate) const CLUSTER_INFO: i32 = 106;
-    pub(crate) const KV_LIST: i32 = 219;
-    pub(crate) const SEND: i32 = 310;
-    pub(crate) const SEND_BATCH: i32 = 320;
-    pub(crate) const RECALL: i32 = 370;
-    pub(crate) const ALL_SENDS: &[i32] = &[SEND_V1, SEND, SEND_BATCH];
+pub mod request {
+    pub const SEND_V1: i32 = 10;
+    pub const PULL: i32 = 11;
+    pub const QUERY: i32 = 12;
+    pub const CREATE_TOPIC: i32 = 17;
+    pub const CONFIG: i32 = 26;
+    pub const RUNTIME_INFO: i32 = 28;
+    pub const OFFSET_BY_TIME: i32 = 29;
+    pub const MAX_OFFSET: i32 = 30;
+    pub const MIN_OFFSET: i32 = 31;
+    pub const VIEW: i32 = 33;
+    pub const HEARTBEAT: i32 = 34;
+    pub const SEND_BACK: i32 = 36;
+    pub const END_TRANSACTION: i32 = 37;
+    pub const CONSUMER_LIST: i32 = 38;
+    pub const CHECK_BACK: i32 = 39;
+    pub const ROUTE: i32 = 105;
+    pub const CLUSTER_INFO: i32 = 106;
+    pub const KV_LIST: i32 = 219;
+    pub const SEND: i32 = 310;
+    pub const SEND_BATCH: i32 = 320;
+    pub const RECALL: i32 = 370;
+    pub const ALL_SENDS: &[i32] = &[SEND_V1, SEND, SEND_BATCH];
 }
 
 /// Response codes.
-pub(crate) mod response {
-    pub(crate) const OK: i32 = 0;
-    pub(crate) const ERROR: i32 = 1;
-    pub(crate) const BUSY: i32 = 2;
-    pub(crate) const UNSUPPORTED: i32 = 3;
-    pub(crate) const UNCONFIRMED: i32 = 10;
-    pub(crate) const NO_SLAVE: i32 = 11;
-    pub(crate) const SLAVE_TIMEOUT: i32 = 12;
-    pub(crate) const ILLEGAL: i32 = 13;
-    pub(crate) const FORBIDDEN: i32 = 16;
-    pub(crate) const NO_TOPIC: i32 = 17;
-    pub(crate) const END_OF_QUEUE: i32 = 19;
-    pub(crate) const PULL_AGAIN: i32 = 20;
-    pub(crate) const OFFSET_MOVED: i32 = 21;
-    pub(crate) const NOT_FOUND: i32 = 22;
-    pub(crate) const NOT_CANCELLED: i32 = 604;
+pub mod response {
+    pub const OK: i32 = 0;
+    pub const ERROR: i32 = 1;
+    pub const BUSY: i32 = 2;
+    pub const UNSUPPORTED: i32 = 3;
+    pub const UNCONFIRMED: i32 = 10;
+    pub const NO_SLAVE: i32 = 11;
+    pub const SLAVE_TIMEOUT: i32 = 12;
+    pub const ILLEGAL: i32 = 13;
+    pub const FORBIDDEN: i32 = 16;
+    pub const NO_TOPIC: i32 = 17;
+    pub const END_OF_QUEUE: i32 = 19;
+    pub const PULL_AGAIN: i32 = 20;
+    pub const OFFSET_MOVED: i32 = 21;
+    pub const NOT_FOUND: i32 = 22;
+    pub const NOT_CANCELLED: i32 = 604;
 }
 
-pub(crate) const RESPONSE: i32 = 1;
-pub(crate) const ONE_WAY: i32 = 2;
-pub(crate) const COMMIT: &str = "8";
-pub(crate) const ROLLBACK: &str = "12";
+pub const RESPONSE: i32 = 1;
+pub const ONE_WAY: i32 = 2;
+pub const COMMIT: &str = "8";
+pub const ROLLBACK: &str = "12";
 
 /// The fields of a send header: names in request 10, and in requests 310 and 320.
-pub(crate) const SEND_FIELDS: [(&str, &str); 12] = [
+pub const SEND_FIELDS: [(&str, &str); 12] = [
     ("producerGroup", "a"),
     ("topic", "b"),
     ("defaultTopic", "c"),
@@ -77,46 +77,46 @@ pub(crate) const SEND_FIELDS: [(&str, &str); 12] = [
 ];
 
 /// Header fields or message properties, sorted by name.
-pub(crate) type Fields = BTreeMap<String, String>;
+pub type Fields = BTreeMap<String, String>;
 
-pub(crate) fn fields(pairs: &[(&str, &str)]) -> Fields {
+pub fn fields(pairs: &[(&str, &str)]) -> Fields {
     pairs.iter().map(|&(name, value)| (name.into(), value.into())).collect()
 }
 
 /// A request or a response.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Packet {
-    pub(crate) code: i32,
-    pub(crate) flag: i32,
-    pub(crate) opaque: i32,
-    pub(crate) binary: bool,
+pub struct Packet {
+    pub code: i32,
+    pub flag: i32,
+    pub opaque: i32,
+    pub binary: bool,
     /// Written instead of the default.
-    pub(crate) language: Option<&'static str>,
-    pub(crate) remark: String,
-    pub(crate) ext: Fields,
-    pub(crate) body: Bytes,
+    pub language: Option<&'static str>,
+    pub remark: String,
+    pub ext: Fields,
+    pub body: Bytes,
 }
 
 impl Packet {
-    pub(crate) fn new(code: i32, ext: &[(&str, &str)]) -> Self {
+    pub fn new(code: i32, ext: &[(&str, &str)]) -> Self {
         Self { code, ext: fields(ext), ..Self::default() }
     }
 
-    pub(crate) fn error(code: i32, remark: impl Into<String>) -> Self {
+    pub fn error(code: i32, remark: impl Into<String>) -> Self {
         Self { code, remark: remark.into(), ..Self::default() }
     }
 
-    pub(crate) fn with_body(self, body: impl Into<Bytes>) -> Self {
+    pub fn with_body(self, body: impl Into<Bytes>) -> Self {
         Self { body: body.into(), ..self }
     }
 
     /// The value of a header field, or the empty string.
-    pub(crate) fn get(&self, name: &str) -> &str {
+    pub fn get(&self, name: &str) -> &str {
         self.ext.get(name).map_or("", String::as_str)
     }
 
     /// A field of a send header by its long name, whichever form the request uses.
-    pub(crate) fn send_field(&self, name: &str) -> &str {
+    pub fn send_field(&self, name: &str) -> &str {
         let (long, short) = SEND_FIELDS.iter().find(|(long, _)| *long == name).unwrap();
         self.get(if self.code == request::SEND_V1 { long } else { short })
     }
@@ -124,20 +124,20 @@ impl Packet {
 
 /// One end of a connection. Clones share it, so any thread can write.
 #[derive(Clone)]
-pub(crate) struct Socket {
+pub struct Socket {
     stream: Arc<Mutex<TcpStream>>,
     version: i32,
 }
 
 impl Socket {
     /// `version` is the release number written into every header.
-    pub(crate) fn new(stream: TcpStream, version: i32) -> Self {
+    pub fn new(stream: TcpStream, version: i32) -> Self {
         drop(stream.set_nodelay(true));
         Self { stream: Arc::new(Mutex::new(stream)), version }
     }
 
     /// Ignores errors: the reader notices a closed connection.
-    pub(crate) fn write(&self, packet: &Packet) {
+    pub fn write(&self, packet: &Packet) {
         let ext: Vec<_> = packet.ext.iter().map(|(name, value)| (&**name, &**value)).collect();
         let mut command = Command::request(packet.code, &ext, packet.body.clone());
         let header = &mut command.header;
@@ -152,12 +152,12 @@ impl Socket {
         drop(self.stream.lock().unwrap().write_all(&command.encode()));
     }
 
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         drop(self.stream.lock().unwrap().shutdown(Shutdown::Both));
     }
 
     /// Incoming packets, until the connection closes.
-    pub(crate) fn packets(&self) -> impl Iterator<Item = Packet> {
+    pub fn packets(&self) -> impl Iterator<Item = Packet> {
         let mut stream = self.stream.lock().unwrap().try_clone().unwrap();
         let (mut buffer, mut chunk) = (BytesMut::new(), [0; 8192]);
         std::iter::from_fn(move || {
@@ -186,58 +186,58 @@ fn decode(frame: &Frame) -> Packet {
     }
 }
 
-pub(crate) fn text(bytes: &[u8]) -> String {
+pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-pub(crate) fn encode_properties(properties: &Fields) -> String {
+pub fn encode_properties(properties: &Fields) -> String {
     properties.iter().map(|(name, value)| format!("{name}\u{1}{value}\u{2}")).collect()
 }
 
-pub(crate) fn decode_properties(text: &str) -> Fields {
+pub fn decode_properties(text: &str) -> Fields {
     let pairs = text.split('\u{2}').filter_map(|pair| pair.split_once('\u{1}'));
     fields(&pairs.filter(|(_, value)| !value.is_empty()).collect::<Vec<_>>())
 }
 
 /// The commit-log offset in the `msgId` of a send response.
-pub(crate) fn offset_of(message_id: &str) -> i64 {
+pub fn offset_of(message_id: &str) -> i64 {
     i64::from_str_radix(&message_id[message_id.len() - 16..], 16).expect("a message id")
 }
 
 /// A message as a broker stores it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Record {
-    pub(crate) topic: String,
-    pub(crate) queue: i32,
-    pub(crate) queue_offset: i64,
-    pub(crate) log_offset: i64,
-    pub(crate) flag: i32,
-    pub(crate) sys_flag: i32,
-    pub(crate) born_ms: i64,
-    pub(crate) stored_ms: i64,
-    pub(crate) properties: Fields,
-    pub(crate) body: Bytes,
+pub struct Record {
+    pub topic: String,
+    pub queue: i32,
+    pub queue_offset: i64,
+    pub log_offset: i64,
+    pub flag: i32,
+    pub sys_flag: i32,
+    pub born_ms: i64,
+    pub stored_ms: i64,
+    pub properties: Fields,
+    pub body: Bytes,
 }
 
 impl Record {
     /// The value of a property, or the empty string.
-    pub(crate) fn get(&self, name: &str) -> &str {
+    pub fn get(&self, name: &str) -> &str {
         self.properties.get(name).map_or("", String::as_str)
     }
 
-    pub(crate) fn number(&self, name: &str) -> Option<i64> {
+    pub fn number(&self, name: &str) -> Option<i64> {
         self.get(name).parse().ok()
     }
 
-    pub(crate) fn set(&mut self, name: &str, value: impl ToString) {
+    pub fn set(&mut self, name: &str, value: impl ToString) {
         self.properties.insert(name.into(), value.to_string());
     }
 
-    pub(crate) fn key(&self) -> &str {
+    pub fn key(&self) -> &str {
         self.get("UNIQ_KEY")
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         const HOST: [u8; 8] = [127, 0, 0, 1, 0, 0, 0, 0];
         let mut out = Vec::new();
         out.put_u32(0xDAA3_20A7);
@@ -259,7 +259,7 @@ impl Record {
     }
 
     /// Decodes the body of a pull, query or view response. Hosts must be IPv4.
-    pub(crate) fn decode_all(mut bytes: Bytes) -> Vec<Self> {
+    pub fn decode_all(mut bytes: Bytes) -> Vec<Self> {
         let mut records = Vec::new();
         while !bytes.is_empty() {
             bytes.advance(12); // Size, magic and checksum.
@@ -279,7 +279,7 @@ impl Record {
         records
     }
 
-    pub(crate) fn encode_batch_member(&self) -> Vec<u8> {
+    pub fn encode_batch_member(&self) -> Vec<u8> {
         let mut out = vec![0; 8];
         out.put_i32(self.flag);
         put_sized(&mut out, 4, &self.body);
@@ -288,7 +288,7 @@ impl Record {
     }
 
     /// Splits a batch. As at a broker, the batch's properties override those of its members.
-    pub(crate) fn batch_members(&self) -> Vec<Self> {
+    pub fn batch_members(&self) -> Vec<Self> {
         let (mut bytes, mut members) = (self.body.clone(), Vec::new());
         while !bytes.is_empty() {
             bytes.advance(12);
