@@ -16,5 +16,6 @@ compile_go_locked() {
     [[ ! -x $place ]] || return 0
     command -v go >/dev/null || apt_install golang-go
     quietly "$CACHE/logs/go.log" "Compiling the Go program" \
-        env "GOFLAGS=-mod=readonly -modcacherw" "GOMODCACHE=$CACHE/go" go build -C "$ROOT/tests/clients/go" -o "$place" . || exit 1
+        env -C "$ROOT/tests/clients/go" "GOFLAGS=-mod=readonly -modcacherw -buildvcs=false" "GOMODCACHE=$CACHE/go" \
+        go build -o "$place" . || exit 1
 }

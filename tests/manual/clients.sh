@@ -79,7 +79,7 @@ run_client() {
         *.java) shell "javac -proc:none -cp '$2/*' $1; java -Duser.home=. -cp '.:$2/*' ${1%.java}" ;;
         *.py) shell "PYTHONPATH=$2 python3 $1" ;;
         *.go)
-            GOMODCACHE=$CACHE/go go build -C "$2" -modcacherw -o "$WORK/$HOST/home/example" "$WORK/$HOST/home/$1"
+            env -C "$2" "GOMODCACHE=$CACHE/go" go build -modcacherw -o "$WORK/$HOST/home/example" "$WORK/$HOST/home/$1"
             shell ./example
             ;;
         *.js) shell "NODE_PATH=$2 node $1" ;;
