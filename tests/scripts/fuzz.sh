@@ -29,6 +29,7 @@ build() {
     cargo fuzz --version >/dev/null 2>&1 ||
         quietly "$CACHE/logs/cargo-fuzz.log" "Installing cargo-fuzz $CARGO_FUZZ" \
             cargo install --locked "cargo-fuzz@$CARGO_FUZZ" || exit 1
+    cp "$ROOT"/tests/fuzz/{manifest,Cargo}.toml
     cp "$ROOT/Cargo.lock" "$ROOT/tests/fuzz/"
     # The parsers have no unsafe code, so a sanitizer would only slow them down.
     quietly "$CACHE/logs/fuzz.log" "Building the fuzzer" \
