@@ -59,7 +59,7 @@ main() {
         if [[ $profile == release ]]; then
             build_static "$binary"
         else
-            build_unoptimized "$binary"
+            build_unoptimized "$binary" quickstart
         fi
     fi
     if [[ $image == files ]]; then

@@ -103,7 +103,7 @@ prepare() {
         say "Using $version"
     else
         PROXY_BINARY=$SCRATCH/rocketmq-timer-proxy
-        build_unoptimized "$PROXY_BINARY"
+        build_unoptimized "$PROXY_BINARY" dev
     fi
     install_java
     fetch_jars "$VERSION"

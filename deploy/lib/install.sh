@@ -33,13 +33,16 @@ install_compilers() {
     need_rust
 }
 
-# build_unoptimized FILE: the shortest build of the proxy. Needs ROOT (the clone).
+# build_unoptimized FILE dev|quickstart: the tests reuse a dev build. Needs ROOT (the clone).
 build_unoptimized() {
+    local -a targets=(--bin rocketmq-timer-proxy)
+    # There are no examples, but selecting them enables the features that dependencies have in tests.
+    [[ $2 != dev ]] || targets+=(--examples)
     install_compilers
     claim_target
     quietly "$CACHE/logs/build.log" "Building the proxy without optimization (the first time: about five minutes)" \
-        cargo build --profile quickstart --locked --manifest-path "$ROOT/Cargo.toml" --bin rocketmq-timer-proxy || exit 1
-    take_binary "$1" quickstart
+        env -C "$ROOT" cargo build --profile "$2" --locked "${targets[@]}" || exit 1
+    take_binary "$1" "${2/dev/debug}"
 }
 
 has_libclang() {

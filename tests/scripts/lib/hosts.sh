@@ -16,11 +16,8 @@ prepare_packages() {
     fetch_jars "$RELEASE"
     scratch_dir WORK
     if [[ -z $binary ]]; then
-        install_compilers
-        claim_target
-        (cd "$ROOT" && unclaimed cargo build --locked)
         binary=$WORK/binary
-        take_binary "$binary" debug
+        build_unoptimized "$binary" dev
     fi
     "$ROOT/deploy/package.sh" --binary "$binary" --out "$WORK/packages" "${@:2}"
     # The upgrade installs the same files under a higher version.
