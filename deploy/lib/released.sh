@@ -23,10 +23,13 @@ build_release() {
         unpack_release "$source" "$release"
         mkdir -p "$CACHE/released"
         claim_target
-        # With other settings than this source has, the build replaces none of its results but the program.
+        # With this source's profile and the features of tests (--examples), it reuses most dependencies.
+        awk '/^\[/ { is_dev = /^\[profile\.dev[].]/ } is_dev' "$ROOT/Cargo.toml" >"$source/profile.toml"
+        # Its own settings differ, so the build replaces none of this source's results but the program.
         quietly "$CACHE/logs/release.log" "Building release $release, once" \
-            env CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_CODEGEN_UNITS=16 CARGO_INCREMENTAL=0 \
-            cargo build --locked --manifest-path "$source/Cargo.toml" --bin rocketmq-timer-proxy || exit 1
+            cargo build --locked --manifest-path "$source/Cargo.toml" --bin rocketmq-timer-proxy --examples \
+            --config "$source/profile.toml" \
+            --config=profile.dev.package.rocketmq-timer-proxy.{debug=false,incremental=false,codegen-units=16} || exit 1
         cp "$CARGO_TARGET_DIR/debug/rocketmq-timer-proxy" "$binary.new"
         mv "$binary.new" "$binary"
     fi
