@@ -33,9 +33,22 @@ jobs:
           init-shell: none
       # The workspace belongs to the runner's user, and the job runs as root.
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      # Dependencies, tools, clients and the binaries of earlier releases.
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/rocketmq-timer-proxy
+            /usr/local/cargo/registry
+          key: rust-1.95-${{ inputs.suite }}-${{ hashFiles('Cargo.*', 'deploy/lib/*', 'tests/clients/**') }}
       - if: ${{ !inputs.suite }}
         run: .ci/run
       - if: ${{ inputs.suite }}
         run: tests/run.sh "$SUITE"
         env:
           SUITE: ${{ inputs.suite }}
+      # This package takes most of the space, and the next run rebuilds it anyway.
+      - name: Trim the cache
+        run: |
+          export CARGO_TARGET_DIR=~/.cache/rocketmq-timer-proxy/target
+          cargo clean --package rocketmq-timer-proxy
+          rm -rf "$CARGO_TARGET_DIR"/{debug/incremental,tmp}
