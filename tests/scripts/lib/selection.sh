@@ -64,11 +64,10 @@ readonly EXTENDED_INTEROP=(
     tls::tls_works_from_stock_clients
     # They wait for the intervals of stock brokers and clients.
     disconnects::master_crash
-    failover::
+    failover::dledger
     idle_connections::
     named_messages::watchdog::
     several_proxies::client_leaves
-    stock_settings::
     # Shorter tests cover these features.
     acl::recall_requires
     acl::send_that_would_fail
@@ -81,7 +80,6 @@ readonly EXTENDED_INTEROP=(
 
 readonly EXTENDED_COMBINATION=(
     # Directed tests and the simulation cover these features.
-    journal::seeded::
     names_keep_their_promises_on_a_pair
     pair::seeded::
     random::store_faults
