@@ -25,8 +25,8 @@ use crate::config::acl::AclSettings;
 use crate::remoting::code::response::NO_PERMISSION;
 use crate::remoting::command::Command;
 use crate::remoting::header::Header;
+use crate::task::spawn_blocking;
 use crate::util::reload::{self, Reloadable, read_text};
-use crate::util::task::spawn_blocking;
 use crate::util::text_file::unquote;
 
 /// Size limit of `--secret-key-file`.

@@ -58,10 +58,10 @@ use crate::session;
 use crate::session::local_requests::LocalRequests;
 use crate::shutdown::{Stop, Stopping};
 use crate::store::{Notice, OpenError, Opening, Recovery, Store};
+use crate::task::JoinSetExt;
 use crate::timers::ExpiryService;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::util::budget::Budget;
-use crate::util::task::JoinSetExt;
 
 /// Maximum total bytes of fully buffered frames on all broker ports.
 const FRAME_BUDGET_BYTES: usize = 64 << 20;

@@ -44,7 +44,8 @@
 //! - [`remoting`]: the RocketMQ wire protocol, without I/O.
 //! - `acl`: signatures, accounts and broker ACL rules.
 //! - `net`: accepting connections, TCP and TLS streams, and connection resets.
-//! - [`config`], [`clock`], [`disk`], [`metrics`], [`shutdown`], `sync` and `util`: basic services.
+//! - [`config`], [`clock`], [`disk`], [`metrics`], [`shutdown`], `sync`, `task` and `util`: basic
+//!   services.
 //!
 //! [`offline`], [`budget`] and [`quiet`] are re-exports for backward compatibility.
 
@@ -93,6 +94,7 @@ mod setup;
 pub mod shutdown;
 pub mod store;
 mod sync;
+mod task;
 mod timers;
 mod transfer;
 pub mod upstream;

@@ -10,6 +10,5 @@ pub(crate) mod random;
 pub(crate) mod reload;
 pub(crate) mod rounds;
 pub(crate) mod slowdown;
-pub(crate) mod task;
 pub(crate) mod text;
 pub(crate) mod text_file;

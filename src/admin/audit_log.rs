@@ -13,7 +13,7 @@ use crate::api::access::AuditEntry as Entry;
 use crate::clock::Clock;
 use crate::config::times::stamp;
 use crate::sync::Mutex;
-use crate::util::task::{spawn_blocking, spawn_boxed};
+use crate::task::{spawn_blocking, spawn_boxed};
 
 /// The size at which the log is rotated. One rotated file is kept.
 const MAX_FILE_BYTES: u64 = 8 << 20;

@@ -28,8 +28,8 @@ use crate::metrics::{Why, why};
 use crate::net::accept::accept_unfenced;
 use crate::net::fence::{Fence, FenceToken};
 use crate::net::stream::Stream;
+use crate::task::spawn_boxed;
 use crate::util::log_limit::LogLimiter;
-use crate::util::task::spawn_boxed;
 
 /// The interval between evictions while a new connection waits for a slot.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(50);

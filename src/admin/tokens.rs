@@ -14,8 +14,8 @@ use subtle::ConstantTimeEq;
 
 use crate::config::Invalid;
 use crate::config::topics::Pattern;
+use crate::task::spawn_blocking;
 use crate::util::reload::{self, Reloadable, read_text};
-use crate::util::task::spawn_blocking;
 use crate::util::text_file::unquote;
 
 /// Enough for about 1,000 tokens.

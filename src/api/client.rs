@@ -32,7 +32,7 @@ use super::status::Live;
 use super::{header, path};
 use crate::net::stream::MaybeTlsStream;
 use crate::net::tls::UpstreamConnector;
-use crate::util::task::spawn_boxed;
+use crate::task::spawn_boxed;
 
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// Far more than a proxy sends, so that most other servers are recognized by their response.

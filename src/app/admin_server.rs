@@ -23,8 +23,8 @@ use crate::dispatch::renames::{RenameDetector, RenameParts};
 use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
 use crate::namesrv::endpoints::Endpoints;
 use crate::setup::SetupMonitor;
+use crate::task::JoinSetExt;
 use crate::transfer::{Evacuator, Importer, Reassigner, SavedFiles, TopicCreation};
-use crate::util::task::JoinSetExt;
 
 impl App {
     fn spawn_services(

@@ -13,7 +13,7 @@ use crate::net::handshake::Handshake;
 use crate::net::tls::{ClientAcceptor, Tls};
 use crate::session;
 use crate::session::local_requests::LocalRequests;
-use crate::util::task::JoinSetExt;
+use crate::task::JoinSetExt;
 
 use crate::upstream::config_poller::PollSettings;
 use crate::upstream::connect_options::ConnectOptions;

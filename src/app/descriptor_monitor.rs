@@ -15,7 +15,7 @@ use super::descriptor_plan::{Inventory, MAX_CLIENTS, Plan};
 use crate::metrics::{Why, why};
 use crate::session::SessionShared;
 use crate::store::open_file_limit;
-use crate::util::task::spawn_blocking;
+use crate::task::spawn_blocking;
 
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 /// A limit below this is logged as a warning, because one producer group may reach it.

@@ -14,6 +14,7 @@ use crate::config::address_server::AddressServerUrl;
 use crate::disk::Disk;
 use crate::metrics::Metrics;
 use crate::store::Store;
+use crate::task::JoinSetExt;
 use crate::upstream::address_server::{AddressServerPoller, OwnAddress};
 use crate::upstream::broker_check::BrokerCheck;
 use crate::upstream::broker_metadata::BrokerRegistry;
@@ -21,7 +22,6 @@ use crate::upstream::cluster::{Cluster, ClusterSettings};
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
 use crate::upstream::pool::{Pool, PoolSettings};
 use crate::util::slowdown;
-use crate::util::task::JoinSetExt;
 
 /// `listen` is the bound address of `--listen`. An address server's poller is added to `tasks`.
 pub(super) async fn name_servers(

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::AppContext;
 use crate::admin::readiness::Latch;
-use crate::util::task::spawn_blocking;
+use crate::task::spawn_blocking;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 

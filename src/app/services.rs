@@ -22,11 +22,11 @@ use crate::peers::{PeerNetwork, Peers};
 use crate::session;
 use crate::session::local_requests::{LocalRequestParts, LocalRequests};
 use crate::store::Store;
+use crate::task::JoinSetExt;
 use crate::timers::{CancelRounds, DelayLevelSource, TimerService, TimerSettings};
 use crate::transfer::{Evacuator, HandoffFiles};
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::order::{self, OrderSettings};
-use crate::util::task::JoinSetExt;
 
 pub(super) struct SharedServices {
     pub(super) timers: Arc<TimerService>,

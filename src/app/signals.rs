@@ -4,8 +4,8 @@ use anyhow::Context;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::task::spawn_boxed;
 use crate::util::reload;
-use crate::util::task::spawn_boxed;
 
 /// None of the three signals ends the process once this has been created, even after it is dropped.
 pub(crate) struct Signals {

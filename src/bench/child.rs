@@ -21,7 +21,7 @@ use crate::config::Settings;
 use crate::config::tls::Identity;
 use crate::net::stream::Stream;
 use crate::net::tls::ClientAcceptor;
-use crate::util::task::spawn_boxed;
+use crate::task::spawn_boxed;
 
 /// Runs the proxy with its clock set ahead.
 pub(crate) async fn run_proxy(

@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use self::encoding::Decoded;
 use super::{Disk, access, dir_of};
 use crate::sync::Mutex;
-use crate::util::task::spawn_blocking;
+use crate::task::spawn_blocking;
 
 /// The largest file is the route cache: 16 MiB, in the worst case with every byte escaped.
 const MAX_FILE_BYTES: u64 = 160 << 20;

@@ -22,7 +22,7 @@ use crate::clock::{Clock, EpochMs, since_boot};
 use crate::disk::state_file::LoadError;
 use crate::store::{Hold, Lsn, Store, TimerId};
 use crate::sync::Mutex;
-use crate::util::task::spawn_blocking;
+use crate::task::spawn_blocking;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// How far in the future a heartbeat's recorded time is. A reboot takes longer than this.

@@ -48,6 +48,7 @@ use crate::config::failover::FailoverAfter;
 use crate::metrics::Metrics;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::{Due, LaneId, Lsn, Notice, OrderGate};
+use crate::task::{JoinSetExt, spawn_boxed};
 use crate::upstream::broker_metadata::{BrokerRegistry, BrokersWithoutAcl};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
@@ -55,7 +56,6 @@ use crate::upstream::new_topics::NewTopics;
 use crate::upstream::pool::Pool;
 use crate::util::log_limit::LogLimiter;
 use crate::util::random::new_rng;
-use crate::util::task::{JoinSetExt, spawn_boxed};
 
 /// Memory budget for the bodies of in-flight messages.
 const BODY_BUDGET_BYTES: usize = 64 << 20;

@@ -15,8 +15,8 @@ use crate::clock::{Clock, EpochMs};
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
 use crate::overrides::{Override, Overrides};
+use crate::task::spawn_boxed;
 use crate::upstream::broker_names::BrokerNames;
-use crate::util::task::spawn_boxed;
 
 /// Maximum number of overrides, including removals that are remembered for peers.
 const MAX_ENTRIES: usize = 10_000;

@@ -32,7 +32,7 @@ use crate::clock::EpochMs;
 use crate::intercept::transaction_marks::is_transaction_mark;
 use crate::store::{CancelRecord, Completion, HistoryQuery, LookupHashes, MessageKey, TimerId};
 use crate::sync::Mutex;
-use crate::util::task::spawn_blocking;
+use crate::task::spawn_blocking;
 
 pub(super) const MESSAGES: u8 = b'm';
 pub(super) const TOMBSTONES: u8 = b'h';

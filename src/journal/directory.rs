@@ -17,8 +17,8 @@ use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::store::Held;
 use crate::sync::Mutex;
+use crate::task::spawn_blocking;
 use crate::timers::write_backup;
-use crate::util::task::spawn_blocking;
 
 pub(super) struct JournalDirectory {
     owner_files: OwnerFiles,

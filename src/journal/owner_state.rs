@@ -22,7 +22,7 @@ use crate::disk::Disk;
 use crate::disk::space_reserve::SpaceReserve;
 use crate::disk::state_file::{self, Policy, StateFile};
 use crate::sync::Mutex;
-use crate::util::task::spawn_blocking;
+use crate::task::spawn_blocking;
 
 /// The last entry is by one of the latest processes, unless none of them reached the broker.
 const MAX_PROCESSES: usize = 64;

@@ -20,8 +20,8 @@ use super::worker::Worker;
 use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::store::Lsn;
+use crate::task::{JoinSetExt, spawn_blocking};
 use crate::util::reload::PollTimer;
-use crate::util::task::{JoinSetExt, spawn_blocking};
 
 const TICK: Duration = Duration::from_millis(25);
 const METRICS_INTERVAL: Duration = Duration::from_millis(250);

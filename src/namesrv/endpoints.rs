@@ -32,8 +32,8 @@ use crate::config::broker_map::BrokerMap;
 use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::remoting::route::{AddressMapper, BrokerId};
+use crate::task::spawn_boxed;
 use crate::upstream::cluster::Cluster;
-use crate::util::task::spawn_boxed;
 
 /// A port pair is freed after this long without a route or a connection.
 const UNUSED_PORT_EXPIRY: Duration = Duration::from_secs(24 * 3600);

@@ -23,7 +23,7 @@ use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::metrics::Metrics;
 use crate::remoting::route::{RouteError, ids_are_quoted, with_ids_quoted};
 use crate::sync::Mutex;
-use crate::util::task::spawn_boxed;
+use crate::task::spawn_boxed;
 
 /// How the route cache is persisted.
 #[derive(Debug, Clone)]

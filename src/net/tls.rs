@@ -29,8 +29,8 @@ use crate::config::Invalid;
 use crate::config::tls::{BrokerTls, ClientTls, Identity, TlsSettings};
 use crate::metrics::Metrics;
 use crate::net::stream::MaybeTlsStream;
+use crate::task::spawn_blocking;
 use crate::util::reload::{self, Reloadable};
-use crate::util::task::spawn_blocking;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);

@@ -26,7 +26,7 @@ use crate::metrics::Why;
 use crate::net::reset::ClientStream;
 use crate::net::stream::MaybeTlsStream;
 use crate::shutdown::Stage;
-use crate::util::task::spawn_boxed;
+use crate::task::spawn_boxed;
 
 /// How much unread data is discarded before a close, to avoid a TCP reset.
 const MAX_DISCARD_BYTES: usize = 1024 * 1024;

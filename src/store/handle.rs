@@ -40,7 +40,7 @@ use super::topic_counts::DueHistogram;
 use super::withdrawn::WithdrawnSet;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
-use crate::util::task::spawn_blocking;
+use crate::task::spawn_blocking;
 
 /// Limits the memory and scan size of a listing that encounters many unreadable records.
 const MAX_LISTED_LOSSES: usize = 10_000;

@@ -19,8 +19,8 @@ use crate::dispatch::send_checks::Expirer;
 use crate::metrics::schedule::ExpiryMetrics;
 use crate::store::{Due, Held, Hold, HoldError, NEVER_EXPIRES};
 use crate::sync::Mutex;
+use crate::task::spawn_blocking;
 use crate::util::log_limit::LogLimiter;
-use crate::util::task::spawn_blocking;
 
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -23,8 +23,8 @@ use crate::api::problem::Preview;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
 use crate::store::{BulkQuery, Filter, Held, LookupError, LossKind, PURGED_RETENTION};
+use crate::task::spawn_blocking;
 use crate::timers::export_format;
-use crate::util::task::spawn_blocking;
 
 const MAX_PREVIEW_SAMPLES: usize = 10;
 /// Half of the retention time, which leaves the other half for the cancels.

@@ -22,8 +22,8 @@ use tokio::sync::Semaphore;
 use crate::api::transfer::ImportOutcome;
 use crate::clock::EpochMs;
 use crate::disk::state_file::{self, LoadError, Policy, StateFile};
+use crate::task::spawn_blocking;
 use crate::timers::TimerService;
-use crate::util::task::spawn_blocking;
 
 const OUTGOING: &str = "outgoing.json";
 const ACTIVITY: &str = "activity.json";

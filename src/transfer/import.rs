@@ -23,11 +23,11 @@ use crate::journal::Journal;
 use crate::names::NameService;
 use crate::remoting::message_id;
 use crate::store::{CancelRecord, Filter, HoldError, LookupError, Origin, Outcome};
+use crate::task::spawn_boxed;
 use crate::timers::export_format::{self, ImportedMessage};
 use crate::timers::{Operation, TimerService, TimerState, text};
 use crate::upstream::cluster::Cluster;
 use crate::util::background::run_in_background;
-use crate::util::task::spawn_boxed;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(8);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);

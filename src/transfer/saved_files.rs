@@ -18,7 +18,7 @@ use crate::disk::access;
 use crate::peers::Peers;
 use crate::store::{HoldError, Store};
 use crate::sync::Mutex;
-use crate::util::task::spawn_blocking;
+use crate::task::spawn_blocking;
 
 const KINDS: [SavedKind; 3] =
     [SavedKind::SetAside, SavedKind::UndecidedCommits, SavedKind::Expired];

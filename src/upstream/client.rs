@@ -35,7 +35,7 @@ use crate::remoting::code::request::GET_BROKER_CONFIG;
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::{FLAG_ONEWAY, Header};
-use crate::util::task::spawn_boxed;
+use crate::task::spawn_boxed;
 
 /// Frames queued for the writer. The callers' own budgets bound their total size.
 const WRITE_QUEUE_FRAMES: usize = 1024;

@@ -32,7 +32,7 @@ use super::nameservers::NameServers;
 use crate::disk::Disk;
 use crate::disk::state_file::LoadError;
 use crate::remoting::route::BrokerId;
-use crate::util::task::spawn_boxed;
+use crate::task::spawn_boxed;
 
 /// Settings for polling and persisting the broker table.
 #[derive(Debug, Clone)]

@@ -20,8 +20,8 @@ use crate::clock::since_boot;
 use crate::remoting::code::request::{GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO};
 use crate::remoting::route::BrokerId;
 use crate::sync::Mutex;
+use crate::task::JoinSetExt;
 use crate::util::backoff::Backoff;
-use crate::util::task::JoinSetExt;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// While the broker rejects the proxy's account, so that a corrected secret takes effect soon.

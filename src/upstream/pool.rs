@@ -24,9 +24,9 @@ use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
 use crate::sync::Mutex;
+use crate::task::spawn_boxed;
 use crate::util::backoff::Backoff;
 use crate::util::random::new_rng;
-use crate::util::task::spawn_boxed;
 
 /// Timeouts and intervals of a pool.
 #[derive(Debug, Clone)]

@@ -9,9 +9,9 @@ use dashmap::{DashMap, Entry};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::task::spawn_boxed;
 use crate::util::backoff::Backoff;
 use crate::util::slowdown::RequestTimeout;
-use crate::util::task::spawn_boxed;
 
 /// How long messages wait for a probe. Together with up to 2 s for the disk, this stays below the
 /// clients' 3 s timeout.

@@ -9,7 +9,7 @@ use crate::api::NoQuery;
 use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::problem::Problem;
 use crate::journal::Journal;
-use crate::util::task::spawn_boxed;
+use crate::task::spawn_boxed;
 
 type CommandReply = Result<Json<Journals>, Problem>;
 

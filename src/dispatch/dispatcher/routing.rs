@@ -17,8 +17,8 @@ use crate::dispatch::lane::{Attempt, Parked};
 use crate::dispatch::source::Source;
 use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::store::{LaneId, LaneKey};
+use crate::task::JoinSetExt;
 use crate::util::log_limit::LogLimiter;
-use crate::util::task::JoinSetExt;
 
 /// Interval and number of name server polls while waiting for a new master.
 const MASTER_POLL_INTERVAL: Duration = Duration::from_secs(1);

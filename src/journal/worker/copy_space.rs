@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 
 use super::{Standby, Worker};
 use crate::store::HoldError;
-use crate::util::task::spawn_boxed;
+use crate::task::spawn_boxed;
 
 /// The latest attempt to free the space of completed messages.
 pub(super) struct Reclaim {

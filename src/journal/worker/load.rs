@@ -16,7 +16,7 @@ use crate::journal::outbox::Mode;
 use crate::journal::running_loads::{LoadRegistration, LoadStage, RunningLoad};
 use crate::overrides::Overrides;
 use crate::sync::Mutex;
-use crate::util::task::spawn_boxed;
+use crate::task::spawn_boxed;
 
 /// What a claim adds to the store.
 pub(super) struct LoadSource {

@@ -21,7 +21,7 @@ use crate::journal::queue_ends::QueueEnds;
 use crate::journal::record::Record;
 use crate::journal::view::{LastEntry, QueueView};
 use crate::overrides::Overrides;
-use crate::util::task::spawn_blocking;
+use crate::task::spawn_blocking;
 
 /// The copies, and how far they can be trusted.
 pub(super) struct Replay {

@@ -28,7 +28,7 @@ use crate::journal::host::Connection;
 use crate::journal::outbox::{Batch, is_loaded_copy};
 use crate::journal::record::{put_cancel, put_hold};
 use crate::store::{CancelRecord, Held, Lsn, MessageKey, PageOrder, Place, StoredRecord};
-use crate::util::task::spawn_boxed;
+use crate::task::spawn_boxed;
 
 /// A pass starts when a replay would read this many times the pending bytes, plus the slack.
 const MAX_REPLAY_FACTOR: u64 = 3;

@@ -10,7 +10,7 @@ use super::{Tenure, Worker};
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::Urgency;
 use crate::journal::view::LastEntry;
-use crate::util::task::spawn_boxed;
+use crate::task::spawn_boxed;
 
 impl Tenure {
     pub(super) async fn finish_saving(&mut self) {

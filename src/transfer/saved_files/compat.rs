@@ -13,8 +13,8 @@ use super::{SavedFiles, list, path_of, stem_of};
 use crate::api::compat::{FileCheck, SavedFileList};
 use crate::api::transfer::SavedFile;
 use crate::disk::access;
+use crate::task::spawn_blocking;
 use crate::timers::export_format::without_torn_line;
-use crate::util::task::spawn_blocking;
 
 const COPIES_DIR: &str = "peer-files";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -8,8 +8,8 @@ use anyhow::{Context, anyhow};
 use super::{SavedFiles, list, path_of};
 use crate::api::transfer::SavedFile;
 use crate::disk::access;
+use crate::task::spawn_blocking;
 use crate::transfer::target::TargetClient;
-use crate::util::task::spawn_blocking;
 
 impl SavedFiles {
     /// Call this once no task can save more files. Fails if any file is not moved.

@@ -8,14 +8,14 @@ const FILE_LINES: usize = 700;
 
 /// Modules and what they may import. Each row may name only modules of the rows above it.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
-    ("sync", &[]),
-    ("clock disk metrics shutdown", &["sync"]),
+    ("sync task", &[]),
+    ("clock disk metrics shutdown", &["sync", "task"]),
     ("config", &["clock"]),
     ("util", &["clock", "config", "disk", "sync"]),
-    ("net", &["clock", "config", "metrics", "sync", "util"]),
-    ("api", &["config", "net", "sync"]),
+    ("net", &["clock", "config", "metrics", "sync", "task", "util"]),
+    ("api", &["config", "net", "sync", "task"]),
     ("remoting", &[]),
-    ("acl", &["config", "remoting", "util"]),
+    ("acl", &["config", "remoting", "task", "util"]),
     ("overrides", &[]),
     ("store", &[]),
     ("upstream", &["remoting"]),
@@ -117,7 +117,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 ];
 
 /// Other modules may import these without listing them. These list all their own imports.
-const SHARED: &str = "acl api clock config disk metrics net shutdown sync util";
+const SHARED: &str = "acl api clock config disk metrics net shutdown sync task util";
 
 /// Exceptions to `SHARED`. The protocol codec must not read a clock; callers pass the time in.
 const EXCEPT: &[(&str, &str)] = &[("remoting", "clock")];

@@ -17,7 +17,7 @@ use crate::disk::Disk;
 use crate::disk::space_reserve::SpaceReserve;
 use crate::disk::state_file::{Policy, StateFile};
 use crate::sync::Mutex;
-use crate::util::task::spawn_blocking;
+use crate::task::spawn_blocking;
 
 /// Enough for two versions of a file with 4,000 commits.
 const RESERVE_BYTES: u64 = 8 << 20;

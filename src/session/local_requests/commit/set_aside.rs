@@ -18,8 +18,8 @@ use crate::intercept::half_message::committed_message;
 use crate::intercept::hold::record;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::store::{Held, TimerId};
+use crate::task::spawn_blocking;
 use crate::timers::write_backup;
-use crate::util::task::spawn_blocking;
 
 /// Brokers keep a half message for 72 hours by default, and for 48 with the sample configuration.
 const MAX_HALF_AGE_MS: i64 = 24 * 3_600_000;
