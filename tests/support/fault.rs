@@ -42,7 +42,12 @@ pub struct FaultRelay {
 impl FaultRelay {
     /// Starts a relay to `target` on a free port.
     pub async fn start(target: impl Into<String>) -> Self {
-        let listener = listen(SocketAddr::from(([127, 0, 0, 1], 0)));
+        Self::start_at_ip([127, 0, 0, 1], target).await
+    }
+
+    /// For a broker whose VIP port must be closed; see [`crate::peer::ScriptedPeer::broker_at_ip`].
+    pub async fn start_at_ip(ip: [u8; 4], target: impl Into<String>) -> Self {
+        let listener = listen(SocketAddr::from((ip, 0)));
         let address = listener.local_addr().unwrap();
         let fault = Arc::new(watch::Sender::new(Fault::Pass));
         let (apply, applied) = watch::channel(Fault::Pass);

@@ -120,7 +120,7 @@ async fn role_switch_resets_only_the_old_masters_clients() {
 async fn clients_follow_a_moved_broker_when_the_old_pod_hangs() {
     let old_pods = [ScriptedPeer::broker().await, ScriptedPeer::broker().await];
     let relays = [
-        FaultRelay::start(old_pods[0].address()).await,
+        FaultRelay::start_at_ip([127, 77, 0, 5], old_pods[0].address()).await,
         FaultRelay::start(old_pods[1].address()).await,
     ];
     let new_pods = [
