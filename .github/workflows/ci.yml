@@ -40,6 +40,7 @@ jobs:
             ~/.cache/rocketmq-timer-proxy
             /usr/local/cargo/registry
           key: rust-1.95-${{ inputs.suite }}-${{ hashFiles('Cargo.*', 'deploy/lib/*', 'tests/clients/**') }}
+          restore-keys: rust-1.95-
       - if: ${{ !inputs.suite }}
         run: .ci/run
       - if: ${{ inputs.suite }}
@@ -48,6 +49,7 @@ jobs:
           SUITE: ${{ inputs.suite }}
       # This package takes most of the space, and the next run rebuilds it anyway.
       - name: Trim the cache
+        shell: bash
         run: |
           export CARGO_TARGET_DIR=~/.cache/rocketmq-timer-proxy/target
           cargo clean --package rocketmq-timer-proxy

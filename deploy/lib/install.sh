@@ -129,10 +129,12 @@ install_rust_components() {
 
 # install_semver_checks: the tool that compares public items.
 install_semver_checks() {
+    local dir=$CACHE/tools/cargo-semver-checks-$SEMVER_CHECKS
+    PATH=$dir/bin:$PATH
     cargo semver-checks --version >/dev/null 2>&1 ||
         quietly "$CACHE/logs/semver-checks.log" "Installing cargo-semver-checks $SEMVER_CHECKS (about 6 minutes, once)" \
             env -u CARGO_TARGET_DIR CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_LTO=off \
-            cargo install --locked "cargo-semver-checks@$SEMVER_CHECKS" || exit 1
+            cargo install --locked --root "$dir" "cargo-semver-checks@$SEMVER_CHECKS" || exit 1
 }
 
 # install_browser: for tests of the web console.
