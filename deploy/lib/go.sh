@@ -7,6 +7,7 @@ go_driver() {
 }
 
 compile_go() {
+    command -v go >/dev/null || apt_install golang-go
     [[ -x $(go_driver) ]] || with_cache_lock compile_go_locked
 }
 
@@ -14,7 +15,6 @@ compile_go_locked() {
     local place
     place=$(go_driver)
     [[ ! -x $place ]] || return 0
-    command -v go >/dev/null || apt_install golang-go
     quietly "$CACHE/logs/go.log" "Compiling the Go program" \
         env -C "$ROOT/tests/clients/go" "GOFLAGS=-mod=readonly -modcacherw -buildvcs=false" "GOMODCACHE=$CACHE/go" \
         go build -o "$place" . || exit 1

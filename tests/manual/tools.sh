@@ -22,7 +22,7 @@ test_benchmarks() {
 test_source_installation() {
     run reference/deployment.md 'apt install'
     run reference/deployment.md 'cargo install' \
-        ROCKSDB_LIB_DIR "cd $ROOT; HOME=$HOME ROCKSDB_LIB_DIR" \
+        ROCKSDB_LIB_DIR "cd $ROOT; CARGO_HOME=${CARGO_HOME:-$HOME/.cargo} RUSTUP_HOME=${RUSTUP_HOME:-$HOME/.rustup} ROCKSDB_LIB_DIR" \
         --locked "--locked --offline --debug --root /usr --target-dir $CARGO_TARGET_DIR"
     shell 'mkdir -p /etc/bash_completion.d'
     run reference/deployment.md 'completions'
