@@ -24,7 +24,7 @@ mod openapi;
 
 use std::path::{Path, PathBuf};
 
-const RELEASES: [&str; 4] = ["89519ed", "0cd96f6", "bbe34d13", "7d84e73d"];
+const RELEASES: [&str; 5] = ["89519ed", "0cd96f6", "bbe34d13", "7d84e73d", "9ba2093d"];
 /// What release 0.4.0 wrote for series; see `data/series.rs`.
 const SERIES_SAMPLES: &str = "series";
 

@@ -34,7 +34,8 @@ use crate::wire::response::OK;
 use crate::wire::{Fields, Record};
 
 /// Each with the format of its directories.
-const RELEASES: [(&str, u64); 3] = [("0cd96f6", 3), ("bbe34d13", 4), ("7d84e73d", 4)];
+const RELEASES: [(&str, u64); 4] =
+    [("0cd96f6", 3), ("bbe34d13", 4), ("7d84e73d", 4), ("9ba2093d", 4)];
 const MANIFEST: &str = "journal.manifest.json";
 /// Has the directory `data` of `b`, and a file with the broker's messages for each journal topic.
 const ARCHIVE: &str = "journal.tar.gz";
