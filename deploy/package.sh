@@ -23,7 +23,7 @@ usage() {
 
 		  --out DIR       where the files go [default: the current directory]
 		  --binary FILE   pack this binary instead of building one
-		  --profile NAME  "release" (30 minutes on two cores), or "quickstart" (5 minutes) for an
+		  --profile NAME  "release" (16 minutes on two cores), or "quickstart" (5 minutes) for an
 		                  unoptimized, dynamically linked binary [default: release]
 		  --image         also build the container image $NAME, with docker or buildah
 		                  (IMAGE_BUILDER chooses one)

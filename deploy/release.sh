@@ -17,7 +17,7 @@ usage() {
 
 		Writes the packages, the image for "docker load", the Helm chart and the book to DIR, each with
 		a SHA-256 checksum. TAG is "v" and the version in Cargo.toml and the chart.
-		Needs Debian 12, root and micromamba. Takes 30 minutes on two cores.
+		Needs Debian 12, root and micromamba. Takes about 20 minutes on two cores.
 
 		  --binary FILE  pack this binary instead of building one
 	TEXT

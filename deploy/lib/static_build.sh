@@ -28,7 +28,7 @@ build_static() {
     done
     claim_target
     # Only the last step gets these flags, so a release build shares all dependencies.
-    quietly "$CACHE/logs/build.log" "Building the proxy (30 minutes on two cores)" \
+    quietly "$CACHE/logs/build.log" "Building the proxy (16 minutes on two cores, with 4 GB of memory)" \
         cargo rustc --release --locked --manifest-path "$ROOT/Cargo.toml" --bin rocketmq-timer-proxy -- \
         -Ctarget-feature=+crt-static "-Lnative=$archives" "${libraries[@]}" || exit 1
     take_binary "$1"
