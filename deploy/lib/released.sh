@@ -12,6 +12,9 @@ unpack_release() {
         fail "release $2 is not in this clone. A shallow one gets it with: git fetch --unshallow"
     mkdir -p "$1"
     git -C "$ROOT" archive "$2" | tar -x --touch -C "$1"
+    # With other variables or another dev profile than this source has, Cargo would compile all dependencies again.
+    cp -r "$ROOT/.cargo" "$1/"
+    awk '/^\[/ { is_dev = /^\[profile\.dev[].]/ } is_dev' "$ROOT/Cargo.toml" >>"$1/.cargo/config.toml"
 }
 
 # build_release VARIABLE RELEASE: its program, built once.
@@ -23,12 +26,10 @@ build_release() {
         unpack_release "$source" "$release"
         mkdir -p "$CACHE/released"
         claim_target
-        # With this source's profile and the features of tests (--examples), it reuses most dependencies.
-        awk '/^\[/ { is_dev = /^\[profile\.dev[].]/ } is_dev' "$ROOT/Cargo.toml" >"$source/profile.toml"
+        # With the features of tests (--examples), it reuses most dependencies.
         # Its own settings differ, so the build replaces none of this source's results but the program.
         quietly "$CACHE/logs/release.log" "Building release $release, once" \
-            cargo build --locked --manifest-path "$source/Cargo.toml" --bin rocketmq-timer-proxy --examples \
-            --config "$source/profile.toml" \
+            env -C "$source" cargo build --locked --bin rocketmq-timer-proxy --examples \
             --config=profile.dev.package.rocketmq-timer-proxy.{debug=false,incremental=false,codegen-units=16} || exit 1
         cp "$CARGO_TARGET_DIR/debug/rocketmq-timer-proxy" "$binary.new"
         mv "$binary.new" "$binary"
