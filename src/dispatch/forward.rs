@@ -18,7 +18,7 @@ use crate::remoting::frame::SerializeType;
 use crate::remoting::header::{Header, VERSION_4_9_7};
 use crate::remoting::properties::name;
 use crate::remoting::send::{SIGNATURE, Send, SendField};
-use crate::remoting::stored::StoredError;
+use crate::remoting::stored::{self, StoredError};
 use crate::store::{Held, Hold};
 use crate::upstream::capabilities::{BrokerKind, Capability};
 
@@ -243,12 +243,22 @@ fn set_property(header: &mut Header, name: &str, value: &str) {
     header.set_field(SendField::Properties, header.properties().with_entries(&[(name, value)]));
 }
 
+/// When the message's broker is known to have had its topic. For a transaction, that is when the
+/// half message was sent: the broker can lose its store before the proxy accepts the commit.
+pub(super) fn topic_seen_ms(held: &Held) -> EpochMs {
+    let hold = &held.hold;
+    if !hold.is_from_transaction() {
+        return hold.accepted_ms;
+    }
+    let born_ms = stored::decode(&hold.header).ok().and_then(|it| Send::of(&it)?.born_ms());
+    born_ms.unwrap_or(EpochMs::MAX).min(hold.accepted_ms)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::api::names::Stamp;
-    use crate::remoting::stored;
-    use crate::store::{LaneKey, TimerId};
+    use crate::store::{LaneKey, Mark, TimerId};
 
     fn held(code: i32, ext: &[(&str, &str)]) -> Held {
         let mut header = Header {
@@ -292,6 +302,19 @@ mod tests {
     fn pairs(ext: &[(&str, &str)]) -> Vec<(String, String)> {
         let pair = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
         ext.iter().map(pair).collect()
+    }
+
+    #[test]
+    fn a_transaction_has_seen_its_topic_when_the_half_message_was_sent() {
+        let committed = format!("order-1 {}", Mark::Transaction("ab12"));
+        for (keys, born, expected) in
+            [(&*committed, "40", 40), (&*committed, "60", 50), ("order-1", "40", 50)]
+        {
+            let mut held = held(310, &[("g", born)]);
+            held.hold.keys = keys.to_owned().into();
+            held.hold.accepted_ms = 50;
+            assert_eq!(topic_seen_ms(&held), expected, "{keys:?}, born at {born}");
+        }
     }
 
     #[test]

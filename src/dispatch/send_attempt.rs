@@ -42,8 +42,8 @@ pub(super) struct SendJob {
     pub(super) isolated: bool,
     /// Set when the message is read.
     pub(super) identity: Option<Identity>,
-    /// Set when the message is read.
-    pub(super) accepted_ms: EpochMs,
+    /// When its broker is known to have had the topic. Set when the message is read.
+    pub(super) topic_seen_ms: EpochMs,
     /// The last time at which it may be sent. Set when the message is read.
     pub(super) deadline_ms: EpochMs,
     /// Set from the broker's response.
@@ -75,7 +75,7 @@ impl SendJob {
             may_create_topic: true,
             isolated,
             identity: None,
-            accepted_ms: EpochMs::MAX,
+            topic_seen_ms: EpochMs::MAX,
             deadline_ms: EpochMs::MAX,
             stored_at: None,
             can_share: None,
@@ -172,7 +172,7 @@ pub(super) fn prepare_send(
     version: Option<i32>,
 ) -> Result<Command, SendOutcome> {
     job.identity = held.as_ref().ok().map(|held| Identity::with_tag(held, stored::tag));
-    job.accepted_ms = held.as_ref().map_or(EpochMs::MAX, |held| held.hold.accepted_ms);
+    job.topic_seen_ms = held.as_ref().map_or(EpochMs::MAX, forward::topic_seen_ms);
     let request = match held {
         Ok(held) => {
             forward::batchable_send(held, job.queue, version).map_err(|err| err.to_string())

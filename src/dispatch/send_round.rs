@@ -155,7 +155,7 @@ impl SendRound {
             if outcome.is_topic_missing()
                 && let [job] = &mut group.jobs[..]
                 && !job.may_create_topic
-                && Box::pin(may_have_new_store(&self.client, job.accepted_ms)).await
+                && Box::pin(may_have_new_store(&self.client, job.topic_seen_ms)).await
             {
                 // The topic was lost with the broker's store, not deleted.
                 job.may_create_topic = true;

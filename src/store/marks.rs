@@ -366,6 +366,10 @@ impl Hold {
         }
     }
 
+    pub(crate) fn is_from_transaction(&self) -> bool {
+        self.mark_of_kind(b't').is_some()
+    }
+
     fn mark_of_kind(&self, kind: u8) -> Option<Mark<'_>> {
         Mark::of_kind(kind, &self.keys).next()
     }
