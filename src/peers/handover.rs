@@ -29,10 +29,11 @@ struct Observed {
 impl Handover {
     /// `missing` has the silent peers and the journals that are changing owners.
     pub(super) fn observe(&self, missing: Vec<String>, now: Duration) {
-        if missing.is_empty() {
-            return;
-        }
         match &mut *self.0.lock() {
+            None if missing.is_empty() => {}
+            // The period has ended. After a quick restart, the handback looks like the takeover, and
+            // needs its own wait. `first` stays for the requests that are about to repeat.
+            Some(it) if missing.is_empty() => it.missing.clear(),
             Some(it) if it.missing == missing && now < it.last + MAX_WAIT => it.last = now,
             state => *state = Some(Observed { missing, first: now, last: now }),
         }
@@ -96,5 +97,18 @@ mod tests {
         assert_eq!([10, 11, 12, 13].map(|at| observe(&["a"], at)), [true, true, false, false]);
         assert!(observe(&["journal a"], 13));
         assert!(observe(&["journal a"], 100));
+    }
+
+    #[test]
+    fn a_handback_soon_after_a_takeover_has_its_own_wait() {
+        let (handover, at) = (Handover::default(), Duration::from_millis);
+        let changing = || vec!["journal a".to_owned()];
+        handover.observe(changing(), at(0));
+        handover.observe(changing(), at(200));
+        handover.observe(Vec::new(), at(201));
+        assert!(handover.may_be_running(at(202)));
+        assert!(!handover.may_be_running(at(1_600)));
+        handover.observe(changing(), at(1_600));
+        assert!(handover.may_be_running(at(1_600)));
     }
 }
