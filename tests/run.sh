@@ -30,7 +30,7 @@ For each change (CI runs the first three):
   --test NAME, --lib   Runs cargo test with these arguments: --test combination journal::
 
 Every night:
-  extended*    20 min  The long tests that CI leaves out: more seeds, clients and brokers, a DLedger failover,
+  extended*    12 min  The long tests that CI leaves out: more seeds, clients and brokers, a DLedger failover,
                        and each kind of damage to each file.
 
 Before a release:
