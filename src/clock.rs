@@ -225,6 +225,15 @@ impl ManualClock {
             alarm.ring();
         }
     }
+
+    /// Whether the thread with this name waits for an alarm that has not rung.
+    #[cfg(test)]
+    pub(crate) fn is_asleep(&self, thread: &str) -> bool {
+        self.shared.alarms.lock().iter().any(|alarm| {
+            let rung = alarm.rung.lock();
+            !*rung && alarm.sleeper.lock().as_ref().is_some_and(|it| it.name() == Some(thread))
+        })
+    }
 }
 
 impl Clock for ManualClock {
@@ -241,6 +250,7 @@ impl Clock for ManualClock {
             time: Arc::downgrade(&self.shared),
             rung: Mutex::new(false),
             wakeup: Condvar::new(),
+            sleeper: Mutex::default(),
         });
         self.shared.alarms.lock().push(Arc::clone(&alarm));
         Ok(alarm)
@@ -251,6 +261,7 @@ struct ManualAlarm {
     time: std::sync::Weak<ManualTime>,
     rung: Mutex<bool>,
     wakeup: Condvar,
+    sleeper: Mutex<Option<std::thread::Thread>>,
 }
 
 impl Alarm for ManualAlarm {
@@ -260,9 +271,11 @@ impl Alarm for ManualAlarm {
             matches!((now, until), (Some(now), Some(until)) if until <= now)
         };
         let mut rung = self.rung.lock();
+        *self.sleeper.lock() = Some(std::thread::current());
         while !*rung && !reached() {
             self.wakeup.wait(&mut rung);
         }
+        *self.sleeper.lock() = None;
         *rung = false;
     }
 

@@ -34,6 +34,12 @@ impl<T> DerefMut for Mutex<T> {
 #[derive(Debug, Default)]
 pub(crate) struct RwLock<T>(AssertUnwindSafe<parking_lot::RwLock<T>>);
 
+impl<T> RwLock<T> {
+    pub(crate) const fn new(value: T) -> Self {
+        Self(AssertUnwindSafe(parking_lot::RwLock::new(value)))
+    }
+}
+
 impl<T> Deref for RwLock<T> {
     type Target = parking_lot::RwLock<T>;
 

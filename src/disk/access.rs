@@ -160,7 +160,8 @@ pub(crate) mod faults {
     }
 
     pub(super) fn before(path: &Path) -> io::Result<()> {
-        let hooks = HOOKS.read().unwrap();
+        // A hook may block.
+        let hooks = HOOKS.read().unwrap().clone();
         hooks.iter().filter(|(dir, _)| path.starts_with(dir)).try_for_each(|(_, hook)| hook(path))
     }
 }

@@ -9,7 +9,6 @@ use tokio::sync::oneshot;
 
 use super::completion::Completion;
 use super::error::HoldError;
-use super::far::grant_from_file;
 use super::handle::Store;
 use super::log::record::{self, RESCHEDULE_TRAILER_LEN};
 use super::marks::Replacement;
@@ -300,12 +299,9 @@ impl Store {
     fn route_withdrawal(&self, withdrawal: Withdrawal) {
         let shared = &self.shared;
         // Skip the writer if possible, because it may be blocked on the disk.
-        let far = shared.far.upgrade().filter(|far| far.has_received(withdrawal.place.1));
-        let Some(far) = far else { return shared.queue.withdraw(withdrawal) };
-        let file = shared.finder.unsealed.lock().try_withdraw(&withdrawal, &shared.counts);
-        match file {
-            Some(number) => grant_from_file(withdrawal, number, &shared.lanes, &far),
-            None => far.withdraw(withdrawal),
+        match shared.far.upgrade().filter(|far| far.ctx.inbox.has_received(withdrawal.place.1)) {
+            Some(far) => far.withdraw(withdrawal),
+            None => shared.queue.withdraw(withdrawal),
         }
     }
 

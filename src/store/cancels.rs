@@ -285,7 +285,7 @@ impl Store {
         let is_indexed = searches.is_some();
         let scan = move |finder: &Finder| {
             // Read memory first, because a record enters the checkpoint before it leaves memory.
-            let recent = far.cancels.all();
+            let recent = far.ctx.inbox.cancels.all();
             let checkpoint = finder.key_index.latest()?;
             let mut page = CancelPage { records: Vec::new(), limit, next_ms: None };
             let mut collect = |record: &CancelRecord| {

@@ -9,7 +9,8 @@
 //!                                                                 └► compact mostly completed ones
 //! ```
 //!
-//! A single thread owns this state. Data is valid only once a checkpoint references it, so a crash
+//! The far thread writes the files, and the loader thread reads the sealed ones. Requests wait for
+//! neither job; see `ownership`. Data is valid only once a checkpoint references it, so a crash
 //! between any two steps leaves either the old state or the new one.
 
 mod backlog;
@@ -32,20 +33,19 @@ mod index_entry;
 mod job_scheduler;
 mod loss_markers;
 mod merge_iterator;
+mod ownership;
 mod pending_reader;
 pub(super) mod purged;
 mod sealed_slot;
 mod slot_block;
 mod slot_file;
 mod slot_index;
-mod spill;
 mod split_days;
 mod stale_checkpoint;
-mod unsealed_slots;
 mod verify;
 mod wheel_loader;
-mod withdraw;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -55,25 +55,23 @@ pub(super) use self::checkpoint::{Checkpoint, FileState, unreferenced_files};
 use self::compact_log::CompactionResult;
 use self::compact_slots::SlotCompactor;
 pub(super) use self::completion_file::completion_file_path;
-use self::copy_from_log::{CopyStats, DISK_FULL_PASS_BYTES, MAX_PASS_BYTES, count_fitting};
+use self::copy_from_log::{DISK_FULL_PASS_BYTES, MAX_PASS_BYTES, count_fitting};
 pub(super) use self::index_entry::SlotEntry;
 pub(super) use self::loss_markers::dropped_losses;
+pub(super) use self::ownership::FarOwnership;
 pub(super) use self::pending_reader::{PendingReader, completed_in_sealed};
 pub(super) use self::slot_file::SlotFile;
 pub(super) use self::stale_checkpoint::find_uncovered_file;
-pub(super) use self::unsealed_slots::{UnsealedSlots, grant_from_file};
 pub(super) use self::verify::{SlotFinding, SlotVerifier};
-use self::wheel_loader::WheelLoader;
+pub(super) use self::wheel_loader::WheelLoader;
 use super::context::StoreContext;
 use super::level::{Boundaries, Level, UncopiedMessage};
 use super::log::tail::LogTail;
-use super::message::Lsn;
-use super::near::order_gate::Notice;
+use super::message::{Due, Lsn, Place};
 use super::queues::to_writer::CommitQueue;
 use crate::clock::EpochMs;
 use crate::disk::access::{ShortageWait, wait_during_shortages};
 use crate::disk::failure::is_temporary;
-use crate::sync::Mutex;
 
 /// How long updates wait in the inbox before a round starts or is postponed.
 const MAX_ROUND_DELAY_MS: i64 = 15_000;
@@ -110,16 +108,11 @@ pub(super) struct Far {
     /// Called with each checkpoint, before the messages it covers are removed from the timerlog.
     on_checkpoint: Box<dyn Fn(&Checkpoint) + Send>,
     catalog: Catalog,
-    loader: WheelLoader,
     boundaries: Boundaries,
     /// A previous near boundary, which may be later than the current one. The next round also seals
     /// the files before it. Otherwise an unsealed file's slot and LSN range could match a near
     /// message that the file does not contain.
     former_near: Option<EpochMs>,
-    /// The loader knows every file with messages due before this time.
-    opened_until: EpochMs,
-    /// The last value sent as [`Notice::Horizon`].
-    horizon: EpochMs,
     /// Far messages not yet copied to a slot file.
     uncopied: Vec<UncopiedMessage>,
     position: Lsn,
@@ -135,13 +128,16 @@ pub(super) struct Far {
     failed: bool,
     /// The earliest time for the next spill.
     next_spill_at: EpochMs,
-    /// Whether a spill request to the dispatcher is in flight.
-    spill_in_flight: bool,
-    /// Whether the on-disk message count has changed other than by loading or spilling.
+    /// Whether the on-disk message count may be inexact.
     needs_recount: bool,
     /// Compacted segments that the next checkpoint releases.
     compaction: Option<CompactionResult>,
     compactor: SlotCompactor,
+}
+
+/// `uncopied` is sorted by LSN.
+fn contains(uncopied: &[UncopiedMessage], lsn: Lsn) -> bool {
+    uncopied.binary_search_by_key(&lsn, UncopiedMessage::lsn).is_ok()
 }
 
 // === impl Far ===
@@ -149,12 +145,12 @@ pub(super) struct Far {
 impl Far {
     /// Resumes from the recovered state and removes files that the checkpoint does not reference.
     pub(super) fn new(
-        ctx: Arc<StoreContext>,
+        ownership: Arc<FarOwnership>,
         recovered: RecoveredFar,
         boundaries: Boundaries,
-        unsealed: Arc<Mutex<UnsealedSlots>>,
         on_checkpoint: Box<dyn Fn(&Checkpoint) + Send>,
     ) -> io::Result<Self> {
+        let ctx = Arc::clone(&ownership.ctx);
         let RecoveredFar { mut checkpoint, tail, .. } = recovered;
         // An earlier release's checkpoint has no `recorded_from`, so use the end of the log.
         let recorded_from = &mut checkpoint.cancels.recorded_from;
@@ -162,27 +158,21 @@ impl Far {
         let LogTail { mut cancels, near_until_ms, .. } = tail;
         cancels.sort_by_key(|(lsn, _)| *lsn);
         ctx.inbox.cancels.add(cancels);
-        let mut catalog = Catalog::open(&ctx, unsealed, checkpoint)?;
+        ownership.add_recovered(&recovered.uncopied);
+        let mut catalog = Catalog::open(ownership, checkpoint)?;
         let damaged = catalog.load(&ctx.inbox.cancels.all())?;
         ctx.metrics.store_damaged.inc_by(damaged);
         on_checkpoint(&catalog.checkpoint);
-        catalog.record_completions(&recovered.completions);
+        catalog.ownership.record_completions(&recovered.completions);
         // Otherwise they would be assumed to be in the slot files for their due times.
         catalog.retain_in_log(recovered.completed_uncopied);
         // Completed messages must not be loaded.
         catalog.apply_completions()?;
-        let mut loader = WheelLoader::new(Arc::clone(&ctx));
-        for number in catalog.sealed_files() {
-            loader.add_file(&catalog, number);
-        }
         let mut far = Self {
             boundaries,
             on_checkpoint,
             former_near: near_until_ms,
-            opened_until: EpochMs::MIN,
-            horizon: EpochMs::MAX,
             catalog,
-            loader,
             uncopied: recovered.uncopied,
             position: recovered.position,
             oldest: recovered.oldest,
@@ -193,7 +183,6 @@ impl Far {
             disk_full: false,
             failed: false,
             next_spill_at: EpochMs::MIN,
-            spill_in_flight: false,
             needs_recount: true,
             compaction: None,
             compactor: SlotCompactor::default(),
@@ -203,14 +192,13 @@ impl Far {
         Ok(far)
     }
 
-    /// Loads the messages due before the near boundary. The wheel must release nothing until this
-    /// returns, so that overdue messages from all levels are delivered in due order.
+    /// Seals the files that the near boundary has reached, before the loader starts.
     pub(super) fn catch_up(&mut self) {
         // Copying recently accepted messages can be slow, so leave it to the first round.
         self.schedule_uncopied();
         let outcome = self.pass(0);
         if outcome.is_ok() {
-            self.opened_until = self.boundaries.near;
+            self.ctx.loader.set_sealed_until(self.boundaries.near);
         }
         self.finish_job(outcome);
         self.round_at = Some(EpochMs::MIN);
@@ -228,7 +216,6 @@ impl Far {
             if status.stopped {
                 return;
             }
-            self.handle_withdrawals();
             let now = self.ctx.clock.wall_ms();
             let outcome = self.run_next_job(now, status);
             self.finish_job(outcome);
@@ -243,23 +230,13 @@ impl Far {
         }
     }
 
-    /// Copies, seals and splits until the slot files match the current boundaries.
+    /// Runs a round and one step of a split, so that neither can starve the other.
     fn advance(&mut self) -> io::Result<()> {
-        loop {
-            self.round()?;
-            self.load_wheel();
-            if !self.split()? {
-                self.opened_until = self.boundaries.near;
-                return Ok(());
-            }
-            while self.split()? {
-                self.load_wheel();
-            }
-            // Repeat, because some of the new hour files may be before the near boundary.
-        }
+        self.round()?;
+        self.ctx.loader.set_sealed_until(self.boundaries.near);
+        self.split()
     }
 
-    /// Handles the result of a job, then loads the wheel.
     fn finish_job(&mut self, outcome: io::Result<()>) {
         match outcome {
             Ok(()) => {}
@@ -270,24 +247,7 @@ impl Far {
                 self.load_without_writing();
             }
         }
-        self.load_wheel();
-    }
-
-    fn load_wheel(&mut self) {
-        if let Some(dues) = self.ctx.inbox.take_spilled() {
-            self.spill_in_flight = false;
-            self.unload_spilled(dues);
-        }
-        // No refill during a spill: a lane's stop must not advance while the spill may lower it.
-        let near = self.boundaries.near;
-        self.loader.run(&mut self.catalog, near, !self.spill_in_flight);
         self.update_disk_count();
-        let next = self.loader.next_unscanned(&mut self.catalog).map(|(due_ms, _)| due_ms);
-        let horizon = next.map_or(self.opened_until, |next| next.min(self.opened_until));
-        if horizon != self.horizon {
-            self.horizon = horizon;
-            self.ctx.timer.notify(Notice::Horizon(horizon));
-        }
     }
 
     /// Copies new messages, seals the files that the near boundary has reached, and commits both.
@@ -305,8 +265,6 @@ impl Far {
             if self.uncopied.is_empty() {
                 break;
             }
-            // Withdrawals should not have to wait for the whole round.
-            self.handle_withdrawals();
         }
         // Release the capacity left over from a burst.
         self.uncopied.shrink_to_fit();
@@ -319,17 +277,15 @@ impl Far {
     fn pass(&mut self, count: usize) -> io::Result<()> {
         let position = self.uncopied.get(count).map_or(self.position, UncopiedMessage::lsn);
         let mut delta = self.catalog.begin();
-        let stats = self.copy(&mut delta, &self.uncopied[..count])?;
-        let mut newly_sealed = Vec::new();
+        let unreadable = self.copy(&mut delta, &self.uncopied[..count])?;
+        if !unreadable.is_empty() {
+            self.move_to_wheel(|due| unreadable.contains(&due.lsn));
+        }
         for number in self.files_to_seal(&delta) {
-            if !self.catalog.is_sealed(number) {
-                newly_sealed.push(number);
-            }
             self.catalog.seal(&mut delta, number)?;
         }
         self.commit(delta, position)?;
-        self.release_copied(count, stats);
-        newly_sealed.into_iter().for_each(|number| self.loader.add_file(&self.catalog, number));
+        self.release_uncopied(|lsn| lsn < position);
         Ok(())
     }
 
@@ -340,19 +296,14 @@ impl Far {
         self.catalog.all_states(delta).iter().filter(|s| is_reached(s)).map(|s| s.number).collect()
     }
 
-    /// Releases checkpointed messages from memory and from their timerlog segments.
-    fn release_copied(&mut self, count: usize, stats: CopyStats) {
-        let (unreadable, copied): (Vec<_>, Vec<_>) = self
-            .uncopied
-            .drain(..count)
-            .map(|message| message.due)
-            .partition(|due| stats.unreadable.contains(&due.lsn));
-        for due in copied {
-            self.ctx.lanes.release(due.lane, 1);
+    /// Releases the selected messages from memory and from their timerlog segments.
+    fn release_uncopied(&mut self, select: impl Fn(Lsn) -> bool) {
+        let mut by_segment = BTreeMap::new();
+        for message in self.uncopied.extract_if(.., |message| select(message.lsn())) {
+            self.ctx.lanes.release(message.due.lane, 1);
+            *by_segment.entry(self.ctx.dir.format.locate(message.lsn()).0).or_default() += 1;
         }
-        self.ctx.timer.insert(unreadable);
-        self.ctx.counts.record_unloaded(stats.by_segment.values().sum());
-        self.ctx.queue.report_copied(stats.by_segment);
+        self.ctx.queue.report_copied(by_segment);
     }
 
     /// Updates the on-disk message count. Unreadable messages no longer count as pending.
@@ -362,19 +313,29 @@ impl Far {
             tracing::error!(lost, "cannot read messages from corrupt slot files");
         }
         if std::mem::take(&mut self.needs_recount) || lost > 0 {
-            self.catalog.recount(&self.ctx.counts);
+            self.catalog.recount();
         }
     }
 
     fn drain_inbox(&mut self) {
-        let updates = self.ctx.inbox.take();
-        self.uncopied.extend(updates.uncopied);
+        let mut updates = self.catalog.ownership.take_inbox();
+        self.drop_completed(&mut updates.completions);
+        self.uncopied.extend(updates.uncopied());
         // They are never copied, so the next checkpoint must not claim to cover them.
-        self.catalog.retain_in_log(updates.withdrawn);
-        self.catalog.record_completions(&updates.completions);
+        self.catalog.retain_in_log(updates.withdrawn());
+        self.catalog.ownership.record_completions(&updates.completions);
         if updates.position > self.position {
             (self.position, self.oldest) = (updates.position, updates.oldest);
         }
+    }
+
+    /// Drops the completed messages that a failed round or the start has left uncopied.
+    fn drop_completed(&mut self, completions: &mut Vec<Place>) {
+        let is_uncopied = |(_, lsn): &mut Place| contains(&self.uncopied, *lsn);
+        let dropped = BTreeSet::from_iter(completions.extract_if(.., is_uncopied).map(|it| it.1));
+        self.catalog.ownership.drop_uncopied(&dropped);
+        self.release_uncopied(|lsn| dropped.contains(&lsn));
+        self.catalog.retain_in_log(dropped);
     }
 
     /// Handles a full disk: messages due soon are delivered from the timerlog, the rest wait there.
@@ -396,10 +357,12 @@ impl Far {
     /// retained in the timerlog.
     fn schedule_uncopied(&mut self) {
         let near = self.boundaries.near;
-        let retained: Vec<_> =
-            self.uncopied.extract_if(.., |message| message.due.due_ms < near).collect();
-        self.catalog.retain_in_log(retained.iter().map(UncopiedMessage::lsn));
-        self.ctx.timer.insert(retained.into_iter().map(|message| message.due).collect());
+        self.move_to_wheel(|due| due.due_ms < near);
+    }
+
+    fn move_to_wheel(&mut self, select: impl Fn(&Due) -> bool) {
+        let moved = self.catalog.ownership.move_to_wheel(&mut self.uncopied, select);
+        self.catalog.retain_in_log(moved);
     }
 
     /// Makes everything before the near boundary deliverable without writing to disk. Uncopied
@@ -411,21 +374,17 @@ impl Far {
             let number = state.number;
             if state.slot.start_ms < near && !self.catalog.is_sealed(number) {
                 match self.catalog.seal_in_memory(number) {
-                    Ok(()) => {
-                        self.needs_recount = true;
-                        self.loader.add_file(&self.catalog, number);
-                    }
+                    Ok(()) => self.needs_recount = true,
                     Err(err) => tracing::error!(%err, number, "cannot read slot file"),
                 }
             }
         }
-        self.opened_until = near;
+        self.ctx.loader.set_sealed_until(near);
     }
 
     /// Runs after a disk failure: keeps delivering messages but writes nothing.
     fn deliver_only(mut self) {
         loop {
-            self.handle_withdrawals();
             self.drain_inbox();
             if self.ctx.inbox.status().stopped {
                 return;
@@ -433,16 +392,15 @@ impl Far {
             let now = self.ctx.clock.wall_ms();
             self.boundaries = self.boundaries.advanced_to(now);
             self.load_without_writing();
-            self.load_wheel();
-            let boundary_at = self.boundaries.next_advance_ms();
-            self.ctx.inbox.wait(self.loader.deadline().into_iter().chain([boundary_at]).min());
+            self.update_disk_count();
+            self.ctx.inbox.wait(Some(self.boundaries.next_advance_ms()));
         }
     }
 
     fn days_to_split(&self) -> impl Iterator<Item = &FileState> {
         let is_ready = |state: &&FileState| {
             state.slot.level == Level::Day
-                && !state.sealed
+                && !self.catalog.is_sealed(state.number)
                 && state.slot.start_ms < self.boundaries.days
         };
         self.catalog.files().filter(is_ready)
@@ -451,7 +409,7 @@ impl Far {
     /// The latest due time in a sealed file. A slot's end stands in for an unreadable index.
     ///
     /// The messages of such files can enter the wheel without a disk write.
-    pub(super) fn latest_sealed_due_ms(&mut self) -> Option<EpochMs> {
+    pub(super) fn latest_sealed_due_ms(&self) -> Option<EpochMs> {
         let set_aside = self.catalog.checkpoint.set_aside.iter().filter(|it| it.sealed);
         let mut latest_ms = set_aside.map(|it| it.slot.end_ms()).max();
         let sealed = self.catalog.files().filter(|it| it.sealed && it.messages > 0);
@@ -460,15 +418,10 @@ impl Far {
         while let Some((end_ms, number)) =
             ends.pop().filter(|(end_ms, _)| Some(*end_ms) > latest_ms)
         {
-            latest_ms = latest_ms.max(self.last_due_ms(number).or(Some(end_ms)));
+            let last = self.catalog.sealed_file(number).and_then(|file| file.last_entry());
+            latest_ms = latest_ms.max(Some(last.map_or(end_ms, |entry| entry.due_ms)));
         }
         latest_ms
-    }
-
-    fn last_due_ms(&mut self, number: u32) -> Option<EpochMs> {
-        let index = &self.catalog.sealed_file(number)?.index;
-        let entries = index.chunk(index.chunks().checked_sub(1)?).ok()??;
-        entries.last().map(|it| it.due_ms)
     }
 
     /// Commits `delta` with the new timerlog `position`. Nothing
@@ -478,8 +431,9 @@ impl Far {
         let changed = delta.bytes > 0 || position != self.catalog.position();
         self.catalog.now_ms = self.ctx.clock.wall_ms();
         delta.cancels.extend(self.ctx.inbox.cancels.before(position));
+        // An index reveals which completions belong to its file.
+        self.needs_recount |= !delta.sealed.is_empty();
         let safe_position = self.catalog.commit(delta, position, self.oldest)?;
-        self.needs_recount = true;
         self.compactor.schedule(self.catalog.now_ms);
         (self.on_checkpoint)(&self.catalog.checkpoint);
         self.ctx.inbox.cancels.remove_before(position);

@@ -15,6 +15,7 @@ use super::completion_waiters::{DeliverySubscription, DeliveryWaiters};
 use super::counts::PendingCounts;
 use super::error::{HoldError, OpenError, ReadError};
 use super::export_tracker::{ExportId, ExportTracker};
+use super::far::FarOwnership;
 use super::free_space::FreeSpace;
 use super::hold_outcome::{HoldCallback, Outcome};
 use super::log::record;
@@ -30,7 +31,6 @@ use super::query::history::{
 use super::query::key_index::NotReady;
 use super::query::scan::{Filter, MessagePage, Scan, check_completions};
 use super::query::{Finder, Found, KeyQuery, LookupError, OnCorrupt};
-use super::queues::to_far::FarInbox;
 use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
 use super::reader::Reader;
@@ -65,7 +65,7 @@ pub(super) struct Inner {
     pub(super) queue: Arc<CommitQueue>,
     pub(super) timer: Arc<WheelHandle>,
     /// Weak, so that queued requests are dropped when the store's threads exit.
-    pub(super) far: Weak<FarInbox>,
+    pub(super) far: Weak<FarOwnership>,
     pub(super) lanes: Arc<LaneIds>,
     pub(super) counts: Arc<PendingCounts>,
     pub(super) reader: Reader,

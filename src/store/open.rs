@@ -14,7 +14,7 @@ use super::context::StoreContext;
 use super::counts::PendingCounts;
 use super::data_dir::DataDir;
 use super::error::OpenError;
-use super::far::{self, Far, RecoveredFar};
+use super::far::{self, Far, FarOwnership, RecoveredFar, WheelLoader};
 use super::free_space::FreeSpace;
 use super::handle::{Inner, Opening, StateAtStart, Store};
 use super::level::Boundaries;
@@ -31,6 +31,7 @@ use super::query::Finder;
 use super::query::history::{self, History, HistoryWriter};
 use super::query::key_index::{self, KeyIndex, KeyIndexer};
 use super::queues::to_far::FarInbox;
+use super::queues::to_loader::LoaderInbox;
 use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
 use super::reader::{Reader, RecordFiles};
@@ -41,7 +42,6 @@ use super::writer::Writer;
 use crate::clock::{Clock, EpochMs};
 use crate::disk::Disk;
 use crate::metrics::Metrics;
-use crate::sync::Mutex;
 
 /// Startup warns about messages that are overdue by at least this long: one hour.
 const LONG_OVERDUE_MS: i64 = 3_600_000;
@@ -51,7 +51,7 @@ struct Engine {
     ctx: Arc<StoreContext>,
     source: RecordFiles,
     keys: Arc<KeyIndex>,
-    unsealed: Arc<Mutex<far::UnsealedSlots>>,
+    far: Arc<FarOwnership>,
     history: Arc<History>,
     space: Arc<FreeSpace>,
     due: UnboundedSender<Notice>,
@@ -113,7 +113,8 @@ fn new_context(
         dir: Arc::new(dir),
         metrics: metrics.clone(),
         queue: Arc::new(CommitQueue::new(Arc::clone(&clock), options.stall, Arc::clone(&counts))),
-        inbox: Arc::new(FarInbox::new(clock.alarm()?, Arc::clone(&counts))),
+        inbox: FarInbox::new(clock.alarm()?, Arc::clone(&counts)),
+        loader: Arc::new(LoaderInbox::new(clock.alarm()?)),
         timer: Arc::new(WheelHandle::new(clock.alarm()?, Arc::clone(&counts))),
         lanes: Arc::default(),
         segments: Arc::default(),
@@ -139,12 +140,13 @@ fn start_engine(
         relocated: Arc::clone(&ctx.relocations),
         corrupt_count: metrics.store_damaged.clone(),
     };
-    let finder = Finder::new(source.clone(), Arc::clone(&ctx.queue), Arc::default());
+    let far = Arc::new(FarOwnership::new(Arc::clone(&ctx)));
+    let finder = Finder::new(source.clone(), Arc::clone(&ctx.queue), Arc::downgrade(&far));
     let clock = Arc::clone(&ctx.clock);
     let damaged = metrics.store_damaged.clone();
     let history = History::new(&options.dir, dir.format.store_id, clock, options.history, damaged);
     let shared = Arc::new(Inner {
-        far: Arc::downgrade(&ctx.inbox),
+        far: Arc::downgrade(&far),
         withdrawn: Arc::clone(&finder.withdrawn),
         queue: Arc::clone(&ctx.queue),
         timer: Arc::clone(&ctx.timer),
@@ -165,7 +167,7 @@ fn start_engine(
         ctx,
         source,
         keys: Arc::clone(&shared.finder.key_index),
-        unsealed: Arc::clone(&shared.finder.unsealed),
+        far,
         history: Arc::clone(&shared.history),
         space: Arc::clone(&shared.space),
         due,
@@ -203,6 +205,7 @@ impl Engine {
                 drop(recovered.send(Ok(report)));
                 writer.run();
                 self.ctx.inbox.stop();
+                self.ctx.loader.stop();
                 self.keys.stop();
                 drop(stop_scrub);
                 self.history.stop();
@@ -268,7 +271,7 @@ impl Engine {
 
     /// Records the latest due time of the recovered near messages and sealed files. Call this
     /// before more messages become near.
-    fn record_recovered_near_time(&self, in_log: &[Due], far: &mut Far) {
+    fn record_recovered_near_time(&self, in_log: &[Due], far: &Far) {
         let near_ms = in_log.iter().map(|it| it.due_ms).chain(far.latest_sealed_due_ms()).max();
         // Nothing else sets it.
         let _set = self.at_start.near_ms.set(near_ms.unwrap_or(EpochMs::MIN));
@@ -296,9 +299,10 @@ impl Engine {
         let boundaries = Boundaries::at(self.ctx.clock.wall_ms());
         let _wait = far::wait_for_descriptors(&self.ctx.queue);
         let mut far = self.open_far(initial.far, boundaries)?;
-        self.record_recovered_near_time(&initial.dues, &mut far);
+        self.record_recovered_near_time(&initial.dues, &far);
         let mut writer = Writer {
             ctx: Arc::clone(&self.ctx),
+            far: Arc::clone(&self.far),
             series_format: lock_and_format::SeriesFormat::new(
                 &self.ctx.options.dir,
                 *format,
@@ -319,6 +323,7 @@ impl Engine {
         };
         writer.begin();
         far.catch_up();
+        let loader = WheelLoader::start(Arc::clone(&self.far));
         self.ctx.timer.insert(initial.dues);
         let (timer, clock, due) =
             (Arc::clone(&self.ctx.timer), Arc::clone(&self.ctx.clock), self.due.clone());
@@ -328,6 +333,7 @@ impl Engine {
         spawn("store-ahead", move || source.read_ahead(&prefetch_rx))?;
         spawn("store-wheel", move || timer.run(&*clock, &due, &prefetch_tx))?;
         let mut threads = vec![spawn("store-far", move || far.run())?];
+        threads.push(spawn("store-loader", move || loader.run())?);
         threads.extend(self.start_background(scrub_stopped)?);
         Ok((writer, threads))
     }
@@ -375,8 +381,7 @@ impl Engine {
             keys.publish(checkpoint);
             progress.record_checkpoint(checkpoint);
         };
-        let unsealed = Arc::clone(&self.unsealed);
-        Far::new(Arc::clone(&self.ctx), recovered, boundaries, unsealed, Box::new(on_checkpoint))
+        Far::new(Arc::clone(&self.far), recovered, boundaries, Box::new(on_checkpoint))
     }
 }
 

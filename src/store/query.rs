@@ -19,7 +19,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -31,7 +31,7 @@ use self::key_progress::ProgressCache;
 use self::log_key_index::{ActiveKeyIndex, SealedIndexCache};
 use self::page::{BATCHED_PAGE_RECORDS, LookupJob, PAGE_RECORDS, PageRequest};
 use super::error::HoldError;
-use super::far::UnsealedSlots;
+use super::far::FarOwnership;
 use super::key_hash::{key_hash, split_keys, unique_key_hash};
 use super::lookup_hashes::LookupHashes;
 use super::marks::Mark;
@@ -39,7 +39,6 @@ use super::message::{Held, Lsn, TimerId};
 use super::queues::to_writer::CommitQueue;
 use super::reader::RecordFiles;
 use super::withdrawn::WithdrawnSet;
-use crate::sync::Mutex;
 use crate::util::rounds::Rounds;
 
 const MAX_CONCURRENT_LOOKUPS: usize = 8;
@@ -219,7 +218,7 @@ pub(super) struct Finder {
     active_index: Arc<ActiveKeyIndex>,
     sealed_indexes: Arc<SealedIndexCache>,
     pub(super) key_index: Arc<KeyIndex>,
-    pub(super) unsealed: Arc<Mutex<UnsealedSlots>>,
+    far: Weak<FarOwnership>,
     pub(super) withdrawn: Arc<WithdrawnSet>,
     key_progress: Arc<ProgressCache>,
     name_progress: Arc<ProgressCache>,
@@ -236,7 +235,7 @@ impl Finder {
     pub(super) fn new(
         files: RecordFiles,
         queue: Arc<CommitQueue>,
-        key_index: Arc<KeyIndex>,
+        far: Weak<FarOwnership>,
     ) -> Self {
         let semaphore = |count| Arc::new(Semaphore::new(count));
         Self {
@@ -244,8 +243,8 @@ impl Finder {
             queue,
             active_index: Arc::default(),
             sealed_indexes: Arc::default(),
-            key_index,
-            unsealed: Arc::default(),
+            key_index: Arc::default(),
+            far,
             withdrawn: Arc::default(),
             key_progress: Arc::new(ProgressCache::new(KEY_PROGRESS_BYTES)),
             name_progress: Arc::new(ProgressCache::new(NAME_PROGRESS_BYTES)),

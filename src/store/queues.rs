@@ -1,9 +1,10 @@
-//! Queues between the store's threads: to the writer, the wheel and the far levels.
+//! Queues between the store's threads: to the writer, the wheel, the far thread and the loader.
 
 pub(super) mod holds;
 pub(super) mod linger;
 mod mailbox;
 pub(super) mod recent_cancels;
 pub(super) mod to_far;
+pub(super) mod to_loader;
 pub(super) mod to_wheel;
 pub(super) mod to_writer;

@@ -1,6 +1,7 @@
 //! Tests of the whole store on real files: durability, recovery and space reclamation.
 
 mod backlog;
+mod blocked_background;
 mod cancel_records;
 mod capacity;
 mod change_routes;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use self::completions::UnwrittenCompletion;
 use super::context::StoreContext;
 use super::error::HoldError;
+use super::far::FarOwnership;
 use super::free_space::FreeSpace;
 use super::hold_outcome::Outcome;
 use super::level::{Boundaries, Level, UncopiedMessage};
@@ -39,6 +40,7 @@ const MAX_LINGER: Duration = Duration::from_millis(1);
 /// State of the writer thread.
 pub(super) struct Writer {
     pub(super) ctx: Arc<StoreContext>,
+    pub(super) far: Arc<FarOwnership>,
     pub(super) log: Timerlog,
     pub(super) series_format: SeriesFormat,
     pub(super) boundaries: Boundaries,
@@ -175,7 +177,7 @@ impl Writer {
                 if withdrawal.place.1 >= self.log.synced() {
                     self.sync()?;
                 }
-                self.ctx.inbox.withdraw(withdrawal);
+                self.far.withdraw(withdrawal);
             }
             WriterCommand::Compacted(upto, unreadable) => {
                 self.log.record_compacted(upto, &unreadable)

@@ -60,11 +60,6 @@ impl BitSet {
         self.words.get((ordinal / 64) as usize).is_some_and(|word| word >> (ordinal % 64) & 1 == 1)
     }
 
-    pub(super) fn union_with(&mut self, other: &Self) {
-        self.words.iter_mut().zip(&other.words).for_each(|(mine, theirs)| *mine |= theirs);
-        *self = Self::from_words(std::mem::take(&mut self.words));
-    }
-
     /// Returns the size of the union with `other`.
     pub(super) fn union_count(&self, other: &Self) -> u64 {
         let both = self.words.iter().zip(&other.words);

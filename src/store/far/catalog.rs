@@ -11,24 +11,19 @@ use std::sync::Arc;
 
 use prometheus_client::metrics::counter::Counter;
 
-pub(super) use self::completions::SlotWithdrawal;
 use super::cancel_files::{CancelFiles, TRANSIENT_FILE_BYTES};
 use super::checkpoint::{Checkpoint, FileState, unreferenced_files};
-use super::index_entry::{OrdinalEntries, SlotEntry};
 use super::loss_markers;
-use super::sealed_slot::SealedSlot;
-use super::slot_file::{self, SlotFile};
+use super::ownership::FarOwnership;
+use super::sealed_slot::{SealedSlot, build_index};
+use super::slot_file::SlotFile;
 use super::slot_index::SlotIndex;
-use super::unsealed_slots::UnsealedSlots;
 use crate::clock::EpochMs;
-use crate::disk::access::if_exists;
 use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelRecord};
-use crate::store::context::StoreContext;
 use crate::store::corruption::{ACTION_SKIPPED, Corruption};
 use crate::store::data_dir::DataDir;
 use crate::store::level::Slot;
 use crate::store::message::{Lsn, Place};
-use crate::sync::Mutex;
 
 /// How long a missing file stays in the checkpoint after its slot has ended: 30 days.
 const MISSING_FILE_GRACE_MS: i64 = 30 * 86_400_000;
@@ -42,14 +37,15 @@ pub(super) struct Catalog {
     dir: Arc<DataDir>,
     damage_count: Counter,
     files: BTreeMap<u32, FileState>,
-    sealed: BTreeMap<u32, SealedSlot>,
-    pub(super) unsealed: Arc<Mutex<UnsealedSlots>>,
+    sealed: BTreeMap<u32, Arc<SealedSlot>>,
+    pub(super) ownership: Arc<FarOwnership>,
     /// The generation of each completion file on disk, by file number and whether it is sealed.
     completion_files: HashMap<(u32, bool), u32>,
     pub(super) checkpoint: Checkpoint,
     /// Files referenced by the previous checkpoint but not by the latest.
     obsolete: Vec<u32>,
-    retained: BTreeSet<Lsn>,
+    /// The messages that the next checkpoint adds to those retained in the timerlog.
+    retained: Vec<Lsn>,
     lost: u64,
     /// The slots whose loss markers the next commit creates.
     unmarked_losses: BTreeSet<Slot>,
@@ -60,10 +56,10 @@ pub(super) struct Catalog {
 }
 
 /// Changes that the next checkpoint commits atomically. Dropping the value discards them.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct CheckpointDelta {
     pub(super) states: BTreeMap<u32, FileState>,
-    pub(super) sealed: Vec<(u32, SealedSlot)>,
+    pub(super) sealed: Vec<(u32, Arc<SealedSlot>)>,
     pub(super) next_number: u32,
     pub(super) created: bool,
     /// A compacted file to drop.
@@ -81,24 +77,20 @@ pub(super) struct CheckpointDelta {
 
 impl Catalog {
     /// Opens the catalog at `checkpoint` and removes all data that it does not reference.
-    pub(super) fn open(
-        ctx: &StoreContext,
-        unsealed: Arc<Mutex<UnsealedSlots>>,
-        checkpoint: Checkpoint,
-    ) -> io::Result<Self> {
+    pub(super) fn open(ownership: Arc<FarOwnership>, checkpoint: Checkpoint) -> io::Result<Self> {
         let files: BTreeMap<_, _> =
             checkpoint.files.iter().map(|state| (state.number, *state)).collect();
-        let retained = checkpoint.retained.iter().copied().collect();
+        let ctx = &ownership.ctx;
         let mut catalog = Self {
             dir: Arc::clone(&ctx.dir),
             damage_count: ctx.metrics.store_damaged.clone(),
             files,
             sealed: BTreeMap::new(),
-            unsealed,
+            ownership,
             completion_files: HashMap::new(),
             checkpoint,
             obsolete: Vec::new(),
-            retained,
+            retained: Vec::new(),
             lost: 0,
             unmarked_losses: BTreeSet::new(),
             reclaim_budget: 0,
@@ -178,20 +170,23 @@ impl Catalog {
         let Some(mut state) = self.state(delta, number) else {
             return Ok(());
         };
-        let index = self.build_index(&state, &|path, it| self.report_corruption(path, it))?;
-        self.stop_sharing(number);
+        let index = build_index(&self.dir, &state, &|path, it| self.report_corruption(path, it))?;
         if index.entries < state.messages {
             delta.lost += state.messages - index.entries;
-            self.unmarked_losses.extend(dropped_slot(&state, &index));
+            self.unmarked_losses.extend(dropped_slot(&state, index.is_file_missing));
         }
         state.sealed = true;
         state.messages = index.entries;
         delta.states.insert(number, state);
-        let mut sealed = SealedSlot::new(index, self.completions_of(number))?;
-        if let Some(previous) = self.sealed.get(&number) {
-            sealed.merge_state(previous);
-        }
-        self.write_completed_set(number, &mut sealed)?;
+        let sealed = match self.sealed.get(&number) {
+            Some(in_memory) => {
+                in_memory.replace_index(index);
+                Arc::clone(in_memory)
+            }
+            None => SealedSlot::new(&self.ownership.ctx, state, index, None),
+        };
+        sealed.mark_completed(&self.ownership.completions.of(number))?;
+        self.write_completed_set(&sealed)?;
         delta.sealed.push((number, sealed));
         Ok(())
     }
@@ -204,9 +199,15 @@ impl Catalog {
         let file = SlotFile::open_to_read(&self.dir, number)?;
         let mut report = |corruption| self.report_corruption(&file.path, corruption);
         let index = SlotIndex::in_memory(&file, state, &mut report)?;
-        self.stop_sharing(number);
-        self.insert_sealed(number, SealedSlot::new(index, self.completions_of(number))?);
+        self.sealed.insert(number, SealedSlot::new(&self.ownership.ctx, *state, index, None));
+        self.publish(vec![number]);
         Ok(())
+    }
+
+    /// Shows the current files to requests and to the loader.
+    fn publish(&self, newly_sealed: Vec<u32>) {
+        self.ownership.publish(&self.checkpoint, self.sealed.clone());
+        self.ownership.ctx.loader.scan(newly_sealed);
     }
 
     pub(super) fn report_corruption(&self, path: &Path, corruption: Corruption) {
@@ -216,6 +217,7 @@ impl Catalog {
 
     /// Returns the number of messages found unreadable since the last call.
     pub(super) fn take_lost(&mut self) -> u64 {
+        self.reconcile_counts();
         std::mem::take(&mut self.lost)
     }
 
@@ -224,94 +226,25 @@ impl Catalog {
         self.unmarked_losses.insert(slot);
     }
 
-    fn insert_sealed(&mut self, number: u32, sealed: SealedSlot) {
-        self.reconcile_count(number, &sealed.index);
-        self.sealed.insert(number, sealed);
-    }
-
-    /// Counts messages as lost if the checkpoint has more of them than the index.
-    fn reconcile_count(&mut self, number: u32, index: &SlotIndex) {
-        if let Some(state) = self.files.get_mut(&number) {
-            if index.entries < state.messages {
-                self.lost += state.messages - index.entries;
-                self.unmarked_losses.extend(dropped_slot(state, index));
+    /// Counts messages as lost if the checkpoint has more of them than their file's index.
+    fn reconcile_counts(&mut self) {
+        for (number, sealed) in &self.sealed {
+            let Some(state) = self.files.get_mut(number) else { continue };
+            let entries = sealed.len();
+            if entries < state.messages {
+                self.lost += state.messages - entries;
+                self.unmarked_losses.extend(dropped_slot(state, sealed.is_file_missing()));
             }
-            state.messages = index.entries;
+            state.messages = entries;
         }
-    }
-
-    fn build_index(
-        &self,
-        state: &FileState,
-        on_corruption: &dyn Fn(&Path, Corruption),
-    ) -> io::Result<SlotIndex> {
-        let Some(file) = if_exists(SlotFile::open_to_read(&self.dir, state.number))? else {
-            let why = "slot file is missing; restore it and restart to deliver its messages";
-            on_corruption(&self.dir.slot_path(state.number), Corruption::whole_file(why));
-            return Ok(SlotIndex::of_missing_file());
-        };
-        if let Err(why) = file.check(state.slot, &self.dir.format)? {
-            on_corruption(&file.path, Corruption::new(0, slot_file::HEADER_LEN, why));
-        }
-        let mut report = |corruption| on_corruption(&file.path, corruption);
-        SlotIndex::build(&self.dir, &file, state, &mut report)
-    }
-
-    pub(super) fn sealed_files(&self) -> Vec<u32> {
-        self.sealed.keys().copied().collect()
     }
 
     pub(super) fn is_sealed(&self, number: u32) -> bool {
         self.sealed.contains_key(&number)
     }
 
-    /// Returns the entries of an index chunk that are neither completed nor loaded, with their
-    /// ordinals. Returns `None` past the last chunk.
-    pub(super) fn unloaded_in_chunk(&mut self, number: u32, chunk: u64) -> Option<OrdinalEntries> {
-        let sealed = self.sealed.get(&number)?;
-        if chunk >= sealed.index.chunks() {
-            return None;
-        }
-        let entries = match sealed.index.chunk(chunk) {
-            Ok(Some(entries)) => entries,
-            Ok(None) | Err(_) => self.rebuild_and_read(number, chunk),
-        };
-        Some(self.sealed.get(&number)?.unloaded(chunk, entries))
-    }
-
-    /// Returns the chunk at which to start scanning for entries at or after `key`.
-    pub(super) fn chunk_of(&self, number: u32, key: Place) -> Option<u64> {
-        let sealed = self.sealed.get(&number)?;
-        Some(sealed.index.chunk_before(key).unwrap_or_default())
-    }
-
-    pub(super) fn sealed_file(&mut self, number: u32) -> Option<&mut SealedSlot> {
-        self.sealed.get_mut(&number)
-    }
-
-    /// Rebuilds a corrupt index from its slot file and returns the requested chunk.
-    fn rebuild_and_read(&mut self, number: u32, chunk: u64) -> Vec<SlotEntry> {
-        let file = self.dir.slot_index_path(number);
-        tracing::error!(file = %file.display(), chunk, "slot index is corrupt; rebuilding it");
-        let Some(state) = self.files.get(&number).copied() else {
-            return Vec::new();
-        };
-        match self.build_index(&state, &|_, _| {}) {
-            Ok(index) => {
-                let entries = index.chunk(chunk).ok().flatten().unwrap_or_default();
-                self.reconcile_count(number, &index);
-                let sealed = self.sealed.get_mut(&number);
-                if sealed.is_some_and(|sealed| !sealed.replace_index(index)) {
-                    let why = "slot file and index are corrupt; restart to load remaining messages";
-                    tracing::error!(file = %file.display(), "{why}");
-                }
-                entries
-            }
-            Err(err) => {
-                tracing::error!(file = %file.display(), %err, "cannot rebuild slot index");
-                Vec::new()
-            }
-        }
+    pub(super) fn sealed_file(&self, number: u32) -> Option<&Arc<SealedSlot>> {
+        self.sealed.get(&number)
     }
 
     /// Retains these messages in the timerlog although the next checkpoint position is past them.
@@ -338,8 +271,9 @@ impl Catalog {
         }
         self.apply_completions()?;
         self.write_completions()?;
+        self.reconcile_counts();
         let (mut next, mut dropped) = self.next_checkpoint(&delta, position, oldest);
-        let is_missing = |it: &&u32| self.sealed.get(it).is_some_and(|it| it.index.is_file_missing);
+        let is_missing = |it: &&u32| self.sealed.get(it).is_some_and(|it| it.is_file_missing());
         let abandoned = dropped.iter().filter(is_missing).filter_map(|it| self.files.get(it));
         self.unmarked_losses.extend(abandoned.map(|state| state.slot));
         loss_markers::create(&self.dir, &self.unmarked_losses)?;
@@ -361,9 +295,9 @@ impl Catalog {
     ) -> (Checkpoint, Vec<u32>) {
         let finished = |state: &FileState| {
             let sealed = self.sealed.get(&state.number);
-            sealed.is_some_and(|sealed| {
-                sealed.completed.is_full() && !self.may_be_restored(sealed, state)
-            }) || (state.split >= state.len && state.split > 0)
+            sealed
+                .is_some_and(|sealed| sealed.is_finished() && !self.may_be_restored(sealed, state))
+                || (state.split >= state.len && state.split > 0)
                 || delta.replaced == Some(state.number)
         };
         let (dropped, mut files): (Vec<_>, Vec<_>) =
@@ -371,16 +305,19 @@ impl Catalog {
         for state in &mut files {
             state.completions = self.required_completions(delta, state);
         }
-        let mut retained = self.retained.clone();
+        let mut retained = [&self.checkpoint.retained[..], &self.retained].concat();
         retained.retain(|lsn| *lsn >= oldest.max(delta.compacted_before));
         retained.extend(&delta.retained);
+        // The stable sort merges sorted runs.
+        retained.sort();
+        retained.dedup();
         let next = Checkpoint {
             generation: self.checkpoint.generation + 1,
             position,
             next_number: delta.next_number,
             compacted_before: self.checkpoint.compacted_before.max(delta.compacted_before),
             files,
-            retained: retained.into_iter().collect(),
+            retained,
             set_aside: self.checkpoint.set_aside.clone(),
             cancels: CancelFiles::default(),
         };
@@ -390,20 +327,18 @@ impl Catalog {
     /// Applies the new checkpoint in memory and removes files that neither checkpoint references.
     fn apply_checkpoint(&mut self, delta: CheckpointDelta, dropped: Vec<u32>) {
         self.files = self.checkpoint.files.iter().map(|state| (state.number, *state)).collect();
-        self.retained = self.checkpoint.retained.iter().copied().collect();
+        self.retained = Vec::new();
         self.lost += delta.lost;
-        self.unsealed.lock().purged.expire(self.now_ms);
-        for (number, sealed) in delta.sealed {
-            self.unsealed.lock().completions.remove_file(number);
-            self.insert_sealed(number, sealed);
-        }
+        let newly_sealed: Vec<_> = delta.sealed.iter().map(|(number, _)| *number).collect();
+        self.sealed.extend(delta.sealed);
+        self.sealed.retain(|number, _| self.files.contains_key(number));
         self.completion_files.retain(|(number, _), _| self.files.contains_key(number));
-        for number in &dropped {
-            self.sealed.remove(number);
-            self.unsealed.lock().completions.remove_file(*number);
+        self.publish(newly_sealed.clone());
+        // Not earlier, because requests need these lists until they see the new files.
+        for number in newly_sealed.iter().chain(&dropped) {
+            self.ownership.completions.remove_file(*number);
         }
-        let shared = self.files().filter(|it| !self.is_sealed(it.number) && it.split == 0);
-        self.unsealed.lock().set_checkpoint(&self.checkpoint, shared.map(|it| it.number).collect());
+        self.ownership.purged.expire(self.now_ms);
         let obsolete = std::mem::replace(&mut self.obsolete, dropped);
         self.remove(&obsolete);
     }
@@ -411,7 +346,7 @@ impl Catalog {
     /// Whether the file is missing and an operator may still restore it. Meanwhile it stays in the
     /// checkpoint and is reported at every startup.
     fn may_be_restored(&self, sealed: &SealedSlot, state: &FileState) -> bool {
-        sealed.index.is_file_missing
+        sealed.is_file_missing()
             && state.slot.end_ms().saturating_add(MISSING_FILE_GRACE_MS) > self.now_ms
     }
 
@@ -474,18 +409,16 @@ impl Catalog {
 
     /// Whether the timerlog or a slot file may have the record of a completed message.
     fn may_be_on_disk(&self, place: Place, log_start: Lsn) -> bool {
-        let unsealed = self.unsealed.lock();
         // Only an unsealed file lists its completed records.
-        let may_have = |number| {
-            let is_set_aside = !self.files.contains_key(&number);
-            is_set_aside || self.is_sealed(number) || unsealed.completions.contains(number, place)
-        };
-        place.1 >= log_start || unsealed.files.containing(place).into_iter().any(may_have)
+        let may_have = |number| self.is_sealed(number) || self.is_completed(number, place);
+        place.1 >= log_start
+            || self.checkpoint.set_aside.iter().any(|file| file.may_contain(place))
+            || self.ownership.files().by_time.containing(place).into_iter().any(may_have)
     }
 }
 
 /// Returns the slot that needs a loss marker. A missing file needs none yet, because it is reported
 /// for as long as the checkpoint lists it.
-fn dropped_slot(state: &FileState, index: &SlotIndex) -> Option<Slot> {
-    (!index.is_file_missing).then_some(state.slot)
+fn dropped_slot(state: &FileState, is_file_missing: bool) -> Option<Slot> {
+    (!is_file_missing).then_some(state.slot)
 }

@@ -43,8 +43,7 @@ impl Far {
         let mut locations = Vec::with_capacity(stragglers.len());
         for number in files {
             let Some(file) = self.catalog.sealed_file(number) else { continue };
-            locations.extend(file.locations(number)?);
-            file.mark_loaded(0..file.index.entries);
+            locations.extend(file.locations()?);
         }
         let count = locations.len();
         self.ctx.relocations.add(locations);
@@ -65,11 +64,16 @@ impl Far {
     ) -> io::Result<(Vec<u32>, BTreeMap<SegmentSeq, u64>)> {
         let mut delta = CheckpointDelta { compacted_before: upto, ..self.catalog.begin() };
         let mut unreadable = BTreeMap::new();
-        for lsn in self.copy(&mut delta, messages)?.unreadable {
+        for lsn in self.copy(&mut delta, messages)? {
             *unreadable.entry(self.ctx.dir.format.locate(lsn).0).or_default() += 1;
         }
         let files: Vec<_> = delta.states.keys().copied().collect();
         files.iter().try_for_each(|number| self.catalog.seal(&mut delta, *number))?;
+        let mut places: Vec<_> = messages.iter().map(|it| (it.due.due_ms, it.lsn())).collect();
+        places.sort_unstable();
+        for (_, file) in &delta.sealed {
+            file.set_loaded(&file.ordinals(&places)?, true);
+        }
         self.commit(delta, self.catalog.position())?;
         Ok((files, unreadable))
     }

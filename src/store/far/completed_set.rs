@@ -22,7 +22,7 @@ const HEADER_LEN: usize = 40;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in super::super) struct CompletedSet {
     pub(super) bits: BitSet,
-    entries: u64,
+    pub(super) entries: u64,
 }
 
 impl CompletedSet {

@@ -1,6 +1,6 @@
 //! Copies far messages from the timerlog to their slot files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -9,7 +9,6 @@ use super::catalog::CheckpointDelta;
 use super::slot_file::BlockBuilder;
 use crate::store::level::{Slot, UncopiedMessage};
 use crate::store::log::record::{Record, RecordCodec};
-use crate::store::log::segment::SegmentSeq;
 use crate::store::message::Lsn;
 
 /// Maximum record bytes per pass after the disk was full.
@@ -24,21 +23,13 @@ const MAX_READ_GAP_BYTES: u64 = 2 << 10;
 /// Maximum bytes per read call, unless a single record is larger.
 const MAX_READ_BYTES: u64 = 1 << 20;
 
-/// The result of copying messages to slot files.
-#[derive(Debug, Default)]
-pub(super) struct CopyStats {
-    pub(super) unreadable: Vec<Lsn>,
-    /// The number of copied messages per segment.
-    pub(super) by_segment: BTreeMap<SegmentSeq, u64>,
-}
-
 impl Far {
-    /// Copies messages to their slot files. Unreadable ones are retained in the timerlog.
+    /// Copies messages to their slot files. Returns the unreadable ones, which stay in the timerlog.
     pub(super) fn copy(
         &self,
         delta: &mut CheckpointDelta,
         messages: &[UncopiedMessage],
-    ) -> io::Result<CopyStats> {
+    ) -> io::Result<BTreeSet<Lsn>> {
         let mut slots: BTreeMap<Slot, Vec<UncopiedMessage>> = BTreeMap::new();
         for message in messages {
             slots.entry(message.slot()).or_default().push(*message);
@@ -48,18 +39,19 @@ impl Far {
             .iter()
             .flat_map(|(slot, in_slot)| block_chunks(in_slot).map(move |chunk| (*slot, chunk)))
             .collect();
-        let mut stats = CopyStats::default();
-        let blocks =
-            chunks.into_iter().map(|(slot, chunk)| (slot, self.build_block(chunk, &mut stats)));
+        let mut unreadable = BTreeSet::new();
+        let blocks = chunks
+            .into_iter()
+            .map(|(slot, chunk)| (slot, self.build_block(chunk, &mut unreadable)));
         self.catalog.append(delta, blocks, &mut self.throttle())?;
-        delta.retained.extend(&stats.unreadable);
-        for lsn in &stats.unreadable {
+        delta.retained.extend(&unreadable);
+        for lsn in &unreadable {
             tracing::error!(
                 lsn = lsn.0,
                 "cannot read message to copy it to a slot file; it stays in the timerlog"
             );
         }
-        Ok(stats)
+        Ok(unreadable)
     }
 
     /// Yields the disk to timerlog commits by sleeping as long as the last syncs took, up to 20 ms.
@@ -124,20 +116,21 @@ impl Far {
     }
 
     /// Builds a block from the timerlog records of messages in one slot.
-    fn build_block(&self, messages: &[UncopiedMessage], stats: &mut CopyStats) -> BlockBuilder {
+    fn build_block(
+        &self,
+        messages: &[UncopiedMessage],
+        unreadable: &mut BTreeSet<Lsn>,
+    ) -> BlockBuilder {
         let bytes: u64 = messages.iter().map(|message| u64::from(message.due.len)).sum();
         let mut block = BlockBuilder::with_capacity(usize::try_from(bytes).unwrap_or_default());
         self.read_from_log(messages, &mut |message, record| {
             let Some(lane) = self.ctx.lanes.get(message.due.lane) else { return };
             let seq = self.ctx.dir.format.locate(message.lsn()).0;
             match record {
-                Some(record) => {
-                    block.add(message.due.due_ms, &lane, record);
-                    *stats.by_segment.entry(seq).or_default() += 1;
-                }
+                Some(record) => block.add(message.due.due_ms, &lane, record),
                 // The segment is gone, because its last message has completed meanwhile.
                 None if self.ctx.segments.get(seq).is_none() => {}
-                None => stats.unreadable.push(message.lsn()),
+                None => drop(unreadable.insert(message.lsn())),
             }
         });
         block

@@ -21,17 +21,16 @@ use crate::store::data_dir::DataDir;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u64_at, verify_crc};
 use crate::store::log::lock_and_format::Format;
 use crate::store::message::{Lsn, Place};
+use crate::sync::RwLock;
 
 const KIND: FileKind = FileKind { magic: b"RMQTENDS", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 40;
 
+/// Only the far thread changes it, so its long reads block nobody. Each change is short.
 #[derive(Debug, Default)]
 pub(super) struct EarlyCompletions {
     /// Keyed by file number.
-    files: BTreeMap<u32, FileCompletions>,
-    /// Withdrawn messages whose completion is not yet durable in the timerlog. They must be pending
-    /// again after a crash, so they must not be written to a completion list.
-    unconfirmed: BTreeSet<Place>,
+    files: RwLock<BTreeMap<u32, FileCompletions>>,
 }
 
 #[derive(Debug, Default)]
@@ -44,130 +43,68 @@ struct FileCompletions {
 // === impl EarlyCompletions ===
 
 impl EarlyCompletions {
-    /// Records completions. Returns `true` if any of them is new.
-    pub(super) fn record(&mut self, number: u32, keys: impl IntoIterator<Item = Place>) -> bool {
-        let mut keys = keys.into_iter().peekable();
-        if keys.peek().is_none() {
-            return false;
-        }
-        let file = self.files.entry(number).or_default();
-        let before = file.keys.len();
-        file.keys.extend(keys);
-        let is_new = file.keys.len() > before;
-        file.dirty |= is_new;
-        is_new
-    }
-
-    /// Like [`EarlyCompletions::record`], but unconfirmed: the withdrawal may still be undone.
-    pub(super) fn withdraw(&mut self, number: u32, key: Place) -> bool {
-        let is_new = self.record(number, [key]);
-        if is_new {
-            self.unconfirmed.insert(key);
-        }
-        is_new
-    }
-
-    /// Marks completions as durable in the timerlog.
-    pub(super) fn confirm(&mut self, keys: &[Place]) {
-        for key in keys {
-            self.unconfirmed.remove(key);
-        }
-    }
-
-    /// Undoes an unconfirmed withdrawal. Returns `true` if the message is pending in its file
-    /// again.
-    pub(super) fn undo_withdrawal(&mut self, key: Place) -> bool {
-        let mut removed = false;
-        if self.unconfirmed.remove(&key) {
-            for file in self.files.values_mut() {
-                removed |= file.keys.remove(&key);
-            }
-        }
-        removed
+    /// The completion must be durable in the timerlog.
+    pub(super) fn record(&self, number: u32, key: Place) {
+        let mut files = self.files.write();
+        let file = files.entry(number).or_default();
+        file.dirty |= file.keys.insert(key);
     }
 
     pub(super) fn contains(&self, number: u32, key: Place) -> bool {
-        self.files.get(&number).is_some_and(|file| file.keys.contains(&key))
+        self.files.read().get(&number).is_some_and(|file| file.keys.contains(&key))
     }
 
     pub(super) fn count(&self, number: u32) -> u64 {
-        self.files.get(&number).map_or(0, |file| file.keys.len() as u64)
+        self.files.read().get(&number).map_or(0, |file| file.keys.len() as u64)
     }
 
-    /// Returns the completions of these files. Those of each file are sorted.
-    pub(super) fn of_files<'a>(&self, files: impl Iterator<Item = &'a u32>) -> Vec<Place> {
-        let completions = files.filter_map(|number| self.files.get(number));
-        completions.flat_map(|file| &file.keys).copied().collect()
+    /// The completions of a file, sorted.
+    pub(super) fn of(&self, number: u32) -> Vec<Place> {
+        self.files.read().get(&number).into_iter().flat_map(|file| &file.keys).copied().collect()
     }
 
-    /// Returns the confirmed and the unconfirmed completions of a file, both sorted.
-    pub(super) fn for_file(&self, number: u32) -> (Vec<Place>, Vec<Place>) {
-        let completions =
-            self.files.get(&number).into_iter().flat_map(|completions| &completions.keys);
-        completions.copied().partition(|key| !self.unconfirmed.contains(key))
-    }
-
-    /// The confirmed completions of a file, sorted.
-    pub(super) fn confirmed(&self, number: u32) -> impl Iterator<Item = Place> {
-        let keys = self.files.get(&number).into_iter().flat_map(|file| &file.keys);
-        keys.filter(|key| !self.unconfirmed.contains(key)).copied()
-    }
-
-    /// Like [`Self::confirmed`], for a range of due times.
-    pub(super) fn due_in(&self, number: u32, due_ms: Range<EpochMs>) -> impl Iterator<Item = Lsn> {
+    /// Up to `limit` completions of a file in a range of due times.
+    pub(super) fn due_in(&self, number: u32, due_ms: Range<EpochMs>, limit: usize) -> Vec<Lsn> {
+        let files = self.files.read();
         let range = (due_ms.start, Lsn(0))..(due_ms.end, Lsn(0));
-        let keys = self.files.get(&number).map(|file| file.keys.range(range));
-        keys.into_iter()
-            .flatten()
-            .filter(|key| !self.unconfirmed.contains(key))
-            .map(|(_, lsn)| *lsn)
+        let keys = files.get(&number).map(|file| file.keys.range(range));
+        keys.into_iter().flatten().take(limit).map(|(_, lsn)| *lsn).collect()
     }
 
     /// Copies the completions of one file to another, except the sorted keys `except`.
-    pub(super) fn copy_file(&mut self, from: u32, to: u32, except: &[Place]) {
-        let keys = self.files.get(&from).into_iter().flat_map(|file| &file.keys);
-        let keys: Vec<_> = keys.filter(|key| except.binary_search(key).is_err()).copied().collect();
-        self.record(to, keys);
+    pub(super) fn copy_file(&self, from: u32, to: u32, except: &[Place]) {
+        for key in self.of(from).into_iter().filter(|key| except.binary_search(key).is_err()) {
+            self.record(to, key);
+        }
     }
 
-    pub(super) fn forget(&mut self, number: u32, keys: &[Place]) {
-        if let Some(file) = self.files.get_mut(&number) {
-            for key in keys {
+    pub(super) fn forget(&self, number: u32, keys: &[Place]) {
+        for key in keys {
+            if let Some(file) = self.files.write().get_mut(&number) {
                 file.dirty |= file.keys.remove(key);
             }
         }
     }
 
-    pub(super) fn remove_file(&mut self, number: u32) {
-        self.files.remove(&number);
+    pub(super) fn remove_file(&self, number: u32) {
+        let _freed_without_the_lock = self.files.write().remove(&number);
     }
 
     /// The files that have completions which are not persisted.
     pub(super) fn changed_files(&self) -> Vec<u32> {
-        self.files.iter().filter(|(_, file)| file.dirty).map(|(number, _)| *number).collect()
+        self.files.read().iter().filter(|(_, file)| file.dirty).map(|(number, _)| *number).collect()
     }
 
-    /// Call it when the confirmed completions of these files are persisted.
-    pub(super) fn mark_written(&mut self, numbers: &[u32]) {
-        for number in numbers {
-            if let Some(file) = self.files.get_mut(number) {
-                file.dirty = !file.keys.is_disjoint(&self.unconfirmed);
-            }
-        }
+    /// Sets whether the file's list must be written, even if it is empty.
+    pub(super) fn set_dirty(&self, number: u32, dirty: bool) {
+        self.files.write().entry(number).or_default().dirty = dirty;
     }
 
     /// Sets the completions of a file to those of its list on disk.
-    pub(super) fn load(&mut self, number: u32, keys: BTreeSet<Place>) {
+    pub(super) fn load(&self, number: u32, keys: BTreeSet<Place>) {
         if !keys.is_empty() {
-            self.files.insert(number, FileCompletions { keys, dirty: false });
+            self.files.write().insert(number, FileCompletions { keys, dirty: false });
         }
-    }
-
-    /// Adds completions, and marks the list for writing even if it is empty.
-    pub(super) fn rebuild(&mut self, number: u32, keys: Vec<Place>) {
-        let file = self.files.entry(number).or_default();
-        file.keys.extend(keys);
-        file.dirty = true;
     }
 }
 
@@ -219,8 +156,8 @@ mod tests {
         let format = Format::for_test(5, 8192);
         let dir = tempfile::tempdir().unwrap();
         let completions = [(-5, Lsn(8)), (7, Lsn(16)), (7, Lsn(64))];
-        let mut early = EarlyCompletions::default();
-        assert!(early.record(3, completions) && !early.record(3, completions));
+        let early = EarlyCompletions::default();
+        completions.into_iter().for_each(|key| early.record(3, key));
         assert_eq!(early.changed_files(), [3]);
         let dir = DataDir::for_test(dir.path());
         let path = dir.completion_list_path(3);
@@ -238,22 +175,5 @@ mod tests {
             std::fs::write(&path, corrupt).unwrap();
             assert_eq!(read(3, None), None, "byte {at}");
         }
-    }
-
-    #[test]
-    fn unconfirmed_withdrawals_are_not_persisted() {
-        let [first, second] = [(7, Lsn(16)), (7, Lsn(64))];
-        let mut early = EarlyCompletions::default();
-        assert!(early.withdraw(3, first) && early.withdraw(3, second) && !early.withdraw(3, first));
-        let written = |early: &mut EarlyCompletions| {
-            assert_eq!(early.changed_files(), [3]);
-            early.mark_written(&[3]);
-            Vec::from_iter(early.confirmed(3))
-        };
-        assert_eq!(written(&mut early), []);
-        early.confirm(&[first]);
-        assert_eq!(written(&mut early), [first]);
-        assert!(early.undo_withdrawal(second) && !early.undo_withdrawal(first));
-        assert_eq!((early.for_file(3), early.contains(3, second)), ((vec![first], vec![]), false));
     }
 }

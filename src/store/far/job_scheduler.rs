@@ -15,6 +15,7 @@ const SPACING_PER_FILE_MS: u64 = 500;
 const MAX_SPACING_MS: u64 = 300_000;
 /// With this many cancel records for each file, a round is worth its syncs.
 const CANCELS_PER_FILE: usize = 32;
+const MIN_SPILL_INTERVAL_MS: i64 = 5_000;
 
 impl Far {
     /// Runs the most urgent job.
@@ -35,11 +36,32 @@ impl Far {
                 true => self.postponed_ms = now,
                 false => self.advance()?,
             }
+        } else if self.should_split() {
+            self.split()?;
         } else if self.compactor.is_due(now) {
             self.compact_slots(now)?;
-        } else {
-            self.load_wheel();
         }
+        Ok(())
+    }
+
+    /// On a full disk, a split continues only after a round has succeeded.
+    fn should_split(&self) -> bool {
+        !self.disk_full && self.days_to_split().next().is_some()
+    }
+
+    /// Whether memory is low and a spill can start.
+    fn should_spill(&self) -> bool {
+        self.ctx.inbox.is_backlogged() && !self.disk_full
+    }
+
+    /// Compacts the oldest segments, so that the loader can drop their messages from memory.
+    fn spill(&mut self, now: EpochMs) -> io::Result<()> {
+        // Copy far messages first, so that compaction does not mistake them for stragglers.
+        self.advance()?;
+        self.compact(true)?;
+        self.ctx.loader.request_spill();
+        self.next_spill_at = now.saturating_add(MIN_SPILL_INTERVAL_MS);
+        self.ctx.inbox.clear_backlogged();
         Ok(())
     }
 
@@ -47,7 +69,7 @@ impl Far {
     pub(super) fn next_deadline(&self, now: EpochMs, status: FarInboxStatus) -> Option<EpochMs> {
         let deadlines = [
             self.next_round_ms(now, status),
-            self.loader.deadline(),
+            self.should_split().then_some(now),
             self.compactor.deadline(),
             self.should_spill().then_some(self.next_spill_at),
             Some(self.boundaries.next_advance_ms()),
@@ -67,7 +89,7 @@ impl Far {
 
     /// Whether a round would do little for its cost.
     fn should_postpone(&self, now: EpochMs) -> bool {
-        let files = self.catalog.unsealed.lock().completions.changed_files().len();
+        let files = self.catalog.ownership.completions.changed_files().len();
         let spacing_ms = MAX_SPACING_MS.min(files as u64 * SPACING_PER_FILE_MS);
         spacing_ms > now.abs_diff(self.last_round_ms).max(MAX_ROUND_DELAY_MS.unsigned_abs())
             && self.ctx.inbox.cancels.count_from(self.catalog.position()) < files * CANCELS_PER_FILE

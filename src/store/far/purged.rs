@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::clock::EpochMs;
 use crate::store::message::{Lsn, Place};
+use crate::sync::RwLock;
 
 /// Time is counted in ticks, so that a suspended process or a clock step counts only once.
 const TICK_MS: u64 = 15_000;
@@ -18,7 +19,10 @@ pub(crate) const PURGED_RETENTION: Duration = Duration::from_secs(600);
 const RETAINED_TICKS: u64 = PURGED_RETENTION.as_secs() * 1_000 / TICK_MS;
 
 #[derive(Debug, Default)]
-pub(super) struct Purged {
+pub(super) struct Purged(RwLock<State>);
+
+#[derive(Debug, Default)]
+struct State {
     /// Oldest first.
     batches: VecDeque<PurgedBatch>,
     tick: u64,
@@ -35,22 +39,25 @@ struct PurgedBatch {
 
 impl Purged {
     /// `keys` must be sorted.
-    pub(super) fn add(&mut self, keys: &[Place]) {
+    pub(super) fn add(&self, keys: &[Place]) {
         let Some((first, last)) = keys.first().zip(keys.last()) else { return };
         let mut lsns: Vec<_> = keys.iter().map(|(_, lsn)| *lsn).collect();
         lsns.sort_unstable();
-        self.batches.push_back(PurgedBatch { tick: self.tick, due_ms: first.0..=last.0, lsns });
+        let state = &mut *self.0.write();
+        state.batches.push_back(PurgedBatch { tick: state.tick, due_ms: first.0..=last.0, lsns });
     }
 
     pub(super) fn contains(&self, (due_ms, lsn): Place) -> bool {
-        let mut batches = self.batches.iter().filter(|batch| batch.due_ms.contains(&due_ms));
+        let state = self.0.read();
+        let mut batches = state.batches.iter().filter(|batch| batch.due_ms.contains(&due_ms));
         batches.any(|batch| batch.lsns.binary_search(&lsn).is_ok())
     }
 
-    pub(super) fn expire(&mut self, now_ms: EpochMs) {
-        if now_ms.abs_diff(self.last_tick_ms) >= TICK_MS {
-            (self.tick, self.last_tick_ms) = (self.tick + 1, now_ms);
-            self.batches.retain(|batch| self.tick <= batch.tick + RETAINED_TICKS);
+    pub(super) fn expire(&self, now_ms: EpochMs) {
+        let state = &mut *self.0.write();
+        if now_ms.abs_diff(state.last_tick_ms) >= TICK_MS {
+            (state.tick, state.last_tick_ms) = (state.tick + 1, now_ms);
+            state.batches.retain(|batch| state.tick <= batch.tick + RETAINED_TICKS);
         }
     }
 }
@@ -61,7 +68,7 @@ mod tests {
 
     #[test]
     fn entries_outlast_a_suspension_and_expire_after_ten_minutes() {
-        let (mut purged, key) = (Purged::default(), (5, Lsn(64)));
+        let (purged, key) = (Purged::default(), (5, Lsn(64)));
         purged.add(&[(4, Lsn(128)), key]);
         assert!(!purged.contains((5, Lsn(8))));
         let day_ms = 86_400_000;

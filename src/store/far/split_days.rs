@@ -13,10 +13,10 @@ use crate::store::level::{Level, Slot};
 const SPLIT_STEP_BYTES: u64 = 64 << 20;
 
 impl Far {
-    /// Runs one step on the first day file that needs splitting. Returns `false` if there is none.
-    pub(super) fn split(&mut self) -> io::Result<bool> {
+    /// Runs one step on the first day file that needs splitting.
+    pub(super) fn split(&mut self) -> io::Result<()> {
         let Some(mut state) = self.days_to_split().next().copied() else {
-            return Ok(false);
+            return Ok(());
         };
         // Keep the checkpoint position, because there may be uncopied messages.
         let position = self.catalog.position();
@@ -24,10 +24,8 @@ impl Far {
         let Some(file) = if_exists(self.catalog.file(state.number))? else {
             // Sealing reports the missing file and its messages.
             self.catalog.seal(&mut delta, state.number)?;
-            self.commit(delta, position)?;
-            return Ok(true);
+            return self.commit(delta, position);
         };
-        self.catalog.stop_sharing(state.number);
         let from = state.split.max(HEADER_LEN);
         let mut blocks: BTreeMap<Slot, BlockBuilder> = BTreeMap::new();
         let mut completions = Vec::new();
@@ -71,6 +69,6 @@ impl Far {
         self.commit(delta, position)?;
         let day_ms = state.slot.start_ms;
         tracing::debug!(day_ms, bytes = end, total = state.len, "split day file");
-        Ok(true)
+        Ok(())
     }
 }

@@ -292,9 +292,11 @@ impl Finder {
     fn completed_in_same_slots(&self, mut locations: Vec<SlotLocation>) -> Vec<Lsn> {
         locations.sort_unstable_by_key(|it| it.ten_minutes);
         let mut completed = Vec::new();
+        let far = self.far.upgrade();
         for group in locations.chunk_by(|a, b| a.ten_minutes == b.ten_minutes) {
             let limit = group.len() * ENTRIES_PER_READ;
-            completed.extend(self.unsealed.lock().completed_from(group[0].start_ms()).take(limit));
+            completed
+                .extend(far.iter().flat_map(|it| it.completed_from(group[0].start_ms(), limit)));
         }
         for state in self.key_index.latest().iter().flat_map(|it| &it.files).filter(|it| it.sealed)
         {

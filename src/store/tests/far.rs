@@ -40,11 +40,21 @@ impl StoreFixture {
         self.store.shared.queue.move_boundaries(Boundaries::at(self.clock.wall_ms()));
     }
 
+    pub(super) fn is_far_thread_idle(&self) -> bool {
+        self.clock.is_asleep("store-far")
+    }
+
+    /// Waits until the far thread has run all jobs that are due.
+    pub(super) fn await_far_thread(&self) {
+        wait_until("the far thread", || self.is_far_thread_idle());
+    }
+
     /// Triggers a round and waits until at most `max_near` messages remain in memory.
     pub(super) fn flush_to_slots(&self, max_near: i64) {
         self.await_writer();
         self.clock.advance(ROUND_INTERVAL);
         wait_until("a round", || self.metrics.store_near.get() <= max_near);
+        self.await_far_thread();
     }
 }
 

@@ -74,7 +74,7 @@ impl Writer {
             self.ctx.lanes.release(due.lane, 1);
             self.ctx.counts.record_completion();
         }
-        self.ctx.inbox.memory_released();
+        self.ctx.loader.memory_released();
     }
 
     /// Must be called before the message's lane id is released.

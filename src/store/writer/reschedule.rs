@@ -124,14 +124,7 @@ impl Writer {
     /// Restores a message's old schedule after a failed reschedule.
     fn restore_schedule(&self, due: Due) {
         self.ctx.counts.sub_overdue(1);
-        if due.len > 0 {
-            self.ctx.timer.insert(vec![due]);
-        } else {
-            // It was withdrawn directly from a slot file.
-            self.ctx.counts.record_unloaded(1);
-            self.ctx.lanes.release(due.lane, 1);
-            self.ctx.inbox.undo_withdrawal((due.due_ms, due.lsn));
-        }
+        self.far.undo_withdrawal(due);
         self.ctx.counts.record_undone_withdrawal();
     }
 }

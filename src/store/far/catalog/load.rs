@@ -16,7 +16,7 @@ use crate::store::far::checkpoint::FileState;
 use crate::store::far::completed_set::CompletedSet;
 use crate::store::far::completion_file::completion_file_path;
 use crate::store::far::early_completions;
-use crate::store::far::sealed_slot::SealedSlot;
+use crate::store::far::sealed_slot::{SealedSlot, build_index};
 use crate::store::far::slot_file::SlotFile;
 use crate::store::far::slot_index::SlotIndex;
 use crate::store::message::Place;
@@ -52,9 +52,9 @@ impl Catalog {
                 self.dir.disk.unlink(&marker)?;
             }
         }
+        self.reconcile_counts();
         self.checkpoint.files = self.files.values().copied().collect();
-        // No file is shared yet, because the completions in the timerlog have not been applied.
-        self.unsealed.lock().set_checkpoint(&self.checkpoint, BTreeSet::new());
+        self.publish(self.sealed.keys().copied().collect());
         Ok(damaged)
     }
 
@@ -78,7 +78,7 @@ impl Catalog {
         if !state.sealed {
             let listed = early_completions::read(&self.dir, state)?;
             let is_intact = listed.is_some();
-            self.unsealed.lock().completions.load(state.number, listed.unwrap_or_default());
+            self.ownership.completions.load(state.number, listed.unwrap_or_default());
             return Ok(is_intact);
         }
         let index = match SlotIndex::open(&self.dir, state.number, state.len)? {
@@ -86,14 +86,14 @@ impl Catalog {
             None => {
                 let file = self.dir.slot_index_path(state.number);
                 tracing::warn!(file = %file.display(), "no valid slot index; rebuilding it");
-                self.build_index(state, &|path, it| self.report_corruption(path, it))?
+                build_index(&self.dir, state, &|path, it| self.report_corruption(path, it))?
             }
         };
         let completed = CompletedSet::read(&self.dir, state, index.entries)?;
         // Without its slot file, the set cannot be checked, and must stay as it is.
         let is_intact = completed.is_some() || index.entries == 0;
-        let completed = completed.unwrap_or_else(|| CompletedSet::new(index.entries));
-        self.insert_sealed(state.number, SealedSlot::from_disk(index, completed));
+        let sealed = SealedSlot::new(&self.ownership.ctx, *state, index, completed);
+        self.sealed.insert(state.number, sealed);
         Ok(is_intact)
     }
 
@@ -131,7 +131,7 @@ impl Catalog {
     fn set_aside(&mut self, state: &FileState) {
         self.files.remove(&state.number);
         self.sealed.remove(&state.number);
-        self.unsealed.lock().completions.remove_file(state.number);
+        self.ownership.completions.remove_file(state.number);
         let completions = Some(state.completions.unwrap_or_default());
         self.checkpoint.set_aside.push(FileState { completions, ..*state });
     }
@@ -159,8 +159,8 @@ impl Catalog {
 
     /// The next checkpoint writes the file's completions, even if there are none.
     fn add_completions(&mut self, state: &FileState, places: BTreeSet<Place>) -> io::Result<()> {
-        if let Some(sealed) = self.sealed.get_mut(&state.number) {
-            sealed.dirty = true;
+        if let Some(sealed) = self.sealed.get(&state.number) {
+            sealed.set_dirty(true);
             return sealed.mark_completed(&places.into_iter().collect::<Vec<_>>());
         }
         // Messages that were never copied, or were compacted away, would distort the counts.
@@ -175,7 +175,8 @@ impl Catalog {
             }
         }
         let completed = if is_readable { in_file } else { places.into_iter().collect() };
-        self.unsealed.lock().completions.rebuild(state.number, completed);
+        completed.into_iter().for_each(|key| self.ownership.completions.record(state.number, key));
+        self.ownership.completions.set_dirty(state.number, true);
         Ok(())
     }
 }
