@@ -31,7 +31,6 @@ use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
-use crate::util::background::keep_database_priority;
 use crate::util::random::new_rng;
 
 /// The part of the journal that must exist before the store is opened.
@@ -53,8 +52,6 @@ impl JournalSetup {
         if !settings.is_enabled {
             return Ok(None);
         }
-        // On a busy machine, the copies would otherwise wait for their flushes indefinitely.
-        keep_database_priority()?;
         let keys = Keyring::new(account.clone(), settings.old_secrets_file.as_deref())?;
         let queues = Arc::new(Queues::new(settings.name.clone(), settings.wait));
         Ok(Some(Self { settings, account, keys, queues }))

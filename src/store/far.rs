@@ -102,11 +102,31 @@ pub(super) struct RecoveredFar {
     pub(super) oldest: Lsn,
 }
 
+/// What the timerlog may drop, because both checkpoint files cover it.
+#[derive(Debug)]
+pub(super) struct LogRelease {
+    /// The older of the two checkpoints.
+    pub(super) generation: u64,
+    position: Lsn,
+    compaction: Option<CompactionResult>,
+}
+
+impl LogRelease {
+    pub(super) fn apply(self, queue: &CommitQueue) {
+        queue.report_checkpoint(self.position);
+        if let Some(CompactionResult { upto, unreadable }) = self.compaction {
+            queue.report_compacted(upto, unreadable);
+        }
+    }
+}
+
+/// Called with each checkpoint. The timerlog keeps its messages until the release is applied.
+pub(super) type OnCheckpoint = Box<dyn Fn(&Checkpoint, Option<LogRelease>) + Send>;
+
 /// State of the far thread.
 pub(super) struct Far {
     ctx: Arc<StoreContext>,
-    /// Called with each checkpoint, before the messages it covers are removed from the timerlog.
-    on_checkpoint: Box<dyn Fn(&Checkpoint) + Send>,
+    on_checkpoint: OnCheckpoint,
     catalog: Catalog,
     boundaries: Boundaries,
     /// A previous near boundary, which may be later than the current one. The next round also seals
@@ -117,6 +137,8 @@ pub(super) struct Far {
     uncopied: Vec<UncopiedMessage>,
     position: Lsn,
     oldest: Lsn,
+    /// The position of the last [`LogRelease`].
+    released: Lsn,
     /// When to run the next round if nothing triggers one earlier.
     round_at: Option<EpochMs>,
     last_round_ms: EpochMs,
@@ -148,7 +170,7 @@ impl Far {
         ownership: Arc<FarOwnership>,
         recovered: RecoveredFar,
         boundaries: Boundaries,
-        on_checkpoint: Box<dyn Fn(&Checkpoint) + Send>,
+        on_checkpoint: OnCheckpoint,
     ) -> io::Result<Self> {
         let ctx = Arc::clone(&ownership.ctx);
         let RecoveredFar { mut checkpoint, tail, .. } = recovered;
@@ -162,7 +184,7 @@ impl Far {
         let mut catalog = Catalog::open(ownership, checkpoint)?;
         let damaged = catalog.load(&ctx.inbox.cancels.all())?;
         ctx.metrics.store_damaged.inc_by(damaged);
-        on_checkpoint(&catalog.checkpoint);
+        on_checkpoint(&catalog.checkpoint, None);
         catalog.ownership.record_completions(&recovered.completions);
         // Otherwise they would be assumed to be in the slot files for their due times.
         catalog.retain_in_log(recovered.completed_uncopied);
@@ -176,6 +198,7 @@ impl Far {
             uncopied: recovered.uncopied,
             position: recovered.position,
             oldest: recovered.oldest,
+            released: Lsn(0),
             // The first round reports to the timerlog which messages are in slot files.
             round_at: Some(EpochMs::MIN),
             last_round_ms: EpochMs::MIN,
@@ -435,12 +458,15 @@ impl Far {
         self.needs_recount |= !delta.sealed.is_empty();
         let safe_position = self.catalog.commit(delta, position, self.oldest)?;
         self.compactor.schedule(self.catalog.now_ms);
-        (self.on_checkpoint)(&self.catalog.checkpoint);
+        let release =
+            (safe_position != self.released || self.compaction.is_some()).then(|| LogRelease {
+                generation: self.catalog.checkpoint.generation - 1,
+                position: safe_position,
+                compaction: self.compaction.take(),
+            });
+        self.released = safe_position;
+        (self.on_checkpoint)(&self.catalog.checkpoint, release);
         self.ctx.inbox.cancels.remove_before(position);
-        self.ctx.queue.report_checkpoint(safe_position);
-        if let Some(CompactionResult { upto, unreadable: unread }) = self.compaction.take() {
-            self.ctx.queue.report_compacted(upto, unread);
-        }
         self.ctx.relocations.remove_files(self.catalog.obsolete_files());
         self.ctx.metrics.store_checkpoints.inc();
         self.ctx.metrics.store_slot_files.set(self.catalog.files().count() as i64);

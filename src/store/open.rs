@@ -377,9 +377,11 @@ impl Engine {
     fn open_far(&self, recovered: RecoveredFar, boundaries: Boundaries) -> io::Result<Far> {
         let keys = Arc::clone(&self.keys);
         let progress = Arc::clone(&self.progress);
-        let on_checkpoint = move |checkpoint: &far::Checkpoint| {
+        let queue = Arc::clone(&self.ctx.queue);
+        let on_checkpoint = move |checkpoint: &far::Checkpoint, release| {
             keys.publish(checkpoint);
             progress.record_checkpoint(checkpoint);
+            keys.release_log(release, &queue);
         };
         Far::new(Arc::clone(&self.far), recovered, boundaries, Box::new(on_checkpoint))
     }

@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::io;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -20,35 +19,13 @@ const LOWEST_PRIORITY_NICE: i32 = 15;
 const MIN_WORK_BETWEEN_YIELDS: Duration = Duration::from_micros(200);
 
 /// Lowers this thread's priority below the threads that accept, relay and deliver messages.
-pub(crate) fn lower_thread_priority() {
+fn lower_thread_priority() {
     set_nice(LOW_PRIORITY_NICE);
 }
 
 /// Lowers this thread's priority below that of other background threads.
 pub(crate) fn minimize_thread_priority() {
     set_nice(LOWEST_PRIORITY_NICE);
-}
-
-/// RocksDB has one set of background threads for all databases of a process.
-static DATABASES_NEED_CPU: AtomicBool = AtomicBool::new(false);
-
-/// Starts RocksDB's threads at this thread's priority, and keeps them there.
-pub(crate) fn keep_database_priority() -> Result<(), rocksdb::Error> {
-    DATABASES_NEED_CPU.store(true, Ordering::Release);
-    let mut env = rocksdb::Env::new()?;
-    env.set_background_threads(1);
-    env.set_high_priority_background_threads(1);
-    Ok(())
-}
-
-/// Gives RocksDB's threads the lowest priority, unless [`keep_database_priority`] has been called.
-pub(crate) fn lower_database_priority() -> Result<(), rocksdb::Error> {
-    if !DATABASES_NEED_CPU.load(Ordering::Acquire) && !slowdown::is_set() {
-        let mut env = rocksdb::Env::new()?;
-        env.lower_thread_pool_cpu_priority();
-        env.lower_high_priority_thread_pool_cpu_priority();
-    }
-    Ok(())
 }
 
 fn set_nice(nice: i32) {

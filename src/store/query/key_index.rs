@@ -6,7 +6,10 @@
 //! ```
 //!
 //! It is derived from the slot and cancel files alone, and does not depend on the timerlog. If it is
-//! behind, it catches up; if it is missing or corrupt, it is rebuilt. Only lookups ever wait for it.
+//! behind, it catches up; if it is missing or corrupt, it is rebuilt.
+//!
+//! The timerlog keeps its segments until their messages are indexed. So lookups wait for the indexer
+//! only at a start, or if it is far behind.
 
 mod database;
 mod directory;
@@ -14,7 +17,7 @@ mod entries;
 mod indexer;
 mod live_ranges;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,8 +33,9 @@ use super::open_files::OpenSlotFiles;
 use crate::disk::failure::Failure;
 use crate::disk::run_parallel;
 use crate::store::cancel_record::CancelSearch;
-use crate::store::far::{CancelBlocks, Checkpoint};
+use crate::store::far::{CancelBlocks, Checkpoint, LogRelease};
 use crate::store::message::{Lsn, TimerId};
+use crate::store::queues::to_writer::CommitQueue;
 use crate::sync::{Condvar, Mutex, RwLock};
 use crate::util::slowdown::RequestTimeout;
 
@@ -42,8 +46,10 @@ const MIN_KEYS_PER_THREAD: usize = 4_096;
 pub(crate) const QUERY_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
 /// Delay before opening the database, to keep startup fast. A lookup ends it early.
 const OPEN_DELAY: Duration = Duration::from_secs(1);
-/// Under load, several checkpoints are indexed together, because a few large SST files need less
-/// compaction. The indexer waits for this many messages, for the linger time, or for a lookup.
+/// Limits the segments that wait for the indexer. Each release is for up to 256 MiB of far messages.
+const MAX_DELAYED_RELEASES: usize = 16;
+/// Until the first lookup, checkpoints are indexed together, because a few large SST files need
+/// less compaction. The indexer waits for this many messages, for the linger time, or for a release.
 const BATCH_MESSAGES: u64 = 1 << 17;
 const LINGER: Duration = Duration::from_secs(3);
 
@@ -71,8 +77,11 @@ pub(crate) struct KeyIndex {
 #[derive(Default)]
 struct State {
     latest: Option<Arc<Checkpoint>>,
-    /// The highest checkpoint generation that a lookup has waited for, or 0 before the first.
-    requested_generation: u64,
+    /// The timerlog still has every message that later checkpoints have added.
+    required_generation: u64,
+    /// The releases that wait for the indexer, oldest first.
+    releases: VecDeque<LogRelease>,
+    has_lookups: bool,
     stopped: bool,
     /// Whether the indexer may have the database open.
     is_open: bool,
@@ -93,7 +102,28 @@ impl KeyIndex {
     /// Publishes a checkpoint. Must be called before its messages are removed from the timerlog.
     pub(crate) fn publish(&self, checkpoint: &Checkpoint) {
         self.open_files.set_current(checkpoint.files.iter().map(|state| state.number).collect());
-        self.state.lock().latest = Some(Arc::new(checkpoint.clone()));
+        let latest = Arc::new(checkpoint.clone());
+        let mut state = self.state.lock();
+        if state.latest.replace(latest).is_none() {
+            // At least generation 1, so that a lookup waits while the database is being opened.
+            state.required_generation = checkpoint.generation.saturating_sub(1).max(1);
+        }
+        self.changed.notify_all();
+    }
+
+    /// Adds a release, and applies those that no lookup depends on. The indexer calls it too.
+    pub(in crate::store) fn release_log(&self, new: Option<LogRelease>, queue: &CommitQueue) {
+        let limit = if self.database.read().is_some() { MAX_DELAYED_RELEASES } else { 0 };
+        let state = &mut *self.state.lock();
+        state.releases.extend(new);
+        let generation = self.progress.borrow().generation;
+        let indexed = state.releases.partition_point(|it| it.generation <= generation);
+        for release in
+            state.releases.drain(..indexed.max(state.releases.len().saturating_sub(limit)))
+        {
+            state.required_generation = state.required_generation.max(release.generation);
+            release.apply(queue);
+        }
         self.changed.notify_all();
     }
 
@@ -112,7 +142,7 @@ impl KeyIndex {
 
     /// Waits for the first checkpoint. The caller must call [`KeyIndex::mark_closed`] when done.
     fn wait_for_start(&self) -> Option<Arc<Checkpoint>> {
-        let idle = |state: &mut State| state.requested_generation == 0 && !state.stopped;
+        let idle = |state: &mut State| !state.has_lookups && !state.stopped;
         self.changed.wait_while_for(&mut self.state.lock(), idle, OPEN_DELAY);
         let first = self.next_checkpoint(0, 0).ok()??;
         let mut state = self.state.lock();
@@ -151,8 +181,7 @@ impl KeyIndex {
         let is_done = |state: &State| state.stopped || state.error.is_some();
         let is_unchanged = |state: &mut State| !is_done(state) && latest(state).0 <= generation;
         let should_linger = |state: &mut State| {
-            let is_awaited =
-                generation == 0 || state.requested_generation > self.progress.borrow().generation;
+            let is_awaited = generation == 0 || state.has_lookups || !state.releases.is_empty();
             !is_done(state) && !is_awaited && latest(state).1 < messages + BATCH_MESSAGES
         };
         let mut state = self.state.lock();
@@ -197,12 +226,9 @@ impl KeyIndex {
         self.state.lock().latest.clone().ok_or(NotReady)
     }
 
-    /// Waits until every message removed from the timerlog is indexed. The previous checkpoint is
-    /// enough, because the timerlog still contains the messages added by the latest one.
+    /// Waits until every message removed from the timerlog is indexed.
     pub(crate) async fn wait_caught_up(&self) -> Result<(), NotReady> {
-        // At least generation 1, so that a lookup waits while the database is being opened.
-        let required = self.latest()?.generation.saturating_sub(1).max(1);
-        self.request_generation(required);
+        let required = self.begin_lookup()?;
         let mut progress = self.progress.subscribe();
         let done = progress.wait_for(|current| current.failed || current.generation >= required);
         match tokio::time::timeout(QUERY_TIMEOUT.get(), done).await {
@@ -213,8 +239,8 @@ impl KeyIndex {
 
     /// The non-waiting form of [`KeyIndex::wait_caught_up`].
     pub(crate) fn has_caught_up(&self) -> bool {
+        let required = self.begin_lookup();
         let progress = *self.progress.borrow();
-        let required = self.latest().map(|latest| latest.generation.saturating_sub(1));
         !progress.failed
             && required.is_ok_and(|required| progress.generation >= required)
             && self.database.read().is_some()
@@ -225,12 +251,13 @@ impl KeyIndex {
         self.progress.borrow().failed
     }
 
-    fn request_generation(&self, generation: u64) {
+    /// Returns the generation that must be indexed.
+    fn begin_lookup(&self) -> Result<u64, NotReady> {
         let mut state = self.state.lock();
-        if state.requested_generation < generation {
-            state.requested_generation = generation;
+        if !std::mem::replace(&mut state.has_lookups, true) {
             self.changed.notify_all();
         }
+        state.latest.as_ref().map(|_| state.required_generation).ok_or(NotReady)
     }
 
     /// Runs a series of lookups.
@@ -310,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn lingers_only_for_small_batches_with_no_lookup_waiting() {
+    fn lingers_only_for_small_batches_before_the_first_lookup() {
         let keys = KeyIndex::default();
         let next = |after, messages| {
             let clock = SystemClock::new();
@@ -322,10 +349,9 @@ mod tests {
         keys.publish(&checkpoint(2, 5 + BATCH_MESSAGES));
         assert_eq!(next(1, 5), (2, false), "large batch");
         keys.publish(&checkpoint(3, 5 + BATCH_MESSAGES));
-        keys.request_generation(2);
-        assert_eq!(next(2, 5 + BATCH_MESSAGES), (3, false), "waiting lookup");
-        keys.progress.send_modify(|progress| progress.generation = 3);
+        assert_eq!(next(2, 5 + BATCH_MESSAGES), (3, true), "small batch");
+        keys.begin_lookup().unwrap();
         keys.publish(&checkpoint(4, 6 + BATCH_MESSAGES));
-        assert_eq!(next(3, 5 + BATCH_MESSAGES), (4, true), "small batch");
+        assert_eq!(next(3, 5 + BATCH_MESSAGES), (4, false), "after a lookup");
     }
 }

@@ -28,7 +28,6 @@ use super::live_ranges::{LiveRanges, LiveSnapshot};
 use crate::disk::failure::database_error;
 use crate::disk::{Disk, prefetch};
 use crate::store::encoding::u16_at;
-use crate::util::background::lower_database_priority;
 use crate::util::database::{check_free_space, check_room, common_options};
 
 use crate::store::message::Lsn;
@@ -327,8 +326,6 @@ fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
             |lsn| decode_locations(lsn, value).all(|it| !live.contains(it.ten_minutes, generation));
         if lsn_of(key).is_some_and(is_obsolete) { Decision::Remove } else { Decision::Keep }
     });
-    // Background work must not take CPU time from message traffic.
-    lower_database_priority()?;
     Ok(options)
 }
 

@@ -20,7 +20,6 @@ use crate::store::far::{Checkpoint, FileState, SlotFile};
 use crate::store::level::Slot;
 
 use crate::store::thread::spawn;
-use crate::util::background::lower_thread_priority;
 use crate::util::backoff::Backoff;
 use crate::util::database::check_room;
 
@@ -131,8 +130,6 @@ impl KeyIndexer {
             // An open that returns an error does not count as an unclean start.
             _ => self.open(&live, &first, source).inspect_err(|_| drop(clear_starts(&self.dir)))?,
         };
-        // Not earlier, because requests wait for the database to open.
-        lower_thread_priority();
         let table = Arc::new(table);
         let topics = table.topics()?.into_iter().collect();
         let mut reading =
@@ -140,6 +137,7 @@ impl KeyIndexer {
         let outcome = reading.run(first, log_recovery);
         // Wait for running lookups before closing the database.
         self.key_index.mark_unavailable(false);
+        self.key_index.release_log(None, &self.ctx.queue);
         let closed = reading.table.close();
         let closed = clear_starts(&self.dir).and(closed);
         if let Some((sweep, _)) = reading.sweep {
@@ -246,7 +244,7 @@ fn is_invalid(dir: &Path) -> bool {
 /// The result of indexing one checkpoint.
 enum IndexOutcome {
     Complete,
-    /// A file has been removed since. Lookups wait for a later checkpoint, which has its messages.
+    /// A file has been removed since. A later checkpoint has its messages.
     Superseded,
     Stopped,
 }
@@ -275,6 +273,7 @@ impl IndexerRun<'_> {
             match self.index_checkpoint(&checkpoint)? {
                 IndexOutcome::Complete => {
                     keys.mark_ready(checkpoint.generation, &self.table);
+                    keys.release_log(None, &self.indexer.ctx.queue);
                     self.indexer.ctx.metrics.store_keys_ready.set(1);
                     if std::mem::take(&mut is_new) | std::mem::take(log_recovery) {
                         let messages = checkpoint.messages();
@@ -336,12 +335,15 @@ impl IndexerRun<'_> {
         self.record_progress(checkpoint);
         batch.set_applied(&self.applied);
         self.table.write(&mut batch)?;
-        self.slots = self.slots_of(checkpoint).collect();
-        self.live.set(self.slots.iter().copied());
+        // Lookups need the old entries of a removed file's messages until those have new ones.
+        if matches!(outcome, IndexOutcome::Complete) {
+            self.slots = self.slots_of(checkpoint).collect();
+            self.live.set(self.slots.iter().copied());
+        }
         Ok(outcome)
     }
 
-    /// Stops at a newer checkpoint, because lookups of messages wait until that is indexed.
+    /// Stops at a newer checkpoint, because the timerlog grows until that is indexed.
     fn index_cancels(&self, checkpoint: &Checkpoint) -> io::Result<()> {
         let KeyIndexer { ctx, key_index, .. } = self.indexer;
         while self.table.index_cancels(&checkpoint.cancels.files, &ctx.dir)?

@@ -27,7 +27,7 @@ use crate::store::far::{CancelBlocks, CancelFile};
 const FAMILY: &str = "cancels";
 /// Records are indexed once this many bytes are waiting. Below that, scanning them is cheaper.
 pub(in crate::store) const MIN_INDEXED_BYTES: u64 = 256 << 10;
-/// The bytes indexed per step: about 600,000 records. Lookups may wait for one step.
+/// The bytes indexed per step: about 600,000 records.
 const MAX_STEP_BYTES: u64 = 32 << 20;
 /// Sorts after all other keys.
 const PROGRESS_KEY: &[u8] = &[0xFF; 24];
