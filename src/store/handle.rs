@@ -399,6 +399,11 @@ impl Store {
         self.shared.finder.key_index.has_failed()
     }
 
+    /// Whether lookups by key fail because the start is building the index.
+    pub(crate) fn is_building_key_index(&self) -> bool {
+        self.shared.finder.key_index.is_building()
+    }
+
     /// Records a delivery in the history, for [`Store::ended`].
     pub fn delivered(&self, identity: &Identity) {
         self.shared.history.record(identity, Completion::Delivered);

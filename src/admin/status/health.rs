@@ -133,6 +133,9 @@ impl StatusService {
         if self.journal.as_ref().is_some_and(|journal| journal.is_starting()) {
             missing.push("journal");
         }
+        if self.timers.store.is_building_key_index() {
+            missing.push("keyIndex");
+        }
         if self.lacks_broker(&missing)
             || self.journal.iter().any(|it| it.is_cut_off_while_peer_serves())
         {
@@ -192,8 +195,9 @@ impl StatusService {
         let has_wrong_header =
             history.proxy_protocol.has_any(&metrics.session_rejected, &headers, now);
         drop(history);
+        let is_recovering = !has(Latch::Recovered) || self.timers.store.is_building_key_index();
         let mut all = present([
-            (ConditionCode::Starting, !has(Latch::Ports) || !has(Latch::Recovered)),
+            (ConditionCode::Starting, !has(Latch::Ports) || is_recovering),
             (ConditionCode::Stopping, self.stopping.stage() > Stage::Running),
             (ConditionCode::ObserveMode, self.settings.adoption.mode == Mode::Observe),
             (ConditionCode::JournalStarting, self.journal.iter().any(|it| it.is_starting())),

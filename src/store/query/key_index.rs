@@ -94,6 +94,7 @@ struct Progress {
     /// The generation of the last fully indexed checkpoint.
     generation: u64,
     failed: bool,
+    is_building: bool,
 }
 
 impl KeyIndex {
@@ -142,7 +143,7 @@ impl KeyIndex {
 
     /// Waits for the first checkpoint. The caller must call [`KeyIndex::mark_closed`] when done.
     fn wait_for_start(&self) -> Option<Arc<Checkpoint>> {
-        let idle = |state: &mut State| !state.has_lookups && !state.stopped;
+        let idle = |state: &mut State| !state.has_lookups && !state.stopped && !self.is_building();
         self.changed.wait_while_for(&mut self.state.lock(), idle, OPEN_DELAY);
         let first = self.next_checkpoint(0, 0).ok()??;
         let mut state = self.state.lock();
@@ -210,7 +211,15 @@ impl KeyIndex {
     fn mark_ready(&self, generation: u64, database: &Arc<KeyDatabase>) {
         *self.database.write() = Some(Arc::clone(database));
         let state = self.state.lock();
-        self.progress.send_replace(Progress { generation, failed: state.error.is_some() });
+        self.progress.send_replace(Progress {
+            generation,
+            failed: state.error.is_some(),
+            is_building: false,
+        });
+    }
+
+    fn mark_building(&self) {
+        self.progress.send_modify(|progress| progress.is_building = true);
     }
 
     /// Makes the database unavailable and waits for running lookups to finish.
@@ -244,6 +253,12 @@ impl KeyIndex {
         !progress.failed
             && required.is_ok_and(|required| progress.generation >= required)
             && self.database.read().is_some()
+    }
+
+    /// Whether the start has found no usable index, and is still building one.
+    pub(crate) fn is_building(&self) -> bool {
+        let progress = self.progress.borrow();
+        progress.is_building && progress.generation == 0 && !progress.failed
     }
 
     /// True from a failure of the index until the rebuilt index serves lookups.

@@ -505,3 +505,15 @@ fn sweep_removes_completed_messages_from_the_index() {
     wait_until("the index to be swept", || count_index_entries(dir.path()) == Some(0));
     fixture.close();
 }
+
+#[test]
+fn unclean_starts_are_forgotten_after_ten_healthy_minutes() {
+    let dir = tempfile::tempdir().unwrap();
+    let starts = dir_of(dir.path()).join("starts");
+    let fixture = StoreFixture::open(options(dir.path()));
+    assert_eq!(fixture.find(TimerId(1)), None);
+    assert!(starts.exists());
+    fixture.clock.advance(Duration::from_secs(600));
+    wait_until("the reset", || !starts.exists());
+    fixture.close();
+}

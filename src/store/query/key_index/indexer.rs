@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::database::KeyDatabase;
 use super::entries::{AppliedState, IndexBatch, stored_generation};
 use super::live_ranges::LiveRanges;
-use super::{KeyIndex, directory};
+use super::{KeyIndex, dir_of, directory};
 use crate::clock::{Clock, SystemClock};
 use crate::disk::access::if_exists;
 use crate::disk::failure::{Failure, is_temporary, with_context};
@@ -28,8 +28,8 @@ const MIN_SWEEP_MESSAGES: u64 = 100_000;
 /// After this many starts without a graceful shutdown, the index is suspected and rebuilt.
 const MAX_UNCLEAN_STARTS: u64 = 3;
 const REBUILD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
-/// A failure after this long without one starts the backoff over.
-const BACKOFF_RESET: Duration = Duration::from_secs(600);
+/// After this long without a failure, the backoff and the count of unclean starts begin again.
+const HEALTHY_PERIOD: Duration = Duration::from_secs(600);
 /// Minimum time between two log lines about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -52,12 +52,21 @@ enum Source {
 /// Keeps the key index up to date with the checkpoints.
 pub(crate) struct KeyIndexer {
     /// The database directory.
-    pub(crate) dir: PathBuf,
-    pub(crate) ctx: Arc<StoreContext>,
-    pub(crate) key_index: Arc<KeyIndex>,
+    dir: PathBuf,
+    ctx: Arc<StoreContext>,
+    key_index: Arc<KeyIndex>,
 }
 
 impl KeyIndexer {
+    /// Call it after the first checkpoint is published, and before the store is ready.
+    pub(crate) fn new(ctx: Arc<StoreContext>, key_index: Arc<KeyIndex>) -> Self {
+        let dir = dir_of(&ctx.options.dir);
+        if is_invalid(&dir) && key_index.latest().is_ok_and(|it| !it.files.is_empty()) {
+            key_index.mark_building();
+        }
+        Self { dir, ctx, key_index }
+    }
+
     /// The thread's loop. After a failure it reopens or rebuilds the index; only lookups are
     /// affected.
     pub(crate) fn run(self) {
@@ -96,7 +105,7 @@ impl KeyIndexer {
             self.key_index.mark_unavailable(true);
             let failures = self.ctx.metrics.store_keys_failed.inc() + 1;
             let now = clock.monotonic();
-            if now >= started + BACKOFF_RESET {
+            if now >= started + HEALTHY_PERIOD {
                 backoff.reset();
             }
             if now >= next_log {
@@ -178,6 +187,7 @@ impl KeyIndexer {
             Err(err) => err.to_string(),
         };
         if !checkpoint.files.is_empty() && !is_rebuild {
+            self.key_index.mark_building();
             tracing::info!(
                 reason = %why,
                 "building the key index; far messages cannot be looked up until it is ready"
@@ -215,7 +225,7 @@ fn marker_path(dir: &Path) -> PathBuf {
     dir.join("CURRENT")
 }
 
-/// Returns the file that has one byte per start since the database was last closed cleanly.
+/// Returns the file that has one byte per start since the database was last closed or healthy.
 fn starts_path(dir: &Path) -> PathBuf {
     dir.join("starts")
 }
@@ -268,6 +278,8 @@ impl IndexerRun<'_> {
         // If the start of a build was logged, log its end too.
         let mut is_new =
             self.applied.generation == 0 && !first.files.is_empty() && !keys.has_failed();
+        let clock = &self.indexer.ctx.clock;
+        let mut healthy_at = Some(clock.monotonic() + HEALTHY_PERIOD);
         let mut next = Some(first);
         while let Some(checkpoint) = next {
             match self.index_checkpoint(&checkpoint)? {
@@ -296,6 +308,13 @@ impl IndexerRun<'_> {
                 } else if has_change {
                     break;
                 }
+            }
+            let remaining = healthy_at.map(|at| at.saturating_sub(clock.monotonic()));
+            if remaining
+                .is_some_and(|it| it.is_zero() || !keys.wait_for_change(checkpoint.generation, it))
+            {
+                healthy_at = None;
+                clear_starts(&self.indexer.dir)?;
             }
             next = keys.next_checkpoint(checkpoint.generation, checkpoint.messages())?;
         }
