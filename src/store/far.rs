@@ -177,7 +177,10 @@ impl Far {
         // An earlier release's checkpoint has no `recorded_from`, so use the end of the log.
         let recorded_from = &mut checkpoint.cancels.recorded_from;
         *recorded_from = recovered.position.min(*recorded_from);
-        let LogTail { mut cancels, near_until_ms, .. } = tail;
+        let LogTail { mut cancels, near_until_ms, mut far_messages, .. } = tail;
+        far_messages.retain(|lsn| {
+            *lsn >= checkpoint.compacted_before && !contains(&recovered.uncopied, *lsn)
+        });
         cancels.sort_by_key(|(lsn, _)| *lsn);
         ctx.inbox.cancels.add(cancels);
         ownership.add_recovered(&recovered.uncopied);
@@ -188,6 +191,7 @@ impl Far {
         catalog.ownership.record_completions(&recovered.completions);
         // Otherwise they would be assumed to be in the slot files for their due times.
         catalog.retain_in_log(recovered.completed_uncopied);
+        catalog.retain_in_log(far_messages);
         // Completed messages must not be loaded.
         catalog.apply_completions()?;
         let mut far = Self {

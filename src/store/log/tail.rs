@@ -19,6 +19,8 @@ pub(crate) struct LogTail {
     pub(crate) cancels: Vec<(Lsn, CancelRecord)>,
     /// Every near message was due before this time.
     pub(crate) near_until_ms: Option<EpochMs>,
+    /// Far messages, including the cancelled and rescheduled ones that a segment's index omits.
+    pub(crate) far_messages: Vec<Lsn>,
     /// Maps the LSN of a rescheduled near message to the LSN of its RESCHEDULE record. The cancel
     /// record is built later, because only the old record has the due time.
     replaced_near: HashMap<Lsn, Lsn>,
@@ -94,6 +96,8 @@ impl LogTail {
         if record.is_message() && record.level() == Ok(Level::Near) {
             let until_ms = record.due_ms().map(|due_ms| due_ms.saturating_add(1));
             self.near_until_ms = self.near_until_ms.max(until_ms);
+        } else if record.is_message() {
+            self.far_messages.push(record.lsn);
         }
     }
 }

@@ -107,6 +107,23 @@ fn early_cancel_prevents_reschedule_after_a_restart() {
     fixture.close();
 }
 
+#[test]
+fn early_cancel_in_a_sealed_segment_prevents_reschedule_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut fixture, id, mut queued) = hold_three(dir.path(), NOW + DAY, MessageStage::Accepted);
+    cancel(&mut fixture, &mut queued, id);
+    for _ in 0..2 {
+        fixture.hold(hold(NOW + DAY, &[0; 9_000])).unwrap();
+    }
+    fixture.close();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    fixture.await_far_thread();
+    let moved = move |store: &Store| block_on(store.reschedule(id, NOW + HOUR));
+    let outcome = change(&mut fixture, &mut queued, moved);
+    assert!(matches!(outcome, Changed::TooLate | Changed::Unknown), "{outcome:?}");
+    fixture.close();
+}
+
 /// Returns the nonzero pending counts per topic.
 fn topic_counts(fixture: &StoreFixture) -> Vec<u64> {
     let topics = fixture.store.due_histogram(|sums| sums.topics(NOW)).unwrap();
