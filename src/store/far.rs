@@ -73,8 +73,8 @@ use crate::clock::EpochMs;
 use crate::disk::access::{ShortageWait, wait_during_shortages};
 use crate::disk::failure::is_temporary;
 
-/// How long updates wait in the inbox before a round starts or is postponed.
-const MAX_ROUND_DELAY_MS: i64 = 15_000;
+/// How long updates wait in the inbox before a round starts, unless they concern many slots.
+const ROUND_DELAY_MS: i64 = 15_000;
 /// Retry interval while the disk is full. Holds are rejected until a round finds free space.
 const DISK_FULL_RETRY_MS: i64 = 3_000;
 
@@ -141,9 +141,6 @@ pub(super) struct Far {
     released: Lsn,
     /// When to run the next round if nothing triggers one earlier.
     round_at: Option<EpochMs>,
-    last_round_ms: EpochMs,
-    /// When a round was last postponed.
-    postponed_ms: EpochMs,
     /// Whether the last round failed because the disk was full.
     disk_full: bool,
     /// Whether a write or sync of the far levels has failed.
@@ -205,8 +202,6 @@ impl Far {
             released: Lsn(0),
             // The first round reports to the timerlog which messages are in slot files.
             round_at: Some(EpochMs::MIN),
-            last_round_ms: EpochMs::MIN,
-            postponed_ms: EpochMs::MIN,
             disk_full: false,
             failed: false,
             next_spill_at: EpochMs::MIN,
@@ -279,7 +274,6 @@ impl Far {
 
     /// Copies new messages, seals the files that the near boundary has reached, and commits both.
     fn round(&mut self) -> io::Result<()> {
-        self.last_round_ms = self.ctx.clock.wall_ms();
         self.drain_inbox();
         loop {
             // A disk that was just full probably has little free space.
@@ -477,7 +471,7 @@ impl Far {
         // Data made obsolete by this checkpoint is only released by the next, so schedule one.
         let needs_another = changed || !self.catalog.obsolete_files().is_empty();
         self.round_at =
-            needs_another.then(|| self.ctx.clock.wall_ms().saturating_add(MAX_ROUND_DELAY_MS));
+            needs_another.then(|| self.ctx.clock.wall_ms().saturating_add(ROUND_DELAY_MS));
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use super::checkpoint::FileState;
 use super::compat;
 use super::completed_bytes::{CompletedBytes, Measurement};
 use super::slot_file::{BlockBuilder, HEADER_LEN, SlotFile};
-use super::{Far, MAX_ROUND_DELAY_MS};
+use super::{Far, ROUND_DELAY_MS};
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
 use crate::disk::temporary;
@@ -103,7 +103,7 @@ impl SlotCompactor {
 
     pub(super) fn is_due(&self, now: EpochMs) -> bool {
         // A step that is far ahead means that the clock was set back.
-        self.next_step_ms.is_some_and(|at| at <= now || at > now + MAX_ROUND_DELAY_MS)
+        self.next_step_ms.is_some_and(|at| at <= now || at > now + ROUND_DELAY_MS)
     }
 
     /// Called after each checkpoint, which may have added completions.
@@ -129,7 +129,7 @@ impl Far {
                 tracing::warn!(%err, "cannot compact a slot file for now; retrying");
                 self.abort_compaction();
                 self.discard_uncommitted()?;
-                MAX_ROUND_DELAY_MS
+                ROUND_DELAY_MS
             }
             Err(err) => return Err(err),
         };
@@ -159,7 +159,7 @@ impl Far {
         }
         let source = self.compactor.rewrite.as_ref().map(|rewrite| rewrite.source);
         let Some(source) = source else {
-            return Ok(self.measure_step(now)?.or(Some(MAX_ROUND_DELAY_MS)));
+            return Ok(self.measure_step(now)?.or(Some(ROUND_DELAY_MS)));
         };
         let source = self.catalog.get(source).copied().filter(|state| self.can_compact(state, now));
         match source {

@@ -3,18 +3,18 @@
 use std::io;
 
 use super::copy_from_log::{DISK_FULL_PASS_BYTES, count_fitting};
-use super::{Far, MAX_ROUND_DELAY_MS};
+use super::{Far, ROUND_DELAY_MS};
 use crate::clock::EpochMs;
 use crate::disk::access;
 use crate::disk::failure::is_temporary;
 use crate::store::queues::to_far::FarInboxStatus;
 
-/// A round rewrites and syncs the list of each file that has a new cancel. So rounds are this far
-/// apart for each such file, up to the maximum.
-const SPACING_PER_FILE_MS: u64 = 500;
-const MAX_SPACING_MS: u64 = 300_000;
-/// With this many cancel records for each file, a round is worth its syncs.
-const CANCELS_PER_FILE: usize = 32;
+/// A round syncs up to three files for each slot. So under load, rounds are this far apart for each
+/// slot, up to the maximum. Most cancelled messages are then never copied.
+const SPACING_PER_SLOT_MS: i64 = 500;
+const MAX_SPACING_MS: i64 = 300_000;
+/// Spacing ends when a start would have to scan this much of the timerlog.
+const MAX_SPACED_LOG_BYTES: u64 = 256 << 20;
 const MIN_SPILL_INTERVAL_MS: i64 = 5_000;
 
 impl Far {
@@ -29,11 +29,14 @@ impl Far {
             self.compact(false)?;
         } else if self.should_spill() && self.next_spill_at <= now {
             self.spill(now)?;
-        } else if status.should_flush && !self.disk_full {
+        } else if (status.should_flush && !self.disk_full)
+            || self.next_round_ms(now, status).is_some_and(|at| at <= now)
+        {
             self.advance()?;
-        } else if self.next_round_ms(now, status).is_some_and(|at| at <= now) {
-            match self.should_postpone(now) {
-                true => self.postponed_ms = now,
+        } else if self.round_at.is_some_and(|at| at <= now) {
+            match self.spacing_ms(status) > ROUND_DELAY_MS {
+                // A checkpoint alone releases what the last round has made obsolete.
+                true => self.commit(self.catalog.begin(), self.catalog.position())?,
                 false => self.advance()?,
             }
         } else if self.should_split() {
@@ -69,6 +72,7 @@ impl Far {
     pub(super) fn next_deadline(&self, now: EpochMs, status: FarInboxStatus) -> Option<EpochMs> {
         let deadlines = [
             self.next_round_ms(now, status),
+            self.round_at,
             self.should_split().then_some(now),
             self.compactor.deadline(),
             self.should_spill().then_some(self.next_spill_at),
@@ -77,24 +81,22 @@ impl Far {
         deadlines.into_iter().flatten().min()
     }
 
+    /// When the updates in the inbox need a round. It does not wait once they stop arriving.
     fn next_round_ms(&self, now: EpochMs, status: FarInboxStatus) -> Option<EpochMs> {
-        if self.disk_full {
-            return self.round_at;
-        }
+        let since_ms = status.since_ms.filter(|_| !self.disk_full)?;
         // A time in the future means that the clock was set back.
-        let delayed = |at: EpochMs| if at > now { now } else { at + MAX_ROUND_DELAY_MS };
-        let earliest = status.since_ms.map(delayed).into_iter().chain(self.round_at).min()?;
-        Some(earliest.max(delayed(self.postponed_ms)))
+        let after = |at: EpochMs, delay_ms| if at > now { now } else { at + delay_ms };
+        Some(after(since_ms, self.spacing_ms(status)).min(after(status.latest_ms, ROUND_DELAY_MS)))
     }
 
-    /// Whether a round would do little for its cost.
-    fn should_postpone(&self, now: EpochMs) -> bool {
-        let files = self.catalog.ownership.completions.changed_files().len();
-        let spacing_ms = MAX_SPACING_MS.min(files as u64 * SPACING_PER_FILE_MS);
-        spacing_ms > now.abs_diff(self.last_round_ms).max(MAX_ROUND_DELAY_MS.unsigned_abs())
-            && self.ctx.inbox.cancels.count_from(self.catalog.position()) < files * CANCELS_PER_FILE
+    fn spacing_ms(&self, status: FarInboxStatus) -> i64 {
+        let spacing_ms = MAX_SPACING_MS.min(status.slots as i64 * SPACING_PER_SLOT_MS);
+        let may_wait = spacing_ms > ROUND_DELAY_MS
+            && status.position.0 < self.catalog.position().0 + MAX_SPACED_LOG_BYTES
+            && self.uncopied.is_empty()
             && !self.disk_full
-            && !self.is_short_of_space()
+            && !self.is_short_of_space();
+        if may_wait { spacing_ms } else { ROUND_DELAY_MS }
     }
 
     pub(super) fn is_short_of_space(&self) -> bool {

@@ -1,12 +1,13 @@
 //! The inbox of the far thread: new far messages, completions and the synced position.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use super::mailbox::Mailbox;
 use super::recent_cancels::RecentCancels;
 use crate::clock::{Alarm, EpochMs};
 use crate::store::counts::PendingCounts;
-use crate::store::level::UncopiedMessage;
+use crate::store::level::{Boundaries, Slot, UncopiedMessage};
 use crate::store::message::{Due, Lsn};
 
 /// Updates are processed without further delay once they reach this many record bytes, this many
@@ -38,7 +39,11 @@ pub(crate) struct FarUpdates {
     /// The number of new cancel records.
     cancels: usize,
     /// When the oldest update arrived.
-    pub(crate) since_ms: Option<EpochMs>,
+    since_ms: Option<EpochMs>,
+    /// When the newest update arrived.
+    latest_ms: EpochMs,
+    /// The slots whose files a round would write.
+    slots: HashSet<Slot>,
     /// Whether the far thread has been notified that a delivery backlog is filling memory.
     backlogged: bool,
     pub(crate) stopped: bool,
@@ -71,6 +76,11 @@ impl FarUpdates {
 pub(crate) struct FarInboxStatus {
     /// When the oldest update arrived.
     pub(crate) since_ms: Option<EpochMs>,
+    /// When the newest update arrived.
+    pub(crate) latest_ms: EpochMs,
+    /// The number of slots that they concern.
+    pub(crate) slots: usize,
+    pub(crate) position: Lsn,
     /// Whether the updates have reached a flush threshold.
     pub(crate) should_flush: bool,
     /// Whether shutdown was requested.
@@ -114,6 +124,13 @@ impl FarInbox {
                 return new_backlog;
             }
             updates.bytes += uncopied.iter().map(|message| u64::from(message.due.len)).sum::<u64>();
+            let boundaries = Boundaries::at(now_ms);
+            let slot_of = |due: &Due| Slot::of(boundaries.level_of(due.due_ms, now_ms), due.due_ms);
+            let runs = uncopied.chunk_by(|a, b| a.slot() == b.slot());
+            updates
+                .slots
+                .extend(runs.map(|run| run[0].slot()).chain(completions.iter().map(slot_of)));
+            updates.latest_ms = now_ms;
             let new = uncopied.drain(..).map(|message| NewMessage { message, is_withdrawn: false });
             updates.messages.extend(new);
             updates.completions.extend(completions.drain(..).map(|due| (due.due_ms, due.lsn)));
@@ -166,7 +183,9 @@ impl FarInbox {
     pub(crate) fn status(&self) -> FarInboxStatus {
         let updates = self.updates.lock();
         let should_flush = self.should_flush(&updates);
-        FarInboxStatus { since_ms: updates.since_ms, should_flush, stopped: updates.stopped }
+        let FarUpdates { since_ms, latest_ms, position, stopped, .. } = *updates;
+        let slots = updates.slots.len();
+        FarInboxStatus { since_ms, latest_ms, slots, position, should_flush, stopped }
     }
 
     /// Whether the waiting updates, plus `taken` messages in progress, exceed a flush threshold.

@@ -59,25 +59,21 @@ impl StoreFixture {
 }
 
 #[test]
-fn a_few_cancels_in_many_files_postpone_the_next_round() {
+fn updates_for_many_slots_wait_longer_while_they_keep_arriving() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fixture = StoreFixture::open(options(dir.path()));
-    let ids =
-        Vec::from_iter((10..90).map(|days| fixture.hold(hold(NOW + days * DAY, b"x")).unwrap()));
-    fixture.flush_to_slots(0);
-    let found = fixture.find(ids[0]).unwrap();
-    for id in ids {
-        withdraw::cancel(&mut fixture, &mut Vec::new(), id);
-    }
-    for lists in [0, 0, 80] {
-        fixture.await_writer();
-        fixture.clock.advance(ROUND_INTERVAL);
-        // The far thread answers these, and runs a job between them.
-        for _ in 0..2 {
-            assert!(!block_on(fixture.store.is_pending(&found)).unwrap());
+    let fixture = StoreFixture::open(options(dir.path()));
+    let hold_and_wait = |days: std::ops::Range<i64>, seconds| {
+        fixture.await_far_thread();
+        for day in days {
+            fixture.hold(hold(NOW + day * DAY, b"x")).unwrap();
         }
-        assert_eq!(far_files(dir.path(), ".ends"), lists);
-    }
+        fixture.await_writer();
+        fixture.clock.advance(Duration::from_secs(seconds));
+        fixture.await_far_thread();
+        far_files(dir.path(), ".slot")
+    };
+    assert_eq!([(); 4].map(|()| hold_and_wait(10..90, 10)), [0, 0, 0, 80]);
+    assert_eq!(hold_and_wait(90..170, 15), 160);
     fixture.close();
 }
 

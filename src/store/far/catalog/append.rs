@@ -1,5 +1,6 @@
 //! Appends blocks to slot files, creating the files as needed.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 
@@ -29,6 +30,10 @@ impl Catalog {
             if block.is_empty() {
                 continue;
             }
+            if unsynced.files.len() >= MAX_OPEN_FILES {
+                self.sync(&mut unsynced)?;
+                throttle();
+            }
             let (file, mut state) = self.open_or_create(delta, slot)?;
             let (begin, messages) = (state.len, block.count());
             block.lsns().for_each(|lsn| state.include(lsn));
@@ -38,8 +43,8 @@ impl Catalog {
                 self.dir.disk.write_at(&file.file, &file.path, slice, state.len)?;
                 state.len += slice.len() as u64;
                 unsynced.bytes += slice.len();
-                unsynced.files.push(Rc::clone(&file));
-                if unsynced.needs_sync() {
+                unsynced.files.entry(state.number).or_insert_with(|| Rc::clone(&file));
+                if unsynced.bytes >= SYNC_INTERVAL_BYTES {
                     self.sync(&mut unsynced)?;
                     throttle();
                 }
@@ -53,7 +58,7 @@ impl Catalog {
 
     fn sync(&self, unsynced: &mut UnsyncedFiles) -> io::Result<()> {
         let UnsyncedFiles { files, .. } = std::mem::take(unsynced);
-        let files: Vec<_> = files.iter().map(|file| (&file.file, file.path.as_path())).collect();
+        let files: Vec<_> = files.values().map(|file| (&file.file, file.path.as_path())).collect();
         self.dir.disk.sync_all(&files)
     }
 
@@ -86,14 +91,8 @@ impl Catalog {
 /// Files written since the last sync.
 #[derive(Default)]
 struct UnsyncedFiles {
-    files: Vec<Rc<SlotFile>>,
+    files: BTreeMap<u32, Rc<SlotFile>>,
     bytes: usize,
-}
-
-impl UnsyncedFiles {
-    fn needs_sync(&self) -> bool {
-        self.bytes >= SYNC_INTERVAL_BYTES || self.files.len() >= MAX_OPEN_FILES
-    }
 }
 
 fn accepts_appends(state: &FileState) -> bool {
