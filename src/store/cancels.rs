@@ -285,7 +285,9 @@ impl Store {
         let is_indexed = searches.is_some();
         let scan = move |finder: &Finder| {
             // Read memory first, because a record enters the checkpoint before it leaves memory.
-            let recent = far.ctx.inbox.cancels.all();
+            let in_memory = &far.ctx.inbox.cancels;
+            let recent =
+                searches.as_ref().map_or_else(|| in_memory.all(), |it| in_memory.search(it));
             let checkpoint = finder.key_index.latest()?;
             let mut page = CancelPage { records: Vec::new(), limit, next_ms: None };
             let mut collect = |record: &CancelRecord| {
@@ -308,7 +310,7 @@ impl Store {
         };
         match is_indexed {
             true => self.shared.finder.run_lookup(scan).await,
-            false => self.shared.finder.run_history_query(scan).await,
+            false => self.shared.finder.run_cancel_scan(scan).await,
         }
     }
 

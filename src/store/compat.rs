@@ -49,7 +49,7 @@ impl Store {
         let find = move |finder: &Finder| {
             find_tombstones(&finder.files().dir.far, &wanted).map_err(|err| lookup_io_error(&err))
         };
-        self.shared.finder.run_history_query(find).await
+        self.shared.finder.run_cancel_scan(find).await
     }
 }
 

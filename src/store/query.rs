@@ -227,6 +227,7 @@ pub(super) struct Finder {
     lookup_permits: Arc<Semaphore>,
     list_permits: Arc<Semaphore>,
     history_permits: Arc<Semaphore>,
+    cancel_scan_permits: Arc<Semaphore>,
 }
 
 // === impl Finder ===
@@ -253,6 +254,7 @@ impl Finder {
             lookup_permits: semaphore(MAX_CONCURRENT_LOOKUPS),
             list_permits: semaphore(1),
             history_permits: semaphore(1),
+            cancel_scan_permits: semaphore(1),
         }
     }
 
@@ -324,7 +326,7 @@ impl Finder {
         }
         let history = Arc::clone(history);
         let find = move |_: &Self| history.find(&query, limit).map_err(|err| lookup_io_error(&err));
-        Box::pin(self.run_history_query(find)).await
+        Box::pin(self.run_with_permit(&self.history_permits, find)).await
     }
 
     pub(super) fn log_end(&self) -> Lsn {
@@ -369,13 +371,13 @@ impl Finder {
         self.run_with_permit(&self.lookup_permits, query).await
     }
 
-    /// Like [`Finder::run_lookup`], but with a separate permit, so history queries never delay
-    /// lookups.
-    pub(super) async fn run_history_query<T: Send + 'static>(
+    /// Like [`Finder::run_lookup`], but with a separate permit, so that a scan of whole cancel
+    /// files delays no lookup or history query.
+    pub(super) async fn run_cancel_scan<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
     ) -> Result<T, LookupError> {
-        self.run_with_permit(&self.history_permits, query).await
+        self.run_with_permit(&self.cancel_scan_permits, query).await
     }
 
     pub(super) fn files(&self) -> &RecordFiles {
