@@ -14,6 +14,9 @@ use crate::store::message::Due;
 use crate::store::near::order_gate::{Notice, Withdrawn};
 use crate::store::near::wheel::Wheel;
 
+/// Inserting more messages at once could delay the next delivery.
+const MAX_SLEEPING_INSERTS: usize = 4_096;
+
 /// The handle through which other threads use the wheel.
 pub(crate) struct WheelHandle {
     inbox: Mailbox<WheelInbox>,
@@ -60,7 +63,7 @@ impl WheelHandle {
         self.announced.store(earliest.unwrap_or(i64::MAX), Ordering::SeqCst);
     }
 
-    /// Adds messages. Wakes the thread only if one of them is due before its deadline.
+    /// Adds messages. Wakes the thread only if one is due before its deadline, or many are waiting.
     pub(crate) fn insert(&self, mut dues: Vec<Due>) {
         let earliest = dues.iter().map(|due| due.due_ms).min();
         self.inbox.update(|inbox| {
@@ -69,7 +72,8 @@ impl WheelHandle {
                 self.next_due.fetch_min(earliest, Ordering::SeqCst);
             }
             inbox.arrived.append(&mut dues);
-            matches!((earliest, inbox.asleep_until), (Some(e), Some(until)) if e < until)
+            inbox.arrived.len() >= MAX_SLEEPING_INSERTS
+                || matches!((earliest, inbox.asleep_until), (Some(e), Some(until)) if e < until)
         });
     }
 
@@ -117,12 +121,10 @@ impl WheelHandle {
             return;
         }
         loop {
-            let mut notices = Vec::new();
-            while let Some(arrived) = self.take_arrived(&mut notices) {
-                arrived.into_iter().for_each(|due| wheel.insert(due));
-            }
+            let (arrived, notices, now_ms) = self.take_inbox(clock);
+            arrived.into_iter().for_each(|due| wheel.insert(due));
             let mut out = Vec::new();
-            wheel.advance(clock.wall_ms(), &mut out);
+            wheel.advance(now_ms, &mut out);
             self.counts.add_overdue(out.len() as u64);
             let notices =
                 notices.into_iter().filter_map(|notice| self.try_withdraw(&mut wheel, notice));
@@ -177,11 +179,11 @@ impl WheelHandle {
         inbox.notices.extract_if(.., |notice| matches!(notice, Notice::Stop(..))).collect()
     }
 
-    fn take_arrived(&self, notices: &mut Vec<Notice>) -> Option<Vec<Due>> {
+    /// Reads the clock under the lock, so that the result has every insert up to that time.
+    fn take_inbox(&self, clock: &dyn Clock) -> (Vec<Due>, Vec<Notice>, EpochMs) {
         let mut inbox = self.inbox.lock();
-        notices.append(&mut inbox.notices);
         inbox.earliest = i64::MAX;
-        (!inbox.arrived.is_empty()).then(|| std::mem::take(&mut inbox.arrived))
+        (std::mem::take(&mut inbox.arrived), std::mem::take(&mut inbox.notices), clock.wall_ms())
     }
 }
 
