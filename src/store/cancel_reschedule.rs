@@ -1,6 +1,7 @@
 //! Cancels, reschedules or transfers a pending message by withdrawing it from its current owner.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, ready};
@@ -256,6 +257,16 @@ impl Store {
     /// Whether a cancel, reschedule or transfer of the message is in progress.
     pub(crate) fn is_withdrawn(&self, id: TimerId) -> bool {
         self.shared.withdrawn.contains(id)
+    }
+
+    /// Reports that a change has timed out. The store decides whether the disk was the cause.
+    pub(crate) fn record_change_timeout(&self, timeout: Duration) {
+        self.shared.queue.record_change_timeout(timeout);
+    }
+
+    /// When a change last timed out because of the disk, since boot.
+    pub(crate) fn change_timed_out_at(&self) -> Option<Duration> {
+        self.shared.queue.change_timed_out_at()
     }
 
     /// Increases whenever a failed change makes a withdrawn record pending again.

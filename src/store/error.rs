@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::config::units;
 
@@ -108,9 +109,9 @@ pub enum HoldError {
         /// Required free space in bytes.
         min_free: u64,
     },
-    /// The write timed out (after 2 s by default). The message may still be delivered, unless this
-    /// error is part of [`super::Outcome::Refused`].
-    #[error("the disk write timed out after {0} ms")]
+    /// The write timed out (after 2 s by default), or was expected to. The message may still be
+    /// delivered, unless this error is part of [`super::Outcome::Refused`].
+    #[error("the disk is too slow: a write takes over {0} ms")]
     Stalled(u64),
     /// A write or sync failed; nothing is accepted until a restart.
     #[error("the store failed and accepts no messages until the proxy is restarted: {0}")]
@@ -139,6 +140,12 @@ pub enum HoldError {
         /// Maximum size of a record in bytes.
         limit: u64,
     },
+}
+
+impl HoldError {
+    pub(super) fn stalled(timeout: Duration) -> Self {
+        Self::Stalled(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX))
+    }
 }
 
 /// Why a held message cannot be read back. The message stays pending and is never dropped.

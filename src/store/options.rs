@@ -11,7 +11,7 @@ use crate::util::slowdown::RequestTimeout;
 
 /// Bytes that each in-memory message counts against `--near-memory`.
 pub const NEAR_BYTES: u64 = 32;
-const HOLD_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
+pub(super) const HOLD_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
 
 /// Options for opening a store.
 pub struct Options {

@@ -1,5 +1,6 @@
 //! Queues between the store's threads: to the writer, the wheel, the far thread and the loader.
 
+mod commit_pace;
 pub(super) mod holds;
 pub(super) mod linger;
 mod mailbox;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::timer::{Timer, TimerState};
 use super::undecided::Undecided;
-use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, TimerService};
+use super::{BULK_TIMEOUT, CHANGE_TIMEOUT, MAX_BULK_RECORDS, TimerService};
 use crate::clock::EpochMs;
 use crate::store::{
     BulkQuery, CancelCause, ChangeError, Changed, Completion, Found, HistoryQuery, LookupError,
@@ -166,7 +166,10 @@ impl TimerService {
                         }
                         Ok(Ok(state)) => state,
                         Ok(Err(err)) => rejected(err),
-                        Err(_) => TimerState::Unknown(Undecided::TimedOut),
+                        Err(_) => {
+                            self.store.record_change_timeout(CHANGE_TIMEOUT.get());
+                            TimerState::Unknown(Undecided::TimedOut)
+                        }
                     };
                 });
                 if started.len().is_multiple_of(OPERATIONS_PER_YIELD) {

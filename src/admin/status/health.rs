@@ -96,7 +96,7 @@ impl StatusService {
         all.extend(conditions_of_metrics(&self.metrics));
         all.extend(self.process_conditions());
         all.extend(self.store_conditions());
-        let failed_send = self.last_failed_send.borrow().clone();
+        let failed_send = self.last_failure();
         all.extend(self.send_condition(failed_send.as_ref()));
         all.extend(self.early_dates.recent().into_iter().map(|(topic, detail)| {
             let params = ConditionParams { topic: Some(topic), ..ConditionParams::default() };
@@ -243,6 +243,21 @@ impl StatusService {
             all.push(ConditionCode::SlotsSetAside.condition().with_detail(slot));
         }
         all
+    }
+
+    /// The latest send that has failed, or change that the disk has made time out.
+    fn last_failure(&self) -> Option<FailedSend> {
+        let change = self.timers.store.change_timed_out_at().map(|at| FailedSend {
+            at,
+            why: why::DISK_ERROR,
+            remark: "a cancel, replace or reschedule timed out".to_owned(),
+        });
+        let send = self.last_failed_send.borrow().clone();
+        let mut last = send.into_iter().chain(change).max_by_key(|it| it.at)?;
+        if last.why == why::DISK_ERROR {
+            last.remark += &format!(" (the disk of {})", self.settings.config.data_dir.display());
+        }
+        Some(last)
     }
 
     /// The reason why the next send would fail, or else why a recent send failed.

@@ -198,7 +198,7 @@ impl HoldQueue {
     /// flight are reported as unconfirmed.
     pub(crate) fn expire(&mut self, since: Duration, stall: Duration) -> PendingCallbacks {
         let expired = |waiter: &HoldWaiter| waiter.since <= since;
-        let stalled = HoldError::Stalled(u64::try_from(stall.as_millis()).unwrap_or(u64::MAX));
+        let stalled = HoldError::stalled(stall);
         let mut callbacks = PendingCallbacks::default();
         for (id, waiter) in &mut self.in_flight {
             if let Some(waiter) = waiter.take_if(|waiter| expired(waiter)) {

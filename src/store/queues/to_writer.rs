@@ -2,7 +2,7 @@
 //!
 //! Any thread may push, even during recovery. The writer takes one batch at a time. A hold that
 //! times out is rejected if it is still queued. If its write has started, it is reported as
-//! unconfirmed, because it may still be delivered.
+//! unconfirmed, because it may still be delivered. A hold that would time out is rejected at once.
 
 use std::collections::{BTreeMap, HashSet};
 use std::convert::Infallible;
@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::commit_pace::CommitPace;
 use super::holds::{HoldQueue, HoldWaiter, PendingCallbacks, QueuedHold, SubmittedHold};
 use super::linger::{AnnouncedCancels, Linger};
-use crate::clock::Clock;
+use crate::clock::{Clock, since_boot};
 use crate::store::cancel_record::CancelRecord;
 use crate::store::counts::PendingCounts;
 use crate::store::error::HoldError;
@@ -26,6 +27,7 @@ use crate::store::log::segment_index::LogSnapshot;
 use crate::store::log::timerlog::{Backlogged, CompactionRange};
 use crate::store::message::{Due, Hold, Lsn, TimerId};
 use crate::store::near::order_gate::Withdrawal;
+use crate::store::options::HOLD_TIMEOUT;
 use crate::store::reschedule_watchers::RescheduleWatchers;
 use crate::sync::{Condvar, Mutex, MutexGuard};
 
@@ -122,6 +124,9 @@ struct State {
     writer_sleeps: Option<WakeCondition>,
     /// When the writer last asked for work.
     last_take_at: Duration,
+    pace: CommitPace,
+    /// When a change last timed out because of the disk, since boot.
+    change_timed_out_at: Option<Duration>,
     /// Whether the watchdog has no deadline and sleeps until notified.
     watchdog_idle: bool,
 }
@@ -176,6 +181,8 @@ impl CommitQueue {
             announced: AnnouncedCancels::default(),
             writer_sleeps: None,
             last_take_at: Duration::ZERO,
+            pace: CommitPace::default(),
+            change_timed_out_at: None,
             watchdog_idle: false,
         };
         let (work, watchdog) = (Condvar::new(), Condvar::new());
@@ -203,6 +210,9 @@ impl CommitQueue {
         let rejection = match (state.phase, &state.poisoned) {
             (_, Some(why)) => HoldError::Poisoned(why.clone()),
             (QueuePhase::Closing, None) => HoldError::Closed,
+            _ if state.pace.expected_wait(since_boot()) >= self.stall.max(HOLD_TIMEOUT.get()) => {
+                HoldError::stalled(self.stall)
+            }
             (QueuePhase::Recovering | QueuePhase::Open, None) => {
                 let callbacks = state.holds.push(group, self.clock.monotonic());
                 state.wake_watchdog(&self.watchdog);
@@ -369,6 +379,18 @@ impl CommitQueue {
         self.state.lock().poisoned.clone()
     }
 
+    /// Notes that a change has timed out, if the disk has taken most of `timeout`.
+    pub(crate) fn record_change_timeout(&self, timeout: Duration) {
+        let mut state = self.state.lock();
+        if state.pace.recent_wait(since_boot()) > timeout / 2 {
+            state.change_timed_out_at = Some(since_boot());
+        }
+    }
+
+    pub(crate) fn change_timed_out_at(&self) -> Option<Duration> {
+        self.state.lock().change_timed_out_at
+    }
+
     pub(crate) fn is_closing(&self) -> bool {
         self.state.lock().phase == QueuePhase::Closing
     }
@@ -388,6 +410,7 @@ impl CommitQueue {
         // Under load, sleep only briefly, so that completions never have to wake the writer.
         let mut short_sleep = now.saturating_sub(state.last_take_at) < MAX_COMPLETION_DELAY;
         state.last_take_at = now;
+        state.pace.end(since_boot());
         let mut lingered = false;
         loop {
             let closing = state.phase == QueuePhase::Closing;
@@ -491,6 +514,7 @@ impl CommitQueue {
 }
 
 fn take_all(state: &mut State, closed: bool) -> WriterWork {
+    state.pace.begin(since_boot(), state.requests() + state.work.rescheduled.len() > 0);
     state.announced.subtract_taken(state.work.on_durable.len());
     WriterWork { holds: state.holds.len(), closed, ..std::mem::take(&mut state.work) }
 }

@@ -29,3 +29,21 @@ fn idle_watchdog_wakes_when_holds_go_in_flight() {
     queue.close();
     watchdog.join().unwrap();
 }
+
+#[test]
+fn a_stuck_disk_rejects_holds_at_once_and_explains_timeouts() {
+    let stall = HOLD_TIMEOUT.get();
+    let counts = Arc::new(PendingCounts::new(9, &Metrics::new()));
+    let queue = CommitQueue::new(Arc::new(ManualClock::new(0)), stall, counts);
+    queue.open();
+    for (elapsed, is_stuck) in [(Duration::ZERO, false), (stall, true)] {
+        queue.state.lock().pace.begin(since_boot() - elapsed, true);
+        let (sender, outcome) = std::sync::mpsc::channel();
+        let callback: HoldCallback = Box::new(move |outcome| sender.send(outcome).unwrap());
+        queue.push(std::iter::once((hold(0, b""), 8, callback)));
+        let rejected = is_stuck.then(|| Outcome::Refused(HoldError::stalled(stall)));
+        assert_eq!(outcome.try_recv().ok(), rejected);
+        queue.record_change_timeout(stall);
+        assert_eq!(queue.change_timed_out_at().is_some(), is_stuck);
+    }
+}
