@@ -47,7 +47,12 @@ pub(crate) struct NameService {
     table: Arc<NameTable>,
     open_halves: OpenHalves,
     stamp_bound: StampBound,
+    /// For the steps of sends that write nothing.
     send_rounds: RoundQueue,
+    /// For withdrawals that wait for a sync or a journal.
+    write_rounds: RoundQueue,
+    /// For withdrawals that may wait for the result of a delivery.
+    due_rounds: RoundQueue,
     /// A separate queue for commits, because the search of a `keep` waits for them. Half messages
     /// and imports use it too.
     commit_rounds: RoundQueue,
@@ -73,6 +78,8 @@ impl NameService {
             table: Arc::default(),
             open_halves: OpenHalves::new(),
             send_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
+            write_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
+            due_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
             commit_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
         })
     }

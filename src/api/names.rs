@@ -156,6 +156,9 @@ pub(crate) struct NameResult {
     pub(crate) key_hashes: Vec<u64>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) has_open_commit: bool,
+    /// A message that a search has found may be in flight, so its withdrawal may wait for a broker.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) is_due: bool,
     /// Set if a broker may have one of the withdrawn messages.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) late: Option<String>,
@@ -195,6 +198,7 @@ impl NameResult {
         self.survivor = self.survivor.into_iter().chain(other.survivor).max_by_key(|it| it.stamp);
         self.occurrence = self.occurrence.into_iter().chain(other.occurrence).min();
         self.key_hashes.extend(other.key_hashes);
+        self.is_due |= other.is_due;
         self.has_open_commit |= other.has_open_commit;
         self.late = self.late.take().or(other.late);
         self.undecided = self.undecided.take().or(other.undecided);

@@ -81,6 +81,7 @@ impl NameService {
         let unique_keys = unique_keys.filter(|key| !key.is_empty()).take(MAX_KEY_HASHES);
         let mut result = NameResult {
             pending: records.len(),
+            is_due: records.iter().any(|it| self.timers.may_be_in_flight(it)),
             occurrence: records.iter().filter_map(|it| pending_occurrence(&it.held.hold)).min(),
             latest_due_ms: records.iter().map(|it| it.held.hold.latest_due_ms()).max().unwrap_or(0),
             highest: newest.map(|it| it.held.hold.stamp()).unwrap_or_default(),

@@ -27,6 +27,18 @@ type Job = (Vec<NameStep>, oneshot::Sender<Vec<NameResult>>);
 pub(super) type RoundQueue = Rounds<Job>;
 
 impl NameService {
+    /// A round is as slow as its slowest step, so withdrawals are grouped by what they wait for.
+    /// A step cannot leave a running round, because a repeat would not report a late cancel.
+    pub(super) fn rounds_for(&self, found: &[NameResult], has_cancel: bool) -> &RoundQueue {
+        if found.iter().any(|it| it.is_due) {
+            &self.due_rounds
+        } else if has_cancel || found.iter().any(|it| it.pending > 0) {
+            &self.write_rounds
+        } else {
+            &self.send_rounds
+        }
+    }
+
     pub(super) async fn run_once(
         &self,
         queue: &RoundQueue,

@@ -321,7 +321,7 @@ impl NameService {
             Box::pin(self.withdraw_from_own_queue(&send, steps, &mut applied)).await;
         } else {
             let records = records.filter(|_| plan.sources.len() == 1);
-            self.withdraw(&send, steps, records, &mut applied).await;
+            self.withdraw(&send, steps, &found, records, &mut applied).await;
         }
         if let Some(cause) = &applied.undecided {
             self.metrics.unconfirmed.inc();
@@ -454,9 +454,12 @@ impl NameService {
         &self,
         send: &NamedSend,
         steps: [Vec<NameStep>; 2],
+        found: &[NameResult],
         mut records: Option<Matches>,
         applied: &mut Applied,
     ) {
+        let [cancels, _] = &steps;
+        let rounds = self.rounds_for(found, !cancels.is_empty());
         for steps in steps.into_iter().filter(|steps| !steps.is_empty()) {
             let run = async {
                 if let [NameStep { of, action: NameAction::Withdraw(it) }] = &steps[..]
@@ -471,7 +474,7 @@ impl NameService {
                         return vec![result.into_final()];
                     }
                 }
-                Box::pin(self.run_everywhere(&self.send_rounds, steps.clone())).await
+                Box::pin(self.run_everywhere(rounds, steps.clone())).await
             };
             let results = timeout_at(send.started + RESPONSE_TIMEOUT.get(), run).await;
             let timed_out = |_| vec![NameResult::undecided(TIMED_OUT); steps.len()];

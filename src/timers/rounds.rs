@@ -29,7 +29,7 @@ use crate::api::path;
 use crate::clock::EpochMs;
 use crate::net::fence::FenceToken;
 use crate::peers::{Extent, FanOut, LOCAL, Peers, SHORT_TIMEOUT, ScopeSnapshot};
-use crate::store::{KeyQuery, SoleMatch};
+use crate::store::{Found, KeyQuery, SoleMatch};
 use crate::util::rounds::Rounds;
 use crate::util::slowdown::RequestTimeout;
 
@@ -211,6 +211,10 @@ struct SelectedStep {
 }
 
 impl TimerService {
+    pub(crate) fn may_be_in_flight(&self, record: &Found) -> bool {
+        record.held.hold.due_ms <= self.now_ms() + MIN_DELAY_MS
+    }
+
     /// Runs the steps of a peer's round.
     pub(crate) async fn run_steps(&self, steps: &[ForwardedStep]) -> StepResults {
         let deadline = Instant::now() + CHANGE_TIMEOUT.get();
@@ -243,9 +247,7 @@ impl TimerService {
         let select = |(step, mut target): (&CancelStep, Target)| {
             let timer = match found.next().filter(|_| target.cause.is_none())? {
                 SoleMatch::None => None,
-                SoleMatch::One(record)
-                    if record.held.hold.due_ms > self.now_ms() + MIN_DELAY_MS =>
-                {
+                SoleMatch::One(record) if !self.may_be_in_flight(&record) => {
                     let timer =
                         Some(record.into()).filter(|it| self.blocked_state(it).is_none())?;
                     target.coverage = self.coverage_of(step, &timer)?;
