@@ -7,7 +7,7 @@ use super::sample::Sample;
 use super::traffic::message_number;
 use crate::clock::{EpochMs, SystemClock};
 
-const NANOS_PER_MS: i64 = 1_000_000;
+pub(super) const NANOS_PER_MS: i64 = 1_000_000;
 
 /// The sender, the response readers and the arrival recorder each write their own columns. Message
 /// numbers that are out of range are ignored.
@@ -78,6 +78,28 @@ impl TimingLedger {
 
     pub(super) fn is_accepted(&self, id: usize) -> bool {
         self.rows.get(id).is_some_and(|row| row.responded.load(Ordering::Relaxed) > 0)
+    }
+
+    pub(super) fn is_sent(&self, id: usize) -> bool {
+        self.rows[id].sent.load(Ordering::Acquire) != 0
+    }
+
+    pub(super) fn has_arrived(&self, id: usize) -> bool {
+        self.rows[id].arrived.load(Ordering::Acquire) != 0
+    }
+
+    /// Whether an accepted message was due by `by_ms` and has not arrived.
+    pub(super) fn is_missing(&self, id: usize, by_ms: EpochMs) -> bool {
+        let is_due = self.rows[id].due_ms.load(Ordering::Relaxed) <= by_ms;
+        is_due && self.is_accepted(id) && !self.has_arrived(id)
+    }
+
+    /// The latencies of these sends, including the rejected ones.
+    pub(super) fn latencies(&self, ids: Range<usize>) -> SortedTimes {
+        SortedTimes::new(self.rows[ids].iter().filter_map(|row| {
+            let at = row.responded.load(Ordering::Acquire).abs();
+            (at > 0).then(|| at - row.sent.load(Ordering::Acquire))
+        }))
     }
 
     /// The number of responses with code 0.

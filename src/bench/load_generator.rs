@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 
-use self::send_templates::SendTemplates;
+pub(super) use self::send_templates::SendTemplates;
 use super::blocking_client::BlockingConn;
 use super::ledger::TimingLedger;
 use super::options::Shape;
@@ -155,8 +155,21 @@ impl<'a> Workload<'a> {
         rate: usize,
         mut delay: impl FnMut() -> EpochMs,
     ) -> anyhow::Result<Vec<i64>> {
-        let mut conns: Vec<_> =
-            (0..connections).map(|_| BlockingConn::open(self.broker)).collect::<Result<_, _>>()?;
+        let mut wakeup_latencies = Vec::new();
+        self.run_open_loop(std::iter::repeat_n(self.broker, connections), |conns| {
+            wakeup_latencies = self.send_at_rate(conns, rate, &mut delay)?;
+            Ok(wakeup_latencies.len())
+        })?;
+        Ok(wakeup_latencies)
+    }
+
+    /// Records the responses on other threads while `send` runs. It returns its number of requests.
+    pub(super) fn run_open_loop(
+        &self,
+        addresses: impl Iterator<Item = SocketAddr>,
+        send: impl FnOnce(&mut [BlockingConn]) -> anyhow::Result<usize>,
+    ) -> anyhow::Result<()> {
+        let mut conns: Vec<_> = addresses.map(BlockingConn::open).collect::<Result<_, _>>()?;
         let readers: Vec<_> =
             conns.iter().map(BlockingConn::clone_reader).collect::<Result<_, _>>()?;
         let stopped = AtomicBool::new(false);
@@ -175,8 +188,7 @@ impl<'a> Workload<'a> {
                 })
             });
             let readers: Vec<_> = readers.collect();
-            let sent = self.send_at_rate(&mut conns, rate, &mut delay);
-            self.await_responses();
+            let sent = send(&mut conns).map(|requests| self.await_responses(requests));
             stopped.store(true, Ordering::Release);
             conns.iter().for_each(BlockingConn::shutdown);
             readers.into_iter().try_for_each(join_thread)?;
@@ -208,10 +220,10 @@ impl<'a> Workload<'a> {
     }
 
     /// Waits up to 5 s for the remaining responses.
-    fn await_responses(&self) {
+    fn await_responses(&self, requests: usize) {
         let clock = SystemClock::new();
         let responses = || self.ledger.accepted_count() + self.ledger.rejected_count();
-        while responses() < self.ledger.len() && clock.monotonic() < Duration::from_secs(5) {
+        while responses() < requests && clock.monotonic() < Duration::from_secs(5) {
             thread::sleep(Duration::from_millis(5));
         }
     }

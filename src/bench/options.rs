@@ -130,6 +130,33 @@ impl Part {
     }
 }
 
+/// The steady load of the `orders` scenario.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Mix {
+    pub(crate) variant: MixVariant,
+    pub(crate) duration: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum MixVariant {
+    /// 20% of the cancelled orders are due in 4 minutes, 70% in 30 minutes and 10% within a year.
+    Usual,
+    /// Half are due in 4 minutes, and half within a year.
+    Wide,
+    /// Like wide, at two peers.
+    Pair,
+    /// Like usual, beside a bulk send.
+    Bulk,
+    /// Like usual, across midnight UTC, when the proxy splits a day's file.
+    Midnight,
+}
+
+impl Mix {
+    pub(super) fn orders(self, options: &Options) -> usize {
+        (self.duration.as_secs_f64() * options.rate as f64) as usize
+    }
+}
+
 /// The concurrency of a closed-loop workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shape {

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use super::environment::BenchContext;
 use super::machine::{STOLEN, cpu_share};
-use super::options::{Options, Part};
+use super::options::{Mix, MixVariant, Options, Part};
 use super::pairs::{Ratio, STEAL};
 use super::report::{Case, figure_label, format_number};
 use super::sample::Sample;
@@ -38,7 +38,7 @@ const CONTROL_TOLERANCE: f64 = 0.1;
 pub(crate) enum Scenario {
     Part(Part),
     Mixed,
-    Orders,
+    Orders(Option<Mix>),
     Cancel,
     Reclaim,
     Journal,
@@ -50,7 +50,7 @@ impl Scenario {
         let parts = Part::ALL.into_iter().map(|(_, _, part)| Self::Part(part));
         parts.chain([
             Self::Mixed,
-            Self::Orders,
+            Self::Orders(None),
             Self::Cancel,
             Self::Reclaim,
             Self::Journal,
@@ -62,7 +62,7 @@ impl Scenario {
         match self {
             Self::Part(part) => part.name(),
             Self::Mixed => "mixed",
-            Self::Orders => "orders",
+            Self::Orders(_) => "orders",
             Self::Cancel => "cancel",
             Self::Reclaim => "reclaim",
             Self::Journal => "journal",
@@ -74,7 +74,9 @@ impl Scenario {
         match self {
             Self::Part(part) => part.about(),
             Self::Mixed => "bursts from mixed clients, and the lateness of another topic meanwhile",
-            Self::Orders => "order timeouts from 32 synchronous senders, 90% cancelled by key",
+            Self::Orders(_) => {
+                "order timeouts, 90% cancelled: at the peak rate, or steady with --mix"
+            }
             Self::Cancel => "cancel rates beside the hold rate, with a peer, and with a reused key",
             Self::Reclaim => "disk space after cancelling 95% of the pending messages",
             Self::Journal => "hold rate, standby lag and takeover with --journal; needs a --target",
@@ -99,7 +101,11 @@ impl Scenario {
             Self::Part(Part::Storm) | Self::Mixed => options.messages,
             Self::Part(Part::Pending) | Self::Reclaim => options.pending + options.near,
             Self::Part(Part::Relay) => 0,
-            Self::Orders => orders::SCALE * options.messages,
+            Self::Orders(None) => orders::SCALE * options.messages,
+            Self::Orders(Some(mix)) => {
+                let bulk_per_s = if mix.variant == MixVariant::Bulk { 20_000 } else { 0 };
+                options.pending + mix.orders(options) + bulk_per_s * mix.duration.as_secs() as usize
+            }
             Self::Cancel => cancel::peak_pending(options) + options.max_case_messages(),
             // Their history stays, and replaced messages are removed with a lag.
             Self::Names => names::REPLACES * options.messages / 4,
@@ -113,7 +119,7 @@ impl Scenario {
 pub(super) fn measure(scenario: Scenario, bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     match scenario {
         Scenario::Mixed => mixed_bursts::measure(bench),
-        Scenario::Orders => orders::measure(bench),
+        Scenario::Orders(mix) => orders::measure(bench, mix),
         Scenario::Cancel => cancel::measure(bench),
         Scenario::Reclaim => reclaim::measure(bench),
         Scenario::Journal => journal::measure(bench),

@@ -23,6 +23,10 @@ pub(super) enum Traffic {
     Named { names: usize },
     /// Sends with `TIMER_DEL_UNIQKEY`, which cancel the selected messages.
     Cancels(Selection),
+    /// Like `Cancels`. Message `orders + n` cancels message `n`.
+    OrderCancels { orders: usize },
+    /// Cancels the names of `Named`, in the same order.
+    NamedCancels { names: usize },
 }
 
 /// The messages `first..first + count`, in a scattered order.

@@ -16,7 +16,7 @@ lint_scripts() {
     say "Linting the shell scripts and the test programs"
     shellcheck .ci/run deploy/*.sh deploy/lib/!(install).sh tests/run.sh tests/scripts/{,lib/}*.sh tests/kubernetes/*.sh tests/{manual,walkthrough}/*
     lint_deployment
-    cc -fsyntax-only -Wall -Wextra -Werror tests/portable/*.c tests/{combination,support}/*/*.c
+    cc -fsyntax-only -Wall -Wextra -Werror benches/*.c tests/portable/*.c tests/{combination,support}/*/*.c
     rustfmt --check --edition 2024 tests/fuzz/main.rs
     cd "$ROOT/tests/clients"
     "$linters/bin/ruff" check --no-cache python

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-const SCENARIOS: [&str; 6] = ["disk", "hold", "steady", "storm", "pending", "relay"];
+const SCENARIOS: [&str; 7] = ["orders", "disk", "hold", "steady", "storm", "pending", "relay"];
 
 /// A scenario's rows, one per case and subject.
 fn rows<'a>(report: &'a Value, scenario: &str) -> &'a Vec<Value> {
@@ -18,7 +18,7 @@ fn all_scenarios_count_correctly_and_clean_up() {
     let output = Command::new(crate::BINARY)
         .args(["bench", "--json", "--runs", "1", "--slice", "100ms", "--shapes", "2x8"])
         .args(["--rate", "500", "--messages", "300", "--pending", "300", "--near", "50"])
-        .arg("--data-dir")
+        .args(["--duration", "1s", "--data-dir"])
         .arg(dir.path())
         .stdin(Stdio::null())
         .output()
@@ -90,6 +90,25 @@ fn optional_scenarios_count_correctly() {
             expected,
             "{scenario}"
         );
+    }
+}
+
+#[test]
+fn the_order_mix_cancels_and_delivers() {
+    for mix in ["pair", "midnight"] {
+        let dir = tempfile::tempdir().unwrap();
+        let output = Command::new(crate::BINARY)
+            .args(["bench", "orders", "--json", "--quick", "--mix", mix, "--rate", "50"])
+            .args(["--pending", "40", "--data-dir"])
+            .arg(dir.path())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let figures = &rows(&report, "orders")[0]["figures"];
+        assert_eq!((&figures["messages"], &figures["missing"]), (&100.into(), &0.into()));
+        assert!(figures["cancels"].as_u64() > figures["refused_cancels"].as_u64(), "{figures}");
+        assert!(figures["late_p99_ms"].is_object(), "{figures}");
     }
 }
 

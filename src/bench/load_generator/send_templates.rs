@@ -38,17 +38,18 @@ enum Variant {
     OtherTopic,
     Keyed,
     Cancel,
+    NamedCancel,
 }
 
 /// Renders the requests of a workload.
-pub(super) struct SendTemplates {
+pub(in crate::bench) struct SendTemplates {
     traffic: Traffic,
     templates: Vec<SendTemplate>,
     other_topic: Option<SendTemplate>,
 }
 
 impl SendTemplates {
-    pub(super) fn new(load: &Workload<'_>) -> anyhow::Result<Self> {
+    pub(in crate::bench) fn new(load: &Workload<'_>) -> anyhow::Result<Self> {
         use Variant::{Compressed, Cpp, Go, Java, Keyed, OldJava, Order, OtherGroup, Resent};
         let variants = match load.traffic {
             Traffic::Uniform | Traffic::OneQueue | Traffic::DelayLevel => vec![Java],
@@ -56,7 +57,8 @@ impl SendTemplates {
             Traffic::Compressed(interval) => [vec![Compressed], vec![Keyed; interval - 1]].concat(),
             Traffic::Orders { .. } => ORDER_SIZES.map(|eighths| Order { eighths }).to_vec(),
             Traffic::Keyed | Traffic::Named { .. } => vec![Keyed],
-            Traffic::Cancels(_) => vec![Variant::Cancel],
+            Traffic::Cancels(_) | Traffic::OrderCancels { .. } => vec![Variant::Cancel],
+            Traffic::NamedCancels { .. } => vec![Variant::NamedCancel],
         };
         let templates = variants.into_iter().map(|variant| SendTemplate::new(load, variant));
         let other_topic = load.other_topic.map(|_| SendTemplate::new(load, Variant::OtherTopic));
@@ -68,7 +70,7 @@ impl SendTemplates {
     }
 
     /// Returns the frame for message `id`.
-    pub(super) fn render(&mut self, id: usize, due_ms: EpochMs) -> &[u8] {
+    pub(in crate::bench) fn render(&mut self, id: usize, due_ms: EpochMs) -> &[u8] {
         let index = xxhash_rust::xxh3::xxh3_64(&id.to_le_bytes()) as usize % self.templates.len();
         let other_topic = self.other_topic.as_mut().filter(|_| is_for_other_topic(id));
         let (topic, queue) = match self.traffic {
@@ -92,8 +94,7 @@ struct SendTemplate {
     key_at: Option<usize>,
     /// The digits of the name, and all names.
     name_at: Option<(usize, Selection)>,
-    /// The messages that the sends cancel.
-    cancelled: Option<Selection>,
+    traffic: Traffic,
     /// `None` for messages without a due time.
     due_at: Option<usize>,
     born_at: usize,
@@ -115,12 +116,8 @@ impl SendTemplate {
         };
         let is_order = matches!(variant, Variant::Order { .. });
         let has_own_key = is_order || matches!(variant, Variant::Keyed | Variant::Compressed);
-        let cancelled = match load.traffic {
-            Traffic::Cancels(selection) => Some(selection),
-            _ => None,
-        };
         let name_at = match load.traffic {
-            Traffic::Named { names } => {
+            Traffic::Named { names } | Traffic::NamedCancels { names } => {
                 Some((after(NAME_PREFIX)?, Selection { first: 0, count: names }))
             }
             _ => None,
@@ -132,7 +129,7 @@ impl SendTemplate {
             queue_at: after(&format!("\"{}\":\"", SendField::QueueId.key(command.header.code)))?,
             topic_at: is_order.then(|| after(&format!(":\"{}", load.topic))).transpose()?,
             key_at: has_own_key.then(|| after("order-")).transpose()?,
-            cancelled,
+            traffic: load.traffic,
             due_at: has_due_time(load).then(|| after("TIMER_DELIVER_MS\\u0001")).transpose()?,
             born_at: after(BORN_PLACEHOLDER)? - BORN_PLACEHOLDER.len(),
             clock: SystemClock::new(),
@@ -148,7 +145,11 @@ impl SendTemplate {
         let frame = &mut self.frame;
         write_digits(&mut frame[self.opaque_at..][..10], FIRST_OPAQUE + id);
         let number = self.first_number + id;
-        let number = self.cancelled.map_or(number, |selection| selection.get(number));
+        let number = match self.traffic {
+            Traffic::Cancels(selection) => selection.get(number),
+            Traffic::OrderCancels { orders } => number - orders,
+            _ => number,
+        };
         write_digits(&mut frame[self.number_at..][..NUMBER_PLACEHOLDER.len()], number);
         write_digits(&mut frame[self.queue_at..][..1], queue);
         if let Some(topic_at) = self.topic_at {
@@ -189,6 +190,7 @@ fn properties(load: &Workload<'_>, variant: Variant) -> String {
              WAIT\u{1}true",
             load.topic
         ),
+        Variant::NamedCancel => format!("UNIQ_KEY\u{1}{unique_key}\u{2}SCHEDULE_MODE\u{1}cancel"),
         _ => format!(
             "KEYS\u{1}{keys}\u{2}UNIQ_KEY\u{1}{unique_key}\u{2}WAIT\u{1}true\u{2}TAGS\u{1}created"
         ),
@@ -196,7 +198,7 @@ fn properties(load: &Workload<'_>, variant: Variant) -> String {
     if let Variant::Resent = variant {
         properties.push_str("\u{2}BORN_TIMESTAMP\u{1}1600000000123");
     }
-    if let Traffic::Named { .. } = load.traffic {
+    if let Traffic::Named { .. } | Traffic::NamedCancels { .. } = load.traffic {
         properties.push_str(&format!("\u{2}SCHEDULE_NAME\u{1}{NAME_PREFIX}{NUMBER_PLACEHOLDER}"));
     }
     if has_due_time(load) {
@@ -215,7 +217,7 @@ fn request(load: &Workload<'_>, variant: Variant) -> Command {
             (format!("{}{TOPIC_PLACEHOLDER}", load.topic), load.body_size * eighths / 8)
         }
         Variant::OtherTopic => (load.other_topic.unwrap_or_default().to_owned(), load.body_size),
-        Variant::Cancel => (load.topic.to_owned(), 0),
+        Variant::Cancel | Variant::NamedCancel => (load.topic.to_owned(), 0),
         _ => (load.topic.to_owned(), load.body_size),
     };
     let (code, language, version, group) = match variant {

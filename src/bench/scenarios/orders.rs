@@ -1,5 +1,10 @@
 //! Order timeouts: synchronous senders share one connection, and most messages are cancelled by
 //! key. Runs at two sizes and with many topics, to show costs that grow faster than the work.
+//!
+//! With `--mix`, the load is steady instead.
+
+mod mix;
+mod schedule;
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +15,7 @@ use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
 use crate::bench::environment::{BenchContext, DATA_DIR};
 use crate::bench::ledger::SortedTimes;
 use crate::bench::load_generator::Workload;
-use crate::bench::options::Shape;
+use crate::bench::options::{Mix, Shape};
 use crate::bench::process::{ProxyProcess, memory_mib};
 use crate::bench::report::{Case, format_count};
 use crate::bench::sample::Sample;
@@ -25,7 +30,10 @@ const TOPIC: &str = "orders";
 /// The larger case has this many times `--messages`.
 pub(super) const SCALE: usize = 10;
 
-pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
+pub(super) fn measure(bench: &BenchContext, mix: Option<Mix>) -> anyhow::Result<Vec<Case>> {
+    if let Some(mix) = mix {
+        return mix::measure(bench, mix);
+    }
     let usual = bench.options.messages;
     let cases = [("usual", usual, 1), ("tenfold", SCALE * usual, 1), ("spread", usual, 1_000)];
     let cases = cases.into_iter().map(|(name, messages, topics)| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 
-use crate::bench::{Options, Part, Scenario, Shape, Target};
+use crate::bench::{Mix, MixVariant, Options, Part, Scenario, Shape, Target};
 use crate::cli::value_parsers::{address, duration_within, size_within};
 use crate::cli::{Action, ServeArgs};
 use crate::config::Invalid;
@@ -16,7 +16,7 @@ use crate::config::tls::Identity;
 
 /// Benchmark the proxy on this machine.
 ///
-/// Runs the proxy in front of a stub broker on loopback and generates load. Takes about four
+/// Runs the proxy in front of a stub broker on loopback and generates load. Takes about five
 /// minutes, or 30 seconds with --quick. Tables go to stdout and progress to stderr.
 ///
 /// Compared systems take turns, in slices of 250 ms where a rate is measured. Each result is a
@@ -29,13 +29,15 @@ use crate::config::tls::Identity;
 Examples:
   rocketmq-timer-proxy bench --data-dir /var/lib
       Check that this machine and its data disk are fast enough.
+  rocketmq-timer-proxy bench orders --mix usual --rate 500 --duration 10m --data-dir /var/lib
+      Check that they sustain 500 order timeouts a second.
   rocketmq-timer-proxy bench hold steady storm --target stock-5=127.0.0.1:9876
       Compare with the built-in timers of a 5.x broker.
   rocketmq-timer-proxy bench relay --target direct=127.0.0.1:9876 --target proxy=127.0.0.1:9877
       Measure the relay overhead with a real broker.
 Never use a shared cluster as --target: it gets the full load and keeps the delayed messages.")]
 pub(crate) struct BenchArgs {
-    /// Scenarios to run [default: disk, hold, steady, storm, pending and relay].
+    /// Scenarios to run [default: orders with --mix, disk, hold, steady, storm, pending and relay].
     #[arg(value_name = "PART", value_parser = scenario())]
     parts: Vec<Scenario>,
 
@@ -84,7 +86,17 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = duration_within(("1m", "366d")))]
     delay: Duration,
 
-    /// Sends per second in the steady scenario, 1 to 100000.
+    /// Run the orders scenario with named orders at --rate. Nine in ten are cancelled after 2 to
+    /// 40 s, and the others are delivered. With --target, only the targets are measured; those
+    /// whose NAME does not start with "proxy" get cancels by unique key.
+    #[arg(long, value_name = "KIND")]
+    mix: Option<MixVariant>,
+
+    /// Duration of the mix, 1s to 2h [default: 1m, or 2s with --quick].
+    #[arg(long, value_name = "DURATION", value_parser = duration_within(("1s", "2h")))]
+    duration: Option<Duration>,
+
+    /// Sends per second in the steady scenario and the mix, 1 to 100000.
     #[arg(long, value_name = "COUNT", default_value = "1000", value_parser = count(1..=100_000))]
     rate: usize,
 
@@ -93,9 +105,9 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "COUNT", value_parser = count(1..=10_000_000))]
     messages: Option<usize>,
 
-    /// Number of messages in the pending, cancel, reclaim and journal scenarios; journal also
-    /// measures a takeover with a tenth of them. In pending, lookup, cancel, export and import are
-    /// measured only with 200000 or more [default: 200000, or 20000 with --quick].
+    /// Number of messages in the mix and the pending, cancel, reclaim and journal scenarios;
+    /// journal also measures a takeover with a tenth of them. In pending, lookup, cancel, export
+    /// and import are measured only with 200000 or more [default: 200000, or 20000 with --quick].
     #[arg(long, value_name = "COUNT", value_parser = count(1..=100_000_000))]
     pending: Option<usize>,
 
@@ -112,12 +124,19 @@ impl BenchArgs {
     pub(crate) fn into_action(self) -> Action {
         let by_size = |normal, quick| if self.quick { quick } else { normal };
         let mut scenarios = Vec::new();
-        for scenario in self.parts {
+        let duration = self.duration.unwrap_or(Duration::from_secs(by_size(60, 2) as u64));
+        let mix = Mix { variant: self.mix.unwrap_or(MixVariant::Usual), duration };
+        for mut scenario in self.parts {
+            if scenario == Scenario::Orders(None) && (self.mix.is_some() || self.duration.is_some())
+            {
+                scenario = Scenario::Orders(Some(mix));
+            }
             if !scenarios.contains(&scenario) {
                 scenarios.push(scenario);
             }
         }
         if scenarios.is_empty() {
+            scenarios.push(Scenario::Orders(Some(mix)));
             scenarios.extend(Part::ALL.map(|(_, _, part)| Scenario::Part(part)));
         }
         let parts = scenarios.iter().filter_map(|scenario| match scenario {

@@ -1,0 +1,242 @@
+//! The order mix: named order timeouts at a fixed rate, of which nine in ten are cancelled.
+//!
+//! The load is open-loop, and a latency counts from the time for which its request was scheduled.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::ensure;
+
+use super::schedule::{Kind, Request, requests};
+use crate::bench::blocking_client::BlockingConn;
+use crate::bench::environment::{BenchContext, DATA_DIR, PROXY, Subject, TOPIC};
+use crate::bench::ledger::NANOS_PER_MS;
+use crate::bench::load_generator::{SendTemplates, Workload};
+use crate::bench::options::{Mix, MixVariant, Shape, Target};
+use crate::bench::process::{ProxyProcess, cpu_us, memory_mib};
+use crate::bench::report::{Case, format_count};
+use crate::bench::sample::Sample;
+use crate::bench::scenarios::pending::far_delay;
+use crate::bench::scenarios::{alternate, repeat_during};
+use crate::bench::traffic::Traffic;
+use crate::clock::{Clock, EpochMs, SystemClock};
+
+const DAY_MS: EpochMs = 86_400_000;
+const MAX_DELAY: Duration = Duration::from_hours(360 * 24);
+/// Stock brokers accept delays of up to three days.
+const MAX_STOCK_DELAY: Duration = Duration::from_hours(48);
+const CONNECTIONS: usize = 4;
+const FILL_STEP: usize = 20_000;
+/// A message that is later than this at the end of the run counts as missing.
+const GRACE: Duration = Duration::from_secs(2);
+
+const QUANTILES: [f64; 4] = [0.5, 0.99, 0.999, 1.0];
+const HOLDS: [&str; 4] = ["hold_p50_ms", "hold_p99_ms", "hold_p999_ms", "hold_most_ms"];
+const CANCELS: [&str; 4] = ["cancel_p50_ms", "cancel_p99_ms", "cancel_p999_ms", "cancel_most_ms"];
+const CONTROLS: [&str; 4] =
+    ["control_p50_ms", "control_p99_ms", "control_p999_ms", "control_most_ms"];
+const LATENESS: [&str; 4] = ["late_p50_ms", "late_p99_ms", "late_p999_ms", "late_most_ms"];
+
+pub(super) fn measure(bench: &BenchContext, mix: Mix) -> anyhow::Result<Vec<Case>> {
+    let (rate, seconds) = (format_count(bench.options.rate), mix.duration.as_secs());
+    let case = format!("{rate} orders a second for {seconds} s");
+    let mut subjects = bench.subjects();
+    // A target has a real broker, so a proxy with the stub broker would be no comparison.
+    subjects.retain(|(_, it)| matches!(it, Subject::Target(_)) || bench.options.targets.is_empty());
+    let run = |subject: &mut Subject| match subject {
+        Subject::Target(target) => run_target(bench, mix, target),
+        Subject::Build(binary) => run_build(bench, mix, binary),
+        Subject::Unbatched => unreachable!("it is not among the subjects"),
+    };
+    Ok(vec![alternate(bench, case, 1, &mut subjects, run)?])
+}
+
+fn run_target(bench: &BenchContext, mix: Mix, target: &Target) -> anyhow::Result<Sample> {
+    let topic = bench.create_topic(target)?;
+    let mut run = Run::new(bench, mix, topic.broker, &topic.name);
+    run.has_names = target.name.starts_with(PROXY);
+    let end_ms = run.send(&[topic.broker], topic.broker)?;
+    topic.read_arrivals(&run.load.ledger)?;
+    run.results(end_ms)
+}
+
+fn run_build(bench: &BenchContext, mix: Mix, binary: &Path) -> anyhow::Result<Sample> {
+    let (proxy, clock_offset) = start_filled(bench, mix, binary)?;
+    let start_peer = || bench.start_proxy(binary, "peer", &["--peers", &proxy.admin.to_string()]);
+    let peer = (mix.variant == MixVariant::Pair).then(start_peer).transpose()?;
+    let brokers = Vec::from_iter(peer.iter().chain([&proxy]).map(|it| it.broker));
+    let mut run = Run::new(bench, mix, proxy.broker, TOPIC);
+    run.load.clock_offset = clock_offset;
+    bench.stub.set_ledger(&run.load.ledger);
+    let cpu_before = cpu_us(proxy.process.id);
+    let send = || run.send(&brokers, bench.stub.address);
+    let end_ms = if mix.variant == MixVariant::Bulk {
+        let due_ms = SystemClock::new().wall_ms() + DAY_MS;
+        let mut sent = bench.options.pending;
+        let bulk =
+            || fill(bench, proxy.broker, &mut sent, FILL_STEP, Shape::APPLICATION, |_| due_ms);
+        repeat_during(Duration::ZERO, bulk, send)?.0
+    } else {
+        send()?
+    };
+    let cpu_us = cpu_us(proxy.process.id).zip(cpu_before).map(|(now, before)| now - before);
+    Ok(run
+        .results(end_ms)?
+        .measured("cpu_us_per_order", cpu_us.map(|total| total / run.orders as f64))
+        .measured("memory_mib", memory_mib(proxy.process.id)))
+}
+
+/// Starts a proxy with `--pending` messages. Also returns how far its clock is ahead.
+fn start_filled(
+    bench: &BenchContext,
+    mix: Mix,
+    binary: &Path,
+) -> anyhow::Result<(ProxyProcess, Duration)> {
+    let clock = SystemClock::new();
+    let midnight_ms = (clock.wall_ms() / DAY_MS + 2) * DAY_MS;
+    // One message in twenty is due on the day that is split at that midnight.
+    let due = |number: usize| match number % 20 {
+        0 => midnight_ms + 8 * DAY_MS + far_delay(number) % DAY_MS,
+        _ => midnight_ms + DAY_MS + far_delay(number) % MAX_DELAY.as_millis() as EpochMs,
+    };
+    let (proxy, mut sent) = (bench.start_proxy(binary, DATA_DIR, &[])?, 0);
+    while let rest @ 1.. = bench.options.pending - sent {
+        proxy.await_slot_files(50 * FILL_STEP)?;
+        fill(bench, proxy.broker, &mut sent, rest.min(FILL_STEP), Shape::FILL, due)?;
+    }
+    // A start copies the remaining messages to slot files without a delay.
+    drop(proxy);
+    let ahead = match mix.variant {
+        MixVariant::Midnight => {
+            Duration::from_millis(midnight_ms.abs_diff(clock.wall_ms())) - mix.duration / 2
+        }
+        _ => Duration::ZERO,
+    };
+    let proxy = bench.restart(binary, ahead)?;
+    proxy.await_slot_files(0)?;
+    proxy.await_key_index()?;
+    Ok((proxy, ahead))
+}
+
+/// Sends `count` more messages to another topic.
+fn fill(
+    bench: &BenchContext,
+    broker: SocketAddr,
+    sent: &mut usize,
+    count: usize,
+    shape: Shape,
+    due: impl Fn(usize) -> EpochMs + Sync,
+) -> anyhow::Result<()> {
+    // Keeps their unique keys apart from those of the mix.
+    let first_number = (1 << 32) + std::mem::replace(sent, *sent + count);
+    let load = bench.workload(broker, count);
+    let load = Workload { topic: "bulk", traffic: Traffic::Keyed, first_number, ..load };
+    load.run_closed_loop(shape, |id| Some(due(first_number + id)))?;
+    ensure!(load.ledger.rejected_count() == 0, "the proxy rejected a bulk send; check the disk");
+    Ok(())
+}
+
+/// The ledger has a range of `orders` rows for each [`Kind`].
+struct Run<'a> {
+    mix: Mix,
+    orders: usize,
+    /// False for a stock broker, which cancels by unique key.
+    has_names: bool,
+    load: Workload<'a>,
+}
+
+impl<'a> Run<'a> {
+    fn new(bench: &BenchContext, mix: Mix, broker: SocketAddr, topic: &'a str) -> Self {
+        let orders = mix.orders(&bench.options);
+        let load = Workload { topic, ..bench.workload(broker, 4 * orders) };
+        Self { mix, orders, has_names: true, load }
+    }
+
+    fn id(&self, kind: Kind, order: usize) -> usize {
+        kind as usize * self.orders + order
+    }
+
+    fn templates(&self, kind: Kind) -> anyhow::Result<SendTemplates> {
+        let (traffic, delayed) = match (kind, self.has_names) {
+            (Kind::Order, true) => (Traffic::Named { names: self.orders }, true),
+            (Kind::Cancel, true) => (Traffic::NamedCancels { names: self.orders }, false),
+            (Kind::Cancel, false) => (Traffic::OrderCancels { orders: self.orders }, true),
+            _ => (Traffic::Keyed, kind != Kind::Direct),
+        };
+        SendTemplates::new(&Workload { traffic, delayed, ledger: Arc::default(), ..self.load })
+    }
+
+    /// Returns the time at which the last request was due.
+    fn send(&self, brokers: &[SocketAddr], direct: SocketAddr) -> anyhow::Result<EpochMs> {
+        let addresses = brokers.iter().copied().cycle().take(CONNECTIONS).chain([direct]);
+        let start_ms = SystemClock::new().wall_ms() + 100;
+        self.load.run_open_loop(addresses, |conns| self.send_requests(conns, start_ms))?;
+        thread::sleep(GRACE);
+        Ok(start_ms + self.mix.duration.as_millis() as EpochMs)
+    }
+
+    fn send_requests(
+        &self,
+        conns: &mut [BlockingConn],
+        start_ms: EpochMs,
+    ) -> anyhow::Result<usize> {
+        let kinds = [Kind::Order, Kind::Cancel, Kind::Control, Kind::Direct];
+        let mut templates: Vec<_> =
+            kinds.into_iter().map(|it| self.templates(it)).collect::<Result<_, _>>()?;
+        let (ledger, mut sent) = (&self.load.ledger, 0);
+        let max_delay = if self.has_names { MAX_DELAY } else { MAX_STOCK_DELAY };
+        for Request { at, kind, order, due } in requests(self.mix, self.orders, max_delay) {
+            let at_ns = start_ms * NANOS_PER_MS + at.as_nanos() as i64;
+            thread::sleep(Duration::from_nanos((at_ns - ledger.now()).max(0).unsigned_abs()));
+            if kind == Kind::Cancel && !ledger.is_accepted(order) {
+                continue;
+            }
+            let (id, due_ms) = (self.id(kind, order), start_ms + due.as_millis() as EpochMs);
+            ledger.record_send(id, due_ms, at_ns);
+            let conn = if kind == Kind::Direct { CONNECTIONS } else { sent % CONNECTIONS };
+            conns[conn].write(templates[kind as usize].render(id, due_ms))?;
+            sent += 1;
+        }
+        Ok(sent)
+    }
+
+    fn results(&self, end_ms: EpochMs) -> anyhow::Result<Sample> {
+        let ledger = &self.load.ledger;
+        let ids = |kind| self.id(kind, 0)..self.id(kind, self.orders);
+        let cancel_of = |order| self.id(Kind::Cancel, order);
+        let is_revived = |it: &usize| ledger.has_arrived(*it) && ledger.is_accepted(cancel_of(*it));
+        let revived = ids(Kind::Order).filter(is_revived).count();
+        ensure!(revived == 0 || !self.has_names, "{revived} cancelled orders were delivered");
+        let uncancelled = ids(Kind::Order).filter(|it| !ledger.is_sent(cancel_of(*it)));
+        let missing =
+            uncancelled.chain(ids(Kind::Control)).filter(|it| ledger.is_missing(*it, end_ms));
+        let refused =
+            |kind| ids(kind).filter(|it| ledger.is_sent(*it) && !ledger.is_accepted(*it)).count();
+        let direct = ids(Kind::Direct);
+        let mut sample = Sample::default();
+        for (names, times) in [
+            (HOLDS, ledger.latencies(ids(Kind::Order))),
+            (CANCELS, ledger.latencies(ids(Kind::Cancel))),
+            (CONTROLS, ledger.latencies(ids(Kind::Control))),
+            (LATENESS, ledger.lateness(|id| !direct.contains(&id))),
+        ] {
+            for (name, quantile) in names.into_iter().zip(QUANTILES) {
+                sample = sample.measured(name, times.quantile_ms(quantile));
+            }
+        }
+        Ok(sample
+            .measured(
+                "direct_late_p99_ms",
+                ledger.lateness(|id| direct.contains(&id)).quantile_ms(0.99),
+            )
+            .counted("messages", self.orders)
+            .counted("cancels", ids(Kind::Cancel).filter(|it| ledger.is_sent(*it)).count())
+            .counted("refused", refused(Kind::Order) + refused(Kind::Control))
+            .counted("refused_cancels", refused(Kind::Cancel))
+            .counted("early", ledger.early_count())
+            .counted("missing", missing.count()))
+    }
+}
