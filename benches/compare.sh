@@ -11,6 +11,10 @@ for part in report cache install jars processes cluster static_build; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"
 done
+# shellcheck source=/dev/null
+source "$ROOT/benches/orders.sh"
+# The command that runs the proxy, if any.
+LAUNCHER=()
 
 readonly OLD=4.9.7
 readonly NEW=5.3.3
@@ -22,16 +26,17 @@ readonly ROCKSDB_NAME="stock $ROCKSDB RocksDB"
 
 usage() {
     cat <<-TEXT
-		Usage: benches/compare.sh [--quick] [--only cancel|journal] [--binary FILE] [--out FILE]
+		Usage: benches/compare.sh [--quick] [--long] [--only orders|cancel|journal] [--binary FILE] [--out FILE]
 
 		Starts a stock RocketMQ $NEW with and without SYNC_FLUSH, and a stock $OLD behind the proxy, all on loopback. Runs the same
 		workloads against each in turn, and writes the results and their verdicts to docs/reference/benchmarks.md. Holds and
 		cancels are also compared with a stock $ROCKSDB that has its RocksDB timer store, which needs 16 GiB of free disk space. The
-		journal is measured on a stock $OLD SYNC_MASTER with a slave. A chart is written beside the report. The machine need
-		not be quiet: each ratio has an interval, and noise only widens it.
+		journal is measured on a stock $OLD SYNC_MASTER with a slave. A chart is written beside the report. The order mix needs
+		a quiet machine. Elsewhere each ratio has an interval, and noise only widens it.
 
-		  --quick         small sizes, 5 minutes: to see that it works, not for its figures
-		  --only PART     measure only cancel or journal, and write its JSON report to --out, which is then required
+		  --quick         small sizes, 8 minutes: to see that it works, not for its figures
+		  --long          also run the order mix for 40 minutes, which needs 30 GiB of free disk space
+		  --only PART     measure only that part, and write its JSON report to --out, which is then required
 		  --binary FILE   measure this binary instead of building the static one of the packages
 		  --out FILE      another file for the report
 		  --help          this text
@@ -49,20 +54,21 @@ main() {
     trap 'exit 130' INT
     trap 'exit 143' TERM
     prepare
+    [[ $ONLY != ?(orders) ]] || measure_orders
     [[ -n $ONLY ]] || measure_unreplicated
-    [[ $ONLY == journal ]] || measure_cancels
-    [[ $ONLY == cancel ]] || measure_journal
+    [[ $ONLY != ?(cancel) ]] || measure_cancels
+    [[ $ONLY != ?(journal) ]] || measure_journal
     if [[ -n $ONLY ]]; then
         cp "$SCRATCH/$ONLY.json" "$OUT"
     else
-        local chart=${OUT%.md}.svg reports=("$SCRATCH"/{hold,journal,steady,storm,mixed,relay,cancel,pending,names}.json)
+        local chart=${OUT%.md}.svg reports=("$SCRATCH"/{orders,hold,journal,steady,storm,mixed,relay,cancel,pending,names}.json)
         jq --slurp --raw-output --arg chart "${chart##*/}" --from-file "$ROOT/benches/report.jq" "${reports[@]}" >"$OUT"
         jq --slurp --raw-output --from-file "$ROOT/benches/chart.jq" "${reports[@]}" >"$chart"
     fi
     say "Written to $OUT, in $(seconds_since "$BEGAN_MS") s"
 }
 
-# measure_unreplicated: every scenario but the cancels and the journal. Stops its brokers and proxies afterwards.
+# measure_unreplicated: every scenario but the order mix, the cancels and the journal. Stops its brokers and proxies afterwards.
 measure_unreplicated() {
     # Before anything else runs on this machine.
     measure pending pending "${PENDING[@]}"
@@ -77,10 +83,14 @@ measure_unreplicated() {
     stop_all
 }
 
-measure_cancels() {
+start_rocksdb_broker() {
     say "Starting a stock $ROCKSDB with its RocksDB timer store"
     start_stock "$ROCKSDB-broker" rocksdb ROCKSDB_AT timerRocksDBEnable=true timerStopEnqueue=true
     warm_up --target "$ROCKSDB_NAME=$ROCKSDB_AT"
+}
+
+measure_cancels() {
+    start_rocksdb_broker
     measure cancel cancel "${CANCEL[@]}" --target "$ROCKSDB_NAME=$ROCKSDB_AT"
     stop_all
 }
@@ -94,7 +104,7 @@ stop_all() {
     rm -rf "${SCRATCH:?}"/*/store
 }
 
-measure_journal() {
+start_replicated_broker() {
     say "Starting a stock SYNC_MASTER and its slave"
     start_stock "$OLD" pair PAIR_AT brokerRole=SYNC_MASTER
     local port namesrv=${PAIR_AT%@*}
@@ -103,11 +113,16 @@ measure_journal() {
     # The master has already registered the broker name, so wait for the slave's address.
     await_registration "${namesrv#*:}" "127.0.0.1:$((port + 2))" "${STARTED_PIDS[-1]}" "$SCRATCH/pair-slave"
     warm_up --target "$OLD_NAME pair=$PAIR_AT"
+}
+
+measure_journal() {
+    start_replicated_broker
     measure journal journal "${JOURNAL[@]}" --target "$OLD_NAME pair=$PAIR_AT"
 }
 
+# shellcheck disable=SC2034 # orders.sh reads some of the variables
 parse_options() {
-    OUT='' QUICK='' ONLY='' BINARY=''
+    OUT='' QUICK='' ONLY='' BINARY='' LONG='' MIX_DURATION=1m
     # Thirty pairs of 250 ms.
     local pairs=(--runs 3 --slice 2500ms)
     PENDING=(--pending 1000000)
@@ -125,6 +140,7 @@ parse_options() {
         case $1 in
             --quick)
                 QUICK=yes
+                MIX_DURATION=3s
                 PENDING=(--quick)
                 NAMES=(--messages 1000)
                 WARM=(--quick)
@@ -136,8 +152,9 @@ parse_options() {
                 CANCEL=(--quick)
                 JOURNAL=(--quick)
                 ;;
+            --long) LONG=yes ;;
             --only)
-                [[ ${2:-} == @(cancel|journal) ]] || usage_error "--only accepts only cancel or journal"
+                [[ ${2:-} == @(orders|cancel|journal) ]] || usage_error "--only accepts only orders, cancel or journal"
                 ONLY=$2
                 shift
                 ;;
@@ -175,6 +192,7 @@ prepare() {
     prepare_cache
     install_java
     command -v jq >/dev/null || apt_install jq
+    command -v cc >/dev/null || apt_install gcc libc6-dev
     [[ $ONLY == cancel ]] || fetch_jars "$OLD"
     [[ $ONLY == journal ]] || fetch_jars "$ROCKSDB-broker"
     [[ -n $ONLY ]] || fetch_jars "$NEW-broker"
@@ -192,16 +210,16 @@ start_all() {
     start_stock "$NEW-broker" new NEW_AT
     start_stock "$NEW-broker" sync SYNC_AT flushDiskType=SYNC_FLUSH
     start_stock "$OLD" old OLD_AT
-    start_proxy proxy BOTH_AT
-    start_proxy unbatched UNBATCHED_AT --storm-batches off
+    start_proxy proxy BOTH_AT "$OLD_AT" 0
+    start_proxy unbatched UNBATCHED_AT "$OLD_AT" 0 --storm-batches off
 }
 
-# start_proxy NAME VARIABLE [FLAG...]: in front of the stock 4.x broker.
+# start_proxy NAME VARIABLE CLUSTER ADMIN_PORT [FLAG...]
 start_proxy() {
     local line stdout pid
     exec {stdout}< <(
-        exec "$PROXY_BINARY" serve --namesrv "${OLD_AT%@*}" --listen 127.0.0.1:0 --admin 127.0.0.1:0 --broker-ports 0 \
-            --data-dir "$SCRATCH/$1/data" "${@:3}" 2>"$SCRATCH/$1/stderr.log" </dev/null
+        exec "${LAUNCHER[@]}" "$PROXY_BINARY" serve --namesrv "${3%@*}" --listen 127.0.0.1:0 --admin "127.0.0.1:$4" --broker-ports 0 \
+            --data-dir "$SCRATCH/$1/data" "${@:5}" 2>"$SCRATCH/$1/stderr.log" </dev/null
     )
     pid=$!
     started "$pid"
@@ -235,7 +253,7 @@ measure() {
 }
 
 bench() {
-    "$PROXY_BINARY" bench --data-dir "$SCRATCH" "$@"
+    "${LAUNCHER[@]}" "$PROXY_BINARY" bench --data-dir "$SCRATCH" "$@"
 }
 
 main "$@"

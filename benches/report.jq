@@ -33,6 +33,21 @@ def ratios:
         | "| \(.what) | \(.seen | significant) | \(.interval | interval) | \(.pairs) | \(.control.interval | interval) | \(.bar) | \(.verdict) |"),
     "";
 
+def orders:
+    def times($name): [.[$name + ("_p50", "_p99", "_p999", "_most") + "_ms"].median | if . >= 10 then round else places(1) end | short] | join(" / ");
+    "## Steady order timeouts", "",
+    "Named orders of 512 bytes arrive at a fixed rate. Nine in ten are cancelled after 2 to 40 s, and the others are delivered.",
+    "Times are in milliseconds: p50 / p99 / p99.9 / maximum.", "",
+    "| Setup | Load | Refused | Holds | Cancels | Control | p99 lateness; of a direct send |", "|---|---|---|---|---|---|---|",
+    (.[] | "| \(.setup) | \(.case | sub(" orders a second"; "/s")) | " + (.figures
+        | "\(.refused + .refused_cancels | short) | \(times("hold")) | \(times("cancel")) | \(times("control")) | \([.late_p99_ms, .direct_late_p99_ms | .median | places(1) | short] | join("; ")) |")),
+    "",
+    "- The control is one hold without a name for every four orders, on the same connections. It is due in 30 minutes.",
+    "- Of the cancelled orders, 20% are due in 4 minutes, 70% in 30 minutes and 10% within a year. In a wide mix, half are due in 4 minutes and half within a year.",
+    "- A latency counts from the time for which the request was scheduled. Each row is one run.",
+    "- Slow disks are modelled by `benches/slow_disk.c`, which delays syncs but not reads. They have 3,000 IOPS and 100 MB/s. The hard disk has 150 IOPS and 8 ms per sync.",
+    "- The stock broker gets cancels by unique key, and delays of up to two days. It responds before it syncs.", "";
+
 def other_results:
     def figure($scenario; $subject; $name): [.[$scenario][] | select(.subject == $subject)][0].figures[$name].median | short;
     "Other results, with a million messages pending where that matters:", "",
@@ -87,6 +102,7 @@ def journal:
 | (map(.bars[]) | distinct) as $bars
 | .[0]
 | "# Benchmarks", "",
+  ($parts.orders | orders),
   "## Ratios", "",
   "![Each ratio of the next table, with its interval](\($chart))", "",
   ($bars | ratios),
@@ -102,6 +118,7 @@ def journal:
   ($parts | other_results),
   "## Where the proxy is behind", "",
   ($bars | map(select(.target and .verdict == "missed") | .why // empty) | distinct | "- \(.[])"),
+  "- At the peak rate, a cancel is slower than at a stock 5.5.0, which neither looks the message up nor syncs before it responds.",
   "- Plain sends are slower than on a direct connection, because they take one more hop.", "",
   "## Method", "",
   "`benches/compare.sh` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`, which also prints its targets and regression thresholds.", "",
