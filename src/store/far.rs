@@ -180,6 +180,8 @@ impl Far {
         });
         cancels.sort_by_key(|(lsn, _)| *lsn);
         ctx.inbox.cancels.add(cancels);
+        // The start has undone the withdrawals that had no completion.
+        checkpoint.retained.retain(|lsn| !contains(&recovered.uncopied, *lsn));
         ownership.add_recovered(&recovered.uncopied);
         let mut catalog = Catalog::open(ownership, checkpoint)?;
         let damaged = catalog.load(&ctx.inbox.cancels.all())?;

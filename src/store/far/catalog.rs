@@ -65,6 +65,8 @@ pub(super) struct CheckpointDelta {
     /// A compacted file to drop.
     pub(super) replaced: Option<u32>,
     pub(super) retained: Vec<Lsn>,
+    /// The messages that a log compaction has copied, sorted.
+    pub(super) stragglers: Vec<Lsn>,
     /// Records to append to the cancel files.
     pub(super) cancels: Vec<CancelRecord>,
     /// Messages before this LSN are in slot files, except the retained ones.
@@ -306,7 +308,8 @@ impl Catalog {
             state.completions = self.required_completions(delta, state);
         }
         let mut retained = [&self.checkpoint.retained[..], &self.retained].concat();
-        retained.retain(|lsn| *lsn >= oldest.max(delta.compacted_before));
+        // A cancelled message stays listed for as long as a lookup can find its record.
+        retained.retain(|lsn| *lsn >= oldest && delta.stragglers.binary_search(lsn).is_err());
         retained.extend(&delta.retained);
         // The stable sort merges sorted runs.
         retained.sort();

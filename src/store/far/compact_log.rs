@@ -63,6 +63,7 @@ impl Far {
         upto: Lsn,
     ) -> io::Result<(Vec<u32>, BTreeMap<SegmentSeq, u64>)> {
         let mut delta = CheckpointDelta { compacted_before: upto, ..self.catalog.begin() };
+        delta.stragglers = messages.iter().map(UncopiedMessage::lsn).collect();
         let mut unreadable = BTreeMap::new();
         for lsn in self.copy(&mut delta, messages)? {
             *unreadable.entry(self.ctx.dir.format.locate(lsn).0).or_default() += 1;

@@ -93,7 +93,7 @@ impl Fault for Gate {
         // A write follows a creation or a read, with no change of state in between.
         if op != DiskOp::Write {
             self.pass(&format!("{op:?}"), path);
-        } else if self.state.lock().is_full && path.parent().unwrap().ends_with("far") {
+        } else if self.state.lock().is_full && path.extension().is_some_and(|it| it == "slot") {
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(())
@@ -353,6 +353,24 @@ fn a_checkpoint_that_fails_after_its_messages_were_changed() {
     scene.check_crash();
     scene.gate.state.lock().is_full = false;
     scene.finish();
+}
+
+#[test]
+fn a_withdrawal_during_a_failed_round_is_undone_by_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let gate = Arc::new(Gate::default());
+    let fixture = StoreFixture::open(gated_options(dir.path(), &gate));
+    fixture.await_far_thread();
+    gate.state.lock().is_full = true;
+    let [_, id] = [(); 2].map(|()| fixture.hold(hold(NOW + DAY, b"x")).unwrap());
+    let Found { lsn, held } = fixture.find(id).unwrap();
+    drop(block_on(fixture.store.withdraw_for_transfer(lsn, held, false)).unwrap());
+    fixture.flush_to_slots(2);
+    fixture.close();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    fixture.flush_to_slots(0);
+    assert_eq!(cancel(&mut fixture, &mut Vec::new(), id), DONE);
+    fixture.close();
 }
 
 /// Blocks a thread at its first operation, while the far thread seals, splits and checkpoints.

@@ -138,3 +138,17 @@ fn mostly_live_segments_are_not_compacted() {
     assert_eq!((fixture.metrics.store_moved.get(), pending.len()), (0, 60));
     fixture.close();
 }
+
+#[test]
+fn compaction_does_not_revive_a_message_that_was_cancelled_before_its_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut fixture, _) = with_straggler(dir.path());
+    let [_, id, _] = [(); 3].map(|()| fixture.hold(hold(NOW + DAY, b"x")).unwrap());
+    withdraw::cancel(&mut fixture, &mut Vec::new(), id);
+    hold_and_complete(&mut fixture, 10);
+    fixture.await_writer();
+    fixture.clock.advance(Duration::from_secs(20 * 60));
+    wait_until("the compaction", || fixture.metrics.store_moved.get() > 0);
+    assert_eq!(withdraw::cancel(&mut fixture, &mut Vec::new(), id), Changed::TooLate);
+    fixture.close();
+}
