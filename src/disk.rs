@@ -21,6 +21,8 @@ use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 use self::access::retry_during_shortage;
 use self::failure::sync_error;
 
+/// Background work syncs after this many bytes, because a timerlog sync may wait behind them.
+pub(crate) const SYNC_INTERVAL_BYTES: usize = 2 << 20;
 /// Concurrency of one [`Disk::sync_all`] call.
 const SYNC_CONCURRENCY: usize = 8;
 /// Files that [`Disk::replace_all`] writes before syncing. Each holds a descriptor until then.
@@ -193,7 +195,14 @@ impl Disk {
     fn write_temporary(&self, path: &Path, bytes: &[u8]) -> io::Result<File> {
         let temporary = temporary(path);
         let file = self.create(&temporary)?;
-        self.write_at(&file, &temporary, bytes, 0)?;
+        for (part, offset) in
+            bytes.chunks(SYNC_INTERVAL_BYTES).zip((0..).step_by(SYNC_INTERVAL_BYTES))
+        {
+            if offset > 0 {
+                self.sync(&file, &temporary)?;
+            }
+            self.write_at(&file, &temporary, part, offset)?;
+        }
         Ok(file)
     }
 

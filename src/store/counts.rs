@@ -90,8 +90,8 @@ impl PendingCounts {
         self.far.load(Ordering::Relaxed)
     }
 
-    /// Sets the number of messages that are only in slot files. Between calls, the same thread
-    /// keeps it current as it loads and unloads messages.
+    /// Sets the number of messages that are only in slot files. Between calls, loads, unloads and
+    /// withdrawals keep it current.
     pub(super) fn set_far(&self, count: u64) {
         let before = self.far.swap(count, Ordering::Relaxed);
         self.gauge.inc_by(signed(count) - signed(before));

@@ -9,8 +9,8 @@
 //!                                                                 └► compact mostly completed ones
 //! ```
 //!
-//! The far thread writes the files, and the loader thread reads the sealed ones. Requests wait for
-//! neither job; see `ownership`. Data is valid only once a checkpoint references it, so a crash
+//! The far thread writes the files, and the loader thread reads the sealed ones. No request waits
+//! for a write; see `ownership`. Data is valid only once a checkpoint references it, so a crash
 //! between any two steps leaves either the old state or the new one.
 
 mod backlog;
@@ -241,6 +241,7 @@ impl Far {
                 return;
             }
             let now = self.ctx.clock.wall_ms();
+            self.catalog.ownership.purged.expire(now);
             let outcome = self.run_next_job(now, status);
             self.finish_job(outcome);
             if self.failed || self.ctx.queue.poisoned().is_some() {
@@ -356,6 +357,9 @@ impl Far {
     fn drop_completed(&mut self, completions: &mut Vec<Place>) {
         let is_uncopied = |(_, lsn): &mut Place| contains(&self.uncopied, *lsn);
         let dropped = BTreeSet::from_iter(completions.extract_if(.., is_uncopied).map(|it| it.1));
+        if dropped.is_empty() {
+            return;
+        }
         self.catalog.ownership.drop_uncopied(&dropped);
         self.release_uncopied(|lsn| dropped.contains(&lsn));
         self.catalog.retain_in_log(dropped);

@@ -227,6 +227,7 @@ pub(super) struct Finder {
     lookup_permits: Arc<Semaphore>,
     list_permits: Arc<Semaphore>,
     history_permits: Arc<Semaphore>,
+    history_scan_permits: Arc<Semaphore>,
     cancel_scan_permits: Arc<Semaphore>,
 }
 
@@ -254,6 +255,7 @@ impl Finder {
             lookup_permits: semaphore(MAX_CONCURRENT_LOOKUPS),
             list_permits: semaphore(1),
             history_permits: semaphore(1),
+            history_scan_permits: semaphore(1),
             cancel_scan_permits: semaphore(1),
         }
     }
@@ -315,8 +317,12 @@ impl Finder {
         query: HistoryQuery,
         limit: usize,
     ) -> Result<HistoryMatches, LookupError> {
+        let hashes = query.few_hashes();
+        // A cancel must not wait for a listing or an import.
+        let permits =
+            if hashes.is_some() { &self.history_permits } else { &self.history_scan_permits };
         // Most queries match nothing, and need not wait for those that read files.
-        if let Some(hashes) = query.few_hashes() {
+        if let Some(hashes) = hashes {
             let history = Arc::clone(history);
             let check =
                 move |_: &Self| history.may_contain(&hashes).map_err(|err| lookup_io_error(&err));
@@ -326,7 +332,7 @@ impl Finder {
         }
         let history = Arc::clone(history);
         let find = move |_: &Self| history.find(&query, limit).map_err(|err| lookup_io_error(&err));
-        Box::pin(self.run_with_permit(&self.history_permits, find)).await
+        Box::pin(self.run_with_permit(permits, find)).await
     }
 
     pub(super) fn log_end(&self) -> Lsn {

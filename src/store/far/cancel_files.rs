@@ -15,7 +15,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::ops::Range;
 
 use crate::clock::EpochMs;
-use crate::disk::access;
+use crate::disk::{SYNC_INTERVAL_BYTES, access};
 use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelCause, CancelRecord};
 use crate::store::data_dir::DataDir;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at, verify_crc};
@@ -158,7 +158,12 @@ impl CancelFiles {
             for (slot, records) in group {
                 let (file, state) = self.open_or_create(*slot, next_number, dir)?;
                 let path = dir.cancel_file_path(state.number);
+                let mut synced_len = state.len;
                 for block in records.chunks(MAX_BLOCK_RECORDS) {
+                    if state.len - synced_len >= SYNC_INTERVAL_BYTES as u64 {
+                        disk.sync(&file, &path)?;
+                        synced_len = state.len;
+                    }
                     let bytes = encode_block(block, state, format);
                     disk.write_at(&file, &path, &bytes, state.len)?;
                     state.len += bytes.len() as u64;

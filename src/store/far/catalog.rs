@@ -206,7 +206,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Shows the current files to requests and to the loader.
+    /// Shows the current files to requests and to the loader. Always wakes the loader, because a
+    /// checkpoint frees memory.
     fn publish(&self, newly_sealed: Vec<u32>) {
         self.ownership.publish(&self.checkpoint, self.sealed.clone());
         self.ownership.ctx.loader.scan(newly_sealed);
@@ -341,7 +342,6 @@ impl Catalog {
         for number in newly_sealed.iter().chain(&dropped) {
             self.ownership.completions.remove_file(*number);
         }
-        self.ownership.purged.expire(self.now_ms);
         let obsolete = std::mem::replace(&mut self.obsolete, dropped);
         self.remove(&obsolete);
     }

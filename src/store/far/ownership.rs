@@ -4,8 +4,8 @@
 //! that set, and goes on copying, sealing, splitting or compacting the record. The loader skips it.
 //! The message leaves the set when the far thread has recorded its completion, between two jobs.
 //!
-//! No lock here is held during disk I/O. They are taken in this order: the state, the completions,
-//! and the entries of a sealed file.
+//! No lock here is held during disk I/O. The state is locked before the store's queues and the
+//! journal's outbox. A withdrawal's callback runs under that lock, so it must not withdraw.
 
 mod withdraw;
 
@@ -52,7 +52,7 @@ pub(super) struct CommittedFiles {
     pub(super) by_time: FilesByTime,
     pub(super) sealed: BTreeMap<u32, Arc<SealedSlot>>,
     set_aside: Vec<FileState>,
-    /// The messages that are only in the timerlog, sorted.
+    /// The messages that are only in the timerlog, sorted. Most were cancelled before a round.
     retained: Vec<Lsn>,
 }
 

@@ -15,7 +15,7 @@ use crate::store::message::{Due, Lsn};
 const FLUSH_THRESHOLD_BYTES: u64 = 64 << 20;
 const FLUSH_THRESHOLD_ENTRIES: u64 = 256 << 10;
 
-/// Shared by the writer and the far thread.
+/// Shared by the writer, the far thread and requests.
 pub(crate) struct FarInbox {
     updates: Mailbox<FarUpdates>,
     counts: Arc<PendingCounts>,

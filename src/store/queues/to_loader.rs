@@ -1,5 +1,6 @@
 //! The inbox of the loader thread: sealed files, spills and withdrawals from sealed files.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::mailbox::Mailbox;
@@ -7,13 +8,16 @@ use crate::clock::{Alarm, EpochMs};
 use crate::store::message::Due;
 use crate::store::near::order_gate::Withdrawal;
 
+/// A bulk cancel must not keep the loader from loading.
+const WITHDRAWALS_PER_STEP: usize = 256;
+
 pub(crate) struct LoaderInbox(Mailbox<State>);
 
 #[derive(Default)]
 struct State {
     work: LoaderWork,
     /// Each belongs to a running request.
-    withdrawals: Vec<Withdrawal>,
+    withdrawals: VecDeque<Withdrawal>,
     /// Whether the loader must be woken when completions free memory.
     waits_for_memory: bool,
 }
@@ -55,7 +59,7 @@ impl LoaderInbox {
 
     pub(crate) fn withdraw(&self, withdrawal: Withdrawal) {
         self.0.update(|state| {
-            state.withdrawals.push(withdrawal);
+            state.withdrawals.push_back(withdrawal);
             state.withdrawals.len() == 1
         });
     }
@@ -76,7 +80,12 @@ impl LoaderInbox {
     }
 
     pub(crate) fn take_withdrawals(&self) -> Vec<Withdrawal> {
-        std::mem::take(&mut self.0.lock().withdrawals)
+        let mut taken = Vec::new();
+        self.0.update(|State { withdrawals, .. }| {
+            taken.extend(withdrawals.drain(..withdrawals.len().min(WITHDRAWALS_PER_STEP)));
+            !withdrawals.is_empty()
+        });
+        taken
     }
 
     /// Makes the next [`Self::memory_released`] wake the thread.

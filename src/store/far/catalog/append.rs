@@ -6,13 +6,11 @@ use std::rc::Rc;
 
 use super::Catalog;
 use super::CheckpointDelta;
+use crate::disk::SYNC_INTERVAL_BYTES;
 use crate::disk::access::if_exists;
 use crate::store::far::checkpoint::FileState;
 use crate::store::far::slot_file::{self, BlockBuilder, SlotFile};
 use crate::store::level::Slot;
-
-/// Bytes written between syncs. Bounds how long a timerlog sync can be delayed by slot file writes.
-const SYNC_INTERVAL_BYTES: usize = 2 << 20;
 
 /// Maximum number of files kept open while appending.
 const MAX_OPEN_FILES: usize = 64;
