@@ -3,6 +3,7 @@
 //! The load is open-loop, and a latency counts from the time for which its request was scheduled.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -67,11 +68,13 @@ fn run_build(bench: &BenchContext, mix: Mix, binary: &Path) -> anyhow::Result<Sa
     let (proxy, clock_offset) = start_filled(bench, mix, binary)?;
     let start_peer = || bench.start_proxy(binary, "peer", &["--peers", &proxy.admin.to_string()]);
     let peer = (mix.variant == MixVariant::Pair).then(start_peer).transpose()?;
-    let brokers = Vec::from_iter(peer.iter().chain([&proxy]).map(|it| it.broker));
+    let proxies = || peer.iter().chain([&proxy]);
+    let brokers = Vec::from_iter(proxies().map(|it| it.broker));
     let mut run = Run::new(bench, mix, proxy.broker, TOPIC);
     run.load.clock_offset = clock_offset;
     bench.stub.set_ledger(&run.load.ledger);
-    let cpu_before = cpu_us(proxy.process.id);
+    let total = |read: fn(u32) -> Option<f64>| proxies().map(|it| read(it.process.id)).sum();
+    let cpu_before: Option<f64> = total(cpu_us);
     let send = || run.send(&brokers, bench.stub.address);
     let end_ms = if mix.variant == MixVariant::Bulk {
         let due_ms = SystemClock::new().wall_ms() + DAY_MS;
@@ -82,11 +85,17 @@ fn run_build(bench: &BenchContext, mix: Mix, binary: &Path) -> anyhow::Result<Sa
     } else {
         send()?
     };
-    let cpu_us = cpu_us(proxy.process.id).zip(cpu_before).map(|(now, before)| now - before);
+    // In a short run, no cancelled order becomes due.
+    let cancelled = proxies().map(|it| it.metric("names_cancelled_total"));
+    let cancelled = cancelled.sum::<anyhow::Result<f64>>()? as usize;
+    let confirmed = run.ids(Kind::Cancel).filter(|it| run.load.ledger.is_accepted(*it)).count();
+    ensure!(cancelled >= confirmed, "only {cancelled} of {confirmed} cancels have taken effect");
+    let cpu_us = total(cpu_us).zip(cpu_before).map(|(now, before)| now - before);
     Ok(run
         .results(end_ms)?
         .measured("cpu_us_per_order", cpu_us.map(|total| total / run.orders as f64))
-        .measured("memory_mib", memory_mib(proxy.process.id)))
+        .measured("memory_mib", total(memory_mib))
+        .measured("timerlog_segments", proxy.metric("store_segments")?))
 }
 
 /// Starts a proxy with `--pending` messages. Also returns how far its clock is ahead.
@@ -159,6 +168,10 @@ impl<'a> Run<'a> {
         kind as usize * self.orders + order
     }
 
+    fn ids(&self, kind: Kind) -> Range<usize> {
+        self.id(kind, 0)..self.id(kind, self.orders)
+    }
+
     fn templates(&self, kind: Kind) -> anyhow::Result<SendTemplates> {
         let (traffic, delayed) = match (kind, self.has_names) {
             (Kind::Order, true) => (Traffic::Named { names: self.orders }, true),
@@ -191,6 +204,7 @@ impl<'a> Run<'a> {
         for Request { at, kind, order, due } in requests(self.mix, self.orders, max_delay) {
             let at_ns = start_ms * NANOS_PER_MS + at.as_nanos() as i64;
             thread::sleep(Duration::from_nanos((at_ns - ledger.now()).max(0).unsigned_abs()));
+            // An application cancels only what was accepted.
             if kind == Kind::Cancel && !ledger.is_accepted(order) {
                 continue;
             }
@@ -205,7 +219,7 @@ impl<'a> Run<'a> {
 
     fn results(&self, end_ms: EpochMs) -> anyhow::Result<Sample> {
         let ledger = &self.load.ledger;
-        let ids = |kind| self.id(kind, 0)..self.id(kind, self.orders);
+        let ids = |kind| self.ids(kind);
         let cancel_of = |order| self.id(Kind::Cancel, order);
         let is_revived = |it: &usize| ledger.has_arrived(*it) && ledger.is_accepted(cancel_of(*it));
         let revived = ids(Kind::Order).filter(is_revived).count();
@@ -236,6 +250,8 @@ impl<'a> Run<'a> {
             .counted("cancels", ids(Kind::Cancel).filter(|it| ledger.is_sent(*it)).count())
             .counted("refused", refused(Kind::Order) + refused(Kind::Control))
             .counted("refused_cancels", refused(Kind::Cancel))
+            .counted("delivered_after_cancel", revived)
+            .counted("twice", ledger.duplicate_count())
             .counted("early", ledger.early_count())
             .counted("missing", missing.count()))
     }

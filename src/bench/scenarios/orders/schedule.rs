@@ -46,8 +46,10 @@ pub(super) fn requests(
         let mut add = |kind, at, due| waiting.push(Reverse(Request { at, kind, order, due }));
         let [at, control_at] = [(); 2].map(|()| rng.random_range(period.clone()));
         let end = at + rng.random_range(shortest..20 * shortest);
+        // These keep segments in use, and are cancelled in sealed files.
+        let is_slow = mix.duration > SHORT_TIMEOUT && order % 200 < 10;
         if order % 10 == 0 {
-            add(Kind::Order, at, end);
+            add(Kind::Order, at, if is_slow { at + SHORT_TIMEOUT } else { end });
             let direct_at = Duration::from_millis(control_at.as_millis() as u64 + 1);
             add(Kind::Direct, direct_at, direct_at);
         } else {
@@ -57,7 +59,7 @@ pub(super) fn requests(
                 _ => rng.random_range(USUAL_TIMEOUT..max_delay),
             };
             add(Kind::Order, at, at + timeout);
-            add(Kind::Cancel, end, at + timeout);
+            add(Kind::Cancel, if is_slow { at + timeout * 7 / 8 } else { end }, at + timeout);
         }
         if order % 4 == 1 {
             add(Kind::Control, control_at, control_at + USUAL_TIMEOUT);
