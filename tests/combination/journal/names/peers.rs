@@ -8,9 +8,10 @@ use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::clock::Clock;
 use crate::cluster::from_env;
-use crate::journal::{A, B, Group, SHORT_LEASE, TOPIC};
+use crate::journal::{A, B, GROUP, Group, SHORT_LEASE, TOPIC};
+use crate::producer::send_request;
 use crate::runner::TIMEOUT;
-use crate::scenario::{Fault, HOUR, Kind, Setup};
+use crate::scenario::{Fault, HOUR, Kind, Send, Setup};
 use crate::wire::Packet;
 use crate::wire::request::ALL_SENDS;
 use crate::wire::response::{BUSY, NOT_CANCELLED, OK, UNCONFIRMED};
@@ -31,6 +32,23 @@ fn each_mode_reaches_the_message_of_a_peer() {
     test.apply(A, "cancel");
     assert_eq!(test.state(B, &second), "cancelled");
     test.finish(&[]);
+}
+
+#[test]
+fn cancels_that_wait_for_a_delivery_do_not_delay_other_names() {
+    let mut test = peers();
+    test.apply(A, "replace");
+    test.broker.inject(ALL_SENDS, Fault::DropRequest);
+    test.accept(A, &named(NAME, "replace", 1_000));
+    poll_until(TIMEOUT, || "the delivery".into(), || test.broker.fault_hits().pop());
+    for number in 0..10 {
+        let cancel = [named(NAME, "cancel", 0)];
+        let mut request = send_request(GROUP, &Send::new(Kind::Single, &[]), &cancel);
+        request.opaque = 1_000_000 + number;
+        test.sender.connect(A).unwrap().write(&request);
+        assert_eq!(test.send(A, &named(&number.to_string(), "replace", HOUR)).code, OK);
+    }
+    assert_eq!(test.metric(A, "names_unconfirmed_total"), 0);
 }
 
 #[test]
