@@ -46,6 +46,7 @@ def orders:
     "- Of the cancelled orders, 20% are due in 4 minutes, 70% in 30 minutes and 10% within a year. In a wide mix, half are due in 4 minutes and half within a year.",
     "- In a run of over 4 minutes, one order in twenty is slow. It is cancelled after seven eighths of its timeout, or delivered after 4 minutes.",
     "- A latency counts from the time for which the request was scheduled. Each row is one run.",
+    "- With the stub broker, the proxy's clock is set so that a checkpoint falls into the middle of the run.",
     "- Slow disks are modelled by `benches/slow_disk.c`, which delays syncs but not reads. They have 3,000 IOPS and 100 MB/s. The hard disk has 150 IOPS and 8 ms per sync.",
     "- The stock broker gets cancels by unique key, and delays of up to two days. It responds before it syncs.", "";
 

@@ -66,7 +66,11 @@ fn run_target(bench: &BenchContext, mix: Mix, target: &Target) -> anyhow::Result
 
 fn run_build(bench: &BenchContext, mix: Mix, binary: &Path) -> anyhow::Result<Sample> {
     let (proxy, clock_offset) = start_filled(bench, mix, binary)?;
-    let start_peer = || bench.start_proxy(binary, "peer", &["--peers", &proxy.admin.to_string()]);
+    let start_peer = || {
+        let (data, flags) =
+            (bench.scratch.fresh_dir("peer")?, ["--peers", &proxy.admin.to_string()]);
+        ProxyProcess::start(&bench.scratch, binary, &data, bench.stub.address, clock_offset, &flags)
+    };
     let peer = (mix.variant == MixVariant::Pair).then(start_peer).transpose()?;
     let proxies = || peer.iter().chain([&proxy]);
     let brokers = Vec::from_iter(proxies().map(|it| it.broker));
@@ -77,7 +81,7 @@ fn run_build(bench: &BenchContext, mix: Mix, binary: &Path) -> anyhow::Result<Sa
     let cpu_before: Option<f64> = total(cpu_us);
     let send = || run.send(&brokers, bench.stub.address);
     let end_ms = if mix.variant == MixVariant::Bulk {
-        let due_ms = SystemClock::new().wall_ms() + DAY_MS;
+        let due_ms = SystemClock::new().wall_ms() + clock_offset.as_millis() as EpochMs + DAY_MS;
         let mut sent = bench.options.pending;
         let bulk =
             || fill(bench, proxy.broker, &mut sent, FILL_STEP, Shape::APPLICATION, |_| due_ms);
@@ -118,12 +122,12 @@ fn start_filled(
     }
     // A start copies the remaining messages to slot files without a delay.
     drop(proxy);
-    let ahead = match mix.variant {
-        MixVariant::Midnight => {
-            Duration::from_millis(midnight_ms.abs_diff(clock.wall_ms())) - mix.duration / 2
-        }
-        _ => Duration::ZERO,
+    // Even a short run must have a checkpoint. Slots are sealed at :05, :15 and so on.
+    let middle_ms = match mix.variant {
+        MixVariant::Midnight => midnight_ms,
+        _ => midnight_ms - 65 * 60_000,
     };
+    let ahead = Duration::from_millis(middle_ms.abs_diff(clock.wall_ms())) - mix.duration / 2;
     let proxy = bench.restart(binary, ahead)?;
     proxy.await_slot_files(0)?;
     proxy.await_key_index()?;
