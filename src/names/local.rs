@@ -124,7 +124,11 @@ impl NameService {
             let store = &self.timers.store;
             Ok(store.search_key(&query_of(of), MAX_BULK_RECORDS, CHANGE_TIMEOUT.get()).await?.open)
         };
-        timeout_at(deadline, find).await.unwrap_or(Err(LookupError::Busy.into()))
+        let found = timeout_at(deadline, find).await.unwrap_or(Err(LookupError::Busy.into()));
+        found.map_err(|cause| match self.timers.store.is_key_index_starting() {
+            true => LookupError::NotReady.into(),
+            false => cause,
+        })
     }
 
     /// Why the name may have a message that no lookup finds.

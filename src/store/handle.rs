@@ -399,9 +399,9 @@ impl Store {
         self.shared.finder.key_index.has_failed()
     }
 
-    /// Whether lookups by key fail because the start is building the index.
-    pub(crate) fn is_building_key_index(&self) -> bool {
-        self.shared.finder.key_index.is_building()
+    /// Whether lookups by key still wait for the index after the start.
+    pub(crate) fn is_key_index_starting(&self) -> bool {
+        self.shared.finder.key_index.is_starting()
     }
 
     /// Records a delivery in the history, for [`Store::ended`].

@@ -350,7 +350,8 @@ impl Engine {
     /// Starts the threads of the key index, the scrub and the history.
     fn start_background(&self, scrub_stopped: Receiver<()>) -> io::Result<Vec<JoinHandle<()>>> {
         let Self { ctx, keys, history, .. } = self;
-        let indexer = KeyIndexer::new(Arc::clone(ctx), Arc::clone(keys));
+        let dir = key_index::dir_of(&ctx.options.dir);
+        let indexer = KeyIndexer { dir, ctx: Arc::clone(ctx), key_index: Arc::clone(keys) };
         let mut threads = vec![spawn("store-keys", move || indexer.run())?];
         if ctx.options.scrub_rate > 0 {
             let scrubber = Scrubber::new(Arc::clone(ctx), Arc::clone(history), scrub_stopped);

@@ -133,7 +133,7 @@ impl StatusService {
         if self.journal.as_ref().is_some_and(|journal| journal.is_starting()) {
             missing.push("journal");
         }
-        if self.timers.store.is_building_key_index() {
+        if self.timers.store.is_key_index_starting() {
             missing.push("keyIndex");
         }
         if self.lacks_broker(&missing)
@@ -195,7 +195,7 @@ impl StatusService {
         let has_wrong_header =
             history.proxy_protocol.has_any(&metrics.session_rejected, &headers, now);
         drop(history);
-        let is_recovering = !has(Latch::Recovered) || self.timers.store.is_building_key_index();
+        let is_recovering = !has(Latch::Recovered) || self.timers.store.is_key_index_starting();
         let mut all = present([
             (ConditionCode::Starting, !has(Latch::Ports) || is_recovering),
             (ConditionCode::Stopping, self.stopping.stage() > Stage::Running),

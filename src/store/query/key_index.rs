@@ -44,7 +44,7 @@ const MAX_LOOKUP_THREADS: usize = 4;
 const MIN_KEYS_PER_THREAD: usize = 4_096;
 /// How long a query waits for the index to catch up, or for the timerlog writer.
 pub(crate) const QUERY_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
-/// Delay before opening the database, to keep startup fast. A lookup ends it early.
+/// Delay before opening a database that is not needed yet. A lookup ends it early.
 const OPEN_DELAY: Duration = Duration::from_secs(1);
 /// Limits the segments that wait for the indexer. Each release is for up to 256 MiB of far messages.
 const MAX_DELAYED_RELEASES: usize = 16;
@@ -82,6 +82,8 @@ struct State {
     /// The releases that wait for the indexer, oldest first.
     releases: VecDeque<LogRelease>,
     has_lookups: bool,
+    /// Whether the store had slot files at the start. Without them, lookups need no index.
+    is_needed_at_start: bool,
     stopped: bool,
     /// Whether the indexer may have the database open.
     is_open: bool,
@@ -94,7 +96,6 @@ struct Progress {
     /// The generation of the last fully indexed checkpoint.
     generation: u64,
     failed: bool,
-    is_building: bool,
 }
 
 impl KeyIndex {
@@ -108,6 +109,7 @@ impl KeyIndex {
         if state.latest.replace(latest).is_none() {
             // At least generation 1, so that a lookup waits while the database is being opened.
             state.required_generation = checkpoint.generation.saturating_sub(1).max(1);
+            state.is_needed_at_start = !checkpoint.files.is_empty();
         }
         self.changed.notify_all();
     }
@@ -143,7 +145,8 @@ impl KeyIndex {
 
     /// Waits for the first checkpoint. The caller must call [`KeyIndex::mark_closed`] when done.
     fn wait_for_start(&self) -> Option<Arc<Checkpoint>> {
-        let idle = |state: &mut State| !state.has_lookups && !state.stopped && !self.is_building();
+        let idle =
+            |state: &mut State| !state.has_lookups && !state.stopped && !state.is_needed_at_start;
         self.changed.wait_while_for(&mut self.state.lock(), idle, OPEN_DELAY);
         let first = self.next_checkpoint(0, 0).ok()??;
         let mut state = self.state.lock();
@@ -211,15 +214,7 @@ impl KeyIndex {
     fn mark_ready(&self, generation: u64, database: &Arc<KeyDatabase>) {
         *self.database.write() = Some(Arc::clone(database));
         let state = self.state.lock();
-        self.progress.send_replace(Progress {
-            generation,
-            failed: state.error.is_some(),
-            is_building: false,
-        });
-    }
-
-    fn mark_building(&self) {
-        self.progress.send_modify(|progress| progress.is_building = true);
+        self.progress.send_replace(Progress { generation, failed: state.error.is_some() });
     }
 
     /// Makes the database unavailable and waits for running lookups to finish.
@@ -255,10 +250,10 @@ impl KeyIndex {
             && self.database.read().is_some()
     }
 
-    /// Whether the start has found no usable index, and is still building one.
-    pub(crate) fn is_building(&self) -> bool {
-        let progress = self.progress.borrow();
-        progress.is_building && progress.generation == 0 && !progress.failed
+    /// Whether the index is still being opened, updated or rebuilt after the start.
+    pub(crate) fn is_starting(&self) -> bool {
+        let Progress { generation, failed } = *self.progress.borrow();
+        generation == 0 && !failed && self.state.lock().is_needed_at_start
     }
 
     /// True from a failure of the index until the rebuilt index serves lookups.

@@ -486,7 +486,7 @@ fn segments_stay_until_they_are_indexed_up_to_a_limit() {
 fn a_rebuild_at_the_start_is_reported_until_it_ends() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = StoreFixture::open(options(dir.path()));
-    assert!(!fixture.store.is_building_key_index());
+    assert!(!fixture.store.is_key_index_starting());
     fixture.hold(hold(NOW + DAY, b"x")).unwrap();
     fixture.flush_to_slots(0);
     assert_eq!(fixture.find(TimerId(1)), None);
@@ -495,9 +495,9 @@ fn a_rebuild_at_the_start_is_reported_until_it_ends() {
     let (gate, _hook) = Gate::install(dir.path());
     gate.block("store-keys");
     let fixture = StoreFixture::open(options(dir.path()));
-    let was_building = fixture.store.is_building_key_index();
+    let was_building = fixture.store.is_key_index_starting();
     gate.open();
     assert!(was_building);
-    wait_until("the index", || !fixture.store.is_building_key_index());
+    wait_until("the index", || !fixture.store.is_key_index_starting());
     fixture.close();
 }

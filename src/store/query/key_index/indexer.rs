@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::database::KeyDatabase;
 use super::entries::{AppliedState, IndexBatch, stored_generation};
 use super::live_ranges::LiveRanges;
-use super::{KeyIndex, dir_of, directory};
+use super::{KeyIndex, directory};
 use crate::clock::{Clock, SystemClock};
 use crate::disk::access::if_exists;
 use crate::disk::failure::{Failure, is_temporary, with_context};
@@ -52,21 +52,12 @@ enum Source {
 /// Keeps the key index up to date with the checkpoints.
 pub(crate) struct KeyIndexer {
     /// The database directory.
-    dir: PathBuf,
-    ctx: Arc<StoreContext>,
-    key_index: Arc<KeyIndex>,
+    pub(crate) dir: PathBuf,
+    pub(crate) ctx: Arc<StoreContext>,
+    pub(crate) key_index: Arc<KeyIndex>,
 }
 
 impl KeyIndexer {
-    /// Call it after the first checkpoint is published, and before the store is ready.
-    pub(crate) fn new(ctx: Arc<StoreContext>, key_index: Arc<KeyIndex>) -> Self {
-        let dir = dir_of(&ctx.options.dir);
-        if is_invalid(&dir) && key_index.latest().is_ok_and(|it| !it.files.is_empty()) {
-            key_index.mark_building();
-        }
-        Self { dir, ctx, key_index }
-    }
-
     /// The thread's loop. After a failure it reopens or rebuilds the index; only lookups are
     /// affected.
     pub(crate) fn run(self) {
@@ -187,7 +178,6 @@ impl KeyIndexer {
             Err(err) => err.to_string(),
         };
         if !checkpoint.files.is_empty() && !is_rebuild {
-            self.key_index.mark_building();
             tracing::info!(
                 reason = %why,
                 "building the key index; far messages cannot be looked up until it is ready"
