@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use super::{Action, parse_action, usage_error_in};
-use crate::bench::Options;
 use crate::bench::child::Role;
+use crate::bench::{Options, Part, Scenario};
 use crate::config::{Config, Invalid, Settings};
 
 /// A command returned by [`parse`]. Callers match it exhaustively, so adding a variant would be a
@@ -37,6 +37,8 @@ where
         Action::Inspect(dir) => Ok(Task::Inspect(dir)),
         Action::Verify(dir) => Ok(Task::Verify(dir)),
         Action::Bench(options, all) if all.len() == options.parts.len() => Ok(Task::Bench(options)),
+        // By default, such a program runs the released scenarios without the mix.
+        Action::Bench(options, all) if is_default(&all) => Ok(Task::Bench(options)),
         Action::Bench(..)
         | Action::Admin(..)
         | Action::Transfer(..)
@@ -51,4 +53,9 @@ where
         Action::BenchCopy(to, _) => Ok(Task::BenchChild(Role::Copy(to))),
     };
     task.map_err(|invalid| usage_error_in("serve", invalid))
+}
+
+fn is_default(scenarios: &[Scenario]) -> bool {
+    let released = Part::ALL.map(|(_, _, part)| Scenario::Part(part));
+    matches!(scenarios, [Scenario::Orders(Some(_)), rest @ ..] if rest == released)
 }
