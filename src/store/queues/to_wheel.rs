@@ -121,7 +121,9 @@ impl WheelHandle {
             return;
         }
         loop {
-            let (arrived, notices, now_ms) = self.take_inbox(clock);
+            // Read the clock first, so that no earlier insert is overtaken.
+            let now_ms = clock.wall_ms();
+            let (arrived, notices) = self.take_inbox();
             arrived.into_iter().for_each(|due| wheel.insert(due));
             let mut out = Vec::new();
             wheel.advance(now_ms, &mut out);
@@ -179,11 +181,10 @@ impl WheelHandle {
         inbox.notices.extract_if(.., |notice| matches!(notice, Notice::Stop(..))).collect()
     }
 
-    /// Reads the clock under the lock, so that the result has every insert up to that time.
-    fn take_inbox(&self, clock: &dyn Clock) -> (Vec<Due>, Vec<Notice>, EpochMs) {
+    fn take_inbox(&self) -> (Vec<Due>, Vec<Notice>) {
         let mut inbox = self.inbox.lock();
         inbox.earliest = i64::MAX;
-        (std::mem::take(&mut inbox.arrived), std::mem::take(&mut inbox.notices), clock.wall_ms())
+        (std::mem::take(&mut inbox.arrived), std::mem::take(&mut inbox.notices))
     }
 }
 

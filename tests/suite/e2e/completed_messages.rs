@@ -47,7 +47,7 @@ async fn lists_show_their_keys_after_a_restart() {
     proxy.stop().await;
 }
 
-/// Stops the thread that responds to probes, as a busy disk does.
+/// Stops the thread that responds to probes.
 #[derive(Default)]
 struct Stall {
     is_wanted: Mutex<bool>,
@@ -60,7 +60,7 @@ struct StallingClock(TestClock, Arc<Stall>);
 impl Clock for StallingClock {
     fn wall_ms(&self) -> EpochMs {
         let Self(clock, stall) = self;
-        if std::thread::current().name() == Some("store-far") {
+        if std::thread::current().name() == Some("store-wheel") {
             let mut is_wanted = stall.is_wanted.lock();
             stall.has_begun.store(*is_wanted, Ordering::Release);
             stall.ended.wait_while_for(&mut is_wanted, |it| *it, TEST_TIMEOUT);
@@ -85,7 +85,7 @@ async fn a_stalled_store_does_not_make_a_cancelled_message_pending() {
     let proxy =
         Proxy::for_broker(&broker.address(), StallingClock(clock.clone(), Arc::clone(&stall)))
             .await;
-    // The probe for a near message passes the far thread. Most far messages do without it.
+    // The probe for a near message needs the wheel thread.
     let sends = vec![order(1, "", 86_400_000), order(2, "", 120_000)];
     hold_all(&mut proxy.client().await, sends).await;
     let admin = Admin::at(&proxy.app.admin);
