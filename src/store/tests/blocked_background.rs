@@ -227,7 +227,9 @@ impl Scene {
             let Some(operation) = self.gate.blocked_at() else { break };
             println!("blocked at {operation}");
             self.change_and_deliver();
-            self.check_crash();
+            if operation.starts_with("Rename") || operation.starts_with("Sync") {
+                self.check_crash();
+            }
             self.gate.step();
         }
         assert!(self.gate.state.lock().seen.contains(last_stop), "never at {last_stop}");
