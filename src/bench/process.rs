@@ -98,10 +98,12 @@ impl ProxyProcess {
         let data = data.to_str().context("--data-dir is not valid UTF-8")?;
         let args =
             ["proxy", "--clock-ahead", &clock_offset, "--namesrv", &upstream, "--data-dir", data];
-        let ports = ["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--broker-ports", "0"];
+        let ports = ["--listen", "127.0.0.1:0", "--broker-ports", "0"];
+        let admin: &[_] =
+            if extra_args.contains(&"--admin") { &[] } else { &["--admin", "127.0.0.1:0"] };
         // Free space was already checked, and scrubbing would load files into the page cache.
         let disabled_checks = ["--min-free", "0B", "--scrub-rate", "0B"];
-        let args = [&args[..], &ports, &disabled_checks, extra_args].concat();
+        let args = [&args[..], &ports, admin, &disabled_checks, extra_args].concat();
         let (process, ready) = ChildProcess::start(scratch, binary, &args)?;
         let address = |name: &str| {
             let value = ready.split(' ').find_map(|word| word.strip_prefix(name));

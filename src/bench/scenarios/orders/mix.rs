@@ -2,7 +2,7 @@
 //!
 //! The load is open-loop, and a latency counts from the time for which its request was scheduled.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -65,13 +65,13 @@ fn run_target(bench: &BenchContext, mix: Mix, target: &Target) -> anyhow::Result
 }
 
 fn run_build(bench: &BenchContext, mix: Mix, binary: &Path) -> anyhow::Result<Sample> {
-    let (proxy, clock_offset) = start_filled(bench, mix, binary)?;
-    let start_peer = || {
-        let (data, flags) =
-            (bench.scratch.fresh_dir("peer")?, ["--peers", &proxy.admin.to_string()]);
-        ProxyProcess::start(&bench.scratch, binary, &data, bench.stub.address, clock_offset, &flags)
+    let clock_offset = fill_directory(bench, mix, binary)?;
+    let (proxy, peer) = match mix.variant {
+        MixVariant::Pair => start_pair(bench, binary, clock_offset).map(|[a, b]| (a, Some(b)))?,
+        _ => (bench.restart(binary, clock_offset)?, None),
     };
-    let peer = (mix.variant == MixVariant::Pair).then(start_peer).transpose()?;
+    proxy.await_slot_files(0)?;
+    proxy.await_key_index()?;
     let proxies = || peer.iter().chain([&proxy]);
     let brokers = Vec::from_iter(proxies().map(|it| it.broker));
     let mut run = Run::new(bench, mix, proxy.broker, TOPIC);
@@ -102,12 +102,25 @@ fn run_build(bench: &BenchContext, mix: Mix, binary: &Path) -> anyhow::Result<Sa
         .measured("timerlog_segments", proxy.metric("store_segments")?))
 }
 
-/// Starts a proxy with `--pending` messages. Also returns how far its clock is ahead.
-fn start_filled(
+/// Starts two proxies that name each other as peers. The first has the filled directory.
+fn start_pair(
     bench: &BenchContext,
-    mix: Mix,
     binary: &Path,
-) -> anyhow::Result<(ProxyProcess, Duration)> {
+    ahead: Duration,
+) -> anyhow::Result<[ProxyProcess; 2]> {
+    let start = |data: &Path, flags: &[&str]| {
+        ProxyProcess::start(&bench.scratch, binary, data, bench.stub.address, ahead, flags)
+    };
+    // Another loopback address, so that nothing else takes the port meanwhile.
+    let admin = TcpListener::bind("127.0.0.2:0")?.local_addr()?.to_string();
+    let first = start(&bench.scratch.dir(DATA_DIR), &["--peers", &admin])?;
+    let flags = ["--admin", &admin, "--peers", &first.admin.to_string()];
+    let second = start(&bench.scratch.fresh_dir("peer")?, &flags)?;
+    Ok([first, second])
+}
+
+/// Leaves `--pending` messages in the data directory. Returns how far the clock must be set ahead.
+fn fill_directory(bench: &BenchContext, mix: Mix, binary: &Path) -> anyhow::Result<Duration> {
     let clock = SystemClock::new();
     let midnight_ms = (clock.wall_ms() / DAY_MS + 2) * DAY_MS;
     // One message in twenty is due on the day that is split at that midnight.
@@ -120,18 +133,12 @@ fn start_filled(
         proxy.await_slot_files(50 * FILL_STEP)?;
         fill(bench, proxy.broker, &mut sent, rest.min(FILL_STEP), Shape::FILL, due)?;
     }
-    // A start copies the remaining messages to slot files without a delay.
-    drop(proxy);
     // Even a short run must have a checkpoint. Slots are sealed at :05, :15 and so on.
     let middle_ms = match mix.variant {
         MixVariant::Midnight => midnight_ms,
         _ => midnight_ms - 65 * 60_000,
     };
-    let ahead = Duration::from_millis(middle_ms.abs_diff(clock.wall_ms())) - mix.duration / 2;
-    let proxy = bench.restart(binary, ahead)?;
-    proxy.await_slot_files(0)?;
-    proxy.await_key_index()?;
-    Ok((proxy, ahead))
+    Ok(Duration::from_millis(middle_ms.abs_diff(clock.wall_ms())) - mix.duration / 2)
 }
 
 /// Sends `count` more messages to another topic.
