@@ -73,7 +73,8 @@ static void delay_next_sync(int listener) {
     if (strcmp(proc_field(call.pid, "comm", ""), "store-writer")) background_syncs++;
     else commit_syncs++;
     struct disk *disk = disk_of(atoi(proc_field(call.pid, "status", "Tgid:")));
-    double written = atof(proc_field(disk->process, "io", "write_bytes:"));
+    // Not write_bytes, which counts a whole large folio for each small append.
+    double written = atof(proc_field(disk->process, "io", "wchar:"));
     if (disk->busy_until < start) disk->busy_until = start;
     disk->busy_until += 1 / iops + (written - disk->written) / bytes_per_s;
     disk->written = written;
