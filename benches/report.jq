@@ -48,7 +48,7 @@ def orders:
     "- A latency counts from the time for which the request was scheduled. Each row is one run.",
     "- With the stub broker, the proxy's clock is set so that a checkpoint falls into the middle of the run.",
     "- Slow disks are modelled by `benches/slow_disk.c`, which delays syncs but not reads. They have 3,000 IOPS and 100 MB/s. The hard disk has 150 IOPS and 8 ms per sync.",
-    "- The stock broker gets cancels by unique key, and delays of up to two days. It responds before it syncs.", "";
+    "- The stock broker gets cancels by unique key, and delays of up to two days. It responds before it syncs, and delivers up to a second early.", "";
 
 def other_results:
     def figure($scenario; $subject; $name): [.[$scenario][] | select(.subject == $subject)][0].figures[$name].median | short;
@@ -132,6 +132,7 @@ def journal:
   "- The control compares two consecutive turns of one subject. Thirty pairs grow to at most 45 until its interval includes 1 and is within 10% of it.",
   "- An interval covers the noise within one run. A ratio can also shift with the host's load between runs.",
   "- A goal is met or missed only if the whole interval is on one side of it.",
+  "- The cancel rates without a peer have no goal. Their thresholds only guard against regressions.",
   "- A burst takes seconds, so it gets only seven pairs.",
   "- Bursts without a ratio, pending messages, names and takeovers are measured once. Bodies have 1 KiB unless stated.",
   "- Lateness is measured at 1,000 sends per second, without a journal.",
