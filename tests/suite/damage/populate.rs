@@ -186,6 +186,8 @@ impl Populated {
     async fn write_far_levels(&mut self, round: &str, peer: &Run) {
         let run = self.start(&[&format!("--peers={}", peer.process.admin)]).await;
         run.admin.wait_for("GET /api/v1/peers", &peer.process.admin).await;
+        // The first round leaves a commit open, which is retried a second after the start.
+        run.admin.wait_for("GET /metrics", "transactions_open_commits 0\n").await;
         let topic = if round == "first" { "Paused" } else { "Other" };
         let pause = format!(r#"{{"for": "2h", "reason": "{round}-pause"}}"#);
         run.admin.ok(&format!("PUT /api/v1/pauses?topic={topic} {pause}")).await;
