@@ -146,7 +146,8 @@ fn the_cancel_scenario_measures_and_verifies_every_kind_of_cancel() {
     let subjects: Vec<_> = rows.iter().map(|row| row["subject"].as_str().unwrap()).collect();
     assert_eq!(subjects, ["proxy", "proxy with a peer", "proxy", "proxy"]);
     let bars = report["bars"].as_array().unwrap().iter();
-    assert_eq!(bars.filter(|bar| bar["target"] == true).count(), 4, "{report:#}");
+    let targets = bars.filter(|bar| bar["pairs"].is_number()).map(|bar| &bar["target"]);
+    assert_eq!(Vec::from_iter(targets), [false, true, false, true], "{report:#}");
 }
 
 #[test]
