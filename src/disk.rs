@@ -6,6 +6,7 @@
 pub(crate) mod access;
 pub(crate) mod failure;
 pub(crate) mod filesystem_type;
+pub(crate) mod gradual_free;
 pub(crate) mod space_reserve;
 pub(crate) mod state_file;
 

@@ -16,6 +16,7 @@ use super::segment_index::SegmentContents;
 use super::start_marker;
 use crate::clock::Clock;
 use crate::disk::failure::{Failure, with_context};
+use crate::disk::gradual_free::LargeFile;
 use crate::disk::{Disk, temporary};
 use crate::store::thread::spawn;
 
@@ -239,8 +240,11 @@ impl AllocatorThread {
     fn remove(&self, seq: SegmentSeq) -> io::Result<()> {
         start_marker::advance(&self.log_dir, seq.next(), &self.disk)?;
         self.disk.unlink(&index_path(&self.log_dir, seq))?;
+        let large = LargeFile::open(&log_path(&self.log_dir, seq));
         self.disk.unlink(&log_path(&self.log_dir, seq))?;
-        self.disk.sync_dir(&self.log_dir)
+        self.disk.sync_dir(&self.log_dir)?;
+        large.into_iter().for_each(LargeFile::free_in_background);
+        Ok(())
     }
 }
 

@@ -319,6 +319,8 @@ fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
     options.set_level_zero_slowdown_writes_trigger(i32::MAX);
     options.set_level_zero_stop_writes_trigger(i32::MAX);
     options.set_write_buffer_size(MEMTABLE_BYTES);
+    // Few enough files for `gradual_free` to watch them.
+    options.set_target_file_size_base(256 << 20);
     options.set_max_open_files(MAX_OPEN_FILES);
     options.set_compaction_filter("ended", move |_, key, value| {
         let (live, generation) = (live.snapshot(), generation_of(key, value));

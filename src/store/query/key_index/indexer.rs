@@ -15,6 +15,7 @@ use super::{KeyIndex, directory};
 use crate::clock::{Clock, SystemClock};
 use crate::disk::access::if_exists;
 use crate::disk::failure::{Failure, is_temporary, with_context};
+use crate::disk::gradual_free::watch_database;
 use crate::store::context::StoreContext;
 use crate::store::far::{Checkpoint, FileState, SlotFile};
 use crate::store::level::Slot;
@@ -130,6 +131,8 @@ impl KeyIndexer {
             // An open that returns an error does not count as an unclean start.
             _ => self.open(&live, &first, source).inspect_err(|_| drop(clear_starts(&self.dir)))?,
         };
+        // The index also works without this thread.
+        let _watcher = watch_database(self.dir.clone());
         let table = Arc::new(table);
         let topics = table.topics()?.into_iter().collect();
         let mut reading =

@@ -1,0 +1,118 @@
+//! Frees the blocks of a large, deleted file in small steps.
+//!
+//! With the mount option `discard`, freeing a gigabyte at once can block the disk for a second.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::Duration;
+use std::{io, thread};
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::sync::Mutex;
+
+const STEP_BYTES: u64 = 4 << 20;
+const STEP_INTERVAL: Duration = Duration::from_millis(20);
+/// Also lets an `open` finish that has begun before the file was unlinked.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_READER_POLLS: usize = 120;
+const MAX_DATABASE_FILES: usize = 32;
+
+/// Further files are freed at once.
+static DESCRIPTORS: Semaphore = Semaphore::const_new(MAX_DATABASE_FILES + 16);
+static SHRINKING: Mutex<()> = Mutex::new(());
+
+/// Keeps a file's blocks allocated when it is unlinked. Dropping it frees the rest at once.
+pub(crate) struct LargeFile {
+    file: File,
+    _permit: SemaphorePermit<'static>,
+}
+
+impl LargeFile {
+    pub(crate) fn open(path: &Path) -> Option<Self> {
+        path.metadata().ok().filter(|it| it.len() > 4 * STEP_BYTES)?;
+        let _permit = DESCRIPTORS.try_acquire().ok()?;
+        Some(Self { file: File::options().write(true).open(path).ok()?, _permit })
+    }
+
+    /// Call it once no recovery can read the file. A power cut may bring it back truncated.
+    pub(crate) fn free_in_background(self) {
+        let free = move || {
+            for _ in 0..MAX_READER_POLLS {
+                thread::sleep(POLL_INTERVAL);
+                if !self.shrink().is_err_and(|err| err.kind() == io::ErrorKind::WouldBlock) {
+                    break;
+                }
+            }
+        };
+        drop(thread::Builder::new().name("free-space".to_owned()).spawn(free));
+    }
+
+    /// Fails with `WouldBlock` while a lookup or a backup has the file open.
+    #[expect(unsafe_code, reason = "rustix has no file leases")]
+    fn shrink(&self) -> io::Result<()> {
+        const F_SETSIG: i32 = 10;
+        // A snapshot may have a hard link to it.
+        if self.file.metadata()?.nlink() > 0 {
+            return Ok(());
+        }
+        // Only a file's sole user gets a write lease. Its default signal would end the process.
+        for (command, value) in [(F_SETSIG, libc::SIGURG), (libc::F_SETLEASE, libc::F_WRLCK)] {
+            // SAFETY: both commands take an integer, and the descriptor is open.
+            if unsafe { libc::fcntl(self.file.as_raw_fd(), command, value) } != 0 {
+                return Err(io::Error::last_os_error());
+            }
+        }
+        let _one_at_a_time = SHRINKING.lock();
+        for step in (0..self.file.metadata()?.len() / STEP_BYTES).rev() {
+            self.file.set_len(step * STEP_BYTES)?;
+            thread::sleep(STEP_INTERVAL);
+        }
+        Ok(())
+    }
+}
+
+/// Does the same for the files that RocksDB deletes in `dir`, until the result is dropped. Its C
+/// interface has no rate limit for deletions.
+pub(crate) fn watch_database(dir: PathBuf) -> io::Result<Sender<()>> {
+    let ((guard, stop), mut files) = (channel(), HashMap::<PathBuf, LargeFile>::new());
+    thread::Builder::new().name("watch-database".to_owned()).spawn(move || {
+        while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            files.extract_if(|path, _| !path.exists()).for_each(|it| it.1.free_in_background());
+            for path in dir.read_dir().into_iter().flatten().flatten().map(|it| it.path()) {
+                if files.len() < MAX_DATABASE_FILES && !files.contains_key(&path) {
+                    files.extend(LargeFile::open(&path).map(|file| (path, file)));
+                }
+            }
+        }
+    })?;
+    Ok(guard)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_shrinks_only_without_readers_and_links() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("slot");
+        let reader = File::create(&path).unwrap();
+        reader.set_len(5 * STEP_BYTES).unwrap();
+        let large = LargeFile::open(&path).unwrap();
+        large.shrink().unwrap();
+        std::fs::remove_file(&path).unwrap();
+        assert_eq!(large.shrink().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        assert_eq!(reader.metadata().unwrap().len(), 5 * STEP_BYTES);
+        drop(reader);
+        // A child that another test has forked shares the descriptor for a moment.
+        test_support::child_guard::poll_until(60 * POLL_INTERVAL, String::new, || {
+            large.shrink().ok()
+        });
+        assert_eq!(large.file.metadata().unwrap().len(), 0);
+    }
+}
