@@ -7,6 +7,7 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 use std::{io, thread};
@@ -19,12 +20,15 @@ const STEP_BYTES: u64 = 4 << 20;
 const STEP_INTERVAL: Duration = Duration::from_millis(20);
 /// Also lets an `open` finish that has begun before the file was unlinked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_READER_POLLS: usize = 120;
+/// A journaling file system discards blocks when it commits, which would merge the steps.
+const STEPS_PER_SYNC: u64 = 4;
 const MAX_DATABASE_FILES: usize = 32;
 
 /// Further files are freed at once.
 static DESCRIPTORS: Semaphore = Semaphore::const_new(MAX_DATABASE_FILES + 16);
 static SHRINKING: Mutex<()> = Mutex::new(());
+/// While it is set, files are freed at once.
+pub(crate) static IS_SHORT_OF_SPACE: AtomicBool = AtomicBool::new(false);
 
 /// Keeps a file's blocks allocated when it is unlinked. Dropping it frees the rest at once.
 pub(crate) struct LargeFile {
@@ -35,18 +39,16 @@ pub(crate) struct LargeFile {
 impl LargeFile {
     pub(crate) fn open(path: &Path) -> Option<Self> {
         path.metadata().ok().filter(|it| it.len() > 4 * STEP_BYTES)?;
-        let _permit = DESCRIPTORS.try_acquire().ok()?;
+        let _permit = DESCRIPTORS.try_acquire().ok().filter(|_| has_space())?;
         Some(Self { file: File::options().write(true).open(path).ok()?, _permit })
     }
 
     /// Call it once no recovery can read the file. A power cut may bring it back truncated.
     pub(crate) fn free_in_background(self) {
         let free = move || {
-            for _ in 0..MAX_READER_POLLS {
+            thread::sleep(POLL_INTERVAL);
+            while self.shrink().is_err_and(|err| err.kind() == io::ErrorKind::WouldBlock) {
                 thread::sleep(POLL_INTERVAL);
-                if !self.shrink().is_err_and(|err| err.kind() == io::ErrorKind::WouldBlock) {
-                    break;
-                }
             }
         };
         drop(thread::Builder::new().name("free-space".to_owned()).spawn(free));
@@ -68,12 +70,20 @@ impl LargeFile {
             }
         }
         let _one_at_a_time = SHRINKING.lock();
-        for step in (0..self.file.metadata()?.len() / STEP_BYTES).rev() {
+        for step in (0..self.file.metadata()?.len() / STEP_BYTES).rev().take_while(|_| has_space())
+        {
             self.file.set_len(step * STEP_BYTES)?;
+            if step % STEPS_PER_SYNC == 0 {
+                self.file.sync_all()?;
+            }
             thread::sleep(STEP_INTERVAL);
         }
         Ok(())
     }
+}
+
+fn has_space() -> bool {
+    !IS_SHORT_OF_SPACE.load(Ordering::Relaxed)
 }
 
 /// Does the same for the files that RocksDB deletes in `dir`, until the result is dropped. Its C
@@ -95,7 +105,11 @@ pub(crate) fn watch_database(dir: PathBuf) -> io::Result<Sender<()>> {
 
 #[cfg(test)]
 mod tests {
+    use test_support::child_guard::poll_until;
+
     use super::*;
+
+    static OWN: Semaphore = Semaphore::const_new(1);
 
     #[test]
     fn a_file_shrinks_only_without_readers_and_links() {
@@ -103,16 +117,20 @@ mod tests {
         let path = dir.path().join("slot");
         let reader = File::create(&path).unwrap();
         reader.set_len(5 * STEP_BYTES).unwrap();
-        let large = LargeFile::open(&path).unwrap();
+        let file = File::options().write(true).open(&path).unwrap();
+        let large = LargeFile { file, _permit: OWN.try_acquire().unwrap() };
         large.shrink().unwrap();
         std::fs::remove_file(&path).unwrap();
         assert_eq!(large.shrink().unwrap_err().kind(), io::ErrorKind::WouldBlock);
         assert_eq!(reader.metadata().unwrap().len(), 5 * STEP_BYTES);
         drop(reader);
         // A child that another test has forked shares the descriptor for a moment.
-        test_support::child_guard::poll_until(60 * POLL_INTERVAL, String::new, || {
-            large.shrink().ok()
+        poll_until(60 * POLL_INTERVAL, String::new, || {
+            // The stores of other tests set it.
+            IS_SHORT_OF_SPACE.store(false, Ordering::Relaxed);
+            large.shrink().ok().filter(|()| large.file.metadata().unwrap().len() == 0)
         });
-        assert_eq!(large.file.metadata().unwrap().len(), 0);
+        large.free_in_background();
+        poll_until(60 * POLL_INTERVAL, String::new, || OWN.try_acquire().map(drop).ok());
     }
 }

@@ -15,6 +15,7 @@ use super::slot_file::{BlockBuilder, HEADER_LEN, SlotFile};
 use super::{Far, ROUND_DELAY_MS};
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
+use crate::disk::gradual_free::LargeFile;
 use crate::disk::temporary;
 use crate::store::cancel_record::{CancelCause, CancelRecord};
 use crate::store::level::Level;
@@ -140,7 +141,9 @@ impl Far {
     /// Deletes the unfinished copy. If that fails, the next start does.
     pub(super) fn abort_compaction(&mut self) {
         if let Some(rewrite) = self.compactor.rewrite.take() {
+            let large = LargeFile::open(&rewrite.copy.path);
             drop(self.ctx.dir.disk.unlink(&rewrite.copy.path));
+            large.into_iter().for_each(LargeFile::free_in_background);
         }
     }
 
