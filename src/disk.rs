@@ -21,6 +21,7 @@ use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 
 use self::access::retry_during_shortage;
 use self::failure::sync_error;
+use self::gradual_free::LargeFile;
 
 /// Background work syncs after this many bytes, because a timerlog sync may wait behind them.
 pub(crate) const SYNC_INTERVAL_BYTES: usize = 2 << 20;
@@ -28,6 +29,8 @@ pub(crate) const SYNC_INTERVAL_BYTES: usize = 2 << 20;
 const SYNC_CONCURRENCY: usize = 8;
 /// Files that [`Disk::replace_all`] writes before syncing. Each holds a descriptor until then.
 const REPLACE_BATCH_FILES: usize = 64;
+/// Stands in for a lower `--min-free`, so that a full disk is always short of space.
+const MIN_RESERVE_BYTES: u64 = 32 << 20;
 
 /// A file operation, as passed to the fault injection hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -76,6 +79,7 @@ impl Fault for NoFault {
 #[derive(Clone)]
 pub struct Disk {
     fault: Arc<dyn Fault>,
+    min_free: u64,
 }
 
 impl Default for Disk {
@@ -87,7 +91,11 @@ impl Default for Disk {
 impl Disk {
     /// Creates a `Disk` that calls `fault` before every operation.
     pub fn new(fault: Arc<dyn Fault>) -> Self {
-        Self { fault }
+        Self { fault, min_free: 0 }
+    }
+
+    pub(crate) fn with_min_free(self, min_free: u64) -> Self {
+        Self { min_free, ..self }
     }
 
     /// Creates a file of `len` bytes and reserves its blocks, so later writes cannot run out of
@@ -110,6 +118,11 @@ impl Disk {
     pub fn free(&self, dir: &Path) -> io::Result<u64> {
         let found = statvfs(dir)?;
         self.fault.free(found.f_bavail.saturating_mul(found.f_frsize))
+    }
+
+    /// Whether space must be reclaimed without pauses: less than twice `--min-free` is left.
+    pub(crate) fn is_short_of_space(&self, dir: &Path) -> bool {
+        self.free(dir).is_ok_and(|free| free / 2 < self.min_free.max(MIN_RESERVE_BYTES))
     }
 
     /// Writes all of `bytes` at `offset`.
@@ -242,6 +255,22 @@ impl Disk {
     pub fn unlink(&self, path: &Path) -> io::Result<()> {
         self.fault.before(DiskOp::Unlink, path)?;
         access::if_exists(std::fs::remove_file(path)).map(drop)
+    }
+
+    /// Like [`Disk::unlink`], but frees a large file's blocks in the background.
+    ///
+    /// A power cut may bring the file back truncated. If recovery would read it, pass its directory
+    /// as `dir_to_sync`.
+    pub(crate) fn unlink_gradually(
+        &self,
+        path: &Path,
+        dir_to_sync: Option<&Path>,
+    ) -> io::Result<()> {
+        let large = LargeFile::open(self, path);
+        self.unlink(path)?;
+        dir_to_sync.map_or(Ok(()), |dir| self.sync_dir(dir))?;
+        large.into_iter().for_each(LargeFile::free_in_background);
+        Ok(())
     }
 }
 

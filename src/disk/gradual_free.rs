@@ -7,13 +7,13 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 use std::{io, thread};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::Disk;
 use crate::sync::Mutex;
 
 const STEP_BYTES: u64 = 4 << 20;
@@ -27,24 +27,25 @@ const MAX_DATABASE_FILES: usize = 32;
 /// Further files are freed at once.
 static DESCRIPTORS: Semaphore = Semaphore::const_new(MAX_DATABASE_FILES + 16);
 static SHRINKING: Mutex<()> = Mutex::new(());
-/// While it is set, files are freed at once.
-pub(crate) static IS_SHORT_OF_SPACE: AtomicBool = AtomicBool::new(false);
 
 /// Keeps a file's blocks allocated when it is unlinked. Dropping it frees the rest at once.
-pub(crate) struct LargeFile {
+pub(super) struct LargeFile {
     file: File,
+    disk: Disk,
+    dir: PathBuf,
     _permit: SemaphorePermit<'static>,
 }
 
 impl LargeFile {
-    pub(crate) fn open(path: &Path) -> Option<Self> {
+    pub(super) fn open(disk: &Disk, path: &Path) -> Option<Self> {
         path.metadata().ok().filter(|it| it.len() > 4 * STEP_BYTES)?;
-        let _permit = DESCRIPTORS.try_acquire().ok().filter(|_| has_space())?;
-        Some(Self { file: File::options().write(true).open(path).ok()?, _permit })
+        let dir = path.parent().filter(|dir| !disk.is_short_of_space(dir))?.to_owned();
+        let _permit = DESCRIPTORS.try_acquire().ok()?;
+        let file = File::options().write(true).open(path).ok()?;
+        Some(Self { file, disk: disk.clone(), dir, _permit })
     }
 
-    /// Call it once no recovery can read the file. A power cut may bring it back truncated.
-    pub(crate) fn free_in_background(self) {
+    pub(super) fn free_in_background(self) {
         let free = move || {
             thread::sleep(POLL_INTERVAL);
             while self.shrink().is_err_and(|err| err.kind() == io::ErrorKind::WouldBlock) {
@@ -70,8 +71,8 @@ impl LargeFile {
             }
         }
         let _one_at_a_time = SHRINKING.lock();
-        for step in (0..self.file.metadata()?.len() / STEP_BYTES).rev().take_while(|_| has_space())
-        {
+        let steps = (0..self.file.metadata()?.len() / STEP_BYTES).rev();
+        for step in steps.take_while(|_| !self.disk.is_short_of_space(&self.dir)) {
             self.file.set_len(step * STEP_BYTES)?;
             if step % STEPS_PER_SYNC == 0 {
                 self.file.sync_all()?;
@@ -82,20 +83,16 @@ impl LargeFile {
     }
 }
 
-fn has_space() -> bool {
-    !IS_SHORT_OF_SPACE.load(Ordering::Relaxed)
-}
-
 /// Does the same for the files that RocksDB deletes in `dir`, until the result is dropped. Its C
 /// interface has no rate limit for deletions.
-pub(crate) fn watch_database(dir: PathBuf) -> io::Result<Sender<()>> {
+pub(crate) fn watch_database(disk: Disk, dir: PathBuf) -> io::Result<Sender<()>> {
     let ((guard, stop), mut files) = (channel(), HashMap::<PathBuf, LargeFile>::new());
     thread::Builder::new().name("watch-database".to_owned()).spawn(move || {
         while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             files.extract_if(|path, _| !path.exists()).for_each(|it| it.1.free_in_background());
             for path in dir.read_dir().into_iter().flatten().flatten().map(|it| it.path()) {
                 if files.len() < MAX_DATABASE_FILES && !files.contains_key(&path) {
-                    files.extend(LargeFile::open(&path).map(|file| (path, file)));
+                    files.extend(LargeFile::open(&disk, &path).map(|file| (path, file)));
                 }
             }
         }
@@ -118,7 +115,9 @@ mod tests {
         let reader = File::create(&path).unwrap();
         reader.set_len(5 * STEP_BYTES).unwrap();
         let file = File::options().write(true).open(&path).unwrap();
-        let large = LargeFile { file, _permit: OWN.try_acquire().unwrap() };
+        let (disk, dir) = (Disk::default(), dir.path().to_owned());
+        assert!(LargeFile::open(&disk.clone().with_min_free(u64::MAX), &path).is_none());
+        let large = LargeFile { file, disk, dir, _permit: OWN.try_acquire().unwrap() };
         large.shrink().unwrap();
         std::fs::remove_file(&path).unwrap();
         assert_eq!(large.shrink().unwrap_err().kind(), io::ErrorKind::WouldBlock);
@@ -126,8 +125,6 @@ mod tests {
         drop(reader);
         // A child that another test has forked shares the descriptor for a moment.
         poll_until(60 * POLL_INTERVAL, String::new, || {
-            // The stores of other tests set it.
-            IS_SHORT_OF_SPACE.store(false, Ordering::Relaxed);
             large.shrink().ok().filter(|()| large.file.metadata().unwrap().len() == 0)
         });
         large.free_in_background();

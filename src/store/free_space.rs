@@ -10,7 +10,6 @@ use prometheus_client::metrics::gauge::Gauge;
 use super::error::HoldError;
 use super::options::Options;
 use crate::disk::Disk;
-use crate::disk::gradual_free::IS_SHORT_OF_SPACE;
 use crate::metrics::Metrics;
 use crate::sync::Mutex;
 
@@ -61,7 +60,6 @@ impl FreeSpace {
         match self.disk.free(&self.dir) {
             Ok(free) => {
                 last.free = free;
-                IS_SHORT_OF_SPACE.store(free / 2 < self.min_free.max(1 << 30), Ordering::Relaxed);
                 self.gauge.set(i64::try_from(free).unwrap_or(i64::MAX));
                 let margin = (self.min_free / HYSTERESIS_DIVISOR).min(MAX_HYSTERESIS_BYTES);
                 let resume_at = self.min_free.saturating_add(margin);

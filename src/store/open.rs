@@ -90,7 +90,7 @@ impl Store {
 
 fn lock_and_prepare(options: &Options) -> Result<(DirLock, DataDir), OpenError> {
     let root = &options.dir;
-    let disk = Disk::new(Arc::clone(&options.fault));
+    let disk = Disk::new(Arc::clone(&options.fault)).with_min_free(options.min_free);
     lock_and_format::check_format(root)?;
     let lock = lock_and_format::lock(root)?;
     let format = lock_and_format::read_or_create(root, options.segment_bytes, &disk)?;

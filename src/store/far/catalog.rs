@@ -19,7 +19,6 @@ use super::sealed_slot::{SealedSlot, build_index};
 use super::slot_file::SlotFile;
 use super::slot_index::SlotIndex;
 use crate::clock::EpochMs;
-use crate::disk::gradual_free::LargeFile;
 use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelRecord};
 use crate::store::corruption::{ACTION_SKIPPED, Corruption};
 use crate::store::data_dir::DataDir;
@@ -370,11 +369,9 @@ impl Catalog {
                 self.dir.release_marker_path(*number),
             ];
             for path in paths.into_iter().filter(|path| path.exists()) {
-                let large = LargeFile::open(&path);
-                if let Err(err) = self.dir.disk.unlink(&path) {
+                if let Err(err) = self.dir.disk.unlink_gradually(&path, None) {
                     tracing::warn!(file = %path.display(), %err, "cannot remove finished file");
                 }
-                large.into_iter().for_each(LargeFile::free_in_background);
             }
         }
     }

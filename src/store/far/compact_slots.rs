@@ -15,7 +15,6 @@ use super::slot_file::{BlockBuilder, HEADER_LEN, SlotFile};
 use super::{Far, ROUND_DELAY_MS};
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
-use crate::disk::gradual_free::LargeFile;
 use crate::disk::temporary;
 use crate::store::cancel_record::{CancelCause, CancelRecord};
 use crate::store::level::Level;
@@ -141,9 +140,7 @@ impl Far {
     /// Deletes the unfinished copy. If that fails, the next start does.
     pub(super) fn abort_compaction(&mut self) {
         if let Some(rewrite) = self.compactor.rewrite.take() {
-            let large = LargeFile::open(&rewrite.copy.path);
-            drop(self.ctx.dir.disk.unlink(&rewrite.copy.path));
-            large.into_iter().for_each(LargeFile::free_in_background);
+            drop(self.ctx.dir.disk.unlink_gradually(&rewrite.copy.path, None));
         }
     }
 
@@ -171,7 +168,7 @@ impl Far {
         }
         let rewrite = self.compactor.rewrite.as_mut().zip(source);
         let is_behind = rewrite.is_some_and(|(it, source)| it.growth.needs_step(source.len));
-        let is_urgent = is_behind || self.is_short_of_space();
+        let is_urgent = is_behind || self.ctx.dir.disk.is_short_of_space(&self.ctx.dir.far);
         let interval_ms = step_interval_ms(self.compactor.peak_backlog);
         Ok(Some(if is_urgent { MIN_STEP_INTERVAL_MS } else { interval_ms }))
     }

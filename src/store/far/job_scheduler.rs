@@ -95,12 +95,8 @@ impl Far {
             && status.position.0 < self.catalog.position().0 + MAX_SPACED_LOG_BYTES
             && self.uncopied.is_empty()
             && !self.disk_full
-            && !self.is_short_of_space();
+            && !self.ctx.dir.disk.is_short_of_space(&self.ctx.dir.far);
         if may_wait { spacing_ms } else { ROUND_DELAY_MS }
-    }
-
-    pub(super) fn is_short_of_space(&self) -> bool {
-        self.ctx.dir.free_bytes().is_ok_and(|free| free / 2 < self.ctx.options.min_free)
     }
 
     /// Removes uncommitted data and writes a checkpoint. Copies as many messages as fit into half

@@ -16,7 +16,6 @@ use super::segment_index::SegmentContents;
 use super::start_marker;
 use crate::clock::Clock;
 use crate::disk::failure::{Failure, with_context};
-use crate::disk::gradual_free::LargeFile;
 use crate::disk::{Disk, temporary};
 use crate::store::thread::spawn;
 
@@ -240,11 +239,7 @@ impl AllocatorThread {
     fn remove(&self, seq: SegmentSeq) -> io::Result<()> {
         start_marker::advance(&self.log_dir, seq.next(), &self.disk)?;
         self.disk.unlink(&index_path(&self.log_dir, seq))?;
-        let large = LargeFile::open(&log_path(&self.log_dir, seq));
-        self.disk.unlink(&log_path(&self.log_dir, seq))?;
-        self.disk.sync_dir(&self.log_dir)?;
-        large.into_iter().for_each(LargeFile::free_in_background);
-        Ok(())
+        self.disk.unlink_gradually(&log_path(&self.log_dir, seq), Some(&self.log_dir))
     }
 }
 

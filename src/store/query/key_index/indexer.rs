@@ -132,7 +132,7 @@ impl KeyIndexer {
             _ => self.open(&live, &first, source).inspect_err(|_| drop(clear_starts(&self.dir)))?,
         };
         // The index also works without this thread.
-        let _watcher = watch_database(self.dir.clone());
+        let _watcher = watch_database(self.ctx.dir.disk.clone(), self.dir.clone());
         let table = Arc::new(table);
         let topics = table.topics()?.into_iter().collect();
         let mut reading =
