@@ -34,8 +34,8 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All kinds, in order of precedence. An absolute time in the past yields to the kinds after it
-    /// (P4).
+    /// All kinds, in order of precedence. An absolute time in the past, or an inherited level,
+    /// yields to the kinds after it (P4).
     pub const ALL: [Self; 5] =
         [Self::Level, Self::StartDeliverTime, Self::DelaySec, Self::DelayMs, Self::DeliverMs];
 
@@ -124,8 +124,10 @@ impl<'a> RequestedDelay<'a> {
             return Self::Nothing;
         };
         for (mut loser, other) in delays {
-            // A consumer that resends a received message also copies its old delivery time.
-            if delay == Self::Past(Kind::StartDeliverTime) && !matches!(other, Self::Past(_)) {
+            // A consumer that resends a received message also copies its old delivery time or level.
+            let is_inherited = delay == Self::Past(Kind::StartDeliverTime)
+                || winner == Kind::Level && level_yields(delay, other, properties);
+            if is_inherited && !matches!(other, Self::Past(_)) {
                 delay = other;
                 std::mem::swap(&mut winner, &mut loser);
             }
@@ -138,6 +140,25 @@ impl<'a> RequestedDelay<'a> {
         }
         delay
     }
+}
+
+/// Whether a consumer has probably received `level` with the message, and has added `other`.
+fn level_yields(
+    level: RequestedDelay<'_>,
+    other: RequestedDelay<'_>,
+    properties: Properties<'_>,
+) -> bool {
+    use RequestedDelay::Later;
+    let has = |name| properties.get(name).is_some();
+    // A relative delay can be inherited too. Then the longer one is safe, unless a timer has run it.
+    let is_other_new = match (level, other) {
+        (
+            Later { due_ms: level_ms, .. },
+            Later { kind: Kind::DelaySec | Kind::DelayMs, due_ms, .. },
+        ) => due_ms > level_ms && !has(name::TIMER_OUT_MS),
+        _ => true,
+    };
+    has(name::RETRY_TOPIC) || is_other_new && (has(name::REAL_TOPIC) || has(name::MAX_OFFSET))
 }
 
 fn parse_value<'a>(
@@ -197,7 +218,7 @@ fn parse_level<'a>(value: &'a [u8], arrival_ms: EpochMs, policy: &Policy) -> Req
     }
 }
 
-/// Whether the message has a delay level above 0, which takes precedence over any other delay.
+/// Whether the message has a delay level above 0.
 pub(crate) fn has_level(properties: Properties<'_>) -> bool {
     properties.get(name::DELAY).and_then(java_number::parse_int).is_some_and(|level| level > 0)
 }

@@ -37,6 +37,8 @@ pub mod name {
     pub const REAL_QID: &str = "REAL_QID";
     /// The topic of the message that a retry repeats.
     pub(crate) const RETRY_TOPIC: &str = "RETRY_TOPIC";
+    /// Clients add it to every message that they pull.
+    pub(crate) const MAX_OFFSET: &str = "MAX_OFFSET";
     /// The offset message id of the message that a retry repeats.
     pub(crate) const ORIGIN_MESSAGE_ID: &str = "ORIGIN_MESSAGE_ID";
     /// The number of check-backs that a broker has sent for a half message.

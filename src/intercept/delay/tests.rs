@@ -258,3 +258,25 @@ fn excerpts_are_short_and_on_one_line() {
     let escaped = excerpt(&[0xff; 1_000]);
     assert_eq!(escaped, format!("\"{}...\"", "\\xff".repeat(15)));
 }
+
+#[test]
+fn a_future_time_wins_over_an_inherited_level() {
+    const NOW_MS: i64 = 1_800_000_000_000;
+    for (others, expected_ms) in [
+        ("__STARTDELIVERTIME=1800001800000", 10_000),
+        ("RETRY_TOPIC=T;__STARTDELIVERTIME=1800001800000", 1_800_000),
+        ("REAL_TOPIC=T;TIMER_DELIVER_MS=1800000003000", 3_000),
+        ("MAX_OFFSET=7;TIMER_DELAY_MS=60000", 60_000),
+        ("RETRY_TOPIC=T;__STARTDELIVERTIME=1700000000000", 10_000),
+        ("RETRY_TOPIC=T;__STARTDELIVERTIME=1700000000000;TIMER_DELAY_SEC=60", 60_000),
+        ("REAL_TOPIC=T;TIMER_OUT_MS=1;TIMER_DELAY_SEC=60", 10_000),
+        ("MAX_OFFSET=7;TIMER_DELAY_SEC=2", 10_000),
+        ("RETRY_TOPIC=T;TIMER_OUT_MS=1;TIMER_DELAY_SEC=60", 60_000),
+    ] {
+        let text = format!("DELAY=3;{others}").replace('=', "\u{1}").replace(';', "\u{2}");
+        let delay =
+            RequestedDelay::of(Properties::new(text.as_bytes()), NOW_MS, &Policy::default());
+        let RequestedDelay::Later { due_ms, .. } = delay else { panic!("{others}: {delay:?}") };
+        assert_eq!(due_ms - NOW_MS, expected_ms, "{others}");
+    }
+}
