@@ -4,12 +4,13 @@
 //! for the network.
 
 pub(crate) mod batch;
+pub(crate) mod client_problems;
 pub mod decide;
 pub mod delay;
-pub(crate) mod early_dates;
 pub(crate) mod half_message;
 pub mod hold;
 mod java_number;
+pub(crate) mod mistakes;
 pub(crate) mod observe_mode;
 pub mod order;
 pub(crate) mod recurrence;

@@ -50,7 +50,7 @@ use crate::admission::{Admission, PrivateConnection};
 use crate::clock::{Clock, EpochMs, since_boot};
 use crate::config::Policy;
 use crate::config::adoption::Adoption;
-use crate::intercept::early_dates::EarlyDates;
+use crate::intercept::client_problems::ClientProblems;
 use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::Journal;
 use crate::metrics::health::FailedSend;
@@ -143,7 +143,7 @@ pub struct SessionShared {
     /// The brokers whose proxy ports are closed because they refuse connections.
     closed_brokers: watch::Sender<BTreeSet<String>>,
     last_failed_send: watch::Sender<Option<FailedSend>>,
-    pub(crate) early_dates: Arc<EarlyDates>,
+    pub(crate) problems: Arc<ClientProblems>,
     handshake: Handshake,
     upstream_tls: Option<Arc<UpstreamConnector>>,
     acl: Acl,
@@ -167,6 +167,7 @@ pub(crate) struct SessionExtras {
     pub(crate) observed: ObservationRecorder,
     pub(crate) journal: Option<Arc<Journal>>,
     pub(crate) descriptors: DescriptorBudget,
+    pub(crate) problems: Arc<ClientProblems>,
 }
 
 /// The dependencies and limits of [`SessionShared`].
@@ -218,7 +219,7 @@ impl SessionShared {
             level_warnings: TopicLogLimiter::default(),
             closed_brokers: watch::Sender::default(),
             last_failed_send: watch::Sender::default(),
-            early_dates: Arc::default(),
+            problems: extras.problems,
             handshake: extras.handshake,
             upstream_tls: extras.upstream_tls,
             acl: extras.acl,

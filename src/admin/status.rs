@@ -31,7 +31,7 @@ use crate::config::units::Millis;
 use crate::dispatch::admin_handle::{Controls, Overview};
 use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::renames::MissingBrokers;
-use crate::intercept::early_dates::EarlyDates;
+use crate::intercept::client_problems::ClientProblems;
 use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
@@ -69,7 +69,7 @@ pub(crate) struct StatusService {
     /// Brokers that refuse connections.
     pub(crate) closed_brokers: watch::Receiver<BTreeSet<String>>,
     pub(crate) last_failed_send: watch::Receiver<Option<FailedSend>>,
-    pub(crate) early_dates: Arc<EarlyDates>,
+    pub(crate) client_problems: Arc<ClientProblems>,
     /// What the checks of the settings have found.
     pub(crate) setup_conditions: watch::Receiver<Vec<Condition>>,
     pub(crate) health_history: Mutex<HealthHistory>,

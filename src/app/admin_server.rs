@@ -49,7 +49,7 @@ impl App {
             activity: Default::default(),
             closed_brokers: self.sessions.closed_brokers(),
             last_failed_send: self.sessions.last_failed_send(),
-            early_dates: Arc::clone(&self.sessions.early_dates),
+            client_problems: Arc::clone(&self.sessions.problems),
             setup_conditions: shared.setup_conditions.subscribe(),
             health_history: Default::default(),
             peers: Arc::clone(&peers),

@@ -58,6 +58,7 @@ impl AppContext {
     pub(super) fn session_extras(&self, requests: Arc<LocalRequests>) -> session::SessionExtras {
         session::SessionExtras {
             brokers: Some(Arc::clone(&self.brokers)),
+            problems: Arc::clone(&requests.problems),
             requests: Some(requests),
             handshake: Handshake {
                 requires_header: true,

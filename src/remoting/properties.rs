@@ -162,12 +162,12 @@ impl<'a> Properties<'a> {
     }
 
     /// All entries that a broker would see, in order, duplicates included.
-    pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + 'a {
+    pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         self.parts().filter_map(split_entry)
     }
 
     /// Splits the string at property separators.
-    fn parts(&self) -> impl Iterator<Item = &'a [u8]> + 'a {
+    fn parts(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let mut rest = Some(self.0);
         std::iter::from_fn(move || {
             let all = rest?;

@@ -64,6 +64,30 @@ pub fn may_be_batch(serialize: SerializeType, header: &[u8]) -> bool {
     }
 }
 
+/// Whether `matches` accepts the name of a property, as stock clients encode it. It also gets words
+/// that are no names.
+pub(crate) fn any_property_name(
+    serialize: SerializeType,
+    header: &[u8],
+    matches: impl Fn(&[u8]) -> bool,
+) -> bool {
+    static ESCAPED_END: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\\u0001"));
+    let word_before = |end: usize| {
+        let is_separator = |byte: &u8| matches!(byte, ..b' ' | b'"' | b'\\');
+        header.get(..end).and_then(|it| it.rsplit(is_separator).next()).unwrap_or_default()
+    };
+    match serialize {
+        SerializeType::Json => ESCAPED_END
+            .find_iter(header)
+            .map(word_before)
+            .any(|word| matches(word.strip_prefix(b"u0002").unwrap_or(word))),
+        // The first name follows a length, whose last byte can be a letter.
+        SerializeType::RocketMq => memchr::memchr_iter(NAME_END, header)
+            .map(word_before)
+            .any(|word| matches(word) || matches(after(word, 1))),
+    }
+}
+
 /// Whether a send may be a half message. A false negative costs an extra broker request at commit
 /// time.
 pub fn may_be_half(header: &[u8]) -> bool {

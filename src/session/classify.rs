@@ -10,6 +10,7 @@ use crate::intercept::decide::{
     Decision, always_relay_reason, decide, hold_behind_backlog, is_half, uses_level,
 };
 use crate::intercept::hold::lane;
+use crate::intercept::mistakes::{report_early_date, report_misspellings};
 use crate::intercept::order::is_ordered;
 use crate::intercept::schedule::Schedule;
 use crate::intercept::send_back::SendBack;
@@ -113,6 +114,9 @@ impl RequestContext {
         scope: HoldScope,
         arrival: EpochMs,
     ) -> Result<RequestClass, Rejection> {
+        if scope != HoldScope::Skipped {
+            report_misspellings(send, &self.admission.client, &self.shared.problems);
+        }
         let known_policy = self.admission.policy(&self.shared.policy);
         let policy = known_policy.as_deref().unwrap_or(&self.shared.policy);
         let decision = decide(send, arrival, self.port.broker.id == 0, policy);
@@ -126,7 +130,7 @@ impl RequestContext {
         let unheld_names = self.unheld_names(send, &decision, scope, arrival, policy);
         let relayed = match (decision, scope) {
             (Decision::Relay { why: Some(why::PAST) }, HoldScope::Held) => {
-                self.shared.early_dates.check(send, topic_of(send), &self.admission.client);
+                report_early_date(send, &self.admission.client, &self.shared.problems);
                 if let Some(messages) = self.overtaken_messages(send, arrival, policy) {
                     return Ok(RequestClass::Admit(Intent::Hold(messages)));
                 }
@@ -148,7 +152,7 @@ impl RequestContext {
             }
             (Decision::Hold { due_ms, kind }, HoldScope::Held) => {
                 if due_ms <= arrival {
-                    self.shared.early_dates.check(send, topic_of(send), &self.admission.client);
+                    report_early_date(send, &self.admission.client, &self.shared.problems);
                 }
                 return Ok(RequestClass::Admit(match is_half(send) {
                     true => {

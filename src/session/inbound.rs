@@ -19,6 +19,7 @@ use super::handler::Forward;
 use super::response_queue::Reservation;
 use crate::admission::Rejection;
 use crate::clock::EpochMs;
+use crate::intercept::mistakes::{batch_has_misspelling, intended_name};
 use crate::metrics::why;
 use crate::net::stream::{ReadSide, WriteSide};
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
@@ -470,7 +471,11 @@ fn delay_candidate(
         Some(peek) => local_requests::CODES.contains(&peek.code) && !peek.is_response(),
         None => scan::may_end_transaction(header),
     };
-    if is_local_request || scan::may_ask_for_delay(serialize, header) {
+    let is_misspelled = |name: &[u8]| intended_name(name).is_some();
+    if is_local_request
+        || scan::may_ask_for_delay(serialize, header)
+        || scan::any_property_name(serialize, header, is_misspelled)
+    {
         Some(DelayCandidate::Header)
     } else {
         scan::may_be_batch(serialize, header).then_some(DelayCandidate::Body)
@@ -478,5 +483,6 @@ fn delay_candidate(
 }
 
 fn body_has_delay(frame: &[u8], header_end: usize, len: usize) -> bool {
-    scan::body_names_a_delay(frame.get(header_end..len).unwrap_or_default())
+    let body = frame.get(header_end..len).unwrap_or_default();
+    scan::body_names_a_delay(body) || batch_has_misspelling(body)
 }

@@ -36,6 +36,7 @@ use crate::clock::Clock;
 use crate::config::Policy;
 use crate::config::max_pending::MaxPending;
 use crate::config::retry_delays::RetryDelays;
+use crate::intercept::client_problems::ClientProblems;
 use crate::journal::Journal;
 use crate::metrics::{Metrics, why};
 use crate::names::NameService;
@@ -108,6 +109,7 @@ pub(crate) fn may_find_held(
 pub(crate) struct LocalRequests {
     parts: LocalRequestParts,
     pub(crate) relayed_halves: RelayedHalfCache,
+    pub(crate) problems: Arc<ClientProblems>,
     commits: Commits,
     /// Limits concurrent lookups, whose responses may be large.
     lookup_permits: Arc<Semaphore>,
@@ -155,6 +157,7 @@ impl LocalRequests {
     pub(crate) fn new(parts: LocalRequestParts, data_dir: &Path) -> Self {
         Self {
             relayed_halves: RelayedHalfCache::default(),
+            problems: Arc::default(),
             commits: Commits::new(parts.store.disk().clone(), data_dir, &parts.metrics),
             parts,
             lookup_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_LOOKUPS)),

@@ -63,6 +63,10 @@ export const zhConditions = {
     title: "主题 {topic} 的消息被立即投递，因为其到期时间在几十年前",
     remedy: "生产者必须在延时时长上加上当前时间，或改用 TIMER_DELAY_MS。",
   },
+  "misspelled-property": {
+    title: "主题 {topic} 的消息带有疑似拼写错误的属性",
+    remedy: "定时代理会忽略该属性。如果它不是应用自己的属性，请在生产者中改正名称。",
+  },
   "overrides-not-writable": {
     title: "暂停、限速和重定向无法保存到 steering.json",
     remedy: "请修复数据目录的权限或磁盘，然后重新执行失败的命令。在此之前，接管以及重启后的投递可能会等待。",

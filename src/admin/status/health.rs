@@ -98,10 +98,7 @@ impl StatusService {
         all.extend(self.store_conditions());
         let failed_send = self.last_failure();
         all.extend(self.send_condition(failed_send.as_ref()));
-        all.extend(self.early_dates.recent().into_iter().map(|(topic, detail)| {
-            let params = ConditionParams { topic: Some(topic), ..ConditionParams::default() };
-            ConditionCode::DurationAsTime.about(params).with_detail(detail)
-        }));
+        all.extend(self.client_problems.conditions());
         all.extend(topics.iter().filter_map(quota_condition));
         all.extend(self.setup_conditions.borrow().iter().cloned());
         all.extend(self.peers.conditions());

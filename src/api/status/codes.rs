@@ -154,6 +154,13 @@ condition_codes! {
         title: "Messages of topic {topic} arrive at once, because their due time is decades ago",
         remedy: "The producer must add the current time to its delay, or use TIMER_DELAY_MS.",
     }
+    // No alert, because an application may own such a name.
+    MisspelledProperty = "misspelled-property" {
+        severity: Info,
+        title: "Messages of topic {topic} have a property that may be misspelled",
+        remedy: "The proxy ignores that property. Correct its name in the producer, unless it is \
+             the application's own.",
+    }
     KeyIndexFailed = "key-index-failed" {
         severity: Page,
         title: "The key index has failed, so lookups, cancels and delayed transactions are \
