@@ -317,7 +317,9 @@ impl App {
             Arc::clone(&context.clock),
             context.metrics.clone(),
         )?;
-        let endpoints = Endpoints::try_start(disk.clone(), settings, cluster.clone(), created)?;
+        let offset = context.settings.external.as_ref().and_then(|it| it.local_offset(config));
+        let endpoints =
+            Endpoints::try_start(disk.clone(), settings, offset, cluster.clone(), created)?;
         endpoints.settled().await;
         self.spawn_dispatch(due, gate);
         self.spawn_setup_monitor(endpoints.clone());

@@ -26,8 +26,10 @@ pub(crate) struct ExternalAddress {
 pub(crate) struct ExternalListener {
     pub(crate) listen: SocketAddr,
     pub(crate) address: ExternalAddress,
-    /// The external ports that lead to `--broker-ports`.
+    /// The external ports. They lead to `local_ports`, or else to `--broker-ports`.
     pub(crate) broker_ports: BrokerPorts,
+    /// The broker ports that only external clients use.
+    pub(crate) local_ports: Option<BrokerPorts>,
 }
 
 impl ExternalListener {
@@ -35,16 +37,26 @@ impl ExternalListener {
         listen: SocketAddr,
         host: String,
         broker_ports: BrokerPorts,
+        local_ports: Option<BrokerPorts>,
         config: &Config,
     ) -> Result<Self, Invalid> {
-        let port_offset = match (broker_ports, config.broker_ports) {
-            (BrokerPorts::Range(external, _), BrokerPorts::Range(local, _)) => {
-                external.wrapping_sub(local).cast_signed()
-            }
-            _ => 0,
+        let port_offset = offset(config.broker_ports, broker_ports);
+        let this = Self {
+            listen,
+            address: ExternalAddress { host, port_offset },
+            broker_ports,
+            local_ports,
         };
-        let this = Self { listen, address: ExternalAddress { host, port_offset }, broker_ports };
         this.check(config).map(|()| this)
+    }
+
+    /// What to add to a broker port to get the one for external clients, if they have their own.
+    pub(crate) fn local_offset(&self, config: &Config) -> Option<i16> {
+        Some(offset(config.broker_ports, self.local_ports?))
+    }
+
+    pub(crate) fn is_local_port(&self, port: u16) -> bool {
+        matches!(self.local_ports, Some(BrokerPorts::Range(first, last)) if (first..=last).contains(&port))
     }
 
     fn check(&self, config: &Config) -> Result<(), Invalid> {
@@ -65,8 +77,19 @@ impl ExternalListener {
             }
         }
         let (external, local) = (self.broker_ports, config.broker_ports);
+        match (self.local_ports, local) {
+            (None, _) => {}
+            (Some(BrokerPorts::Range(a, b)), BrokerPorts::Range(c, d))
+                if b - a == d - c && (b < c || d < a) => {}
+            (Some(own), _) => {
+                return Err(Invalid(format!(
+                    "--external-local-ports {own} and --broker-ports {local} must be ranges of the \
+                     same length that do not overlap"
+                )));
+            }
+        }
         let local_range = match (external, local) {
-            _ if external == local => return Ok(()),
+            _ if external == local && self.local_ports.is_none() => return Ok(()),
             (BrokerPorts::Range(a, b), BrokerPorts::Range(c, d)) if b - a == d - c => c + 2..=d,
             _ => {
                 return Err(Invalid(format!(
@@ -84,13 +107,26 @@ impl ExternalListener {
         }
     }
 
-    pub(super) fn flags(this: Option<&Self>) -> [(&'static str, String); 3] {
+    pub(super) fn flags(this: Option<&Self>) -> [(&'static str, String); 4] {
         let text = |of: fn(&Self) -> String| this.map(of).unwrap_or_default();
         [
             ("external-listen", text(|it| it.listen.to_string())),
             ("external-advertise", text(|it| it.address.host.clone())),
             ("external-broker-ports", text(|it| it.broker_ports.to_string())),
+            (
+                "external-local-ports",
+                text(|it| it.local_ports.iter().map(ToString::to_string).collect()),
+            ),
         ]
+    }
+}
+
+fn offset(from: BrokerPorts, to: BrokerPorts) -> i16 {
+    match (from, to) {
+        (BrokerPorts::Range(from, _), BrokerPorts::Range(to, _)) => {
+            to.wrapping_sub(from).cast_signed()
+        }
+        _ => 0,
     }
 }
 
@@ -141,7 +177,8 @@ mod tests {
         config.broker_map = map.parse().unwrap();
         let listen = "0.0.0.0:9879".parse().unwrap();
         let ports = external.parse().unwrap();
-        let listener = ExternalListener::new(listen, "nat.example".to_owned(), ports, &config);
+        let listener =
+            ExternalListener::new(listen, "nat.example".to_owned(), ports, None, &config);
         listener.map(|it| it.address.port_offset).map_err(|it| it.0)
     }
 
@@ -173,6 +210,20 @@ mod tests {
             assert!(error.contains(expected), "{error}");
         }
         assert_eq!(check("0.0.0.0:9877", "20000-20015", "a:0=21002", "20000-20015"), Ok(0));
+    }
+
+    #[test]
+    fn local_ports_are_a_separate_range_of_the_same_length() {
+        let mut config = Settings::new("127.0.0.1:9876").unwrap().config;
+        config.broker_ports = "20100-20107".parse().unwrap();
+        for (local, expected) in
+            [("20000-20007", Some(-100)), ("20107-20114", None), ("20000-20003", None), ("0", None)]
+        {
+            let (listen, local) = ("127.0.0.1:9879".parse().unwrap(), local.parse().ok());
+            let listener =
+                ExternalListener::new(listen, "nat".into(), config.broker_ports, local, &config);
+            assert_eq!(listener.ok().map(|it| it.local_offset(&config).unwrap()), expected);
+        }
     }
 
     #[test]

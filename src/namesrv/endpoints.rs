@@ -160,24 +160,27 @@ impl Endpoints {
         created: mpsc::Sender<NewEndpoint>,
     ) -> Self {
         let file = StateFile::new(Disk::default(), settings.file.clone(), Policy::Cache);
-        Self::start_from(file.load_or_log(), file, settings, cluster, created)
+        Self::start_from(file.load_or_log(), file, settings, None, cluster, created)
     }
 
-    /// Like [`Endpoints::start`], but fails if the file cannot be read.
+    /// Like [`Endpoints::start`], but fails if the file cannot be read. With `external_offset`, each
+    /// broker has a second pair at that distance from its first.
     pub(crate) fn try_start(
         disk: Disk,
         settings: EndpointSettings,
+        external_offset: Option<i16>,
         cluster: Cluster,
         created: mpsc::Sender<NewEndpoint>,
     ) -> Result<Self, LoadError> {
         let file = StateFile::new(disk, settings.file.clone(), Policy::Cache);
-        Ok(Self::start_from(file.load()?, file, settings, cluster, created))
+        Ok(Self::start_from(file.load()?, file, settings, external_offset, cluster, created))
     }
 
     fn start_from(
         saved: Option<EndpointsFile>,
         file: StateFile<EndpointsFile>,
         settings: EndpointSettings,
+        external_offset: Option<i16>,
         cluster: Cluster,
         created: mpsc::Sender<NewEndpoint>,
     ) -> Self {
@@ -186,7 +189,8 @@ impl Endpoints {
         let advertise = settings.advertise;
         let assigned = saved.unwrap_or_default().into_ports();
         let task = EndpointTask {
-            ports: PortAllocator::new(settings.ip, settings.ports, settings.map),
+            ports: PortAllocator::new(settings.ip, settings.ports, settings.map)
+                .with_external_offset(external_offset),
             saved: assigned.clone(),
             assigned,
             file,
@@ -438,15 +442,12 @@ impl EndpointTask {
         let (target, watched) = watch::channel(address);
         let port = pair.port;
         let lease = Lease::default();
-        let endpoint = NewEndpoint {
-            broker: broker.clone(),
-            port,
-            lease: lease.clone(),
-            listeners: pair.into_listeners(),
-            target: watched,
-        };
-        let sent = self.created.send(endpoint).await;
-        sent.map_err(|_| EndpointError::Stopping)?;
+        for listeners in pair.listeners {
+            let (broker, lease, target) = (broker.clone(), lease.clone(), watched.clone());
+            let sent =
+                self.created.send(NewEndpoint { broker, port, listeners, lease, target }).await;
+            sent.map_err(|_| EndpointError::Stopping)?;
+        }
         self.last_used.insert(broker.clone(), self.clock.monotonic());
         let mut bound = BTreeMap::clone(&self.published.load());
         bound.insert(broker, BoundPort { port, lease, target });

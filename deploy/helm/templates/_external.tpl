@@ -2,7 +2,8 @@
 {{- include "timer-proxy.validateExternal" . }}
 {{- with .Values.external }}
 {{- $last := sub .brokerPorts 1 }}
-broker-ports: 20000-{{ add 20000 $last }}
+broker-ports: 20100-{{ add 20100 $last }}
+external-local-ports: 20000-{{ add 20000 $last }}
 external-listen: 0.0.0.0:9879
 external-advertise: {{ .host | default "$(HOST_IP)" | quote }}
 {{- if eq .type "NodePort" }}
@@ -18,7 +19,7 @@ proxy-protocol-from: {{ join "," . | quote }}
 
 {{- define "timer-proxy.validateExternal" -}}
 {{- $external := .Values.external }}
-{{- range list "broker-ports" "broker-map" "external-listen" "external-advertise" "external-broker-ports" }}
+{{- range list "broker-ports" "broker-map" "external-listen" "external-advertise" "external-broker-ports" "external-local-ports" }}
 {{- if hasKey $.Values.settings . }}
 {{- fail (printf "settings.%s would not match the Services of external.enabled; remove it" .) }}
 {{- end }}

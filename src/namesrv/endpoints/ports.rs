@@ -26,19 +26,25 @@ pub(super) struct PortAllocator {
     range: BrokerPorts,
     map: BrokerMap,
     bound: BTreeSet<u16>,
+    /// Leads from each port to the one for external clients.
+    external_offset: Option<i16>,
 }
 
-/// A broker's main and VIP listeners.
+/// A broker's main and VIP ports.
 #[derive(Debug)]
 pub(super) struct PortPair {
     pub(super) port: u16,
-    main: TcpListener,
-    vip: TcpListener,
+    /// Their listeners, followed by those for external clients.
+    pub(super) listeners: Vec<[EndpointListener; 2]>,
 }
 
 impl PortAllocator {
     pub(super) fn new(ip: IpAddr, range: BrokerPorts, map: BrokerMap) -> Self {
-        Self { ip, range, map, bound: BTreeSet::new() }
+        Self { ip, range, map, bound: BTreeSet::new(), external_offset: None }
+    }
+
+    pub(super) fn with_external_offset(self, external_offset: Option<i16>) -> Self {
+        Self { external_offset, ..self }
     }
 
     /// Binds the pair pinned for `broker`. Without a pin, tries its saved pair, then any pair that
@@ -55,8 +61,10 @@ impl PortAllocator {
                 port,
             });
         }
-        if let Some(&port) = assigned.get(broker)
-            && self.allows(port)
+        // If the saved port is now one for external clients, it keeps its broker.
+        if let Some(&saved) = assigned.get(broker)
+            && let internal = saved.wrapping_sub_signed(self.external_offset.unwrap_or(0))
+            && let Some(port) = [saved, internal].into_iter().find(|it| self.allows(*it))
             && let Some(pair) = self.bind(port)
         {
             return Ok(pair);
@@ -110,10 +118,12 @@ impl PortAllocator {
         if self.bound.contains(&port) || self.bound.contains(&vip_port) {
             return None;
         }
-        let main = self.listen(port)?;
-        let vip = self.listen(vip_port)?;
+        let external = self.external_offset.map(|offset| port.wrapping_add_signed(offset));
+        let pairs =
+            [port].into_iter().chain(external).map(|it| self.with_vip(self.listen(it)?, it));
+        let listeners = pairs.collect::<Option<_>>()?;
         self.bound.extend([port, vip_port]);
-        Some(PortPair { port, main, vip })
+        Some(PortPair { port, listeners })
     }
 
     fn bind_any(&mut self, is_free: impl Fn(&u16) -> bool) -> Option<PortPair> {
@@ -123,9 +133,15 @@ impl PortAllocator {
         if !is_free(&port) {
             return None;
         }
-        let vip = self.listen(vip_port)?;
+        let listeners = vec![self.with_vip(main, port)?];
         self.bound.extend([port, vip_port]);
-        Some(PortPair { port, main, vip })
+        Some(PortPair { port, listeners })
+    }
+
+    fn with_vip(&self, main: TcpListener, port: u16) -> Option<[EndpointListener; 2]> {
+        let vip =
+            EndpointListener { listener: self.listen(port - VIP)?, port: port - VIP, vip: true };
+        Some([EndpointListener { listener: main, port, vip: false }, vip])
     }
 
     fn listen(&self, port: u16) -> Option<TcpListener> {
@@ -141,14 +157,6 @@ impl PortAllocator {
                 None
             }
         }
-    }
-}
-
-impl PortPair {
-    pub(super) fn into_listeners(self) -> [EndpointListener; 2] {
-        let main = EndpointListener { listener: self.main, port: self.port, vip: false };
-        let vip = EndpointListener { listener: self.vip, port: self.port - VIP, vip: true };
-        [main, vip]
     }
 }
 

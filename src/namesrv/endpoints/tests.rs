@@ -60,7 +60,7 @@ async fn binds_both_ports_of_a_pair_or_neither() {
     let pair = any.open(&broker("broker-a", 0), &BTreeMap::new()).unwrap();
     let port = pair.port;
     // Request the same pair while its main port is free but its VIP port is still bound.
-    let [main, vip] = pair.into_listeners();
+    let [main, vip] = pair.listeners.into_iter().next().unwrap();
     assert_eq!((main.vip, vip.vip, vip.port), (false, true, port - 2));
     assert_eq!(vip.listener.local_addr().unwrap().port(), port - 2);
     drop(main);

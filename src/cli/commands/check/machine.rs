@@ -26,6 +26,8 @@ const SYNC_SAMPLES: u32 = 20;
 const SLOW_SYNC: Duration = Duration::from_millis(20);
 /// Enough file descriptors for a small producer group.
 const MIN_OPEN_FILES: u64 = 4_096;
+const NO_EXTERNAL_PORTS: &str = "not set, so an external Python consumer loses a message that it \
+    fails, and an orderly Go consumer can get stuck; give external clients their own ports";
 
 pub(super) fn check_open_files(report: &CheckReport) {
     let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
@@ -61,11 +63,27 @@ pub(super) async fn check_ports(
             },
         }
     }
-    let BrokerPorts::Range(first, last) = config.broker_ports else { return };
+    check_range(report, config, ("--broker-ports", config.broker_ports), brokers, running);
+    let flag = "--external-local-ports";
+    match external.as_ref().map(|it| it.local_ports) {
+        Some(Some(ports)) => check_range(report, config, (flag, ports), brokers, running),
+        Some(None) => report.warn(flag, NO_EXTERNAL_PORTS),
+        None => {}
+    }
+}
+
+fn check_range(
+    report: &CheckReport,
+    config: &Config,
+    (flag, ports): (&str, BrokerPorts),
+    brokers: usize,
+    running: Option<&RunningProxy>,
+) {
+    let BrokerPorts::Range(first, last) = ports else { return };
     let needed = 2 * brokers.max(1).saturating_sub(config.broker_map.entries().count());
     let is_free = |port: &u16| std::net::TcpListener::bind((config.listen.ip(), *port)).is_ok();
     let free = (first..=last).filter(is_free).take(needed).count();
-    let subject = format!("--broker-ports {first}-{last}");
+    let subject = format!("{flag} {first}-{last}");
     match free >= needed {
         true if brokers == 0 => report.pass(&subject, "has free ports"),
         true => {

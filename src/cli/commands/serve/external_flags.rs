@@ -26,8 +26,13 @@ pub(crate) struct ExternalArgs {
     )]
     external_advertise: Option<String>,
 
-    /// The ports at --external-advertise that lead to --broker-ports, in the same order [default:
-    /// the same numbers].
+    /// A second range of broker ports, as long as --broker-ports, for external clients only. Without
+    /// it, some external consumers cannot return a failed message [default: they use --broker-ports].
+    #[arg(long, value_name = "FIRST-LAST", requires = "external_listen")]
+    external_local_ports: Option<BrokerPorts>,
+
+    /// The ports at --external-advertise that lead to --external-local-ports, in the same order
+    /// [default: the same numbers].
     #[arg(long, value_name = "FIRST-LAST", requires = "external_listen")]
     external_broker_ports: Option<BrokerPorts>,
 
@@ -42,9 +47,16 @@ impl ExternalArgs {
     pub(crate) fn apply(self, settings: &mut Settings) -> Result<(), Invalid> {
         settings.proxy_protocol_from = self.proxy_protocol_from;
         if let Some((listen, advertise)) = self.external_listen.zip(self.external_advertise) {
-            let broker_ports = self.external_broker_ports.unwrap_or(settings.config.broker_ports);
-            let external =
-                ExternalListener::new(listen, advertise, broker_ports, &settings.config)?;
+            let local_ports = self.external_local_ports;
+            let broker_ports =
+                self.external_broker_ports.or(local_ports).unwrap_or(settings.config.broker_ports);
+            let external = ExternalListener::new(
+                listen,
+                advertise,
+                broker_ports,
+                local_ports,
+                &settings.config,
+            )?;
             settings.external = Some(external);
         }
         Ok(())
