@@ -320,6 +320,9 @@ impl App {
         let offset = context.settings.external.as_ref().and_then(|it| it.local_offset(config));
         let endpoints =
             Endpoints::try_start(disk.clone(), settings, offset, cluster.clone(), created)?;
+        if let Some(consumers) = &self.sessions.consumers {
+            consumers.endpoints.get_or_init(|| endpoints.clone());
+        }
         endpoints.settled().await;
         self.spawn_dispatch(due, gate);
         self.spawn_setup_monitor(endpoints.clone());

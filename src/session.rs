@@ -17,6 +17,7 @@ mod cancel;
 mod classify;
 mod compat;
 mod connection;
+pub(crate) mod consumer;
 mod context;
 mod failover;
 mod frame_tracker;
@@ -36,6 +37,7 @@ mod producer_clock;
 mod relay;
 mod response_queue;
 mod sequencer;
+mod store_host;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -45,6 +47,7 @@ use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
 pub use self::compat::{Door, Parts, Shared};
+use self::consumer::ConsumerShared;
 use crate::acl::Acl;
 use crate::admission::{Admission, PrivateConnection};
 use crate::clock::{Clock, EpochMs, since_boot};
@@ -144,6 +147,7 @@ pub struct SessionShared {
     closed_brokers: watch::Sender<BTreeSet<String>>,
     last_failed_send: watch::Sender<Option<FailedSend>>,
     pub(crate) problems: Arc<ClientProblems>,
+    pub(crate) consumers: Option<Arc<ConsumerShared>>,
     handshake: Handshake,
     upstream_tls: Option<Arc<UpstreamConnector>>,
     acl: Acl,
@@ -168,6 +172,7 @@ pub(crate) struct SessionExtras {
     pub(crate) journal: Option<Arc<Journal>>,
     pub(crate) descriptors: DescriptorBudget,
     pub(crate) problems: Arc<ClientProblems>,
+    pub(crate) consumers: Option<Arc<ConsumerShared>>,
 }
 
 /// The dependencies and limits of [`SessionShared`].
@@ -220,6 +225,7 @@ impl SessionShared {
             closed_brokers: watch::Sender::default(),
             last_failed_send: watch::Sender::default(),
             problems: extras.problems,
+            consumers: extras.consumers,
             handshake: extras.handshake,
             upstream_tls: extras.upstream_tls,
             acl: extras.acl,

@@ -300,6 +300,18 @@ groups:
           summary: "{{ $labels.instance }}: a producer gives a duration as the due time"
           description: >-
             Its messages arrive at once. `rocketmq-timer-proxy status` names the topic and the client.
+      - alert: TimerProxyRetryDelaysIgnored
+        expr: rocketmq_timer_proxy:cause{code="retry-delays-ignored"}
+        annotations:
+          summary: "{{ $labels.instance }}: a consumer group does not get its retry delays"
+          description: >-
+            `rocketmq-timer-proxy status` names the group, the client and the cause.
+      - alert: TimerProxySendBackAddress
+        expr: rocketmq_timer_proxy:cause{code="send-back-address"}
+        annotations:
+          summary: "{{ $labels.instance }}: failed messages bypass the proxy"
+          description: >-
+            An external consumer may lose them. `rocketmq-timer-proxy status` names the cause.
       - alert: TimerProxyHandoffInDoubt
         expr: rocketmq_timer_proxy:cause{code="handoff-in-doubt"}
         for: 1m

@@ -59,6 +59,11 @@ impl AppContext {
         session::SessionExtras {
             brokers: Some(Arc::clone(&self.brokers)),
             problems: Arc::clone(&requests.problems),
+            consumers: Some(Arc::new(session::consumer::ConsumerShared {
+                settings: self.settings.clone(),
+                endpoints: Default::default(),
+                problems: Arc::clone(&requests.problems),
+            })),
             requests: Some(requests),
             handshake: Handshake {
                 requires_header: true,

@@ -8,7 +8,7 @@ use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{HELD_RETRY, RETRY_PREFIX, SendField};
 
 /// The `MQVersion` ordinal of 3.4.9. For earlier clients, brokers ignore `maxReconsumeTimes`.
-const FIRST_VERSION_WITH_LIMIT: i32 = 121;
+pub(crate) const FIRST_VERSION_WITH_LIMIT: i32 = 121;
 /// In a send, these would ask the broker for a delay or a transaction. `WAIT=false`, which a broker
 /// gives its own retries, would let it acknowledge the delivery before it is replicated.
 const REMOVED: [&str; 7] = [

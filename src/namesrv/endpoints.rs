@@ -237,7 +237,7 @@ impl Endpoints {
     }
 
     /// The broker's port, for a route. Keeps it in use.
-    pub(super) fn advertised_port(&self, broker: &BrokerId) -> Option<u16> {
+    pub(crate) fn advertised_port(&self, broker: &BrokerId) -> Option<u16> {
         let bound = self.bound.load();
         let BoundPort { port, lease, .. } = bound.get(broker)?;
         lease.touch();

@@ -18,6 +18,8 @@ use super::properties::Properties;
 use super::send::SendField;
 
 const MAGIC: i32 = -626_843_481;
+/// Since 5.x, for a topic of over 127 bytes.
+const LONG_TOPIC_MAGIC: i32 = -626_843_477;
 /// sysFlag bits: the born host or the store host has an IPv6 address.
 const BORN_HOST_V6: i32 = 1 << 4;
 const STORE_HOST_V6: i32 = 1 << 5;
@@ -44,6 +46,30 @@ pub(crate) struct BrokerMessage {
     pub(crate) topic: Bytes,
     pub(crate) properties: Bytes,
     pub(crate) body: Bytes,
+}
+
+/// What the start of an encoded message says about the rest.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MessageLayout {
+    pub(crate) size: u64,
+    pub(crate) store_host_offset: u64,
+    pub(crate) has_ipv6_store_host: bool,
+}
+
+impl MessageLayout {
+    /// Up to and including `sysFlag`.
+    pub(crate) const START_BYTES: usize = 40;
+
+    pub(crate) fn of(start: &[u8; Self::START_BYTES]) -> Option<Self> {
+        let int_at = |at: usize| start.get(at..)?.try_get_i32().ok();
+        let (size, magic, sys_flag) = (u64::try_from(int_at(0)?).ok()?, int_at(4)?, int_at(36)?);
+        let host_bytes = |ipv6_bit: i32| if sys_flag & ipv6_bit == 0 { 8 } else { 20 };
+        let store_host_offset = Self::START_BYTES as u64 + 8 + host_bytes(BORN_HOST_V6) + 8;
+        let is_valid = [MAGIC, LONG_TOPIC_MAGIC].contains(&magic)
+            && size > store_host_offset + host_bytes(STORE_HOST_V6);
+        let has_ipv6_store_host = sys_flag & STORE_HOST_V6 != 0;
+        is_valid.then_some(Self { size, store_host_offset, has_ipv6_store_host })
+    }
 }
 
 // === impl BrokerMessage ===
@@ -182,7 +208,7 @@ fn take_host(rest: &mut Bytes, is_v6: bool) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, rest.try_get_u32().ok()? as u16))
 }
 
-fn put_host(out: &mut Vec<u8>, host: SocketAddr) {
+pub(crate) fn put_host(out: &mut Vec<u8>, host: SocketAddr) {
     match host.ip() {
         IpAddr::V4(ip) => out.put_slice(&ip.octets()),
         IpAddr::V6(ip) => out.put_slice(&ip.octets()),

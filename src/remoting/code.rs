@@ -11,6 +11,10 @@ pub mod request {
     /// SEND_MESSAGE: uses full ext field names.
     pub const SEND_MESSAGE: i32 = 10;
     pub(crate) const PULL_MESSAGE: i32 = 11;
+    pub(crate) const LITE_PULL_MESSAGE: i32 = 361;
+    pub(crate) const POP_MESSAGE: i32 = 200_050;
+    /// An orderly consumer locks its queues every 20 s.
+    pub(crate) const LOCK_BATCH_MQ: i32 = 41;
     /// PULL_MESSAGE fields for reading at an offset without long polling. The request carries its
     /// subscription and uses a group that every broker has, so no group is created.
     pub(crate) const IMMEDIATE_PULL_FIELDS: [(&str, &str); 7] = [

@@ -2,7 +2,7 @@
 
 use std::future::pending;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::SessionShared;
 use super::broker_port::BrokerPort;
+use super::consumer::Consumer;
 use super::context::RequestContext;
 use super::failover::Failover;
 use super::frame_tracker::RawHeader;
@@ -45,6 +46,7 @@ pub(super) struct Session {
     token: ConnectionToken,
     pub(super) in_flight: InFlightRequests,
     pub(super) failover: Option<Box<Failover>>,
+    pub(super) consumer: Option<Box<Consumer>>,
     halt: CancellationToken,
     opened_at: Instant,
     last_read_ms: AtomicU64,
@@ -84,7 +86,7 @@ impl Session {
         shared: Arc<SessionShared>,
         port: Arc<BrokerPort>,
         peer: SocketAddr,
-        local: IpAddr,
+        local: SocketAddr,
         accepted_at: Duration,
     ) -> Self {
         let (client, responses) = (peer.to_string(), ResponseQueue::new());
@@ -92,7 +94,7 @@ impl Session {
         let context = Arc::new(RequestContext {
             shared: Arc::clone(&shared),
             port: Arc::clone(&port),
-            host: port.host.unwrap_or(local),
+            host: port.host.unwrap_or(local.ip()),
             responses: Arc::clone(&responses),
             admission,
             sequencer: Default::default(),
@@ -101,6 +103,7 @@ impl Session {
         });
         Self {
             failover: shared.requests.as_ref().and_then(|it| it.failover()).map(Box::new),
+            consumer: shared.consumers.as_ref().and_then(|it| Consumer::new(it, peer, local)),
             shared,
             port,
             client,

@@ -11,6 +11,8 @@ pub(super) struct FrameTracker {
     remaining: u64,
     /// The start of a frame whose header is incomplete.
     partial: Vec<u8>,
+    /// The offset in the stream of the first frame that has not been parsed.
+    next_frame: u64,
 }
 
 /// The result of parsing the start of a frame.
@@ -28,6 +30,8 @@ enum FrameStart<'a> {
 pub(super) struct RawHeader<'a> {
     pub(super) serialize: SerializeType,
     pub(super) bytes: &'a [u8],
+    /// The offsets in the stream at which the frame's body starts and ends.
+    pub(super) body: (u64, u64),
 }
 
 impl FrameTracker {
@@ -70,17 +74,19 @@ impl FrameTracker {
         on_header: &mut impl FnMut(HeaderPeek, RawHeader<'_>),
     ) -> usize {
         if self.partial.is_empty()
-            && let FrameStart::Parsed { frame_len, peeked } = parse_start(bytes)
+            && let FrameStart::Parsed { frame_len, peeked } = parse_start(bytes, self.next_frame)
         {
             peeked.into_iter().for_each(|(peek, head)| on_header(peek, head));
+            self.next_frame += frame_len;
             self.remaining = frame_len;
             return self.skip(bytes.len());
         }
         let mut taken = 0;
         loop {
-            match parse_start(&self.partial) {
+            match parse_start(&self.partial, self.next_frame) {
                 FrameStart::Parsed { frame_len, peeked } => {
                     peeked.into_iter().for_each(|(peek, head)| on_header(peek, head));
+                    self.next_frame += frame_len;
                     self.remaining = frame_len - self.partial.len() as u64;
                     self.partial = Vec::new();
                     return taken;
@@ -99,7 +105,7 @@ impl FrameTracker {
     }
 }
 
-fn parse_start(bytes: &[u8]) -> FrameStart<'_> {
+fn parse_start(bytes: &[u8], offset: u64) -> FrameStart<'_> {
     let Some(length_bytes) = bytes.first_chunk() else {
         return FrameStart::Incomplete(size_of::<u32>());
     };
@@ -112,7 +118,8 @@ fn parse_start(bytes: &[u8]) -> FrameStart<'_> {
             let Some(header) = bytes.get(PREFIX_LEN..head) else {
                 return FrameStart::Incomplete(head);
             };
-            let head = RawHeader { serialize: prefix.serialize, bytes: header };
+            let body = (offset + head as u64, offset + frame_len);
+            let head = RawHeader { serialize: prefix.serialize, bytes: header, body };
             HeaderPeek::parse(prefix.serialize, header).map(|peek| (peek, head))
         }
         _ => None,

@@ -242,6 +242,10 @@ impl<'a> Inbound<'a> {
         let len = prefix.frame_len();
         let available = len.min(bytes.len());
         let peek = HeaderPeek::parse(prefix.serialize, header);
+        if let Some((consumer, peek)) = self.session.consumer.as_ref().zip(peek) {
+            let body = bytes.get(header_end..available).unwrap_or_default();
+            consumer.on_request(peek, prefix.serialize, header, body);
+        }
         match delay_candidate(prefix.serialize, header, peek) {
             None => self.relay_remaining = len - available,
             Some(_) if available < len => return Ok(InboundStep::Buffer(prefix)),

@@ -10,6 +10,7 @@ use super::buffer_pool::{Chunk, read_now};
 use super::connection::{CloseReason, Session};
 use super::frame_tracker::FrameTracker;
 use super::response_queue::{QueuedResponse, ResponseContent};
+use super::store_host::StoreHostRewriter;
 use crate::metrics::Why;
 use crate::net::stream::{ReadSide, WriteSide};
 use crate::store::Outcome;
@@ -23,11 +24,18 @@ pub(super) struct Outbound<'a> {
     broker: ReadSide<'a>,
     client: WriteSide<'a>,
     tracker: FrameTracker,
+    store_hosts: StoreHostRewriter,
 }
 
 impl<'a> Outbound<'a> {
     pub(super) fn new(session: &'a Session, broker: ReadSide<'a>, client: WriteSide<'a>) -> Self {
-        Self { session, broker, client, tracker: FrameTracker::default() }
+        Self {
+            session,
+            broker,
+            client,
+            tracker: FrameTracker::default(),
+            store_hosts: StoreHostRewriter::default(),
+        }
     }
 
     /// Runs until the client disconnects, or until reading has stopped and the client has all its
@@ -87,14 +95,21 @@ impl<'a> Outbound<'a> {
             Some(Err(err)) => return Err(CloseReason::Broker(Some(err))),
         };
         self.session.record_activity();
-        let bytes = chunk.get(..n).unwrap_or_default();
-        let session = self.session;
+        let bytes = chunk.get_mut(..n).unwrap_or_default();
+        let (session, mut pulls) = (self.session, Vec::new());
         let last_boundary = self.tracker.advance(bytes, |peek, head| {
             session.failover.iter().for_each(|it| it.on_response(peek));
+            pulls.extend(
+                session.consumer.as_ref().and_then(|it| Some((it.on_response(peek)?, head.body))),
+            );
             if let Some(key) = session.in_flight.on_response(peek) {
                 session.cache_relayed_half(key, head);
             }
         });
+        for (group, body) in pulls {
+            Box::pin(self.store_hosts.add_response(session, group, body)).await;
+        }
+        self.store_hosts.rewrite(session, bytes);
         match last_boundary {
             Some(at) if at < n && self.session.responses.has_queued() => {
                 let (complete, partial) = bytes.split_at(at);

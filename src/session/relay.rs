@@ -49,7 +49,7 @@ pub(super) async fn serve(
     let mut is_reconnect = false;
     loop {
         let session =
-            Session::new(Arc::clone(&shared), Arc::clone(&port), peer, local.ip(), accepted_at);
+            Session::new(Arc::clone(&shared), Arc::clone(&port), peer, local, accepted_at);
         let reason = connect_and_relay(&session, &mut client, is_reconnect, &revoked).await;
         report_close(&session, &reason);
         match reason {

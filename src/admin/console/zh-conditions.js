@@ -67,6 +67,14 @@ export const zhConditions = {
     title: "主题 {topic} 的消息带有疑似拼写错误的属性",
     remedy: "定时代理会忽略该属性。如果它不是应用自己的属性，请在生产者中改正名称。",
   },
+  "retry-delays-ignored": {
+    title: "{topic} 的消费重试没有按 --retry-delays 执行",
+    remedy: "请排除原因，或在 --retry-delays 的最前面加上 GROUP=off。",
+  },
+  "send-back-address": {
+    title: "{topic} 的消费失败消息被直接发回 Broker",
+    remedy: "这些消息会使用 Broker 的延时，外部消费者还可能丢失它们。请为 --advertise、--external-advertise 和 Broker 设置 IPv4 地址。",
+  },
   "overrides-not-writable": {
     title: "暂停、限速和重定向无法保存到 steering.json",
     remedy: "请修复数据目录的权限或磁盘，然后重新执行失败的命令。在此之前，接管以及重启后的投递可能会等待。",

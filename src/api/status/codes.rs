@@ -161,6 +161,17 @@ condition_codes! {
         remedy: "The proxy ignores that property. Correct its name in the producer, unless it is \
              the application's own.",
     }
+    RetryDelaysIgnored = "retry-delays-ignored" {
+        severity: Ticket,
+        title: "Retries of {topic} do not follow --retry-delays",
+        remedy: "Fix the cause, or put GROUP=off first in --retry-delays.",
+    }
+    SendBackAddress = "send-back-address" {
+        severity: Ticket,
+        title: "Failed messages for {topic} go directly to the broker",
+        remedy: "They get the broker's delay, and an external consumer may lose them. Give \
+             --advertise, --external-advertise and the broker an IPv4 address.",
+    }
     KeyIndexFailed = "key-index-failed" {
         severity: Page,
         title: "The key index has failed, so lookups, cancels and delayed transactions are \

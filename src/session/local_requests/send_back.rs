@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::{ClientRequest, LocalRequests};
 use crate::acl::Signer;
 use crate::admission::{Admission, AdmissionAction, HoldScope, Rejection, topic_of};
+use crate::api::status::ConditionCode;
 use crate::intercept::hold::signed_record;
 use crate::intercept::order::is_ordered;
 use crate::intercept::send_back::{SendBack, original_topic};
@@ -24,6 +25,7 @@ use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::request::VIEW_MESSAGE_BY_ID;
 use crate::remoting::code::response::{MESSAGE_ILLEGAL, SUCCESS};
 use crate::remoting::command::Command;
+use crate::remoting::send::RETRY_PREFIX;
 use crate::store::{HoldCallback, Outcome};
 use crate::util::budget::BudgetPermit;
 use crate::util::slowdown::RequestTimeout;
@@ -59,6 +61,17 @@ impl ClientRequest {
             return Some(self.command.reply(SUCCESS, None));
         };
         self.shared.parts.metrics.intercept_relayed_retries.get_or_create(&Why { why }).inc();
+        // The other causes are intended, or have their own conditions.
+        if ![why::LEFT_ALONE, why::UNAVAILABLE, why::QUOTA].contains(&why) {
+            let topic = format!("{RETRY_PREFIX}{}", send_back.group);
+            let detail = format!("client {}: {remark}", self.admission.client);
+            self.shared.problems.report(
+                ConditionCode::RetryDelaysIgnored,
+                topic.as_bytes(),
+                why,
+                &detail,
+            );
+        }
         if why != why::LEFT_ALONE
             && let Some(unlogged) = self.shared.may_log("retry")
         {
