@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::UpstreamError;
 use super::client::Client;
@@ -20,6 +20,8 @@ use super::pool::{Purpose, ServerCheck};
 
 /// The limit for each step that the check can do without. Clients time out after 3 s.
 const STEP_TIMEOUT: Duration = Duration::from_millis(700);
+/// A broker with a free admin thread responds well within this time.
+const BUSY_TIMEOUT: Duration = Duration::from_millis(150);
 /// How long a broker that has identified itself before may take to do so again.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -36,17 +38,19 @@ impl ServerCheck for BrokerCheck {
         client: &'a Client,
         purpose: Purpose,
     ) -> BoxFuture<'a, Result<(), UpstreamError>> {
-        self.check(address, client, purpose).boxed()
+        async move {
+            self.check(address, client).await?;
+            if purpose == Purpose::Pooled {
+                self.cluster.known_brokers().set_connection(address, client);
+            }
+            Ok(())
+        }
+        .boxed()
     }
 }
 
 impl BrokerCheck {
-    async fn check(
-        &self,
-        address: &str,
-        client: &Client,
-        purpose: Purpose,
-    ) -> Result<(), UpstreamError> {
+    async fn check(&self, address: &str, client: &Client) -> Result<(), UpstreamError> {
         let known = self.cluster.known_brokers();
         let earlier = known.get(address);
         let config = client.broker_config(RESPONSE_TIMEOUT);
@@ -54,7 +58,11 @@ impl BrokerCheck {
         let must_respond = earlier.fingerprint.process.is_some()
             || earlier.connection.as_ref().is_some_and(Client::has_denied_config);
         let config = match must_respond {
-            true => Some(config.await?),
+            true => tokio::select! {
+                biased;
+                config = config => Some(config?),
+                true = self.is_busy(address, client, &earlier) => return Ok(()),
+            },
             false => timeout(STEP_TIMEOUT, config).await.ok().transpose()?,
         };
         let found = config.map(|it| it.fingerprint.clone()).unwrap_or_default();
@@ -79,10 +87,22 @@ impl BrokerCheck {
             }
         }
         known.record(address, &found);
-        if purpose == Purpose::Pooled {
-            known.set_connection(address, client);
-        }
         Ok(())
+    }
+
+    /// Whether our broker is at `address`, but its admin threads are occupied. If the pooled
+    /// connection has closed, another process may have the address, and must identify itself.
+    async fn is_busy(&self, address: &str, new: &Client, earlier: &KnownBroker) -> bool {
+        sleep(BUSY_TIMEOUT).await;
+        let client = match &earlier.connection {
+            Some(pooled) if pooled.remote() == new.remote() => pooled,
+            None if !self.cluster.known_brokers().is_unlisted(address) => new,
+            _ => return false,
+        };
+        // Only the listing vouches for a new connection, so it gets more time.
+        let limit = if earlier.connection.is_some() { BUSY_TIMEOUT } else { STEP_TIMEOUT };
+        client.ping(RESPONSE_TIMEOUT).await
+            && timeout(limit, client.read_broker_config(RESPONSE_TIMEOUT)).await.is_err()
     }
 
     /// The current name server may have restarted, or be cut off from the broker.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, split};
 use tokio::sync::{OnceCell, mpsc, oneshot};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use self::shared_state::{ConnectionState, ReceivedResponse};
@@ -31,7 +31,7 @@ use crate::clock::EpochMs;
 use crate::metrics::Metrics;
 use crate::net::dns;
 use crate::net::stream::MaybeTlsStream;
-use crate::remoting::code::request::GET_BROKER_CONFIG;
+use crate::remoting::code::request::{CHECK_CLIENT_CONFIG, GET_BROKER_CONFIG};
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::{FLAG_ONEWAY, Header};
@@ -307,6 +307,34 @@ impl Client {
         let request =
             self.sign(unsigned_request(GET_BROKER_CONFIG), Some(Grant::for_broker_config()));
         Ok(BrokerConfig::from_response(&self.request(request, timeout).await?))
+    }
+
+    /// Whether the broker responds to a request that does not need its admin threads. Requests about
+    /// a hung consumer can occupy them all, while it serves its clients as usual.
+    pub(super) async fn ping(&self, timeout: Duration) -> bool {
+        let request = Command { body: "{}".into(), ..unsigned_request(CHECK_CLIENT_CONFIG) };
+        self.call(self.sign(request, Some(Grant::for_broker_config())), timeout).await.is_ok()
+    }
+
+    /// Waits for an admin request. If it takes longer than `delay`, sends a ping, and calls
+    /// `on_alive` at the response to that.
+    pub(super) async fn ping_if_slow<T>(
+        &self,
+        request: impl Future<Output = T>,
+        delay: Duration,
+        on_alive: impl FnOnce(),
+    ) -> T {
+        let ping = async {
+            sleep(delay).await;
+            if self.ping(delay).await {
+                on_alive();
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            response = request => response,
+            never = ping => never,
+        }
     }
 
     pub(super) fn has_denied_config(&self) -> bool {

@@ -27,6 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// While the broker rejects the proxy's account, so that a corrected secret takes effect soon.
 const REJECTED_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Less than the silence after which a broker is reported as unreachable.
+const PING_DELAY: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(5));
 /// The shortest interval between attempts while client requests are waiting.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
@@ -159,8 +161,10 @@ impl ConfigPoller {
         let publish = |config| self.publish(config, address, requested);
         let fetch = |request| async move {
             self.broker.reachability.lock().on_request(since_boot());
-            let response = client.call(request, RESPONSE_TIMEOUT).await.ok()?;
-            self.broker.reachability.lock().on_response();
+            let on_alive = || self.broker.reachability.lock().on_response();
+            let response = client.call(request, RESPONSE_TIMEOUT);
+            let response = client.ping_if_slow(response, PING_DELAY, on_alive).await.ok()?;
+            on_alive();
             BrokerConfig::from_response(&response)
         };
         let is_current = || self.broker.config.current().is_some();

@@ -355,7 +355,9 @@ impl Connector {
             }
             let request = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
             // Any response proves liveness. On a timeout, the client closes itself.
-            if let Err(err) = client.request(request, self.dialer.settings.keep_alive_within).await
+            let limit = self.dialer.settings.keep_alive_within;
+            if let Err(err) =
+                client.ping_if_slow(client.request(request, limit), limit / 2, || ()).await
             {
                 tracing::debug!(%err, "keepalive failed");
             }
