@@ -26,6 +26,7 @@ pub mod order;
 pub mod pool;
 pub(crate) mod probe_cache;
 pub(crate) mod reachability;
+mod registration;
 pub(crate) mod signature_probe;
 pub(crate) mod size_probe;
 pub(crate) mod store_settings;

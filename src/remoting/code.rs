@@ -15,6 +15,7 @@ pub mod request {
     pub(crate) const POP_MESSAGE: i32 = 200_050;
     /// An orderly consumer locks its queues every 20 s.
     pub(crate) const LOCK_BATCH_MQ: i32 = 41;
+    pub(crate) const GET_ALL_TOPIC_CONFIG: i32 = 21;
     pub(crate) const CHECK_CLIENT_CONFIG: i32 = 46;
     /// PULL_MESSAGE fields for reading at an offset without long polling. The request carries its
     /// subscription and uses a group that every broker has, so no group is created.

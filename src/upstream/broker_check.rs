@@ -17,6 +17,7 @@ use super::fingerprint::Fingerprint;
 use super::known_brokers::KnownBroker;
 use super::nameservers::NameServers;
 use super::pool::{Purpose, ServerCheck};
+use super::registration::is_registered;
 
 /// The limit for each step that the check can do without. Clients time out after 3 s.
 const STEP_TIMEOUT: Duration = Duration::from_millis(700);
@@ -78,6 +79,7 @@ impl BrokerCheck {
                 };
             if let Some(why) = objection
                 && !is_still_there(&earlier, &found).await
+                && !self.has_registered(address, client).await
             {
                 return Err(UpstreamError::Connect { address: address.to_owned(), why });
             }
@@ -103,6 +105,15 @@ impl BrokerCheck {
         let limit = if earlier.connection.is_some() { BUSY_TIMEOUT } else { STEP_TIMEOUT };
         client.ping(RESPONSE_TIMEOUT).await
             && timeout(limit, client.read_broker_config(RESPONSE_TIMEOUT)).await.is_err()
+    }
+
+    async fn has_registered(&self, address: &str, client: &Client) -> bool {
+        let may_ask = self.cluster.known_brokers().is_newly_contradicted(address);
+        let Some(broker) = self.cluster.broker_at(address).filter(|_| may_ask) else {
+            return false;
+        };
+        let proof = is_registered(&self.nameservers, (broker, address), client, RESPONSE_TIMEOUT);
+        timeout(2 * STEP_TIMEOUT, proof).await == Ok(Some(true))
     }
 
     /// The current name server may have restarted, or be cut off from the broker.

@@ -13,6 +13,9 @@ use crate::sync::Mutex;
 
 /// A name server lists a silent broker for 120 s, and checks that every 10 s.
 const MAX_STALE_LISTING: Duration = Duration::from_secs(130);
+/// A 5.x name server renews a listing when it is asked about the registration, and checks listings
+/// every 5 s. A query within this period keeps none beyond [`MAX_STALE_LISTING`].
+const REGISTRATION_QUERY_PERIOD: Duration = Duration::from_secs(4);
 const REJECTION_REPORT_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default)]
@@ -133,6 +136,12 @@ impl KnownBrokers {
             Listing::Blank => state.brokers.contains_key(address),
             Listing::Current => !state.last_listed.contains(address),
         }
+    }
+
+    pub(super) fn is_newly_contradicted(&self, address: &str) -> bool {
+        self.get(address)
+            .contradicted_since
+            .is_some_and(|at| at.elapsed() < REGISTRATION_QUERY_PERIOD)
     }
 
     /// Why a new process at a listed address is not one of our brokers. `ours` has our name servers.
