@@ -35,6 +35,9 @@ pub(crate) struct Overrides {
     /// Rate limits in messages per second, by topic.
     #[serde(default)]
     pub(crate) rates: BTreeMap<String, u32>,
+    /// The quotas that replace `--max-pending`, by topic.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) quotas: BTreeMap<String, u64>,
     /// Target broker by source broker.
     #[serde(default)]
     pub(crate) redirects: BTreeMap<String, String>,

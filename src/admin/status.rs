@@ -27,6 +27,7 @@ use crate::api::status::{
 };
 use crate::config::Settings;
 use crate::config::adoption::Mode;
+use crate::config::max_pending::with_takeovers;
 use crate::config::units::Millis;
 use crate::dispatch::admin_handle::{Controls, Overview};
 use crate::dispatch::override_store::OverrideStore;
@@ -121,11 +122,15 @@ impl StatusService {
         );
         let taken_over = self.journal.as_ref().map_or(0, |it| it.journals_taken_over());
         for Topic { topic, pending, quota, .. } in &mut topics {
-            let limit = self.settings.max_pending.limit(topic.as_bytes(), taken_over);
+            let limit = self.quota(topic).map(|it| with_takeovers(it, taken_over));
             *quota =
                 limit.map(|limit| QuotaUse { percent: pending.saturating_mul(100) / limit, limit });
         }
         topics
+    }
+
+    pub(super) fn quota(&self, topic: &str) -> Option<u64> {
+        self.overrides.quota(topic.as_bytes(), &self.settings.max_pending)
     }
 
     /// `None` while messages are being counted.

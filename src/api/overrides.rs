@@ -1,4 +1,4 @@
-//! Operator overrides: pauses, rate limits, redirects and redrives.
+//! Operator overrides: pauses, rate limits, quotas, redirects and redrives.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -61,6 +61,32 @@ pub(crate) struct RateRequest {
     /// Deliveries per second from each proxy: 1 to 1000000.
     #[schema(minimum = 1, maximum = 1000000)]
     pub(crate) per_second: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct QuotaRequest {
+    /// Pending messages at each proxy.
+    #[schema(minimum = 1)]
+    pub(crate) max_pending: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct QuotaSet {
+    pub(crate) topic: String,
+    /// The quota that applies now; null if there is none.
+    pub(crate) limit: Option<u64>,
+    /// Held messages of the topic; null while they are being counted.
+    pub(crate) pending: Option<u64>,
+    /// Set if the name may be mistyped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
+}
+
+impl Merge for QuotaSet {
+    fn merge(&mut self, other: Self) {
+        combine(&mut self.pending, other.pending, u64::saturating_add);
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]

@@ -131,12 +131,13 @@ impl AppContext {
             self.journal.clone(),
             self.metrics.names.clone(),
         );
+        let (quotas, flag) = (Arc::clone(overrides), self.settings.max_pending.clone());
         let request_parts = LocalRequestParts {
             store: store.clone(),
             clock: Arc::clone(&self.clock),
             policy: parts.policy.clone(),
             retry_delays: self.settings.retry_delays.clone(),
-            max_pending: self.settings.max_pending.clone(),
+            quota_of: Box::new(move |topic| quotas.quota(topic, &flag)),
             order_topics: parts.ordered.clone(),
             bound: parts.bound.clone(),
             cluster: self.brokers.cluster.clone(),

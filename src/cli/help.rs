@@ -8,7 +8,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Run the proxy", &["serve", "check", "health"]),
     ("Messages", &["find", "list", "cancel", "reschedule", "send"]),
     ("Monitoring", &["status", "topics", "brokers", "forecast", "observed", "audit"]),
-    ("Delivery control", &["pause", "resume", "rate", "redirect", "parked", "redrive"]),
+    ("Delivery control", &["pause", "resume", "rate", "quota", "redirect", "parked", "redrive"]),
     ("Backup and migration", &["export", "import", "evacuate", "handoff", "peers"]),
     ("High availability", &["journal"]),
     ("Offline checks", &["inspect", "verify"]),

@@ -83,18 +83,26 @@ pub(super) fn schedule_name(text: &str) -> Result<String, Invalid> {
     check_name(text.as_bytes()).map(str::to_owned).map_err(|cause| Invalid(format!("it {cause}")))
 }
 
-/// Messages per second; `None` for no limit.
+/// A number above zero; `None` for "off".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Rate(pub(crate) Option<u64>);
+pub(crate) struct Limit(pub(crate) Option<u64>);
 
-pub(super) fn rate(text: &str) -> Result<Rate, Invalid> {
-    if text == "off" {
-        return Ok(Rate(None));
+fn limit(text: &str, expected: &str) -> Result<Limit, Invalid> {
+    match text.parse() {
+        Ok(number @ 1..) => Ok(Limit(Some(number))),
+        _ if text == "off" => Ok(Limit(None)),
+        _ => Err(Invalid(format!("expected {expected}"))),
     }
-    let rate = text.parse().ok().filter(|rate| *rate > 0).map(|rate| Rate(Some(rate)));
-    let why = "expected messages per second, such as 100, or off for no limit; to stop delivery, use \
+}
+
+pub(super) fn rate(text: &str) -> Result<Limit, Invalid> {
+    let expected = "messages per second, such as 100, or off for no limit; to stop delivery, use \
          the pause command";
-    rate.ok_or_else(|| Invalid(why.to_owned()))
+    limit(text, expected)
+}
+
+pub(super) fn quota(text: &str) -> Result<Limit, Invalid> {
+    limit(text, "a number of messages, such as 5000000, or off to return to --max-pending")
 }
 
 /// Parses one of a fixed set of values. Clap lists them in the help and suggests the closest one.

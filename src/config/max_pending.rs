@@ -10,13 +10,11 @@ pub(crate) type MaxPending = PatternRules<Quota>;
 
 /// Above zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Quota(u64);
+pub(crate) struct Quota(pub(crate) u64);
 
-impl MaxPending {
-    /// A proxy that has taken journals over has their proxies' messages, and so their quotas too.
-    pub(crate) fn limit(&self, topic: &[u8], journals_taken_over: u64) -> Option<u64> {
-        Some(self.of(topic)?.0.saturating_mul(1 + journals_taken_over))
-    }
+/// A proxy that has taken journals over has their proxies' messages, and so their quotas too.
+pub(crate) fn with_takeovers(limit: u64, journals_taken_over: u64) -> u64 {
+    limit.saturating_mul(1 + journals_taken_over)
 }
 
 impl RuleValue for Quota {

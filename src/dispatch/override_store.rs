@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use super::admin_handle::Controls;
 use super::attempt_bound::AttemptBound;
 use crate::clock::{Clock, EpochMs};
+use crate::config::max_pending::MaxPending;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
 use crate::overrides::{Override, Overrides};
@@ -93,6 +94,12 @@ impl OverrideStore {
     /// Cheaper than [`Self::current`], but may include expired pauses.
     pub(crate) fn snapshot(&self) -> Arc<Overrides> {
         self.current.load_full()
+    }
+
+    /// How many pending messages the topic may have. Above zero.
+    pub(crate) fn quota(&self, topic: &[u8], flag: &MaxPending) -> Option<u64> {
+        let own = self.current.load().quotas.get(&*String::from_utf8_lossy(topic)).copied();
+        own.filter(|it| *it > 0).or_else(|| Some(flag.of(topic)?.0))
     }
 
     /// The number of changes since startup.

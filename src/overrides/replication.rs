@@ -22,6 +22,8 @@ pub(crate) struct Versions {
     rates: BTreeMap<String, i64>,
     redirects: BTreeMap<String, i64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    quotas: BTreeMap<String, i64>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     forced: BTreeMap<String, i64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     permanent: BTreeMap<String, i64>,
@@ -35,6 +37,7 @@ pub(crate) struct Versions {
 pub(crate) enum Override {
     Pause(Option<Pause>),
     Rate(Option<u32>),
+    Quota(Option<u64>),
     Redirect(Option<String>),
     /// A redirect that moves the messages to the target's journal.
     PermanentRedirect(String),
@@ -48,10 +51,11 @@ pub(crate) enum Override {
 
 impl Overrides {
     pub(crate) fn set(&mut self, name: &str, value: Override, now_ms: EpochMs) {
-        let Self { paused, rates, renamed, name_targets, versions, .. } = self;
+        let Self { paused, rates, quotas, renamed, name_targets, versions, .. } = self;
         match value {
             Override::Pause(value) => set((paused, &mut versions.paused), name, value, now_ms),
             Override::Rate(value) => set((rates, &mut versions.rates), name, value, now_ms),
+            Override::Quota(value) => set((quotas, &mut versions.quotas), name, value, now_ms),
             Override::Renamed(value) => set((renamed, &mut versions.renamed), name, value, now_ms),
             Override::NameTarget(value) => {
                 set((name_targets, &mut versions.name_targets), name, value, now_ms)
@@ -88,6 +92,7 @@ impl Overrides {
         let (own, versions) = (&mut self.versions, &other.versions);
         merge((&mut self.paused, &mut own.paused), &other.paused, &versions.paused);
         merge((&mut self.rates, &mut own.rates), &other.rates, &versions.rates);
+        merge((&mut self.quotas, &mut own.quotas), &other.quotas, &versions.quotas);
         merge((&mut self.redirects, &mut own.redirects), &other.redirects, &versions.redirects);
         merge((&mut self.forced, &mut own.forced), &other.forced, &versions.forced);
         merge((&mut self.permanent, &mut own.permanent), &other.permanent, &versions.permanent);
@@ -126,13 +131,15 @@ impl Overrides {
 
     /// Number of overrides and remembered removals.
     pub(crate) fn entry_count(&self) -> usize {
-        let Versions { paused, rates, redirects, renamed, name_targets, .. } = &self.versions;
+        let Versions { paused, rates, quotas, redirects, renamed, name_targets, .. } =
+            &self.versions;
         let moves: usize = self.moves.values().map(BTreeMap::len).sum();
         let queues: usize = self.roster.values().map(BTreeMap::len).sum();
         let losses: usize = self.losses.values().map(BTreeMap::len).sum();
         let journal_entries = moves + queues + losses + self.proxies.len();
         paused.len()
             + rates.len()
+            + quotas.len()
             + redirects.len()
             + renamed.len()
             + name_targets.len()
@@ -144,6 +151,7 @@ impl Overrides {
         let versions = &mut self.versions;
         forget_removals((&self.paused, &mut versions.paused), oldest_ms);
         forget_removals((&self.rates, &mut versions.rates), oldest_ms);
+        forget_removals((&self.quotas, &mut versions.quotas), oldest_ms);
         forget_removals((&self.redirects, &mut versions.redirects), oldest_ms);
         forget_removals((&self.forced, &mut versions.forced), oldest_ms);
         forget_removals((&self.permanent, &mut versions.permanent), oldest_ms);

@@ -34,7 +34,7 @@ use crate::acl::Grant;
 use crate::admission::{Admission, Admitted, Rejection};
 use crate::clock::Clock;
 use crate::config::Policy;
-use crate::config::max_pending::MaxPending;
+use crate::config::max_pending::with_takeovers;
 use crate::config::retry_delays::RetryDelays;
 use crate::intercept::client_problems::ClientProblems;
 use crate::journal::Journal;
@@ -118,13 +118,16 @@ pub(crate) struct LocalRequests {
     log: LogLimiter,
 }
 
+/// Returns the current quota of a topic.
+type QuotaSource = Box<dyn Fn(&[u8]) -> Option<u64> + Send + Sync>;
+
 /// The dependencies of [`LocalRequests`].
 pub(crate) struct LocalRequestParts {
     pub(crate) store: Store,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) policy: Policy,
     pub(crate) retry_delays: RetryDelays,
-    pub(crate) max_pending: MaxPending,
+    pub(crate) quota_of: QuotaSource,
     pub(crate) order_topics: watch::Receiver<Arc<OrderTopics>>,
     pub(crate) bound: watch::Receiver<ClusterBinding>,
     pub(crate) cluster: Cluster,
@@ -191,14 +194,14 @@ impl LocalRequests {
         &self.parts.names
     }
 
-    /// Fails if the topic has reached its `--max-pending`. Concurrent requests can exceed it.
+    /// Fails if the topic has reached its quota. Concurrent requests can exceed it.
     pub(crate) fn check_quota(&self, topic: &[u8]) -> Result<(), Rejection> {
-        let LocalRequestParts { max_pending, store, journal, .. } = &self.parts;
-        let Some(mut limit) = max_pending.limit(topic, 0) else { return Ok(()) };
+        let LocalRequestParts { quota_of, store, journal, .. } = &self.parts;
+        let Some(mut limit) = quota_of(topic) else { return Ok(()) };
         let pending = store.pending_of(topic);
         // Counting the journals is slow, and matters only beyond this proxy's own share.
         if let Some(journal) = journal.as_ref().filter(|_| pending >= limit) {
-            limit = max_pending.limit(topic, journal.journals_taken_over()).unwrap_or(limit);
+            limit = with_takeovers(limit, journal.journals_taken_over());
         }
         if pending < limit {
             return Ok(());

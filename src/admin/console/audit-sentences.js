@@ -38,6 +38,8 @@ const ACTIONS = {
   "DELETE pauses": "resume topic {topic}",
   "PUT rates": "limit topic {topic} to {perSecond} per second",
   "DELETE rates": "remove the rate limit of topic {topic}",
+  "PUT quotas": "set the quota of topic {topic} to {maxPending}",
+  "DELETE quotas": "reset the quota of topic {topic}",
   "PUT redirects": ({ force }) =>
     force === "true" ? "force a redirect of broker {from} to {to}" : "redirect broker {from} to {to}",
   "DELETE redirects": "remove the redirect of broker {from}",
@@ -78,6 +80,7 @@ function bodyValues(route, body) {
   if (route.startsWith("PATCH ")) return { due: fields.due };
   if (route === "PUT pauses") return { until: fields.for, reason: fields.reason };
   if (route === "PUT rates") return { perSecond: fields.perSecond };
+  if (route === "PUT quotas") return { maxPending: fields.maxPending };
   if (route === "POST recall") return { topic: fields.topic, key: fields.key };
   return route === "POST timers/cancel" ? { first: body.trim().split(/[\r\n]/)[0] } : {};
 }

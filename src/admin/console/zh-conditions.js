@@ -55,9 +55,9 @@ export const zhConditions = {
     remedy: "请排除最近一次失败的原因；其他失败见日志。",
   },
   "topic-quota": {
-    title: "主题 {topic} 的待投递消息已达到 --max-pending 配额的 90%",
+    title: "主题 {topic} 的待投递消息已达到配额的 90%",
     remedy:
-      "达到 100% 后，该主题的延时消息会被拒绝，其消费重试则改用 Broker 的延时。请停止其生产者、取消消息，或以更高的配额重启定时代理。",
+      "达到 100% 后，该主题的延时消息会被拒绝，其消费重试则改用 Broker 的延时。请停止其生产者、取消消息，或用 `quota` 提高配额。",
   },
   "duration-as-time": {
     title: "主题 {topic} 的消息被立即投递，因为其到期时间在几十年前",

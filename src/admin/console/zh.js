@@ -329,6 +329,8 @@ export const zh = {
   "pause topic {topic} until {until}": "暂停主题 {topic} 至 {until}",
   "resume topic {topic}": "恢复主题 {topic} 的投递",
   "limit topic {topic} to {perSecond} per second": "将主题 {topic} 限流为每秒 {perSecond} 条",
+  "set the quota of topic {topic} to {maxPending}": "将主题 {topic} 的配额设为 {maxPending}",
+  "reset the quota of topic {topic}": "重置主题 {topic} 的配额",
   "remove the rate limit of topic {topic}": "解除主题 {topic} 的限流",
   "force a redirect of broker {from} to {to}": "将 Broker {from} 强制重定向到 {to}",
   "redirect broker {from} to {to}": "将 Broker {from} 重定向到 {to}",

@@ -186,7 +186,9 @@ pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
         path::CANCELLED_KEYS | path::TRANSACTIONS => Extent::Cancels,
         path::TIMERS | path::PARKED => Extent::Overview,
         path::STATUS | path::TOPICS | path::BROKERS | path::FORECAST => Extent::Overview,
-        path::PAUSES | path::RATES | path::REDIRECTS | path::REDRIVE => Extent::Overview,
+        path::PAUSES | path::RATES | path::QUOTAS | path::REDIRECTS | path::REDRIVE => {
+            Extent::Overview
+        }
         // An id, or the bulk cancel.
         other if other.strip_prefix(path::TIMERS).is_some_and(|it| it.starts_with('/')) => {
             Extent::Names

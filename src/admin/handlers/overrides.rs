@@ -1,4 +1,4 @@
-//! Pauses, rate limits, redirects and redrives.
+//! Pauses, rate limits, quotas, redirects and redrives.
 
 use axum::body::Bytes;
 use axum::extract::State;
@@ -10,8 +10,8 @@ use super::{AdminServices, Api, Reply};
 use crate::admin::auth::Principal;
 use crate::api::NoQuery;
 use crate::api::overrides::{
-    OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
-    Redriven, Resumed, TopicQuery, UndoRedirectQuery,
+    OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, QuotaSet, RateRequest, RateSet,
+    RedirectQuery, RedirectSet, Redriven, Resumed, TopicQuery, UndoRedirectQuery,
 };
 use crate::api::problem::Problem;
 use crate::clock::EpochMs;
@@ -180,6 +180,32 @@ async fn set_rate(api: &AdminServices, limit: Option<u32>, call: &ApiCall) -> Re
         Ok(RateSet { pending: api.status.pending(&topic), topic, limit, warning: None })
     };
     call.run_on_owners(local).await
+}
+
+pub(crate) async fn set_quota(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<QuotaSet> {
+    let QuotaRequest { max_pending } = parse_body(&body, r#"{"maxPending": 5000000}"#)?;
+    if max_pending == 0 {
+        let cause = "must be above 0; use DELETE to return to --max-pending";
+        return Err(Problem::of("maxPending", cause));
+    }
+    call.request = call.request.body(body);
+    change_quota(&api, Some(max_pending), &call).await
+}
+
+pub(crate) async fn remove_quota(State(api): Api, call: ApiCall) -> Reply<QuotaSet> {
+    change_quota(&api, None, &call).await
+}
+
+async fn change_quota(api: &AdminServices, quota: Option<u64>, call: &ApiCall) -> Reply<QuotaSet> {
+    let topic = topic_of(call)?;
+    let local = async {
+        set(api, &topic, Override::Quota(quota)).await?;
+        let (limit, pending) = (api.status.quota(&topic), api.status.pending(&topic));
+        Ok(QuotaSet { topic, limit, pending, warning: None })
+    };
+    let mut all = call.run_on_owners(local).await?;
+    all.body.warning = topic_warning(api, call, &all.body.topic, all.body.pending).await;
+    Ok(all)
 }
 
 pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSet> {

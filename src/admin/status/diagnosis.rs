@@ -49,6 +49,9 @@ pub(crate) fn topics(
             by: pause.by.clone(),
         });
     }
+    for topic in overrides.quotas.keys() {
+        topics.entry(topic.clone()).or_default();
+    }
     for (topic, limit) in &overrides.rates {
         topics.entry(topic.clone()).or_default().limit = Some(*limit);
     }

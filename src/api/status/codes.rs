@@ -145,9 +145,9 @@ condition_codes! {
     }
     TopicQuota = "topic-quota" {
         severity: Ticket,
-        title: "Topic {topic} has at least 90% of the pending messages that --max-pending allows",
+        title: "Topic {topic} has at least 90% of the pending messages that its quota allows",
         remedy: "At 100%, its delayed sends are rejected, or its retries get the broker's delay. \
-             Stop its producer, cancel messages, or restart the proxies with a higher quota.",
+             Stop its producer, cancel messages, or raise the quota with `quota`.",
     }
     DurationAsTime = "duration-as-time" {
         severity: Ticket,

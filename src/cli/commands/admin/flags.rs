@@ -11,7 +11,7 @@ use crate::api::transfer::Owner;
 use crate::cli::commands::admin::AdminOptions;
 use crate::cli::commands::transfer::TransferCommand;
 use crate::cli::sources::as_setting;
-use crate::cli::value_parsers::{Rate, host_port, rate, schedule_name, time};
+use crate::cli::value_parsers::{Limit, host_port, quota, rate, schedule_name, time};
 use crate::config;
 
 // No doc comment: clap would use it as the description of each command.
@@ -220,7 +220,18 @@ pub(crate) enum AdminSubcommand {
         topic: String,
         /// Messages per second, 1 to 1000000, or "off" to remove the limit.
         #[arg(value_parser = rate)]
-        per_second: Rate,
+        per_second: Limit,
+    },
+    /// Change how many pending messages a topic may have.
+    ///
+    /// The quota replaces --max-pending for this topic. It applies to each proxy separately and
+    /// persists across restarts.
+    Quota {
+        /// Topic to limit.
+        topic: String,
+        /// Number of messages, or "off" to return to --max-pending.
+        #[arg(value_parser = quota)]
+        messages: Limit,
     },
     /// Deliver a broker's held messages to another broker.
     ///

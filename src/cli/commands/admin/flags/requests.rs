@@ -10,15 +10,15 @@ use crate::api::client::Request;
 use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::messages::{KeyQuery, ListQuery, Messages, NameQuery};
 use crate::api::overrides::{
-    OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
-    Redriven, Resumed, TopicQuery, UndoRedirectQuery,
+    OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, QuotaSet, RateRequest, RateSet,
+    RedirectQuery, RedirectSet, Redriven, Resumed, TopicQuery, UndoRedirectQuery,
 };
 use crate::api::path;
 use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
 use crate::api::status::{Brokers, Forecast, ForecastQuery, Live, Observations, Status, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus, ResolveQuery};
 use crate::cli::commands::admin::{AdminCommand, command};
-use crate::cli::value_parsers::Rate;
+use crate::cli::value_parsers::Limit;
 use crate::intercept::schedule::check_name;
 
 impl AdminSubcommand {
@@ -57,7 +57,7 @@ impl AdminSubcommand {
             Self::Resume { topic } => {
                 command::<Resumed>(delete(path::PAUSES).query(&TopicQuery { topic }))
             }
-            Self::Rate { topic, per_second: Rate(rate) } => {
+            Self::Rate { topic, per_second: Limit(rate) } => {
                 let set = |per_second| put(path::RATES).json(&RateRequest { per_second });
                 let request = rate.map_or_else(|| delete(path::RATES), set);
                 command::<RateSet>(request.query(&TopicQuery { topic }))
@@ -70,6 +70,7 @@ impl AdminSubcommand {
                 let query = RedirectQuery { from, to, permanent, force };
                 command::<RedirectSet>(put(path::REDIRECTS).query(&query))
             }
+            Self::Quota { topic, messages } => quota(topic, messages),
             Self::Redrive { topic } => {
                 command::<Redriven>(post(path::REDRIVE).query(&OptionalTopicQuery { topic }))
             }
@@ -140,6 +141,13 @@ impl SelectorArgs {
         command.fallbacks.extend(fallback);
         command
     }
+}
+
+fn quota(topic: String, Limit(messages): Limit) -> AdminCommand {
+    let set = |max_pending| put(path::QUOTAS).json(&QuotaRequest { max_pending });
+    command::<QuotaSet>(
+        messages.map_or_else(|| delete(path::QUOTAS), set).query(&TopicQuery { topic }),
+    )
 }
 
 fn journal(path: &str, name: String) -> AdminCommand {
