@@ -55,9 +55,10 @@ impl ClientProblems {
         }
     }
 
-    pub(crate) fn conditions(&self) -> Vec<Condition> {
+    /// Each with the time since it last occurred, to within [`UPDATE_INTERVAL`].
+    pub(crate) fn conditions(&self) -> Vec<(Condition, Duration)> {
         let (now, by_code) = (since_boot(), self.0.lock());
         let recent = by_code.values().flatten().filter(|it| now < it.at + REPORT_PERIOD);
-        recent.map(|it| it.condition.clone()).collect()
+        recent.map(|it| (it.condition.clone(), now.saturating_sub(it.at))).collect()
     }
 }

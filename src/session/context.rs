@@ -12,7 +12,8 @@ use super::broker_port::BrokerPort;
 use super::producer_clock::ProducerClock;
 use super::response_queue::{Reservation, ResponseContent, ResponsePermit, ResponseQueue};
 use super::sequencer::Sequencer;
-use crate::admission::{Admission, Rejection};
+use crate::admission::{Admission, Rejection, topic_of};
+use crate::api::status::ConditionCode;
 use crate::intercept::hold::PendingResponse;
 use crate::metrics::Why;
 use crate::net::fence::FenceToken;
@@ -72,8 +73,15 @@ impl RequestContext {
         };
         if let Some(counter) = counter {
             counter.get_or_create(&Why { why }).inc();
-            // A full quota has its own condition.
-            if *code == SYSTEM_BUSY && *why != crate::metrics::why::QUOTA {
+            if *why == crate::metrics::why::QUOTA {
+                let detail = format_args!("most recently from client {}", self.admission.client);
+                self.shared.problems.report(
+                    ConditionCode::QuotaExceeded,
+                    topic_of(request),
+                    why,
+                    &detail,
+                );
+            } else if *code == SYSTEM_BUSY {
                 self.shared.record_failed_send(why, remark.clone());
             }
         }

@@ -312,6 +312,13 @@ groups:
           summary: "{{ $labels.instance }}: failed messages bypass the proxy"
           description: >-
             An external consumer may lose them. `rocketmq-timer-proxy status` names the cause.
+      - alert: TimerProxyQuotaExceeded
+        expr: rocketmq_timer_proxy:cause{code="quota-exceeded"}
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }}: delayed sends are rejected by a topic's quota"
+          description: >-
+            `rocketmq-timer-proxy status` names the topic, and `quota` raises its quota.
       - alert: TimerProxyHandoffInDoubt
         expr: rocketmq_timer_proxy:cause{code="handoff-in-doubt"}
         for: 1m

@@ -75,6 +75,10 @@ export const zhConditions = {
     title: "{topic} 的消费失败消息被直接发回 Broker",
     remedy: "这些消息会使用 Broker 的延时，外部消费者还可能丢失它们。请为 --advertise、--external-advertise 和 Broker 设置 IPv4 地址。",
   },
+  "quota-exceeded": {
+    title: "主题 {topic} 的配额已用完，延时消息被拒绝",
+    remedy: "请用 `quota {topic} MESSAGES` 提高配额，或停止其生产者并取消消息。",
+  },
   "overrides-not-writable": {
     title: "暂停、限速和重定向无法保存到 steering.json",
     remedy: "请修复数据目录的权限或磁盘，然后重新执行失败的命令。在此之前，接管以及重启后的投递可能会等待。",

@@ -6,8 +6,9 @@ use crate::api::status::ConditionCode::{
     JournalLoadPaused, JournalLoss, JournalNotRecovered, JournalSetAside, JournalSlaveDown,
     JournalStandbyBlocked, JournalStarting, JournalTakenOver, JournalUnavailable,
     JournalUnprotected, KeyIndexFailed, MemoryFull, MessagesLate, MessagesParked, MessagesRejected,
-    NoBroker, NoNameServer, OverridesNotWritable, PeerSettings, PeerUnreachable, SendsRejected,
-    SlotsSetAside, Starting, StoreFailed, TopicNotWritable, WrongCluster,
+    NoBroker, NoNameServer, OverridesNotWritable, PeerSettings, PeerUnreachable, QuotaExceeded,
+    SendsRejected, SlotsSetAside, Starting, StoreFailed, TopicNotWritable, TopicQuota,
+    WrongCluster,
 };
 use crate::api::status::{Condition, ConditionCode, Severity};
 
@@ -19,6 +20,7 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
         BrokerUnreachable => &[WrongCluster],
         BrokerFailing => &[BrokerUnreachable, WrongCluster],
         DiskLow | KeyIndexFailed | OverridesNotWritable => &[StoreFailed, DiskFull],
+        TopicQuota => &[QuotaExceeded],
         SlotsSetAside => &[Damage],
         PeerUnreachable => &[PeerSettings],
         SendsRejected => &[

@@ -33,6 +33,8 @@ const TRANSIENT_PERIOD: Duration = Duration::from_secs(10);
 /// How much later than a peer a proxy may notice that the name servers have failed or returned.
 const NAME_SERVER_GRACE: Duration = Duration::from_secs(15);
 const QUOTA_WARNING_PERCENT: u64 = 90;
+/// Each delivery takes a full topic briefly below its quota.
+const QUOTA_SETTLE_PERIOD: Duration = Duration::from_secs(30);
 /// The disk is low below `--min-free` plus a margin: `--min-free`, clamped to this range.
 const MIN_DISK_MARGIN: u64 = 1 << 30;
 const MAX_DISK_MARGIN: u64 = 4 << 30;
@@ -98,7 +100,8 @@ impl StatusService {
         all.extend(self.store_conditions());
         let failed_send = self.last_failure();
         all.extend(self.send_condition(failed_send.as_ref()));
-        all.extend(self.client_problems.conditions());
+        let problems = self.client_problems.conditions().into_iter();
+        all.extend(problems.filter(|(it, age)| !has_room_again(it, *age, topics)).map(|it| it.0));
         all.extend(topics.iter().filter_map(quota_condition));
         all.extend(self.setup_conditions.borrow().iter().cloned());
         all.extend(self.peers.conditions());
@@ -269,6 +272,14 @@ impl StatusService {
         }
         self.health_history.lock().sends.condition(last?, since_boot())
     }
+}
+
+/// Whether this is about a quota's rejections, and they are over.
+fn has_room_again(condition: &Condition, age: Duration, topics: &[Topic]) -> bool {
+    let percent = if age < QUOTA_SETTLE_PERIOD { QUOTA_WARNING_PERCENT } else { 100 };
+    let mut full = topics.iter().filter(|it| it.quota.is_some_and(|it| it.percent >= percent));
+    condition.code == ConditionCode::QuotaExceeded
+        && !full.any(|it| Some(&it.topic) == condition.params.topic.as_ref())
 }
 
 fn quota_condition(topic: &Topic) -> Option<Condition> {

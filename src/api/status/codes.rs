@@ -172,6 +172,12 @@ condition_codes! {
         remedy: "They get the broker's delay, and an external consumer may lose them. Give \
              --advertise, --external-advertise and the broker an IPv4 address.",
     }
+    QuotaExceeded = "quota-exceeded" {
+        severity: Page,
+        title: "Delayed sends to topic {topic} are rejected because its quota is used up",
+        remedy: "Raise it with `quota {topic} MESSAGES`, or stop its producer and cancel \
+             messages.",
+    }
     KeyIndexFailed = "key-index-failed" {
         severity: Page,
         title: "The key index has failed, so lookups, cancels and delayed transactions are \
