@@ -192,6 +192,9 @@ pub(crate) struct Message {
     /// Its `SCHEDULE_NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
+    /// Only for a retry of a failed message: its number, from 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) retry: Option<u32>,
     /// Only for a series.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) series: Option<Series>,

@@ -1,11 +1,15 @@
 //! Turns a consumer's send-back into the send that retries its message (policy P20). Does no I/O.
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::java_number;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::request::CONSUMER_SEND_MSG_BACK;
 use crate::remoting::command::Command;
+use crate::remoting::message_id;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{HELD_RETRY, RETRY_PREFIX, SendField};
+use crate::store::Mark;
 
 /// The `MQVersion` ordinal of 3.4.9. For earlier clients, brokers ignore `maxReconsumeTimes`.
 pub(crate) const FIRST_VERSION_WITH_LIMIT: i32 = 121;
@@ -64,6 +68,23 @@ impl SendBack {
         send.header.ext.set(HELD_RETRY.into(), "true".into());
         send
     }
+}
+
+/// The marks by which a lookup finds the retry of `message`: one for each id that consumers log.
+pub(crate) fn retry_marks(message: &BrokerMessage) -> Vec<Mark<'static>> {
+    let [key, origin] = message.properties().find([name::UNIQ_KEY, name::ORIGIN_MESSAGE_ID]);
+    let offsets = [Some(message.id().as_bytes()), origin].map(|id| offset_mark(id?));
+    offsets.into_iter().flatten().chain(key.map(|it| Mark::RetryOf(xxh3_64(it)))).collect()
+}
+
+/// The marks to search for. An id does not show whether it is a unique key or an offset id.
+pub(crate) fn marks_of_logged_id(id: &str) -> impl Iterator<Item = Mark<'static>> + use<> {
+    offset_mark(id.as_bytes()).into_iter().chain([Mark::RetryOf(xxh3_64(id.as_bytes()))])
+}
+
+/// Ignores the host in the id, which is the proxy's for some consumers.
+fn offset_mark(id: &[u8]) -> Option<Mark<'static>> {
+    message_id::offset(std::str::from_utf8(id).ok()?).map(Mark::RetryOf)
 }
 
 /// The topic to which the producer has sent the message.

@@ -15,6 +15,7 @@
 //! 0x01 o {time}.{store id}         the stamp of a named message; not indexed
 //! 0x01 x {ms}                      SCHEDULE_EXPIRE_MS; not indexed
 //! 0x01 p                           a series, whose rule is in its request
+//! 0x01 c {offset or hash}         a retry of the message with this log offset or unique key
 //! 0x01 t {text}                    a committed transaction; 89519ed wrote `a` and `f` instead
 //! ```
 //!
@@ -69,6 +70,7 @@ pub(crate) enum Mark<'a> {
     Stamp(Stamp),
     Expiry(u64),
     Series,
+    RetryOf(u64),
     Transaction(&'a str),
     /// The kind is `a` or `f`. Such marks are searched for, but no longer written.
     LegacyTransaction(char, &'a str),
@@ -132,6 +134,7 @@ impl<'a> Mark<'a> {
             }
             "x" => number(value).map(Self::Expiry),
             "p" if value.is_empty() => Some(Self::Series),
+            "c" => number(value).map(Self::RetryOf),
             "t" => Some(Self::Transaction(value)),
             "a" => Some(Self::LegacyTransaction('a', value)),
             "f" => Some(Self::LegacyTransaction('f', value)),
@@ -190,6 +193,7 @@ impl fmt::Display for Mark<'_> {
             Self::Stamp(Stamp { time, store }) => write!(f, "{prefix}o{time:x}.{store:x}"),
             Self::Expiry(lateness_ms) => write!(f, "{prefix}x{lateness_ms:x}"),
             Self::Series => write!(f, "{prefix}p"),
+            Self::RetryOf(hash) => write!(f, "{prefix}c{hash:x}"),
             Self::Transaction(text) => write!(f, "{prefix}t{text}"),
             Self::LegacyTransaction(kind, text) => write!(f, "{prefix}{kind}{text}"),
         }
@@ -374,7 +378,7 @@ impl Hold {
         Mark::of_kind(kind, &self.keys).next()
     }
 
-    fn add_mark(&mut self, mark: &Mark<'_>) {
+    pub(crate) fn add_mark(&mut self, mark: &Mark<'_>) {
         self.keys = [&self.keys, &b" "[..], mark.to_string().as_bytes()].concat().into();
     }
 

@@ -9,7 +9,7 @@ use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::intercept::recurrence::Recurrence;
 use crate::remoting::properties::name;
-use crate::remoting::send::{Send, SendField};
+use crate::remoting::send::{Send, SendField, is_retry_topic};
 use crate::remoting::{message_id, stored};
 use crate::store::{HistoryDetails, Hold, producer_keys};
 
@@ -67,6 +67,7 @@ impl Timer {
                 .map(|it| message_tag(it).unwrap_or_default())
                 .or_else(|| labels?.tag.map(text)),
             name: hold.and_then(Hold::name).map(str::to_owned).or_else(|| labels?.name.map(text)),
+            retry: hold.and_then(retry_number),
             series: hold.and_then(|it| describe_series(it, state.is_held(), now_ms)),
             history_only: hold.is_none(),
             keys_truncated: labels.is_some_and(|it| it.is_truncated),
@@ -105,6 +106,12 @@ impl Timer {
             offset: details.offset,
         })
     }
+}
+
+fn retry_number(hold: &Hold) -> Option<u32> {
+    let header = is_retry_topic(&hold.lane.topic).then(|| stored::decode(&hold.header))?.ok()?;
+    let send = Send::of(&header).filter(|it| it.is_held_retry())?;
+    text(send.field(SendField::ReconsumeTimes)?).parse().ok()
 }
 
 fn describe_series(hold: &Hold, is_held: bool, now_ms: EpochMs) -> Option<Series> {

@@ -5,6 +5,8 @@ use super::target::Target;
 use super::timer::Timer;
 use super::topic_scope::TopicScope;
 use crate::api::messages::MatchedBy;
+use crate::intercept::send_back::marks_of_logged_id;
+use crate::remoting::send::is_retry_topic;
 use crate::store::{Found, HistoryQuery, KeyQuery, KeyRequest, Mark, TimerId, key_hash};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +37,17 @@ impl Selector {
     ) -> Self {
         let kind = Mark::name_in(key.as_bytes()).map_or(SelectorKind::Key, |_| SelectorKind::Name);
         Self { kind, topic, key, tag, scope }
+    }
+
+    /// The selectors for the retries of the message that has this id.
+    pub(crate) fn retries(&self) -> Vec<Self> {
+        // Peers also look a key up to count the matches of a change.
+        let is_by_id = matches!(self.kind, SelectorKind::IdOrUniqueKey(_));
+        let is_in_retries = self.topic_and_key().0.is_some_and(is_retry_topic);
+        let marks = marks_of_logged_id(&self.key).filter(|_| is_by_id || is_in_retries);
+        marks
+            .map(|it| Self { kind: SelectorKind::Key, key: it.to_string(), ..self.clone() })
+            .collect()
     }
 
     pub(super) fn target(&self) -> Target {

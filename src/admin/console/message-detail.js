@@ -120,6 +120,7 @@ const render = (message, body, log) => [
     [t("Topic"), message.topic],
     [t("Name"), escapeName(message.name ?? "")],
     [t("Repeats"), ruleText(message)],
+    [t("Retry number"), String(message.retry ?? "")],
     [t("Tag"), escapeName(message.tag ?? "")],
     [t("Keys"), escapeName(message.keys ?? "")],
     [t("Unique key"), escapeName(message.uniqueKey ?? "")],

@@ -123,6 +123,7 @@ export interface Message {
   uniqueKey?: string;
   keys?: string;
   keysTruncated?: boolean;
+  retry?: number;
   tag?: string;
   name?: string;
   /** Only for a held message. */

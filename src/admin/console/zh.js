@@ -192,6 +192,7 @@ export const zh = {
   Search: "查询",
   Clear: "清除",
   Keys: "Key",
+  "Retry number": "第几次重试",
   Tag: "Tag",
   Pages: "分页",
   "Per page": "每页",

@@ -88,9 +88,30 @@ async fn find(
         call.check_is_operator("read bodies")?;
     }
     let mut found =
-        read_on_all(api, call, || find_local(api, selector, body == Some(true))).await?;
+        read_on_all(api, call, || find_with_retries(api, selector, body == Some(true))).await?;
     found.body.hide_former_owners();
     Ok(found)
+}
+
+/// Only for lookups: a change by the original's id does not affect its retries.
+async fn find_with_retries(
+    api: &AdminServices,
+    selector: &Selector,
+    with_bodies: bool,
+) -> Result<Messages, Problem> {
+    let mut found = find_local(api, selector, with_bodies).await;
+    if !api.status.settings.retry_delays.is_enabled() {
+        return found;
+    }
+    for selector in selector.retries() {
+        match (&mut found, find_local(api, &selector, with_bodies).await) {
+            (_, Err(problem)) if problem.is_not_found() => {}
+            (Ok(found), retries) => found.messages.extend(retries?.messages),
+            (Err(problem), retries) if problem.is_not_found() => found = retries,
+            (Err(_), _) => break,
+        }
+    }
+    found
 }
 
 pub(super) async fn find_local(

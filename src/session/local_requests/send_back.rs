@@ -18,7 +18,7 @@ use crate::admission::{Admission, AdmissionAction, HoldScope, Rejection, topic_o
 use crate::api::status::ConditionCode;
 use crate::intercept::hold::signed_record;
 use crate::intercept::order::is_ordered;
-use crate::intercept::send_back::{SendBack, original_topic};
+use crate::intercept::send_back::{SendBack, original_topic, retry_marks};
 use crate::intercept::validate;
 use crate::metrics::{Why, why};
 use crate::remoting::broker_message::BrokerMessage;
@@ -26,7 +26,7 @@ use crate::remoting::code::request::VIEW_MESSAGE_BY_ID;
 use crate::remoting::code::response::{MESSAGE_ILLEGAL, SUCCESS};
 use crate::remoting::command::Command;
 use crate::remoting::send::RETRY_PREFIX;
-use crate::store::{HoldCallback, Outcome};
+use crate::store::{HoldCallback, Mark, Outcome};
 use crate::util::budget::BudgetPermit;
 use crate::util::slowdown::RequestTimeout;
 
@@ -38,6 +38,7 @@ struct AdmittedRetry {
     send: Command,
     signer: Signer,
     delay_ms: i64,
+    marks: Vec<Mark<'static>>,
     _budget: BudgetPermit,
 }
 
@@ -118,7 +119,7 @@ impl ClientRequest {
             journal.check_writable(&admission.broker.name).map_err(Rejection::unavailable)?;
         }
         let delay_ms = schedule.delay_ms(message.reconsume_times);
-        Ok(Some(AdmittedRetry { send, signer, delay_ms, _budget }))
+        Ok(Some(AdmittedRetry { send, signer, delay_ms, marks: retry_marks(&message), _budget }))
     }
 
     async fn fetch_failed_message(&self, offset: i64) -> Result<BrokerMessage, Rejection> {
@@ -140,12 +141,13 @@ impl ClientRequest {
         if let Some(cause) = parts.bound.borrow().refusal(&broker.cluster) {
             return Err(Rejection::unavailable(cause));
         }
-        let AdmittedRetry { send, signer, delay_ms, _budget } = retry;
+        let AdmittedRetry { send, signer, delay_ms, marks, _budget } = retry;
         let ordered = is_ordered(&send, &parts.policy.ordered_topics, &parts.order_topics.borrow());
         let now_ms = parts.clock.wall_ms();
         let due_ms = now_ms.saturating_add(delay_ms);
-        let hold =
+        let mut hold =
             signed_record(&send, signer, &broker.name, due_ms, now_ms, client.clone(), ordered);
+        marks.iter().for_each(|mark| hold.add_mark(mark));
         let (sender, outcome) = oneshot::channel();
         let mut callback: HoldCallback = Box::new(|outcome| drop(sender.send(outcome)));
         if let Some(journal) = &parts.journal {

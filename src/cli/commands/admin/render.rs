@@ -82,6 +82,7 @@ impl Render for Message {
             ("reason", it.why),
             ("due", it.due.map(Text::date)),
             ("dueMs", it.due_ms.and_then(cell)),
+            ("retry", it.retry.and_then(cell)),
             ("repeat", it.series.as_ref().map(rule)),
             (
                 "next",
@@ -119,6 +120,7 @@ impl Render for Messages {
             "KEYS",
             "NAME",
             "REPEAT",
+            "RETRY",
             "REASON",
             "PROXY",
         ];
@@ -134,6 +136,7 @@ impl Render for Messages {
                 it.keys.map(|keys| truncated(&keys, MAX_KEY_COLUMNS)),
                 it.name.map(|name| truncated(&name, MAX_KEY_COLUMNS)),
                 it.series.as_ref().map(rule),
+                it.retry.and_then(cell),
                 it.why,
                 it.proxy,
             ]
