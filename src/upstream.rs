@@ -8,6 +8,7 @@ pub(crate) mod broker_list;
 pub(crate) mod broker_metadata;
 pub(crate) mod broker_names;
 pub(crate) mod broker_stores;
+pub(crate) mod broker_timers;
 pub(crate) mod capabilities;
 pub mod client;
 pub mod cluster;

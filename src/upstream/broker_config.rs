@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::broker_timers::BrokerTimers;
 use super::capabilities::{BrokerKind, Capability, CommitLog};
 use super::fingerprint::Fingerprint;
 use super::store_settings::{ConfigText, StoreSettings};
@@ -51,6 +52,8 @@ pub(crate) struct BrokerConfig {
     pub(crate) account: AccountStatus,
     /// `None` if the broker has not returned its settings.
     pub(crate) store: Option<StoreSettings>,
+    /// `None` unless it has the timers of 5.x, and they are running.
+    pub(crate) timers: Option<BrokerTimers>,
     pub(crate) kind: BrokerKind,
     /// `brokerName`.
     pub(crate) name: Option<String>,
@@ -167,6 +170,7 @@ impl BrokerConfig {
             has_acl_v2,
             account: AccountStatus::NotNeeded,
             store: Some(StoreSettings::parse(text)),
+            timers: BrokerTimers::parse(text),
             kind: BrokerKind { version, commit_log },
             name: text.value("brokerName").map(|name| String::from_utf8_lossy(name).into_owned()),
             data_version: None,
@@ -294,6 +298,7 @@ mod tests {
         assert_eq!(
             config,
             BrokerConfig {
+                timers: None,
                 stamp: Arc::new(stamp),
                 max_message_size: Some(65_536),
                 commit_log_file_size: None,

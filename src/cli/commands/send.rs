@@ -2,7 +2,8 @@
 //! a backup or export file.
 
 mod file;
-mod producer;
+pub(super) mod producer;
+pub(super) mod stock_broker;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -85,11 +86,18 @@ pub(crate) struct SendArgs {
     /// Send all messages in this cancel backup or export file, even if they are still held. The
     /// file is validated first, then renamed to FILE.sent. Unsent lines are written to FILE.rest.
     /// It also sends a file of expired messages. A named message never replaces a pending one,
-    /// but a series is registered again.
+    /// but a series is registered again. A stock 5.x broker gets what its timers can hold.
     #[arg(long, value_name = "FILE", conflicts_with = "topic")]
     from: Option<PathBuf>,
 
-    /// Connect with TLS. Does not verify the proxy's certificate or present a client certificate.
+    #[command(flatten)]
+    connection: ProducerArgs,
+}
+
+// No doc comment: clap would use it as the description of the command.
+#[derive(Debug, Args)]
+pub(super) struct ProducerArgs {
+    /// Connect with TLS. Does not verify the server's certificate or present a client certificate.
     #[arg(long)]
     tls: bool,
 
@@ -103,7 +111,7 @@ pub(crate) struct SendArgs {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum SendOutcome {
+pub(super) enum SendOutcome {
     Sent,
     /// Rejected, or not acknowledged.
     Failed,
@@ -116,7 +124,8 @@ enum SendOutcome {
 /// Sends the messages and prints the outcome of each.
 pub(crate) async fn send(options: &SendArgs) -> anyhow::Result<ExitCode> {
     let clock = SystemClock::new();
-    let mut producer = Producer::new(options).await?;
+    let mut producer =
+        Producer::new(&options.namesrv, &options.connection, options.from.is_some()).await?;
     let mut send = async |record, location: &str| match producer.send(record, clock.wall_ms()).await
     {
         Ok((outcome, description)) => {

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 
-use super::{SendArgs, SendOutcome};
+use super::stock_broker::{Unsupported, properties_for};
+use super::{ProducerArgs, SendOutcome};
 use crate::acl::signature::remove_credentials;
 use crate::acl::{Grant, ProxyAccount, Signer};
 use crate::cli::text::Text;
@@ -24,6 +25,7 @@ use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
 use crate::timers::NOTHING_STORED;
 use crate::timers::export_format::{ExportRecord, TEMPLATE_TOPIC};
+use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
@@ -43,12 +45,22 @@ const STORED_CODES: [i32; 4] = [
     response::FLUSH_SLAVE_TIMEOUT,
 ];
 
-pub(super) struct Producer {
-    nameservers: NameServers,
+pub(crate) struct Producer {
+    pub(crate) nameservers: NameServers,
     metrics: Metrics,
     connect_options: ConnectOptions,
     /// By broker address.
     connections: HashMap<String, Client>,
+    /// Whether to find out if a destination is a stock broker, so that no message is early there.
+    detects_stock_brokers: bool,
+}
+
+/// A request that its destination is expected to accept.
+pub(crate) struct PreparedSend {
+    to: SendDestination,
+    request: Command,
+    due_ms: Option<EpochMs>,
+    pub(crate) is_for_stock_broker: bool,
 }
 
 struct SendDestination {
@@ -78,17 +90,30 @@ impl SendDestination {
 }
 
 impl Producer {
-    pub(super) async fn new(options: &SendArgs) -> anyhow::Result<Self> {
+    pub(in crate::cli::commands) async fn new(
+        namesrv: &str,
+        options: &ProducerArgs,
+        detects_stock_brokers: bool,
+    ) -> anyhow::Result<Self> {
         let metrics = Metrics::new();
         let settings = NameServerSettings::default();
         let tls = options.tls.then(UpstreamConnector::unverified).transpose()?.map(Arc::new);
         let (key, file) = (options.access_key.as_deref(), options.secret_key_file.as_deref());
         let connect_options =
             ConnectOptions { tls, account: ProxyAccount::read_if_given(key, file)? };
-        let namesrv = address_server::resolve(std::slice::from_ref(&options.namesrv)).await?;
+        let namesrv = address_server::resolve(&Vec::from_iter(
+            namesrv.split_terminator(';').map(str::to_owned),
+        ))
+        .await?;
         let nameservers =
             NameServers::with_options(&namesrv, settings, metrics.clone(), connect_options.clone());
-        Ok(Self { nameservers, metrics, connect_options, connections: HashMap::new() })
+        Ok(Self {
+            nameservers,
+            metrics,
+            connect_options,
+            connections: HashMap::new(),
+            detects_stock_brokers,
+        })
     }
 
     /// Returns the outcome and a line that describes it.
@@ -97,25 +122,61 @@ impl Producer {
         record: ExportRecord,
         now_ms: EpochMs,
     ) -> anyhow::Result<(SendOutcome, String)> {
+        let prepared = self.prepare(record, now_ms).await?;
+        self.send_prepared(prepared, now_ms).await
+    }
+
+    async fn connection(&mut self, address: &str) -> Result<Client, UpstreamError> {
+        if let Some(client) = self.connections.get(address).filter(|it| it.is_open()) {
+            return Ok(client.clone());
+        }
+        let client =
+            Client::connect_with(address, REQUEST_TIMEOUT, &self.metrics, &self.connect_options)
+                .await?;
+        self.connections.insert(address.to_owned(), client.clone());
+        Ok(client)
+    }
+
+    pub(crate) async fn broker_config(
+        &mut self,
+        address: &str,
+    ) -> Result<Arc<BrokerConfig>, UpstreamError> {
+        self.connection(address).await?.broker_config(REQUEST_TIMEOUT).await
+    }
+
+    /// Sends no message.
+    pub(crate) async fn prepare(
+        &mut self,
+        record: ExportRecord,
+        now_ms: EpochMs,
+    ) -> anyhow::Result<PreparedSend> {
         let to = self.destination(&record).await.map_err(|err| self.explain_lookup(err))?;
         let due_ms = record.due_ms;
-        let mode = Schedule::of(record.properties()).map_err(anyhow::Error::msg)?.mode();
-        let client = match self.connections.remove(&to.address).filter(Client::is_open) {
-            Some(client) => client,
-            None => Client::connect_with(
-                &to.address,
-                REQUEST_TIMEOUT,
-                &self.metrics,
-                &self.connect_options,
-            )
-            .await
-            .map_err(|err| to.explain(&err))?,
+        let mut request = request(record, &to)?;
+        let config = match self.detects_stock_brokers {
+            true => self.broker_config(&to.address).await.map_err(|err| to.explain(&err))?,
+            false => Arc::default(),
         };
+        let is_for_stock_broker = config.fingerprint.registers_as(&to.address);
+        if is_for_stock_broker {
+            let properties =
+                properties_for(config.timers, request.header.properties(), due_ms, now_ms)?;
+            request.header.set_field(SendField::Properties, properties);
+        }
+        Ok(PreparedSend { to, request, due_ms, is_for_stock_broker })
+    }
+
+    pub(in crate::cli::commands) async fn send_prepared(
+        &mut self,
+        PreparedSend { to, mut request, due_ms, is_for_stock_broker }: PreparedSend,
+        now_ms: EpochMs,
+    ) -> anyhow::Result<(SendOutcome, String)> {
+        let mode = Schedule::of(request.header.properties()).map_err(anyhow::Error::msg)?.mode();
+        let client = self.connection(&to.address).await.map_err(|err| to.explain(&err))?;
         let attempt = async |request| {
             let request = client.sign(request, Some(Grant::for_operator()));
             client.request(request, REQUEST_TIMEOUT).await.map_err(|err| to.explain(&err))
         };
-        let mut request = request(record, &to)?;
         let due_ms = Recurrence::of(&request.header).map_or(due_ms, |rule| rule.next_after(now_ms));
         let mut response = attempt(request.clone()).await?;
         if response.header.code == response::SYSTEM_BUSY
@@ -126,12 +187,13 @@ impl Producer {
             request.header.ext.set(key.into(), now_ms.to_string().into());
             response = attempt(request).await?;
         }
-        self.connections.insert(to.address, client);
         if !STORED_CODES.contains(&response.header.code) {
-            bail!("rejected with code {}: {}", response.header.code, response.remark());
+            let (code, remark) = (response.header.code, response.remark());
+            bail!(Unsupported(format!("rejected with code {code}: {remark}")));
         }
         let id = String::from_utf8_lossy(response.header.ext.get("msgId").map_or(&[], |id| id));
-        if to.is_substitute {
+        // Another cluster usually has other broker names.
+        if to.is_substitute && !is_for_stock_broker {
             note!(
                 "{id}: its original queue is not available; sent to queue {} of {}",
                 to.queue,
@@ -140,7 +202,7 @@ impl Producer {
         }
         Ok(match mode {
             Some(mode) => describe_named(&response, &id, mode, due_ms.unwrap_or(now_ms)),
-            None => describe_unnamed(&response, &id, due_ms, now_ms),
+            None => describe_unnamed(&response, &id, due_ms, now_ms, is_for_stock_broker),
         })
     }
 
@@ -165,7 +227,7 @@ impl Producer {
             route = self.nameservers.route(TEMPLATE_TOPIC.as_bytes()).await?;
         }
         if route.header.code != response::SUCCESS {
-            bail!("no route for topic {topic}: {}", route.remark());
+            bail!(Unsupported(format!("no route for topic {topic}: {}", route.remark())));
         }
         let (addresses, all) = (broker_addresses(&route.body)?, queues(&route.body)?);
         let writable = all.iter().filter(|queues| queues.is_writable()).filter_map(|queues| {
@@ -175,7 +237,9 @@ impl Producer {
         let is_other = |broker: &str| record.broker().is_some_and(|own| own != broker);
         let (queues, address) =
             writable.min_by_key(|(queues, _)| is_other(&queues.broker)).with_context(|| {
-                format!("topic {topic} has no writable broker; run `status` for the cause")
+                Unsupported(format!(
+                    "topic {topic} has no writable broker; run `status` for the cause"
+                ))
             })?;
         let has_queue = send.queue_id() < queues.write_queues;
         Ok(SendDestination {
@@ -192,8 +256,9 @@ fn describe_unnamed(
     id: &str,
     due_ms: Option<EpochMs>,
     now_ms: EpochMs,
+    is_for_stock_broker: bool,
 ) -> (SendOutcome, String) {
-    let is_held = message_id::decode(id).is_some();
+    let is_held = message_id::decode(id).is_some() || is_for_stock_broker && due_ms > Some(now_ms);
     match due_ms {
         Some(due_ms) if !is_held && due_ms > now_ms + EARLY_TOLERANCE_MS => {
             (SendOutcome::Early, format!("delivered early  id {id}: {NOT_HELD_REMEDY}"))
