@@ -33,7 +33,7 @@ impl Signals {
     }
 
     /// Waits for a request to stop, and returns the signal's name.
-    pub(super) async fn stop_requested(&mut self) -> &'static str {
+    pub(crate) async fn stop_requested(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",

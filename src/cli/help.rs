@@ -9,7 +9,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Messages", &["find", "list", "cancel", "reschedule", "send"]),
     ("Monitoring", &["status", "topics", "brokers", "forecast", "observed", "audit"]),
     ("Delivery control", &["pause", "resume", "rate", "quota", "redirect", "parked", "redrive"]),
-    ("Backup and migration", &["export", "import", "evacuate", "handoff", "peers"]),
+    ("Backup and migration", &["export", "import", "evacuate", "migrate", "handoff", "peers"]),
     ("High availability", &["journal"]),
     ("Offline checks", &["inspect", "verify"]),
     ("Tools", &["bench", "completions", "man"]),

@@ -1,6 +1,8 @@
-//! `export`, `import` and `evacuate`: transfer held messages, one page at a time.
+//! `export`, `import`, `evacuate` and `migrate`: transfer held messages, one page at a time.
 
+mod export_pages;
 mod flags;
+mod migrate;
 mod takeover;
 
 use std::collections::BTreeMap;
@@ -10,18 +12,19 @@ use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode};
 use tokio::time::sleep;
 
+use self::export_pages::ExportPages;
 pub(crate) use self::flags::TransferCommand;
-use self::takeover::{await_load, is_loading, journal_scope};
+use self::takeover::{await_load, is_loading};
 use crate::api::client::Request;
+use crate::api::path;
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, ImportOutcome, ImportQuery, ImportResult,
 };
-use crate::api::{header, path};
 use crate::cli::commands::admin::AdminOptions;
 use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
 use crate::cli::text::{Text, escaped};
@@ -100,6 +103,7 @@ pub(crate) async fn run(
             import(proxy, file, &path.display().to_string(), &query).await
         }
         TransferCommand::Evacuate { to, ids } => evacuate(proxy, &to, ids).await,
+        TransferCommand::Migrate(options) => migrate::run(proxy, &options).await,
     }
 }
 
@@ -131,40 +135,21 @@ async fn hand_off(
     }
 }
 
-async fn export(proxy: &AdminOptions, mut query: ExportQuery) -> anyhow::Result<ExitCode> {
+async fn export(proxy: &AdminOptions, query: ExportQuery) -> anyhow::Result<ExitCode> {
     if stdout().is_terminal() {
         bail!("export writes to stdout; redirect it to a file, as in export > timers.jsonl");
     }
     let (mut out, mut progress) = (BufWriter::new(stdout().lock()), TransferProgress::new());
-    let mut unrecovered = None;
-    let mut has_waited = false;
+    let mut pages = ExportPages::new(proxy, query);
     let result = loop {
-        let response = proxy.send(Request::get(path::EXPORT).query(&query)).await;
-        let page = response.and_then(|page| Ok((page.bytes()?.clone(), page)));
-        let (lines, page) = match page {
-            Ok(page) => page,
-            Err(err) if query.after.is_none() => return Err(err),
+        let lines = match pages.next().await {
+            Ok(Some(lines)) => lines,
+            Ok(None) => break Ok(pages.excluded),
+            Err(err) if !pages.has_begun => return Err(err),
             Err(err) => break Err(err),
         };
-        if query.after.is_none() && is_loading(&page) && !has_waited {
-            has_waited = await_load(proxy).await?;
-            continue;
-        }
         out.write_all(&lines).context("cannot write to stdout")?;
         progress.add(memchr::memchr_iter(b'\n', &lines).count(), "exported");
-        unrecovered = unrecovered.or_else(|| journal_scope(&page)?.unrecovered().cloned());
-        query.after = page.header(header::NEXT);
-        if query.after.is_none() {
-            break match &unrecovered {
-                None => Ok(page.header(header::EXCLUDES)),
-                Some(name) => Err(anyhow!(
-                    "the journal {} is being recovered, or a broker of it has been unreachable since \
-                     the start, so messages may be missing; run `journal`, and export again when \
-                     each queue has an owner",
-                    escaped(name)
-                )),
-            };
-        }
     };
     let trailer = ExportTrailer { messages: progress.done, complete: result.is_ok() };
     writeln!(out, "{}", serde_json::to_string(&trailer)?).context("cannot write to stdout")?;

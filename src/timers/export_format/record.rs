@@ -193,6 +193,15 @@ impl ExportRecord {
         Ok(Self { send, due_ms: Some(due_ms), source: Some(source) })
     }
 
+    /// Its id at the proxy that held it.
+    pub(crate) fn id(&self) -> Option<&str> {
+        self.source.as_ref().map(|source| source.id.as_str())
+    }
+
+    pub(crate) fn is_ordered(&self) -> bool {
+        self.source.as_ref().is_some_and(|source| source.ordered)
+    }
+
     /// The broker that the message was held for.
     pub(crate) fn broker(&self) -> Option<&str> {
         self.source.as_ref().map(|source| source.broker.as_str())

@@ -1,9 +1,10 @@
-//! The flags of `export`, `import` and `evacuate`.
+//! The flags of `export`, `import`, `evacuate` and `migrate`.
 
 use std::path::PathBuf;
 
 use clap::Subcommand;
 
+use super::migrate::MigrateArgs;
 use crate::cli::value_parsers::{host_port, time};
 
 #[derive(Debug, Subcommand)]
@@ -64,4 +65,12 @@ pub(crate) enum TransferCommand {
         #[arg(long)]
         ids: bool,
     },
+    /// Move pending messages to the timers of a RocketMQ 5.x cluster.
+    ///
+    /// Without --confirm, it only checks the brokers and shows what would happen. Each message is
+    /// sent to the cluster, then cancelled at this proxy. Messages that 5.x cannot hold stay, and are
+    /// listed. Run it at each proxy, and again as later messages come within the brokers' limit.
+    ///
+    /// Exit codes: 0 finished, even if messages stay, 1 failed or a broker rejected a message.
+    Migrate(MigrateArgs),
 }
