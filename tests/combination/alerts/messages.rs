@@ -8,11 +8,13 @@ use super::{A, B, TOPICS};
 use crate::accounts::Sender;
 use crate::backend::Backend;
 use crate::child_guard::{ChildGuard, now_ms};
-use crate::client::Transaction;
+use crate::client::{Client, Transaction};
 use crate::clock::Clock;
 use crate::cluster::scratch_dir;
 use crate::pair::relay::{Mode, Relay};
+use crate::ports::ReservedPorts;
 use crate::producer::{record, send_request};
+use crate::runner::TIMEOUT;
 use crate::scenario::{Decision, Fault, HOUR, Kind, Message, Property, Send};
 use crate::wire::request::{ALL_SENDS, VIEW};
 use crate::wire::response::{BUSY, FORBIDDEN, OK};
@@ -64,17 +66,48 @@ fn topic_nears_its_quota() {
         test.hold(A, TOPICS[0], Kind::Single, HOUR);
     }
     test.expect("TimerProxyTopicQuota ticket topic-quota");
-    // Rejected sends raise no second alert.
     test.hold(A, TOPICS[0], Kind::Single, HOUR);
     let is_rejected = |it: Packet| it.code == BUSY && it.remark.contains("--max-pending");
     test.wait_until("a rejection", || {
         test.send(A, TOPICS[0], Kind::Single, HOUR).is_some_and(is_rejected)
     });
-    test.expect_alerts(&[]);
-    test.settings[A].flags.clear();
-    test.flag(A, format!("--max-pending={}=100", TOPICS[0]));
-    test.start(A);
+    test.expect("TimerProxyQuotaExceeded page quota-exceeded");
+    test.command(A, &["quota", TOPICS[0], "100"]);
     test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/run.sh alerts"]
+fn orderly_consumer_has_retry_delays() {
+    let mut test = Deployment::new();
+    test.flag(A, "--retry-delays=pay=1h");
+    let mut test = test.single();
+    test.call(A, Packet::new(41, &[]).with_body(r#"{"consumerGroup":"pay"}"#));
+    test.expect("TimerProxyRetryDelaysIgnored ticket retry-delays-ignored");
+}
+
+#[test]
+#[ignore = "run by tests/run.sh alerts"]
+fn external_address_fits_no_store_host() {
+    let (mut test, ports) = (Deployment::new(), ReservedPorts::new(6));
+    test.settings[A].broker_ports = format!("{}-{}", ports.first + 3, ports.first + 5);
+    test.flag(A, format!("--external-local-ports={}-{}", ports.first, ports.first + 2));
+    test.flag(A, "--external-listen=127.0.0.1:0");
+    test.flag(A, "--external-advertise=::1");
+    let mut test = test.single();
+    test.hold(A, TOPICS[0], Kind::Single, 1);
+    test.expect_messages(0, 1);
+    let fields = [
+        ("consumerGroup", "pay"),
+        ("topic", TOPICS[0]),
+        ("queueId", "0"),
+        ("queueOffset", "0"),
+        ("maxMsgNums", "1"),
+    ];
+    let pull = Packet { language: Some("GO"), ..Packet::new(11, &fields) };
+    let mut consumer = Client::connect(&ports.address(), Default::default()).unwrap();
+    assert_eq!(consumer.call(pull, TIMEOUT).unwrap().code, OK);
+    test.expect("TimerProxySendBackAddress ticket send-back-address");
 }
 
 fn delete_topics(test: &Deployment) {

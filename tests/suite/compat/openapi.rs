@@ -61,6 +61,8 @@ const REQUESTS: &[(&str, &str, &str, &str)] = &[
     ("delete", "/api/v1/pauses", "?topic=Orders", ""),
     ("put", "/api/v1/rates", "?topic=Orders", r#"{"perSecond": 5}"#),
     ("delete", "/api/v1/rates", "?topic=Orders", ""),
+    ("put", "/api/v1/quotas", "?topic=Orders", r#"{"maxPending": 5}"#),
+    ("delete", "/api/v1/quotas", "?topic=Orders", ""),
     ("put", "/api/v1/redirects", "?from=a&to=broker-a", ""),
     ("delete", "/api/v1/redirects", "?from=a", ""),
     ("post", "/api/v1/recall", "", r#"{"topic": "Orders", "key": "x"}"#),

@@ -77,7 +77,10 @@ async fn a_full_topic_rejects_only_new_messages() {
     let (_, status) = call_api(&proxy, "GET", "status", "").await;
     let ids = status["conditions"].as_array().unwrap().iter().map(|it| it["id"].as_str().unwrap());
     let ids: Vec<_> = ids.filter(|id| id.contains("quota") || id.contains("rejected")).collect();
-    assert_eq!(ids, ["topic-quota?topic=Orders", "topic-quota?topic=Other"]);
+    assert_eq!(
+        ids,
+        ["quota-exceeded?topic=Orders", "topic-quota?topic=Other", "topic-quota?topic=Orders"]
+    );
 
     assert_held(client, batch_of(&[("TIMER_DEL_UNIQKEY\u{1}B1", "cancel")])).await;
     assert_held(client, named("heartbeat", "cancel")).await;
@@ -109,4 +112,33 @@ async fn imported_and_recovered_messages_count_and_are_never_rejected() {
         assert_rejected(client, delayed("Orders", "")).await;
         proxy.restart();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rejections_page_until_the_operator_raises_the_quota() {
+    let (broker, _) = broker().await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut proxy =
+        ProxyProcess::start(settings(&namesrv, dir.path()).flags(&["--max-pending", "1"]));
+    let run = |proxy: &ProxyProcess, words: &str| {
+        let mut command = std::process::Command::new(&proxy.settings.binary);
+        let output = command.args(words.split(' ')).args(["--admin", &proxy.admin]).output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    let client = &mut RawClient::connect(discover_broker(&proxy).await.0).await;
+    call_api(&proxy, "GET", "topics", "").await;
+    assert_held(client, delayed("Orders", "")).await;
+    assert_rejected(client, delayed("Orders", "")).await;
+    assert!(run(&proxy, "status").contains("PAGE quota-exceeded"));
+
+    assert_eq!(call_api(&proxy, "PUT", "quotas?topic=Orders", r#"{"maxPending":0}"#).await.0, 400);
+    assert!(run(&proxy, "quota Orders 3").contains("quota: 3\n"));
+    assert!(!run(&proxy, "status").contains("quota"));
+    proxy.restart();
+    let client = &mut RawClient::connect(discover_broker(&proxy).await.0).await;
+    call_api(&proxy, "GET", "topics", "").await;
+    assert_held(client, delayed("Orders", "")).await;
+    assert!(run(&proxy, "quota Orders off").contains("quota: 1\n"));
+    assert_rejected(client, delayed("Orders", "")).await;
 }

@@ -220,3 +220,16 @@ async fn no_cancel_of_the_original_touches_its_retry() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_id_that_a_consumer_logs_finds_the_retry_with_its_number() {
+    let mut test = Fixture::start(&[]).await;
+    assert!(test.holds(failed(2)).await);
+    let offset_id = |host| format!("{host}{:016X}", log_offset(2));
+    for id in ["AC11".to_owned(), offset_id("7F00000100002A9F"), offset_id("0A00000700004E22")] {
+        let (_, found) = call_api(&test.proxy, "GET", &format!("timers/{id}"), "").await;
+        assert_eq!(found["messages"][0]["retry"], 3, "{id}: {found}");
+        assert_eq!(found["messages"][0]["keys"], "order-7");
+    }
+    assert_eq!(call_api(&test.proxy, "GET", "timers/AC12", "").await.0, 404);
+}
