@@ -34,6 +34,7 @@ mod relative_delay;
 mod request_reply;
 mod retry_delays;
 mod several_proxies;
+mod spring_example;
 mod stock_settings;
 mod tls;
 mod transactions;

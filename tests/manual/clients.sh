@@ -23,13 +23,6 @@ test_clients() {
     take reference/compatibility.md 'putUserProperty' | around_message | run_client Plain.java "$jars"
     expect_delayed_message
 
-    jars=$(client_dir spring)/jars
-    take reference/compatibility.md 'rocketMQTemplate' | run_client Spring.java "$jars"
-    expect_delayed_message
-    take reference/compatibility.md 'MessageBuilder' | sed 's/\(.*\);/rocketMQTemplate.syncSend("Orders", \1);/' |
-        run_client Spring.java "$jars"
-    expect_delayed_message
-
     take reference/compatibility.md 'ONSFactory' | run_client Ons.java "$(client_dir ons)/jars"
     expect_delayed_message
     take reference/compatibility.md 'send_sync' | run_client python.py "$(client_dir python)"

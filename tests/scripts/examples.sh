@@ -29,7 +29,7 @@ prepare() {
     hash jq man 2>/dev/null || apt_install jq man-db
     compile_go
     fetch_jars openapi
-    for client in java5 spring ons python node; do
+    for client in java5 ons python node; do
         install_client $client
     done
     install_compilers

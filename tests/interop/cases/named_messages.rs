@@ -1,4 +1,4 @@
-//! The recipes of docs/guide/named-messages.md, run with Java, RocketMQ-Spring, Go and Python.
+//! The recipes of docs/guide/named-messages.md, run with Java, Go and Python.
 
 mod recipes;
 mod series;
@@ -21,10 +21,9 @@ const PAGE: &str = "docs/guide/named-messages.md";
 /// Continues the recipes of `PAGE` with the other clients and the helpers.
 const REFERENCE: &str = "docs/reference/recipes.md";
 /// The line above a code block of the page, and the file in tests/clients that has its code.
-const SOURCES: [(&str, &str); 5] = [
+const SOURCES: [(&str, &str); 4] = [
     ("Java:", "java/src/recipes/JavaRecipes.java"),
     ("Java consumer:", "java/src/recipes/Watchdog.java"),
-    ("RocketMQ-Spring:", "spring/SpringRecipes.java"),
     ("Go:", "go/recipes.go"),
     ("Python:", "python/recipes.py"),
 ];
@@ -79,12 +78,6 @@ fn recipes_work_with_java_5_3_3() {
 }
 
 #[test]
-#[ignore = "needs a large download; run tests/run.sh interop"]
-fn recipes_work_with_spring() {
-    check_recipes(RecipeClient::Spring);
-}
-
-#[test]
 fn recipes_work_with_go() {
     check_recipes(RecipeClient::Go);
 }
@@ -127,7 +120,7 @@ fn check_recipes(client: RecipeClient) {
     let reply = recipes.call("sendWithoutDueTime body");
     assert!(reply.starts_with("threw ") && reply.contains("set __STARTDELIVERTIME"), "{reply}");
     // Go and Python have only the order timeout, whose deliveries the takeover test checks.
-    if matches!(client, RecipeClient::Java(_) | RecipeClient::Spring) {
+    if matches!(client, RecipeClient::Java(_)) {
         check_deliveries(&harness, &proxy, &mut recipes, &topic);
     }
     // Python cannot see code 604.
@@ -140,7 +133,7 @@ fn check_recipes(client: RecipeClient) {
     proxy.replace(Path::new(crate::BINARY), &["--peers", peer.admin.as_str()]);
     check_due_message_is_sent_once(&proxy, &mut recipes);
     // The other helpers retry in the takeover test.
-    if client == RecipeClient::Spring {
+    if client == RecipeClient::Java("5.3.3") {
         check_retries(&proxy, &mut peer, &mut recipes);
     }
 }

@@ -18,8 +18,8 @@ extract_examples() {
             { in_paragraph = NF > 0 }
         ' "$file"
     done
-    # The walkthrough and the interop tests run the first two pages. The third is generated from the help.
-    rm -r "$WORK"/examples/{guide/production,reference/recipes,reference/cli}.md
+    # The walkthrough and the interop tests run the first three pages. The fourth is generated from the help.
+    rm -r "$WORK"/examples/{guide/production,guide/spring-boot,reference/recipes,reference/cli}.md
     # The kubernetes suite has these steps, with the addresses of its own cluster.
     rm -r "$WORK/examples/guide/kubernetes.md"
     # The interop tests also run these recipes.

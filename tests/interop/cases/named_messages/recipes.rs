@@ -16,7 +16,6 @@ pub(super) enum RecipeClient {
     Java(&'static str),
     /// Java 4.9.7 with the consumer for offline detection.
     Watchdog,
-    Spring,
     Go,
     Python,
 }
@@ -36,14 +35,6 @@ impl RecipeClient {
         match self {
             Self::Java(version) => java(home, &class_path(version), "recipes.JavaRecipes"),
             Self::Watchdog => java(home, &class_path("4.9.7"), "recipes.WatchdogRecipes"),
-            Self::Spring => {
-                let dir = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_CLIENT_SPRING").expect(
-                    "run this test through tests/run.sh interop, which provides RocketMQ-Spring",
-                );
-                // The runner is among the classes of every Java version, and uses no client itself.
-                let runner = from_env(&dir_variable("CLASSES", "5.3.3"));
-                java(home, &format!("{dir}:{dir}/jars/*:{}", runner.display()), "SpringRecipes")
-            }
             Self::Go => {
                 let mut command = Command::new(from_env("ROCKETMQ_TIMER_PROXY_TEST_GO"));
                 command.arg("recipes");

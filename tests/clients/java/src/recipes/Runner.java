@@ -16,7 +16,7 @@ import java.time.Instant;
 public final class Runner {
     public static void main(String[] args) {
         PrintStream replies = System.out;
-        // Spring Boot logs to stdout.
+        // A client may log to stdout.
         System.setOut(System.err);
         try {
             Object recipes = Class.forName(args[0]).getConstructor(String.class, String.class).newInstance(args[1], args[2]);
