@@ -36,6 +36,7 @@ Every night:
 Before a release:
   --all*       40 min  All of the above.
   interop      12 min  Every client can send with a delay to every line of 4.x, and survives a failover.
+  clients       4 min  Each feature with each client line. Rewrites the table in docs/reference/compatibility.md.
   conformance  30 min  The same cases pass on every broker release in every mode. Has its own --help.
   operations*  60 min  A group keeps its promises during routine operations. Needs root. Takes a test filter.
   alerts*      20 min  Each fault raises its alert in a real Prometheus. Takes a test filter.
@@ -107,7 +108,13 @@ run_interop() {
     export ROCKETMQ_TIMER_PROXY_TEST_CLIENT_INTERVAL_MS=30000
     prepare_everything spring java5
     unclaimed cargo test --locked --test interop -- --nocapture --include-ignored --test-threads 1 \
-        cases::other_clients:: recipes_work_with_spring every_version cases::failover
+        cases::other_clients:: every_version cases::failover
+}
+
+run_clients() {
+    export_jars 5.1.4-broker 5.5.0 {2.0.4,2.1.1,2.3.1,2.3.6}-spring
+    prepare_everything java5
+    unclaimed cargo test --locked --test interop -- --nocapture --ignored client_features::
 }
 
 prepare_operations() {
@@ -128,7 +135,7 @@ main() {
     case $suite in
         -h | --help) usage && exit ;;
         conformance | examples | fuzz | kubernetes | lint | portable | soak | walkthrough) exec "$ROOT/tests/scripts/$suite.sh" "${@:2}" ;;
-        --all | --rest | extended | interop | openapi) (($# == 1)) || usage_error "$suite takes no arguments" ;;
+        --all | --rest | clients | extended | interop | openapi) (($# == 1)) || usage_error "$suite takes no arguments" ;;
         '' | alerts | operations | -*) ;;
         *) usage_error "there is no suite $suite" ;;
     esac
@@ -150,6 +157,7 @@ main() {
             tests/scripts/lint.sh || record_failure lint
             report_totals
             ;;
+        clients) run_clients ;;
         interop) run_interop ;;
         openapi) export_jars openapi; cargo_test --test interop -- --ignored generated_client ;;
         alerts) cargo_test --test combination -- --include-ignored --test-threads "${jobs:-8}" "alerts::${2:-}" ;;

@@ -3,14 +3,14 @@
 # directory is complete or absent. Needs report.sh, cache.sh, install.sh and jars.sh, and ROOT (the clone).
 
 # The pom in tests/clients/java of each Java driver.
-declare -rA CLIENT_POMS=([ons]=ons-1.8.8.8.Final [spring]=spring-2.3.6 [java5]=5.5.0)
+declare -rA CLIENT_POMS=([ons]=ons-1.8.8.8.Final [spring]=2.3.6-spring [java5]=5.5.0)
 
 # client_dir NAME: where install_client puts it; changes with any source.
 client_dir() {
     local -a sources
     mapfile -t sources < <(find "$ROOT/tests/clients/$1" -maxdepth 1 -type f | LC_ALL=C sort)
     [[ ! -v CLIENT_POMS[$1] ]] ||
-        sources+=("$ROOT"/tests/clients/common/*.java "$ROOT/tests/clients/java/pom-${CLIENT_POMS[$1]}.xml")
+        sources+=("$ROOT"/tests/clients/common/*.java "$(pom_of "${CLIENT_POMS[$1]}")")
     printf '%s/clients/%s-%s' "$CACHE" "$1" "$(hash_of "${sources[@]}")"
 }
 
@@ -66,9 +66,10 @@ install_once_locked() {
     mv "$part" "$place"
 }
 
+# Spring Boot 2.0 reads only the class files of Java 8.
 build_java_client() {
     ln -sr "$(jars_dir "${CLIENT_POMS[$1]}")" "$2/jars" &&
-        javac -nowarn -proc:none -encoding UTF-8 -d "$2" -cp "$2/jars/*" "$2"/*.java "$ROOT"/tests/clients/common/*.java
+        javac -source 8 -target 8 -nowarn -proc:none -encoding UTF-8 -d "$2" -cp "$2/jars/*" "$2"/*.java "$ROOT"/tests/clients/common/*.java
 }
 
 build_linters() {

@@ -5,9 +5,9 @@
 readonly DEPENDENCY_PLUGIN=org.apache.maven.plugins:maven-dependency-plugin:3.6.1
 
 # pom_of VERSION: a VERSION such as 4.8.0-broker stands for the name server and broker of any release.
-# The VERSION openapi stands for openapi-generator.
+# One such as 2.3.6-spring stands for RocketMQ-Spring. The VERSION openapi stands for openapi-generator.
 pom_of() {
-    printf '%s/tests/clients/java/pom-%s.xml' "$ROOT" "${1/#*-broker/broker}"
+    printf '%s/tests/clients/java/pom-%s.xml' "$ROOT" "${1#[0-9]*-}"
 }
 
 # jars_dir VERSION: where fetch_jars puts them; changes with the pom.
@@ -36,7 +36,7 @@ fetch_jars_locked() {
     part=$place.part
     rm -rf "$part"
     quietly "$CACHE/logs/jars-$version.log" "Fetching the jars for $version (up to 70 MB, a minute)" \
-        mvn --batch-mode --file "$(pom_of "$version")" "-Dmaven.repo.local=$CACHE/m2" "-Drocketmq.version=${version%-broker}" \
+        mvn --batch-mode --file "$(pom_of "$version")" "-Dmaven.repo.local=$CACHE/m2" "-Drocketmq.version=${version%-*}" \
         "$DEPENDENCY_PLUGIN:copy-dependencies" "-DoutputDirectory=$part" || exit 1
     mv "$part" "$place"
 }

@@ -5,6 +5,7 @@ mod batches;
 mod binary_headers;
 mod boundary_values;
 mod bursts;
+mod client_features;
 mod console;
 mod crash;
 mod delay_properties;

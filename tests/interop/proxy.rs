@@ -34,6 +34,24 @@ impl ProxyProcess {
         Self::start_configured(upstream, |settings| settings.flags(extra))
     }
 
+    /// Also returns the ports for external clients. The first is their name server.
+    pub(crate) fn start_external(upstream: &str, extra: &[&str]) -> (ProxyProcess, ReservedPorts) {
+        let ports = ReservedPorts::new(1 + BROKER_PORTS);
+        let listen = format!("--external-listen={}", ports.address());
+        let local =
+            format!("--external-local-ports={}-{}", ports.first + 1, ports.first + BROKER_PORTS);
+        let flags = [&[&listen, &local, "--external-advertise=127.0.0.1"], extra].concat();
+        (Self::start_with(upstream, &flags), ports)
+    }
+
+    /// The pending messages, as lines of an export.
+    pub(crate) fn export(&self) -> Vec<serde_json::Value> {
+        self.admin_get("/api/v1/export")
+            .lines()
+            .map(|it| serde_json::from_str(it).unwrap())
+            .collect()
+    }
+
     /// Like [`ProxyProcess::start`], with modified process settings.
     pub(crate) fn start_configured(
         upstream: &str,

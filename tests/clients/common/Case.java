@@ -1,4 +1,6 @@
 import java.nio.charset.StandardCharsets;
+import java.util.HashMap;
+import java.util.Map;
 
 /** One send of a Java driver. tests/clients/README.md describes the arguments and the output. */
 final class Case {
@@ -10,15 +12,20 @@ final class Case {
     final String mode;
     final String property;
     final long value;
+    final Map<String, String> userProperties = new HashMap<>();
     private final long startMs = System.currentTimeMillis();
 
     private Case(String argument) {
         String[] fields = argument.split(":");
         body = argument;
-        mode = fields[0];
+        mode = fields[0].replace("fail", "send");
         property = fields[1];
         boolean absolute = property.equals("__STARTDELIVERTIME") || property.equals("TIMER_DELIVER_MS");
         value = Long.parseLong(fields[2]) + (absolute ? startMs : 0);
+        for (int i = 3; i < fields.length; i++) {
+            String[] pair = fields[i].split("=");
+            userProperties.put(pair[0], pair[1]);
+        }
     }
 
     /** Sends the cases of the command line, then blocks while the consumer runs. */
@@ -41,6 +48,9 @@ final class Case {
 
     static void received(byte[] body) {
         System.out.println("received " + text(body));
+        if (text(body).startsWith("fail:")) {
+            throw new IllegalStateException("the case asks for a failure");
+        }
     }
 
     /** Whether a check-back should commit this message. Committing the others would hide a lost commit. */

@@ -1,7 +1,7 @@
 // The stock Go client under the command of a test: sends a few messages to a topic and ends. Its arguments are the address
 // of a name server, a topic, and a delay in milliseconds for each message; its last one is also sent in a transaction. It signs
-// with ACCESS_KEY and SECRET_KEY, if they are set. With the first argument "recipes", "application" or "retries", it runs
-// that file instead.
+// with ACCESS_KEY and SECRET_KEY, if they are set. With the first argument "recipes", "application", "cases" or
+// "retries", it runs that file instead.
 package main
 
 import (
@@ -33,6 +33,8 @@ func main() {
 		err = runRecipes(os.Args[2], os.Args[3])
 	} else if os.Args[1] == "application" {
 		err = runApplication(os.Args[2], os.Args[3])
+	} else if os.Args[1] == "cases" {
+		err = runCases(os.Args[2], os.Args[3], os.Args[4:])
 	} else if os.Args[1] == "retries" {
 		err = runRetries(os.Args[2], os.Args[3], os.Args[4], os.Args[5], os.Args[6])
 	} else {

@@ -26,6 +26,7 @@ func runRetries(nameServer, namespace, topic, group, maxRetries string) error {
 		consumer.WithGroupName(group),
 		consumer.WithConsumeFromWhere(consumer.ConsumeFromFirstOffset),
 		consumer.WithMaxReconsumeTimes(int32(limit)),
+		consumer.WithConsumerOrder(os.Getenv("ORDERLY") != ""),
 		consumer.WithCredentials(primitive.Credentials{AccessKey: os.Getenv("ACCESS_KEY"), SecretKey: os.Getenv("SECRET_KEY")}),
 	)
 	if err != nil {
@@ -65,6 +66,9 @@ func reportAndFail(_ context.Context, messages ...*primitive.MessageExt) (consum
 			return consumer.ConsumeRetryLater, err
 		}
 		fmt.Println("received", string(line))
+	}
+	if os.Getenv("ORDERLY") != "" {
+		return consumer.SuspendCurrentQueueAMoment, nil
 	}
 	return consumer.ConsumeRetryLater, nil
 }

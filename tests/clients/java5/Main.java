@@ -38,6 +38,7 @@ public final class Main implements TransactionListener {
                 case "TIMER_DELIVER_MS": message.setDeliverTimeMs(it.value); break;
                 default: message.putUserProperty(it.property, Long.toString(it.value));
             }
+            it.userProperties.forEach(message::putUserProperty);
             switch (it.mode) {
                 case "send": producer.send(message); break;
                 case "batch": producer.send(List.of(message, new Message(topic, Case.bytes("beside " + it.body)))); break;

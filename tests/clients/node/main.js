@@ -6,8 +6,8 @@ const { Consumer, Message, Producer } = require('ali-ons');
 const ABSOLUTE = ['__STARTDELIVERTIME', 'TIMER_DELIVER_MS'];
 
 async function send(producer, topic, body, startMs) {
-  const [mode, property, number] = body.split(':');
-  if (mode !== 'send') {
+  const [mode, property, number, ...userProperties] = body.split(':');
+  if (mode !== 'send' && mode !== 'fail') {
     throw new Error(`unsupported mode: ${mode}`);
   }
   const value = Number(number) + (ABSOLUTE.includes(property) ? startMs : 0);
@@ -19,6 +19,7 @@ async function send(producer, topic, body, startMs) {
   } else if (property !== 'none') {
     message.properties[property] = value;
   }
+  Object.assign(message.properties, Object.fromEntries(userProperties.map(it => it.split('='))));
   await producer.send(message);
 }
 
@@ -27,7 +28,10 @@ async function main(nameSrv, topic, ...cases) {
   const httpclient = { request: url => Promise.reject(new Error(`unexpected request to ${url}`)) };
   const consumer = new Consumer({ nameSrv, httpclient, consumerGroup: `consumers-${topic}` });
   consumer.on('error', console.error);
-  consumer.subscribe(topic, '*', async message => console.log(`received ${message.body}`));
+  consumer.subscribe(topic, '*', async message => {
+    console.log(`received ${message.body}`);
+    return `${message.body}`.startsWith('fail:') ? Consumer.ACTION_RETRY : undefined;
+  });
   await consumer.ready();
   const producer = new Producer({ nameSrv, httpclient, producerGroup: `producers-${topic}` });
   for (const body of cases) {

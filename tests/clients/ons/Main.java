@@ -36,6 +36,7 @@ public final class Main {
             } else if (!it.property.equals("none")) {
                 message.putUserProperties(it.property, Long.toString(it.value));
             }
+            it.userProperties.forEach(message::putUserProperties);
             switch (it.mode) {
                 case "send": producer.send(message); break;
                 case "commit": transactions.send(message, (half, arg) -> TransactionStatus.CommitTransaction, null); break;

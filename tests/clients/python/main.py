@@ -5,10 +5,11 @@ import sys
 import threading
 import time
 
-from rocketmq.client import Message, Producer, PushConsumer
+from rocketmq.client import Message, Producer, PushConsumer, RecvMessage
 from rocketmq.exceptions import RocketMQException
 
 ABSOLUTE = ("__STARTDELIVERTIME", "TIMER_DELIVER_MS")
+CONSUME_SUCCESS, RECONSUME_LATER = 0, 1
 
 
 def now_ms() -> int:
@@ -27,14 +28,16 @@ def new_message(topic: str, body: str) -> Message:
 
 
 def send(producer: Producer, topic: str, case: str, start_ms: int) -> None:
-    mode, name, number = case.split(":")
+    mode, name, number, *user_properties = case.split(":")
     value = int(number) + (start_ms if name in ABSOLUTE else 0)
     message = new_message(topic, case)
     if name == "DELAY":
         message.set_delay_time_level(value)
     elif name != "none":
         message.set_property(name, str(value))
-    if mode == "send":
+    for pair in user_properties:
+        message.set_property(*pair.split("="))
+    if mode in ("send", "fail"):
         producer.send_sync(message)
     elif mode == "batch":
         producer.send_batch([message, new_message(topic, f"beside {case}")])
@@ -42,10 +45,18 @@ def send(producer: Producer, topic: str, case: str, start_ms: int) -> None:
         raise ValueError(mode)
 
 
+def receive(_consumer: int, handle: int) -> int:
+    body = str(RecvMessage(handle))
+    report(f"received {body}")
+    return RECONSUME_LATER if body.startswith("fail:") else CONSUME_SUCCESS
+
+
 def main(namesrv: str, topic: str, *cases: str) -> None:
     consumer = PushConsumer(f"consumers-{topic}")
     consumer.set_namesrv_addr(namesrv)
-    consumer.subscribe(topic, lambda message: report(f"received {message}"))
+    consumer.subscribe(topic, print)
+    # The public callback can fail only with an exception, which leaves its result undefined.
+    consumer._register_callback(receive)
     consumer.start()
     producer = Producer(f"producers-{topic}")
     producer.set_namesrv_addr(namesrv)
@@ -54,7 +65,7 @@ def main(namesrv: str, topic: str, *cases: str) -> None:
         start_ms = now_ms()
         try:
             send(producer, topic, case, start_ms)
-        except RocketMQException as error:
+        except (RocketMQException, ValueError) as error:
             report(f"failed {case} {error!r}")
         else:
             report(f"sent {case} {start_ms} {now_ms()}")

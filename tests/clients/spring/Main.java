@@ -16,20 +16,21 @@ import org.springframework.messaging.support.MessageBuilder;
 @EnableAutoConfiguration
 @Import({Main.Listener.class, Main.Transactions.class})
 public class Main {
-    private static final long TIMEOUT_MS = 3000;
+    private static final long TIMEOUT_MS = 30_000;
 
     public static void main(String[] args) throws Exception {
         String topic = args[1];
         RocketMQTemplate template = SpringApplication.run(Main.class, "--rocketmq.name-server=" + args[0],
-            "--rocketmq.producer.group=producers-" + topic, "--topic=" + topic).getBean(RocketMQTemplate.class);
+            "--rocketmq.producer.group=producers-" + topic, "--rocketmq.producer.send-message-timeout=" + TIMEOUT_MS,
+            "--topic=" + topic).getBean(RocketMQTemplate.class);
 
         Case.run(args, it -> {
             switch (it.mode) {
                 case "send": send(template, topic, it); break;
                 case "batch":
-                    template.syncSend(topic, List.of(withHeader(it), MessageBuilder.withPayload("beside " + it.body).build()));
+                    template.syncSend(topic, List.of(withHeader(it), MessageBuilder.withPayload("beside " + it.body).build()), TIMEOUT_MS);
                     break;
-                case "commit": template.sendMessageInTransaction(topic, withHeader(it), RocketMQLocalTransactionState.COMMIT); break;
+                case "commit": commit(template, topic, withHeader(it)); break;
                 case "rollback": template.sendMessageInTransaction(topic, withHeader(it), RocketMQLocalTransactionState.ROLLBACK); break;
                 case "check":
                     template.sendMessageInTransaction(topic, withHeader(it), RocketMQLocalTransactionState.UNKNOWN);
@@ -43,6 +44,15 @@ public class Main {
         });
     }
 
+    private static void commit(RocketMQTemplate template, String topic, Message<String> message) throws Exception {
+        try {
+            template.sendMessageInTransaction(topic, message, RocketMQLocalTransactionState.COMMIT);
+        } catch (NoSuchMethodError before21) {
+            RocketMQTemplate.class.getMethod("sendMessageInTransaction", String.class, String.class, Message.class, Object.class)
+                .invoke(template, null, topic, message, RocketMQLocalTransactionState.COMMIT);
+        }
+    }
+
     private static void send(RocketMQTemplate template, String topic, Case it) {
         switch (it.property) {
             case "DELAY": template.syncSend(topic, MessageBuilder.withPayload(it.body).build(), TIMEOUT_MS, (int) it.value); break;
@@ -54,7 +64,7 @@ public class Main {
     }
 
     private static Message<String> withHeader(Case it) {
-        MessageBuilder<String> builder = MessageBuilder.withPayload(it.body);
+        MessageBuilder<String> builder = MessageBuilder.withPayload(it.body).copyHeaders(it.userProperties);
         return (it.property.equals("none") ? builder : builder.setHeader(it.property, it.value)).build();
     }
 

@@ -72,6 +72,30 @@ fn held_message_is_not_delayed_again_by_the_broker() {
     assert_eq!(harness.stored_count(&topic, 4), 9);
 }
 
+#[test]
+fn a_forwarded_message_gets_its_new_time_and_not_its_old_level() {
+    let harness = harness::lock();
+    let (topic, proxy) = (harness.topic("Forwarded", 1), harness.proxy());
+    let (consumer, producer) = (harness.direct_consumer(&topic), harness.producer(&proxy.namesrv));
+    // A broker delays a retry in the same way.
+    let delayed = Send::new(&topic, "first").with("delayLevel", 1);
+    harness.producer(&harness.cluster.namesrv).must_send(&delayed);
+    producer.must_send(&delayed);
+    let due_ms = now_ms() + 1_800_000;
+    for received in consumer.messages(2, RECEIVE_TIMEOUT) {
+        assert_eq!(received.properties["DELAY"], "1");
+        let send = Send::new(&topic, "again").property("__STARTDELIVERTIME", due_ms);
+        producer.must_send(
+            &received
+                .properties
+                .iter()
+                .fold(send, |send, (name, value)| send.property(name, value)),
+        );
+    }
+    let forwarded = proxy.export().into_iter().filter(|it| it["body"] == "again");
+    assert_eq!(Vec::from_iter(forwarded.map(|it| it["dueMs"].clone())), [due_ms; 2]);
+}
+
 /// The max offsets of the broker's 18 delay level queues.
 pub(super) fn level_queue_offsets(harness: &Harness) -> Vec<i64> {
     (0..LEVELS).map(|queue| harness.max_offset(SCHEDULE_TOPIC, queue)).collect()

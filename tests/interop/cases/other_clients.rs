@@ -7,10 +7,11 @@ mod table;
 use std::fs;
 
 use crate::child_guard::{ChildGuard, poll_until};
-use crate::cluster::{JVM_FLAGS, from_env, scratch_dir};
+use crate::cluster::scratch_dir;
 use crate::driver::Consumer;
 use crate::harness::{self, Harness, RECEIVE_TIMEOUT, find};
 
+use super::client_features::driver_command;
 use super::every_version::brokers;
 use table::{CLIENTS, Client, DELAY_SEC, LEVEL, NONE, Outcome, Runtime};
 
@@ -121,7 +122,7 @@ impl<'a> Run<'a> {
         // Clients write their logs to the home directory.
         let dir = scratch_dir("interop-client");
         let home = dir.display().to_string();
-        let mut command = driver_command(client, &home);
+        let mut command = driver_command(("", client.name, ""), &home);
         command.extend([namesrv.to_owned(), topic.clone()]);
         command.extend(cases.iter().map(|case| case.body.clone()));
         let process = ChildGuard::spawn(&command, &[("HOME", &home)], dir);
@@ -184,19 +185,5 @@ impl<'a> Run<'a> {
             let output = fs::read(self.process.dir().join("output.log")).ok()?;
             ready(String::from_utf8_lossy(&output).rsplit_once('\n')?.0)
         })
-    }
-}
-
-fn driver_command(client: &Client, home: &str) -> Vec<String> {
-    let variable = format!("ROCKETMQ_TIMER_PROXY_TEST_CLIENT_{}", client.name.to_uppercase());
-    let dir = from_env(&variable).display().to_string();
-    match client.runtime {
-        Runtime::Java => {
-            let (home, classes) = (format!("-Duser.home={home}"), format!("{dir}:{dir}/jars/*"));
-            let words = [&["java"], JVM_FLAGS, &[&home, "-cp", &classes, "Main"]].concat();
-            words.into_iter().map(str::to_owned).collect()
-        }
-        Runtime::Python => vec!["python3".to_owned(), format!("{dir}/main.py")],
-        Runtime::Node => vec!["node".to_owned(), format!("{dir}/main.js")],
     }
 }

@@ -13,7 +13,7 @@ use self::comparison::Comparison;
 use self::group::{Group, Language};
 use super::message_fidelity::COMPRESSED_BODY_BYTES;
 use crate::child_guard::{now_ms, poll_until};
-use crate::cluster::{Cluster, StockOptions};
+use crate::cluster::{Cluster, StockOptions, route};
 use crate::driver::{Client, Driver, Producer, Send};
 use crate::harness::{Harness, RECEIVE_TIMEOUT};
 use crate::proxy::ProxyProcess;
@@ -28,6 +28,25 @@ const NAMESPACE: &str = "shop";
 #[test]
 fn java_and_go_see_the_same_retries_as_directly() {
     check_broker("4.9.7", Client::JAVA_4_9_7);
+}
+
+/// It sends a dead letter to the store host, and its queue waits until that succeeds.
+#[test]
+fn an_external_orderly_go_consumer_writes_its_dead_letters_through_the_proxy() {
+    let harness = crate::harness::lock();
+    let (proxy, ports) = ProxyProcess::start_external(&harness.cluster.namesrv, &DELAYS);
+    let (topic, group) = (harness.topic("Failing", 1), Group::create(&harness, "", "held"));
+    let producer = harness.producer(&proxy.namesrv);
+    let keys =
+        ["first", "next"].map(|it| producer.must_send(&Send::new(&topic, it)).uniq_key.unwrap());
+    let consumer =
+        group.start_consumer(&harness, Language::OrderlyGo, &ports.address(), &topic, None);
+
+    harness.direct_consumer(&format!("%DLQ%{}", group.name)).messages(2, RECEIVE_TIMEOUT);
+    let id = &consumer.attempts(&keys[0])[0].offset_msg_id;
+    let port = u16::from_str_radix(&id[8..16], 16).unwrap();
+    assert!(route(&ports.address(), &topic).unwrap().contains(&format!(":{port}\"")), "{id}");
+    assert!(proxy.admin_get("/api/v1/status").contains("it is an orderly consumer"));
 }
 
 fn check_broker(broker: &str, client: Client) {

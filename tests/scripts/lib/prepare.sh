@@ -29,7 +29,8 @@ export_other_clients() {
         default='ons node'
     fi
     export ROCKETMQ_TIMER_PROXY_TEST_CLIENTS="${ROCKETMQ_TIMER_PROXY_TEST_CLIENTS:-$default} $*"
-    for name in $ROCKETMQ_TIMER_PROXY_TEST_CLIENTS; do
+    # client_features.rs always needs the Spring driver.
+    for name in $ROCKETMQ_TIMER_PROXY_TEST_CLIENTS spring; do
         install_client "$name"
         export "ROCKETMQ_TIMER_PROXY_TEST_CLIENT_${name^^}=$(client_dir "$name")"
     done
@@ -50,7 +51,7 @@ prepare_main_paths() {
 prepare_everything() {
     local prefix=ROCKETMQ_TIMER_PROXY_TEST
     export_java_clients 4.3.0 4.9.7 5.3.3
-    export_jars 4.7.1 4.8.0-broker 5.3.3-broker
+    export_jars 4.7.1 4.8.0-broker 5.3.3-broker 2.2.3-spring
     # Only the interop suite, which selects its brokers, runs the oldest one.
     [[ -z ${ROCKETMQ_TIMER_PROXY_TEST_BROKERS:-} ]] || export_jars 4.2.0-broker
     compile_go
@@ -60,7 +61,7 @@ prepare_everything() {
     fetch_validators
     export "${prefix}_GO=$(go_driver)" "${prefix}_CHROMEDRIVER=$(command -v chromedriver)" \
         "${prefix}_KUBERNETES_VALIDATE=$CACHE/validators/bin/kubernetes-validate" \
-        "${prefix}_PROMTOOL=$CACHE/promtool/usr/bin/promtool"
+        "${prefix}_MAVEN_REPOSITORY=$CACHE/m2" "${prefix}_PROMTOOL=$CACHE/promtool/usr/bin/promtool"
     claim_target
     export_release "${prefix}_RELEASED" 1e5166b
     export_release "${prefix}_RELEASED_PEER" 89519ed

@@ -1,5 +1,4 @@
 //! The clients, what each one sends, and the expected results through the proxy.
-//! docs/reference/compatibility.md summarizes this table.
 
 use Outcome::{Delayed, Immediate, Merged, RejectedByClient, RejectedByProxy, RolledBack};
 

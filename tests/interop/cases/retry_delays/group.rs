@@ -14,6 +14,7 @@ use crate::harness::{Harness, RECEIVE_TIMEOUT};
 pub(super) enum Language {
     Java,
     Go,
+    OrderlyGo,
 }
 
 pub(super) struct Group {
@@ -80,13 +81,19 @@ impl Group {
                     &options,
                 ))
             }
-            Language::Go => {
+            Language::Go | Language::OrderlyGo => {
                 let driver = from_env("ROCKETMQ_TIMER_PROXY_TEST_GO").display().to_string();
                 let (topic, limit) = (unqualified(topic), MAX_RETRIES.to_string());
                 let command = [&driver, "retries", namesrv, self.namespace, &topic, &group, &limit];
                 let dir = scratch_dir("interop-client");
                 let home = dir.display().to_string();
-                let env = [("HOME", &*home), ("ACCESS_KEY", key), ("SECRET_KEY", secret)];
+                let orderly = if matches!(language, Language::OrderlyGo) { "true" } else { "" };
+                let env = [
+                    ("ORDERLY", orderly),
+                    ("HOME", &*home),
+                    ("ACCESS_KEY", key),
+                    ("SECRET_KEY", secret),
+                ];
                 FailingConsumer::Go(ChildGuard::spawn(&command.map(String::from), &env, dir))
             }
         }
