@@ -14,6 +14,7 @@ mod disconnects;
 mod every_version;
 mod failover;
 mod generated_client;
+mod identity;
 mod idle_connections;
 mod java_4_3_0;
 mod java_5_3_3;

@@ -157,7 +157,7 @@ impl Socket {
     }
 
     /// Incoming packets, until the connection closes.
-    pub fn packets(&self) -> impl Iterator<Item = Packet> {
+    pub fn packets(&self) -> impl Iterator<Item = Packet> + use<> {
         let mut stream = self.stream.lock().unwrap().try_clone().unwrap();
         let (mut buffer, mut chunk) = (BytesMut::new(), [0; 8192]);
         std::iter::from_fn(move || {
