@@ -22,6 +22,7 @@ mod leftover_properties;
 mod legacy_tls;
 mod levels;
 mod message_fidelity;
+mod migrate;
 mod monitoring;
 mod mqadmin;
 mod named_messages;

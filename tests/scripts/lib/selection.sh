@@ -66,6 +66,7 @@ readonly EXTENDED_INTEROP=(
     disconnects::master_crash
     failover::dledger
     idle_connections::
+    migrate::
     named_messages::watchdog::
     several_proxies::client_leaves
     # Shorter tests cover these features.
