@@ -66,6 +66,8 @@ test_retries_and_quotas() {
     send_order
     shell "$NAME topics"
     expect 'Orders.* 20000000'
+    run guide/retries-and-quotas.md 'quota Orders'
+    expect 'quota: 30000000'
 }
 
 test_security() {
