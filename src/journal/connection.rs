@@ -27,7 +27,6 @@ use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
 
-const GET_ALL_TOPIC_CONFIG: i32 = 21;
 const TOPIC_PREFIX: &str = "RTP_JOURNAL_";
 const PRODUCER_GROUP: &str = "RTP_JOURNAL";
 /// Brokers wait up to 5 s for the disk and 5 s for a slave.
@@ -302,7 +301,7 @@ impl BrokerQueue for MasterConnection {
             struct Topics {
                 topic_config_table: BTreeMap<String, IgnoredAny>,
             }
-            let response = self.call(GET_ALL_TOPIC_CONFIG, &[], Bytes::new()).await?;
+            let response = self.call(request::GET_ALL_TOPIC_CONFIG, &[], Bytes::new()).await?;
             self.expect_success(&response)?;
             let topics: Topics = serde_json::from_slice(&response.body)?;
             Ok(topics.topic_config_table.into_keys().collect())

@@ -11,13 +11,14 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{sleep, timeout};
 
 use super::UpstreamError;
+use super::capabilities::BrokerKind;
 use super::client::Client;
 use super::cluster::Cluster;
 use super::fingerprint::Fingerprint;
 use super::known_brokers::KnownBroker;
 use super::nameservers::NameServers;
 use super::pool::{Purpose, ServerCheck};
-use super::registration::is_registered;
+use super::registration;
 
 /// The limit for each step that the check can do without. Clients time out after 3 s.
 const STEP_TIMEOUT: Duration = Duration::from_millis(700);
@@ -39,19 +40,17 @@ impl ServerCheck for BrokerCheck {
         client: &'a Client,
         purpose: Purpose,
     ) -> BoxFuture<'a, Result<(), UpstreamError>> {
-        async move {
-            self.check(address, client).await?;
-            if purpose == Purpose::Pooled {
-                self.cluster.known_brokers().set_connection(address, client);
-            }
-            Ok(())
-        }
-        .boxed()
+        self.check(address, client, purpose).boxed()
     }
 }
 
 impl BrokerCheck {
-    async fn check(&self, address: &str, client: &Client) -> Result<(), UpstreamError> {
+    async fn check(
+        &self,
+        address: &str,
+        client: &Client,
+        purpose: Purpose,
+    ) -> Result<(), UpstreamError> {
         let known = self.cluster.known_brokers();
         let earlier = known.get(address);
         let config = client.broker_config(RESPONSE_TIMEOUT);
@@ -62,7 +61,10 @@ impl BrokerCheck {
             true => tokio::select! {
                 biased;
                 config = config => Some(config?),
-                true = self.is_busy(address, client, &earlier) => return Ok(()),
+                // A pooled connection vouches for later ones, so it needs the full check.
+                true = self.is_busy(address, client, &earlier), if purpose != Purpose::Pooled => {
+                    return Ok(());
+                }
             },
             false => timeout(STEP_TIMEOUT, config).await.ok().transpose()?,
         };
@@ -79,7 +81,8 @@ impl BrokerCheck {
                 };
             if let Some(why) = objection
                 && !is_still_there(&earlier, &found).await
-                && !self.has_registered(address, client).await
+                && timeout(2 * STEP_TIMEOUT, self.has_registered(address, client)).await
+                    != Ok(Some(true))
             {
                 return Err(UpstreamError::Connect { address: address.to_owned(), why });
             }
@@ -89,6 +92,9 @@ impl BrokerCheck {
             }
         }
         known.record(address, &found);
+        if purpose == Purpose::Pooled {
+            known.set_connection(address, client);
+        }
         Ok(())
     }
 
@@ -96,24 +102,32 @@ impl BrokerCheck {
     /// connection has closed, another process may have the address, and must identify itself.
     async fn is_busy(&self, address: &str, new: &Client, earlier: &KnownBroker) -> bool {
         sleep(BUSY_TIMEOUT).await;
-        let client = match &earlier.connection {
-            Some(pooled) if pooled.remote() == new.remote() => pooled,
-            None if !self.cluster.known_brokers().is_unlisted(address) => new,
+        let known = self.cluster.known_brokers();
+        let (client, limit) = match &earlier.connection {
+            Some(pooled) if pooled.remote() == new.remote() => (pooled, BUSY_TIMEOUT),
+            // Only the listing vouches for it, so it gets more time.
+            None if !known.is_unlisted(address) && known.recent_rejection(address).is_none() => {
+                (new, 2 * STEP_TIMEOUT)
+            }
             _ => return false,
         };
-        // Only the listing vouches for a new connection, so it gets more time.
-        let limit = if earlier.connection.is_some() { BUSY_TIMEOUT } else { STEP_TIMEOUT };
         client.ping(RESPONSE_TIMEOUT).await
             && timeout(limit, client.read_broker_config(RESPONSE_TIMEOUT)).await.is_err()
     }
 
-    async fn has_registered(&self, address: &str, client: &Client) -> bool {
-        let may_ask = self.cluster.known_brokers().is_newly_contradicted(address);
-        let Some(broker) = self.cluster.broker_at(address).filter(|_| may_ask) else {
-            return false;
-        };
-        let proof = is_registered(&self.nameservers, (broker, address), client, RESPONSE_TIMEOUT);
-        timeout(2 * STEP_TIMEOUT, proof).await == Ok(Some(true))
+    /// Whether this broker has registered `address`, however it spells our name servers.
+    async fn has_registered(&self, address: &str, client: &Client) -> Option<bool> {
+        let known = self.cluster.known_brokers();
+        let broker =
+            self.cluster.broker_at(address).filter(|_| !known.get(address).is_disproved)?;
+        let response =
+            self.nameservers.request(registration::query(&broker, address)).await.ok()?;
+        let is_same = registration::is_of_broker(&response, client).await;
+        // Each query renews the listing at a 5.x name server, and a stale one must expire.
+        if is_same != Some(true) && !BrokerKind::of_version(response.header.version).predates_5x() {
+            known.set_disproved(address);
+        }
+        is_same
     }
 
     /// The current name server may have restarted, or be cut off from the broker.

@@ -332,6 +332,7 @@ impl Client {
             std::future::pending().await
         };
         tokio::select! {
+            biased;
             response = request => response,
             never = ping => never,
         }

@@ -13,9 +13,6 @@ use crate::sync::Mutex;
 
 /// A name server lists a silent broker for 120 s, and checks that every 10 s.
 const MAX_STALE_LISTING: Duration = Duration::from_secs(130);
-/// A 5.x name server renews a listing when it is asked about the registration, and checks listings
-/// every 5 s. A query within this period keeps none beyond [`MAX_STALE_LISTING`].
-const REGISTRATION_QUERY_PERIOD: Duration = Duration::from_secs(4);
 const REJECTION_REPORT_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default)]
@@ -27,6 +24,8 @@ pub(super) struct KnownBroker {
     is_unlisted: bool,
     /// Since when a broker with a contradicting fingerprint has been at its address.
     contradicted_since: Option<Instant>,
+    /// Whether the name server's registration is not that broker's, and must not be queried again.
+    pub(super) is_disproved: bool,
     /// When a new connection was last rejected, and why.
     rejection: Option<(Instant, String)>,
 }
@@ -99,7 +98,8 @@ impl KnownBrokers {
             state.lists_own_addresses |= fingerprint.registers_as(address);
             let known = state.brokers.entry(address.to_owned()).or_default();
             if !known.fingerprint.is_same_process(fingerprint) {
-                (known.contradicted_since, known.rejection) = (None, None);
+                (known.contradicted_since, known.rejection, known.is_disproved) =
+                    (None, None, false);
             }
             known.fingerprint = fingerprint.clone();
         }
@@ -138,10 +138,8 @@ impl KnownBrokers {
         }
     }
 
-    pub(super) fn is_newly_contradicted(&self, address: &str) -> bool {
-        self.get(address)
-            .contradicted_since
-            .is_some_and(|at| at.elapsed() < REGISTRATION_QUERY_PERIOD)
+    pub(super) fn set_disproved(&self, address: &str) {
+        self.0.lock().brokers.entry(address.to_owned()).or_default().is_disproved = true;
     }
 
     /// Why a new process at a listed address is not one of our brokers. `ours` has our name servers.

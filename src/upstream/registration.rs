@@ -8,11 +8,12 @@ use serde::Deserialize;
 
 use super::broker_config::unsigned_request;
 use super::client::Client;
-use super::nameservers::NameServers;
 use crate::acl::Grant;
 use crate::remoting::code::request::{GET_ALL_TOPIC_CONFIG, QUERY_DATA_VERSION};
 use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
+
+const TOPICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(PartialEq, Eq, Deserialize)]
 struct DataVersion {
@@ -20,15 +21,8 @@ struct DataVersion {
     counter: i64,
 }
 
-/// Whether the broker on `client` is the one that has registered `address`. `None` if that is
-/// unknown, as before 4.3.0.
-pub(super) async fn is_registered(
-    nameservers: &NameServers,
-    (broker, address): (BrokerId, &str),
-    client: &Client,
-    timeout: Duration,
-) -> Option<bool> {
-    const KEY: &[u8] = b"\"dataVersion\":";
+/// Asks a name server, since 4.3.0, for the version in a broker's registration.
+pub(super) fn query(broker: &BrokerId, address: &str) -> Command {
     let id = broker.id.to_string();
     let fields = [
         ("clusterName", &*broker.cluster),
@@ -36,11 +30,16 @@ pub(super) async fn is_registered(
         ("brokerId", &id),
         ("brokerAddr", address),
     ];
-    let query = Command::request(QUERY_DATA_VERSION, &fields, r#"{"timestamp":0}"#.into());
-    let registered = parse(&nameservers.request(query).await.ok()?.body)?;
+    Command::request(QUERY_DATA_VERSION, &fields, r#"{"timestamp":0}"#.into())
+}
+
+/// Whether the broker on `client` has the version in the response to a [`query`].
+pub(super) async fn is_of_broker(response: &Command, client: &Client) -> Option<bool> {
+    const KEY: &[u8] = b"\"dataVersion\":";
+    let registered = parse(&response.body)?;
     let request =
         client.sign(unsigned_request(GET_ALL_TOPIC_CONFIG), Some(Grant::for_broker_config()));
-    let topics = client.call(request, timeout).await.ok()?.body;
+    let topics = client.call(request, TOPICS_TIMEOUT).await.ok()?.body;
     // The rest of the response need not be valid JSON.
     let version = topics.get(memchr::memmem::find(&topics, KEY)? + KEY.len()..)?;
     Some(parse(version)? == registered)

@@ -141,7 +141,10 @@ impl Broker {
             }
             ALL_TOPICS => {
                 let topics = Map::from_iter(self.topics.iter().map(|it| (it.clone(), json!({}))));
-                Packet::new(OK, &[]).with_body(json!({"topicConfigTable": topics}).to_string())
+                let version = json!({"counter": 1, "timestamp": self.started_ms});
+                Packet::new(OK, &[]).with_body(
+                    json!({"dataVersion": version, "topicConfigTable": topics}).to_string(),
+                )
             }
             request::RUNTIME_INFO => Packet::new(OK, &[]).with_body(format!(
                 r#"{{"table":{{"commitLogDiskRatio":"{}","bootTimestamp":"{}",

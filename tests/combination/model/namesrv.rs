@@ -33,6 +33,8 @@ pub(super) fn handle_blank(request: &Packet) -> Option<Packet> {
     }
 }
 
+const QUERY_DATA_VERSION: i32 = 322;
+
 pub(super) fn handle(
     request: &Packet,
     master: (&str, &str),
@@ -73,6 +75,8 @@ pub(super) fn handle(
             "brokerAddrTable": Value::from_iter(masters().map(|it| (it.0, broker(it)))),
             "clusterAddrTable": clusters,
         }),
+        // No broker of the model has this version.
+        QUERY_DATA_VERSION => json!({"counter": 1, "timestamp": 1}),
         request::KV_LIST => return Some(Packet::error(response::NOT_FOUND, "No config item")),
         // A 4.x name server ignores requests that it does not know.
         _ => return None,

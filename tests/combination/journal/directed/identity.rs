@@ -32,6 +32,11 @@ fn other_cluster() -> Model {
     other
 }
 
+/// A request for the configuration or the topics, or a ping.
+fn is_identity_check(line: &str) -> bool {
+    [26, 21, 46].iter().any(|code| line.contains(&format!("broker: {code} ")))
+}
+
 impl Test {
     /// A broker that identifies itself as a stock one does.
     fn with_fingerprint() -> Self {
@@ -54,7 +59,7 @@ impl Test {
         poll_until(TIMEOUT, || format!("{problem:?} in the log"), is_decided);
         drop(Client::producer(&port, GROUP, Transactions::default()));
         assert!(
-            other.trace().iter().all(|(_, line)| line.contains("broker: 26 ")),
+            other.trace().iter().all(|(_, line)| is_identity_check(line)),
             "{:?}",
             other.trace()
         );
@@ -168,7 +173,7 @@ fn every_client_reaches_a_broker_whose_name_also_leads_to_a_stranger() {
         assert!(Client::producer(&port, GROUP, Transactions::default()).is_some());
     }
     let trace = other.trace();
-    assert!(trace.iter().all(|(_, line)| line.contains("broker: 26 ")), "{trace:?}");
+    assert!(trace.iter().all(|(_, line)| is_identity_check(line)), "{trace:?}");
 }
 
 #[test]
