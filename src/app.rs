@@ -322,6 +322,7 @@ impl App {
             Endpoints::try_start(disk.clone(), settings, offset, cluster.clone(), created)?;
         if let Some(consumers) = &self.sessions.consumers {
             consumers.endpoints.get_or_init(|| endpoints.clone());
+            self.tasks.spawn_boxed(Arc::clone(consumers).resolve_hosts().map(Ok));
         }
         endpoints.settled().await;
         self.spawn_dispatch(due, gate);

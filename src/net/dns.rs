@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -108,6 +108,14 @@ pub(crate) async fn resolve(name: &str, wait: Duration) -> io::Result<Vec<Socket
         drop(timeout(wait, state.wait_for(|it| !it.is_running)).await);
     }
     state.borrow().answer(port)
+}
+
+/// The last answer for a host, without waiting. Starts a lookup for the next caller.
+pub(crate) fn last_answer(host: &str) -> Vec<IpAddr> {
+    match host.parse() {
+        Ok(ip) => vec![ip],
+        Err(_) => refresh(host).borrow().addresses.iter().map(SocketAddr::ip).collect(),
+    }
 }
 
 /// Starts a lookup, unless one is running or has just run.

@@ -4,12 +4,14 @@
 //! Their pulls are selected for [`super::store_host`] if that helps, and are otherwise reported.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use serde::Deserialize;
 
+use super::store_host::PullResponse;
 use crate::api::status::ConditionCode;
 use crate::config::Settings;
 use crate::config::adoption::Mode;
@@ -17,6 +19,7 @@ use crate::config::external::ExternalAddress;
 use crate::intercept::client_problems::ClientProblems;
 use crate::intercept::send_back::FIRST_VERSION_WITH_LIMIT;
 use crate::namesrv::endpoints::Endpoints;
+use crate::net::dns;
 use crate::remoting::code::{request, response};
 use crate::remoting::frame::SerializeType;
 use crate::remoting::header::Header;
@@ -31,10 +34,11 @@ const EARLY_JAVA_5: Range<i32> = 412..475;
 const MAX_PULLS: usize = 16_384;
 /// Brokers reject a longer name.
 const MAX_GROUP_BYTES: usize = 255;
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The clients that use the store host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ClientKind {
+enum ClientKind {
     EarlyJava5,
     /// C++ before 1.2.5, which the Python client includes. It loses a message that it cannot return.
     EarlyCpp,
@@ -61,11 +65,24 @@ pub(crate) struct ConsumerShared {
     pub(crate) problems: Arc<ClientProblems>,
 }
 
+impl ConsumerShared {
+    /// Keeps the answers for the advertised hosts current, so that no response waits for DNS.
+    pub(crate) async fn resolve_hosts(self: Arc<Self>) {
+        let Settings { config, external, retry_delays, .. } = &self.settings;
+        let internal = retry_delays.is_enabled().then_some(&config.advertise);
+        loop {
+            let hosts = external.iter().map(|it| &it.address.host).chain(internal);
+            hosts.for_each(|host| drop(dns::last_answer(host)));
+            tokio::time::sleep(RESOLVE_INTERVAL).await;
+        }
+    }
+}
+
 /// The state of one connection.
 pub(super) struct Consumer {
     shared: Arc<ConsumerShared>,
-    pub(super) peer: SocketAddr,
-    pub(super) local: SocketAddr,
+    peer: SocketAddr,
+    local_ip: IpAddr,
     /// Set for an external client.
     external: Option<ExternalAddress>,
     /// Known from the first pull.
@@ -91,13 +108,10 @@ impl Consumer {
             shared.settings.external.as_ref().filter(|it| it.is_local_port(local.port()));
         let external = external.map(|it| it.address.clone());
         (external.is_some() || shared.settings.retry_delays.is_enabled()).then(|| {
+            let local_ip = local.ip().to_canonical();
             let (kind, pulls) = Default::default();
-            Box::new(Self { shared: Arc::clone(shared), peer, local, external, kind, pulls })
+            Box::new(Self { shared: Arc::clone(shared), peer, local_ip, external, kind, pulls })
         })
-    }
-
-    pub(super) fn kind(&self) -> Option<ClientKind> {
-        *self.kind.get()?
     }
 
     /// `body` may be incomplete. It only serves a report, and such requests are repeated.
@@ -149,21 +163,42 @@ impl Consumer {
         }
     }
 
-    /// Returns the group if the frame has the messages for a selected pull.
-    pub(super) fn on_response(&self, peek: HeaderPeek) -> Option<Vec<u8>> {
-        self.kind().filter(|_| peek.is_response())?;
+    /// What to patch, if the frame has the messages for a selected pull.
+    pub(super) fn on_response(
+        &self,
+        peek: HeaderPeek,
+        body: (u64, u64),
+        broker: &BrokerId,
+    ) -> Option<PullResponse> {
+        let kind = self.kind.get()?.filter(|_| peek.is_response())?;
         let mut pulls = self.pulls.lock();
         let at = pulls.iter().rposition(|(opaque, _)| *opaque == peek.opaque)?;
-        pulls.remove(at).filter(|_| peek.code == response::SUCCESS).map(|(_, group)| group)
+        let (_, group) = pulls.remove(at).filter(|_| peek.code == response::SUCCESS)?;
+        let report = |cause| self.report(ConditionCode::SendBackAddress, &group, cause);
+        let host = self.store_host(broker).map_err(report).ok()?;
+        let reads_ipv6 = kind == ClientKind::EarlyJava5;
+        Some(PullResponse { group, messages: body.0..body.1, host, reads_ipv6 })
     }
 
-    /// The host and port at which this client reaches `broker` through this proxy.
-    pub(super) fn advertised_address(&self, broker: &BrokerId) -> Option<(&str, u16)> {
-        let port = self.shared.endpoints.get()?.advertised_port(broker)?;
-        Some(match &self.external {
-            Some(external) => (&external.host, port.wrapping_add_signed(external.port_offset)),
-            None => (&self.shared.settings.config.advertise, port),
-        })
+    /// The master's main port, also on a slave's connection: Go takes a slave's refusal for a
+    /// success.
+    fn store_host(&self, broker: &BrokerId) -> Result<SocketAddr, &'static str> {
+        let master = BrokerId { id: 0, ..broker.clone() };
+        let port = self.shared.endpoints.get().and_then(|it| it.advertised_port(&master));
+        let port = port.ok_or("the broker has no master")?;
+        // A pod's own name may not resolve yet.
+        let (host, offset, fallback) = match &self.external {
+            Some(external) => (&external.host, external.port_offset, None),
+            None => (&self.shared.settings.config.advertise, 0, Some(self.local_ip)),
+        };
+        // Many machines map their own name to a loopback address.
+        let is_literal = host == "localhost" || host.parse::<IpAddr>().is_ok();
+        let allows_loopback = is_literal || self.peer.ip().to_canonical().is_loopback();
+        let ips =
+            dns::last_answer(host).into_iter().filter(|it| allows_loopback || !it.is_loopback());
+        let ip = ips.min_by_key(|it| (it.is_ipv6(), *it != self.local_ip)).or(fallback);
+        let ip = ip.ok_or("--external-advertise does not resolve to a usable address")?;
+        Ok(SocketAddr::new(ip, port.wrapping_add_signed(offset)))
     }
 
     fn is_listed(&self, group: &[u8]) -> bool {

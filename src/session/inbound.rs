@@ -22,6 +22,7 @@ use crate::clock::EpochMs;
 use crate::intercept::mistakes::{batch_has_misspelling, intended_name};
 use crate::metrics::why;
 use crate::net::stream::{ReadSide, WriteSide};
+use crate::remoting::code::request;
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::frame::{
@@ -475,10 +476,11 @@ fn delay_candidate(
         Some(peek) => local_requests::CODES.contains(&peek.code) && !peek.is_response(),
         None => scan::may_end_transaction(header),
     };
+    let is_send = peek.is_some_and(|it| request::SENDS.contains(&it.code));
     let is_misspelled = |name: &[u8]| intended_name(name).is_some();
     if is_local_request
         || scan::may_ask_for_delay(serialize, header)
-        || scan::any_property_name(serialize, header, is_misspelled)
+        || is_send && scan::any_property_name(serialize, header, is_misspelled)
     {
         Some(DelayCandidate::Header)
     } else {

@@ -10,7 +10,8 @@ use super::buffer_pool::{Chunk, read_now};
 use super::connection::{CloseReason, Session};
 use super::frame_tracker::FrameTracker;
 use super::response_queue::{QueuedResponse, ResponseContent};
-use super::store_host::StoreHostRewriter;
+use super::store_host::StoreHostPatcher;
+use crate::api::status::ConditionCode;
 use crate::metrics::Why;
 use crate::net::stream::{ReadSide, WriteSide};
 use crate::store::Outcome;
@@ -24,7 +25,7 @@ pub(super) struct Outbound<'a> {
     broker: ReadSide<'a>,
     client: WriteSide<'a>,
     tracker: FrameTracker,
-    store_hosts: StoreHostRewriter,
+    store_hosts: StoreHostPatcher,
 }
 
 impl<'a> Outbound<'a> {
@@ -34,7 +35,7 @@ impl<'a> Outbound<'a> {
             broker,
             client,
             tracker: FrameTracker::default(),
-            store_hosts: StoreHostRewriter::default(),
+            store_hosts: StoreHostPatcher::default(),
         }
     }
 
@@ -96,20 +97,20 @@ impl<'a> Outbound<'a> {
         };
         self.session.record_activity();
         let bytes = chunk.get_mut(..n).unwrap_or_default();
-        let (session, mut pulls) = (self.session, Vec::new());
+        let (session, consumer) = (self.session, self.session.consumer.as_ref());
         let last_boundary = self.tracker.advance(bytes, |peek, head| {
             session.failover.iter().for_each(|it| it.on_response(peek));
-            pulls.extend(
-                session.consumer.as_ref().and_then(|it| Some((it.on_response(peek)?, head.body))),
-            );
+            let pulled =
+                consumer.and_then(|it| it.on_response(peek, head.body, &session.port.broker));
+            pulled.into_iter().for_each(|it| self.store_hosts.add(it));
             if let Some(key) = session.in_flight.on_response(peek) {
                 session.cache_relayed_half(key, head);
             }
         });
-        for (group, body) in pulls {
-            Box::pin(self.store_hosts.add_response(session, group, body)).await;
+        if let Some((group, consumer)) = self.store_hosts.patch(bytes).zip(consumer) {
+            let cause = "the broker or the advertised host has an IPv6 address";
+            consumer.report(ConditionCode::SendBackAddress, &group, cause);
         }
-        self.store_hosts.rewrite(session, bytes);
         match last_boundary {
             Some(at) if at < n && self.session.responses.has_queued() => {
                 let (complete, partial) = bytes.split_at(at);

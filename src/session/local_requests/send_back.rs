@@ -66,14 +66,9 @@ impl ClientRequest {
         if ![why::LEFT_ALONE, why::UNAVAILABLE, why::QUOTA].contains(&why) {
             let topic = format!("{RETRY_PREFIX}{}", send_back.group);
             let detail = format!("client {}: {remark}", self.admission.client);
-            self.shared.problems.report(
-                ConditionCode::RetryDelaysIgnored,
-                topic.as_bytes(),
-                why,
-                &detail,
-            );
-        }
-        if why != why::LEFT_ALONE
+            let code = ConditionCode::RetryDelaysIgnored;
+            self.shared.problems.report(code, topic.as_bytes(), why, &detail);
+        } else if why != why::LEFT_ALONE
             && let Some(unlogged) = self.shared.may_log("retry")
         {
             tracing::warn!(
