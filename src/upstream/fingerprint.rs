@@ -38,7 +38,7 @@ impl Fingerprint {
     }
 
     /// Whether the name servers list this broker at its own address. A proxy lists other ones.
-    pub(crate) fn registers_as(&self, listed: &str) -> bool {
+    pub(super) fn registers_as(&self, listed: &str) -> bool {
         self.address.as_deref() == Some(listed)
     }
 

@@ -27,6 +27,7 @@ use crate::metrics::Metrics;
 use crate::remoting::code::request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER;
 use crate::remoting::code::request::{GET_BROKER_CLUSTER_INFO, GET_ROUTEINFO_BY_TOPIC};
 use crate::remoting::command::Command;
+use crate::remoting::route::BrokerId;
 use crate::sync::Mutex;
 
 /// Timeouts for name server requests.
@@ -293,6 +294,15 @@ impl NameServers {
         let client = self.connect(address, time_limit).await.ok()?;
         let in_flight = client.start(cluster_request(), time_limit, Silence::Ends).await.ok()?;
         parse_brokers(in_flight.answer().await.ok()?).ok()
+    }
+
+    /// Every release of the proxy rejects this request, which changes nothing at a name server.
+    pub(crate) async fn is_proxy(&self) -> Result<bool, UpstreamError> {
+        let none = BrokerId { cluster: "0".to_owned(), name: "0".to_owned(), id: 0 };
+        let (_, client) = self.connect_any().await?;
+        let query = super::registration::query(&none, "0");
+        let response = client.call(query, self.shared.settings.answer_within).await;
+        Ok(response.is_ok_and(|it| it.remark().starts_with("rocketmq-timer-proxy")))
     }
 
     /// Sends a non-idempotent request once, to the first reachable server.

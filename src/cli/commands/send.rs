@@ -96,7 +96,7 @@ pub(crate) struct SendArgs {
 
 // No doc comment: clap would use it as the description of the command.
 #[derive(Debug, Args)]
-pub(super) struct ProducerArgs {
+pub(crate) struct ProducerArgs {
     /// Connect with TLS. Does not verify the server's certificate or present a client certificate.
     #[arg(long)]
     tls: bool,
@@ -111,7 +111,7 @@ pub(super) struct ProducerArgs {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SendOutcome {
+pub(crate) enum SendOutcome {
     Sent,
     /// Rejected, or not acknowledged.
     Failed,
@@ -124,10 +124,15 @@ pub(super) enum SendOutcome {
 /// Sends the messages and prints the outcome of each.
 pub(crate) async fn send(options: &SendArgs) -> anyhow::Result<ExitCode> {
     let clock = SystemClock::new();
-    let mut producer =
-        Producer::new(&options.namesrv, &options.connection, options.from.is_some()).await?;
-    let mut send = async |record, location: &str| match producer.send(record, clock.wall_ms()).await
-    {
+    let mut producer = Producer::new(&options.namesrv, &options.connection).await?;
+    // A failed connection is reported for each message.
+    producer.is_for_stock_brokers =
+        options.from.is_some() && matches!(producer.nameservers.is_proxy().await, Ok(false));
+    let mut try_send = async |record| {
+        let prepared = producer.prepare(record, clock.wall_ms()).await?;
+        producer.send(prepared, clock.wall_ms()).await
+    };
+    let mut send = async |record, location: &str| match try_send(record).await {
         Ok((outcome, description)) => {
             say!("{}", escaped(&description));
             outcome

@@ -3,16 +3,14 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
-use bytes::Bytes;
 
 use super::{CheckReport, Checker, REQUEST_TIMEOUT, ask, connect, retries};
 use crate::clock::{Clock, SystemClock};
 use crate::config::address_server::AddressServerUrl;
 use crate::config::{Config, format_levels};
 use crate::remoting::code::request::{
-    GET_BROKER_CLUSTER_INFO, GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO, QUERY_DATA_VERSION,
+    GET_BROKER_CLUSTER_INFO, GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO,
 };
-use crate::remoting::command::Command;
 use crate::remoting::route::{BrokerId, broker_addresses};
 use crate::setup::check_clock;
 use crate::upstream::UpstreamError;
@@ -52,7 +50,12 @@ pub(super) async fn check_cluster(checker: &Checker<'_>) -> ClusterView {
                     masters => report.pass(&subject, plural(masters, "broker")),
                 }
                 view.brokers.extend(brokers);
-                if is_proxy(&address, unsigned).await {
+                if checker
+                    .name_servers(std::slice::from_ref(&address))
+                    .is_proxy()
+                    .await
+                    .unwrap_or(false)
+                {
                     report.warn(&subject, PROXY_AS_NAME_SERVER);
                 }
             }
@@ -92,15 +95,6 @@ async fn brokers(
 ) -> anyhow::Result<BTreeMap<BrokerId, String>> {
     let response = ask(&connect(address, options).await?, GET_BROKER_CLUSTER_INFO, &[]).await?;
     broker_addresses(&response.body).context("the server is not a RocketMQ name server")
-}
-
-/// Every release of the proxy rejects this request, which changes nothing at a name server.
-async fn is_proxy(address: &str, options: &ConnectOptions) -> bool {
-    let fields = ["brokerName", "brokerAddr", "clusterName", "brokerId"].map(|name| (name, "0"));
-    let request = Command::request(QUERY_DATA_VERSION, &fields, Bytes::from_static(b"{}"));
-    let Ok(client) = connect(address, options).await else { return false };
-    let response = client.request(request, REQUEST_TIMEOUT).await;
-    response.is_ok_and(|it| it.remark().starts_with("rocketmq-timer-proxy"))
 }
 
 /// Checks that the broker accepts the proxy's account. [`check_broker`] reports connection errors.

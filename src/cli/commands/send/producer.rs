@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::stock_broker::{Unsupported, properties_for};
+use super::stock_broker::{Unsupported, UsableTimers, properties_for, timers_of};
 use super::{ProducerArgs, SendOutcome};
 use crate::acl::signature::remove_credentials;
 use crate::acl::{Grant, ProxyAccount, Signer};
@@ -25,7 +26,6 @@ use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
 use crate::timers::NOTHING_STORED;
 use crate::timers::export_format::{ExportRecord, TEMPLATE_TOPIC};
-use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
@@ -51,8 +51,8 @@ pub(crate) struct Producer {
     connect_options: ConnectOptions,
     /// By broker address.
     connections: HashMap<String, Client>,
-    /// Whether to find out if a destination is a stock broker, so that no message is early there.
-    detects_stock_brokers: bool,
+    /// Whether messages are converted for the timers of stock brokers.
+    pub(crate) is_for_stock_brokers: bool,
 }
 
 /// A request that its destination is expected to accept.
@@ -60,7 +60,6 @@ pub(crate) struct PreparedSend {
     to: SendDestination,
     request: Command,
     due_ms: Option<EpochMs>,
-    pub(crate) is_for_stock_broker: bool,
 }
 
 struct SendDestination {
@@ -90,40 +89,19 @@ impl SendDestination {
 }
 
 impl Producer {
-    pub(in crate::cli::commands) async fn new(
-        namesrv: &str,
-        options: &ProducerArgs,
-        detects_stock_brokers: bool,
-    ) -> anyhow::Result<Self> {
+    pub(crate) async fn new(namesrv: &str, options: &ProducerArgs) -> anyhow::Result<Self> {
         let metrics = Metrics::new();
         let settings = NameServerSettings::default();
         let tls = options.tls.then(UpstreamConnector::unverified).transpose()?.map(Arc::new);
         let (key, file) = (options.access_key.as_deref(), options.secret_key_file.as_deref());
         let connect_options =
             ConnectOptions { tls, account: ProxyAccount::read_if_given(key, file)? };
-        let namesrv = address_server::resolve(&Vec::from_iter(
-            namesrv.split_terminator(';').map(str::to_owned),
-        ))
-        .await?;
+        let listed = Vec::from_iter(namesrv.split_terminator(';').map(str::to_owned));
+        let namesrv = address_server::resolve(&listed).await?;
         let nameservers =
             NameServers::with_options(&namesrv, settings, metrics.clone(), connect_options.clone());
-        Ok(Self {
-            nameservers,
-            metrics,
-            connect_options,
-            connections: HashMap::new(),
-            detects_stock_brokers,
-        })
-    }
-
-    /// Returns the outcome and a line that describes it.
-    pub(super) async fn send(
-        &mut self,
-        record: ExportRecord,
-        now_ms: EpochMs,
-    ) -> anyhow::Result<(SendOutcome, String)> {
-        let prepared = self.prepare(record, now_ms).await?;
-        self.send_prepared(prepared, now_ms).await
+        let connections = HashMap::new();
+        Ok(Self { nameservers, metrics, connect_options, connections, is_for_stock_brokers: false })
     }
 
     async fn connection(&mut self, address: &str) -> Result<Client, UpstreamError> {
@@ -137,11 +115,9 @@ impl Producer {
         Ok(client)
     }
 
-    pub(crate) async fn broker_config(
-        &mut self,
-        address: &str,
-    ) -> Result<Arc<BrokerConfig>, UpstreamError> {
-        self.connection(address).await?.broker_config(REQUEST_TIMEOUT).await
+    /// The timers of a stock broker, or why they cannot be used.
+    pub(crate) async fn timers(&mut self, address: &str) -> Result<UsableTimers, UpstreamError> {
+        Ok(timers_of(&*self.connection(address).await?.broker_config(REQUEST_TIMEOUT).await?))
     }
 
     /// Sends no message.
@@ -153,22 +129,18 @@ impl Producer {
         let to = self.destination(&record).await.map_err(|err| self.explain_lookup(err))?;
         let due_ms = record.due_ms;
         let mut request = request(record, &to)?;
-        let config = match self.detects_stock_brokers {
-            true => self.broker_config(&to.address).await.map_err(|err| to.explain(&err))?,
-            false => Arc::default(),
-        };
-        let is_for_stock_broker = config.fingerprint.registers_as(&to.address);
-        if is_for_stock_broker {
-            let properties =
-                properties_for(config.timers, request.header.properties(), due_ms, now_ms)?;
+        if self.is_for_stock_brokers {
+            let timers = self.timers(&to.address).await?;
+            let properties = properties_for(timers, request.header.properties(), due_ms, now_ms)?;
             request.header.set_field(SendField::Properties, properties);
         }
-        Ok(PreparedSend { to, request, due_ms, is_for_stock_broker })
+        Ok(PreparedSend { to, request, due_ms })
     }
 
-    pub(in crate::cli::commands) async fn send_prepared(
+    /// Returns the outcome and a line that describes it.
+    pub(crate) async fn send(
         &mut self,
-        PreparedSend { to, mut request, due_ms, is_for_stock_broker }: PreparedSend,
+        PreparedSend { to, mut request, due_ms }: PreparedSend,
         now_ms: EpochMs,
     ) -> anyhow::Result<(SendOutcome, String)> {
         let mode = Schedule::of(request.header.properties()).map_err(anyhow::Error::msg)?.mode();
@@ -193,7 +165,7 @@ impl Producer {
         }
         let id = String::from_utf8_lossy(response.header.ext.get("msgId").map_or(&[], |id| id));
         // Another cluster usually has other broker names.
-        if to.is_substitute && !is_for_stock_broker {
+        if to.is_substitute && !self.is_for_stock_brokers {
             note!(
                 "{id}: its original queue is not available; sent to queue {} of {}",
                 to.queue,
@@ -202,7 +174,7 @@ impl Producer {
         }
         Ok(match mode {
             Some(mode) => describe_named(&response, &id, mode, due_ms.unwrap_or(now_ms)),
-            None => describe_unnamed(&response, &id, due_ms, now_ms, is_for_stock_broker),
+            None => describe_unnamed(&response, &id, due_ms, now_ms, self.is_for_stock_brokers),
         })
     }
 
@@ -235,8 +207,13 @@ impl Producer {
             Some((queues, addresses.iter().find(|(broker, _)| is_master(broker))?.1))
         });
         let is_other = |broker: &str| record.broker().is_some_and(|own| own != broker);
-        let (queues, address) =
-            writable.min_by_key(|(queues, _)| is_other(&queues.broker)).with_context(|| {
+        // Spreads the original queues over the brokers, and keeps each one together.
+        let rank = |to: &str| {
+            Some(xxh3_64(format!("{}{}{to}", record.broker()?, send.queue_id()).as_bytes()))
+        };
+        let (queues, address) = writable
+            .min_by_key(|(it, _)| (is_other(&it.broker), rank(&it.broker)))
+            .with_context(|| {
                 Unsupported(format!(
                     "topic {topic} has no writable broker; run `status` for the cause"
                 ))

@@ -3,9 +3,10 @@
 use crate::clock::EpochMs;
 use crate::config::units::Millis;
 use crate::remoting::properties::{Properties, name};
+use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::broker_timers::BrokerTimers;
 
-pub(crate) const NO_TIMERS: &str = "the broker has no running timers: it needs RocketMQ 5.x with \
+const NO_TIMERS: &str = "the broker has no running timers: it needs RocketMQ 5.x with \
     timerWheelEnable=true, and without timerStopEnqueue and timerStopDequeue";
 
 /// The destination cannot hold this message, and has stored nothing.
@@ -13,10 +14,17 @@ pub(crate) const NO_TIMERS: &str = "the broker has no running timers: it needs R
 #[error("{0}")]
 pub(crate) struct Unsupported(pub(crate) String);
 
+pub(crate) type UsableTimers = Result<BrokerTimers, Unsupported>;
+
+pub(super) fn timers_of(config: &BrokerConfig) -> UsableTimers {
+    let denied = "the broker denies access to its timer settings; give an admin's --access-key";
+    config.timers.ok_or_else(|| Unsupported(config.denial().map_or(NO_TIMERS, |_| denied).into()))
+}
+
 /// The properties with which the broker delivers the message at `due_ms`, or soon after.
 /// `properties` must have no level and no relative delay.
 pub(super) fn properties_for(
-    timers: Option<BrokerTimers>,
+    timers: UsableTimers,
     properties: Properties<'_>,
     due_ms: Option<EpochMs>,
     now_ms: EpochMs,
@@ -27,7 +35,7 @@ pub(super) fn properties_for(
     let Some(due_ms) = due_ms.filter(|it| *it > now_ms) else {
         return Ok(properties.bytes().to_vec());
     };
-    let timers = timers.ok_or_else(|| Unsupported(NO_TIMERS.to_owned()))?;
+    let timers = timers?;
     let deliver_ms = timers.deliver_ms(due_ms);
     if deliver_ms - now_ms > timers.max_delay_ms {
         let limit = Millis(timers.max_delay_ms.into());

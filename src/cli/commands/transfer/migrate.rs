@@ -3,7 +3,6 @@
 //! A message is cancelled only after a broker has confirmed it, so a failure loses none. What is
 //! still pending is what remains to be done.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -22,7 +21,7 @@ use crate::api::transfer::ExportQuery;
 use crate::app::Signals;
 use crate::cli::commands::admin::AdminOptions;
 use crate::cli::commands::send::producer::Producer;
-use crate::cli::commands::send::stock_broker::{NO_TIMERS, Unsupported};
+use crate::cli::commands::send::stock_broker::Unsupported;
 use crate::cli::commands::send::{ProducerArgs, SendOutcome};
 use crate::cli::text::{Text, escaped};
 use crate::clock::{Clock, EpochMs};
@@ -42,8 +41,6 @@ const PAGE_MESSAGES: usize = 500;
 const MIN_DELAY_MS: i64 = 60_000;
 /// They outlast a restart or a takeover.
 const CANCEL_ATTEMPTS: usize = 25;
-/// A broker's remarks can differ for each message.
-const MAX_REASONS: usize = 50;
 
 // No doc comment: clap would use it as the description of the command.
 #[derive(Debug, Args)]
@@ -74,13 +71,13 @@ struct Migration<'a> {
     moved: usize,
     /// The ids of the messages that a broker has, and that are not cancelled yet.
     uncancelled: Vec<String>,
-    /// How many messages stay for each reason.
-    staying: BTreeMap<String, usize>,
-    has_failed_send: bool,
+    has_failed: bool,
 }
 
 pub(super) async fn run(proxy: &AdminOptions, options: &MigrateArgs) -> anyhow::Result<ExitCode> {
-    let mut producer = Producer::new(&options.to, &options.connection, true).await?;
+    let mut producer = Producer::new(&options.to, &options.connection).await?;
+    ensure!(!producer.nameservers.is_proxy().await?, "--to is a proxy; for that, use `evacuate`");
+    producer.is_for_stock_brokers = true;
     check_brokers(&mut producer).await.context("nothing was moved")?;
     let Topics { topics: mut restricted } = proxy.send(Request::get(path::TOPICS)).await?.json()?;
     restricted.retain(|it| it.paused.is_some() || it.limit.is_some());
@@ -91,19 +88,17 @@ pub(super) async fn run(proxy: &AdminOptions, options: &MigrateArgs) -> anyhow::
         progress: TransferProgress::new(),
         moved: 0,
         uncancelled: Vec::new(),
-        staying: BTreeMap::new(),
-        has_failed_send: false,
+        has_failed: false,
     };
     let result = migration.run(proxy).await;
-    for (reason, count) in &migration.staying {
-        note!("staying at the proxy: {}, because {reason}", plural(*count, "message"));
-    }
+    let staying = migration.progress.done - migration.moved;
+    let counts = format!("{}; staying at the proxy: {staying}", plural(migration.moved, "message"));
     match options.confirm {
-        true => note!("moved {}", plural(migration.moved, "message")),
-        false => note!("would move {}; repeat with --confirm", plural(migration.moved, "message")),
+        true => note!("moved {counts}"),
+        false => note!("would move {counts}; repeat with --confirm"),
     }
     result?;
-    Ok(if migration.has_failed_send { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(if migration.has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 /// Shows the timers of each master, and fails unless one has them.
@@ -112,21 +107,10 @@ async fn check_brokers(producer: &mut Producer) -> anyhow::Result<()> {
     let brokers = broker_addresses(&producer.nameservers.request(request).await?.body)?;
     let mut has_timers = false;
     for (broker, address) in brokers.iter().filter(|(it, _)| it.id == 0) {
-        let max_delay =
-            producer.broker_config(address).await.map_err(Into::into).and_then(|config| {
-                ensure!(
-                    config.denial().is_none(),
-                    "access is denied; give an admin's --access-key"
-                );
-                ensure!(
-                    config.fingerprint.registers_as(address),
-                    "{address} is a proxy, not the broker"
-                );
-                Ok(Millis(config.timers.context(NO_TIMERS)?.max_delay_ms.into()))
-            });
-        has_timers |= max_delay.is_ok();
-        let verdict =
-            max_delay.map_or_else(|err| err.to_string(), |it| format!("delays of up to {it}"));
+        let timers = producer.timers(address).await?;
+        has_timers |= timers.is_ok();
+        let limit = timers.map(|it| Millis(it.max_delay_ms.into()));
+        let verdict = limit.map_or_else(|it| it.0, |it| format!("delays of up to {it}"));
         note!("{}", escaped(&format!("broker {}: {verdict}", broker.name)));
     }
     ensure!(has_timers, "--to lists no broker that can hold the messages");
@@ -168,15 +152,12 @@ impl Migration<'_> {
                     self.uncancelled.extend(self.options.confirm.then_some(id));
                 }
                 Err(Ok(Unsupported(reason))) => {
-                    let (due, mut reason) =
-                        (Text::time(due_ms.unwrap_or(now_ms)), escaped(&reason));
-                    say!("stays  {id}  {due}  {}  {reason}", escaped(&topic));
-                    if self.staying.len() >= MAX_REASONS && !self.staying.contains_key(&reason) {
-                        "of other reasons".clone_into(&mut reason);
-                    }
-                    *self.staying.entry(reason).or_default() += 1;
+                    let due = Text::time(due_ms.unwrap_or(now_ms));
+                    say!("stays  {id}  {due}  {}  {}", escaped(&topic), escaped(&reason));
                 }
-                Err(Err(err)) => return Err(err.context(format!("stopped at {id}, which stays"))),
+                Err(Err(err)) => {
+                    return Err(err.context(format!("{id} stays, but may have been sent")));
+                }
             }
             self.progress.add(1, "read");
         }
@@ -195,12 +176,11 @@ impl Migration<'_> {
         }
         record.set(SendField::Properties, record.properties().without(&name::SCHEDULE));
         let prepared = self.producer.prepare(record, now_ms).await?;
-        ensure!(prepared.is_for_stock_broker, "the settings of its broker are not readable");
         if self.options.confirm {
-            let result = self.producer.send_prepared(prepared, now_ms).await;
-            self.has_failed_send |= result.is_err();
+            let result = self.producer.send(prepared, now_ms).await;
+            self.has_failed |= result.is_err();
             let (outcome, description) = result?;
-            ensure!(outcome == SendOutcome::Sent, "it may arrive twice: {description}");
+            ensure!(outcome == SendOutcome::Sent, description);
         }
         Ok(())
     }
@@ -253,6 +233,7 @@ impl Migration<'_> {
         for (outcome, id) in outcomes.filter(|(it, _)| *it != Outcome::Undecided.as_str()) {
             self.uncancelled.retain(|it| it != id);
             if outcome != Outcome::Cancelled.as_str() {
+                self.has_failed = true;
                 note!("{}", escaped(&format!("{id} may arrive twice: its cancel says {outcome}")));
             }
         }
