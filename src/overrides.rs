@@ -37,7 +37,7 @@ pub(crate) struct Overrides {
     pub(crate) rates: BTreeMap<String, u32>,
     /// The quotas that replace `--max-pending`, by topic.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) quotas: BTreeMap<String, u64>,
+    pub(crate) quotas: BTreeMap<String, u32>,
     /// Target broker by source broker.
     #[serde(default)]
     pub(crate) redirects: BTreeMap<String, String>,

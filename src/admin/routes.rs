@@ -33,8 +33,8 @@ use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, NameQuery};
 use crate::api::names::{NameResults, NameSteps};
 use crate::api::overrides::{
-    OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, QuotaSet, RateRequest, RateSet,
-    RedirectQuery, RedirectSet, Redriven, Resumed, TopicQuery, UndoRedirectQuery,
+    OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, RateRequest, RateSet, RedirectQuery,
+    RedirectSet, Redriven, Resumed, TopicQuery, UndoRedirectQuery,
 };
 use crate::api::path;
 use crate::api::peers::{Introduction, PeerList, PeerRemoved, PeerState, RemovePeerQuery};
@@ -296,11 +296,11 @@ fn override_routes() -> Vec<Route> {
             .named("setQuota", "set a topic's quota")
             .query::<TopicQuery>()
             .body::<QuotaRequest>()
-            .returns_merged::<QuotaSet>(),
+            .returns_merged::<RateSet>(),
         Route::new(Delete, path::QUOTAS, overrides::remove_quota)
             .named("resetQuota", "return a topic's quota to --max-pending")
             .query::<TopicQuery>()
-            .returns_merged::<QuotaSet>(),
+            .returns_merged::<RateSet>(),
         Route::new(Put, path::REDIRECTS, overrides::redirect)
             .named("setRedirect", "deliver to another broker")
             .query::<RedirectQuery>()

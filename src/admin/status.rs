@@ -122,15 +122,12 @@ impl StatusService {
         );
         let taken_over = self.journal.as_ref().map_or(0, |it| it.journals_taken_over());
         for Topic { topic, pending, quota, .. } in &mut topics {
-            let limit = self.quota(topic).map(|it| with_takeovers(it, taken_over));
+            let own = self.overrides.quota(topic.as_bytes(), &self.settings.max_pending);
+            let limit = own.map(|it| with_takeovers(it, taken_over));
             *quota =
                 limit.map(|limit| QuotaUse { percent: pending.saturating_mul(100) / limit, limit });
         }
         topics
-    }
-
-    pub(super) fn quota(&self, topic: &str) -> Option<u64> {
-        self.overrides.quota(topic.as_bytes(), &self.settings.max_pending)
     }
 
     /// `None` while messages are being counted.

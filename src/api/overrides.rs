@@ -72,24 +72,6 @@ pub(crate) struct QuotaRequest {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-pub(crate) struct QuotaSet {
-    pub(crate) topic: String,
-    /// The quota that applies now; null if there is none.
-    pub(crate) limit: Option<u64>,
-    /// Held messages of the topic; null while they are being counted.
-    pub(crate) pending: Option<u64>,
-    /// Set if the name may be mistyped.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) warning: Option<String>,
-}
-
-impl Merge for QuotaSet {
-    fn merge(&mut self, other: Self) {
-        combine(&mut self.pending, other.pending, u64::saturating_add);
-    }
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct PauseSet {
     pub(crate) topic: String,
@@ -124,6 +106,7 @@ impl Merge for Resumed {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RateSet {
     pub(crate) topic: String,
+    /// The rate limit or quota that is set for the topic.
     pub(crate) limit: Option<u32>,
     /// Held messages of the topic; null while they are being counted.
     pub(crate) pending: Option<u64>,

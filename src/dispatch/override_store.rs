@@ -99,7 +99,7 @@ impl OverrideStore {
     /// How many pending messages the topic may have. Above zero.
     pub(crate) fn quota(&self, topic: &[u8], flag: &MaxPending) -> Option<u64> {
         let own = self.current.load().quotas.get(&*String::from_utf8_lossy(topic)).copied();
-        own.filter(|it| *it > 0).or_else(|| Some(flag.of(topic)?.0))
+        own.filter(|it| *it > 0).map(u64::from).or_else(|| Some(flag.of(topic)?.0))
     }
 
     /// The number of changes since startup.

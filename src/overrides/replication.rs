@@ -37,7 +37,7 @@ pub(crate) struct Versions {
 pub(crate) enum Override {
     Pause(Option<Pause>),
     Rate(Option<u32>),
-    Quota(Option<u64>),
+    Quota(Option<u32>),
     Redirect(Option<String>),
     /// A redirect that moves the messages to the target's journal.
     PermanentRedirect(String),

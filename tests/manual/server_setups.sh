@@ -67,7 +67,7 @@ test_retries_and_quotas() {
     shell "$NAME topics"
     expect 'Orders.* 20000000'
     run guide/retries-and-quotas.md 'quota Orders'
-    expect 'quota: 30000000'
+    expect 'limit: 30000000'
 }
 
 test_security() {

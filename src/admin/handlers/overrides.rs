@@ -10,8 +10,8 @@ use super::{AdminServices, Api, Reply};
 use crate::admin::auth::Principal;
 use crate::api::NoQuery;
 use crate::api::overrides::{
-    OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, QuotaSet, RateRequest, RateSet,
-    RedirectQuery, RedirectSet, Redriven, Resumed, TopicQuery, UndoRedirectQuery,
+    OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, RateRequest, RateSet, RedirectQuery,
+    RedirectSet, Redriven, Resumed, TopicQuery, UndoRedirectQuery,
 };
 use crate::api::problem::Problem;
 use crate::clock::EpochMs;
@@ -164,47 +164,40 @@ pub(crate) async fn set_limit(State(api): Api, mut call: ApiCall, body: Bytes) -
     );
     let rate = rate.ok_or_else(|| Problem::of("perSecond", invalid))?;
     call.request = call.request.body(body);
-    let mut all = set_rate(&api, Some(rate), &call).await?;
-    all.body.warning = topic_warning(&api, &call, &all.body.topic, all.body.pending).await;
-    Ok(all)
+    change_limit(&api, &call, Some(rate), Override::Rate).await
 }
 
 pub(crate) async fn remove_limit(State(api): Api, call: ApiCall) -> Reply<RateSet> {
-    set_rate(&api, None, &call).await
+    change_limit(&api, &call, None, Override::Rate).await
 }
 
-async fn set_rate(api: &AdminServices, limit: Option<u32>, call: &ApiCall) -> Reply<RateSet> {
+pub(crate) async fn set_quota(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<RateSet> {
+    let QuotaRequest { max_pending } = parse_body(&body, r#"{"maxPending": 5000000}"#)?;
+    let invalid = || Problem::of("maxPending", format!("must be from 1 to {}", u32::MAX));
+    let quota = u32::try_from(max_pending).ok().filter(|it| *it > 0).ok_or_else(invalid)?;
+    call.request = call.request.body(body);
+    change_limit(&api, &call, Some(quota), Override::Quota).await
+}
+
+pub(crate) async fn remove_quota(State(api): Api, call: ApiCall) -> Reply<RateSet> {
+    change_limit(&api, &call, None, Override::Quota).await
+}
+
+async fn change_limit(
+    api: &AdminServices,
+    call: &ApiCall,
+    limit: Option<u32>,
+    kind: fn(Option<u32>) -> Override,
+) -> Reply<RateSet> {
     let topic = topic_of(call)?;
     let local = async {
-        set(api, &topic, Override::Rate(limit)).await?;
+        set(api, &topic, kind(limit)).await?;
         Ok(RateSet { pending: api.status.pending(&topic), topic, limit, warning: None })
     };
-    call.run_on_owners(local).await
-}
-
-pub(crate) async fn set_quota(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<QuotaSet> {
-    let QuotaRequest { max_pending } = parse_body(&body, r#"{"maxPending": 5000000}"#)?;
-    if max_pending == 0 {
-        let cause = "must be above 0; use DELETE to return to --max-pending";
-        return Err(Problem::of("maxPending", cause));
-    }
-    call.request = call.request.body(body);
-    change_quota(&api, Some(max_pending), &call).await
-}
-
-pub(crate) async fn remove_quota(State(api): Api, call: ApiCall) -> Reply<QuotaSet> {
-    change_quota(&api, None, &call).await
-}
-
-async fn change_quota(api: &AdminServices, quota: Option<u64>, call: &ApiCall) -> Reply<QuotaSet> {
-    let topic = topic_of(call)?;
-    let local = async {
-        set(api, &topic, Override::Quota(quota)).await?;
-        let (limit, pending) = (api.status.quota(&topic), api.status.pending(&topic));
-        Ok(QuotaSet { topic, limit, pending, warning: None })
-    };
     let mut all = call.run_on_owners(local).await?;
-    all.body.warning = topic_warning(api, call, &all.body.topic, all.body.pending).await;
+    if limit.is_some() {
+        all.body.warning = topic_warning(api, call, &all.body.topic, all.body.pending).await;
+    }
     Ok(all)
 }
 

@@ -133,12 +133,12 @@ async fn rejections_page_until_the_operator_raises_the_quota() {
     assert!(run(&proxy, "status").contains("PAGE quota-exceeded"));
 
     assert_eq!(call_api(&proxy, "PUT", "quotas?topic=Orders", r#"{"maxPending":0}"#).await.0, 400);
-    assert!(run(&proxy, "quota Orders 3").contains("quota: 3\n"));
+    assert!(run(&proxy, "quota Orders 3").contains("limit: 3\n"));
     assert!(!run(&proxy, "status").contains("quota"));
     proxy.restart();
     let client = &mut RawClient::connect(discover_broker(&proxy).await.0).await;
     call_api(&proxy, "GET", "topics", "").await;
     assert_held(client, delayed("Orders", "")).await;
-    assert!(run(&proxy, "quota Orders off").contains("quota: 1\n"));
+    assert!(run(&proxy, "quota Orders off").contains("limit: off\n"));
     assert_rejected(client, delayed("Orders", "")).await;
 }

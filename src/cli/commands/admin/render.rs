@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::Exit;
 use crate::api::changes::{Changed, Outcome};
 use crate::api::messages::{MatchedBy, Message, Messages, Series};
-use crate::api::overrides::{PauseSet, QuotaSet, RateSet, RedirectSet, Redriven, Resumed};
+use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
 use crate::api::peers::{PeerList, PeerRemoved};
 use crate::api::status::{Brokers, Forecast, Live, Observations, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus};
@@ -308,15 +308,6 @@ impl Render for RateSet {
     fn render(&self, text: &mut Text) {
         text.field("topic", &self.topic);
         text.field("limit", self.limit.and_then(cell).unwrap_or_else(|| "off".into()));
-        text.optional("pending", self.pending);
-        text.optional("warning", self.warning.as_ref());
-    }
-}
-
-impl Render for QuotaSet {
-    fn render(&self, text: &mut Text) {
-        text.field("topic", &self.topic);
-        text.field("quota", self.limit.and_then(cell).unwrap_or_else(|| "none".into()));
         text.optional("pending", self.pending);
         text.optional("warning", self.warning.as_ref());
     }

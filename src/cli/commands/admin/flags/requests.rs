@@ -10,8 +10,8 @@ use crate::api::client::Request;
 use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::messages::{KeyQuery, ListQuery, Messages, NameQuery};
 use crate::api::overrides::{
-    OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, QuotaSet, RateRequest, RateSet,
-    RedirectQuery, RedirectSet, Redriven, Resumed, TopicQuery, UndoRedirectQuery,
+    OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, RateRequest, RateSet, RedirectQuery,
+    RedirectSet, Redriven, Resumed, TopicQuery, UndoRedirectQuery,
 };
 use crate::api::path;
 use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
@@ -145,9 +145,8 @@ impl SelectorArgs {
 
 fn quota(topic: String, Limit(messages): Limit) -> AdminCommand {
     let set = |max_pending| put(path::QUOTAS).json(&QuotaRequest { max_pending });
-    command::<QuotaSet>(
-        messages.map_or_else(|| delete(path::QUOTAS), set).query(&TopicQuery { topic }),
-    )
+    let request = messages.map_or_else(|| delete(path::QUOTAS), set);
+    command::<RateSet>(request.query(&TopicQuery { topic }))
 }
 
 fn journal(path: &str, name: String) -> AdminCommand {
