@@ -50,7 +50,7 @@ impl Grant {
         Self(())
     }
 
-    /// For reading a broker's configuration. No client influences that request.
+    /// For reading a broker's configuration, and for pings. No client influences these.
     pub(crate) fn for_broker_config() -> Self {
         Self(())
     }

@@ -38,7 +38,7 @@ pub mod request {
     pub(crate) const UPDATE_AND_CREATE_TOPIC: i32 = 17;
     /// Has no side effects.
     pub(crate) const GET_BROKER_CONFIG: i32 = 26;
-    /// GET_BROKER_RUNTIME_INFO: has no side effects; used as a keepalive.
+    /// GET_BROKER_RUNTIME_INFO: has no side effects.
     pub const GET_BROKER_RUNTIME_INFO: i32 = 28;
     /// A send-back: a consumer asks for a later retry of a message.
     pub(crate) const CONSUMER_SEND_MSG_BACK: i32 = 36;

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, split};
 use tokio::sync::{OnceCell, mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use self::shared_state::{ConnectionState, ReceivedResponse};
@@ -312,30 +312,12 @@ impl Client {
     /// Whether the broker responds to a request that does not need its admin threads. Requests about
     /// a hung consumer can occupy them all, while it serves its clients as usual.
     pub(super) async fn ping(&self, timeout: Duration) -> bool {
-        let request = Command { body: "{}".into(), ..unsigned_request(CHECK_CLIENT_CONFIG) };
-        self.call(self.sign(request, Some(Grant::for_broker_config())), timeout).await.is_ok()
+        self.call(self.ping_request(), timeout).await.is_ok()
     }
 
-    /// Waits for an admin request. If it takes longer than `delay`, sends a ping, and calls
-    /// `on_alive` at the response to that.
-    pub(super) async fn ping_if_slow<T>(
-        &self,
-        request: impl Future<Output = T>,
-        delay: Duration,
-        on_alive: impl FnOnce(),
-    ) -> T {
-        let ping = async {
-            sleep(delay).await;
-            if self.ping(delay).await {
-                on_alive();
-            }
-            std::future::pending().await
-        };
-        tokio::select! {
-            biased;
-            response = request => response,
-            never = ping => never,
-        }
+    pub(super) fn ping_request(&self) -> Command {
+        let request = Command { body: "{}".into(), ..unsigned_request(CHECK_CLIENT_CONFIG) };
+        self.sign(request, Some(Grant::for_broker_config()))
     }
 
     pub(super) fn has_denied_config(&self) -> bool {

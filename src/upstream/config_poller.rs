@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::broker_config::{
     AccountStatus, BrokerAclMode, BrokerConfig, DelayLevels, unsigned_request,
@@ -150,6 +150,15 @@ impl ConfigPoller {
         sleep_until(since + MIN_INTERVAL).await;
     }
 
+    /// Tells a broker whose admin threads are busy from an unreachable one.
+    async fn ping_later(&self, client: &Client) -> std::convert::Infallible {
+        sleep(PING_DELAY).await;
+        if client.ping(PING_DELAY).await {
+            self.broker.reachability.lock().on_response();
+        }
+        std::future::pending().await
+    }
+
     /// Makes one attempt and publishes partial results. Returns `None` if it is incomplete.
     async fn read_config(
         &self,
@@ -161,10 +170,12 @@ impl ConfigPoller {
         let publish = |config| self.publish(config, address, requested);
         let fetch = |request| async move {
             self.broker.reachability.lock().on_request(since_boot());
-            let on_alive = || self.broker.reachability.lock().on_response();
-            let response = client.call(request, RESPONSE_TIMEOUT);
-            let response = client.ping_if_slow(response, PING_DELAY, on_alive).await.ok()?;
-            on_alive();
+            let response = tokio::select! {
+                biased;
+                response = client.call(request, RESPONSE_TIMEOUT) => response.ok()?,
+                never = self.ping_later(client) => match never {},
+            };
+            self.broker.reachability.lock().on_response();
             BrokerConfig::from_response(&response)
         };
         let is_current = || self.broker.config.current().is_some();

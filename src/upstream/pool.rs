@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, WeakShared};
 use rand::Rng;
 use tokio::sync::{Notify, watch};
@@ -20,8 +19,6 @@ use super::client::Client;
 use super::connect_options::ConnectOptions;
 use crate::metrics::Metrics;
 use crate::net::dns;
-use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
-use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
 use crate::sync::Mutex;
 use crate::task::spawn_boxed;
@@ -33,7 +30,7 @@ use crate::util::random::new_rng;
 pub struct PoolSettings {
     /// The connect timeout.
     pub connect_within: Duration,
-    /// Idle time before a keepalive request (code 28). Brokers close idle connections after 120 s,
+    /// Idle time before a keepalive request (code 46). Brokers close idle connections after 120 s,
     /// and firewalls often sooner. `None` disables keepalive, for peers that ignore the request.
     pub keep_alive_after: Option<Duration>,
     /// The keepalive timeout, after which the connection is closed.
@@ -53,7 +50,7 @@ impl PoolSettings {
         }
     }
 
-    /// The defaults for name servers. No keepalive: they ignore code 28 and are polled often.
+    /// The defaults for name servers. No keepalive: they ignore code 46 and are polled often.
     pub fn name_servers() -> Self {
         Self { keep_alive_after: None, ..Self::brokers() }
     }
@@ -353,12 +350,9 @@ impl Connector {
             if client.last_heard().elapsed() < after {
                 continue;
             }
-            let request = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
             // Any response proves liveness. On a timeout, the client closes itself.
             let limit = self.dialer.settings.keep_alive_within;
-            if let Err(err) =
-                client.ping_if_slow(client.request(request, limit), limit / 2, || ()).await
-            {
+            if let Err(err) = client.request(client.ping_request(), limit).await {
                 tracing::debug!(%err, "keepalive failed");
             }
         }

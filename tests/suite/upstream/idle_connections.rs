@@ -15,7 +15,7 @@ use tokio::time::{Instant, advance};
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer, ack_sends};
 use crate::support::{TEST_TIMEOUT, bytes, spin_until as until};
 
-const KEEPALIVE: i32 = 28;
+const KEEPALIVE: i32 = 46;
 const SEND: i32 = 310;
 /// The time limit for replacing a dead connection.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(40);
