@@ -171,7 +171,6 @@ pub(crate) struct SessionExtras {
     pub(crate) observed: ObservationRecorder,
     pub(crate) journal: Option<Arc<Journal>>,
     pub(crate) descriptors: DescriptorBudget,
-    pub(crate) problems: Arc<ClientProblems>,
     pub(crate) consumers: Option<Arc<ConsumerShared>>,
 }
 
@@ -224,7 +223,7 @@ impl SessionShared {
             level_warnings: TopicLogLimiter::default(),
             closed_brokers: watch::Sender::default(),
             last_failed_send: watch::Sender::default(),
-            problems: extras.problems,
+            problems: extras.consumers.as_ref().map(|it| it.problems.clone()).unwrap_or_default(),
             consumers: extras.consumers,
             handshake: extras.handshake,
             upstream_tls: extras.upstream_tls,

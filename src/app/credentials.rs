@@ -58,7 +58,6 @@ impl AppContext {
     pub(super) fn session_extras(&self, requests: Arc<LocalRequests>) -> session::SessionExtras {
         session::SessionExtras {
             brokers: Some(Arc::clone(&self.brokers)),
-            problems: Arc::clone(&requests.problems),
             consumers: Some(Arc::new(session::consumer::ConsumerShared {
                 settings: self.settings.clone(),
                 endpoints: Default::default(),

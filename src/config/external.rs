@@ -41,12 +41,8 @@ impl ExternalListener {
         config: &Config,
     ) -> Result<Self, Invalid> {
         let port_offset = offset(config.broker_ports, broker_ports);
-        let this = Self {
-            listen,
-            address: ExternalAddress { host, port_offset },
-            broker_ports,
-            local_ports,
-        };
+        let address = ExternalAddress { host, port_offset };
+        let this = Self { listen, address, broker_ports, local_ports };
         this.check(config).map(|()| this)
     }
 

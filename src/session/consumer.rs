@@ -123,11 +123,8 @@ impl Consumer {
         body: &[u8],
     ) {
         let decode = || Header::decode(serialize, header).ok();
-        let group = || {
-            Some(
-                decode()?.ext.get("consumerGroup")?.iter().copied().take(MAX_GROUP_BYTES).collect(),
-            )
-        };
+        let group = || decode()?.ext.get("consumerGroup").map(|it| it.to_vec());
+        let group = || group().filter(|it| it.len() <= MAX_GROUP_BYTES);
         match peek.code {
             _ if !peek.expects_response() => {}
             request::PULL_MESSAGE | request::LITE_PULL_MESSAGE => {
@@ -214,11 +211,7 @@ impl Consumer {
 
     pub(super) fn report(&self, code: ConditionCode, group: &[u8], cause: &'static str) {
         let topic = [RETRY_PREFIX.as_bytes(), group].concat();
-        self.shared.problems.report(
-            code,
-            &topic,
-            cause,
-            &format_args!("client {}: {cause}", self.peer),
-        );
+        let detail = format_args!("client {}: {cause}", self.peer);
+        self.shared.problems.report(code, &topic, cause, &detail);
     }
 }

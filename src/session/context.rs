@@ -75,12 +75,8 @@ impl RequestContext {
             counter.get_or_create(&Why { why }).inc();
             if *why == crate::metrics::why::QUOTA {
                 let detail = format_args!("most recently from client {}", self.admission.client);
-                self.shared.problems.report(
-                    ConditionCode::QuotaExceeded,
-                    topic_of(request),
-                    why,
-                    &detail,
-                );
+                let topic = topic_of(request);
+                self.shared.problems.report(ConditionCode::QuotaExceeded, topic, why, &detail);
             } else if *code == SYSTEM_BUSY {
                 self.shared.record_failed_send(why, remark.clone());
             }

@@ -30,13 +30,8 @@ pub(super) struct Outbound<'a> {
 
 impl<'a> Outbound<'a> {
     pub(super) fn new(session: &'a Session, broker: ReadSide<'a>, client: WriteSide<'a>) -> Self {
-        Self {
-            session,
-            broker,
-            client,
-            tracker: FrameTracker::default(),
-            store_hosts: StoreHostPatcher::default(),
-        }
+        let store_hosts = StoreHostPatcher::default();
+        Self { session, broker, client, tracker: FrameTracker::default(), store_hosts }
     }
 
     /// Runs until the client disconnects, or until reading has stopped and the client has all its

@@ -50,12 +50,8 @@ pub(super) async fn check_cluster(checker: &Checker<'_>) -> ClusterView {
                     masters => report.pass(&subject, plural(masters, "broker")),
                 }
                 view.brokers.extend(brokers);
-                if checker
-                    .name_servers(std::slice::from_ref(&address))
-                    .is_proxy()
-                    .await
-                    .unwrap_or(false)
-                {
+                let server = checker.name_servers(std::slice::from_ref(&address));
+                if server.is_proxy().await.unwrap_or(false) {
                     report.warn(&subject, PROXY_AS_NAME_SERVER);
                 }
             }

@@ -211,13 +211,10 @@ impl Producer {
         let rank = |to: &str| {
             Some(xxh3_64(format!("{}{}{to}", record.broker()?, send.queue_id()).as_bytes()))
         };
-        let (queues, address) = writable
-            .min_by_key(|(it, _)| (is_other(&it.broker), rank(&it.broker)))
-            .with_context(|| {
-                Unsupported(format!(
-                    "topic {topic} has no writable broker; run `status` for the cause"
-                ))
-            })?;
+        let best = writable.min_by_key(|(it, _)| (is_other(&it.broker), rank(&it.broker)));
+        let (queues, address) = best.with_context(|| {
+            Unsupported(format!("topic {topic} has no writable broker; run `status` for the cause"))
+        })?;
         let has_queue = send.queue_id() < queues.write_queues;
         Ok(SendDestination {
             broker: queues.broker.clone(),

@@ -47,16 +47,9 @@ impl ExternalArgs {
     pub(crate) fn apply(self, settings: &mut Settings) -> Result<(), Invalid> {
         settings.proxy_protocol_from = self.proxy_protocol_from;
         if let Some((listen, advertise)) = self.external_listen.zip(self.external_advertise) {
-            let local_ports = self.external_local_ports;
-            let broker_ports =
-                self.external_broker_ports.or(local_ports).unwrap_or(settings.config.broker_ports);
-            let external = ExternalListener::new(
-                listen,
-                advertise,
-                broker_ports,
-                local_ports,
-                &settings.config,
-            )?;
+            let (local, config) = (self.external_local_ports, &settings.config);
+            let ports = self.external_broker_ports.or(local).unwrap_or(config.broker_ports);
+            let external = ExternalListener::new(listen, advertise, ports, local, config)?;
             settings.external = Some(external);
         }
         Ok(())

@@ -212,10 +212,8 @@ impl Migration<'_> {
     async fn cancel_sent(&mut self, proxy: &AdminOptions) -> anyhow::Result<()> {
         for _ in 0..CANCEL_ATTEMPTS {
             let Err(err) = self.try_cancel(proxy).await else { return Ok(()) };
-            note!(
-                "waiting to cancel the messages that were sent: {}",
-                escaped(&format!("{err:#}"))
-            );
+            let cause = format!("{err:#}");
+            note!("waiting to cancel the messages that were sent: {}", escaped(&cause));
             sleep(RETRY_INTERVAL).await;
         }
         let ids = self.uncancelled.join(" ");
