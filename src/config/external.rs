@@ -105,25 +105,19 @@ impl ExternalListener {
 
     pub(super) fn flags(this: Option<&Self>) -> [(&'static str, String); 4] {
         let text = |of: fn(&Self) -> String| this.map(of).unwrap_or_default();
+        let local_ports = this.and_then(|it| it.local_ports);
         [
             ("external-listen", text(|it| it.listen.to_string())),
             ("external-advertise", text(|it| it.address.host.clone())),
             ("external-broker-ports", text(|it| it.broker_ports.to_string())),
-            (
-                "external-local-ports",
-                text(|it| it.local_ports.iter().map(ToString::to_string).collect()),
-            ),
+            ("external-local-ports", local_ports.map(|it| it.to_string()).unwrap_or_default()),
         ]
     }
 }
 
 fn offset(from: BrokerPorts, to: BrokerPorts) -> i16 {
-    match (from, to) {
-        (BrokerPorts::Range(from, _), BrokerPorts::Range(to, _)) => {
-            to.wrapping_sub(from).cast_signed()
-        }
-        _ => 0,
-    }
+    let (BrokerPorts::Range(from, _), BrokerPorts::Range(to, _)) = (from, to) else { return 0 };
+    to.wrapping_sub(from).cast_signed()
 }
 
 /// A comma-separated list of IP addresses and CIDR ranges, possibly empty.

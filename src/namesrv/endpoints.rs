@@ -189,8 +189,7 @@ impl Endpoints {
         let advertise = settings.advertise;
         let assigned = saved.unwrap_or_default().into_ports();
         let task = EndpointTask {
-            ports: PortAllocator::new(settings.ip, settings.ports, settings.map)
-                .with_external_offset(external_offset),
+            ports: PortAllocator::new(settings.ip, settings.ports, settings.map, external_offset),
             saved: assigned.clone(),
             assigned,
             file,

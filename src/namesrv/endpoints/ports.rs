@@ -39,12 +39,8 @@ pub(super) struct PortPair {
 }
 
 impl PortAllocator {
-    pub(super) fn new(ip: IpAddr, range: BrokerPorts, map: BrokerMap) -> Self {
-        Self { ip, range, map, bound: BTreeSet::new(), external_offset: None }
-    }
-
-    pub(super) fn with_external_offset(self, external_offset: Option<i16>) -> Self {
-        Self { external_offset, ..self }
+    pub(super) fn new(ip: IpAddr, range: BrokerPorts, map: BrokerMap, offset: Option<i16>) -> Self {
+        Self { ip, range, map, bound: BTreeSet::new(), external_offset: offset }
     }
 
     /// Binds the pair pinned for `broker`. Without a pin, tries its saved pair, then any pair that

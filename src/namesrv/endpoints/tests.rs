@@ -56,7 +56,7 @@ async fn file_round_trips_and_corrupt_file_reads_as_empty() {
 #[tokio::test]
 async fn binds_both_ports_of_a_pair_or_neither() {
     let ip = IpAddr::from(Ipv4Addr::LOCALHOST);
-    let mut any = PortAllocator::new(ip, BrokerPorts::Any, BrokerMap::default());
+    let mut any = PortAllocator::new(ip, BrokerPorts::Any, BrokerMap::default(), None);
     let pair = any.open(&broker("broker-a", 0), &BTreeMap::new()).unwrap();
     let port = pair.port;
     // Request the same pair while its main port is free but its VIP port is still bound.
@@ -66,7 +66,7 @@ async fn binds_both_ports_of_a_pair_or_neither() {
     drop(main);
     let assigned = BTreeMap::from([(broker("broker-a", 0), port)]);
     let mut again =
-        PortAllocator::new(ip, BrokerPorts::Range(port - 2, port), BrokerMap::default());
+        PortAllocator::new(ip, BrokerPorts::Range(port - 2, port), BrokerMap::default(), None);
     assert!(again.open(&broker("broker-a", 0), &assigned).is_err());
     drop(vip);
     let pair = again.open(&broker("broker-a", 0), &assigned).unwrap();
@@ -76,13 +76,13 @@ async fn binds_both_ports_of_a_pair_or_neither() {
 #[tokio::test]
 async fn skips_ports_assigned_to_other_brokers() {
     let ip = IpAddr::from(Ipv4Addr::LOCALHOST);
-    let mut any = PortAllocator::new(ip, BrokerPorts::Any, BrokerMap::default());
+    let mut any = PortAllocator::new(ip, BrokerPorts::Any, BrokerMap::default(), None);
     let pair = any.open(&broker("x", 0), &BTreeMap::new()).unwrap();
     let port = pair.port;
     drop(pair);
     let assigned = BTreeMap::from([(broker("broker-a", 0), port)]);
     let mut range =
-        PortAllocator::new(ip, BrokerPorts::Range(port - 2, port), BrokerMap::default());
+        PortAllocator::new(ip, BrokerPorts::Range(port - 2, port), BrokerMap::default(), None);
     let err = range.open(&broker("broker-b", 0), &assigned).unwrap_err();
     let expected = "no free pair of ports in --broker-ports for broker broker-b (id 0, DefaultCluster); \
          widen the range";
