@@ -1,8 +1,10 @@
 //! Held retries and the use of a quota move to the standby.
 
+use std::net::TcpStream;
 use std::process::Command;
 
 use serde_json::Value;
+use test_support::wire::{Packet, Socket, request};
 
 use super::group::{Group, Language};
 use super::held_retries;
@@ -29,6 +31,12 @@ fn retries_and_quotas_survive_a_takeover() {
     let original = harness.producer(&harness.cluster.namesrv).must_send(&Send::new(&topic, "body"));
     let key = original.uniq_key.unwrap();
     // Both proxies route Go clients to the same one, which is the one to kill.
+    // They agree once each one serves, and so gives Java its own address, and knows that of its peer.
+    for (language, are_equal) in [("JAVA", false), ("GO", true)] {
+        let of = |proxy| route_for(language, proxy, &topic);
+        let is_settled = || ((of(&owner)? == of(&standby)?) == are_equal).then_some(());
+        poll_until(RECEIVE_TIMEOUT, || format!("the routes for {language}"), is_settled);
+    }
     let go_consumer = start_consumer(0, &owner);
     let holder = || [&owner, &standby].iter().position(|it| held_retries(it) > 0);
     if poll_until(RECEIVE_TIMEOUT, || "a held retry".into(), holder) == 1 {
@@ -74,6 +82,13 @@ fn retries_and_quotas_survive_a_takeover() {
         let retry = consumer.attempts(&key).into_iter().find(|it| it.reconsume_times == 1);
         assert_eq!(retry.map(|it| it.topic), Some(topic.clone()), "{language:?}");
     }
+}
+
+fn route_for(language: &'static str, proxy: &ProxyProcess, topic: &str) -> Option<Vec<u8>> {
+    let socket = Socket::new(TcpStream::connect(&proxy.namesrv).ok()?, 317);
+    let query = Packet::new(request::ROUTE, &[("topic", topic)]);
+    socket.write(&Packet { language: Some(language), ..query });
+    socket.packets().next().filter(|it| it.code == 0).map(|it| it.body.to_vec())
 }
 
 fn delayed(topic: &str) -> Send {
