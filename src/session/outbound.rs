@@ -25,18 +25,18 @@ pub(super) struct Outbound<'a> {
     broker: ReadSide<'a>,
     client: WriteSide<'a>,
     tracker: FrameTracker,
-    store_hosts: StoreHostPatcher,
+    store_hosts: Box<StoreHostPatcher>,
 }
 
 impl<'a> Outbound<'a> {
     pub(super) fn new(session: &'a Session, broker: ReadSide<'a>, client: WriteSide<'a>) -> Self {
-        let store_hosts = StoreHostPatcher::default();
+        let store_hosts = Box::default();
         Self { session, broker, client, tracker: FrameTracker::default(), store_hosts }
     }
 
     /// Runs until the client disconnects, or until reading has stopped and the client has all its
     /// responses: the proxy's, and the broker's while it is still connected.
-    pub(super) async fn run(mut self) -> CloseReason {
+    pub(super) async fn run(&mut self) -> CloseReason {
         let mut broker_closed = None;
         loop {
             let mut wait_limit = None;

@@ -140,7 +140,8 @@ async fn relay(
     let (client_read, client_write) = client.split();
     let (broker_read, broker_write) = broker.split();
     let mut inbound = pin!(Inbound::new(session, client_read, broker_write).run());
-    let mut outbound = pin!(Outbound::new(session, broker_read, client_write).run());
+    let mut outbound = Outbound::new(session, broker_read, client_write);
+    let mut outbound = pin!(outbound.run());
     let mut grace_expired = pin!(session.grace_expired());
     let mut reading = true;
     let mut first_reason = None;
