@@ -112,7 +112,7 @@ impl BrokerCheck {
             _ => return false,
         };
         client.ping(RESPONSE_TIMEOUT).await
-            && timeout(limit, client.read_broker_config(RESPONSE_TIMEOUT)).await.is_err()
+            && matches!(client.read_broker_config(limit).await, Err(UpstreamError::Timeout { .. }))
     }
 
     /// Whether this broker has registered `address`, however it spells our name servers.
@@ -147,6 +147,6 @@ impl BrokerCheck {
 /// a broker whose configuration is not readable, or has just been changed.
 async fn is_still_there(earlier: &KnownBroker, found: &Fingerprint) -> bool {
     let Some(client) = &earlier.connection else { return false };
-    let config = timeout(STEP_TIMEOUT, client.read_broker_config(RESPONSE_TIMEOUT)).await;
-    matches!(config, Ok(Ok(config)) if config.as_ref().is_none_or(|it| it.fingerprint == *found))
+    let config = client.read_broker_config(STEP_TIMEOUT).await;
+    config.is_ok_and(|config| config.is_none_or(|it| it.fingerprint == *found))
 }

@@ -292,7 +292,8 @@ impl Client {
         if let Some(config) = self.shared.broker_config.get() {
             return Ok(Arc::clone(config));
         }
-        let Some(config) = self.read_broker_config(timeout).await? else {
+        let response = self.request(self.config_request(), timeout).await?;
+        let Some(config) = BrokerConfig::from_response(&response) else {
             // Assume no capabilities. This is not cached, so the next call asks again.
             return Ok(Arc::default());
         };
@@ -300,13 +301,16 @@ impl Client {
     }
 
     /// Asks the broker for its configuration now. `None` if it is busy, for example.
+    /// A timeout leaves the connection open, because only the admin threads may be occupied.
     pub(crate) async fn read_broker_config(
         &self,
         timeout: Duration,
     ) -> Result<Option<BrokerConfig>, UpstreamError> {
-        let request =
-            self.sign(unsigned_request(GET_BROKER_CONFIG), Some(Grant::for_broker_config()));
-        Ok(BrokerConfig::from_response(&self.request(request, timeout).await?))
+        Ok(BrokerConfig::from_response(&self.call(self.config_request(), timeout).await?))
+    }
+
+    fn config_request(&self) -> Command {
+        self.sign(unsigned_request(GET_BROKER_CONFIG), Some(Grant::for_broker_config()))
     }
 
     /// Whether the broker responds to a request that does not need its admin threads. Requests about

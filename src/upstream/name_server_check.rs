@@ -75,8 +75,7 @@ impl NameServerCheck {
     }
 
     async fn is_running(&self, address: &str, known: &KnownBroker) -> Result<bool, UpstreamError> {
-        // These limits exceed that of the caller, so a timeout does not close a shared connection.
-        let limit = BROKER_TIMEOUT.get() * 2;
+        let limit = BROKER_TIMEOUT.get();
         if let Some(client) = known.connection.as_ref().filter(|it| it.is_open()) {
             return client.read_broker_config(limit).await.map(|_| true);
         }
