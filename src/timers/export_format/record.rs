@@ -16,6 +16,7 @@ use crate::intercept::validate;
 use crate::remoting::code::request::SEND_MESSAGE;
 use crate::remoting::command::Command;
 use crate::remoting::header::ExtFields;
+use crate::remoting::message_id;
 use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties, name};
 use crate::remoting::send::{Send, SendField};
 use crate::store::{Mark, NEVER_EXPIRES};
@@ -193,9 +194,13 @@ impl ExportRecord {
         Ok(Self { send, due_ms: Some(due_ms), source: Some(source) })
     }
 
-    /// Its id at the proxy that held it.
-    pub(crate) fn id(&self) -> Option<&str> {
-        self.source.as_ref().map(|source| source.id.as_str())
+    /// The id that users know it by. Unlike the line's `id`, it outlasts a takeover or a handback.
+    pub(crate) fn public_id(&self) -> Option<String> {
+        let original = self.marks().find_map(|mark| match mark {
+            Mark::OriginalId(id) => Some(message_id::short(id.0)),
+            _ => None,
+        });
+        original.or_else(|| Some(self.source.as_ref()?.id.clone()))
     }
 
     pub(crate) fn is_ordered(&self) -> bool {

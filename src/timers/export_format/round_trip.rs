@@ -10,7 +10,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
 use super::json::{MAX_ESCAPED_BYTES, MAX_MAP_ENTRIES};
-use super::{LineFormat, read, write, write_backup};
+use super::{ExportEntry, LineFormat, message_id, read, write, write_backup};
 use crate::acl::{Grant, ProxyAccount, Signer};
 use crate::clock::EpochMs;
 use crate::config::Policy;
@@ -298,4 +298,33 @@ fn an_edit_takes_precedence_over_the_exact_header_and_keeps_the_other_bytes() {
     let corrupt = line.replace(r#""headerBase64":""#, r#""headerBase64":"AAAA"#);
     assert!(read(corrupt.as_bytes(), None, NOW).unwrap_err().starts_with("headerBase64: "));
     assert!(!line_in(LineFormat::TextOnly).contains("headerBase64"));
+}
+
+#[test]
+fn a_message_that_was_taken_over_has_its_original_id() {
+    let send = Command::request(
+        310,
+        &[
+            ("a", "G"),
+            ("b", "T"),
+            ("c", "TBW102"),
+            ("d", "4"),
+            ("e", "0"),
+            ("f", "0"),
+            ("g", "1"),
+            ("h", "0"),
+        ],
+        "body".into(),
+    );
+    let mut hold = signed_record(&send, Signer::Sender, "a", NOW + 1, NOW, String::new(), false);
+    for original in [None, Some(1 << 50)] {
+        hold.set_original_id(original.map(TimerId));
+        let mut line = Vec::new();
+        write(&Held { id: TimerId(77), hold: hold.clone() }, None, LineFormat::Exact, &mut line)
+            .unwrap();
+        let ExportEntry::Export(record) = ExportEntry::parse(&line, NOW).unwrap() else {
+            panic!("no message")
+        };
+        assert_eq!(record.public_id(), Some(message_id::short(original.unwrap_or(77))));
+    }
 }

@@ -104,7 +104,8 @@ pub(super) async fn run(proxy: &AdminOptions, options: &MigrateArgs) -> anyhow::
 /// Shows the timers of each master, and fails unless one has them.
 async fn check_brokers(producer: &mut Producer) -> anyhow::Result<()> {
     let request = Command::request(GET_BROKER_CLUSTER_INFO, &[], "".into());
-    let brokers = broker_addresses(&producer.nameservers.request(request).await?.body)?;
+    let response = producer.nameservers.request(request).await?;
+    let brokers = broker_addresses(&response.body).context("--to is not a name server")?;
     let mut has_timers = false;
     for (broker, address) in brokers.iter().filter(|(it, _)| it.id == 0) {
         let timers = producer.timers(address).await?;
@@ -145,7 +146,7 @@ impl Migration<'_> {
                 bail!("the proxy's export has a line that is not a message");
             };
             let topic = text(Send::of(&record.send.header).context("not a send request")?.topic());
-            let (id, due_ms) = (record.id().unwrap_or_default().to_owned(), record.due_ms);
+            let (id, due_ms) = (record.public_id().unwrap_or_default(), record.due_ms);
             match self.send(record, &topic, now_ms).await.map_err(anyhow::Error::downcast) {
                 Ok(()) => {
                     self.moved += 1;
