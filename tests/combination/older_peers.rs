@@ -73,6 +73,8 @@ async fn check(variable: &str) {
     let older = ProxyProcess::start(older);
     let current = Settings::new(crate::BINARY, namesrv.address(), dirs[1].path());
     let current = ProxyProcess::start(current.flags(&["--peers", &older.admin]));
+    let quota = request(&current.admin, "DELETE", "/api/v1/quotas?topic=Orders", &[], "").await;
+    assert!(quota.body.contains("its release does not have this command"), "{}", quota.body);
     for (number, (copy_at, owner)) in
         [(&older, &current), (&current, &older), (&older, &older)].into_iter().enumerate()
     {
