@@ -73,7 +73,8 @@ export const zhConditions = {
   },
   "send-back-address": {
     title: "{topic} 的消费失败消息被直接发回 Broker",
-    remedy: "这些消息会使用 Broker 的延时，外部消费者还可能丢失它们。请为 --advertise、--external-advertise 和 Broker 设置 IPv4 地址。",
+    remedy:
+      "这些消息会使用 Broker 的延时，外部消费者还可能丢失它们。请为 --advertise、--external-advertise 和 Broker 设置 IPv4 地址。",
   },
   "quota-exceeded": {
     title: "主题 {topic} 的配额已用完，延时消息被拒绝",
