@@ -29,10 +29,13 @@ use crate::api::access::AuditEntry;
 use crate::api::header;
 use crate::api::problem::Problem;
 use crate::net::fence::FenceToken;
+use crate::util::background::run_compute_heavy;
 use crate::util::text_file;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const TOPICS_SUFFIX: &str = " topics=";
+/// A body of this size can name thousands of messages.
+const LARGE_BODY_BYTES: usize = 64 * 1024;
 
 /// Who may call a route, and how its requests are logged.
 #[derive(Debug, Clone, Copy)]
@@ -163,7 +166,9 @@ pub(super) async fn authorize(
     // In its own task, because a change that completes after its client disconnects must be logged.
     let run_and_log = tokio::spawn(async move {
         let fence = parts.extensions.get::<FenceToken>().filter(|_| route.is_fenced).cloned();
+        let is_large = body.len() >= LARGE_BODY_BYTES;
         let run = next.run(Request::from_parts(parts, Body::from(body)));
+        let run = async { if is_large { run_compute_heavy(run).await } else { run.await } };
         let response = match fence {
             Some(fence) => fence.guard(run).await,
             None => Some(run.await),

@@ -1,12 +1,15 @@
 //! Low-priority threads for long-running work, so that it does not delay messages.
 
 use std::cell::Cell;
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::LazyLock;
 use std::thread;
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
+use tokio::task::block_in_place;
 
 use super::slowdown;
 use crate::clock::since_boot;
@@ -71,4 +74,33 @@ pub(crate) async fn run_in_background<T: Send + 'static>(
     // Boxed for the reason given in `task`.
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     threads.spawn_blocking(work).await.map_err(io::Error::other)
+}
+
+/// Runs a future that computes for long between its awaits. Meanwhile another thread takes over the
+/// worker's tasks, sockets and timers, which an idle worker of tokio does not do.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the work does no blocking I/O, and must stay cancellable"
+)]
+pub(crate) async fn run_compute_heavy<T>(work: impl Future<Output = T>) -> T {
+    if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
+        return work.await;
+    }
+    let mut work = pin!(work);
+    poll_fn(|context| block_in_place(|| work.as_mut().poll(context))).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_during_a_long_computation() {
+        let work = run_compute_heavy(async {
+            let (sender, receiver) = std::sync::mpsc::channel();
+            tokio::spawn(async move { sender.send(()) });
+            receiver.recv_timeout(Duration::from_secs(30))
+        });
+        assert_eq!(tokio::spawn(work).await.unwrap(), Ok(()));
+    }
 }

@@ -21,7 +21,6 @@ use crate::intercept::schedule::check_name;
 use crate::remoting::message_id;
 use crate::store::Mark;
 use crate::timers::{CopyRound, Operation, Originals, Selector};
-use crate::util::background::run_in_background;
 
 /// Their floors are written together, within the timeout of one change.
 const NAMES_PER_PAGE: usize = 5_000;
@@ -40,7 +39,7 @@ pub(crate) async fn cancel(
     if let Some(topic) = topic {
         call.check_topic(topic)?;
     }
-    let list = read_list(body, query.clone()).await?;
+    let list = cancel_list::parse(&body, &query)?;
     let names: Vec<_> = list.iter().map(|name| name.text.as_str()).collect();
     let (mut merged, mut call) = cancel_lines(&api, topic, &names, call).await?;
     if call.caller == Caller::Peer {
@@ -152,15 +151,6 @@ async fn cancel_everywhere(
         merged.add_missing(missing);
     }
     Ok((merged, call))
-}
-
-async fn read_list(body: Bytes, query: CancelListQuery) -> Result<Vec<ListedLine>, Problem> {
-    if query.delimiter().is_none() {
-        return cancel_list::parse(&body, &query);
-    }
-    // Reading millions of cells would block the threads that relay traffic.
-    let list = run_in_background(move || cancel_list::parse(&body, &query)).await;
-    list.map_err(Problem::internal)?
 }
 
 fn result_lines(names: &[&str], merged: &mut Merged<BulkResults>, call: &ApiCall) -> String {
