@@ -119,7 +119,7 @@ pub(super) fn import_line(input: &[u8]) -> bool {
 pub(super) fn series_rule(input: &[u8]) -> bool {
     const PREFIX: &[u8] = b"SCHEDULE_NAME\x01n\x02SCHEDULE_MODE\x01repeat\x02SCHEDULE_REPEAT\x01";
     let request = send(310, &[PREFIX, input].concat(), b"x");
-    let Ok(rule) = Recurrence::of(&request.header) else { return false };
+    let Ok(rule) = Recurrence::of_registration(&request.header) else { return false };
     let mut after_ms = NOW_MS;
     for _ in 0..4 {
         let Some(next_ms) = rule.next_after(after_ms) else { break };

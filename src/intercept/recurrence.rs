@@ -1,5 +1,7 @@
 //! The rule of a series: parses it from a send, and computes its occurrences. Does no I/O.
 
+mod dialects;
+
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
 use jiff::tz::TimeZone;
@@ -12,8 +14,8 @@ use crate::clock::EpochMs;
 use crate::config::times::rfc3339;
 use crate::config::units::parse_duration;
 use crate::remoting::header::Header;
-use crate::remoting::properties::name;
-use crate::remoting::send::Send;
+use crate::remoting::properties::{Properties, name};
+use crate::remoting::send::{Send, SendField};
 use crate::remoting::stored;
 use crate::store::Hold;
 
@@ -40,6 +42,11 @@ enum Pattern {
 
 impl Recurrence {
     /// Fails with the remark for the producer.
+    pub(crate) fn of_registration(header: &Header) -> Result<Self, String> {
+        Self::of(&in_stored_syntax(header)?)
+    }
+
+    /// For a rule that is [`in_stored_syntax`].
     pub(crate) fn of(header: &Header) -> Result<Self, String> {
         let [given_name, mode] =
             header.properties().find([name::SCHEDULE_NAME, name::SCHEDULE_MODE]);
@@ -111,6 +118,30 @@ impl Pattern {
     }
 }
 
+/// The header of a registration, with a rule that every release with series can read.
+pub(super) fn in_stored_syntax(header: &Header) -> Result<Header, String> {
+    let mut zone = parse_property(header, name::SCHEDULE_ZONE, |it| Ok(dialects::zone(it)?))?;
+    let rule = parse_property(header, name::SCHEDULE_REPEAT, |text| {
+        let (prefix, rule) = dialects::split_zone(text);
+        if let Some(own) = prefix.map(dialects::zone).transpose()?
+            && !zone.get_or_insert(own.clone()).eq_ignore_ascii_case(&own)
+        {
+            return Err("names another time zone than SCHEDULE_ZONE".to_owned());
+        }
+        Ok(dialects::rule(rule)?)
+    })?;
+    let mut header = header.clone();
+    for (name, value) in [(name::SCHEDULE_REPEAT, rule), (name::SCHEDULE_ZONE, zone)] {
+        if let Some(value) = value.filter(|it| header.properties().get(name) != Some(it.as_bytes()))
+        {
+            let others = header.properties().without(&[name]);
+            let all = Properties::new(&others).with_entries(&[(name, &value)]);
+            header.set_field(SendField::Properties, all);
+        }
+    }
+    Ok(header)
+}
+
 /// The errors of `parse` have no subject, as in "is not a time zone".
 fn parse_property<T>(
     header: &Header,
@@ -171,10 +202,12 @@ fn parse_cron(text: &str) -> Result<Cron, String> {
 fn check_days(day: &str, weekday: &str) -> Result<(), &'static str> {
     let mut weekdays = weekday.split(',').filter_map(|it| it.split('#').next());
     if weekdays.any(|it| it.contains(|c: char| c.is_ascii_digit())) {
-        Err("has a number in its last field, the weekday; write names such as MON-FRI, because \
-             Unix cron and Quartz number the days differently")
+        Err("has a number as its weekday; write names such as MON-FRI")
     } else if [day, weekday].iter().all(|it| !matches!(*it, "*" | "?")) {
-        Err("restricts both the day of the month and the weekday; set one of them to *")
+        Err(
+            "restricts both the day of the month and the weekday, of which Unix cron needs either, \
+             and Spring both; set one of them to *",
+        )
     } else {
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Checks the send that registers a series, and marks its record (policy P22). Does no I/O.
 
 use super::delay::{Kind, has_level};
-use super::recurrence::Recurrence;
+use super::recurrence::{Recurrence, in_stored_syntax};
 use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::config::times::utc;
@@ -32,7 +32,7 @@ pub(super) fn first_occurrence(
     if send.body.len() > MAX_BODY_BYTES || properties.len() > MAX_PROPERTIES_BYTES {
         return Err("a series can have a body of 64 KiB and properties of 16 KiB at most".into());
     }
-    let rule = Recurrence::of(&send.header)?.within_longest_delay(arrival_ms);
+    let rule = Recurrence::of_registration(&send.header)?.within_longest_delay(arrival_ms);
     match (rule.next_after(arrival_ms), rule.until_ms) {
         (Some(first_ms), _) if first_ms.saturating_sub(arrival_ms) <= policy.max_delay_ms => {
             Ok(first_ms)
@@ -49,8 +49,10 @@ pub(super) fn first_occurrence(
     }
 }
 
-/// Turns the record of a registration into a series.
+/// Turns the record of a valid registration into a series.
 pub(crate) fn into_series(mut hold: Hold) -> Hold {
     hold.set_series();
-    Hold { header: stored::for_series(&hold.header), ..hold }
+    let translated = stored::decode(&hold.header).ok().and_then(|it| in_stored_syntax(&it).ok());
+    let header = translated.map_or(hold.header, |it| stored::encode(&it));
+    Hold { header: stored::for_series(&header), ..hold }
 }

@@ -157,7 +157,7 @@ pub(crate) async fn send(options: &SendArgs) -> anyhow::Result<ExitCode> {
 /// A saved message is older than the pending message of its name, and so must not replace it. One
 /// that has expired is sent as an ordinary message, unless a wrong clock made it expire.
 fn for_restore(mut record: ExportRecord, now_ms: EpochMs) -> ExportRecord {
-    if let Ok(rule) = Recurrence::of(&record.send.header) {
+    if let Ok(rule) = Recurrence::of_registration(&record.send.header) {
         record.due_ms = rule.start_ms;
         return record;
     }

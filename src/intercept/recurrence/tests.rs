@@ -3,10 +3,10 @@ use crate::remoting::command::Command;
 
 /// `more` has further properties, as in `A=1;B=2`.
 fn parse(rule: &str, more: &str) -> Result<Recurrence, String> {
-    let properties = format!("SCHEDULE_NAME=n;SCHEDULE_MODE=repeat;SCHEDULE_REPEAT={rule};{more}");
-    let properties = properties.replace('=', "\u{1}").replace(';', "\u{2}");
+    let properties = format!("SCHEDULE_NAME=n;SCHEDULE_MODE=repeat;SCHEDULE_REPEAT=RULE;{more}");
+    let properties = properties.replace('=', "\u{1}").replace(';', "\u{2}").replace("RULE", rule);
     let ext = [("b", "Orders"), ("i", &*properties)];
-    Recurrence::of(&Command::request(310, &ext, Default::default()).header)
+    Recurrence::of_registration(&Command::request(310, &ext, Default::default()).header)
 }
 
 fn times(rule: &Recurrence, after_ms: EpochMs, count: usize) -> Vec<EpochMs> {
@@ -32,6 +32,8 @@ const EXPECTED_TIMES: &str = "
 0 0 0 15W * ?       | UTC | 04-20T00:00Z 05-14T00:00Z 06-15T00:00Z
 0 0 31 * *          | UTC | 01-01T00:00Z 01-31T00:00Z 03-31T00:00Z
 0 0 */10 JAN,MAR *  | UTC | 01-15T00:00Z 01-21T00:00Z 01-31T00:00Z 03-01T00:00Z
+0 9 * * *           | GMT+8 | 01-01T00:00Z 01-01T09:00+08
+0 9 * * *           | -05:00 | 01-01T00:00Z 01-01T09:00-05
 @weekly             | UTC | 01-01T00:00Z 01-03T00:00Z 01-10T00:00Z
 30 2 * * *          | Europe/Berlin | 03-27T03:00+01 03-28T03:00+02 03-29T02:30+02
 30 2 * * *          | Europe/Berlin | 03-28T01:59:59+01 03-28T03:00+02
@@ -97,9 +99,14 @@ fn a_bad_rule_is_explained() {
         ("30", "", "an interval with a unit"),
         ("0 9 * *", utc, "five fields"),
         ("0 9 * * *", "", "needs a SCHEDULE_ZONE"),
-        ("0 9 * * *", "SCHEDULE_ZONE=GMT+8", "IANA"),
+        ("0 9 * * *", "SCHEDULE_ZONE=GMT+5:30", "whole hours"),
         ("0 9 * * *", "SCHEDULE_ZONE=Etc/Unknown", "IANA"),
-        ("0 9 * * 1-5", utc, "write names"),
+        ("0 0 9 ? * 1-5", utc, "count differently"),
+        ("0 0 9 * * */2", utc, "count differently"),
+        ("0 9 * * 8", utc, "invalid weekday"),
+        ("0 0 9 L-3 * ?", utc, "counts back"),
+        ("P1M", "", "cron for months"),
+        ("CRON_TZ=Asia/Tokyo 0 9 * * *", utc, "another time zone"),
         ("0 0 9 ? * 6#3", utc, "write names"),
         ("0 9 1 * MON", utc, "restricts both"),
         ("0 0 9 * * ? 2030", utc, "SCHEDULE_UNTIL"),
@@ -127,4 +134,26 @@ fn a_registration_searches_only_as_far_as_the_longest_delay() {
     assert!(first("0 0 * 2 FRI#5").is_some());
     assert_eq!(first("0 0 * 2 MON#5"), None);
     assert!(rule("0 0 * 2 MON#5").next_after(NOW_MS).is_some());
+}
+
+#[test]
+fn other_dialects_are_translated_into_the_stored_syntax() {
+    for (given, stored) in [
+        ("0 11 * * 1-5", "0 11 * * MON,TUE,WED,THU,FRI"),
+        ("0 11 * * 6-7", "0 11 * * SUN,SAT"),
+        ("0 11 */1 * */3", "0 11 * * SUN,WED,SAT"),
+        ("0 0 11 * * 5L", "0 0 11 * * FRIL"),
+        ("0 0 11 ? * 0", "0 0 11 ? * SUN"),
+        ("0 0 11 ? * 6#3 *", "0 0 11 ? * FRI#3 *"),
+        ("0 0 22-2/2 * nov-jan ?", "0 0 22,0,2 * 11,12,1 ?"),
+        ("0 9 * * mon-fri", "0 9 * * mon-fri"),
+        ("@every 1m30s", "1m30s"),
+        ("PT30S", "30s"),
+        ("P1DT12H", "1d12h"),
+    ] {
+        assert_eq!([given, stored].map(|it| dialects::rule(it).unwrap()), [stored; 2]);
+        assert!(parse(given, "SCHEDULE_ZONE=UTC").is_ok(), "{given}");
+    }
+    let first = |rule, more| parse(rule, more).unwrap().next_after(NOW_MS);
+    assert_eq!(first("CRON_TZ=Asia/Tokyo 0 9 * * *", ""), first("@daily", "SCHEDULE_ZONE=Z"));
 }

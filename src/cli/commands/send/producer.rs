@@ -149,7 +149,8 @@ impl Producer {
             let request = client.sign(request, Some(Grant::for_operator()));
             client.request(request, REQUEST_TIMEOUT).await.map_err(|err| to.explain(&err))
         };
-        let due_ms = Recurrence::of(&request.header).map_or(due_ms, |rule| rule.next_after(now_ms));
+        let due_ms = Recurrence::of_registration(&request.header)
+            .map_or(due_ms, |rule| rule.next_after(now_ms));
         let mut response = attempt(request.clone()).await?;
         if response.header.code == response::SYSTEM_BUSY
             && response.remark().contains(NOTHING_STORED)

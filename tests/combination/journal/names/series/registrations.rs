@@ -109,7 +109,7 @@ fn an_invalid_registration_gets_code_13_and_changes_nothing() {
         ("SCHEDULE_REPEAT", "999ms", "from 1s"),
         ("SCHEDULE_REPEAT", "30", "with a unit"),
         ("SCHEDULE_REPEAT", "0 9 * * *", "needs a SCHEDULE_ZONE"),
-        ("SCHEDULE_REPEAT", "0 9 * * 1-5", "write names"),
+        ("SCHEDULE_REPEAT", "0 0 9 ? * 1-5", "write names"),
         ("SCHEDULE_REPEAT", "0 9 1 * MON", "restricts both"),
         ("SCHEDULE_ZONE", "Beijing", "IANA"),
         ("SCHEDULE_UNTIL", "1500000000000", "no occurrence is left"),
