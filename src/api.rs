@@ -18,6 +18,7 @@ pub(crate) mod overrides;
 pub(crate) mod peers;
 pub(crate) mod problem;
 pub(crate) mod recall;
+pub(crate) mod series;
 pub(crate) mod status;
 pub(crate) mod transactions;
 pub(crate) mod transfer;

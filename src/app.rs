@@ -43,7 +43,7 @@ use crate::dispatch::dispatcher::{self, Dispatcher, Failover};
 use crate::dispatch::lane::LaneConfig;
 use crate::dispatch::parked_lanes::ParkedLanes;
 use crate::dispatch::send_checks::SendChecks;
-use crate::dispatch::series::SeriesAdvancer;
+use crate::dispatch::series::{AdvancerParts, SeriesAdvancer};
 use crate::dispatch::startup_gate::StartupGate;
 use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::{Journal, JournalSetup};
@@ -421,11 +421,13 @@ impl App {
         self.tasks.spawn_boxed(Arc::clone(&expiry).run_gauge_updates().map(Ok));
         let (names_to_check, checker) = series_checker(Arc::clone(self.requests.names()));
         self.tasks.spawn_boxed(checker.map(Ok));
-        let series = SeriesAdvancer::new(
-            context.store.clone(),
-            context.credentials.acl.clone(),
+        let series = SeriesAdvancer::new(AdvancerParts {
+            store: context.store.clone(),
+            acl: context.credentials.acl.clone(),
             names_to_check,
-        );
+            recent_runs: Arc::clone(&self.requests.names().recent_runs),
+            problems: Arc::clone(&self.requests.problems),
+        });
         let dispatcher = dispatcher
             .with_checks(Arc::new(SendChecks { expirer: expiry, series }))
             .with_parked_lanes(parked_lanes)

@@ -31,6 +31,7 @@ pub(crate) mod override_store;
 pub(crate) mod parked_lanes;
 pub(crate) mod permit;
 mod poison_suspects;
+pub(crate) mod recent_runs;
 pub(crate) mod renames;
 mod send_attempt;
 pub(crate) mod send_checks;

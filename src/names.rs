@@ -30,6 +30,7 @@ use self::table::{NameGuard, NameTable};
 pub(crate) use self::transactions::NamedCommit;
 use crate::api::names::{NameAction, NameResult, NameSearch, NameStep, Stamp, TopicAndName};
 use crate::dispatch::override_store::OverrideStore;
+use crate::dispatch::recent_runs::RecentRuns;
 use crate::journal::Journal;
 use crate::metrics::schedule::NameMetrics;
 use crate::peers::Peers;
@@ -46,6 +47,7 @@ pub(crate) struct NameService {
     log: LogLimiter,
     table: Arc<NameTable>,
     open_halves: OpenHalves,
+    pub(crate) recent_runs: Arc<RecentRuns>,
     stamp_bound: StampBound,
     /// For the steps of sends that write nothing.
     send_rounds: RoundQueue,
@@ -77,6 +79,7 @@ impl NameService {
             log: LogLimiter::default(),
             table: Arc::default(),
             open_halves: OpenHalves::new(),
+            recent_runs: Arc::default(),
             send_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
             write_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
             due_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::series::DescribedRun;
 use super::{Merge, is_default};
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
@@ -128,7 +129,7 @@ pub(crate) enum EndedAs {
     Expired,
 }
 
-/// The rule of a series.
+/// The rule and the state of a series.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Series {
     /// Its `SCHEDULE_REPEAT`.
@@ -139,6 +140,12 @@ pub(crate) struct Series {
     pub(crate) until: Option<String>,
     /// Up to three occurrences after the one at `due`. Empty once the series has ended.
     pub(crate) next: Vec<String>,
+    /// The time of its latest registration.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) registered: Option<String>,
+    /// Up to five, newest first.
+    #[serde(default)]
+    pub(crate) runs: Vec<DescribedRun>,
 }
 
 /// Where a broker stored a message.

@@ -166,7 +166,8 @@ impl DelayProperties {
 fn make_occurrence(header: &mut Header, hold: &Hold) {
     remove(header, &name::RULE);
     set_property(header, name::DUE_TIMESTAMP, &hold.due_ms.to_string());
-    set_property(header, name::UNIQ_KEY, &occurrence_key(hold));
+    set_property(header, name::UNIQ_KEY, &occurrence_key(hold, hold.due_ms));
+    set_property(header, name::SERIES_NAME, hold.name().unwrap_or_default());
     header.set_field(SendField::BornTimestamp, hold.due_ms.to_string());
 }
 
@@ -174,11 +175,11 @@ fn make_occurrence(header: &mut Header, hold: &Hold) {
 ///
 /// Java tools read bytes 10 to 13 as the time since the start of the month, in their own time zone,
 /// and search from then on. The time here is a day early, which suits every zone.
-fn occurrence_key(hold: &Hold) -> String {
+pub(crate) fn occurrence_key(hold: &Hold, due_ms: EpochMs) -> String {
     const DAY_MS: i64 = 86_400_000;
     let name = hold.name().unwrap_or_default().as_bytes();
-    let hash = xxh3_128(&[&hold.lane.topic, name, &hold.due_ms.to_be_bytes()].join(&b' '));
-    let early_ms = hold.due_ms.saturating_sub(DAY_MS);
+    let hash = xxh3_128(&[&hold.lane.topic, name, &due_ms.to_be_bytes()].join(&b' '));
+    let early_ms = due_ms.saturating_sub(DAY_MS);
     let day =
         Timestamp::from_millisecond(early_ms).map_or(1, |it| Offset::UTC.to_datetime(it).day());
     let in_month_ms = i64::from(day - 1) * DAY_MS + early_ms.rem_euclid(DAY_MS);
@@ -460,6 +461,10 @@ mod tests {
         let mut hold = Hold { due_ms, ..held(310, &[]).hold };
         hold.set_name(name, Stamp { time: 1, store: 1 });
         hold
+    }
+
+    fn occurrence_key(hold: &Hold) -> String {
+        super::occurrence_key(hold, hold.due_ms)
     }
 
     #[test]

@@ -12,6 +12,7 @@ use super::classify::{Judgement, is_maybe_stored};
 use super::forward::{self, Credentials};
 use super::lane::Attempt;
 use super::permit::PermitGuard;
+use crate::api::series::{RunHistory, RunOutcome};
 use crate::clock::{Clock, EpochMs};
 use crate::intercept::recurrence::Recurrence;
 use crate::remoting::code::response::TOPIC_NOT_EXIST;
@@ -98,6 +99,11 @@ pub(super) struct Occurrence {
     pub(super) held: Held,
     pub(super) rule: Recurrence,
     pub(super) memory: OwnedSemaphorePermit,
+    pub(super) history: RunHistory,
+    /// `None` if another registration has had this run.
+    pub(super) outcome: Option<RunOutcome>,
+    /// The occurrences up to this time share its outcome, as far as they are due when it ends.
+    pub(super) covers_until_ms: EpochMs,
 }
 
 /// The result of a job.
@@ -125,10 +131,12 @@ pub(super) enum SendOutcome {
     Unreadable { error: String },
     /// The account that registered the series may no longer publish; nothing was sent.
     Denied { remark: String },
-    /// The message has expired; nothing was sent. This value omits the body.
+    /// The message has expired, or an occurrence is skipped; nothing was sent. This value omits the body.
     Expired(Box<Held>),
     /// An expired message cannot be saved, or a series could not advance; nothing was sent.
     AwaitsDisk,
+    /// The series has not replaced its earlier registration yet; nothing was sent.
+    HeldBack,
     /// The process is shutting down, the round was cut short or the lease has ended; nothing was sent.
     NotStarted,
 }

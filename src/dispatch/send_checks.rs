@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use super::permit::DeliveryPermit;
 use super::send_attempt::{Occurrence, SendJob, SendOutcome};
 use super::series::SeriesAdvancer;
+use crate::api::series::RunOutcome;
 use crate::clock::{Clock, EpochMs};
 use crate::store::{Due, Held, Hold, Lsn, ReadError};
 
@@ -62,13 +63,14 @@ impl CheckResults {
             let has_expired = deadline_ms.is_some_and(|it| it < now_ms && has_lease(permit));
             let mut result = deadline_ms.map(Ok);
             if held.hold.is_series() {
-                match series.prepare(held, due.len) {
+                match series.prepare(held, due.len, deadline_ms, now_ms) {
                     Ok(occurrence) => {
-                        results.occurrences.insert(due.lsn, occurrence.into());
                         // It is not saved, because sending that file would start a second series.
-                        if has_expired {
-                            result = Some(Err(expired_outcome(held)));
+                        if occurrence.outcome != Some(RunOutcome::Delivered) {
+                            let outcome = has_lease(permit).then(|| expired_outcome(held));
+                            result = Some(Err(outcome.unwrap_or(SendOutcome::NotStarted)));
                         }
+                        results.occurrences.insert(due.lsn, occurrence.into());
                     }
                     Err(outcome) => result = Some(Err(outcome)),
                 }

@@ -5,12 +5,17 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::permit::PermitGuard;
+use super::recent_runs::{RecentRuns, name_of};
 use super::send_attempt::{Occurrence, SendOutcome};
 use crate::acl::{Acl, Signer};
 use crate::api::names::TopicAndName;
+use crate::api::series::{Run, RunOutcome};
+use crate::api::status::ConditionCode;
 use crate::clock::{EpochMs, since_boot};
+use crate::config::times::stamp;
+use crate::intercept::client_problems::ClientProblems;
 use crate::intercept::recurrence::Recurrence;
-use crate::store::{Due, Held, Store};
+use crate::store::{Due, Held, Hold, Store};
 use crate::util::log_limit::LogLimiter;
 
 /// Limits the records of the occurrences that are in flight, or whose advance is not synced.
@@ -18,57 +23,108 @@ const MEMORY_BYTES: usize = 128 << 20;
 /// A series has its name checked for other series at most once in this time.
 const NAME_CHECK_INTERVAL_MS: i64 = 60_000;
 
+pub(crate) struct AdvancerParts {
+    pub(crate) store: Store,
+    pub(crate) acl: Acl,
+    pub(crate) names_to_check: mpsc::Sender<TopicAndName>,
+    pub(crate) recent_runs: Arc<RecentRuns>,
+    pub(crate) problems: Arc<ClientProblems>,
+}
+
 pub(crate) struct SeriesAdvancer {
-    store: Store,
-    acl: Acl,
-    names_to_check: mpsc::Sender<TopicAndName>,
+    parts: AdvancerParts,
     memory: Arc<Semaphore>,
     log: LogLimiter,
 }
 
 impl SeriesAdvancer {
-    pub(crate) fn new(store: Store, acl: Acl, names_to_check: mpsc::Sender<TopicAndName>) -> Self {
-        let memory = Arc::new(Semaphore::new(MEMORY_BYTES));
-        Self { store, acl, names_to_check, memory, log: LogLimiter::default() }
+    pub(crate) fn new(parts: AdvancerParts) -> Self {
+        Self { parts, memory: Arc::new(Semaphore::new(MEMORY_BYTES)), log: LogLimiter::default() }
     }
 
-    /// Fails with the outcome of the job if the occurrence may not be sent now.
-    pub(super) fn prepare(&self, held: &Held, record_len: u32) -> Result<Occurrence, SendOutcome> {
+    /// Decides what becomes of the occurrence. Fails with the outcome of the job if it must wait.
+    pub(super) fn prepare(
+        &self,
+        held: &Held,
+        record_len: u32,
+        deadline_ms: Option<EpochMs>,
+        now_ms: EpochMs,
+    ) -> Result<Occurrence, SendOutcome> {
+        if self.parts.recent_runs.is_held_back(&held.hold) {
+            return Err(SendOutcome::HeldBack);
+        }
         let unreadable = |error| SendOutcome::Unreadable { error };
         let (header, signer) =
             Signer::decode(&held.hold.header).map_err(|err| unreadable(err.to_string()))?;
         let rule = Recurrence::of(&header).map_err(unreadable)?;
         // The broker checks only the proxy's account.
         if signer.grant().is_some() {
-            self.acl.check_sender(header).map_err(|remark| SendOutcome::Denied { remark })?;
+            self.parts.acl.check_sender(header).map_err(|remark| SendOutcome::Denied { remark })?;
         }
         // Without its advance, the occurrence would be sent again and again.
         let memory = Arc::clone(&self.memory).try_acquire_many_owned(record_len);
-        let Some(memory) = memory.ok().filter(|_| self.store.can_advance()) else {
+        let Some(memory) = memory.ok().filter(|_| self.parts.store.can_advance()) else {
             if let Some(unlogged) = self.log.may_log("disk", since_boot()) {
                 tracing::warn!(unlogged, "series wait, because the disk is full, slow or failed");
             }
             return Err(SendOutcome::AwaitsDisk);
         };
-        Ok(Occurrence { held: held.clone(), rule, memory })
+        let due_ms = held.hold.due_ms;
+        let mut history = held.hold.run_history().until(now_ms);
+        let own_last_ms = history.last_due_ms();
+        history.include(self.parts.recent_runs.get(name_of(&held.hold)).until(now_ms));
+        let other = history.runs.first().filter(|it| Some(it.due_ms) > own_last_ms);
+        let (outcome, covers_until_ms) = if let Some(run) = other.filter(|it| it.due_ms >= due_ms) {
+            (None, if run.outcome == RunOutcome::Delivered { run.ended_ms() } else { run.due_ms })
+        } else if let Some(deadline_ms) = deadline_ms.filter(|it| *it < now_ms) {
+            (Some(RunOutcome::Expired), now_ms - (deadline_ms - due_ms))
+        } else {
+            (Some(RunOutcome::Delivered), EpochMs::MAX)
+        };
+        Ok(Occurrence { held: held.clone(), rule, memory, history, outcome, covers_until_ms })
     }
 
-    /// Moves the series to its first occurrence after both `due` and `after_ms`. Returns false if
-    /// there is none; the caller then completes it.
+    fn report_expiry(&self, series: &Hold) {
+        let (name, due) = (series.name().unwrap_or_default(), stamp(series.due_ms));
+        let topic = &series.lane.topic;
+        if let Some(unlogged) = self.log.may_log("expired", since_boot()) {
+            tracing::warn!(topic = %topic.escape_ascii(), name, due, unlogged, "an occurrence has expired");
+        }
+        let detail = format_args!("most recently {name}, which was due at {due}");
+        self.parts.problems.report(ConditionCode::SeriesExpired, topic, "", &detail);
+    }
+
+    /// Records the run, and moves the series to its next occurrence. Returns false if there is
+    /// none; the caller then completes it.
     pub(super) fn advance(
         &self,
-        Occurrence { held, rule, memory }: Occurrence,
+        occurrence: Occurrence,
         due: Due,
-        after_ms: EpochMs,
+        now_ms: EpochMs,
         permit: &mut Option<PermitGuard>,
     ) -> bool {
-        let Some(next_ms) = rule.next_after(after_ms.max(due.due_ms)) else { return false };
+        let Occurrence { mut held, rule, memory, mut history, outcome, covers_until_ms } =
+            occurrence;
+        let after_ms = covers_until_ms.min(now_ms);
+        let following_ms = rule.next_after(due.due_ms);
+        let merged = following_ms.is_some_and(|it| it <= after_ms);
+        if let Some(outcome) = outcome {
+            let lateness_ms = (now_ms - due.due_ms).max(0);
+            history.add(Run { due_ms: due.due_ms, lateness_ms, outcome, merged, count: 1 });
+        }
+        if outcome == Some(RunOutcome::Expired) {
+            self.report_expiry(&held.hold);
+        }
+        held.hold.set_run_history(&history);
+        self.parts.recent_runs.record(name_of(&held.hold), history);
+        let next_ms = if merged { rule.next_after(after_ms) } else { following_ms };
+        let Some(next_ms) = next_ms else { return false };
         let needs_check = next_ms / NAME_CHECK_INTERVAL_MS != due.due_ms / NAME_CHECK_INTERVAL_MS;
         let name = held.hold.name().filter(|_| needs_check).map(|name| TopicAndName {
             topic: String::from_utf8_lossy(&held.hold.lane.topic).into_owned(),
             name: name.to_owned(),
         });
-        let names_to_check = self.names_to_check.clone();
+        let names_to_check = self.parts.names_to_check.clone();
         // The journal is not released while the permit is in use, so it gets the advance first.
         let reserved = (permit.take(), memory);
         let done = move |_| {
@@ -78,7 +134,7 @@ impl SeriesAdvancer {
                 drop(names_to_check.try_send(name));
             }
         };
-        self.store.advance(due, held, next_ms, Box::new(done));
+        self.parts.store.advance(due, held, next_ms, Box::new(done));
         true
     }
 }

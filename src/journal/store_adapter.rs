@@ -107,7 +107,9 @@ impl JournalStore for StoreAdapter {
         id: TimerId,
         due_ms: EpochMs,
     ) -> BoxFuture<'_, anyhow::Result<()>> {
-        Box::pin(async move { Ok(self.0.reschedule_with(id, due_ms, false).await.map(drop)?) })
+        Box::pin(
+            async move { Ok(self.0.reschedule_with(id, due_ms, false, false).await.map(drop)?) },
+        )
     }
 
     fn insert_history(&self, record: &HistoryRecord) {

@@ -63,6 +63,8 @@ pub mod name {
     pub(crate) const SCHEDULE_ZONE: &str = "SCHEDULE_ZONE";
     /// The time after which a series has no occurrence.
     pub(crate) const SCHEDULE_UNTIL: &str = "SCHEDULE_UNTIL";
+    /// Tells the consumer of an occurrence the name of its series. It has no effect in a send.
+    pub(crate) const SERIES_NAME: &str = "SERIES_NAME";
     /// The rule of a series. An occurrence does not have them.
     pub(crate) const RULE: [&str; 4] =
         [SCHEDULE_REPEAT, SCHEDULE_ZONE, SCHEDULE_UNTIL, START_DELIVER_TIME];

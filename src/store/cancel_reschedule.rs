@@ -22,6 +22,7 @@ use super::removal::Removal;
 use super::replication::Replicated;
 use super::withdrawn::WithdrawnGuard;
 use crate::api::messages::EndedAs;
+use crate::api::series::RunHistory;
 use crate::clock::EpochMs;
 
 /// The outcome of a cancel or reschedule.
@@ -127,15 +128,17 @@ impl Store {
     ///
     /// See [`ChangeError`].
     pub async fn reschedule(&self, id: TimerId, due_ms: EpochMs) -> Result<Changed, ChangeError> {
-        self.reschedule_with(id, due_ms, false).await
+        self.reschedule_with(id, due_ms, false, false).await
     }
 
-    /// `set_maybe_sent`: the caller knows that a broker may have the message already.
+    /// `maybe_sent`: the caller knows that a broker may have the message already.
+    /// `is_manual_run`: a series delivers this occurrence even if it is paused.
     pub(crate) async fn reschedule_with(
         &self,
         id: TimerId,
         due_ms: EpochMs,
         maybe_sent: bool,
+        is_manual_run: bool,
     ) -> Result<Changed, ChangeError> {
         let Some((lsn, held)) = self.shared.finder.find_with_body(id).await? else {
             return self.completed_or_unknown(id).await;
@@ -144,6 +147,9 @@ impl Store {
         let maybe_sent = maybe_sent || held.hold.is_maybe_sent();
         let mut hold = held.hold;
         hold.set_due(due_ms);
+        if is_manual_run && hold.is_series() {
+            hold.set_run_history(&RunHistory { manual_ms: due_ms, ..hold.run_history() });
+        }
         let rewrite = Rewrite::new(hold, self.shared.max_record_bytes)?;
         let write_record = move |queue: &CommitQueue, due, maybe_sent, on_durable| {
             let (hold, len) = rewrite.finish(maybe_sent);

@@ -15,6 +15,7 @@
 //! 0x01 o {time}.{store id}         the stamp of a named message; not indexed
 //! 0x01 x {ms}                      SCHEDULE_EXPIRE_MS; not indexed
 //! 0x01 p                           a series, whose rule is in its request
+//! 0x01 e :{text}                   the recent runs of a series; 0.4.0 keeps it, and does not index it
 //! 0x01 c {offset or hash}         a retry of the message with this log offset or unique key
 //! 0x01 t {text}                    a committed transaction; 89519ed wrote `a` and `f` instead
 //! ```
@@ -24,6 +25,7 @@
 //! is the first of them that is unique across stores, and is the one that users see. The journal id
 //! is the id under which a journal has the message. It equals the original id if there is one.
 
+mod runs;
 mod schedule;
 
 use std::fmt;
@@ -70,6 +72,7 @@ pub(crate) enum Mark<'a> {
     Stamp(Stamp),
     Expiry(u64),
     Series,
+    Runs(&'a str),
     RetryOf(u64),
     Transaction(&'a str),
     /// The kind is `a` or `f`. Such marks are searched for, but no longer written.
@@ -117,6 +120,7 @@ impl<'a> Mark<'a> {
             "r" if value.is_empty() => Some(Self::Restored),
             "d" => number(value).map(|ms| Self::LatestDue(ms.cast_signed())),
             "b" => number(value).map(Self::FormerBroker),
+            "e" if value.starts_with(':') => value.get(1..).map(Self::Runs),
             "e" => number(value).map(Self::ExportedBroker),
             "m" => {
                 let mut parts = value.split('.').map(number);
@@ -193,6 +197,7 @@ impl fmt::Display for Mark<'_> {
             Self::Stamp(Stamp { time, store }) => write!(f, "{prefix}o{time:x}.{store:x}"),
             Self::Expiry(lateness_ms) => write!(f, "{prefix}x{lateness_ms:x}"),
             Self::Series => write!(f, "{prefix}p"),
+            Self::Runs(text) => write!(f, "{prefix}e:{text}"),
             Self::RetryOf(hash) => write!(f, "{prefix}c{hash:x}"),
             Self::Transaction(text) => write!(f, "{prefix}t{text}"),
             Self::LegacyTransaction(kind, text) => write!(f, "{prefix}{kind}{text}"),

@@ -5,8 +5,10 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::timer::{Timer, TimerState};
 use crate::api::messages::{Delivered, EndedAs, Message, MessageState, Series};
+use crate::api::series::{DescribedRun, Run};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
+use crate::dispatch::forward::occurrence_key;
 use crate::intercept::recurrence::Recurrence;
 use crate::remoting::properties::name;
 use crate::remoting::send::{Send, SendField, is_retry_topic};
@@ -120,11 +122,14 @@ fn describe_series(hold: &Hold, is_held: bool, now_ms: EpochMs) -> Option<Series
     let [repeat, zone] = header.properties().find([name::SCHEDULE_REPEAT, name::SCHEDULE_ZONE]);
     let first_ms = rule.next_after(hold.due_ms.max(now_ms)).filter(|_| is_held);
     let times = std::iter::successors(first_ms, |it| rule.next_after(*it));
+    let describe = |run: Run| DescribedRun { run, unique_key: occurrence_key(hold, run.due_ms) };
     Some(Series {
         repeat: text(repeat?),
         zone: zone.map(text),
         until: rule.until_ms.map(stamp),
         next: times.take(SHOWN_OCCURRENCES).map(stamp).collect(),
+        registered: Some(stamp(hold.accepted_ms)),
+        runs: hold.run_history().runs.into_iter().map(describe).collect(),
     })
 }
 

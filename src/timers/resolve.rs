@@ -226,7 +226,7 @@ impl TimerService {
             }
             Operation::Reschedule(due_ms) => self
                 .store
-                .reschedule_with(record.held.id, due_ms, maybe_sent)
+                .reschedule_with(record.held.id, due_ms, maybe_sent, due_ms <= self.now_ms())
                 .map_ok(state(TimerState::Rescheduled))
                 .and_then(async |state| match confirmation {
                     Some(confirmation) if state != TimerState::Ended => {

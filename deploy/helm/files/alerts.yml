@@ -319,6 +319,12 @@ groups:
           summary: "{{ $labels.instance }}: delayed sends are rejected by a topic's quota"
           description: >-
             `rocketmq-timer-proxy status` names the topic, and `quota` raises its quota.
+      - alert: TimerProxySeriesExpired
+        expr: rocketmq_timer_proxy:cause{code="series-expired"}
+        annotations:
+          summary: "{{ $labels.instance }}: an occurrence of a series has expired"
+          description: >-
+            `rocketmq-timer-proxy status` names the series, and `run` delivers it now.
       - alert: TimerProxyHandoffInDoubt
         expr: rocketmq_timer_proxy:cause{code="handoff-in-doubt"}
         for: 1m

@@ -178,6 +178,12 @@ condition_codes! {
         remedy: "Raise it with `quota {topic} MESSAGES`, or stop its producer and cancel \
              messages.",
     }
+    SeriesExpired = "series-expired" {
+        severity: Ticket,
+        title: "An occurrence of a series in topic {topic} has expired, and was not delivered",
+        remedy: "The series continues. `list --state series --topic {topic}` shows the last runs, \
+             and `run {topic} --name NAME` delivers one now.",
+    }
     KeyIndexFailed = "key-index-failed" {
         severity: Page,
         title: "The key index has failed, so lookups, cancels and delayed transactions are \

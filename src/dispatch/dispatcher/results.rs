@@ -26,6 +26,9 @@ pub(super) const TOPIC_REJECTIONS: [Parked; 3] = [
 
 /// Maximum number of events handled before the affected lanes are dispatched.
 const MAX_EVENTS_PER_PASS: usize = 256;
+/// How long a message waits for the disk before its next attempt.
+const DISK_RETRY_DELAY: Duration = Duration::from_secs(5);
+const HELD_BACK_DELAY: Duration = Duration::from_millis(20);
 
 impl<S: Source> Dispatcher<S> {
     /// Handles queued task events, then starts the deliveries that they unblock.
@@ -103,7 +106,8 @@ impl<S: Source> Dispatcher<S> {
                 self.with_lane(id, |state| state.lane.unreadable(job.attempt));
             }
             SendOutcome::Expired(held) => self.on_expired(job, &held),
-            SendOutcome::AwaitsDisk => self.await_disk(job.attempt, now),
+            SendOutcome::AwaitsDisk => self.postpone(job.attempt, now + DISK_RETRY_DELAY),
+            SendOutcome::HeldBack => self.postpone(job.attempt, now + HELD_BACK_DELAY),
             SendOutcome::Denied { remark } => {
                 let cause = Parked::Refused(response::SYSTEM_ERROR);
                 self.on_rejection(broker, job.attempt, cause, &remark, now);
@@ -185,7 +189,7 @@ impl<S: Source> Dispatcher<S> {
         now: Duration,
     ) {
         self.parts.metrics.series.delivered.inc_by(job.occurrence.is_some().into());
-        let has_advanced = self.advance_series(&mut job, self.parts.clock.wall_ms());
+        let has_advanced = self.advance_series(&mut job);
         let SendJob { attempt, mut identity, stored_at, .. } = job;
         let due = attempt.due;
         self.suspects.clear(due.lsn);

@@ -5,15 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Dispatcher;
-use crate::clock::EpochMs;
+use crate::api::series::RunOutcome;
 use crate::dispatch::lane::Attempt;
 use crate::dispatch::send_attempt::SendJob;
 use crate::dispatch::send_checks::SendChecks;
 use crate::dispatch::source::Source;
 use crate::store::{Due, Held, Lsn, SpillRequest, Withdrawal, Withdrawn};
-
-/// How long a message waits for the disk before its next attempt.
-const DISK_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl<S: Source> Dispatcher<S> {
     /// Under memory pressure, returns each lane's excess messages to the store.
@@ -76,10 +73,15 @@ impl<S: Source> Dispatcher<S> {
         Self { checks: Some(checks), ..self }
     }
 
-    /// Returns false unless the job is a series with an occurrence after `after_ms`.
-    pub(super) fn advance_series(&self, job: &mut SendJob, after_ms: EpochMs) -> bool {
+    /// Returns false unless the job is a series with a further occurrence.
+    pub(super) fn advance_series(&self, job: &mut SendJob) -> bool {
         self.checks.as_ref().zip(job.occurrence.take()).is_some_and(|(checks, occurrence)| {
-            checks.series.advance(*occurrence, job.attempt.due, after_ms, &mut job.permit)
+            checks.series.advance(
+                *occurrence,
+                job.attempt.due,
+                self.parts.clock.wall_ms(),
+                &mut job.permit,
+            )
         })
     }
 
@@ -89,10 +91,9 @@ impl<S: Source> Dispatcher<S> {
         self.parts.metrics.dispatch_overdue.dec();
         let maybe_sent = self.unconfirmed.remove(&due.lsn);
         if let Some(checks) = &self.checks {
-            self.parts.metrics.series.expired.inc_by(job.occurrence.is_some().into());
-            let lateness_ms =
-                checks.expirer.deadline_ms(&held.hold).map_or(0, |it| it - due.due_ms);
-            if !self.advance_series(&mut job, self.parts.clock.wall_ms() - lateness_ms) {
+            let outcome = job.occurrence.as_ref().and_then(|it| it.outcome);
+            self.parts.metrics.series.expired.inc_by((outcome == Some(RunOutcome::Expired)).into());
+            if !self.advance_series(&mut job) {
                 checks.expirer.complete(due, held, maybe_sent);
             }
         }
@@ -102,10 +103,10 @@ impl<S: Source> Dispatcher<S> {
         }
     }
 
-    pub(super) fn await_disk(&mut self, attempt: Attempt, now: Duration) {
+    pub(super) fn postpone(&mut self, attempt: Attempt, until: Duration) {
         if let Some(state) = self.lanes.get_mut(&attempt.due.lane) {
             self.gates.refund(&state.key.topic);
-            state.lane.postpone(attempt, now + DISK_RETRY_DELAY);
+            state.lane.postpone(attempt, until);
         }
     }
 }

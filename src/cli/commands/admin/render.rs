@@ -13,9 +13,11 @@ use crate::api::changes::{Changed, Outcome};
 use crate::api::messages::{MatchedBy, Message, Messages, Series};
 use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
 use crate::api::peers::{PeerList, PeerRemoved};
+use crate::api::series::{Run, RunOutcome};
 use crate::api::status::{Brokers, Forecast, Live, Observations, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus};
 use crate::cli::text::{Text, truncated};
+use crate::config::units::Millis;
 use crate::timers::MAX_MESSAGES;
 
 /// Limits the width of keys and tags in a list. A single message and `--json` show them in full.
@@ -62,6 +64,17 @@ fn rule(series: &Series) -> String {
     Vec::from_iter(parts.into_iter().flatten()).join(" ")
 }
 
+fn run(&Run { due_ms, lateness_ms, outcome, merged, count }: &Run) -> String {
+    let outcome = match outcome {
+        RunOutcome::Delivered => format!("delivered after {}", Millis(lateness_ms.into())),
+        RunOutcome::Expired => "expired".to_owned(),
+        RunOutcome::Skipped => "skipped".to_owned(),
+    };
+    let count = if count > 1 { format!(" ({count} in a row)") } else { String::new() };
+    let merged = if merged { ", merged with missed ones" } else { "" };
+    format!("{} {outcome}{count}{merged}", Text::time(due_ms))
+}
+
 impl Render for Message {
     fn render(&self, text: &mut Text) {
         let it = self.clone();
@@ -102,6 +115,9 @@ impl Render for Message {
         ] {
             named(&format!("{name:<10}"), value).into_iter().for_each(|line| text.line(line));
         }
+        for it in self.series.iter().flat_map(|it| &it.runs) {
+            text.line(format!("{:<10} {}, key {}", "run", run(&it.run), it.unique_key));
+        }
     }
 }
 
@@ -120,6 +136,8 @@ impl Render for Messages {
             "KEYS",
             "NAME",
             "REPEAT",
+            "REGISTERED",
+            "LAST RUN",
             "RETRY",
             "REASON",
             "PROXY",
@@ -136,6 +154,8 @@ impl Render for Messages {
                 it.keys.map(|keys| truncated(&keys, MAX_KEY_COLUMNS)),
                 it.name.map(|name| truncated(&name, MAX_KEY_COLUMNS)),
                 it.series.as_ref().map(rule),
+                it.series.as_ref().and(it.accepted).map(Text::date),
+                it.series.as_ref().and_then(|it| it.runs.first()).map(|it| run(&it.run)),
                 it.retry.and_then(cell),
                 it.why,
                 it.proxy,

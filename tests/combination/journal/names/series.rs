@@ -160,6 +160,21 @@ impl Stepped {
         await_condition("a delivery", || self.test.broker.fault_hits().len() > hits);
     }
 
+    /// The hour and the outcome of each recent run of the only series, newest first.
+    fn runs(&self) -> Vec<String> {
+        let describe = |it: &Value| {
+            let hour = (it["dueMs"].as_i64().unwrap() - self.start_ms) / HOUR;
+            let merged = if it["merged"] == true { " merged" } else { "" };
+            format!("{hour} {}{merged}", it["outcome"].as_str().unwrap())
+        };
+        self.test.list_series(A)[0]["series"]["runs"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(describe)
+            .collect()
+    }
+
     fn delivered_hours(&self, name: &str) -> Vec<i64> {
         let hour = |occurrence: &Record| {
             let elapsed_ms = due_of(occurrence) - self.start_ms;

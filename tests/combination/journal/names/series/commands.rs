@@ -33,7 +33,9 @@ fn the_commands_register_show_and_restore_a_series() {
     assert!(test.list_series(A).is_empty());
     test.expect_exit(A, &["send", "--from", file.to_str().unwrap()], 0);
     let after = test.list_series(A).remove(0);
-    assert_eq!([&after["series"], &after["dueMs"]], [&before["series"], &before["dueMs"]]);
+    for field in ["/dueMs", "/series/repeat", "/series/zone", "/series/until", "/series/next"] {
+        assert_eq!(after.pointer(field).unwrap(), before.pointer(field).unwrap());
+    }
 }
 
 #[test]

@@ -24,6 +24,7 @@ fn occurrences_are_ordinary_messages_until_the_end_of_the_series() {
     for it in run.test.occurrences(NAME) {
         assert_eq!((&it.body, it.queue, it.flag), (&message.body, message.queue, message.flag));
         assert_eq!([it.get("KEYS"), it.get("note")], [message.get("KEYS"), message.get("note")]);
+        assert_eq!(it.get("SERIES_NAME"), NAME);
         assert_eq!(it.born_ms, due_of(&it));
         assert!(it.key().len() == 32 && u128::from_str_radix(it.key(), 16).is_ok(), "{it:?}");
         let is_rule = |name: &String| name.starts_with("SCHEDULE_") || name == DUE;
@@ -53,6 +54,11 @@ fn expired_occurrences_are_skipped_and_not_saved() {
     assert_eq!(run.delivered_hours(NAME), [4]);
     assert_eq!(run.test.metric(A, "series_expired_total"), 1);
     assert_eq!(run.test.saved(A), "");
+    assert_eq!(run.runs(), ["4 delivered", "1 expired merged"]);
+    let found = run.test.expect_exit(A, &["find", NAME], 0);
+    assert!(found.contains(run.test.occurrences(NAME)[0].key()), "{found}");
+    assert!(run.test.group.api(A, "GET", "status", "").body.contains("series-expired"));
+    assert!(run.test.group.process(A).log().contains("an occurrence has expired"));
 }
 
 #[test]
