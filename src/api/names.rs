@@ -1,8 +1,11 @@
 //! What proxies ask each other about named messages.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::series::RunHistory;
 use super::{Merge, is_default};
 
 /// Orders the sends of one name. A send withdraws the messages with lower stamps.
@@ -125,8 +128,11 @@ pub(crate) struct Survivor {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct PendingOccurrence {
     pub(crate) due_ms: i64,
-    /// Its rule does not give this time.
+    /// Its rule gives another time.
     pub(crate) is_rescheduled: bool,
+    /// A digest of its rule. Missing from release 0.4.0, and after the clock has stepped back.
+    #[serde(default)]
+    pub(crate) rule: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -152,6 +158,11 @@ pub(crate) struct NameResult {
     /// The earliest one of the series that a search has found.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) occurrence: Option<PendingOccurrence>,
+    /// Those of all series that were found or withdrawn. Missing from release 0.4.0.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) occurrences: BTreeSet<PendingOccurrence>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) history: RunHistory,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) key_hashes: Vec<u64>,
     #[serde(skip_serializing_if = "is_default")]
@@ -197,6 +208,8 @@ impl NameResult {
         self.latest_half = self.latest_half.max(other.latest_half);
         self.survivor = self.survivor.into_iter().chain(other.survivor).max_by_key(|it| it.stamp);
         self.occurrence = self.occurrence.into_iter().chain(other.occurrence).min();
+        self.occurrences.extend(other.occurrences);
+        self.history.include(other.history);
         self.key_hashes.extend(other.key_hashes);
         self.is_due |= other.is_due;
         self.has_open_commit |= other.has_open_commit;
@@ -208,7 +221,9 @@ impl NameResult {
     }
 
     /// Merges two rounds of a step. Keeps the findings that only the first round may have seen.
-    pub(crate) fn followed_by(self, second: Self) -> Self {
+    pub(crate) fn followed_by(self, mut second: Self) -> Self {
+        second.occurrences.extend(self.occurrences);
+        second.history.include(self.history);
         Self {
             pending: self.pending.max(second.pending),
             highest: self.highest.max(second.highest),

@@ -38,7 +38,7 @@ pub(crate) struct HeldBack<'a> {
     key: (u64, Stamp),
 }
 
-pub(super) fn name_of(series: &Hold) -> u64 {
+pub(crate) fn name_of(series: &Hold) -> u64 {
     name_hash(series.name().unwrap_or_default(), &series.lane.topic)
 }
 

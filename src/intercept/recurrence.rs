@@ -6,6 +6,7 @@ use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::delay::Excerpt;
 use super::java_number::{ParsedLong, parse_long};
@@ -27,6 +28,8 @@ const MAX_TIME_MS: EpochMs = 10 * MIN_DUE_MS;
 /// When the occurrences of a series are due.
 #[derive(Debug, Clone)]
 pub(crate) struct Recurrence {
+    /// The same for two registrations with the same repeat, zone, start and end.
+    pub(crate) digest: u64,
     pattern: Pattern,
     /// No occurrence is earlier.
     pub(crate) start_ms: Option<EpochMs>,
@@ -62,7 +65,14 @@ impl Recurrence {
         let pattern =
             parse_property(header, name::SCHEDULE_REPEAT, |it| Pattern::parse(it, phase_ms, zone))?;
         let pattern = pattern.ok_or("SCHEDULE_MODE=repeat needs SCHEDULE_REPEAT")?;
-        Ok(Self { pattern, start_ms, until_ms })
+        let digest = xxh3_64(
+            &header
+                .properties()
+                .find(name::RULE)
+                .map(|it| it.unwrap_or_default().trim_ascii())
+                .join(&0),
+        );
+        Ok(Self { digest, pattern, start_ms, until_ms })
     }
 
     /// `None` unless the message is a series with a valid rule.

@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
 use super::floors::Floor;
-use super::series::pending_occurrence;
+use super::series::series_result;
 use super::table::{NameGuard, hash_of};
 use crate::api::names::{
     NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Survivor,
@@ -45,7 +45,12 @@ impl NameService {
     pub(crate) async fn run_here(&self, steps: &[NameStep]) -> NameResults {
         let run = async |NameStep { of, action }: &NameStep| match action {
             NameAction::Find(search) => self.find_here(of, *search).await.0,
-            NameAction::Withdraw(withdrawal) => self.withdraw_here(of, withdrawal, None).await,
+            NameAction::Withdraw(withdrawal) => {
+                let mut result = self.withdraw_here(of, withdrawal, None).await;
+                // A concurrent request may have withdrawn the series that had these runs.
+                result.history.include(self.recent_runs.get(hash_of(of)));
+                result
+            }
         };
         let mut results = join_all(steps.iter().map(run)).await;
         // Read the floors after the search, because a message's floor is written before it is
@@ -82,7 +87,6 @@ impl NameService {
         let mut result = NameResult {
             pending: records.len(),
             is_due: records.iter().any(|it| self.timers.may_be_in_flight(it)),
-            occurrence: records.iter().filter_map(|it| pending_occurrence(&it.held.hold)).min(),
             latest_due_ms: records.iter().map(|it| it.held.hold.latest_due_ms()).max().unwrap_or(0),
             highest: newest.map(|it| it.held.hold.stamp()).unwrap_or_default(),
             key_hashes: unique_keys.map(|key| unique_key_hash(key)).collect(),
@@ -90,6 +94,7 @@ impl NameService {
             ..self.empty_result()
         };
         result.include(running);
+        self.include_series(&mut result, &records);
         if let Some(newest) = newest.filter(|_| search.wants_survivor) {
             let lane = &newest.held.hold.lane;
             // Without the lease, a standby may have delivered or cancelled the message.
@@ -233,6 +238,7 @@ impl NameService {
             undecided: stored.err().map(|err| err.to_string()),
             ..self.empty_result()
         };
+        self.include_series(&mut result, timers.iter().filter_map(|it| it.record.as_ref()));
         let mut completed = Vec::new();
         for timer in &timers {
             let id = || message_id::short(timer.id.0);
@@ -263,6 +269,16 @@ impl NameService {
         self.timers.store.forget_completed(&query_of(of), &completed);
         let incomplete = || self.explain_incomplete(&targets[0], false);
         NameResult { undecided: result.undecided.take().or_else(incomplete), ..result }
+    }
+
+    fn include_series<'a>(
+        &self,
+        result: &mut NameResult,
+        records: impl IntoIterator<Item = &'a Found>,
+    ) {
+        let now_ms = self.timers.now_ms();
+        let series = records.into_iter().filter_map(|it| series_result(&it.held.hold, now_ms));
+        series.for_each(|it| result.include(it));
     }
 
     fn empty_result(&self) -> NameResult {

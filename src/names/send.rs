@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
 use super::local::{Matches, replacement_of};
-use super::series::inherit_occurrence;
+use super::series::{Registration, inherit_occurrence};
 use super::table::{NameGuard, Progress, Stamper, hash_of};
 use super::transactions::floor_until_ms;
 use crate::api::names::{
@@ -172,7 +172,7 @@ impl NamedSend {
                         _ => stamper.next(&self.names[at], found[at].latest_time())?,
                     };
                     hold.set_name(&name, stamp);
-                    inherit_occurrence(&mut hold, found[at].occurrence);
+                    inherit_occurrence(&mut hold, &found[at]);
                     hold.inherit_latest_due(
                         found[at].latest_due_ms.max(plan.names[at].latest_due_ms),
                     );
@@ -285,11 +285,12 @@ impl NameService {
         self.check_may_submit(&send.broker, deadline).map_err(NotApplied::Unavailable)?;
         let planned = self.table.stamp(send.arrival_ms, store, |stamper| {
             let mut plan = send.plan(&found, stamper)?;
+            let registration = plan.holds.first().and_then(|it| Registration::begin(self, it));
             let stored = submit(std::mem::take(&mut plan.holds));
-            Some((plan, stored))
+            Some((plan, stored, registration))
         });
         let _was_set = send.progress.submitted.set(());
-        let (plan, stored) =
+        let (plan, stored, registration) =
             planned.ok_or_else(|| NotApplied::Unavailable(NO_STAMP_LEFT.into()))?;
         let stored = stored.await;
         let outcome = |source: &Source| match source {
@@ -321,7 +322,13 @@ impl NameService {
             Box::pin(self.withdraw_from_own_queue(&send, steps, &mut applied)).await;
         } else {
             let records = records.filter(|_| plan.sources.len() == 1);
-            self.withdraw(&send, steps, &found, records, &mut applied).await;
+            let withdrawn = self.withdraw(&send, steps, &found, records, &mut applied).await;
+            if let (Some(registration), [Outcome::Held(id) | Outcome::Unreplicated { id, .. }]) =
+                (registration, &stored[..])
+                && let Err(err) = Box::pin(registration.finish(*id, &found[0], withdrawn)).await
+            {
+                applied.undecided = Some(err.to_string());
+            }
         }
         if let Some(cause) = &applied.undecided {
             self.metrics.unconfirmed.inc();
@@ -457,7 +464,8 @@ impl NameService {
         found: &[NameResult],
         mut records: Option<Matches>,
         applied: &mut Applied,
-    ) {
+    ) -> NameResult {
+        let mut withdrawn = NameResult::default();
         let [cancels, _] = &steps;
         let rounds = self.rounds_for(found, !cancels.is_empty());
         for steps in steps.into_iter().filter(|steps| !steps.is_empty()) {
@@ -478,12 +486,14 @@ impl NameService {
             };
             let results = timeout_at(send.started + RESPONSE_TIMEOUT.get(), run).await;
             let timed_out = |_| vec![NameResult::undecided(TIMED_OUT); steps.len()];
-            for (step, result) in steps.iter().zip(results.unwrap_or_else(timed_out)) {
+            for (step, mut result) in steps.iter().zip(results.unwrap_or_else(timed_out)) {
                 if matches!(&step.action, NameAction::Withdraw(it) if it.cause.is_cancel()) {
-                    applied.late = applied.late.take().or(result.late);
+                    applied.late = applied.late.take().or(result.late.take());
                 }
-                applied.undecided = applied.undecided.take().or(result.undecided);
+                applied.undecided = applied.undecided.take().or(result.undecided.take());
+                withdrawn.include(result);
             }
         }
+        withdrawn
     }
 }

@@ -11,8 +11,11 @@ use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, PendingOccurrence, TopicAndName,
     WithdrawalCause,
 };
+use crate::api::series::{MAX_CLOCK_DIFFERENCE_MS, Run};
+use crate::clock::EpochMs;
+use crate::dispatch::recent_runs::{HeldBack, name_of};
 use crate::intercept::recurrence::Recurrence;
-use crate::store::Hold;
+use crate::store::{ChangeError, Hold, TimerId};
 
 const MAX_QUEUED_NAMES: usize = 100_000;
 /// Few enough that the lookups of requests do not wait long behind them.
@@ -20,18 +23,74 @@ const NAMES_PER_ROUND: usize = 256;
 /// Lets names share a round, and lets the other series of a name finish the same occurrence.
 const LINGER: Duration = Duration::from_millis(250);
 
-pub(super) fn pending_occurrence(hold: &Hold) -> Option<PendingOccurrence> {
-    let is_rescheduled = !Recurrence::of_record(hold)?.has_occurrence_at(hold.due_ms);
-    Some(PendingOccurrence { due_ms: hold.due_ms, is_rescheduled })
+/// What a record contributes to a result, if it is a series.
+pub(super) fn series_result(hold: &Hold, now_ms: EpochMs) -> Option<NameResult> {
+    let (rule, history) = (Recurrence::of_record(hold)?, hold.run_history());
+    let latest_ms = history.runs.iter().map(Run::ended_ms).fold(hold.accepted_ms, EpochMs::max);
+    let occurrence = PendingOccurrence {
+        due_ms: hold.due_ms,
+        is_rescheduled: !rule.has_occurrence_at(hold.due_ms)
+            || rule.next_after(now_ms).is_some_and(|next_ms| next_ms < hold.due_ms),
+        rule: (latest_ms <= now_ms + MAX_CLOCK_DIFFERENCE_MS).then_some(rule.digest),
+    };
+    Some(NameResult {
+        occurrence: Some(occurrence),
+        occurrences: [occurrence].into(),
+        history: history.until(now_ms),
+        ..NameResult::default()
+    })
 }
 
-/// Gives a new series the overdue or rescheduled occurrence of the one that it replaces.
-pub(super) fn inherit_occurrence(hold: &mut Hold, pending: Option<PendingOccurrence>) {
-    if let Some(PendingOccurrence { due_ms, is_rescheduled }) = pending
-        && (is_rescheduled || due_ms <= hold.accepted_ms)
-        && Recurrence::of_record(hold).is_some_and(|rule| rule.start_ms <= Some(due_ms))
-    {
-        hold.due_ms = hold.due_ms.min(due_ms);
+/// Gives a new series the runs and the next occurrence of the ones that it replaces.
+pub(super) fn inherit_occurrence(hold: &mut Hold, found: &NameResult) {
+    let Some(rule) = Recurrence::of_record(hold) else { return };
+    hold.set_run_history(&found.history);
+    let last_ms = found.history.last_due_ms();
+    let all = found.occurrences.iter().chain(&found.occurrence);
+    let open = all.filter(|it| Some(it.due_ms) > last_ms);
+    let unchanged = open.clone().filter(|it| it.rule == Some(rule.digest));
+    let started = open.filter(|it| rule.start_ms <= Some(it.due_ms));
+    let overdue = started.clone().filter(|it| it.due_ms <= hold.accepted_ms).min();
+    let moved_ahead = started.filter(|it| it.is_rescheduled && it.due_ms < hold.due_ms).min();
+    let inherited_ms = overdue.or(unchanged.max()).or(moved_ahead).map(|it| it.due_ms);
+    // Its first occurrence may have been delivered during the search.
+    let after_last_ms = last_ms.filter(|it| *it >= hold.due_ms).and_then(|it| rule.next_after(it));
+    hold.due_ms = inherited_ms.or(after_last_ms).unwrap_or(hold.due_ms);
+}
+
+/// A new series that is held back until it has replaced the earlier ones.
+pub(super) struct Registration<'a> {
+    service: &'a NameService,
+    name: u64,
+    rule: u64,
+    _held_back: HeldBack<'a>,
+}
+
+impl<'a> Registration<'a> {
+    /// `None` unless the message is a series.
+    pub(super) fn begin(service: &'a NameService, hold: &Hold) -> Option<Self> {
+        let rule = Recurrence::of_record(hold)?.digest;
+        Some(Self {
+            service,
+            name: name_of(hold),
+            rule,
+            _held_back: service.recent_runs.hold_back(hold),
+        })
+    }
+
+    /// Takes over the runs and the reschedule that came between the search and the withdrawal.
+    pub(super) async fn finish(
+        self,
+        id: TimerId,
+        found: &NameResult,
+        withdrawn: NameResult,
+    ) -> Result<(), ChangeError> {
+        self.service.recent_runs.record(self.name, withdrawn.history);
+        let mut changed = withdrawn.occurrences.difference(&found.occurrences);
+        if let Some(moved) = changed.find(|it| it.is_rescheduled && it.rule == Some(self.rule)) {
+            self.service.timers.store.reschedule(id, moved.due_ms).await?;
+        }
+        Ok(())
     }
 }
 

@@ -11,16 +11,11 @@ use crate::scenario::{Fault, HOUR, Kind, Setup};
 use crate::wire::Record;
 use crate::wire::response::{ILLEGAL, OK, UNCONFIRMED};
 
-#[test]
-fn concurrent_registrations_leave_one_series_with_the_overdue_occurrence() {
-    let mut run = Stepped::peers();
-    run.register(A, NAME);
-    run.test.expect_exit(A, &["pause", TOPIC, "--for=12h"], 0);
-    run.set_hour(1);
+fn register_concurrently(run: &Stepped) {
     scope(|scope| {
-        for at in [A, B, A, B] {
+        for at in [A, B].repeat(4) {
             let mut sender = NamedSender::new(&run.test.group);
-            let messages = [(); 5].map(|()| run.hourly(NAME));
+            let messages = [(); 3].map(|()| run.hourly(NAME));
             let timeline = &run.clocks[A].1;
             scope.spawn(move || {
                 for message in messages {
@@ -32,6 +27,39 @@ fn concurrent_registrations_leave_one_series_with_the_overdue_occurrence() {
             });
         }
     });
+}
+
+#[test]
+fn instances_that_register_at_the_due_time_cause_one_occurrence() {
+    let mut run = Stepped::peers();
+    run.register(A, NAME);
+    run.begin_delivery(1, Fault::Slow(300));
+    register_concurrently(&run);
+    run.await_due(2);
+    assert_eq!(run.delivered_hours(NAME), [1]);
+}
+
+#[test]
+fn a_postponement_outlasts_the_same_rule_but_not_another() {
+    let mut run = Stepped::peers();
+    run.register(A, NAME);
+    let due = run.time_of(3).to_string();
+    run.test.expect_exit(A, &["reschedule", "--topic", TOPIC, "--name", NAME, "--due", &due], 0);
+    run.register(B, NAME);
+    run.await_due(3);
+    let mut changed = run.hourly(NAME);
+    changed.set("SCHEDULE_REPEAT", "2h");
+    run.accept(A, &changed);
+    run.await_due(1);
+}
+
+#[test]
+fn concurrent_registrations_leave_one_series_with_the_overdue_occurrence() {
+    let mut run = Stepped::peers();
+    run.register(A, NAME);
+    run.test.expect_exit(A, &["pause", TOPIC, "--for=12h"], 0);
+    run.set_hour(1);
+    register_concurrently(&run);
     run.await_due(1);
     run.test.expect_exit(A, &["resume", TOPIC], 0);
     run.await_due(2);
@@ -40,7 +68,7 @@ fn concurrent_registrations_leave_one_series_with_the_overdue_occurrence() {
 }
 
 #[test]
-fn a_registration_during_a_delivery_skips_no_occurrence() {
+fn a_registration_during_a_delivery_neither_skips_nor_repeats_it() {
     for at in [A, B] {
         let mut run = Stepped::peers();
         run.register(A, NAME);
@@ -49,8 +77,8 @@ fn a_registration_during_a_delivery_skips_no_occurrence() {
         run.test.broker.heal();
         run.await_due(2);
         run.deliver(2);
-        let hours = run.delivered_hours(NAME);
-        assert!(matches!(hours[..], [1, 2] | [1, 1, 2]), "{hours:?}");
+        assert_eq!(run.delivered_hours(NAME), [1, 2]);
+        assert_eq!(run.runs(), ["2 delivered", "1 delivered"]);
     }
 }
 
