@@ -60,6 +60,7 @@ pub(crate) mod path {
     pub(crate) const PARKED: &str = "/api/v1/parked";
     pub(crate) const REDRIVE: &str = "/api/v1/parked/redrive";
     pub(crate) const PAUSES: &str = "/api/v1/pauses";
+    pub(crate) const SERIES_PAUSES: &str = "/api/v1/series/pauses";
     pub(crate) const RATES: &str = "/api/v1/rates";
     pub(crate) const QUOTAS: &str = "/api/v1/quotas";
     pub(crate) const REDIRECTS: &str = "/api/v1/redirects";

@@ -425,6 +425,7 @@ impl App {
             store: context.store.clone(),
             acl: context.credentials.acl.clone(),
             names_to_check,
+            overrides: Arc::clone(&context.services.overrides),
             recent_runs: Arc::clone(&self.requests.names().recent_runs),
             problems: Arc::clone(&self.requests.problems),
         });

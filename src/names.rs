@@ -119,6 +119,12 @@ impl NameService {
             || !self.timers.store.is_known_empty()
     }
 
+    /// Searches all proxies.
+    pub(crate) async fn find(&self, of: TopicAndName) -> NameResult {
+        let step = NameStep { of, action: NameAction::Find(NameSearch::default()) };
+        self.run_everywhere(&self.send_rounds, vec![step]).await.pop().unwrap_or_default()
+    }
+
     /// Whether any proxy has a pending message with one of these names.
     pub(crate) async fn has_pending(&self, names: Vec<TopicAndName>) -> Result<bool, String> {
         let search = NameSearch { awaits_commits: true, ..NameSearch::default() };

@@ -9,6 +9,7 @@ mod proxies;
 mod redirects;
 mod replication;
 mod roster;
+mod series_pauses;
 
 use std::collections::BTreeMap;
 
@@ -24,6 +25,7 @@ pub(crate) use self::replication::Override;
 use self::replication::Versions;
 use self::roster::RosterEntry;
 pub(crate) use self::roster::{ListedQueue, Listing, drop_command};
+pub(crate) use self::series_pauses::series_key;
 use crate::clock::EpochMs;
 
 /// All operator overrides, by topic or broker name.
@@ -32,6 +34,9 @@ use crate::clock::EpochMs;
 pub(crate) struct Overrides {
     #[serde(default)]
     pub(crate) paused: BTreeMap<String, Pause>,
+    /// By topic and name, with a space between them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) series_pauses: BTreeMap<String, Pause>,
     /// Rate limits in messages per second, by topic.
     #[serde(default)]
     pub(crate) rates: BTreeMap<String, u32>,

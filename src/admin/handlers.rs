@@ -15,6 +15,7 @@ pub(super) mod names;
 pub(super) mod overrides;
 pub(super) mod peers;
 pub(super) mod range_cancel;
+pub(super) mod series;
 pub(super) mod status;
 pub(super) mod transactions;
 pub(super) mod transfer;

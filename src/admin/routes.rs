@@ -13,7 +13,7 @@ use super::auth::{AuthState, BodyLimits, RoutePolicy, authorize};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
     AdminServices, access, bulk_cancel, cancel_steps, changes, compat, journal, messages, names,
-    overrides, peers, range_cancel, status, transactions, transfer,
+    overrides, peers, range_cancel, series, status, transactions, transfer,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
@@ -39,6 +39,7 @@ use crate::api::overrides::{
 use crate::api::path;
 use crate::api::peers::{Introduction, PeerList, PeerRemoved, PeerState, RemovePeerQuery};
 use crate::api::problem::Problem;
+use crate::api::series::{SeriesPauseRequest, SeriesPauseSet, SeriesQuery};
 use crate::api::status::{Brokers, Config, Forecast, ForecastQuery, Observations, Status, Topics};
 use crate::api::transactions::{TransactionFound, TransactionQuery};
 use crate::api::transfer::{
@@ -283,6 +284,15 @@ fn override_routes() -> Vec<Route> {
             .named("resumeTopic", "resume a topic")
             .query::<TopicQuery>()
             .returns_merged::<Resumed>(),
+        Route::new(Put, path::SERIES_PAUSES, series::pause)
+            .named("pauseSeries", "pause a series, or skip its next occurrence")
+            .query::<SeriesQuery>()
+            .body::<SeriesPauseRequest>()
+            .returns_merged::<SeriesPauseSet>(),
+        Route::new(Delete, path::SERIES_PAUSES, series::resume)
+            .named("resumeSeries", "resume a series")
+            .query::<SeriesQuery>()
+            .returns_merged::<SeriesPauseSet>(),
         Route::new(Put, path::RATES, overrides::set_limit)
             .named("setRateLimit", "set a topic's rate limit")
             .query::<TopicQuery>()

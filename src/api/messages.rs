@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::series::DescribedRun;
+use super::series::{DescribedRun, SeriesPause};
 use super::{Merge, is_default};
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
@@ -146,6 +146,9 @@ pub(crate) struct Series {
     /// Up to five, newest first.
     #[serde(default)]
     pub(crate) runs: Vec<DescribedRun>,
+    /// Set if its next occurrence will be skipped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) paused: Option<SeriesPause>,
 }
 
 /// Where a broker stored a message.

@@ -188,6 +188,9 @@ pub(crate) struct NameResult {
     /// A peer runs a release without series.
     #[serde(skip)]
     pub(crate) lacks_series_support: bool,
+    /// A peer runs a release that ignores the pause of a series.
+    #[serde(skip)]
+    pub(crate) lacks_pause_support: bool,
 }
 
 impl NameResult {
@@ -263,11 +266,15 @@ pub(crate) struct NameResults {
     /// False for releases before 0.4.0.
     #[serde(default)]
     pub(crate) supports_series: bool,
+    /// False for releases before 0.5.0.
+    #[serde(default)]
+    pub(crate) supports_pauses: bool,
 }
 
 impl Merge for NameResults {
     fn merge(&mut self, other: Self) {
         self.supports_series &= other.supports_series;
+        self.supports_pauses &= other.supports_pauses;
         let mut others = other.results.into_iter();
         for own in &mut self.results {
             own.include(
@@ -300,9 +307,12 @@ mod tests {
 
     #[test]
     fn a_missing_result_is_undecided() {
-        let mut own =
-            NameResults { results: vec![NameResult::default(); 2], supports_series: true };
-        own.merge(NameResults { results: vec![NameResult::default()], supports_series: false });
+        let mut own = NameResults {
+            results: vec![NameResult::default(); 2],
+            supports_series: true,
+            supports_pauses: true,
+        };
+        own.merge(NameResults { results: vec![NameResult::default()], ..NameResults::default() });
         assert!(!own.supports_series);
         assert_eq!(
             Vec::from_iter(own.results.iter().map(|it| it.undecided.is_some())),

@@ -88,3 +88,48 @@ impl RunHistory {
         self
     }
 }
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct SeriesQuery {
+    #[param(max_length = 255)]
+    pub(crate) topic: String,
+    /// Its `SCHEDULE_NAME`.
+    #[param(pattern = "^[^ ]+$", max_length = 128)]
+    pub(crate) name: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct SeriesPauseRequest {
+    /// A duration, an end time, or `next` to skip one occurrence. By default, it has no end.
+    #[serde(rename = "for")]
+    pub(crate) until: Option<String>,
+    #[schema(max_length = 255)]
+    pub(crate) reason: String,
+}
+
+/// The value of `for` that skips one occurrence.
+pub(crate) const UNTIL_NEXT: &str = "next";
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SeriesPause {
+    /// Occurrences up to and including this time are skipped. Null: until the series is resumed.
+    pub(crate) until: Option<String>,
+    pub(crate) reason: String,
+    pub(crate) by: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SeriesPauseSet {
+    /// Null after a resume.
+    pub(crate) paused: Option<SeriesPause>,
+    /// Set if the name may be mistyped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
+}
+
+impl Merge for SeriesPauseSet {
+    fn merge(&mut self, _other: Self) {}
+}

@@ -8,7 +8,10 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Run the proxy", &["serve", "check", "health"]),
     ("Messages", &["find", "list", "cancel", "reschedule", "send"]),
     ("Monitoring", &["status", "topics", "brokers", "forecast", "observed", "audit"]),
-    ("Delivery control", &["pause", "resume", "rate", "quota", "redirect", "parked", "redrive"]),
+    (
+        "Delivery control",
+        &["pause", "resume", "skip", "run", "rate", "quota", "redirect", "parked", "redrive"],
+    ),
     ("Backup and migration", &["export", "import", "evacuate", "migrate", "handoff", "peers"]),
     ("High availability", &["journal"]),
     ("Offline checks", &["inspect", "verify"]),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Semaphore, mpsc};
 
+use super::override_store::OverrideStore;
 use super::permit::PermitGuard;
 use super::recent_runs::{RecentRuns, name_of};
 use super::send_attempt::{Occurrence, SendOutcome};
@@ -28,6 +29,7 @@ pub(crate) struct AdvancerParts {
     pub(crate) acl: Acl,
     pub(crate) names_to_check: mpsc::Sender<TopicAndName>,
     pub(crate) recent_runs: Arc<RecentRuns>,
+    pub(crate) overrides: Arc<OverrideStore>,
     pub(crate) problems: Arc<ClientProblems>,
 }
 
@@ -74,8 +76,13 @@ impl SeriesAdvancer {
         let own_last_ms = history.last_due_ms();
         history.include(self.parts.recent_runs.get(name_of(&held.hold)).until(now_ms));
         let other = history.runs.first().filter(|it| Some(it.due_ms) > own_last_ms);
+        let (overrides, name) =
+            (self.parts.overrides.snapshot(), held.hold.name().unwrap_or_default());
+        let pause = overrides.series_pause(&held.hold.lane.topic, name, due_ms);
         let (outcome, covers_until_ms) = if let Some(run) = other.filter(|it| it.due_ms >= due_ms) {
             (None, if run.outcome == RunOutcome::Delivered { run.ended_ms() } else { run.due_ms })
+        } else if let Some(pause) = pause.filter(|_| history.manual_ms != due_ms) {
+            (Some(RunOutcome::Skipped), pause.until_ms)
         } else if let Some(deadline_ms) = deadline_ms.filter(|it| *it < now_ms) {
             (Some(RunOutcome::Expired), now_ms - (deadline_ms - due_ms))
         } else {

@@ -107,15 +107,17 @@ impl NameService {
         let older: Vec<_> = older
             .map(|(peer, _)| format!("{peer} runs a release that does not support named messages"))
             .collect();
-        let (NameResults { mut results, supports_series }, mut missing) = match responses.merge() {
-            Ok(Merged { body, unanswered, problems }) => {
-                (body, Merged { body: (), unanswered, problems })
-            }
-            Err(problem) => return vec![NameResult::undecided(problem); steps.steps.len()],
-        };
+        let (NameResults { mut results, supports_series, supports_pauses }, mut missing) =
+            match responses.merge() {
+                Ok(Merged { body, unanswered, problems }) => {
+                    (body, Merged { body: (), unanswered, problems })
+                }
+                Err(problem) => return vec![NameResult::undecided(problem); steps.steps.len()],
+            };
         self.table.raise_latest_half(results.iter().map(|it| it.latest_half).max().unwrap_or(0));
         for result in &mut results {
             result.lacks_series_support = !supports_series || !older.is_empty();
+            result.lacks_pause_support = !supports_pauses || !older.is_empty();
         }
         missing.problems.extend(older.into_iter().chain(peers.unsearched()));
         if let Err(cause) = missing.into_complete() {

@@ -24,6 +24,8 @@ pub(crate) struct Versions {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     quotas: BTreeMap<String, i64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    series_pauses: BTreeMap<String, i64>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     forced: BTreeMap<String, i64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     permanent: BTreeMap<String, i64>,
@@ -36,6 +38,7 @@ pub(crate) struct Versions {
 /// A new value for a topic or broker; `None` removes the override.
 pub(crate) enum Override {
     Pause(Option<Pause>),
+    SeriesPause(Option<Pause>),
     Rate(Option<u32>),
     Quota(Option<u32>),
     Redirect(Option<String>),
@@ -51,9 +54,13 @@ pub(crate) enum Override {
 
 impl Overrides {
     pub(crate) fn set(&mut self, name: &str, value: Override, now_ms: EpochMs) {
-        let Self { paused, rates, quotas, renamed, name_targets, versions, .. } = self;
+        let Self { paused, series_pauses, rates, quotas, renamed, name_targets, versions, .. } =
+            self;
         match value {
             Override::Pause(value) => set((paused, &mut versions.paused), name, value, now_ms),
+            Override::SeriesPause(value) => {
+                set((series_pauses, &mut versions.series_pauses), name, value, now_ms)
+            }
             Override::Rate(value) => set((rates, &mut versions.rates), name, value, now_ms),
             Override::Quota(value) => set((quotas, &mut versions.quotas), name, value, now_ms),
             Override::Renamed(value) => set((renamed, &mut versions.renamed), name, value, now_ms),
@@ -91,6 +98,8 @@ impl Overrides {
     pub(crate) fn merge(&mut self, other: &Self) {
         let (own, versions) = (&mut self.versions, &other.versions);
         merge((&mut self.paused, &mut own.paused), &other.paused, &versions.paused);
+        let series_pauses = (&mut self.series_pauses, &mut own.series_pauses);
+        merge(series_pauses, &other.series_pauses, &versions.series_pauses);
         merge((&mut self.rates, &mut own.rates), &other.rates, &versions.rates);
         merge((&mut self.quotas, &mut own.quotas), &other.quotas, &versions.quotas);
         merge((&mut self.redirects, &mut own.redirects), &other.redirects, &versions.redirects);
@@ -138,6 +147,7 @@ impl Overrides {
         let losses: usize = self.losses.values().map(BTreeMap::len).sum();
         let journal_entries = moves + queues + losses + self.proxies.len();
         paused.len()
+            + self.versions.series_pauses.len()
             + rates.len()
             + quotas.len()
             + redirects.len()
@@ -150,6 +160,9 @@ impl Overrides {
         let oldest_ms = now_ms.saturating_sub(REMOVAL_RETENTION_MS);
         let versions = &mut self.versions;
         forget_removals((&self.paused, &mut versions.paused), oldest_ms);
+        // An ended pause still covers an occurrence that an outage has delayed.
+        self.series_pauses.retain(|_, pause| pause.until_ms > oldest_ms);
+        forget_removals((&self.series_pauses, &mut versions.series_pauses), oldest_ms);
         forget_removals((&self.rates, &mut versions.rates), oldest_ms);
         forget_removals((&self.quotas, &mut versions.quotas), oldest_ms);
         forget_removals((&self.redirects, &mut versions.redirects), oldest_ms);

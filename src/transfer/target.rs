@@ -11,9 +11,11 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::api::client::{AdminClient, ClientError, ProxyCheck, Request, Response, WrongServer};
 use crate::api::overrides::{PauseRequest, RateRequest, RedirectQuery, TopicQuery};
+use crate::api::series::SeriesPause;
 use crate::api::status::{Broker, Brokers, Topics};
 use crate::api::transfer::{ImportResult, SavedFile, SavedFileQuery};
 use crate::api::{header, path};
+use crate::clock::{Clock, SystemClock};
 use crate::config::times::stamp;
 use crate::net::dns;
 use crate::overrides::{Overrides, explain_name_target};
@@ -170,6 +172,14 @@ impl TargetClient {
 
     /// Makes the target at least as restrictive as this proxy. Its own redirects take precedence.
     pub(super) async fn copy_overrides(&self, own: &Overrides) -> anyhow::Result<()> {
+        for (series, pause) in own.paused_series(SystemClock::new().wall_ms()) {
+            let SeriesPause { until, reason, .. } = pause.into();
+            let request = Request::new(Method::PUT, path::SERIES_PAUSES).query(&series);
+            let response = self.send(request.json(&PauseRequest { until, reason })).await?;
+            response
+                .bytes()
+                .context("the target cannot pause a series; upgrade it, or resume the series")?;
+        }
         if own.paused.is_empty() && own.rates.is_empty() && own.redirects.is_empty() {
             return Ok(());
         }

@@ -84,6 +84,10 @@ export const zhConditions = {
     title: "主题 {topic} 的周期消息有一次触发已过期，没有投递",
     remedy: "周期消息会继续。`list --state series --topic {topic}` 显示最近的执行记录，`run {topic} --name NAME` 可立即触发一次。",
   },
+  "series-paused": {
+    title: "主题 {topic} 有周期消息已暂停，其触发会被跳过",
+    remedy: "`resume {topic} --name NAME` 可结束暂停。",
+  },
   "overrides-not-writable": {
     title: "暂停、限速和重定向无法保存到 steering.json",
     remedy: "请修复数据目录的权限或磁盘，然后重新执行失败的命令。在此之前，接管以及重启后的投递可能会等待。",

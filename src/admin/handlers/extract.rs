@@ -184,7 +184,7 @@ pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
             Extent::Names
         }
         path::CANCELLED_KEYS | path::TRANSACTIONS => Extent::Cancels,
-        path::TIMERS | path::PARKED => Extent::Overview,
+        path::TIMERS | path::PARKED | path::SERIES_PAUSES => Extent::Overview,
         path::STATUS | path::TOPICS | path::BROKERS | path::FORECAST => Extent::Overview,
         path::PAUSES | path::RATES | path::QUOTAS | path::REDIRECTS | path::REDRIVE => {
             Extent::Overview

@@ -20,10 +20,10 @@ use crate::overrides::{Override, Overrides, Pause};
 
 const DEFAULT_PAUSE: &str = "1h";
 const MAX_RATE: u32 = 1_000_000;
-const MAX_NAME_BYTES: usize = 255;
+pub(super) const MAX_NAME_BYTES: usize = 255;
 const MAX_REASON_BYTES: usize = 4_096;
 
-async fn set(api: &AdminServices, name: &str, value: Override) -> Result<(), Problem> {
+pub(super) async fn set(api: &AdminServices, name: &str, value: Override) -> Result<(), Problem> {
     let name = name.to_owned();
     apply(api, move |all, now_ms| all.set(&name, value, now_ms)).await
 }
@@ -48,7 +48,7 @@ fn save_error(err: std::io::Error) -> Problem {
     )
 }
 
-fn check_length(field: &str, text: String, max: usize) -> Result<String, Problem> {
+pub(super) fn check_length(field: &str, text: String, max: usize) -> Result<String, Problem> {
     if text.len() > max {
         Err(Problem::of(field, format!("has more than {max} bytes")))
     } else {
@@ -113,6 +113,14 @@ fn spelling_hints(name: &str, known: &[String]) -> String {
     format!("{wildcards}{nearest}")
 }
 
+pub(super) fn parse_pause_end(text: &str, now_ms: EpochMs) -> Result<EpochMs, Problem> {
+    let until_ms = parse_time(text, now_ms).map_err(Problem::in_field("for"))?;
+    if until_ms <= now_ms {
+        return Err(Problem::of("for", "must end in the future; give a duration such as 2h"));
+    }
+    Ok(until_ms)
+}
+
 pub(crate) async fn pause(
     State(api): Api,
     Extension(Principal(by)): Extension<Principal>,
@@ -123,11 +131,7 @@ pub(crate) async fn pause(
     let PauseRequest { until, reason } =
         parse_body(&body, r#"{"for": "2h", "reason": "maintenance"}"#)?;
     let reason = check_length("reason", reason, MAX_REASON_BYTES)?;
-    let until_ms = parse_time(until.as_deref().unwrap_or(DEFAULT_PAUSE), now_ms)
-        .map_err(Problem::in_field("for"))?;
-    if until_ms <= now_ms {
-        return Err(Problem::of("for", "must end in the future; give a duration such as 2h"));
-    }
+    let until_ms = parse_pause_end(until.as_deref().unwrap_or(DEFAULT_PAUSE), now_ms)?;
     call.request = call
         .request
         .json(&PauseRequest { until: Some(until_ms.to_string()), reason: reason.clone() });

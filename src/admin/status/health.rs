@@ -7,6 +7,7 @@ use super::broker_conditions::LastOutages;
 use super::send_conditions::SendHistory;
 use super::{StatusService, broker_conditions, causality, delivery_conditions};
 use crate::admin::readiness::{Latch, Readiness};
+use crate::api::series::SeriesQuery;
 use crate::api::status::{
     Cause, Condition, ConditionCode, ConditionParams, Ready, Severity, Topic, consolidate,
 };
@@ -18,10 +19,12 @@ use crate::dispatch::admin_handle::Overview;
 use crate::metrics::health::FailedSend;
 use crate::metrics::{ByWhy, Metrics, Why, why};
 use crate::net::tls::{EXPIRY_WARNING_SECS, MISSING_PROXY_HEADER};
+use crate::overrides::Overrides;
 use crate::remoting::frame::UNEXPECTED_PROXY_HEADER;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::HoldError;
 use crate::upstream::broker_config::ACCOUNT_REJECTED_WARNING;
+use crate::util::text::first_names;
 
 /// Limits the size of a status and the number of series. The limit is per code, so that a condition
 /// on many topics cannot crowd out the others.
@@ -103,6 +106,7 @@ impl StatusService {
         let problems = self.client_problems.conditions().into_iter();
         all.extend(problems.filter(|(it, age)| !has_room_again(it, *age, topics)).map(|it| it.0));
         all.extend(topics.iter().filter_map(quota_condition));
+        all.extend(paused_series_conditions(&self.overrides.snapshot(), self.timers.now_ms()));
         all.extend(self.setup_conditions.borrow().iter().cloned());
         all.extend(self.peers.conditions());
         all.extend(self.journal.iter().flat_map(|journal| journal.conditions()));
@@ -280,6 +284,17 @@ fn has_room_again(condition: &Condition, age: Duration, topics: &[Topic]) -> boo
     let mut full = topics.iter().filter(|it| it.quota.is_some_and(|it| it.percent >= percent));
     condition.code == ConditionCode::QuotaExceeded
         && !full.any(|it| Some(&it.topic) == condition.params.topic.as_ref())
+}
+
+fn paused_series_conditions(overrides: &Overrides, now_ms: i64) -> Vec<Condition> {
+    let paused = Vec::from_iter(overrides.paused_series(now_ms).map(|(series, _)| series));
+    let of_topic = |series: &[SeriesQuery]| {
+        let params = ConditionParams { topic: Some(series[0].topic.clone()), ..<_>::default() };
+        ConditionCode::SeriesPaused
+            .about(params)
+            .with_detail(first_names(series.iter().map(|it| &it.name)))
+    };
+    paused.chunk_by(|a, b| a.topic == b.topic).map(of_topic).collect()
 }
 
 fn quota_condition(topic: &Topic) -> Option<Condition> {

@@ -159,13 +159,21 @@ impl StatusService {
             .collect())
     }
 
-    /// Adds expiry times. Marks overdue messages as in flight or parked, and adds the reason why
+    /// Adds expiry times and pauses. Marks overdue messages as in flight or parked, and adds the reason why
     /// they are waiting.
     pub(crate) async fn add_delivery_state(&self, timers: &[Timer], messages: &mut [Message]) {
         for (timer, message) in timers.iter().zip(&mut *messages) {
             let record = timer.record.as_ref().filter(|_| message.state.is_held());
             let deadline_ms = record.and_then(|it| self.timers.expiry_deadline_ms(&it.held.hold));
             message.expires = deadline_ms.map(stamp);
+            if let Some((series, hold)) =
+                message.series.as_mut().zip(record.map(|it| &it.held.hold))
+            {
+                let (overrides, name) =
+                    (self.overrides.snapshot(), hold.name().unwrap_or_default());
+                series.paused =
+                    overrides.series_pause(&hold.lane.topic, name, hold.due_ms).map(Into::into);
+            }
         }
         let overdue =
             timers.iter().zip(messages).filter(|(_, it)| it.state == MessageState::Overdue);

@@ -184,6 +184,11 @@ condition_codes! {
         remedy: "The series continues. `list --state series --topic {topic}` shows the last runs, \
              and `run {topic} --name NAME` delivers one now.",
     }
+    SeriesPaused = "series-paused" {
+        severity: Info,
+        title: "Series of topic {topic} are paused, and skip their occurrences",
+        remedy: "`resume {topic} --name NAME` ends a pause.",
+    }
     KeyIndexFailed = "key-index-failed" {
         severity: Page,
         title: "The key index has failed, so lookups, cancels and delayed transactions are \

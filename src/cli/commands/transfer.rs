@@ -30,6 +30,7 @@ use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
 use crate::cli::text::{Text, escaped};
 use crate::cli::utf16_input::to_utf8;
 use crate::clock::{Clock, SystemClock};
+use crate::overrides::Overrides;
 use crate::timers::export_format::ExportEntry;
 use crate::util::line_reader::LineReader;
 use crate::util::text::plural;
@@ -157,6 +158,14 @@ async fn export(proxy: &AdminOptions, query: ExportQuery) -> anyhow::Result<Exit
     let excluded =
         result.with_context(|| format!("exported only {}", plural(progress.done, "message")))?;
     note!("exported {}", plural(progress.done, "message"));
+    let overrides = proxy.send(Request::get(path::OVERRIDES)).await;
+    if let Ok(overrides) = overrides.and_then(|it| Ok(it.json::<Overrides>()?))
+        && overrides.paused_series(progress.clock.wall_ms()).next().is_some()
+    {
+        note!(
+            "the export lacks the pauses of series, which `status` lists; set them before an import"
+        );
+    }
     if let Some(peers) = excluded {
         note!(
             "PARTIAL: the export has only this proxy's messages. Export each of its peers too: \

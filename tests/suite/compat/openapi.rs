@@ -59,6 +59,8 @@ const REQUESTS: &[(&str, &str, &str, &str)] = &[
     ("get", "/api/v1/topics", "", ""),
     ("get", "/api/v1/status", "", ""),
     ("delete", "/api/v1/pauses", "?topic=Orders", ""),
+    ("put", "/api/v1/series/pauses", "?topic=Orders&name=job", r#"{"for": "2h"}"#),
+    ("delete", "/api/v1/series/pauses", "?topic=Orders&name=job", ""),
     ("put", "/api/v1/rates", "?topic=Orders", r#"{"perSecond": 5}"#),
     ("delete", "/api/v1/rates", "?topic=Orders", ""),
     ("put", "/api/v1/quotas", "?topic=Orders", r#"{"maxPending": 5}"#),

@@ -4,6 +4,7 @@ mod requests;
 
 use std::path::PathBuf;
 
+use clap::builder::ArgPredicate;
 use clap::{ArgGroup, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 
 use crate::api::messages::StateFilter;
@@ -61,6 +62,16 @@ pub(crate) fn common_options(flags: &ArgMatches) -> Result<AdminOptions, clap::E
     let ConnectionArgs { admin, token_file, admin_ca } = ConnectionArgs::from_arg_matches(flags)?;
     let json = matches!(flags.try_get_one("json"), Ok(Some(true)));
     Ok(AdminOptions { admin, token_file, admin_ca, json, ..AdminOptions::default() })
+}
+
+// No doc comment: clap would use it as the description of the command.
+#[derive(Debug, Args)]
+pub(crate) struct SeriesArgs {
+    /// Topic of the series.
+    topic: String,
+    /// Its SCHEDULE_NAME.
+    #[arg(long, value_parser = schedule_name)]
+    name: String,
 }
 
 /// Selects messages by id, key or name.
@@ -192,26 +203,39 @@ pub(crate) enum AdminSubcommand {
         #[arg(long, value_name = "DURATION")]
         step: Option<String>,
     },
-    /// Pause delivery for a topic.
+    /// Pause delivery for a topic or a series.
     ///
     /// The proxy still accepts new messages. The pause persists across restarts.
     Pause {
         /// Topic to pause.
         topic: String,
+        /// Pause only this series. It skips its occurrences until --for, or until it is resumed.
+        #[arg(long, value_parser = schedule_name)]
+        name: Option<String>,
         /// Length of the pause (2h), or its end time (2026-12-20T03:30:00+08:00).
         #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = time)]
-        lasts: String,
+        #[arg(default_value_if("name", ArgPredicate::IsPresent, None))]
+        lasts: Option<String>,
         /// Reason for the pause, shown by `topics`.
         #[arg(long, default_value = "")]
         reason: String,
     },
-    /// Resume delivery for a paused topic.
+    /// Resume delivery for a paused topic or series.
     ///
     /// All overdue messages are delivered immediately. To avoid a burst, set a `rate` first.
     Resume {
         /// Topic to resume.
         topic: String,
+        /// Resume only this series, from its next occurrence on. That also undoes a skip.
+        #[arg(long, value_parser = schedule_name)]
+        name: Option<String>,
     },
+    /// Skip the next occurrence of a series.
+    Skip(SeriesArgs),
+    /// Deliver an extra occurrence of a series now.
+    ///
+    /// It passes a pause of the series, but not one of its topic. It ends a postponement.
+    Run(SeriesArgs),
     /// Set or remove the delivery rate limit of a topic.
     ///
     /// The limit applies to each proxy separately and persists across restarts.

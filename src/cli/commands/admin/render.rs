@@ -13,7 +13,7 @@ use crate::api::changes::{Changed, Outcome};
 use crate::api::messages::{MatchedBy, Message, Messages, Series};
 use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
 use crate::api::peers::{PeerList, PeerRemoved};
-use crate::api::series::{Run, RunOutcome};
+use crate::api::series::{Run, RunOutcome, SeriesPause, SeriesPauseSet};
 use crate::api::status::{Brokers, Forecast, Live, Observations, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus};
 use crate::cli::text::{Text, truncated};
@@ -64,6 +64,11 @@ fn rule(series: &Series) -> String {
     Vec::from_iter(parts.into_iter().flatten()).join(" ")
 }
 
+fn series_pause(SeriesPause { until, reason, by }: &SeriesPause) -> String {
+    let until = until.as_ref().map_or("resumed".to_owned(), Text::date);
+    format!("until {until}, by {by}{}", named(":", nonzero(reason.as_str())).unwrap_or_default())
+}
+
 fn run(&Run { due_ms, lateness_ms, outcome, merged, count }: &Run) -> String {
     let outcome = match outcome {
         RunOutcome::Delivered => format!("delivered after {}", Millis(lateness_ms.into())),
@@ -97,6 +102,7 @@ impl Render for Message {
             ("dueMs", it.due_ms.and_then(cell)),
             ("retry", it.retry.and_then(cell)),
             ("repeat", it.series.as_ref().map(rule)),
+            ("paused", it.series.as_ref().and_then(|it| it.paused.as_ref()).map(series_pause)),
             (
                 "next",
                 it.series.map(|it| Vec::from_iter(it.next.into_iter().map(Text::date)).join(", ")),
@@ -136,6 +142,7 @@ impl Render for Messages {
             "KEYS",
             "NAME",
             "REPEAT",
+            "PAUSED",
             "REGISTERED",
             "LAST RUN",
             "RETRY",
@@ -154,6 +161,7 @@ impl Render for Messages {
                 it.keys.map(|keys| truncated(&keys, MAX_KEY_COLUMNS)),
                 it.name.map(|name| truncated(&name, MAX_KEY_COLUMNS)),
                 it.series.as_ref().map(rule),
+                it.series.as_ref().and_then(|it| it.paused.as_ref()).map(series_pause),
                 it.series.as_ref().and(it.accepted).map(Text::date),
                 it.series.as_ref().and_then(|it| it.runs.first()).map(|it| run(&it.run)),
                 it.retry.and_then(cell),
@@ -313,6 +321,13 @@ impl Render for PauseSet {
         text.field("topic", &self.topic);
         text.field("paused until", Text::date(&self.paused_until));
         text.optional("pending", self.pending);
+        text.optional("warning", self.warning.as_ref());
+    }
+}
+
+impl Render for SeriesPauseSet {
+    fn render(&self, text: &mut Text) {
+        text.field("paused", self.paused.as_ref().map_or("no".to_owned(), series_pause));
         text.optional("warning", self.warning.as_ref());
     }
 }

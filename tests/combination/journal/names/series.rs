@@ -7,6 +7,7 @@ mod commands;
 mod faults;
 mod link;
 mod occurrences;
+mod pauses;
 mod registrations;
 pub(super) mod takeover;
 mod transfers;

@@ -15,6 +15,7 @@ use crate::api::overrides::{
 };
 use crate::api::path;
 use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
+use crate::api::series::{SeriesPauseSet, SeriesQuery, UNTIL_NEXT};
 use crate::api::status::{Brokers, Forecast, ForecastQuery, Live, Observations, Status, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus, ResolveQuery};
 use crate::cli::commands::admin::{AdminCommand, command};
@@ -50,13 +51,12 @@ impl AdminSubcommand {
                 let query = ForecastQuery { topic, step, ..ForecastQuery::default() };
                 command::<Forecast>(Request::get(path::FORECAST).query(&query))
             }
-            Self::Pause { topic, lasts, reason } => {
-                let body = PauseRequest { until: Some(lasts), reason };
-                command::<PauseSet>(put(path::PAUSES).query(&TopicQuery { topic }).json(&body))
+            Self::Pause { topic, name, lasts, reason } => pause(topic, name, lasts, reason),
+            Self::Resume { topic, name } => resume(topic, name),
+            Self::Skip(it) => {
+                pause(it.topic, Some(it.name), Some(UNTIL_NEXT.into()), String::new())
             }
-            Self::Resume { topic } => {
-                command::<Resumed>(delete(path::PAUSES).query(&TopicQuery { topic }))
-            }
+            Self::Run(it) => run_now(Some(it.topic), Some(it.name)),
             Self::Rate { topic, per_second: Limit(rate) } => {
                 let set = |per_second| put(path::RATES).json(&RateRequest { per_second });
                 let request = rate.map_or_else(|| delete(path::RATES), set);
@@ -141,6 +141,34 @@ impl SelectorArgs {
         command.fallbacks.extend(fallback);
         command
     }
+}
+
+fn pause(
+    topic: String,
+    name: Option<String>,
+    until: Option<String>,
+    reason: String,
+) -> AdminCommand {
+    let body = PauseRequest { until, reason };
+    match name {
+        None => command::<PauseSet>(put(path::PAUSES).query(&TopicQuery { topic }).json(&body)),
+        Some(name) => command::<SeriesPauseSet>(
+            put(path::SERIES_PAUSES).query(&SeriesQuery { topic, name }).json(&body),
+        ),
+    }
+}
+
+fn resume(topic: String, name: Option<String>) -> AdminCommand {
+    match name {
+        None => command::<Resumed>(delete(path::PAUSES).query(&TopicQuery { topic })),
+        Some(name) => command::<SeriesPauseSet>(
+            delete(path::SERIES_PAUSES).query(&SeriesQuery { topic, name }),
+        ),
+    }
+}
+
+fn run_now(topic: Option<String>, name: Option<String>) -> AdminCommand {
+    SelectorArgs { id_or_key: None, name, topic, tag: None }.reschedule("0s".to_owned(), None)
 }
 
 fn quota(topic: String, Limit(messages): Limit) -> AdminCommand {

@@ -1,0 +1,37 @@
+//! The pauses of single series. They belong to a name, and so outlast its registrations.
+
+use super::{Overrides, Pause};
+use crate::api::series::{SeriesPause, SeriesQuery};
+use crate::clock::EpochMs;
+use crate::config::times::stamp;
+
+/// The key in [`Overrides::series_pauses`]. A name has no spaces.
+pub(crate) fn series_key(topic: &str, name: &str) -> String {
+    format!("{topic} {name}")
+}
+
+impl Overrides {
+    /// The pause that skips an occurrence with this due time, even if that is long overdue.
+    pub(crate) fn series_pause(&self, topic: &[u8], name: &str, due_ms: EpochMs) -> Option<&Pause> {
+        let key = series_key(&String::from_utf8_lossy(topic), name);
+        self.series_pauses.get(&key).filter(|it| due_ms <= it.until_ms)
+    }
+
+    /// Sorted by topic.
+    pub(crate) fn paused_series(
+        &self,
+        now_ms: EpochMs,
+    ) -> impl Iterator<Item = (SeriesQuery, &Pause)> {
+        self.series_pauses.iter().filter_map(move |(key, pause)| {
+            let (topic, name) = key.rsplit_once(' ').filter(|_| now_ms < pause.until_ms)?;
+            Some((SeriesQuery { topic: topic.to_owned(), name: name.to_owned() }, pause))
+        })
+    }
+}
+
+impl From<&Pause> for SeriesPause {
+    fn from(Pause { until_ms, reason, by, .. }: &Pause) -> Self {
+        let until = (*until_ms < EpochMs::MAX).then(|| stamp(*until_ms));
+        Self { until, reason: reason.clone(), by: by.clone() }
+    }
+}

@@ -1,0 +1,71 @@
+//! Pause, resume, skip and run.
+
+use super::{Stepped, await_condition};
+use crate::journal::names::{NAME, Test};
+use crate::journal::{A, B, TOPIC};
+use crate::scenario::Setup;
+
+pub(super) fn command(test: &Test, verb: &str) -> String {
+    test.expect_exit(A, &[verb, TOPIC, "--name", NAME], 0)
+}
+
+#[test]
+fn a_pause_outlasts_a_registration_a_skip_and_a_crash() {
+    let mut run = Stepped::peers();
+    run.register(A, NAME);
+    command(&run.test, "pause");
+    assert!(command(&run.test, "skip").contains("until resumed"));
+    run.register(B, NAME);
+    run.test.group.crash(B);
+    run.test.start(B);
+    run.deliver(1);
+    run.deliver(2);
+    assert!(run.test.group.api(B, "GET", "status", "").body.contains("series-paused"));
+    assert!(run.test.list_series(A)[0]["series"]["paused"].is_object());
+    command(&run.test, "resume");
+    run.deliver(3);
+    assert_eq!(run.delivered_hours(NAME), [3]);
+    assert_eq!(run.runs(), ["3 delivered", "2 skipped"]);
+}
+
+#[test]
+fn a_skip_covers_one_occurrence_even_after_an_outage() {
+    let mut run = Stepped::single();
+    run.register(A, NAME);
+    command(&run.test, "skip");
+    run.test.group.stop(A);
+    run.set_hour(3);
+    run.test.start(A);
+    run.await_due(4);
+    assert_eq!(run.delivered_hours(NAME), [2]);
+    assert_eq!(run.runs(), ["2 delivered merged", "1 skipped"]);
+}
+
+#[test]
+fn a_manual_run_passes_a_pause_and_leaves_it_in_place() {
+    let mut run = Stepped::peers();
+    run.register(B, NAME);
+    command(&run.test, "pause");
+    command(&run.test, "run");
+    await_condition("the run", || !run.test.occurrences(NAME).is_empty());
+    run.await_due(1);
+    run.deliver(1);
+    assert_eq!(run.runs(), ["1 skipped", "0 delivered"]);
+}
+
+#[test]
+fn an_export_warns_about_a_pause_and_an_evacuation_copies_it() {
+    let mut run = Stepped::new(Test::new(Setup::default()));
+    run.test.start(A);
+    run.test.start(B);
+    run.register(A, NAME);
+    run.deliver(1);
+    command(&run.test, "pause");
+    assert!(String::from_utf8_lossy(&run.test.run(A, &["export"]).stderr).contains("pauses"));
+    run.test.expect_exit(A, &["evacuate", "--to", &run.test.group.members[B].endpoint.admin], 0);
+    let series = &run.test.list_series(B)[0]["series"];
+    assert!(
+        series["paused"].is_object() && series["runs"][0]["outcome"] == "delivered",
+        "{series}"
+    );
+}
