@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 
 use super::messages::Message;
 use crate::config::Invalid;
+use crate::util::text::first_names;
 
 pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
 
@@ -35,6 +36,9 @@ pub(crate) struct Preview {
     pub(crate) count: usize,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) samples: Vec<Message>,
+    /// The names of the series among the messages. The cancel ends them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) series: Vec<String>,
     /// The confirmation token for cancelling exactly these messages.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) confirm: String,
@@ -47,6 +51,7 @@ impl Preview {
     pub(crate) fn and(mut self, other: Self) -> Self {
         self.count += other.count;
         self.more |= other.more;
+        self.series.extend(other.series);
         self.samples.extend(other.samples);
         Self { confirm: format!("{},{}", self.confirm, other.confirm), ..self }
     }
@@ -54,11 +59,15 @@ impl Preview {
 
 impl From<Preview> for Problem {
     fn from(preview: Preview) -> Self {
-        let Preview { count, confirm, more, .. } = &preview;
+        let Preview { count, confirm, more, series, .. } = &preview;
+        let series = match series.len() {
+            0 => String::new(),
+            count => format!(" This ends {count} series for good: {}.", first_names(series.iter())),
+        };
         let more = if *more { " (more remain for another request)" } else { "" };
         // Clients match the phrase before the token.
         let detail = format!(
-            "matching messages: {count}{more}. Nothing was cancelled yet: repeat it with confirm={confirm}"
+            "matching messages: {count}{more}.{series} Nothing was cancelled yet: repeat it with confirm={confirm}"
         );
         Self { preview: Box::new(preview), ..Self::new(StatusCode::CONFLICT, detail) }
     }

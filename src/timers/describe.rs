@@ -85,7 +85,12 @@ impl Timer {
     pub(super) fn explanation(&self) -> Option<String> {
         let cause = self.ended_as().map(|ended_as| match ended_as {
             EndedAs::Replaced => "a later message with the same name has replaced it".to_owned(),
+            EndedAs::Expired if self.is_series() => "its last occurrence was not sent".to_owned(),
             EndedAs::Expired => "it has expired, and was saved in expired/".to_owned(),
+        });
+        let has_ended = matches!(self.state, TimerState::Cancelled | TimerState::MaybeDelivered);
+        let cause = cause.or_else(|| {
+            (has_ended && self.is_series()).then(|| "the whole series has ended".to_owned())
         });
         let unreplicated = self.unreplicated.as_ref().map(ToString::to_string);
         let parts = [cause, self.state.explanation(), unreplicated];

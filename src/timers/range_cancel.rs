@@ -84,7 +84,10 @@ impl RangeCancel<'_> {
             .take(MAX_PREVIEW_SAMPLES)
             .map(|it| it.describe(self.service.now_ms()))
             .collect();
-        Err(TimerError::Unconfirmed(Preview { count, samples, confirm, more }))
+        let holds = timers.iter().filter_map(|it| Some(&it.record.as_ref()?.held.hold));
+        let series =
+            holds.filter(|it| it.is_series()).filter_map(|it| it.name()).map(Into::into).collect();
+        Err(TimerError::Unconfirmed(Preview { count, samples, series, confirm, more }))
     }
 
     async fn find_previewed(&self, sets: &[PreviewedSet]) -> Result<Vec<Timer>, LookupError> {

@@ -65,3 +65,13 @@ fn pages_have_each_series_once_although_all_advance_between_them() {
     listed.sort();
     assert_eq!(listed, names);
 }
+
+#[test]
+fn a_cancel_says_that_it_ends_a_series() {
+    let mut run = Stepped::peers();
+    run.register(B, NAME);
+    let preview = run.test.expect_exit(A, &["cancel", "--topic", TOPIC, "--to", "2h"], 1);
+    assert!(preview.contains(&format!("ends 1 series for good: {NAME}")), "{preview}");
+    let result = run.test.expect_exit(A, &["cancel", "--topic", TOPIC, "--name", NAME], 0);
+    assert!(result.contains("the whole series has ended"), "{result}");
+}
