@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::outbox::Mode;
 use super::queue::Queue;
 use super::readiness::CopiesWait;
+use super::reassignments::series_target;
 use super::service::Journal;
 use crate::api::journal::Role;
 use crate::overrides::{Listing, drop_command};
@@ -41,6 +42,7 @@ impl Journal {
         if !self.wait_while(RETIRE_TIMEOUT, is_loading).await {
             return Err(format!("the messages of {name} are being loaded. Repeat the command"));
         }
+        self.await_series_pass(name).await;
         let totals = self.count_messages().await?;
         let mut elsewhere = None;
         if queues.iter().any(|queue| !queue.is_own() && queue.role() == Role::Owner) {
@@ -75,6 +77,18 @@ impl Journal {
             (None, Some(cause)) => Err(format!("this proxy's queues are retired, but {cause}")),
             (None, None) => Ok(()),
         }
+    }
+
+    async fn await_series_pass(&self, name: &str) {
+        let overrides = self.context.parts.overrides.snapshot();
+        for queue in self.queues.of_journal(name) {
+            let has_pass = series_target(&queue, &overrides).is_some();
+            queue.commands.awaits_reassignment.store(has_pass, Ordering::Release);
+        }
+        let is_waiting = |it: &Queue| {
+            it.journal == name && it.commands.awaits_reassignment.load(Ordering::Acquire)
+        };
+        self.wait_while(RETIRE_TIMEOUT, is_waiting).await;
     }
 
     /// Removes a proxy from the group after a standby has retired its journal. Requests then no
@@ -124,7 +138,8 @@ impl Journal {
         match totals.filter(|_| !queue.is_own()) {
             Some(BrokerTotals { messages, .. }) => Err(format!(
                 "{messages} messages of {journal} are still pending here: evacuate them, or wait \
-                 until they are delivered"
+                 until they are delivered. Its series move to this proxy after `peers --remove \
+                 {journal}`"
             )),
             None => Ok(()),
         }

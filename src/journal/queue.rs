@@ -78,6 +78,8 @@ pub(super) struct Queue {
 #[derive(Default)]
 pub(super) struct Commands {
     pub(super) wants_retire: AtomicBool,
+    /// A retire waits for the pass that takes the queue's series.
+    pub(super) awaits_reassignment: AtomicBool,
     pub(super) wants_compaction: AtomicBool,
     /// The worker may overrule an obstacle.
     pub(super) skips_unreadable: AtomicBool,

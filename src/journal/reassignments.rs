@@ -1,12 +1,16 @@
 //! Finds the queues whose messages a permanent redirect takes to another broker's queue.
+//!
+//! A series never leaves by its delivery. So it is also taken out of a forced queue, and out of the
+//! queue of a removed proxy.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
 use crate::api::journal::Role;
-use crate::overrides::Overrides;
+use crate::overrides::{Membership, Overrides};
 use crate::shutdown::Stage;
 
 /// A move of messages from an owned queue to this proxy's queue on the target of a redirect.
@@ -15,6 +19,7 @@ pub(crate) struct Reassignment {
     target: Arc<Queue>,
     /// The source journal's queue on the target, where a former owner may have left replacements.
     former: Arc<Queue>,
+    pub(crate) is_for_series: bool,
     source_mode_changes: u64,
     target_mode_changes: u64,
 }
@@ -23,13 +28,24 @@ impl Journal {
     pub(crate) fn reassignments(&self) -> Vec<Reassignment> {
         let overrides = self.context.parts.overrides.snapshot();
         let of_queue = |source: Arc<Queue>| {
+            let series_target = series_target(&source, &overrides);
             // A later redirect needs a pass of its own.
-            source.reassignment.lock().take_if(|_| !overrides.is_permanent(&source.broker));
-            let target = self.queues.of_lane(self.permanent_target(&source, &overrides)?);
+            let is_over = !overrides.is_permanent(&source.broker) && series_target.is_none();
+            source.reassignment.lock().take_if(|_| is_over);
+            let permanent_target = self.permanent_target(&source, &overrides);
+            let is_for_series = permanent_target.is_none();
+            let target = self.queues.of_lane(permanent_target.or(series_target)?);
             let former = self.queues.get(&source.journal, &target.broker);
             let source_mode_changes = mode_changes(&source);
             let target_mode_changes = mode_changes(&target) + mode_changes(&former);
-            Some(Reassignment { source, target, former, source_mode_changes, target_mode_changes })
+            Some(Reassignment {
+                source,
+                target,
+                former,
+                is_for_series,
+                source_mode_changes,
+                target_mode_changes,
+            })
         };
         self.queues.all().into_iter().filter_map(of_queue).collect()
     }
@@ -56,18 +72,22 @@ impl Journal {
         let is_other = |owner: &String| ![&former.journal, &target.journal].contains(&owner);
         let is_elsewhere = former.state.read().last_entry.owner.iter().any(is_other);
         let former = Some(former).filter(|queue| !is_elsewhere && !self.context.is_unused(queue));
-        for queue in [source, target].into_iter().chain(former) {
+        let leased_source = Some(source).filter(|it| it.role() != Role::Forced);
+        let wanted =
+            self.permanent_target(source, &overrides).or(series_target(source, &overrides));
+        for queue in leased_source.into_iter().chain([target]).chain(former) {
             if queue.role() != Role::Owner || !queue.outbox.lock().is_writable() {
                 return Err(queue.unavailable());
             }
         }
         if self.context.parts.stopping.stage() != Stage::Running {
             Err("the proxy is stopping".to_owned())
-        } else if self.permanent_target(source, &overrides) != Some(&target.broker) {
+        } else if wanted != Some(&target.broker) {
             Err("the redirect has changed".to_owned())
         } else if reassignment.has_lost_source() || reassignment.has_lost_target() {
             Err("the journal was interrupted".to_owned())
-        } else if overrides.redirects.contains_key(&target.broker) {
+        } else if source.broker != target.broker && overrides.redirects.contains_key(&target.broker)
+        {
             Err(format!("{} is redirected too: choose another target", target.broker))
         } else {
             Ok(())
@@ -121,11 +141,27 @@ impl Reassignment {
     }
 
     pub(crate) fn report(&self, result: Result<(), String>) {
-        let Queue { journal, broker, reassignment, .. } = &*self.source;
+        let Queue { journal, broker, reassignment, commands, .. } = &*self.source;
+        commands.awaits_reassignment.store(false, Ordering::Release);
+        // The other messages and the cancels are still in the source.
+        if self.is_for_series && result.is_ok() {
+            *reassignment.lock() = None;
+            return;
+        }
         let previous = reassignment.lock().replace(result.clone());
         if let Some(cause) = result.err().filter(|_| !matches!(previous, Some(Err(_)))) {
             tracing::warn!(journal, broker, cause, "cannot reassign messages to another broker");
         }
+    }
+}
+
+/// The broker on which this proxy's own queue takes the series of `queue`.
+pub(super) fn series_target<'a>(queue: &'a Queue, overrides: &'a Overrides) -> Option<&'a String> {
+    let is_removed = overrides.membership(&queue.journal) == Some(Membership::Removed);
+    match queue.role() {
+        Role::Forced => overrides.redirects.get(&queue.broker),
+        Role::Owner if is_removed && !queue.is_own() => Some(&queue.broker),
+        _ => None,
     }
 }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use super::dedup::{self, Duplicates};
@@ -25,7 +25,7 @@ use crate::remoting::code::response::{SUCCESS, TOPIC_NOT_EXIST};
 use crate::store::{
     Found, Held, Hold, Lsn, Mark, Origin, Outcome, PageOrder, Scan, TimerId, WithdrawnMessage,
 };
-use crate::timers::{Timer, TimerService, TimerState, text};
+use crate::timers::{MAX_BULK_RECORDS, Timer, TimerService, TimerState, text};
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::new_topics::NewTopics;
 
@@ -69,8 +69,45 @@ impl Reassigner {
 
     async fn run_pass(&self, reassignment: &Reassignment) -> anyhow::Result<()> {
         self.journal.check_reassignment(reassignment).map_err(|cause| anyhow!(cause))?;
-        self.copy_cancels(reassignment).await?;
         let mut writable_topics = HashMap::new();
+        match reassignment.is_for_series {
+            true => self.reassign_series(reassignment, &mut writable_topics).await?,
+            false => self.reassign_all(reassignment, &mut writable_topics).await?,
+        }
+        if let Some(topic) = writable_topics.iter().filter(|(_, it)| !**it).map(|(it, _)| it).min()
+        {
+            bail!("the topic {} is not writable there; change its permission", text(topic));
+        }
+        Ok(())
+    }
+
+    async fn reassign_series(
+        &self,
+        reassignment: &Reassignment,
+        writable_topics: &mut HashMap<Bytes, bool>,
+    ) -> anyhow::Result<()> {
+        let store = &self.timers.store;
+        let mut series = store.find_series(None, MAX_BULK_RECORDS).await?;
+        series.retain(|it| it.held.hold.lane.broker == reassignment.source());
+        for batch in series.chunks(BATCH_MESSAGES) {
+            let records =
+                try_join_all(batch.iter().map(|it| store.find_record(it.held.id))).await?;
+            self.reassign_page(
+                records.into_iter().flatten().collect(),
+                reassignment,
+                writable_topics,
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn reassign_all(
+        &self,
+        reassignment: &Reassignment,
+        writable_topics: &mut HashMap<Bytes, bool>,
+    ) -> anyhow::Result<()> {
+        self.copy_cancels(reassignment).await?;
         let mut first_loss = None;
         let mut cursor = Some(None);
         let end = self.timers.store.log_end();
@@ -82,28 +119,33 @@ impl Reassigner {
                 .scan(scan.before(end).with_bodies(true))
                 .await?
                 .check_completions()?;
-            for topic in page.messages.iter().map(|(_, held)| &held.hold.lane.topic) {
-                if !writable_topics.contains_key(topic) {
-                    let is_writable = self.prepare_topic(topic, reassignment.target()).await?;
-                    writable_topics.insert(Bytes::copy_from_slice(topic), is_writable);
-                }
-            }
-            page.messages.retain(|(_, held)| writable_topics[&held.hold.lane.topic]);
-            for batch in page.messages.chunks(BATCH_MESSAGES) {
-                self.reassign(batch, reassignment).await?;
-                let bytes: usize =
-                    batch.iter().map(|(_, it)| it.hold.body.len() + it.hold.header.len()).sum();
-                sleep(Duration::from_secs_f64(bytes as f64 / self.journal.rewrite_rate() as f64))
-                    .await;
-            }
+            self.reassign_page(page.messages, reassignment, writable_topics).await?;
             first_loss = first_loss.or(page.losses.pop());
             cursor = page.next.map(Some);
         }
-        if let Some(topic) = writable_topics.iter().filter(|(_, it)| !**it).map(|(it, _)| it).min()
-        {
-            bail!("the topic {} is not writable there; change its permission", text(topic));
-        }
         first_loss.map_or(Ok(()), |loss| Err(anyhow!("{loss}")))
+    }
+
+    async fn reassign_page(
+        &self,
+        mut messages: Vec<(Lsn, Held)>,
+        reassignment: &Reassignment,
+        writable_topics: &mut HashMap<Bytes, bool>,
+    ) -> anyhow::Result<()> {
+        for topic in messages.iter().map(|(_, held)| &held.hold.lane.topic) {
+            if !writable_topics.contains_key(topic) {
+                let is_writable = self.prepare_topic(topic, reassignment.target()).await?;
+                writable_topics.insert(Bytes::copy_from_slice(topic), is_writable);
+            }
+        }
+        messages.retain(|(_, held)| writable_topics[&held.hold.lane.topic]);
+        for batch in messages.chunks(BATCH_MESSAGES) {
+            self.reassign(batch, reassignment).await?;
+            let bytes: usize =
+                batch.iter().map(|(_, it)| it.hold.body.len() + it.hold.header.len()).sum();
+            sleep(Duration::from_secs_f64(bytes as f64 / self.journal.rewrite_rate() as f64)).await;
+        }
+        Ok(())
     }
 
     /// Copies the cancel records to the target. Without them, an import could restore cancelled

@@ -154,3 +154,50 @@ fn an_older_peer_prevents_a_registration() {
 fn an_older_standby_does_not_end_a_series() {
     check_older_standby(WITHOUT_NAMES);
 }
+
+#[test]
+fn the_series_of_a_removed_proxy_does_not_block_its_retirement() {
+    let mut test = running_series();
+    test.group.stop(A);
+    test.group.await_owner(B, A);
+    test.expect_exit(B, &["peers", "--remove", "a"], 0);
+    await_condition("the retire", || test.run(B, &["journal", "--retire", "a"]).status.success());
+    test.group.lose(B);
+    test.start(B);
+    await_occurrence(&test);
+}
+
+#[test]
+fn a_forced_redirect_moves_a_series_to_the_journal_of_the_target() {
+    let mut test = Test::with_journals(Setup::default());
+    test.start(A);
+    test.group.await_owner(A, A);
+    test.accept(A, &series(NAME, "300d"));
+    test.broker.replace_with_new("broker-c");
+    let redirect = ["redirect", "broker-a", "broker-c", "--force"];
+    await_condition("the redirect", || test.run(A, &redirect).status.success());
+    await_condition(
+        "the reassignment",
+        || matches!(&test.list_series(A)[..], [it] if it["broker"] == "broker-c"),
+    );
+    await_condition("the end of the page", || {
+        !test.group.api(A, "GET", "status", "").body.contains(r#""severity":"page""#)
+    });
+}
+
+#[test]
+fn a_takeover_keeps_the_runs_and_the_pause() {
+    let mut test = running_series();
+    await_occurrence(&test);
+    super::pauses::command(&test, "pause");
+    test.group.lose(A);
+    test.group.await_owner(B, A);
+    let taken_over_ms = now_ms();
+    await_condition("a skip after a delivery", || {
+        let Some(mut row) = test.list_series(B).pop() else { return false };
+        let runs = row["series"]["runs"].take();
+        runs[0]["dueMs"].as_i64() > Some(taken_over_ms)
+            && runs[0]["outcome"] == "skipped"
+            && runs[1]["outcome"] == "delivered"
+    });
+}
