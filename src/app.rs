@@ -45,6 +45,7 @@ use crate::dispatch::parked_lanes::ParkedLanes;
 use crate::dispatch::send_checks::SendChecks;
 use crate::dispatch::series::{AdvancerParts, SeriesAdvancer};
 use crate::dispatch::startup_gate::StartupGate;
+use crate::dispatch::write_queues::WriteQueues;
 use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::{Journal, JournalSetup};
 use crate::metrics::Metrics;
@@ -419,16 +420,8 @@ impl App {
         let timers = Arc::clone(&context.services.timers);
         let expiry = Arc::new(ExpiryService::new(timers, context.metrics.expiry.clone()));
         self.tasks.spawn_boxed(Arc::clone(&expiry).run_gauge_updates().map(Ok));
-        let (names_to_check, checker) = series_checker(Arc::clone(self.requests.names()));
+        let (series, checker) = self.series_advancer();
         self.tasks.spawn_boxed(checker.map(Ok));
-        let series = SeriesAdvancer::new(AdvancerParts {
-            store: context.store.clone(),
-            acl: context.credentials.acl.clone(),
-            names_to_check,
-            overrides: Arc::clone(&context.services.overrides),
-            recent_runs: Arc::clone(&self.requests.names().recent_runs),
-            problems: Arc::clone(&self.requests.problems),
-        });
         let dispatcher = dispatcher
             .with_checks(Arc::new(SendChecks { expirer: expiry, series }))
             .with_parked_lanes(parked_lanes)
@@ -441,6 +434,25 @@ impl App {
             drop(timeout(FIRST_REFRESH_TIMEOUT, cluster.refresh()).await);
             dispatcher.run().await.context("dispatch failed")
         });
+    }
+
+    /// Also returns the task that checks the series after their advances.
+    fn series_advancer(&self) -> (SeriesAdvancer, impl Future<Output = ()> + use<>) {
+        let (context, names, problems) =
+            (&self.context, self.requests.names(), &self.requests.problems);
+        let write_queues = Arc::new(WriteQueues::new(context.brokers.nameservers.clone()));
+        let (names_to_check, checker) =
+            series_checker(Arc::clone(names), Arc::clone(&write_queues), Arc::clone(problems));
+        let parts = AdvancerParts {
+            store: context.store.clone(),
+            acl: context.credentials.acl.clone(),
+            names_to_check,
+            write_queues,
+            overrides: Arc::clone(&context.services.overrides),
+            recent_runs: Arc::clone(&names.recent_runs),
+            problems: Arc::clone(problems),
+        };
+        (SeriesAdvancer::new(parts), checker)
     }
 }
 

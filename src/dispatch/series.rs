@@ -8,6 +8,7 @@ use super::override_store::OverrideStore;
 use super::permit::PermitGuard;
 use super::recent_runs::{RecentRuns, name_of};
 use super::send_attempt::{Occurrence, SendOutcome};
+use super::write_queues::WriteQueues;
 use crate::acl::{Acl, Signer};
 use crate::api::names::TopicAndName;
 use crate::api::series::{Run, RunOutcome};
@@ -29,6 +30,7 @@ pub(crate) struct AdvancerParts {
     pub(crate) acl: Acl,
     pub(crate) names_to_check: mpsc::Sender<TopicAndName>,
     pub(crate) recent_runs: Arc<RecentRuns>,
+    pub(crate) write_queues: Arc<WriteQueues>,
     pub(crate) overrides: Arc<OverrideStore>,
     pub(crate) problems: Arc<ClientProblems>,
 }
@@ -126,6 +128,7 @@ impl SeriesAdvancer {
         self.parts.recent_runs.record(name_of(&held.hold), history);
         let next_ms = if merged { rule.next_after(after_ms) } else { following_ms };
         let Some(next_ms) = next_ms else { return false };
+        self.parts.write_queues.remap(&mut held.hold);
         let needs_check = next_ms / NAME_CHECK_INTERVAL_MS != due.due_ms / NAME_CHECK_INTERVAL_MS;
         let name = held.hold.name().filter(|_| needs_check).map(|name| TopicAndName {
             topic: String::from_utf8_lossy(&held.hold.lane.topic).into_owned(),

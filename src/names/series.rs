@@ -1,8 +1,10 @@
 //! Keeps exactly one series running for a name, without skipping an occurrence.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -12,8 +14,11 @@ use crate::api::names::{
     WithdrawalCause,
 };
 use crate::api::series::{MAX_CLOCK_DIFFERENCE_MS, Run};
+use crate::api::status::ConditionCode;
 use crate::clock::EpochMs;
 use crate::dispatch::recent_runs::{HeldBack, name_of};
+use crate::dispatch::write_queues::WriteQueues;
+use crate::intercept::client_problems::ClientProblems;
 use crate::intercept::recurrence::Recurrence;
 use crate::store::{ChangeError, Hold, TimerId};
 
@@ -95,35 +100,52 @@ impl<'a> Registration<'a> {
 }
 
 /// Returns a queue for the names of series, and the task that finishes their unconfirmed replaces.
-/// Unlike a single message, a replaced series would otherwise run forever.
+/// Unlike a single message, a replaced series would otherwise run forever. The task also looks
+/// up the routes of their topics.
 pub(crate) fn series_checker(
     service: Arc<NameService>,
+    write_queues: Arc<WriteQueues>,
+    problems: Arc<ClientProblems>,
 ) -> (mpsc::Sender<TopicAndName>, impl Future<Output = ()>) {
     let (sender, mut receiver) = mpsc::channel(MAX_QUEUED_NAMES);
     let task = async move {
-        let mut names = Vec::new();
+        let mut names = Vec::<TopicAndName>::new();
         while receiver.recv_many(&mut names, MAX_QUEUED_NAMES).await > 0 {
             sleep(LINGER).await;
             for round in std::mem::take(&mut names).chunks(NAMES_PER_ROUND) {
-                finish_replaces(&service, round).await;
+                finish_replaces(&service, round, &problems).await;
+                let topics = BTreeSet::from_iter(round.iter().map(|it| it.topic.as_bytes()));
+                join_all(topics.into_iter().map(|it| write_queues.refresh(it))).await;
             }
         }
     };
     (sender, task)
 }
 
-async fn finish_replaces(service: &NameService, names: &[TopicAndName]) {
+async fn finish_replaces(service: &NameService, names: &[TopicAndName], problems: &ClientProblems) {
     // Finding a survivor costs more, and nearly every name has one message.
     let found = names.iter().zip(find(service, names, false).await);
     let contested = Vec::from_iter(found.filter(|(_, it)| it.pending > 1).map(|it| it.0.clone()));
     let found = find(service, &contested, true).await;
-    let withdrawals = contested.into_iter().zip(found).filter_map(|(of, found)| {
+    let withdrawals = contested.iter().cloned().zip(&found).filter_map(|(of, found)| {
         let withdrawal = NameWithdrawal::new(found.unfinished_replace()?, WithdrawalCause::Replace);
         Some(NameStep { of, action: NameAction::Withdraw(withdrawal) })
     });
     let withdrawals = withdrawals.collect();
     // A later advance repeats what stays undecided.
-    service.run_everywhere(&service.commit_rounds, withdrawals).await;
+    let results = service.run_everywhere(&service.commit_rounds, withdrawals).await;
+    if contested.is_empty() || results.iter().any(|it| it.undecided.is_some()) {
+        return;
+    }
+    // Copies with equal stamps remain. A reassignment has two for a moment.
+    sleep(LINGER).await;
+    for ((of, before), after) in
+        contested.iter().zip(found).zip(find(service, &contested, false).await)
+    {
+        if after.pending > 1 && before.unfinished_replace() == Some(after.highest) {
+            problems.report(ConditionCode::SeriesDuplicated, of.topic.as_bytes(), "", &of.name);
+        }
+    }
 }
 
 /// Ignores the floors, because a `keep` or a skewed clock can leave a live message below one.

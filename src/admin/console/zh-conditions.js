@@ -88,6 +88,10 @@ export const zhConditions = {
     title: "主题 {topic} 有周期消息已暂停，其触发会被跳过",
     remedy: "`resume {topic} --name NAME` 可结束暂停。",
   },
+  "series-duplicated": {
+    title: "主题 {topic} 的一条周期消息存在两份，其触发可能送达两次",
+    remedy: "请重新注册，这会替换两份副本。",
+  },
   "overrides-not-writable": {
     title: "暂停、限速和重定向无法保存到 steering.json",
     remedy: "请修复数据目录的权限或磁盘，然后重新执行失败的命令。在此之前，接管以及重启后的投递可能会等待。",

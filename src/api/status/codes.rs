@@ -189,6 +189,11 @@ condition_codes! {
         title: "Series of topic {topic} are paused, and skip their occurrences",
         remedy: "`resume {topic} --name NAME` ends a pause.",
     }
+    SeriesDuplicated = "series-duplicated" {
+        severity: Info,
+        title: "A series of topic {topic} is held twice, so its occurrences can arrive twice",
+        remedy: "Register it again, which replaces both copies.",
+    }
     KeyIndexFailed = "key-index-failed" {
         severity: Page,
         title: "The key index has failed, so lookups, cancels and delayed transactions are \
