@@ -34,9 +34,10 @@ func orderPaid(producer rocketmq.Producer, topic, orderID string) (bool, error) 
 // send returns false, nil if a cancel was too late. It retries for 45 s, which outlasts a takeover.
 func send(producer rocketmq.Producer, message *primitive.Message) (bool, error) {
 	deadlineMs := time.Now().UnixMilli() + 45_000
-	isCancel := message.GetProperty("SCHEDULE_MODE") == "cancel"
+	mode := message.GetProperty("SCHEDULE_MODE")
+	needsDueTime := mode != "cancel" && mode != "repeat"
 	dueMs, err := strconv.ParseInt(message.GetProperty("__STARTDELIVERTIME"), 10, 64)
-	if err != nil && !isCancel {
+	if err != nil && needsDueTime {
 		return false, fmt.Errorf("set __STARTDELIVERTIME: %w", err)
 	}
 	topic := message.Topic
@@ -51,7 +52,7 @@ func send(producer rocketmq.Producer, message *primitive.Message) (bool, error) 
 		case err == nil:
 			err = fmt.Errorf("unconfirmed: status %d", result.Status)
 			// The message is held. Once it is due, every further attempt would arrive too.
-			if !isCancel && dueMs-5_000 < deadlineMs {
+			if needsDueTime && dueMs-5_000 < deadlineMs {
 				deadlineMs = dueMs - 5_000
 			}
 		case strings.HasPrefix(err.Error(), "CODE: 604,"):
@@ -70,22 +71,13 @@ func send(producer rocketmq.Producer, message *primitive.Message) (bool, error) 
 
 // startPolling registers a series. Repeating that is safe, so it retries until the result is confirmed.
 func startPolling(producer rocketmq.Producer, topic, feedID string) error {
-	for attempt := 0; attempt < 45; attempt++ {
-		message := primitive.NewMessage(topic, []byte("poll "+feedID))
-		message.WithProperty("SCHEDULE_NAME", "poll:"+feedID)
-		message.WithProperty("SCHEDULE_MODE", "repeat")
-		message.WithProperty("SCHEDULE_REPEAT", "*/2 * * * * ?")
-		message.WithProperty("SCHEDULE_ZONE", "Asia/Shanghai")
-		result, err := producer.SendSync(context.Background(), message)
-		if err == nil && result.Status == primitive.SendOK {
-			return nil
-		}
-		if err != nil && strings.HasPrefix(err.Error(), "CODE: 13,") {
-			return err
-		}
-		time.Sleep(time.Second)
-	}
-	return fmt.Errorf("the registration of %s is unconfirmed", feedID)
+	message := primitive.NewMessage(topic, []byte("poll "+feedID))
+	message.WithProperty("SCHEDULE_NAME", "poll:"+feedID)
+	message.WithProperty("SCHEDULE_MODE", "repeat")
+	message.WithProperty("SCHEDULE_REPEAT", "*/2 * * * * ?")
+	message.WithProperty("SCHEDULE_ZONE", "Asia/Shanghai")
+	_, err := send(producer, message)
+	return err
 }
 
 func stopPolling(producer rocketmq.Producer, topic, feedID string) error {

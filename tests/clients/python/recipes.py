@@ -26,7 +26,7 @@ def order_paid(order_id: str) -> None:
 def send(body: str, properties: dict[str, str]) -> None:
     """Retries for 60 s, which outlasts a takeover."""
     deadline = time.time() + 60
-    if properties.get("SCHEDULE_MODE") != "cancel":
+    if properties.get("SCHEDULE_MODE") not in ("cancel", "repeat"):
         if "__STARTDELIVERTIME" not in properties:
             raise ValueError("set __STARTDELIVERTIME")
         # Any failed attempt may be held. Once it is due, every further one would arrive too.
@@ -52,24 +52,8 @@ def send(body: str, properties: dict[str, str]) -> None:
 
 
 def start_polling(feed_id: str) -> None:
-    """Registers a series. Repeating that is safe, so it retries until the result is confirmed."""
-    deadline = time.time() + 60
-    while True:
-        message = Message(topic)
-        message.set_body(f"poll {feed_id}")
-        message.set_property("SCHEDULE_NAME", f"poll:{feed_id}")
-        message.set_property("SCHEDULE_MODE", "repeat")
-        message.set_property("SCHEDULE_REPEAT", "*/2 * * * * ?")
-        message.set_property("SCHEDULE_ZONE", "Asia/Shanghai")
-        try:
-            status = producer.send_sync(message).status
-            if status == SendStatus.OK:
-                return
-            raise RocketMQException(f"unconfirmed: {status.name}")
-        except RocketMQException:
-            if time.time() > deadline:
-                raise
-        time.sleep(1)
+    rule = {"SCHEDULE_REPEAT": "*/2 * * * * ?", "SCHEDULE_ZONE": "Asia/Shanghai"}
+    send(f"poll {feed_id}", {"SCHEDULE_NAME": f"poll:{feed_id}", "SCHEDULE_MODE": "repeat", **rule})
 
 
 def stop_polling(feed_id: str) -> None:

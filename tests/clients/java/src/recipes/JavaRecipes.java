@@ -63,9 +63,10 @@ public final class JavaRecipes {
     /** Returns false if a cancel was too late. Retries for 45 s, which outlasts a takeover. */
     boolean send(Message message) throws Exception {
         long deadlineMs = System.currentTimeMillis() + 45_000;
-        boolean isCancel = "cancel".equals(message.getUserProperty("SCHEDULE_MODE"));
+        String mode = message.getUserProperty("SCHEDULE_MODE");
+        boolean needsDueTime = !"cancel".equals(mode) && !"repeat".equals(mode);
         Object dueMs = message.getUserProperty("__STARTDELIVERTIME");
-        if (dueMs == null && !isCancel) throw new IllegalArgumentException("set __STARTDELIVERTIME");
+        if (dueMs == null && needsDueTime) throw new IllegalArgumentException("set __STARTDELIVERTIME");
         while (true) {
             Exception failure;
             try {
@@ -73,7 +74,7 @@ public final class JavaRecipes {
                 if (status == SendStatus.SEND_OK) return true;
                 failure = new IllegalStateException("unconfirmed: " + status);
                 // The message is held. Once it is due, every further attempt would arrive too.
-                if (!isCancel) deadlineMs = Math.min(deadlineMs, Long.parseLong(dueMs.toString()) - 5_000);
+                if (needsDueTime) deadlineMs = Math.min(deadlineMs, Long.parseLong(dueMs.toString()) - 5_000);
             } catch (MQBrokerException | MQClientException | RemotingException | IllegalStateException e) {
                 int code = responseCode(e);
                 if (code == 604) return false;
@@ -98,15 +99,7 @@ public final class JavaRecipes {
         message.putUserProperty("SCHEDULE_MODE", "repeat");
         message.putUserProperty("SCHEDULE_REPEAT", "*/2 * * * * ?");
         message.putUserProperty("SCHEDULE_ZONE", "Asia/Shanghai");
-        for (int attempt = 0; attempt < 45; attempt++) {
-            try {
-                if (producer.send(message).getSendStatus() == SendStatus.SEND_OK) return;
-            } catch (MQBrokerException | MQClientException | RemotingException e) {
-                if (responseCode(e) == 13) throw e;
-            }
-            Thread.sleep(1_000);
-        }
-        throw new IllegalStateException("the registration is unconfirmed");
+        send(message);
     }
 
     void stopPolling(String feedId) throws Exception {
