@@ -37,6 +37,7 @@ const SCRIPTS: &[(&str, &str)] = scripts![
     "panel",
     "parked",
     "route",
+    "series",
     "status",
     "text",
     "time-input",

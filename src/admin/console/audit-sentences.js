@@ -36,6 +36,11 @@ const ACTIONS = {
   "POST copies": "change the copies from retried sends",
   "PUT pauses": ({ until }) => (until ? "pause topic {topic} until {until}" : "pause topic {topic}"),
   "DELETE pauses": "resume topic {topic}",
+  "PUT series/pauses": ({ until }) =>
+    until === "next"
+      ? "skip an occurrence of series {messageName} in topic {topic}"
+      : "pause series {messageName} in topic {topic}",
+  "DELETE series/pauses": "resume series {messageName} in topic {topic}",
   "PUT rates": "limit topic {topic} to {perSecond} per second",
   "DELETE rates": "remove the rate limit of topic {topic}",
   "PUT quotas": "set the quota of topic {topic} to {maxPending}",
@@ -78,7 +83,7 @@ function bodyFields(body) {
 function bodyValues(route, body) {
   const fields = bodyFields(body);
   if (route.startsWith("PATCH ")) return { due: fields.due };
-  if (route === "PUT pauses") return { until: fields.for, reason: fields.reason };
+  if (["PUT pauses", "PUT series/pauses"].includes(route)) return { until: fields.for, reason: fields.reason };
   if (route === "PUT rates") return { perSecond: fields.perSecond };
   if (route === "PUT quotas") return { maxPending: fields.maxPending };
   if (route === "POST recall") return { topic: fields.topic, key: fields.key };

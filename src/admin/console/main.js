@@ -14,6 +14,7 @@ import { language, setLanguage, t } from "./i18n.js";
 import { messagesView } from "./messages.js";
 import { overviewView } from "./overview.js";
 import { currentRoute, href } from "./route.js";
+import { seriesView } from "./series.js";
 import { statusPanel } from "./status.js";
 import { topicsView } from "./topics.js";
 
@@ -26,6 +27,7 @@ const OVERVIEW = { name: "", label: "Overview", create: overviewView };
 const PAGES = [
   OVERVIEW,
   { name: "messages", label: "Messages", create: messagesView },
+  { name: "series", label: "Series", create: seriesView },
   { name: "topics", label: "Topics", create: topicsView },
   { name: "cluster", label: "Cluster", create: clusterView },
   { name: "audit", label: "Audit log", create: auditView },

@@ -11,11 +11,13 @@ import { formatEditableTime, formatRelative, formatTime, localizeTimes } from ".
 import { messageCount, t } from "./i18n.js";
 import { messageLabel, messagePath } from "./message-search.js";
 import { missingProxies } from "./panel.js";
+import { shorten } from "./text.js";
 import { parseTime } from "./time-input.js";
 
 const CONCURRENT_REQUESTS = 4;
 const IDS_PER_BULK_CANCEL = 1_000;
 const MAX_ROWS = 500;
+const MAX_NAMES_LENGTH = 300;
 
 /** From the best to the worst. @type {Record<Outcome | "failed", [Tone, Text]>} */
 const OUTCOMES = {
@@ -119,6 +121,16 @@ function report(results, { success, successText }) {
   return [html("div", { id: "outcomes" }, ...summary, partial, ...firstRows(columns, others))];
 }
 
+/** @param {Message[]} messages */
+function seriesNotice(messages, isCancel = false) {
+  const series = messages.filter((it) => it.series);
+  if (series.length === 0) return null;
+  const names = shorten(series.map((it) => it.name).join(", "), MAX_NAMES_LENGTH);
+  return isCancel
+    ? notice("bad", t("This ends {count} series for good: {names}", { count: series.length, names }))
+    : notice("neutral", t("These series continue by their rules from the new time: {names}", { names }));
+}
+
 /** @typedef {{title: Text, label: Text, content: Child[], isDestructive?: boolean, change: () => Change}} Action */
 
 /**
@@ -130,7 +142,12 @@ function confirmChange(messages, onDone, { title, label, content, isDestructive,
   const progress = html("progress", { max: messages.length, value: 0, hidden: true, "aria-label": t("Progress") });
   return openDialog({
     title: t(title, { messages: messageCount(messages.length) }),
-    content: [...content, html("div", { id: "preview" }, ...firstRows(previewColumns(), messages)), progress],
+    content: [
+      ...content,
+      seriesNotice(messages, isDestructive),
+      html("div", { id: "preview" }, ...firstRows(previewColumns(), messages)),
+      progress,
+    ],
     submitLabel: t(label),
     isDestructive,
     async submit() {
@@ -184,13 +201,24 @@ const cancelAction = (isBulk, notices) => ({
 /** For more than a page. Its outcomes have no reasons. @param {Message[]} messages @param {Child[]} notices */
 export const confirmBulkCancel = (messages, notices) => confirmChange(messages, () => {}, cancelAction(true, notices));
 
+/** @param {Message} series */
+export const runNowButton = (series) =>
+  changeButton(t("Run now"), "run", () =>
+    confirmChange([series], () => {}, {
+      title: "Run now",
+      label: "Run now",
+      content: [dim(t("This passes a pause of the series, but not one of its topic. It ends a postponement."))],
+      change: () => ({ method: "PATCH", body: { due: "0s" }, success: "moved", successText: "Due now" }),
+    }),
+  );
+
 /** The three buttons. @param {() => Message[]} selection @param {(failed: Message[]) => void} [onDone] */
 export function actionButtons(selection, onDone = () => {}) {
   const deliver = () =>
     confirmChange(selection(), onDone, {
       title: "Deliver {messages} now?",
       label: "Deliver now",
-      content: [dim(t("This cannot be undone. Pauses and rate limits still apply."))],
+      content: [dim(t("This cannot be undone. A topic's pause and rate limit still apply."))],
       change: () => ({
         method: "PATCH",
         body: { due: "0s" },

@@ -28,7 +28,7 @@ const MAX_LABEL_LENGTH = 100;
 
 /** @param {Filter} filter @param {string} [id] */
 const hrefOf = (filter, id) =>
-  href("messages", { ...filter, size: filter.size === DEFAULT_SIZE ? "" : filter.size, id });
+  href(currentRoute().view, { ...filter, size: filter.size === DEFAULT_SIZE ? "" : filter.size, id });
 
 /** The URL has times in UTC, so that a link means the same in every zone. @param {string} name @param {string} value */
 function timeInput(name, value) {
@@ -101,7 +101,7 @@ function filterForm(filter) {
 }
 
 /** The history entry has the cursors of the earlier pages. @param {Filter} filter @param {Messages} page */
-function pager(filter, { next }) {
+export function pager(filter, { next }) {
   /** @type {string[]} */
   const earlier = Array.isArray(history.state) ? history.state : [];
   const go = (/** @type {string} */ after, /** @type {string[]} */ before) =>

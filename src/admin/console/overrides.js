@@ -14,7 +14,7 @@ import { parseTime } from "./time-input.js";
 const MAX_RATE = 1_000_000;
 
 /** Returns what the operator must know about the result. @param {string} method @param {string} path @param {unknown} [body] */
-async function apply(method, path, body) {
+export async function apply(method, path, body) {
   try {
     const result = /** @type {OverrideSet} */ (await request(method, path, body));
     const proxies = missingProxies(result);

@@ -106,6 +106,21 @@ export type EndedAs = "replaced" | "expired";
 /** What a badge shows, and what the filter selects. */
 export type ShownState = MessageState | EndedAs | "series";
 
+export interface Run {
+  dueMs: number;
+  latenessMs: number;
+  outcome: "delivered" | "expired" | "skipped";
+  merged: boolean;
+  count: number;
+  uniqueKey: string;
+}
+
+export interface SeriesPause {
+  until: string | null;
+  reason: string;
+  by: string;
+}
+
 export interface Message {
   id: string;
   state: MessageState;
@@ -128,7 +143,7 @@ export interface Message {
   name?: string;
   /** Only for a held message. */
   expires?: string;
-  series?: { repeat: string; zone?: string; until?: string; next: string[] };
+  series?: { repeat: string; zone?: string; until?: string; next: string[]; runs?: Run[]; paused?: SeriesPause };
   properties?: Record<string, string>;
   body?: string;
   bodyBase64?: string;

@@ -1,0 +1,116 @@
+// Every series with its rule and recent runs, and the actions on one of them.
+
+/** @import {Message, Run, View} from "./types.js" */
+/** @import {Column, Tone} from "./dom.js" */
+/** @import {Text} from "./i18n.js" */
+
+import { changeButton, queryString } from "./api.js";
+import { openDialog } from "./dialog.js";
+import { badge, dim, field, html, input, table, toolbar } from "./dom.js";
+import { formatDuration, formatPrincipal, formatTime } from "./format.js";
+import { t } from "./i18n.js";
+import { runNowButton } from "./message-actions.js";
+import { loadPage, ruleText, stateBadge } from "./message-search.js";
+import { pager } from "./messages.js";
+import { apply } from "./overrides.js";
+import { Panel } from "./panel.js";
+import { href, messagesLink, navigate } from "./route.js";
+import { parseTime } from "./time-input.js";
+
+/** @type {Record<Run["outcome"], [Tone, Text]>} */
+const OUTCOMES = { delivered: ["good", "Delivered"], expired: ["bad", "Expired"], skipped: ["warning", "Skipped"] };
+
+/** @param {Run} run */
+function outcomeBadge({ outcome, count, merged }) {
+  const [tone, label] = OUTCOMES[outcome];
+  const text = count > 1 ? `${t(label)} × ${count}` : t(label);
+  return badge(tone, merged ? t("{outcome}, merged", { outcome: text }) : text);
+}
+
+/** @param {Message} message */
+function lastRun({ name = "", series }) {
+  const runs = series?.runs ?? [];
+  if (!runs[0]) return dim(t("None yet"));
+  /** @type {Column<Run>[]} */
+  const columns = [
+    { label: t("Due"), kind: "time", cell: (it) => formatTime(it.dueMs) },
+    { label: t("Outcome"), cell: outcomeBadge },
+    { label: t("Lateness"), kind: "number", cell: (it) => formatDuration(it.latenessMs) },
+    { label: t("Unique key"), cell: (it) => it.outcome === "delivered" && it.uniqueKey },
+  ];
+  const link = html("a", { href: location.hash, "data-action": "runs" }, formatTime(runs[0].dueMs));
+  link.addEventListener("click", (event) => {
+    event.preventDefault();
+    const note = dim(t("A merged run also stands for later occurrences that were missed."));
+    openDialog({ title: t("Recent runs of {name}", { name }), content: [table(columns, runs), note] });
+  });
+  return html("div", {}, link, dim(outcomeBadge(runs[0])));
+}
+
+/** @param {Message} message */
+function nextRun(message) {
+  const pause = message.series?.paused;
+  const text = pause?.until ? t("Skips until {time}", { time: formatTime(pause.until) }) : t("Paused");
+  const title = pause && `${formatPrincipal(pause.by)} ${pause.reason}`;
+  return html("div", { title }, formatTime(message.dueMs), dim(pause ? badge("warning", text) : stateBadge(message)));
+}
+
+/** @param {Message} message */
+function actions(message) {
+  const path = `series/pauses${queryString({ topic: message.topic, name: message.name })}`;
+  /** @param {Text} label @param {string} action @param {Node[]} content @param {() => Promise<Node[]>} submit */
+  const dialogButton = (label, action, content, submit) =>
+    changeButton(t(label), action, () =>
+      openDialog({ title: `${t(label)}: ${message.name}`, content, submitLabel: t(label), submit }),
+    );
+  if (message.series?.paused) {
+    const text = dim(t("Skipped occurrences are not delivered later."));
+    return toolbar(dialogButton("Resume", "resume", [text], () => apply("DELETE", path)), runNowButton(message));
+  }
+  const [until, reason] = [input("until", ""), input("reason", "")];
+  const form = [
+    dim(t("Its occurrences are skipped, even if it is registered again. The end is optional.")),
+    field(t("Duration or end time"), until),
+    field(t("Reason"), reason),
+  ];
+  const pause = () => apply("PUT", path, { for: until.value ? parseTime(until.value).forApi : null, reason: reason.value });
+  const skipText = dim(t("Only its next occurrence is skipped."));
+  return toolbar(
+    dialogButton("Pause", "pause", form, pause),
+    dialogButton("Skip", "skip", [skipText], () => apply("PUT", path, { for: "next" })),
+    runNowButton(message),
+  );
+}
+
+/** @returns {Column<Message>[]} */
+const columns = () => [
+  { label: t("Name"), cell: ({ name = "", topic }) => html("div", {}, messagesLink(name, { key: name, topic }), dim(topic)) },
+  { label: t("Repeats"), kind: "text", cell: ruleText },
+  { label: t("Next due"), kind: "time", cell: nextRun },
+  { label: t("Last run"), kind: "time", cell: lastRun },
+  { label: t("Registered"), kind: "time", cell: (it) => formatTime(it.accepted) },
+  { label: "", kind: "actions", cell: actions },
+];
+
+/** @param {Record<string, string>} query @returns {View} */
+export function seriesView({ key = "", topic = "", size = "50", after = "" }) {
+  const filter = { key, topic, size, after, state: "series", from: "", to: "" };
+  const [name, topicName] = [input("key", key, { type: "search" }), input("topic", topic)];
+  const search = toolbar(html("button", { class: "primary", "data-action": "search" }, t("Search")));
+  const form = html("form", { id: "filter", role: "search" }, field(t("Name"), name), field(t("Topic"), topicName), search);
+  form.addEventListener("submit", (event) => {
+    event.preventDefault();
+    navigate(href("series", { key: name.value.trim(), topic: topicName.value.trim() }));
+  });
+  const panel = new Panel({
+    id: "series",
+    heading: [form],
+    load: () => loadPage(filter),
+    render: (page) => [
+      page.messages.length > 0 ? table(columns(), page.messages, (it) => it.id) : dim(t("No series matches.")),
+      (page.next || after) && pager(filter, page),
+    ],
+  });
+  // A registration moves its row, which must not happen under the pointer.
+  return { nodes: [panel.element], refresh: (isPeriodic) => void (isPeriodic || panel.refresh()) };
+}
