@@ -123,6 +123,7 @@ prepare_operations() {
     claim_target
     export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_BBE34D13 bbe34d13
     export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_7D84E73D 7d84e73d
+    export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_9BA2093D 9ba2093d
     [[ -z ${ROCKETMQ_TIMER_PROXY_TEST_BINARY:-} ]] || return 0
     scratch_dir dir
     unclaimed cargo build --locked --release

@@ -276,3 +276,20 @@ fn read_only_topics() {
     test.broker.heal();
     test.expect_recovery();
 }
+
+#[test]
+#[ignore = "run by tests/run.sh alerts"]
+fn an_occurrence_expires_during_a_pause() {
+    let mut test = Deployment::new();
+    test.flag(A, format!("--expire-after={}=1s", TOPICS[0]));
+    let mut test = test.single();
+    test.command(A, &["pause", TOPICS[0], "--for=10s"]);
+    let message = Message::Delayed(Property::StartDeliverTime, 3_000);
+    let send = Send::new(Kind::Single, &[message]);
+    let mut series = record(GROUP, TOPICS[0], &send, 0, message, now_ms());
+    series.set("SCHEDULE_NAME", "monthly");
+    series.set("SCHEDULE_MODE", "repeat");
+    series.set("SCHEDULE_REPEAT", "30d");
+    assert_eq!(test.call(A, send_request(GROUP, &send, &[series])).unwrap().code, OK);
+    test.expect("TimerProxySeriesExpired ticket series-expired");
+}

@@ -51,7 +51,7 @@ prepare_main_paths() {
 prepare_everything() {
     local prefix=ROCKETMQ_TIMER_PROXY_TEST
     export_java_clients 4.3.0 4.9.7 5.3.3
-    export_jars 4.7.1 4.8.0-broker 5.3.3-broker 2.2.3-spring
+    export_jars 4.7.1 4.8.0-broker 5.3.3-broker 2.2.3-spring cron
     # Only the interop suite, which selects its brokers, runs the oldest one.
     [[ -z ${ROCKETMQ_TIMER_PROXY_TEST_BROKERS:-} ]] || export_jars 4.2.0-broker
     compile_go

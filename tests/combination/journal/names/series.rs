@@ -4,6 +4,7 @@ mod access;
 mod cancels;
 mod capacity;
 mod commands;
+mod dialects;
 mod faults;
 mod link;
 mod occurrences;

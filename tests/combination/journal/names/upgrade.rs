@@ -7,6 +7,7 @@ use super::series::takeover::{
     await_occurrence, check_older_peer, check_older_standby, series_at_older_standby,
 };
 use super::{NAME, Test, assert_response};
+use crate::backend::Backend;
 use crate::cluster::from_env;
 use crate::journal::{A, B, TOPIC};
 use crate::process::{ProxyProcess, Settings};
@@ -134,4 +135,33 @@ fn release_0_3_0_as_a_standby_keeps_a_series_until_its_upgrade() {
     test.start(B);
     test.group.await_owner(B, A);
     await_occurrence(&test);
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn series_skip_nothing_in_a_rolling_upgrade_from_0_4_0() {
+    let mut test = Test::with_journals(Setup::default());
+    let current = test.group.members[A].settings.binary.clone();
+    for member in &mut test.group.members {
+        member.settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_9BA2093D");
+    }
+    test.group.start_pair();
+    test.accept(A, &series(NAME, "10s"));
+    for side in [A, B] {
+        // The second time, the earlier release runs a translated rule with a run mark.
+        test.group.stop(A);
+        await_occurrence(&test);
+        test.start(A);
+        test.group.await_pair();
+        test.group.stop(side);
+        test.group.members[side].settings.binary.clone_from(&current);
+        test.start(side);
+        test.group.await_pair();
+        test.accept(A, &series(NAME, "PT10S"));
+        await_occurrence(&test);
+        test.expect_exit(A, &["pause", TOPIC, "--name", "other"], (side == A).into());
+    }
+    let mut times = Vec::from_iter(test.broker.read_topic(TOPIC).iter().map(|it| it.born_ms));
+    times.dedup();
+    assert!(times.windows(2).all(|it| it[1] - it[0] == 10_000), "{times:?}");
 }
