@@ -422,6 +422,7 @@ impl App {
         self.tasks.spawn_boxed(Arc::clone(&expiry).run_gauge_updates().map(Ok));
         let (series, checker) = self.series_advancer();
         self.tasks.spawn_boxed(checker.map(Ok));
+        self.tasks.spawn_boxed(context.store.clone().maintain_series_index().map(Ok));
         let dispatcher = dispatcher
             .with_checks(Arc::new(SendChecks { expirer: expiry, series }))
             .with_parked_lanes(parked_lanes)

@@ -52,6 +52,7 @@ mod recovery;
 mod removal;
 mod replication;
 mod reschedule_watchers;
+mod series_index;
 mod set_aside;
 mod thread;
 mod topic_counts;

@@ -182,6 +182,16 @@ impl Store {
         Ok(found.into_iter().filter(|(_, it)| self.is_current(&it.held)).collect())
     }
 
+    /// Like [`Store::find_all`], but a copy does not match the id of its original.
+    pub(crate) async fn find_local_ids(
+        &self,
+        ids: BTreeSet<TimerId>,
+        limit: usize,
+    ) -> Result<Vec<Found>, LookupError> {
+        let found = self.find_all(BulkQuery::ids(ids.iter().copied()), limit).await?;
+        Ok(found.into_iter().map(|(_, it)| it).filter(|it| ids.contains(&it.held.id)).collect())
+    }
+
     /// Like [`Store::find_all`], but skips corrupt records, which are never delivered.
     pub(crate) async fn find_all_intact(
         &self,

@@ -83,33 +83,6 @@ impl Store {
         Ok(self.without_stale(self.shared.finder.lookup(query, limit).await?))
     }
 
-    /// The latest records of the series, without most of those that have ended. Unlike
-    /// [`Store::search_key`], it does not ask the store's threads about each one.
-    pub(crate) async fn find_series(
-        &self,
-        topic: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<Vec<Found>, LookupError> {
-        let query = KeyQuery::series(topic);
-        self.load_matches(|| query.lookup_hashes()).await;
-        let (mut found, mut from) = (BTreeMap::new(), Lsn(0));
-        while found.len() <= limit {
-            let request = PageRequest {
-                from,
-                skips_completed: true,
-                ..PageRequest::first(query.clone(), PAGE_RECORDS)
-            };
-            let page = self.shared.finder.read_page_of(request).await?;
-            page.found.into_iter().for_each(|record| insert_latest(&mut found, record));
-            // A skipped record may have been replaced since the page was located.
-            if page.is_last && (page.skipped == 0 || page.next == from) {
-                return Ok(self.without_stale(found.into_values().collect()));
-            }
-            from = page.next;
-        }
-        Err(LookupError::TooMany)
-    }
-
     /// Returns one result per query, which must have a topic and no id. The history is consulted
     /// unless a message has always been due after `history_until_ms`.
     pub(crate) async fn find_sole_matches(

@@ -25,7 +25,7 @@ use crate::remoting::code::response::{SUCCESS, TOPIC_NOT_EXIST};
 use crate::store::{
     Found, Held, Hold, Lsn, Mark, Origin, Outcome, PageOrder, Scan, TimerId, WithdrawnMessage,
 };
-use crate::timers::{MAX_BULK_RECORDS, Timer, TimerService, TimerState, text};
+use crate::timers::{Timer, TimerService, TimerState, text};
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::new_topics::NewTopics;
 
@@ -87,17 +87,13 @@ impl Reassigner {
         writable_topics: &mut HashMap<Bytes, bool>,
     ) -> anyhow::Result<()> {
         let store = &self.timers.store;
-        let mut series = store.find_series(None, MAX_BULK_RECORDS).await?;
-        series.retain(|it| it.held.hold.lane.broker == reassignment.source());
+        let series = store.list_series(None, Some(reassignment.source()), None, usize::MAX).await?;
+        store.count_ended_series(series.len());
         for batch in series.chunks(BATCH_MESSAGES) {
-            let records =
-                try_join_all(batch.iter().map(|it| store.find_record(it.held.id))).await?;
-            self.reassign_page(
-                records.into_iter().flatten().collect(),
-                reassignment,
-                writable_topics,
-            )
-            .await?;
+            let records = try_join_all(batch.iter().map(|(_, id)| store.find_record(*id))).await?;
+            let mut records = Vec::from_iter(records.into_iter().flatten());
+            records.retain(|(_, it)| it.hold.lane.broker == reassignment.source());
+            self.reassign_page(records, reassignment, writable_topics).await?;
         }
         Ok(())
     }

@@ -8,10 +8,12 @@ use crate::api::messages::{EndedAs, Message, MessageState, Messages, StateFilter
 use crate::config::times::stamp;
 use crate::dispatch::lane::Parked;
 use crate::store::{
-    End, Filter, Found, HistoryFilter, HistoryQuery, LookupError, LossReport, Lsn, Place, TimerId,
+    End, Filter, Found, HistoryFilter, HistoryQuery, LookupError, LossReport, Place, TimerId,
 };
 use crate::timers::{MAX_BULK_RECORDS, Timer, TimerState};
 use crate::util::background::run_in_background;
+
+const MAX_SERIES_BATCH: usize = 8_192;
 
 impl StatusService {
     /// Lists held messages by due time, or completed ones by completion time, newest first.
@@ -123,19 +125,26 @@ impl StatusService {
         after: Option<Place>,
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
-        let mut all =
-            self.timers.store.find_series(filter.topic.as_deref(), MAX_BULK_RECORDS).await?;
-        let place = |it: &Found| (it.held.hold.accepted_ms, Lsn(it.held.public_id().0));
-        all.retain(|it| filter.due_ms.contains(&it.held.hold.due_ms) && Some(place(it)) > after);
-        all.sort_by_cached_key(place);
-        let (mut page, mut rest) = (Vec::new(), all.into_iter().map(Timer::from));
-        while page.len() < limit && rest.len() > 0 {
-            let mut timers = Vec::from_iter(rest.by_ref().take(limit - page.len()));
+        let store = &self.timers.store;
+        let mut after = after.map(|place| (place, TimerId(u64::MAX)));
+        let (mut page, mut size) = (Vec::new(), limit);
+        while page.len() < limit {
+            let batch = store.list_series(filter.topic.as_deref(), None, after, size).await?;
+            let Some(last) = batch.last() else { break };
+            (after, size) = (Some(*last), (size * 2).min(MAX_SERIES_BATCH));
+            let records = store
+                .find_local_ids(batch.iter().map(|it| it.1).collect(), MAX_BULK_RECORDS)
+                .await?;
+            let (wanted, other): (Vec<_>, _) =
+                records.into_iter().partition(|it| filter.due_ms.contains(&it.held.hold.due_ms));
+            let mut timers = Vec::from_iter(wanted.into_iter().map(Timer::from));
             self.timers.inspect_or_fail(&mut timers).await?;
-            page.extend(
-                timers.into_iter().filter(|it| it.state.may_be_held()).filter_map(|it| it.record),
-            );
+            timers.retain(|it| it.state.may_be_held());
+            store.count_ended_series(batch.len().saturating_sub(timers.len() + other.len()));
+            timers.sort_by_key(|it| (it.accepted_ms, it.id));
+            page.extend(timers.into_iter().filter_map(|it| it.record));
         }
+        page.truncate(limit);
         Ok(page)
     }
 
@@ -159,8 +168,8 @@ impl StatusService {
             .collect())
     }
 
-    /// Adds expiry times and pauses. Marks overdue messages as in flight or parked, and adds the reason why
-    /// they are waiting.
+    /// Adds expiry times and pauses. Marks overdue messages as in flight or parked, and adds
+    /// the reason why they are waiting.
     pub(crate) async fn add_delivery_state(&self, timers: &[Timer], messages: &mut [Message]) {
         for (timer, message) in timers.iter().zip(&mut *messages) {
             let record = timer.record.as_ref().filter(|_| message.state.is_held());

@@ -29,6 +29,7 @@ use crate::store::message::{Due, Hold, Lsn, TimerId};
 use crate::store::near::order_gate::Withdrawal;
 use crate::store::options::HOLD_TIMEOUT;
 use crate::store::reschedule_watchers::RescheduleWatchers;
+use crate::store::series_index::SeriesIndex;
 use crate::sync::{Condvar, Mutex, MutexGuard};
 
 /// How long a completion may wait to share a write with other records.
@@ -168,6 +169,7 @@ pub(crate) struct CommitQueue {
     clock: Arc<dyn Clock>,
     pub(crate) exports: ExportTracker,
     pub(crate) reschedules: RescheduleWatchers,
+    pub(crate) series: SeriesIndex,
 }
 
 impl CommitQueue {
@@ -190,7 +192,8 @@ impl CommitQueue {
         let exports = ExportTracker::new(Arc::clone(&clock));
         let state = Mutex::new(state);
         let reschedules = RescheduleWatchers::default();
-        Self { state, work, watchdog, failed, stall, clock, exports, reschedules }
+        let series = SeriesIndex::default();
+        Self { state, work, watchdog, failed, stall, clock, exports, reschedules, series }
     }
 
     /// Wakes the writer if it sleeps. Unlocks first, because the writer needs the lock right away.

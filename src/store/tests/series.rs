@@ -308,7 +308,10 @@ fn a_lookup_finds_a_series_whose_segment_is_being_reclaimed() {
     assert_always_found(|store, _| Ok(block_on(store.lookup(&name, 9))?.len()));
     assert_always_found(|store, id| Ok(block_on(store.find_record(id))?.iter().count()));
     assert_always_found(|store, id| Ok(block_on(store.find_all(BulkQuery::ids([id]), 9))?.len()));
-    assert_always_found(|store, _| Ok(block_on(store.find_series(None, 9))?.len()));
+    assert_always_found(|store, _| {
+        block_on(store.scan_series())?;
+        Ok(block_on(store.list_series(None, None, None, 9))?.len())
+    });
 }
 
 #[test]
@@ -343,4 +346,24 @@ fn prints_the_cost_of_many_occurrences() {
         assert!(matches!(changed, Changed::Done { .. }));
         fixture.close();
     }
+}
+
+#[test]
+fn the_index_of_series_follows_holds_cancels_and_restarts() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let list = |store: &Store, topic: &[u8]| {
+        let all = retry_until_ready(|| block_on(store.list_series(Some(topic), None, None, 9)));
+        Vec::from_iter(all.into_iter().map(|it| it.1))
+    };
+    assert_eq!(list(&fixture.store, b"T"), []);
+    let ids = [(); 2].map(|()| fixture.hold(Hold { due_ms: NOW + 5_000, ..series(10) }).unwrap());
+    assert_eq!(list(&fixture.store, b"T"), ids);
+    assert_eq!(list(&fixture.store, b"Other"), []);
+    block_on(fixture.store.cancel(ids[0])).unwrap();
+    retry_until_ready(|| block_on(fixture.store.scan_series()));
+    assert_eq!(list(&fixture.store, b"T"), ids[1..]);
+    fixture = restart(fixture, dir.path());
+    assert_eq!(list(&fixture.store, b"T"), ids[1..]);
+    fixture.close();
 }
