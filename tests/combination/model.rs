@@ -416,7 +416,7 @@ impl State {
                     self.other_broker,
                     &self.broker.topics,
                     self.other_role,
-                    self.broker.options.permission,
+                    &self.broker.options,
                 );
             }
             Role::Broker { generation } if generation != self.generation => return None,

@@ -34,6 +34,11 @@ test_clients() {
 
 test_series() {
     run guide/series.md '--repeat'
+    run guide/series.md 'pause Orders'
+    expect 'until resumed'
+    run guide/series.md 'resume Orders'
+    run guide/series.md 'skip Orders'
+    run guide/series.md 'run Orders'
     run guide/series.md '--state series'
     expect 'MON-FRI'
     run guide/series.md 'cancel --topic'

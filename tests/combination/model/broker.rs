@@ -36,6 +36,7 @@ pub(crate) struct BrokerOptions {
     pub(crate) disk_usage: f64,
     /// What the routes list: 6 to read and write, or 4 to read only.
     pub(crate) permission: u8,
+    pub(crate) write_queues: i32,
     /// The code for a stored message: 0, or 10 to 12.
     pub(crate) stored_code: i32,
     /// A send is rejected if its body contains this.
@@ -53,6 +54,7 @@ const DEFAULT_OPTIONS: BrokerOptions = BrokerOptions {
     creates_topics: true,
     disk_usage: 0.3,
     permission: 6,
+    write_queues: QUEUES,
     stored_code: OK,
     rejected_text: None,
     reported_name: None,

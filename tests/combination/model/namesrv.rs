@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
+use super::broker::BrokerOptions;
 use crate::scenario::QUEUES;
 use crate::wire::{Packet, request, response};
 
@@ -41,7 +42,7 @@ pub(super) fn handle(
     other: Option<SocketAddr>,
     topics: &BTreeSet<String>,
     other_role: OtherRole,
-    permission: u8,
+    options: &BrokerOptions,
 ) -> Option<Packet> {
     let is_route = request.code == request::ROUTE;
     let is_own_topic = is_route && request.get("topic") == OTHER;
@@ -63,7 +64,7 @@ pub(super) fn handle(
         let addresses = json!({id: address});
         json!({"brokerAddrs": addresses, "brokerName": name, "cluster": cluster_of(name)})
     };
-    let queues = |(name, _)| json!({"brokerName": name, "perm": permission, "readQueueNums": QUEUES, "topicSysFlag": 0, "writeQueueNums": QUEUES});
+    let queues = |(name, _)| json!({"brokerName": name, "perm": options.permission, "readQueueNums": QUEUES, "topicSysFlag": 0, "writeQueueNums": options.write_queues});
     let body = match request.code {
         request::ROUTE if topics.contains(request.get("topic")) || is_own_topic => json!({
             "brokerDatas": Value::from_iter(masters().map(broker)),

@@ -51,6 +51,7 @@ pub(in crate::journal) struct NamedSender {
     clients: BTreeMap<Side, Client>,
     pub(super) transactions: Transactions,
     pub(super) credentials: Sender,
+    pub(super) broker: Option<&'static str>,
 }
 
 impl NamedSender {
@@ -61,13 +62,14 @@ impl NamedSender {
             transactions: Transactions::default(),
             timeout: group.client_timeout(),
             credentials: Sender::Publisher,
+            broker: None,
         }
     }
 
     /// Connects unless it is connected, and so receives check-backs.
     pub(super) fn connect(&mut self, at: Side) -> Option<&mut Client> {
         if !self.clients.get(&at).is_some_and(Client::is_open) {
-            let address = self.endpoints[at].broker_address(TOPIC, None)?;
+            let address = self.endpoints[at].broker_address(TOPIC, self.broker)?;
             self.clients.insert(at, Client::producer(&address, GROUP, self.transactions.clone())?);
         }
         self.clients.get_mut(&at)

@@ -1,6 +1,7 @@
 //! Recurring messages. The tests without journals step the proxies' clocks between occurrences.
 
 mod access;
+mod brokers;
 mod cancels;
 mod capacity;
 mod commands;
@@ -28,7 +29,7 @@ use crate::wire::request::ALL_SENDS;
 use crate::wire::response::{BUSY, OK};
 use crate::wire::{Packet, Record};
 
-/// A registration. Its tag is its name, which an occurrence does not have.
+/// A registration. Its tag is its name.
 pub(super) fn series(name: &str, rule: &str) -> Record {
     let mut message = named(name, "repeat", 0);
     message.set("SCHEDULE_REPEAT", rule);

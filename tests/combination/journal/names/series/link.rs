@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::spawn;
+use std::thread::{scope, spawn};
 
 use super::await_condition;
 
@@ -18,6 +18,9 @@ struct State {
     reads: AtomicUsize,
     /// Requests wait while this is locked.
     dropped_text: Mutex<Option<&'static str>>,
+    /// Only withdrawals wait while this is locked.
+    withdrawal_gate: Mutex<()>,
+    withdrawals: AtomicUsize,
 }
 
 impl Link {
@@ -37,6 +40,17 @@ impl Link {
 
     pub(super) fn drop_requests_with(&self, text: Option<&'static str>) {
         *self.state.dropped_text.lock().unwrap() = text;
+    }
+
+    /// Runs `action` while the first withdrawal of `send` is on its way.
+    pub(super) fn before_withdrawal(&self, send: impl FnOnce() + Send, action: impl FnOnce()) {
+        let count = || self.state.withdrawals.load(Ordering::SeqCst);
+        scope(|scope| {
+            let (before, _guard) = (count(), self.state.withdrawal_gate.lock().unwrap());
+            scope.spawn(send);
+            await_condition("a withdrawal", || count() > before);
+            action();
+        });
     }
 
     /// Waits for the next request, and passes it on after `action`.
@@ -62,6 +76,10 @@ impl State {
             let text = *self.dropped_text.lock().unwrap();
             if text.is_some_and(|it| String::from_utf8_lossy(&buffer[..count]).contains(it)) {
                 break;
+            }
+            if String::from_utf8_lossy(&buffer[..count]).contains(r#""withdraw""#) {
+                self.withdrawals.fetch_add(1, Ordering::SeqCst);
+                drop(self.withdrawal_gate.lock());
             }
             server.write_all(&buffer[..count])?;
         }

@@ -82,8 +82,8 @@ fn a_registration_during_a_delivery_neither_skips_nor_repeats_it() {
     }
 }
 
-#[test]
-fn a_registration_whose_search_is_undecided_skips_no_occurrence() {
+/// The second proxy has a series.
+fn linked_peers() -> (Stepped, [Link; 2]) {
     let mut run = Stepped::new(Test::new(Setup::default()));
     let links = [A, B].map(|side| Link::to(&run.test.group.members[side].endpoint.admin));
     for (side, other) in [(A, B), (B, A)] {
@@ -92,6 +92,26 @@ fn a_registration_whose_search_is_undecided_skips_no_occurrence() {
     }
     run.register(B, NAME);
     run.await_due(1);
+    (run, links)
+}
+
+#[test]
+fn a_registration_takes_over_a_reschedule_that_follows_its_search() {
+    let (run, links) = linked_peers();
+    let id = run.test.list_series(B)[0]["id"].as_str().unwrap().to_owned();
+    let (mut sender, messages) = (NamedSender::new(&run.test.group), [run.hourly(NAME)]);
+    let due = run.time_of(3).to_string();
+    links[B].before_withdrawal(
+        || assert_eq!(sender.send(A, Kind::Single, &messages).code, OK),
+        || drop(run.test.expect_exit(B, &["reschedule", &id, "--due", &due], 0)),
+    );
+    run.await_due(3);
+    assert_ne!(run.test.list_series(B)[0]["id"], id);
+}
+
+#[test]
+fn a_registration_whose_search_is_undecided_skips_no_occurrence() {
+    let (mut run, links) = linked_peers();
     run.test.expect_exit(A, &["pause", TOPIC, "--for=12h"], 0);
     run.set_hour(2);
 
