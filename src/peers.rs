@@ -9,6 +9,7 @@ mod fan_out;
 mod handover;
 mod introduction;
 mod members;
+mod moves;
 mod owners;
 mod resolution;
 mod responses;

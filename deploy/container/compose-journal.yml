@@ -29,8 +29,8 @@ x-proxy: &proxy
   pull_policy: never
   volumes:
     - ./example-tokens:/etc/rocketmq-timer-proxy/tokens:ro,z
-  # More than --lame-duck and --grace together.
-  stop_grace_period: 1m
+  # More than --lame-duck, --grace, and 65 s for a peer that has a new address.
+  stop_grace_period: 125s
   restart: unless-stopped
   depends_on:
     - namesrv

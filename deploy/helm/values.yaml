@@ -87,6 +87,7 @@ resources:
     memory: 1Gi
 
 # More than the settings lame-duck (40 s) and grace (10 s) together.
+# The chart adds 65 s, for which a pod may wait until clients can resolve a restarted peer.
 terminationGracePeriodSeconds: 60
 
 # With "required", no two proxies share a node. "preferred" also runs on a single node.

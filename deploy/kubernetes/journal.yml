@@ -60,7 +60,7 @@ spec:
         app.kubernetes.io/name: rocketmq-timer-proxy
         app.kubernetes.io/instance: "timer-proxy"
     spec:
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 125
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:

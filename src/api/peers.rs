@@ -105,6 +105,9 @@ pub(crate) struct PeerState {
     /// Missing if it has no journal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) encryption: Option<Encryption>,
+    /// The hosts of its peers for which clients may have cached an old address.
+    #[serde(default, rename = "movedHosts", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) moved_hosts: Vec<String>,
 }
 
 impl PeerState {
@@ -135,6 +138,7 @@ pub(crate) enum Encryption {
 #[derive(Debug, Default)]
 pub(crate) struct PeerStates {
     pub(crate) responses: Vec<PeerState>,
+    pub(crate) moved_hosts: Vec<String>,
     /// Whether every peer has responded.
     pub(crate) is_complete: bool,
     /// False until the first round has ended.

@@ -67,5 +67,6 @@ fn own_state(status: &StatusService, endpoints: &Endpoints) -> PeerState {
         ports: endpoints.ports().into_iter().map(port).collect(),
         external: status.settings.external.as_ref().map(|it| it.address.clone()),
         encryption: status.journal.as_ref().map(|journal| journal.encryption()),
+        moved_hosts: status.peers.states().moved_hosts.clone(),
     }
 }

@@ -34,6 +34,9 @@ impl App {
         if let Some(journal) = journal {
             journal.finish_handovers().await;
         }
+        if !settings.config.lame_duck.is_zero() && store.poisoned().is_none() {
+            services.peers.await_name_caches().await;
+        }
         self.stop.enter(Stage::LameDuck);
         tokio::time::sleep(settings.config.lame_duck).await;
         self.stop.enter(Stage::Draining);

@@ -66,7 +66,12 @@ mod tests {
             ..PeerState::default()
         };
         let responses = peers.iter().map(state).collect();
-        this.update(&PeerStates { responses, is_complete: !peers.is_empty(), is_known: true });
+        this.update(&PeerStates {
+            responses,
+            is_complete: !peers.is_empty(),
+            is_known: true,
+            moved_hosts: Vec::new(),
+        });
         this.state()
     }
 

@@ -1,18 +1,21 @@
 //! Each proxy introduces itself to its peers, so they need no restart when one is added. The
 //! response says whether the peer can serve clients, and at which addresses.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use hyper::Method;
 
 use super::compat::{OutdatedPeers, update_outdated};
 use super::members::Member;
+use super::moves::{MoveDetector, NAME_CACHE_TIME};
 use super::resolution::Resolution;
 use super::{PING_TIMEOUT, Peers};
 use crate::api::client::{Request, Response, WrongServer};
 use crate::api::peers::{Introduction, PeerState, PeerStates};
 use crate::api::{header, path};
+use crate::clock::since_boot;
 use crate::net::dns;
 
 impl Peers {
@@ -21,6 +24,7 @@ impl Peers {
         self: &Arc<Self>,
         introduction: &Introduction,
         outdated: &mut OutdatedPeers,
+        moves: &mut MoveDetector,
     ) {
         let request = |address: &str| match outdated.contains_key(address) {
             true => Request::get(path::LIVE),
@@ -37,8 +41,14 @@ impl Peers {
             }
             Some(state)
         };
+        let states = Vec::from_iter(responses.iter().filter_map(|it| Some((state_of(it)?, &it.0))));
+        let mut hosts =
+            Vec::from_iter(states.iter().map(|(it, at)| (it.host.as_str(), at.as_str())));
+        // A shared name is that of a load balancer.
+        hosts.retain(|(host, _)| *host != introduction.host);
         self.states.store(Arc::new(PeerStates {
-            responses: responses.iter().filter_map(state_of).collect(),
+            moved_hosts: moves.update(&hosts, since_boot()),
+            responses: states.into_iter().map(|(state, _)| state).collect(),
             is_complete: fan_out.unanswered().is_empty(),
             is_known: true,
         }));
@@ -46,6 +56,21 @@ impl Peers {
 
     pub(crate) fn states(&self) -> Arc<PeerStates> {
         self.states.load_full()
+    }
+
+    /// Waits until this proxy's clients could switch to any peer.
+    pub(crate) async fn await_name_caches(&self) {
+        if !self.is_enabled() || self.own_state.load().host.parse::<IpAddr>().is_ok() {
+            return;
+        }
+        // A peer may have returned since the last round.
+        let (deadline, earlier) = (since_boot() + NAME_CACHE_TIME, self.states());
+        let is_settled =
+            |it: Arc<PeerStates>| !Arc::ptr_eq(&it, &earlier) && it.moved_hosts.is_empty();
+        tracing::info!("serving for up to {NAME_CACHE_TIME:?}, if a peer has a new address");
+        while !is_settled(self.states()) && since_boot() < deadline {
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
     }
 
     /// Whether a peer could accept and relay sends a moment ago.

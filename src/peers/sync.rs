@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::addresses::{LOAD_BALANCED_PROBLEM, parse_label};
 use super::compat::OutdatedPeers;
+use super::moves::MoveDetector;
 use super::resolution::Resolution;
 use super::{FanOut, Peers};
 use crate::api::client::Request;
@@ -43,13 +44,14 @@ impl Peers {
         let mut last_push = None;
         let mut samples = FIRST_SAMPLES;
         let mut outdated = OutdatedPeers::new();
+        let mut moves = MoveDetector::default();
         loop {
             let resolution = Resolution::of(&self.names, dns::REFRESH_WAIT).await;
             let mut fan_out = self.fan_out();
             let ((others, mut errors), (), ()) = tokio::join!(
                 read_overrides(&mut fan_out),
                 self.sample_addresses(&resolution, samples),
-                self.introduce(&introduction, &mut outdated)
+                self.introduce(&introduction, &mut outdated, &mut moves)
             );
             samples = 1;
             for (peer, cause) in &errors {

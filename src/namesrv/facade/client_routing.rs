@@ -37,11 +37,15 @@ impl ClientRouting {
         };
         let Some(own) = &for_clients(own) else { return };
         let peers: Vec<_> = peers.responses.iter().filter_map(for_clients).collect();
-        let serving = || peers.iter().filter(|it| it.serving);
+        let proxies = || peers.iter().chain([own]);
+        let has_moved = |it: &PeerState| proxies().any(|by| by.moved_hosts.contains(&it.host));
+        let avoids_moved = proxies().any(|it| it.serving && !has_moved(it));
+        let is_usable = |it: &PeerState| it.serving && !(avoids_moved && has_moved(it));
+        let serving = || peers.iter().filter(|it| is_usable(it));
         // Pick the next peer in store id order, so that no proxy gets the clients of all others.
         let next = serving().min_by_key(|it| (it.store < own.store, &it.store));
-        let target = next.filter(|_| routes_to_peer || !own.serving);
-        let all = serving().chain(own.serving.then_some(own));
+        let target = next.filter(|_| routes_to_peer || !is_usable(own));
+        let all = serving().chain(is_usable(own).then_some(own));
         // Rendezvous hashing: a proxy that comes or goes moves only its own brokers.
         let mut ranked: Vec<_> =
             all.flat_map(|proxy| addresses_of(proxy).map(move |it| (proxy, it))).collect();
@@ -98,5 +102,33 @@ impl AddressMapper for AdvertisedPorts<'_> {
 
     fn by_address(&self, address: &str) -> Option<String> {
         self.own_address(&self.endpoints.broker_at(address)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn proxy(host: &str) -> PeerState {
+        let ports = vec![BrokerPort { cluster: "c".into(), name: "b".into(), id: 0, port: 1 }];
+        PeerState { store: host.into(), host: host.into(), serving: true, ports, ..<_>::default() }
+    }
+
+    /// The peer in a Java client's route, if any, and the proxy in a Go client's.
+    fn routes(own: &PeerState, peer: &PeerState) -> [String; 2] {
+        let mut routing = ClientRouting::default();
+        routing.update(own, &PeerStates { responses: vec![peer.clone()], ..<_>::default() }, true);
+        [routing.addresses, routing.common_addresses].map(|it| it.into_values().collect())
+    }
+
+    #[test]
+    fn routes_name_a_moved_proxy_only_if_no_other_serves() {
+        let (mut stable, moved) = (proxy("stable"), proxy("moved"));
+        assert_eq!(routes(&stable, &moved)[0], "moved:1");
+        stable.moved_hosts.push(moved.host.clone());
+        assert_eq!(routes(&stable, &moved), ["", "stable:1"]);
+        assert_eq!(routes(&moved, &stable), ["stable:1"; 2]);
+        stable.serving = false;
+        assert_eq!(routes(&stable, &moved), ["moved:1"; 2]);
     }
 }
