@@ -3,10 +3,15 @@ namesrv: ""
 
 replicas: 2
 
+# The name of the StatefulSet and its Service. The default is the release name, so set it in a subchart.
+# Do not change this after the installation.
+fullnameOverride: ""
+
 image:
   # deploy/package.sh --image builds it. Prefix it with your registry.
   repository: rocketmq-timer-proxy
   # The default is the chart's appVersion. Give each build its own tag, because nodes cache images.
+  # Quote a tag such as 1.10, which YAML reads as 1.1.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
@@ -66,8 +71,11 @@ external:
   sourceRanges: []
   # The addresses or networks of balancers that send the PROXY protocol. They must not include any pod.
   proxyProtocolFrom: []
+  # "Local" keeps the source address, and is the default with proxyProtocolFrom. Otherwise it is "Cluster".
+  externalTrafficPolicy: ""
 
 # Further flags of `serve`, without their dashes, such as `max-delay: 730d`. They take precedence.
+# A flag with several entries can be a list, such as `expire-after: [Codes=5m, Prices=1h]`.
 settings: {}
 # Other variables, such as RUST_LOG or TZ.
 env: {}
@@ -96,6 +104,9 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
+podLabels: {}
+serviceAccountName: ""
+topologySpreadConstraints: []
 
 podSecurityContext:
   runAsNonRoot: true

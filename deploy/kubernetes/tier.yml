@@ -45,6 +45,8 @@ metadata:
     app: "timer-proxy"
     app.kubernetes.io/name: rocketmq-timer-proxy
     app.kubernetes.io/instance: "timer-proxy"
+  annotations:
+    rocketmq-timer-proxy/persistence: "100Gi"
 spec:
   serviceName: "timer-proxy"
   replicas: 2

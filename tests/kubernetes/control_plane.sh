@@ -26,7 +26,7 @@ start_control_plane() {
     } >/dev/null
     timeout 180 sh -c 'until kubectl get --raw /readyz; do sleep 1; done' &>/dev/null || fail "the API server is not ready"
     kube-controller-manager --kubeconfig "$KUBECONFIG" --secure-port 0 --leader-elect=false \
-        --controllers statefulset,serviceaccount,disruption &>"$dir/controllers.log" &
+        --controllers statefulset,serviceaccount,disruption,endpointslice,garbagecollector &>"$dir/controllers.log" &
 }
 
 # use_namespace NAME: creates it with Pod Security "restricted".

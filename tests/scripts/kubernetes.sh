@@ -230,6 +230,9 @@ if is_isolated; then
     define_operator_kind PrometheusRule
     start_node
     create_outside
+    test_typed_values
+    test_subchart
+    test_changed_values
     start_rocketmq
     test_installation
     test_upgrade

@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-dashboard
+  name: {{ include "timer-proxy.name" $ }}-dashboard
   labels:
     {{- include "timer-proxy.labels" . | nindent 4 }}
     grafana_dashboard: "1"

@@ -1,11 +1,11 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name | quote }}
+  name: {{ include "timer-proxy.name" $ | quote }}
   labels:
     {{- include "timer-proxy.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      app: {{ .Release.Name | quote }}
+      app: {{ include "timer-proxy.name" $ | quote }}

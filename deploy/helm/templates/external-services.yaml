@@ -7,21 +7,25 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $.Release.Name }}-{{ $index }}-external
+  name: {{ include "timer-proxy.name" $ }}-{{ $index }}-external
   labels:
     {{- include "timer-proxy.labels" $ | nindent 4 }}
   {{- with $external.annotations }}
-  annotations: {{ include "timer-proxy.forPod" (list (toJson .) $.Release.Name $index) }}
+  annotations: {{ include "timer-proxy.forPod" (list (include "timer-proxy.textMap" . | fromYaml | toJson) (include "timer-proxy.name" $) $index) }}
   {{- end }}
 spec:
   type: {{ $external.type }}
+  {{- /* The reused values of 0.4.0 lack the key, and may list the addresses of nodes. */}}
+  {{- if hasKey $external "externalTrafficPolicy" }}
+  externalTrafficPolicy: {{ $external.externalTrafficPolicy | default (empty $external.proxyProtocolFrom | ternary "Cluster" "Local") }}
+  {{- end }}
   # A pod serves routes while it recovers its messages, and sends while it stops.
   publishNotReadyAddresses: true
   {{- with $external.sourceRanges }}
   loadBalancerSourceRanges: {{ toJson . }}
   {{- end }}
   selector:
-    statefulset.kubernetes.io/pod-name: {{ $.Release.Name }}-{{ $index }}
+    statefulset.kubernetes.io/pod-name: {{ include "timer-proxy.name" $ }}-{{ $index }}
   ports:
     - name: external
       port: 9879

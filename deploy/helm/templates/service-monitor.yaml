@@ -2,7 +2,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ .Release.Name | quote }}
+  name: {{ include "timer-proxy.name" $ | quote }}
   labels:
     {{- include "timer-proxy.labels" . | nindent 4 }}
     {{- with .Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
@@ -18,7 +18,7 @@ spec:
       {{- if .Values.tls.peers }}
       scheme: https
       tlsConfig:
-        serverName: {{ .Release.Name | quote }}
+        serverName: {{ include "timer-proxy.name" $ | quote }}
         ca:
           secret: {name: {{ quote .Values.tls.existingSecret }}, key: ca.crt}
       {{- end }}
@@ -28,5 +28,5 @@ spec:
           separator: "."
           targetLabel: instance
         - targetLabel: cluster
-          replacement: {{ .Release.Namespace }}/{{ .Release.Name }}
+          replacement: {{ .Release.Namespace }}/{{ include "timer-proxy.name" $ }}
 {{- end }}

@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name | quote }}
+  name: {{ include "timer-proxy.name" $ | quote }}
   labels:
     {{- include "timer-proxy.labels" . | nindent 4 }}
 spec:
@@ -9,7 +9,7 @@ spec:
   # A pod serves routes and responds to its peers while it recovers its messages.
   publishNotReadyAddresses: true
   selector:
-    app: {{ .Release.Name | quote }}
+    app: {{ include "timer-proxy.name" $ | quote }}
   ports:
     - name: namesrv
       port: 9877

@@ -1,7 +1,8 @@
+{{- include "timer-proxy.validatePersistence" . }}
 {{- $settings := mergeOverwrite (include "timer-proxy.settings" . | fromYaml) .Values.settings }}
 {{- $secrets := include "timer-proxy.secrets" . | fromYaml }}
-{{- $scheme := ternary "HTTP" "HTTPS" (eq .Values.tls.admin "off") }}
-{{- $sameNode := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "app" .Release.Name)) }}
+{{- $scheme := ternary "HTTP" "HTTPS" (eq (include "timer-proxy.mode" .Values.tls.admin) "off") }}
+{{- $sameNode := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "app" (include "timer-proxy.name" $))) }}
 {{- $resources := deepCopy (.Values.resources | default dict) }}
 {{- if not .Values.persistence.enabled }}
 {{- $resources = merge $resources (dict "requests" (dict "ephemeral-storage" .Values.persistence.size)) }}
@@ -9,23 +10,28 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name | quote }}
+  name: {{ include "timer-proxy.name" $ | quote }}
   labels:
     {{- include "timer-proxy.labels" . | nindent 4 }}
+  annotations:
+    rocketmq-timer-proxy/persistence: {{ include "timer-proxy.persistence" . | quote }}
 spec:
-  serviceName: {{ .Release.Name | quote }}
+  serviceName: {{ include "timer-proxy.name" $ | quote }}
   replicas: {{ .Values.replicas }}
   # Otherwise a pod that cannot start keeps the others, and their messages, down too.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
-      app: {{ .Release.Name | quote }}
+      app: {{ include "timer-proxy.name" $ | quote }}
   template:
     metadata:
       labels:
         {{- include "timer-proxy.labels" . | nindent 8 }}
+        {{- with .Values.podLabels }}
+        {{- omit . "app" "app.kubernetes.io/name" "app.kubernetes.io/instance" | include "timer-proxy.textMap" | indent 8 }}
+        {{- end }}
       {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
+      annotations: {{- include "timer-proxy.textMap" . | indent 8 }}
       {{- end }}
     spec:
       terminationGracePeriodSeconds: {{ add .Values.terminationGracePeriodSeconds 65 }}
@@ -38,10 +44,13 @@ spec:
         - name: {{ quote . }}
         {{- end }}
       {{- end }}
-      {{- range $field, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
+      {{- range $field, $value := pick .Values "tolerations" "priorityClassName" "serviceAccountName" "topologySpreadConstraints" }}
       {{- if $value }}
       {{ $field }}: {{ toJson $value }}
       {{- end }}
+      {{- end }}
+      {{- with .Values.nodeSelector }}
+      nodeSelector: {{- include "timer-proxy.textMap" . | indent 8 }}
       {{- end }}
       affinity:
         podAntiAffinity:
@@ -54,7 +63,7 @@ spec:
           {{- end }}
       containers:
         - name: timer-proxy
-          image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+          image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion | include "timer-proxy.text") | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [serve]
           env:
@@ -73,12 +82,14 @@ spec:
                 fieldRef: {fieldPath: status.hostIP}
             {{- end }}
             {{- range $flag, $value := $settings }}
+            {{- if not (kindIs "invalid" $value) }}
             - name: ROCKETMQ_TIMER_PROXY_{{ $flag | upper | replace "-" "_" }}
-              value: {{ quote $value }}
+              value: {{ include "timer-proxy.flagValue" (list $flag $value) | quote }}
+            {{- end }}
             {{- end }}
             {{- range $name, $value := .Values.env }}
             - name: {{ quote $name }}
-              value: {{ quote $value }}
+              value: {{ include "timer-proxy.text" $value | quote }}
             {{- end }}
           ports:
             - name: namesrv

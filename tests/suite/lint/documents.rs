@@ -192,6 +192,7 @@ fn guides_name_only_existing_flags() {
         "--retry-connrefused",
         "--set",
         "--reuse-values",
+        "--cascade",
     ];
     let reference = read("docs/reference/cli.md");
     let flags = |text: &str| -> Vec<String> {

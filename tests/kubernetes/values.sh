@@ -1,0 +1,51 @@
+# shellcheck shell=bash
+# The chart's values, on the API server. No pod runs.
+
+readonly TYPED_VALUES=$ROOT/tests/kubernetes/typed-values.yaml
+
+test_typed_values() {
+    local -a variables
+    local pid stdout
+    say "Starting the proxy with unquoted values"
+    use_namespace typed
+    helm install typed "$CHART" --values "$TYPED_VALUES" >/dev/null
+    kubectl get statefulset typed -o json >"$OUTPUT"
+    expect 'proxy:20270102"'
+    expect '"cost-center": "1000000"'
+    mapfile -t variables < <(jq -r '.spec.template.spec.containers[0].env[] | select(.value) | "\(.name)=\(.value)"' "$OUTPUT" | tr -d '()$')
+    echo "operators full $(openssl rand -hex 16)" >"$WORK/tokens"
+    exec {stdout}< <(exec env "${variables[@]}" "$IMAGE_ROOT/usr/bin/$NAME" serve --advertise 10.0.0.1 --peers 127.0.0.1:3 \
+        --data-dir "$WORK/typed" --admin-token-file "$WORK/tokens" 2>"$OUTPUT")
+    pid=$!
+    read -r -t 60 -u "$stdout" || fail "no ready line: $(<"$OUTPUT")"
+    stop_process "$pid" KILL
+    expect 'max-pending="[*=]*5000000"'
+    expect 'route-to-peer="false"'
+}
+
+test_subchart() {
+    mkdir -p "$WORK/parent/charts"
+    cp -r "$CHART" "$WORK/parent/charts/$NAME"
+    echo "{apiVersion: v2, name: shop, version: 1.0.0, dependencies: [{name: $NAME, version: '*', condition: $NAME.enabled}]}" \
+        >"$WORK/parent/Chart.yaml"
+    helm install shop "$WORK/parent" "--set=$NAME."{"$NAMESRV",enabled=true,fullnameOverride=timers} >/dev/null
+    kubectl get statefulset timers
+}
+
+test_changed_values() {
+    local values upgrade=(helm upgrade older "$CHART" --reuse-values --set)
+    say "Upgrading a release of the 0.4.0 chart, and changing each value"
+    git -C "$ROOT" archive --prefix older/ 9ba2093d:deploy/helm | tar -x -C "$WORK"
+    helm install older "$WORK/older" --set "$NAMESRV" >/dev/null
+    for values in settings.max-delay=730d resources.requests.memory=2Gi tokens.existingSecret=own \
+        acl.accessKey=12345678,acl.accountSecret=own,acl.rulesSecret=own \
+        tls.existingSecret=own,tls.admin=permissive tls.peers=true tls.{admin,clients}=required \
+        monitoring.{serviceMonitor,prometheusRule,dashboard}=true antiAffinity=required replicas=3 podLabels.team=shop \
+        external.enabled=true,external.firstNodePort=31000 external.externalTrafficPolicy=Local external.enabled=false; do
+        "${upgrade[@]}" "$values" >/dev/null
+    done
+    ! "${upgrade[@]}" persistence.size=40Gi &>"$OUTPUT" || fail "the size of a claim template has changed"
+    expect 'kubectl delete statefulset older --cascade=orphan'
+    kubectl delete statefulset older --cascade=orphan
+    "${upgrade[@]}" persistence.size=40Gi >/dev/null
+}
