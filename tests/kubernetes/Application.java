@@ -1,3 +1,5 @@
+import java.net.InetAddress;
+import java.net.UnknownHostException;
 import java.nio.charset.StandardCharsets;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
@@ -33,7 +35,19 @@ public final class Application {
                 System.out.println("error " + key + " " + e.toString().replace('\n', ' '));
             }
             System.out.println("request delayed " + key + " " + start + " " + System.currentTimeMillis() + " " + confirmed);
+            resolve(arguments[0]);
             Thread.sleep(200);
+        }
+    }
+
+    /** Keeps the names in the caches of DNS and the JVM, as the other clients of a busy cluster do. */
+    private static void resolve(String nameServers) {
+        for (String address : nameServers.split(";")) {
+            try {
+                InetAddress.getByName(address.split(":")[0]);
+            } catch (UnknownHostException e) {
+                System.out.println("unresolved " + address);
+            }
         }
     }
 }

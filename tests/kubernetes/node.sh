@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Substitutes for the kubelet and the cluster's DNS. Each pod gets the image's files as a read-only root, a new
+# A substitute for the kubelet. Each pod gets the image's files as a read-only root, a new
 # address, and the user, arguments, variables, volumes and probes of its specification.
 # shellcheck disable=SC2016 # jq expands these variables
 
@@ -7,13 +7,11 @@ LAST_ADDRESS=9
 
 start_node() {
     local container
-    mkdir "$WORK"/{pods,volumes,dns}
+    mkdir "$WORK"/{pods,volumes}
     container=$(buildah from --pull-never "$NAME")
     IMAGE_ROOT=$(buildah mount "$container")
     say "The image has $(du -sm "$IMAGE_ROOT" | cut -f 1) MiB"
     mount -t tmpfs tmpfs /run
-    dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local=/#/ --addn-hosts="$WORK/dns" &>"$WORK/dns.log" &
-    DNS_PID=$!
 }
 
 # spec POD FILTER
@@ -76,9 +74,8 @@ connect_pod() {
     ip link add "pod$LAST_ADDRESS" up master lan type veth peer name eth0 netns "$1"
     printf '%s\n' 'link set lo up' "address add $address/24 dev eth0" 'link set eth0 up' | ip -n "$1" -batch -
     echo "$address" >"$WORK/pods/$1/address"
-    echo "$address $(spec "$1" '"\(.spec.subdomain).\(.metadata.namespace).svc.cluster.local" as $service |
-        "\(.spec.hostname).\($service) \($service)"')" >"$WORK/dns/$1"
-    kill -HUP "$DNS_PID"
+    ip -n "$1" route add default via "$GATEWAY_ADDRESS"
+    kubectl patch pod "$1" --subresource status -p "status: {podIP: $address, podIPs: [{ip: $address}]}" >/dev/null
 }
 
 start_pod() {
@@ -94,7 +91,6 @@ start_pod() {
         else $it.value | gsub("\\$\\((?<name>\\w+)\\)"; $known[.name]) end) | to_entries[] | "\(.key)=\(.value)")' >"$dir/variables"
     mount_pod "$1"
     connect_pod "$1"
-    sync_node_ports
     mapfile -t command < <(spec "$1" '$image.Entrypoint[], $container.args[]')
     exec_in_pod "$1" "${command[@]}" &>>"$WORK/$1.log" </dev/null &
     echo $! >"$dir/pid"
@@ -106,9 +102,7 @@ remove_pod() {
     stop_process "$(<"$WORK/pods/$1/pid")" KILL
     umount --recursive --lazy "$WORK/pods/$1/root"
     ip netns delete "$1"
-    rm -r --one-file-system "$WORK"/{pods,dns}/"$1"
-    kill -HUP "$DNS_PID"
-    sync_node_ports
+    rm -r --one-file-system "$WORK/pods/$1"
     kubectl delete pod "$1" --force --grace-period 0 --wait=false &>/dev/null
 }
 

@@ -1,8 +1,8 @@
 # shellcheck shell=bash
-# Substitutes for kube-proxy and for load balancers. Both run in the namespace "gateway".
-# The namespace "outside" can reach only the gateway.
+# The way into the cluster: haproxy in the namespace "balancer", and a real kube-proxy in "gateway".
+# The namespace "outside" can reach only these two.
 
-readonly NODE_ADDRESS=192.0.2.1 OUTSIDE_ADDRESS=192.0.2.2 GATEWAY_ADDRESS=10.0.0.3
+readonly NODE_ADDRESS=192.0.2.1 OUTSIDE_ADDRESS=192.0.2.2 BALANCER_ADDRESS=192.0.2.3 GATEWAY_ADDRESS=10.0.0.3
 # The balancer of a pod has this address, followed by the pod's index.
 readonly BALANCER_PREFIX=192.0.2.1
 CLIENT_PIDS=()
@@ -13,53 +13,41 @@ in_namespace() {
 
 create_outside() {
     ip netns add gateway
-    ip netns add outside
     ip link add gateway up master lan type veth peer name eth0 netns gateway
-    ip -n gateway link add eth1 type veth peer name eth0 netns outside
-    printf '%s\n' "address add $GATEWAY_ADDRESS/24 dev eth0" "address add "{"$NODE_ADDRESS","$BALANCER_PREFIX"{0,1}}"/24 dev eth1" \
-        'link set '{lo,eth0,eth1}' up' | ip -n gateway -batch -
-    printf '%s\n' "address add $OUTSIDE_ADDRESS/24 dev eth0" 'link set '{lo,eth0}' up' | ip -n outside -batch -
+    printf '%s\n' 'link add wan type bridge' "address add $GATEWAY_ADDRESS/24 dev eth0" "address add $NODE_ADDRESS/24 dev wan" \
+        'link set '{lo,eth0,wan}' up' | ip -n gateway -batch -
     in_namespace gateway sh -c 'echo 1 >/proc/sys/net/ipv4/ip_forward'
+    create_outside_host outside "$OUTSIDE_ADDRESS"
+    create_outside_host balancer "$BALANCER_ADDRESS" "$BALANCER_PREFIX"{0,1}
+    kubectl create -f - <<YAML
+apiVersion: v1
+kind: Node
+metadata: {name: node}
+status: {addresses: [{type: InternalIP, address: $NODE_ADDRESS}]}
+YAML
+    # With these zeros, it leaves the machine's connection tracking as it is.
+    in_namespace gateway kube-proxy --kubeconfig "$KUBECONFIG" --hostname-override node --proxy-mode nftables \
+        --cluster-cidr 10.0.0.0/24 --conntrack-{max-per-core,tcp-timeout-{established,close-wait}}=0 &>"$WORK/kube-proxy.log" &
 }
 
-# service_ports TYPE: prints "POD POD_ADDRESS PORT TARGET_PORT NODE_PORT" for each port that leads to a running pod.
-service_ports() {
-    local pod ports
-    kubectl get services -o json | jq -r --arg type "$1" '.items[].spec | select(.type == $type) |
-        .selector["statefulset.kubernetes.io/pod-name"] + (.ports[] | " \(.port) \(.targetPort) \(.nodePort)")' |
-        while read -r pod ports; do
-            [[ ! -e $WORK/pods/$pod/address ]] || echo "$pod $(<"$WORK/pods/$pod/address") $ports"
-        done
-}
-
-sync_node_ports() {
-    local rules
-    rules=$(service_ports NodePort | awk '{ print "tcp dport " $5 " dnat to " $2 ":" $4 }')
-    in_namespace gateway nft -f - <<RULES
-flush ruleset
-table ip nat {
-    chain prerouting {
-        type nat hook prerouting priority dstnat
-        $rules
-    }
-    chain postrouting {
-        type nat hook postrouting priority srcnat
-        ct status dnat masquerade
-    }
-}
-RULES
+# create_outside_host NAMESPACE ADDRESS...
+create_outside_host() {
+    ip netns add "$1"
+    ip -n gateway link add name "$1" up master wan type veth peer name eth0 netns "$1"
+    { printf 'address add %s/24 dev eth0\n' "${@:2}" && printf 'link set %s up\n' lo eth0; } | ip -n "$1" -batch -
 }
 
 # Pod 0 gets version 1 of the PROXY protocol, and pod 1 gets version 2.
 start_balancers() {
-    local pod address port target options=(send-proxy send-proxy-v2)
+    local index port node_port options=(send-proxy send-proxy-v2)
     {
         printf '%s\n' defaults 'mode tcp' 'timeout '{connect,client,server}' 5m'
-        while read -r pod address port target _; do
-            printf '%s\n' "listen $pod-$port" "bind $BALANCER_PREFIX${pod##*-}:$port" "server pod $address:$target ${options[${pod##*-}]}"
-        done < <(service_ports LoadBalancer)
+        while read -r index port node_port; do
+            printf '%s\n' "listen pod-$index-$port" "bind $BALANCER_PREFIX$index:$port" "server node $NODE_ADDRESS:$node_port ${options[index]}"
+        done < <(kubectl get services -o json | jq -r '.items[].spec | select(.type == "LoadBalancer") |
+            .selector["statefulset.kubernetes.io/pod-name"][-1:] + (.ports[] | " \(.port) \(.nodePort)")')
     } >"$WORK/haproxy.cfg"
-    in_namespace gateway haproxy -D -f "$WORK/haproxy.cfg"
+    in_namespace balancer haproxy -D -f "$WORK/haproxy.cfg"
 }
 
 # start_client java|go NAMESPACE_FILE TOPIC NAME_SERVERS: it sends messages with a delay of 2 s, and consumes them.

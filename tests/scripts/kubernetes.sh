@@ -12,12 +12,13 @@ for part in "$ROOT"/deploy/lib/{report,cache,install,conda,jars,go,processes,clu
 done
 
 readonly CHART=$ROOT/deploy/helm NAMESRV=namesrv=10.0.0.1:9876
+readonly FIRST_POD=timer-proxy-0.timer-proxy.shop.svc:9877 SECOND_POD=timer-proxy-1.timer-proxy.shop.svc:9877
 SENT=0
 
 prepare() {
     trap clean_up EXIT
     prepare_cache
-    hash buildah dnsmasq jq nft haproxy 2>/dev/null || apt_install buildah dnsmasq-base jq nftables haproxy
+    hash buildah jq nft haproxy 2>/dev/null || apt_install buildah jq nftables haproxy
     compile_go
     install_helm
     install_control_plane
@@ -105,12 +106,28 @@ test_installation() {
 }
 
 test_upgrade() {
-    local tokens=(kubectl get secret timer-proxy-tokens -o 'jsonpath={.data.tokens}') before
+    local tokens=(kubectl get secret timer-proxy-tokens -o 'jsonpath={.data.tokens}') before topic topics=(Rolling{1..3})
     say "Upgrading it, during sends and cancels"
+    cp "$WORK/pods/timer-proxy-0/root/etc/resolv.conf" "$WORK/"
+    mount --bind "$WORK/resolv.conf" /etc/resolv.conf
+    # Their routes and cached addresses expire at different times.
+    for topic in "${topics[@]}"; do
+        run timer-proxy-0 send --topic "$topic"
+        start_client java /proc/1/ns/net "$topic" "$FIRST_POD;$SECOND_POD"
+        await_traffic "$topic"
+    done
     before=$("${tokens[@]}")
     helm upgrade timer-proxy "$CHART" --reuse-values --set settings.max-delay=730d,external.enabled=true \
         --set=monitoring.{serviceMonitor,prometheusRule,dashboard}=true >/dev/null
     await_rollout timer-proxy send_and_cancel
+    # Until the clients have returned to the last pod.
+    local end=$((SECONDS + 100))
+    while ((SECONDS < end)); do
+        await_traffic "${topics[@]}" >/dev/null
+    done
+    await_traffic "${topics[@]}"
+    stop_clients
+    ! grep -E -m 5 '^error|^request .* false$' "$WORK"/Rolling?.log || fail "these sends have failed"
     [[ $("${tokens[@]}") == "$before" ]] || fail "the upgrade has changed the token"
     run timer-proxy-0 send --topic Renewals --delay 700d
     expect_only_kept_messages timer-proxy-1
@@ -148,11 +165,9 @@ test_node_ports() {
         run timer-proxy-0 send --topic "$topic"
     done
     outside=$(outside_name_servers timer-proxy)
-    cp "$WORK/pods/timer-proxy-0/root/etc/resolv.conf" "$WORK/"
-    mount --bind "$WORK/resolv.conf" /etc/resolv.conf
     start_client java /run/netns/outside OutsideJava "$outside"
     start_client go /run/netns/outside OutsideGo "$outside"
-    start_client java /proc/1/ns/net InsideJava 'timer-proxy-0.timer-proxy.shop.svc:9877;timer-proxy-1.timer-proxy.shop.svc:9877'
+    start_client java /proc/1/ns/net InsideJava "$FIRST_POD;$SECOND_POD"
     await_traffic "${topics[@]}"
     # A client uses one pod at a time, so each must be lost once. Sends fail until it refreshes its routes.
     for pod in timer-proxy-{0,1}; do
@@ -179,7 +194,7 @@ test_load_balancers() {
 accounts:
   - {accessKey: timer-proxy, secretKey: proxy-secret, admin: true}
   - {accessKey: listed-client, secretKey: client-secret, defaultTopicPerm: PUB, whiteRemoteAddress: $OUTSIDE_ADDRESS}
-  - {accessKey: listed-balancer, secretKey: balancer-secret, defaultTopicPerm: PUB, whiteRemoteAddress: $GATEWAY_ADDRESS}
+  - {accessKey: listed-balancer, secretKey: balancer-secret, defaultTopicPerm: PUB, whiteRemoteAddress: $BALANCER_ADDRESS}
 YAML
     # The proxy applies the rules only for a broker with ACL.
     start_name_server "$RELEASE" "$WORK/acl-namesrv" 9976
@@ -187,7 +202,7 @@ YAML
     kubectl create secret generic acl --from-literal=secretKey=proxy-secret "--from-file=$rules"
     helm install balanced "$CHART" --set namesrv=10.0.0.1:9976,journal.enabled=false \
         --set=acl.{accessKey=timer-proxy,{rules,account}Secret=acl} \
-        --set=external.{enabled=true,type=LoadBalancer,"host=$BALANCER_PREFIX\$(POD_INDEX)","proxyProtocolFrom={$GATEWAY_ADDRESS}"} >/dev/null
+        --set=external.{enabled=true,type=LoadBalancer,"host=$BALANCER_PREFIX\$(POD_INDEX)","proxyProtocolFrom={$BALANCER_ADDRESS}"} >/dev/null
     await_rollout balanced
     start_balancers
     IFS=';' read -ra name_servers < <(outside_name_servers balanced)
