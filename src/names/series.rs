@@ -57,7 +57,8 @@ pub(super) fn inherit_occurrence(hold: &mut Hold, found: &NameResult) {
     let started = open.filter(|it| rule.start_ms <= Some(it.due_ms));
     let overdue = started.clone().filter(|it| it.due_ms <= hold.accepted_ms).min();
     let moved_ahead = started.filter(|it| it.is_rescheduled && it.due_ms < hold.due_ms).min();
-    let inherited_ms = overdue.or(unchanged.max()).or(moved_ahead).map(|it| it.due_ms);
+    let unchanged = unchanged.max_by_key(|it| (it.is_rescheduled, it.due_ms));
+    let inherited_ms = overdue.or(unchanged).or(moved_ahead).map(|it| it.due_ms);
     // Its first occurrence may have been delivered during the search.
     let after_last_ms = last_ms.filter(|it| *it >= hold.due_ms).and_then(|it| rule.next_after(it));
     hold.due_ms = inherited_ms.or(after_last_ms).unwrap_or(hold.due_ms);

@@ -181,3 +181,16 @@ fn an_invalid_registration_gets_code_13_and_changes_nothing() {
     let single = test.apply(A, "replace");
     test.finish(&[&single]);
 }
+
+#[test]
+fn a_retried_registration_keeps_an_occurrence_that_was_moved_earlier() {
+    let (mut run, links) = linked_peers();
+    let due_ms = run.time_of(1) - HOUR / 2;
+    let due = due_ms.to_string();
+    run.test.expect_exit(A, &["reschedule", "--topic", TOPIC, "--name", NAME, "--due", &due], 0);
+    links[B].drop_requests_with(Some(r#""find""#));
+    assert_eq!(run.send(A, &run.hourly(NAME)).code, UNCONFIRMED);
+    links[B].drop_requests_with(None);
+    run.register(A, NAME);
+    assert_eq!(run.test.list_series(A)[0]["dueMs"], due_ms);
+}
