@@ -98,9 +98,12 @@ impl Journal {
     pub(super) fn redirect_warning(&self, queue: &Queue) -> Option<String> {
         let broker = &queue.broker;
         let overrides = self.context.parts.overrides.snapshot();
+        let problem = queue.reassignment.lock().clone().and_then(Result::err);
+        if let Some((to, cause)) = series_target(queue, &overrides).zip(problem.as_ref()) {
+            return Some(format!("cannot move its series to this proxy's queue on {to}: {cause}"));
+        }
         let to = overrides.redirects.get(broker)?;
         self.context.parts.cluster.master(broker).filter(|_| queue.mode() == Mode::Journaled)?;
-        let problem = queue.reassignment.lock().clone().and_then(Result::err);
         Some(match (overrides.is_permanent(broker), problem) {
             (false, _) => format!(
                 "keep {broker} until these messages are delivered, or repeat the redirect with \

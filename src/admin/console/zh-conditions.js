@@ -82,7 +82,8 @@ export const zhConditions = {
   },
   "series-expired": {
     title: "主题 {topic} 的周期消息有一次触发已过期，没有投递",
-    remedy: "周期消息会继续。`list --state series --topic {topic}` 显示最近的执行记录，`run {topic} --name NAME` 可立即触发一次。",
+    remedy:
+      "除非这是最后一次触发，周期消息会继续。`find NAME` 显示最近的执行记录，`run {topic} --name NAME` 可立即触发一次。",
   },
   "series-paused": {
     title: "主题 {topic} 有周期消息已暂停，其触发会被跳过",

@@ -181,7 +181,7 @@ condition_codes! {
     SeriesExpired = "series-expired" {
         severity: Ticket,
         title: "An occurrence of a series in topic {topic} has expired, and was not delivered",
-        remedy: "The series continues. `list --state series --topic {topic}` shows the last runs, \
+        remedy: "Unless that was its last one, the series continues. `find NAME` shows its runs, \
              and `run {topic} --name NAME` delivers one now.",
     }
     SeriesPaused = "series-paused" {
