@@ -11,14 +11,13 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::api::client::{AdminClient, ClientError, ProxyCheck, Request, Response, WrongServer};
 use crate::api::overrides::{PauseRequest, RateRequest, RedirectQuery, TopicQuery};
-use crate::api::series::SeriesPause;
 use crate::api::status::{Broker, Brokers, Topics};
 use crate::api::transfer::{ImportResult, SavedFile, SavedFileQuery};
 use crate::api::{header, path};
 use crate::clock::{Clock, SystemClock};
 use crate::config::times::stamp;
 use crate::net::dns;
-use crate::overrides::{Overrides, explain_name_target};
+use crate::overrides::{Override, Overrides, explain_name_target};
 use crate::peers::Peers;
 use crate::timers::export_format::LineFormat;
 
@@ -170,15 +169,30 @@ impl TargetClient {
         Ok(())
     }
 
+    /// Includes the ended pauses, which still cover overdue occurrences.
+    async fn copy_series_pauses(&self, own: &Overrides) -> anyhow::Result<()> {
+        let mut theirs: Overrides = self.call(Request::get(path::OVERRIDES)).await?;
+        for (key, pause) in &own.series_pauses {
+            if theirs.series_pauses.get(key).is_none_or(|it| it.until_ms < pause.until_ms) {
+                theirs.set(
+                    key,
+                    Override::SeriesPause(Some(pause.clone())),
+                    SystemClock::new().wall_ms(),
+                );
+            }
+        }
+        theirs = self.call(Request::new(Method::PUT, path::OVERRIDES).json(&theirs)).await?;
+        let Some(key) = own.series_pauses.keys().find(|it| !theirs.series_pauses.contains_key(*it))
+        else {
+            return Ok(());
+        };
+        anyhow::bail!("the target cannot pause the series {key}; upgrade it, or resume the series")
+    }
+
     /// Makes the target at least as restrictive as this proxy. Its own redirects take precedence.
     pub(super) async fn copy_overrides(&self, own: &Overrides) -> anyhow::Result<()> {
-        for (series, pause) in own.paused_series(SystemClock::new().wall_ms()) {
-            let SeriesPause { until, reason, .. } = pause.into();
-            let request = Request::new(Method::PUT, path::SERIES_PAUSES).query(&series);
-            let response = self.send(request.json(&PauseRequest { until, reason })).await?;
-            response
-                .bytes()
-                .context("the target cannot pause a series; upgrade it, or resume the series")?;
+        if !own.series_pauses.is_empty() {
+            self.copy_series_pauses(own).await?;
         }
         if own.paused.is_empty() && own.rates.is_empty() && own.redirects.is_empty() {
             return Ok(());

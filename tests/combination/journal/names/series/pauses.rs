@@ -3,7 +3,7 @@
 use super::{Stepped, await_condition};
 use crate::journal::names::{NAME, Test};
 use crate::journal::{A, B, TOPIC};
-use crate::scenario::Setup;
+use crate::scenario::{Fault, Setup};
 
 pub(super) fn command(test: &Test, verb: &str) -> String {
     test.expect_exit(A, &[verb, TOPIC, "--name", NAME], 0)
@@ -68,4 +68,15 @@ fn an_export_warns_about_a_pause_and_an_evacuation_copies_it() {
         series["paused"].is_object() && series["runs"][0]["outcome"] == "delivered",
         "{series}"
     );
+}
+
+#[test]
+fn a_pause_during_a_delivery_applies_from_the_next_occurrence() {
+    let mut run = Stepped::single();
+    run.register(A, NAME);
+    run.begin_delivery(1, Fault::Slow(300));
+    command(&run.test, "pause");
+    run.await_due(2);
+    run.deliver(2);
+    assert_eq!(run.runs(), ["2 skipped", "1 delivered"]);
 }
