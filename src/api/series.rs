@@ -106,6 +106,9 @@ pub(crate) struct SeriesPauseRequest {
     /// A duration, an end time, or `next` to skip one occurrence. By default, it has no end.
     #[serde(rename = "for")]
     pub(crate) until: Option<String>,
+    /// With `next`: the due time of the occurrence. By default, it is looked up.
+    #[serde(rename = "dueMs")]
+    pub(crate) due_ms: Option<i64>,
     #[schema(max_length = 255)]
     pub(crate) reason: String,
 }

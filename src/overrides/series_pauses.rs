@@ -14,18 +14,23 @@ impl Overrides {
     /// The pause that skips an occurrence with this due time, even if that is long overdue.
     pub(crate) fn series_pause(&self, topic: &[u8], name: &str, due_ms: EpochMs) -> Option<&Pause> {
         let key = series_key(&String::from_utf8_lossy(topic), name);
-        self.series_pauses.get(&key).filter(|it| due_ms <= it.until_ms)
+        let covers = |it: &&Pause| due_ms == it.until_ms || (due_ms < it.until_ms && !it.is_skip());
+        self.series_pauses.get(&key).filter(covers)
     }
 
     /// Sorted by topic.
-    pub(crate) fn paused_series(
-        &self,
-        now_ms: EpochMs,
-    ) -> impl Iterator<Item = (SeriesQuery, &Pause)> {
+    pub(crate) fn paused_series(&self, now_ms: EpochMs) -> impl Iterator<Item = SeriesQuery> {
         self.series_pauses.iter().filter_map(move |(key, pause)| {
             let (topic, name) = key.rsplit_once(' ').filter(|_| now_ms < pause.until_ms)?;
-            Some((SeriesQuery { topic: topic.to_owned(), name: name.to_owned() }, pause))
+            Some(SeriesQuery { topic: topic.to_owned(), name: name.to_owned() })
         })
+    }
+}
+
+impl Pause {
+    /// A skip begins and ends at the due time of its occurrence.
+    pub(crate) fn is_skip(&self) -> bool {
+        self.since_ms == self.until_ms
     }
 }
 

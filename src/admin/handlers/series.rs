@@ -35,16 +35,16 @@ pub(crate) async fn pause(
     body: Bytes,
 ) -> Reply<SeriesPauseSet> {
     let (of, now_ms) = (series_of(&call)?, api.timers.now_ms());
-    let SeriesPauseRequest { until, reason } = parse_body(&body, r#"{"for": "2h"}"#)?;
+    let SeriesPauseRequest { until, due_ms, reason } = parse_body(&body, r#"{"for": "2h"}"#)?;
     let reason = check_length("reason", reason, MAX_REASON_BYTES)?;
     let (key, overrides) = (series_key(&of.topic, &of.name), api.status.overrides.current());
-    let earlier = overrides.series_pauses.get(&key);
-    if earlier.is_none() && overrides.series_pauses.len() >= MAX_PAUSES {
+    if !overrides.series_pauses.contains_key(&key) && overrides.series_pauses.len() >= MAX_PAUSES {
         return Err(Problem::conflict(format!(
             "{MAX_PAUSES} series are paused, or were in the last 30 days; resume some of them"
         )));
     }
-    let found = if call.is_forwarded() { NameResult::default() } else { api.names.find(of).await };
+    let found =
+        if call.is_forwarded() { NameResult::default() } else { api.names.find(of.clone()).await };
     if found.lacks_pause_support {
         return Err(Problem::conflict(
             "a peer's release would ignore the pause; upgrade every proxy",
@@ -54,20 +54,23 @@ pub(crate) async fn pause(
     let pause = match until.as_deref() {
         None => ending_at(EpochMs::MAX),
         Some(UNTIL_NEXT) => {
-            let due_ms = next_due_ms(&found)?;
-            earlier.filter(|it| it.until_ms >= due_ms).cloned().unwrap_or(ending_at(due_ms))
+            let due_ms = due_ms.map_or_else(|| next_due_ms(&found), Ok)?;
+            let earlier = overrides.series_pause(of.topic.as_bytes(), &of.name, due_ms);
+            earlier.cloned().unwrap_or(Pause { since_ms: due_ms, ..ending_at(due_ms) })
         }
-        // The skipped occurrence may be overdue.
+        // An earlier pause may have ended, and still cover an overdue occurrence.
         Some(end) if call.is_forwarded() => {
             ending_at(parse_time(end, now_ms).map_err(Problem::in_field("for"))?)
         }
         Some(end) => ending_at(parse_pause_end(end, now_ms)?),
     };
     let paused = SeriesPause::from(&pause);
-    let forwarded =
-        SeriesPauseRequest { until: paused.until.clone(), reason: pause.reason.clone() };
+    let due_ms = pause.is_skip().then_some(pause.until_ms);
+    let until = if pause.is_skip() { until } else { paused.until.clone() };
+    let forwarded = SeriesPauseRequest { until, due_ms, reason: pause.reason.clone() };
     call.request = call.request.json(&forwarded);
-    let warning = found.occurrence.is_none().then(|| format!("{NO_SERIES}; it will start paused"));
+    let is_unknown = found.occurrence.is_none() && found.undecided.is_none();
+    let warning = is_unknown.then(|| format!("{NO_SERIES}; it will start paused"));
     call.run_on_owners(async {
         set(&api, &key, Override::SeriesPause(Some(pause))).await?;
         Ok(SeriesPauseSet { paused: Some(paused), warning })

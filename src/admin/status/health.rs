@@ -287,7 +287,7 @@ fn has_room_again(condition: &Condition, age: Duration, topics: &[Topic]) -> boo
 }
 
 fn paused_series_conditions(overrides: &Overrides, now_ms: i64) -> Vec<Condition> {
-    let paused = Vec::from_iter(overrides.paused_series(now_ms).map(|(series, _)| series));
+    let paused = Vec::from_iter(overrides.paused_series(now_ms));
     let of_topic = |series: &[SeriesQuery]| {
         let params = ConditionParams { topic: Some(series[0].topic.clone()), ..<_>::default() };
         ConditionCode::SeriesPaused

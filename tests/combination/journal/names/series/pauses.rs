@@ -80,3 +80,15 @@ fn a_pause_during_a_delivery_applies_from_the_next_occurrence() {
     run.deliver(2);
     assert_eq!(run.runs(), ["2 skipped", "1 delivered"]);
 }
+
+#[test]
+fn a_skip_does_not_cover_the_earlier_occurrences_of_a_new_rule() {
+    let mut run = Stepped::peers();
+    let mut later = run.hourly(NAME);
+    later.set(crate::journal::names::sender::DUE, run.time_of(5));
+    run.accept(B, &later);
+    command(&run.test, "skip");
+    run.register(B, NAME);
+    run.deliver(1);
+    assert_eq!(run.delivered_hours(NAME), [1]);
+}
