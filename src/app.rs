@@ -442,8 +442,7 @@ impl App {
         let (context, names, problems) =
             (&self.context, self.requests.names(), &self.requests.problems);
         let write_queues = Arc::new(WriteQueues::new(context.brokers.nameservers.clone()));
-        let (names_to_check, checker) =
-            series_checker(Arc::clone(names), Arc::clone(&write_queues), Arc::clone(problems));
+        let (names_to_check, checker) = series_checker(Arc::clone(names), Arc::clone(problems));
         let parts = AdvancerParts {
             store: context.store.clone(),
             acl: context.credentials.acl.clone(),

@@ -50,6 +50,7 @@ impl CheckResults {
     ) -> Self {
         let mut results = Self::default();
         let Some(SendChecks { expirer, series }) = checks else { return results };
+        series.refresh_routes(read).await;
         let now_ms = clock.wall_ms();
         // Expiry requires the lease, because a new owner may have delivered or rescheduled the
         // message.

@@ -1,8 +1,11 @@
 //! Advances a series: reschedules it to its next occurrence instead of completing it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
 
 use super::override_store::OverrideStore;
 use super::permit::PermitGuard;
@@ -17,11 +20,12 @@ use crate::clock::{EpochMs, since_boot};
 use crate::config::times::stamp;
 use crate::intercept::client_problems::ClientProblems;
 use crate::intercept::recurrence::Recurrence;
-use crate::store::{Due, Held, Hold, Store};
+use crate::store::{Due, Held, Hold, ReadError, Store};
 use crate::util::log_limit::LogLimiter;
 
 /// Limits the records of the occurrences that are in flight, or whose advance is not synced.
 const MEMORY_BYTES: usize = 128 << 20;
+const MAX_ROUTE_WAIT: Duration = Duration::from_millis(10);
 /// A series has its name checked for other series at most once in this time.
 const NAME_CHECK_INTERVAL_MS: i64 = 60_000;
 
@@ -44,6 +48,16 @@ pub(crate) struct SeriesAdvancer {
 impl SeriesAdvancer {
     pub(crate) fn new(parts: AdvancerParts) -> Self {
         Self { parts, memory: Arc::new(Semaphore::new(MEMORY_BYTES)), log: LogLimiter::default() }
+    }
+
+    /// Lets the advances of these messages see closed queues, even as the first ones after a start.
+    pub(super) async fn refresh_routes(&self, read: &[(Due, Result<Held, ReadError>)]) {
+        let holds = read.iter().flat_map(|it| &it.1).map(|it| &it.hold);
+        let refresh = |it: &Hold| self.parts.write_queues.refresh(&it.lane.topic);
+        let queries = Vec::from_iter(holds.filter(|it| it.is_series()).filter_map(refresh));
+        if !queries.is_empty() {
+            drop(timeout(MAX_ROUTE_WAIT, join_all(queries)).await);
+        }
     }
 
     /// Decides what becomes of the occurrence. Fails with the outcome of the job if it must wait.

@@ -2,15 +2,18 @@
 //!
 //! A broker accepts sends to such a queue for as long as it is readable, so no delivery fails.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dashmap::DashMap;
+use tokio::task::JoinHandle;
 
 use super::failover::Route;
 use crate::clock::since_boot;
 use crate::remoting::send::SendField;
 use crate::remoting::stored;
 use crate::store::Hold;
+use crate::task::spawn_boxed;
 use crate::upstream::nameservers::NameServers;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
@@ -27,16 +30,21 @@ impl WriteQueues {
         Self { nameservers, routes: DashMap::new() }
     }
 
-    pub(crate) async fn refresh(&self, topic: &[u8]) {
+    /// Starts a query unless the topic has had one recently.
+    pub(super) fn refresh(self: &Arc<Self>, topic: &[u8]) -> Option<JoinHandle<()>> {
         if self.routes.get(topic).is_some_and(|it| since_boot() < it.0 + REFRESH_INTERVAL) {
-            return;
+            return None;
         }
-        let response = self.nameservers.route(topic).await.ok();
-        let route = response.and_then(|it| Route::read(&it.body).ok()).unwrap_or_default();
         if self.routes.len() >= MAX_TOPICS {
             self.routes.clear();
         }
-        self.routes.insert(topic.to_vec(), (since_boot(), route));
+        let (this, topic) = (Arc::clone(self), topic.to_vec());
+        self.routes.entry(topic.clone()).or_default().0 = since_boot();
+        Some(spawn_boxed(async move {
+            let response = this.nameservers.route(&topic).await.ok();
+            let route = response.and_then(|it| Route::read(&it.body).ok()).unwrap_or_default();
+            this.routes.insert(topic, (since_boot(), route));
+        }))
     }
 
     pub(super) fn remap(&self, series: &mut Hold) {

@@ -1,10 +1,8 @@
 //! Keeps exactly one series running for a name, without skipping an occurrence.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -17,7 +15,6 @@ use crate::api::series::{MAX_CLOCK_DIFFERENCE_MS, Run};
 use crate::api::status::ConditionCode;
 use crate::clock::EpochMs;
 use crate::dispatch::recent_runs::{HeldBack, name_of};
-use crate::dispatch::write_queues::WriteQueues;
 use crate::intercept::client_problems::ClientProblems;
 use crate::intercept::recurrence::Recurrence;
 use crate::store::{ChangeError, Hold, TimerId};
@@ -101,11 +98,9 @@ impl<'a> Registration<'a> {
 }
 
 /// Returns a queue for the names of series, and the task that finishes their unconfirmed replaces.
-/// Unlike a single message, a replaced series would otherwise run forever. The task also looks
-/// up the routes of their topics.
+/// Unlike a single message, a replaced series would otherwise run forever.
 pub(crate) fn series_checker(
     service: Arc<NameService>,
-    write_queues: Arc<WriteQueues>,
     problems: Arc<ClientProblems>,
 ) -> (mpsc::Sender<TopicAndName>, impl Future<Output = ()>) {
     let (sender, mut receiver) = mpsc::channel(MAX_QUEUED_NAMES);
@@ -115,8 +110,6 @@ pub(crate) fn series_checker(
             sleep(LINGER).await;
             for round in std::mem::take(&mut names).chunks(NAMES_PER_ROUND) {
                 finish_replaces(&service, round, &problems).await;
-                let topics = BTreeSet::from_iter(round.iter().map(|it| it.topic.as_bytes()));
-                join_all(topics.into_iter().map(|it| write_queues.refresh(it))).await;
             }
         }
     };
