@@ -19,7 +19,7 @@ use crate::remoting::header::ExtFields;
 use crate::remoting::message_id;
 use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties, name};
 use crate::remoting::send::{Send, SendField};
-use crate::store::{Mark, NEVER_EXPIRES};
+use crate::store::{Mark, NEVER_EXPIRES, Origin};
 
 /// The topic whose settings a broker copies when it creates a topic on demand.
 pub(crate) const TEMPLATE_TOPIC: &str = "TBW102";
@@ -196,11 +196,10 @@ impl ExportRecord {
 
     /// The id that users know it by. Unlike the line's `id`, it outlasts a takeover or a handback.
     pub(crate) fn public_id(&self) -> Option<String> {
-        let original = self.marks().find_map(|mark| match mark {
-            Mark::OriginalId(id) => Some(message_id::short(id.0)),
-            _ => None,
-        });
-        original.or_else(|| Some(self.source.as_ref()?.id.clone()))
+        let source = self.source.as_ref()?;
+        let mut origins = source.marks.split(' ').filter_map(Origin::read);
+        let original = origins.find(|it| it.id.is_unique());
+        Some(original.map_or(source.id.clone(), |it| message_id::short(it.id.0)))
     }
 
     pub(crate) fn is_ordered(&self) -> bool {

@@ -318,7 +318,7 @@ fn a_message_that_was_taken_over_has_its_original_id() {
     );
     let mut hold = signed_record(&send, Signer::Sender, "a", NOW + 1, NOW, String::new(), false);
     for original in [None, Some(1 << 50)] {
-        hold.set_original_id(original.map(TimerId));
+        original.into_iter().for_each(|id| hold.ensure_origin(TimerId(id)));
         let mut line = Vec::new();
         write(&Held { id: TimerId(77), hold: hold.clone() }, None, LineFormat::Exact, &mut line)
             .unwrap();
