@@ -103,6 +103,9 @@ pub(crate) struct MessageResult {
     /// The proxy no longer holds the message and has no history of it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) forgotten: bool,
+    /// A later message with its name has replaced it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) replaced: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) proxy: Option<String>,
     /// The ids of the copies that a producer's retries have left. `outcome` covers them too.
@@ -196,6 +199,10 @@ impl Results {
         self.messages.iter().max_by_key(|result| result.outcome)
     }
 
+    pub(crate) fn has_rescheduled(&self) -> bool {
+        self.messages.iter().any(|it| it.outcome == Outcome::Rescheduled)
+    }
+
     pub(crate) fn label(&mut self, proxy: &str) {
         self.messages.iter_mut().for_each(|it| it.proxy = Some(proxy.to_owned()));
     }
@@ -207,11 +214,14 @@ impl Results {
     }
 
     /// Drops the delivered messages of one name, except the newest message. Delivery frees a name,
-    /// so they are unrelated to this request.
+    /// so they are unrelated to this request. So are the predecessors of a rescheduled message.
     pub(crate) fn drop_earlier_deliveries(&mut self) {
         self.match_transfers();
         let latest_ms = self.messages.iter().filter_map(|it| it.accepted_ms).max();
         self.messages.retain(|it| it.outcome != Outcome::Delivered || it.accepted_ms >= latest_ms);
+        if self.has_rescheduled() {
+            self.messages.retain(|it| !it.replaced);
+        }
     }
 
     /// Drops each transferred message whose new owner has reported on it.

@@ -16,6 +16,7 @@ use super::target::{Coverage, Target};
 use super::timer::{Timer, TimerState};
 use crate::api::changes::{MessageResult, Outcome, Results, Transferred};
 use crate::api::copies::SendIdentity;
+use crate::api::messages::EndedAs;
 use crate::clock::since_boot;
 use crate::remoting::message_id;
 use crate::store::KeyChange;
@@ -123,6 +124,7 @@ impl TimerService {
             why: timer.explanation(),
             accepted_ms: Some(timer.accepted_ms),
             forgotten: timer.state == TimerState::Ended,
+            replaced: timer.ended_as() == Some(EndedAs::Replaced),
             send: send.map(Box::new),
             ..MessageResult::default()
         });

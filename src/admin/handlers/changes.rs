@@ -10,7 +10,7 @@ use super::messages::{by_id, by_key, by_schedule_name, find_local};
 use super::{AdminServices, Api, Reply};
 use crate::api::cancel_steps::CancelStep;
 use crate::api::changes::{
-    BulkResults, ChangeByKeyQuery, ChangeQuery, Changed, MessageResult, Outcome, Recall, Recalled,
+    BulkResults, ChangeByKeyQuery, ChangeQuery, Changed, MessageResult, Recall, Recalled,
     Reschedule, Results, Time,
 };
 use crate::api::client::Request;
@@ -30,6 +30,8 @@ use crate::timers::{
 const MAX_CLOCK_DIFFERENCE_MS: i64 = 3_600_000;
 /// Exceeds the time for which a request is repeated during a handover.
 const REPEAT_PERIOD_MS: i64 = 3_000;
+/// How often a reschedule by name follows a concurrent replace.
+const REPLACE_RETRIES: usize = 8;
 
 pub(crate) async fn cancel_one(
     State(api): Api,
@@ -53,12 +55,20 @@ pub(crate) async fn reschedule_one(
 
 pub(crate) async fn reschedule(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<Changed> {
     let operation = new_due_time(&api, &body, &mut call)?;
-    Ok(with_due_time(change_by_key(&api, operation, call).await?, operation))
+    let mut retries =
+        if call.has_param("name") && !call.is_forwarded() { REPLACE_RETRIES } else { 0 };
+    loop {
+        let reply = change_by_key(&api, operation, call.clone()).await?;
+        if retries == 0 || !reply.body.results.messages.iter().all(|it| it.replaced) {
+            return Ok(with_due_time(reply, operation));
+        }
+        retries -= 1;
+    }
 }
 
 fn with_due_time(mut reply: Json<Merged<Changed>>, operation: Operation) -> Json<Merged<Changed>> {
     if let Operation::Reschedule(due_ms) = operation
-        && reply.body.results.messages.iter().any(|it| it.outcome == Outcome::Rescheduled)
+        && reply.body.results.has_rescheduled()
     {
         reply.body.due = Some(stamp(due_ms));
     }

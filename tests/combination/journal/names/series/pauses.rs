@@ -44,7 +44,9 @@ fn a_skip_covers_one_occurrence_even_after_an_outage() {
 #[test]
 fn a_manual_run_passes_a_pause_and_leaves_it_in_place() {
     let mut run = Stepped::peers();
+    run.register(A, NAME);
     run.register(B, NAME);
+    run.test.expect_exit(A, &["reschedule", "--topic", TOPIC, "--name", NAME, "--due=30m"], 0);
     command(&run.test, "pause");
     command(&run.test, "run");
     await_condition("the run", || !run.test.occurrences(NAME).is_empty());
