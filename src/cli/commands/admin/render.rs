@@ -228,6 +228,24 @@ impl Render for Changed {
     }
 }
 
+/// The result of `run`. Each repeat delivers again, so a silent peer does not make it fail.
+#[derive(serde::Deserialize)]
+#[serde(transparent)]
+pub(crate) struct ManualRun(Changed);
+
+impl Render for ManualRun {
+    fn render(&self, text: &mut Text) {
+        self.0.render(text);
+        if self.0.results.has_rescheduled() {
+            text.line("the series then follows its rule; if it was postponed, reschedule it again");
+        }
+    }
+
+    fn exit(&self, method: &Method, is_partial: bool) -> Exit {
+        if self.0.results.has_rescheduled() { Exit::Done } else { self.0.exit(method, is_partial) }
+    }
+}
+
 impl Render for Topics {
     fn render(&self, text: &mut Text) {
         text.rows(&self.topics, |it| {

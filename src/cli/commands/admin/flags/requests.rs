@@ -18,6 +18,7 @@ use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
 use crate::api::series::{SeriesPauseSet, SeriesQuery, UNTIL_NEXT};
 use crate::api::status::{Brokers, Forecast, ForecastQuery, Live, Observations, Status, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus, ResolveQuery};
+use crate::cli::commands::admin::render::ManualRun;
 use crate::cli::commands::admin::{AdminCommand, command};
 use crate::cli::value_parsers::Limit;
 use crate::intercept::schedule::check_name;
@@ -168,7 +169,8 @@ fn resume(topic: String, name: Option<String>) -> AdminCommand {
 }
 
 fn run_now(topic: Option<String>, name: Option<String>) -> AdminCommand {
-    SelectorArgs { id_or_key: None, name, topic, tag: None }.reschedule("0s".to_owned(), None)
+    let series = SelectorArgs { id_or_key: None, name, topic, tag: None };
+    command::<ManualRun>(series.reschedule("0s".to_owned(), None).request)
 }
 
 fn quota(topic: String, Limit(messages): Limit) -> AdminCommand {

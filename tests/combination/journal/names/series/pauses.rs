@@ -94,3 +94,12 @@ fn a_skip_does_not_cover_the_earlier_occurrences_of_a_new_rule() {
     run.deliver(1);
     assert_eq!(run.delivered_hours(NAME), [1]);
 }
+
+#[test]
+fn a_manual_run_does_not_ask_for_a_retry_while_a_peer_is_down() {
+    let mut run = Stepped::peers();
+    run.register(A, NAME);
+    run.test.group.crash(B);
+    assert!(!command(&run.test, "run").contains("retry"));
+    await_condition("the run", || run.test.occurrences(NAME).len() == 1);
+}
