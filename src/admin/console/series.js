@@ -14,11 +14,17 @@ import { loadPage, ruleText, stateBadge } from "./message-search.js";
 import { pager } from "./messages.js";
 import { apply } from "./overrides.js";
 import { Panel } from "./panel.js";
-import { href, messagesLink, navigate } from "./route.js";
+import { href, navigate } from "./route.js";
 import { parseTime } from "./time-input.js";
 
 /** @type {Record<Run["outcome"], [Tone, Text]>} */
 const OUTCOMES = { delivered: ["good", "Delivered"], expired: ["bad", "Expired"], skipped: ["warning", "Skipped"] };
+
+/** The whole name, which wraps only after a separator. @param {Message} message */
+function nameLink({ name = "", topic }) {
+  const words = name.split(/(?<=[-_.:/])/).map((it) => html("span", { class: "word" }, it));
+  return html("div", {}, html("a", { href: href("messages", { key: name, topic }) }, ...words), dim(topic));
+}
 
 /** @param {Run} run */
 function outcomeBadge({ outcome, count, merged }) {
@@ -65,7 +71,10 @@ function actions(message) {
     );
   if (message.series?.paused) {
     const text = dim(t("Skipped occurrences are not delivered later."));
-    return toolbar(dialogButton("Resume", "resume", [text], () => apply("DELETE", path)), runNowButton(message));
+    return toolbar(
+      dialogButton("Resume", "resume", [text], () => apply("DELETE", path)),
+      runNowButton(message),
+    );
   }
   const [until, reason] = [input("until", ""), input("reason", "")];
   const form = [
@@ -73,7 +82,8 @@ function actions(message) {
     field(t("Duration or end time"), until),
     field(t("Reason"), reason),
   ];
-  const pause = () => apply("PUT", path, { for: until.value ? parseTime(until.value).forApi : null, reason: reason.value });
+  const pause = () =>
+    apply("PUT", path, { for: until.value ? parseTime(until.value).forApi : null, reason: reason.value });
   const skipText = dim(t("Only its next occurrence is skipped."));
   return toolbar(
     dialogButton("Pause", "pause", form, pause),
@@ -84,11 +94,14 @@ function actions(message) {
 
 /** @returns {Column<Message>[]} */
 const columns = () => [
-  { label: t("Name"), cell: ({ name = "", topic }) => html("div", {}, messagesLink(name, { key: name, topic }), dim(topic)) },
-  { label: t("Repeats"), kind: "text", cell: ruleText },
+  { label: t("Name"), kind: "text", cell: nameLink },
+  {
+    label: t("Repeats"),
+    kind: "text",
+    cell: (it) => html("div", {}, ruleText(it), dim(`${t("Registered")} ${formatTime(it.accepted)}`)),
+  },
   { label: t("Next due"), kind: "time", cell: nextRun },
   { label: t("Last run"), kind: "time", cell: lastRun },
-  { label: t("Registered"), kind: "time", cell: (it) => formatTime(it.accepted) },
   { label: "", kind: "actions", cell: actions },
 ];
 
@@ -97,7 +110,13 @@ export function seriesView({ key = "", topic = "", size = "50", after = "" }) {
   const filter = { key, topic, size, after, state: "series", from: "", to: "" };
   const [name, topicName] = [input("key", key, { type: "search" }), input("topic", topic)];
   const search = toolbar(html("button", { class: "primary", "data-action": "search" }, t("Search")));
-  const form = html("form", { id: "filter", role: "search" }, field(t("Name"), name), field(t("Topic"), topicName), search);
+  const form = html(
+    "form",
+    { id: "filter", role: "search" },
+    field(t("Name"), name),
+    field(t("Topic"), topicName),
+    search,
+  );
   form.addEventListener("submit", (event) => {
     event.preventDefault();
     navigate(href("series", { key: name.value.trim(), topic: topicName.value.trim() }));
