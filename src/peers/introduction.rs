@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use hyper::Method;
 
 use super::compat::{OutdatedPeers, update_outdated};
@@ -12,7 +13,7 @@ use super::members::Member;
 use super::moves::{MoveDetector, NAME_CACHE_TIME};
 use super::resolution::Resolution;
 use super::{PING_TIMEOUT, Peers};
-use crate::api::client::{Request, Response, WrongServer};
+use crate::api::client::{ClientError, Request, Response, WrongServer};
 use crate::api::peers::{Introduction, PeerState, PeerStates};
 use crate::api::{header, path};
 use crate::clock::since_boot;
@@ -103,10 +104,9 @@ impl Peers {
         if !self.is_enabled() || store == self.store || is_reached() {
             return Ok(());
         }
-        // TLS verifies the name.
         let name = known().map_or_else(|| format!("{host}:{}", address.port()), |it| it.name);
-        let (client, live) = (self.verifier.client(address, &name), Request::get(path::LIVE));
-        let (live, ()) = tokio::join!(client.send(&live, PING_TIMEOUT.get()), self.ping_all());
+        let ((name, live), ()) =
+            tokio::join!(self.ping_new_address(address, name), self.ping_all());
         if live.as_ref().is_err_and(|err| err.wrong_server() == Some(WrongServer::OtherCluster))
             || self.verifier.is_foreign(&process)
         {
@@ -123,6 +123,23 @@ impl Peers {
             self.ping_all().await;
         }
         Ok(())
+    }
+
+    /// Also returns the name that TLS has verified. A certificate may list only a name in `--peers`,
+    /// whose cached addresses lack this one.
+    async fn ping_new_address(
+        &self,
+        address: SocketAddr,
+        name: String,
+    ) -> (String, Result<Response, ClientError>) {
+        let live = Request::get(path::LIVE);
+        let others = self.names.iter().filter(|_| self.verifier.uses_tls());
+        let names = [&name].into_iter().chain(others);
+        let clients = Vec::from_iter(names.map(|it| self.verifier.client(address, it)));
+        let mut results =
+            join_all(clients.iter().map(|it| it.send(&live, PING_TIMEOUT.get()))).await;
+        let first = results.iter().position(Result::is_ok).unwrap_or(0);
+        (clients[first].name.clone(), results.swap_remove(first))
     }
 
     async fn ping_all(self: &Arc<Self>) {

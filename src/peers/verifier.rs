@@ -64,6 +64,10 @@ impl PeerVerifier {
         client.with_check(Some(Arc::clone(self) as _))
     }
 
+    pub(super) fn uses_tls(&self) -> bool {
+        self.network.tls.is_some()
+    }
+
     /// The value of [`header::BROKERS`].
     pub(crate) fn own_brokers(&self) -> String {
         Vec::from_iter(self.own_hashes().into_iter().take(MAX_HASHES)).join(",")
