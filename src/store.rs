@@ -53,6 +53,7 @@ mod removal;
 mod replication;
 mod reschedule_watchers;
 mod series_index;
+mod series_list;
 mod set_aside;
 mod thread;
 mod topic_counts;

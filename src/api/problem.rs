@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::messages::Message;
+use super::series::first_names;
 use crate::config::Invalid;
-use crate::util::text::first_names;
 
 pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
 

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::Merge;
-use crate::clock::EpochMs;
 
 pub(crate) const MAX_RUNS: usize = 5;
 /// A past event that seems further ahead than this shows that a clock has stepped back.
@@ -52,13 +51,13 @@ pub(crate) struct RunHistory {
 }
 
 impl Run {
-    pub(crate) fn ended_ms(&self) -> EpochMs {
+    pub(crate) fn ended_ms(&self) -> i64 {
         self.due_ms.saturating_add(self.lateness_ms)
     }
 }
 
 impl RunHistory {
-    pub(crate) fn last_due_ms(&self) -> Option<EpochMs> {
+    pub(crate) fn last_due_ms(&self) -> Option<i64> {
         self.runs.first().map(|it| it.due_ms)
     }
 
@@ -83,7 +82,7 @@ impl RunHistory {
     }
 
     /// Leaves out the runs that a wrong clock has caused.
-    pub(crate) fn until(mut self, now_ms: EpochMs) -> Self {
+    pub(crate) fn until(mut self, now_ms: i64) -> Self {
         self.runs.retain(|it| it.ended_ms() <= now_ms + MAX_CLOCK_DIFFERENCE_MS);
         self
     }
@@ -135,4 +134,13 @@ pub(crate) struct SeriesPauseSet {
 
 impl Merge for SeriesPauseSet {
     fn merge(&mut self, _other: Self) {}
+}
+
+/// Lists ten names, and counts the rest.
+pub(crate) fn first_names<'a>(mut names: impl Iterator<Item = &'a String>) -> String {
+    let first = Vec::from_iter(names.by_ref().take(10).map(String::as_str)).join(", ");
+    match names.count() {
+        0 => first,
+        rest => format!("{first} and {rest} more"),
+    }
 }

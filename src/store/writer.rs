@@ -354,7 +354,9 @@ impl Writer {
                 let (lsn, len) = (*lsn, record_len(*len));
                 let due = Due { due_ms: hold.due_ms, lsn, len, lane, home: Home::default() };
                 self.log.register_hold(hold, None, *level, due);
-                self.ctx.queue.series.register(TimerId(lsn.0), hold);
+                if hold.is_series() {
+                    self.ctx.queue.series.lock().register(TimerId(lsn.0), hold);
+                }
                 match level {
                     Level::Near => dues.push(due),
                     level => self.uncopied.push(UncopiedMessage { due, level: *level }),

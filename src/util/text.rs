@@ -13,15 +13,6 @@ pub(crate) fn plural(count: impl Display, noun: &str) -> String {
     }
 }
 
-/// Lists ten names, and counts the rest.
-pub(crate) fn first_names<'a>(mut names: impl Iterator<Item = &'a String>) -> String {
-    let first = Vec::from_iter(names.by_ref().take(10).map(String::as_str)).join(", ");
-    match names.count() {
-        0 => first,
-        rest => format!("{first} and {rest} more"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::plural;

@@ -7,7 +7,7 @@ use super::broker_conditions::LastOutages;
 use super::send_conditions::SendHistory;
 use super::{StatusService, broker_conditions, causality, delivery_conditions};
 use crate::admin::readiness::{Latch, Readiness};
-use crate::api::series::SeriesQuery;
+use crate::api::series::{SeriesQuery, first_names};
 use crate::api::status::{
     Cause, Condition, ConditionCode, ConditionParams, Ready, Severity, Topic, consolidate,
 };
@@ -24,7 +24,6 @@ use crate::remoting::frame::UNEXPECTED_PROXY_HEADER;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::HoldError;
 use crate::upstream::broker_config::ACCOUNT_REJECTED_WARNING;
-use crate::util::text::first_names;
 
 /// Limits the size of a status and the number of series. The limit is per code, so that a condition
 /// on many topics cannot crowd out the others.

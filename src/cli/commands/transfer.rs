@@ -22,6 +22,7 @@ pub(crate) use self::flags::TransferCommand;
 use self::takeover::{await_load, is_loading};
 use crate::api::client::Request;
 use crate::api::path;
+use crate::api::status::{ConditionCode, Status};
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, ImportOutcome, ImportQuery, ImportResult,
 };
@@ -30,7 +31,6 @@ use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
 use crate::cli::text::{Text, escaped};
 use crate::cli::utf16_input::to_utf8;
 use crate::clock::{Clock, SystemClock};
-use crate::overrides::Overrides;
 use crate::timers::export_format::ExportEntry;
 use crate::util::line_reader::LineReader;
 use crate::util::text::plural;
@@ -158,9 +158,9 @@ async fn export(proxy: &AdminOptions, query: ExportQuery) -> anyhow::Result<Exit
     let excluded =
         result.with_context(|| format!("exported only {}", plural(progress.done, "message")))?;
     note!("exported {}", plural(progress.done, "message"));
-    let overrides = proxy.send(Request::get(path::OVERRIDES)).await;
-    if let Ok(overrides) = overrides.and_then(|it| Ok(it.json::<Overrides>()?))
-        && overrides.paused_series(progress.clock.wall_ms()).next().is_some()
+    let status = proxy.send(Request::get(path::STATUS)).await;
+    if let Ok(status) = status.and_then(|it| Ok(it.json::<Status>()?))
+        && status.conditions().iter().any(|it| it.code == ConditionCode::SeriesPaused)
     {
         note!(
             "the export lacks the pauses of series, which `status` lists; set them before an import"

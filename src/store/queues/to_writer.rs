@@ -169,7 +169,7 @@ pub(crate) struct CommitQueue {
     clock: Arc<dyn Clock>,
     pub(crate) exports: ExportTracker,
     pub(crate) reschedules: RescheduleWatchers,
-    pub(crate) series: SeriesIndex,
+    pub(crate) series: Mutex<SeriesIndex>,
 }
 
 impl CommitQueue {
@@ -192,7 +192,7 @@ impl CommitQueue {
         let exports = ExportTracker::new(Arc::clone(&clock));
         let state = Mutex::new(state);
         let reschedules = RescheduleWatchers::default();
-        let series = SeriesIndex::default();
+        let series = Mutex::default();
         Self { state, work, watchdog, failed, stall, clock, exports, reschedules, series }
     }
 

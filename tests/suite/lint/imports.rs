@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 47] = [
+const STORE: [&str; 49] = [
     "error",
     "message",
     "marks",
@@ -21,6 +21,7 @@ const STORE: [&str; 47] = [
     "loss",
     "export_tracker",
     "reschedule_watchers",
+    "series_index",
     "thread",
     "level",
     "hold_outcome",
@@ -51,6 +52,7 @@ const STORE: [&str; 47] = [
     "cancels",
     "set_aside",
     "pending_lookup",
+    "series_list",
     "journaled",
     "compat",
     "open",
