@@ -46,6 +46,7 @@ Before a release:
   examples*    10 min  So do the commands and code blocks of the other pages. Takes a binary.
   kubernetes*  10 min  The Helm chart and the image survive an upgrade and a lost volume, and serve clients
                        behind NAT. Takes a binary.
+  vm*          20 min  In a QEMU guest, power cuts lose nothing, and Docker and a kubelet run the image. Takes a binary.
   portable*            The release runs without libraries, with the system calls of Linux 3.10. Takes a
                        tarball, or builds one.
   openapi       1 min  A Java client that is generated from the OpenAPI document can cancel a message.
@@ -135,7 +136,7 @@ main() {
     local suite=${1:-} jobs=${ROCKETMQ_TIMER_PROXY_TEST_JOBS:-}
     case $suite in
         -h | --help) usage && exit ;;
-        conformance | examples | fuzz | kubernetes | lint | portable | soak | walkthrough) exec "$ROOT/tests/scripts/$suite.sh" "${@:2}" ;;
+        conformance | examples | fuzz | kubernetes | lint | portable | soak | vm | walkthrough) exec "$ROOT/tests/scripts/$suite.sh" "${@:2}" ;;
         --all | --rest | clients | extended | interop | openapi) (($# == 1)) || usage_error "$suite takes no arguments" ;;
         '' | alerts | operations | -*) ;;
         *) usage_error "there is no suite $suite" ;;

@@ -9,6 +9,7 @@ install_control_plane() {
     with_cache_lock conda_install coredns 1.8.4
 }
 
+# start_control_plane FURTHER_CONTROLLERS
 start_control_plane() {
     local dir=$WORK/control-plane token
     export KUBECONFIG=$dir/config KUBECACHEDIR=$dir/cache
@@ -28,7 +29,7 @@ start_control_plane() {
     } >/dev/null
     timeout 180 sh -c 'until kubectl get --raw /readyz; do sleep 1; done' &>/dev/null || fail "the API server is not ready"
     kube-controller-manager --kubeconfig "$KUBECONFIG" --secure-port 0 --leader-elect=false \
-        --controllers statefulset,serviceaccount,disruption,endpointslice,garbagecollector &>"$dir/controllers.log" &
+        --controllers "statefulset,serviceaccount,endpointslice,$1" &>"$dir/controllers.log" &
     start_dns "$dir"
 }
 

@@ -240,7 +240,7 @@ if is_isolated; then
     OUTPUT=$WORK/command.log
     test_invalid_values
     create_network
-    start_control_plane
+    start_control_plane disruption,garbagecollector
     define_operator_kind ServiceMonitor
     define_operator_kind PrometheusRule
     start_node

@@ -14,13 +14,14 @@ lint_scripts() {
     local linters dir
     linters=$(client_dir lint)
     say "Linting the shell scripts and the test programs"
-    shellcheck .ci/run deploy/*.sh deploy/lib/!(install).sh tests/run.sh tests/scripts/{,lib/}*.sh tests/kubernetes/*.sh tests/{manual,walkthrough}/*
+    shellcheck .ci/run deploy/*.sh deploy/lib/!(install).sh tests/run.sh tests/scripts/{,lib/}*.sh tests/{kubernetes,vm}/*.sh \
+        tests/{manual,walkthrough,vm/guest}/*
     lint_deployment
     cc -fsyntax-only -Wall -Wextra -Werror benches/*.c tests/portable/*.c tests/{combination,support}/*/*.c
     rustfmt --check --edition 2024 tests/fuzz/main.rs
     cd "$ROOT/tests/clients"
-    "$linters/bin/ruff" check --no-cache python
-    "$linters/bin/ruff" format --no-cache --check python
+    "$linters/bin/ruff" check --no-cache python ../vm
+    "$linters/bin/ruff" format --no-cache --check python ../vm
     "$linters/node_modules/.bin/eslint" --config "$linters/eslint.config.js" --max-warnings 0 node lint
     for dir in src/admin/console docs/book; do
         cd "$ROOT/$dir"
