@@ -16,12 +16,13 @@ a stock broker when they are due. Clients and brokers stay as they are.'
 
 usage() {
     cat <<-TEXT
-		Usage: deploy/package.sh [--out DIR] [--binary FILE | --profile NAME] [--image | --image-files]
+		Usage: deploy/package.sh [--out DIR] [--arch NAME] [--binary FILE | --profile NAME] [--image | --image-files]
 
-		Builds one static binary for this machine's processor, and packs it as a tarball, a Debian
+		Builds one static binary, and packs it as a tarball, a Debian
 		package and an RPM, with its debug symbols beside them. Each file has a SHA-256 checksum. Needs Debian 12.
 
 		  --out DIR       where the files go [default: the current directory]
+		  --arch NAME     x86_64 or aarch64 [default: this machine's processor]
 		  --binary FILE   pack this binary instead of building one
 		  --profile NAME  "release" (16 minutes on two cores), or "quickstart" (5 minutes) for an
 		                  unoptimized, dynamically linked binary [default: release]
@@ -37,6 +38,7 @@ main() {
     while (($#)); do
         case $1 in
             --out) out=${2:?--out needs a directory} && shift ;;
+            --arch) ARCH=${2:?--arch needs a name} && shift ;;
             --binary) binary=${2:?--binary needs a file} && shift ;;
             --profile) profile=${2:?--profile needs a name} && shift ;;
             --image) image=yes ;;
@@ -48,9 +50,14 @@ main() {
     done
     [[ -z $binary || (-f $binary && -x $binary) ]] || usage_error "--binary: $binary is not an executable file"
     [[ $profile == @(release|quickstart) ]] || usage_error "--profile: $profile is neither release nor quickstart"
+    if is_cross_build; then
+        [[ $ARCH == @(x86_64|aarch64) ]] || usage_error "--arch: $ARCH is neither x86_64 nor aarch64"
+        [[ -z $image && $profile == release ]] || usage_error "--arch: build an image or the quickstart profile on that processor"
+    fi
     mkdir -p "$out" || fail "cannot create $out"
     prepare_cache
     [[ $image == files ]] || install_packagers
+    ! is_cross_build || install_cross_tools
     scratch_dir SCRATCH
     trap 'rm -rf "$SCRATCH"' EXIT
     umask 022
@@ -73,7 +80,7 @@ main() {
     VERSION+=$(git -C "$ROOT" log -1 --date=format:%Y%m%d%H%M%S --format='+%cd.%h' 2>/dev/null || true)
     mkdir "$SCRATCH/out"
     install_files "$binary" "$SCRATCH/usr"
-    objcopy --only-keep-debug --compress-debug-sections "$binary" "$SCRATCH/out/$NAME-$VERSION-linux-$(uname -m).debug"
+    "$ARCH-linux-gnu-objcopy" --only-keep-debug --compress-debug-sections "$binary" "$SCRATCH/out/$NAME-$VERSION-linux-$ARCH.debug"
     build_tarball
     build_deb
     build_rpm
@@ -90,7 +97,7 @@ main() {
 # install_files BINARY PREFIX: the files that all packages have.
 install_files() {
     local binary=$2/bin/$NAME share=$2/share docs=$2/share/doc/$NAME dir
-    install -D -m 0755 --strip "$1" "$binary"
+    install -D -m 0755 --strip "--strip-program=$ARCH-linux-gnu-strip" "$1" "$binary"
     # In the repository's layout, so that their links work.
     install -D -m 0644 -t "$docs" "$ROOT"/{README,README.zh-CN,CHANGELOG,CONTRIBUTING}.md
     install -D -m 0644 -t "$docs/docs" "$ROOT"/docs/*.{md,png}
@@ -102,9 +109,9 @@ install_files() {
     install -D -m 0644 -t "$share/$NAME/monitoring" "$ROOT"/deploy/monitoring/{prometheus.yml,alerts.yml,grafana.json}
     install -D -m 0644 "$ROOT/LICENSE" "$docs/copyright"
     ! is_static "$binary" || install_library_licenses "$docs/libraries"
-    "$binary" man | gzip -9n | install -D -m 0644 /dev/stdin "$share/man/man1/$NAME.1.gz"
-    "$binary" completions bash | install -D -m 0644 /dev/stdin "$share/bash-completion/completions/$NAME"
-    "$binary" completions zsh | install -D -m 0644 /dev/stdin "$share/zsh/vendor-completions/_$NAME"
+    run_built "$binary" man | gzip -9n | install -D -m 0644 /dev/stdin "$share/man/man1/$NAME.1.gz"
+    run_built "$binary" completions bash | install -D -m 0644 /dev/stdin "$share/bash-completion/completions/$NAME"
+    run_built "$binary" completions zsh | install -D -m 0644 /dev/stdin "$share/zsh/vendor-completions/_$NAME"
 }
 
 # install_portable_unit DIR. The systemd 219 of CentOS 7 ignores most newer settings, but it would
@@ -115,7 +122,7 @@ install_portable_unit() {
 
 build_tarball() {
     local name
-    name=$NAME-$VERSION-linux-$(uname -m)
+    name=$NAME-$VERSION-linux-$ARCH
     cp -al "$SCRATCH/usr" "$SCRATCH/$name"
     install_portable_unit "$SCRATCH/$name/lib/systemd/system"
     install -m 0644 "$ROOT/deploy/debian/default" "$SCRATCH/$name/share/doc/$NAME/default"
@@ -130,7 +137,7 @@ package_tree() {
 
 build_deb() {
     local tree=$SCRATCH/deb architecture depends=adduser
-    architecture=$(dpkg --print-architecture)
+    architecture=$(debian_architecture)
     package_tree "$tree"
     install -D -m 0644 "$ROOT/deploy/debian/$NAME.service" "$tree/lib/systemd/system/$NAME.service"
     install -D -m 0755 -t "$tree/DEBIAN" "$ROOT"/deploy/debian/{postinst,prerm,postrm}
@@ -161,7 +168,7 @@ build_rpm() {
     package_tree "$tree"
     install_portable_unit "$tree/usr/lib/systemd/system"
     mv "$tree/usr/share/zsh/"{vendor-completions,site-functions}
-    rpmbuild -bb --define "_topdir $SCRATCH/rpm" --define "_dbpath $SCRATCH/rpm/db" --define "_rpmdir $SCRATCH/out" \
+    rpmbuild -bb --target "$ARCH" --define "_topdir $SCRATCH/rpm" --define "_dbpath $SCRATCH/rpm/db" --define "_rpmdir $SCRATCH/out" \
         --define "tree $tree" --define "full_version $VERSION" --define "short_text $SUMMARY" --define "long_text %{expand:$DESCRIPTION}" \
         "$ROOT/deploy/rpm/$NAME.spec" >"$CACHE/logs/rpmbuild.log" 2>&1 ||
         fail "rpmbuild failed: $(tail -n 5 "$CACHE/logs/rpmbuild.log")"

@@ -49,6 +49,7 @@ Before a release:
   vm*          20 min  In a QEMU guest, power cuts lose nothing, and Docker and a kubelet run the image. Takes a binary.
   portable*            The release runs without libraries, with the system calls of Linux 3.10. Takes a
                        tarball, or builds one.
+  aarch64      20 min  The package for ARM delivers under qemu-user, also from a directory of x86-64. Takes a tarball.
   openapi       1 min  A Java client that is generated from the OpenAPI document can cancel a message.
 TEXT
 }
@@ -136,7 +137,7 @@ main() {
     local suite=${1:-} jobs=${ROCKETMQ_TIMER_PROXY_TEST_JOBS:-}
     case $suite in
         -h | --help) usage && exit ;;
-        conformance | examples | fuzz | kubernetes | lint | portable | soak | vm | walkthrough) exec "$ROOT/tests/scripts/$suite.sh" "${@:2}" ;;
+        aarch64 | conformance | examples | fuzz | kubernetes | lint | portable | soak | vm | walkthrough) exec "$ROOT/tests/scripts/$suite.sh" "${@:2}" ;;
         --all | --rest | clients | extended | interop | openapi) (($# == 1)) || usage_error "$suite takes no arguments" ;;
         '' | alerts | operations | -*) ;;
         *) usage_error "there is no suite $suite" ;;
