@@ -9,54 +9,37 @@
 //! ```
 
 mod append;
-mod cancels;
-mod claim;
-mod compat;
-mod copy_space;
-mod follow;
-mod load;
-mod lost_changes;
 mod missed_changes;
-mod offline;
-mod old_copies;
-mod owner;
 mod read;
-mod removal;
 mod renamed;
-mod replay;
-mod resume;
-mod rewrite;
 mod roster;
-mod saving;
 mod standby;
 pub(super) mod state;
+mod tenure;
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use rand::rngs::StdRng;
-use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 pub(super) use self::missed_changes::ChangeApplier;
 use self::missed_changes::MissedChanges;
+use self::standby::Standby;
 use self::state::{Location, Problem};
+use self::tenure::{Tenure, TenureStatus};
 use super::broker_facts::BrokerFacts;
 use super::context::JournalContext;
 use super::entry::EntryCodec;
-use super::header::{Base, EntryHeader};
 use super::host::Connection;
-use super::last_holds::OwnerPosition;
 use super::outbox::Mode;
 use super::owner_state::OwnerState;
 use super::queue::{Queue, Queues};
-use super::view::{LastEntry, QueueView};
+use super::view::QueueView;
 use crate::api::journal::{Replication, Role};
 use crate::clock::since_boot;
 use crate::metrics::journal::QueueMetrics;
-use crate::store::TimerId;
 use crate::upstream::UpstreamError;
 use crate::upstream::broker_config::BrokerConfig;
 use crate::util::backoff::Backoff;
@@ -64,6 +47,7 @@ use crate::util::backoff::Backoff;
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// How often a queue is read at its end. Long polls would expire on the broker's 5 s tick.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const SET_ASIDE_CAUSE: &str = "cannot tell whether the journal's new owner has these messages";
 const MISSING_TOPIC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A problem that an operator can overrule with a forced takeover.
@@ -104,125 +88,19 @@ enum Phase {
     Tenure(Box<Tenure>),
 }
 
-/// None of the store's messages is in the queue.
-#[derive(Default)]
-struct Standby {
-    replay: Option<replay::Replay>,
-    old_copies: Option<old_copies::OldCopies>,
-    reclaim: Option<copy_space::Reclaim>,
-    /// A probe or a claim has failed, and nothing has been appended since.
-    has_failed_append: bool,
-    has_opened_saved_copies: bool,
-}
-
-/// The phase from this directory's claim until its store has none of the queue's messages.
-///
-/// The store may have messages that are in the queue. On each connection the worker resumes the
-/// tenure, and then either owns the queue or removes those messages.
-struct Tenure {
-    state: OwnerState,
-    saving: Option<JoinHandle<()>>,
-    /// Whether the saved state includes this process, and the next append needs no save first.
-    is_process_saved: bool,
-    /// The saved state covers at least the records before this log position.
-    saved_end: u64,
-    /// See [`OwnerState::may_have_lost_cancels`]. Only a state from an earlier process sets it.
-    may_have_lost_cancels: bool,
-    /// Another proxy may have a lease although the last entry is this directory's.
-    must_wait: bool,
-    /// Set if the queue has lost all entries, and they may have included another proxy's claim.
-    successor: Option<roster::Successor>,
-    /// The first entry of this process's refill.
-    refill_base: Option<Base>,
-    /// The progress as of the last valid entry.
-    rewrite_progress: rewrite::RewriteProgress,
-    /// A copy of this directory has journaled its own records from this log position on.
-    diverged_at: Option<u64>,
-    /// The messages whose tombstones were read back. The outbox may have them too, if a response
-    /// was lost or a cancel was resumed.
-    journaled_completions: HashSet<TimerId>,
-    /// [`OwnerState::log_limit`] before a removal announced a refill.
-    limit_before_announcement: Option<u64>,
-    load: Option<load::Load>,
-    /// The copies that the worker continues with as a standby if this tenure ends.
-    next_standby: Option<NextStandby>,
-    /// Keeps the copies of an interrupted load until they are set aside.
-    dropped_copies: Standby,
-}
-
-/// The standby that the worker becomes after the removal, and its position in the queue.
-#[derive(Default)]
-struct NextStandby {
-    standby: Standby,
-    view: QueueView,
-}
-
-impl NextStandby {
-    /// Continues from the copies of a tenure, which reflect the entries up to `last`.
-    fn continuing(replay: replay::Replay, last: LastEntry) -> Self {
-        Self {
-            standby: Standby { replay: Some(replay), ..Standby::default() },
-            view: QueueView::at(last.offset + 1, Some(last), since_boot()),
-        }
-    }
-
-    /// Records a gap before `offset`, so that the next claim needs a forced takeover.
-    fn mark_gap_before(&mut self, offset: u64) {
-        if let Some(replay) = &mut self.standby.replay {
-            replay.gap = Some((offset, None));
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[must_use]
-enum TenureStatus {
-    Kept,
-    Ended,
-}
-
 impl Phase {
-    fn new(state: Option<OwnerState>) -> Self {
-        match state {
-            Some(state) => Self::Tenure(Box::new(Tenure::new(state))),
-            None => Self::Standby(Box::default()),
+    /// Applies the skipped changes, and the operator's requests that do not need the broker.
+    async fn work_offline(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
+        worker.applier().apply_skipped_changes().await?;
+        match self {
+            Self::Standby(standby) => standby.work_offline(worker).await?,
+            Self::Tenure(tenure) => {
+                if tenure.work_offline(worker).await? == TenureStatus::Ended {
+                    *self = Self::Standby(Box::default());
+                }
+            }
         }
-    }
-}
-
-impl Standby {
-    fn has_copies(&self) -> bool {
-        self.replay.as_ref().is_some_and(|replay| replay.copies.len() > 0)
-    }
-
-    fn is_complete(&self) -> bool {
-        self.replay.as_ref().is_some_and(replay::Replay::is_complete)
-    }
-}
-
-impl Tenure {
-    fn new(state: OwnerState) -> Self {
-        Self {
-            may_have_lost_cancels: state.may_have_lost_cancels(),
-            state,
-            saving: None,
-            is_process_saved: false,
-            saved_end: 0,
-            must_wait: false,
-            successor: None,
-            refill_base: None,
-            rewrite_progress: rewrite::RewriteProgress::default(),
-            diverged_at: None,
-            journaled_completions: HashSet::new(),
-            limit_before_announcement: None,
-            load: None,
-            next_standby: None,
-            dropped_copies: Standby::default(),
-        }
-    }
-
-    fn is_own_entry(&self, header: &EntryHeader) -> bool {
-        self.state.writer_of(header).is_some()
+        Ok(())
     }
 }
 
@@ -260,18 +138,10 @@ impl Worker {
             let first = self.context.host.first_log_end.unwrap_or(log_end);
             self.missed_changes = Some(MissedChanges::from_base(first.min(log_end)..log_end));
         }
-        let mut phase = Phase::new(state);
-        if let Phase::Tenure(tenure) = &mut phase {
-            for process in &mut tenure.state.processes {
-                process.log_end.get_or_insert(log_end);
-            }
-            self.queue.state.update(|it| {
-                it.last_entry.position = Some(OwnerPosition::of(&tenure.state.last.header))
-            });
-            // An error recurs, and is reported, before the first append.
-            tenure.save_if_possible(&self).await;
-            tenure.resume_cancels(&self).await;
-        }
+        let mut phase = match state {
+            Some(state) => Phase::Tenure(Tenure::restore(&self, state, log_end).await.into()),
+            None => Phase::Standby(Box::default()),
+        };
         while !self.is_done() {
             let result = self.run_connection(&mut phase).await;
             self.connection = None;
@@ -348,8 +218,9 @@ impl Worker {
                     }
                 }
                 Phase::Standby(standby) => {
-                    if let Some(tenure) = standby.run(self).await? {
-                        *phase = Phase::Tenure(tenure);
+                    if let Some(takeover) = standby.run(self).await? {
+                        let tenure = Tenure::take_over(self, standby, takeover).await?;
+                        *phase = Phase::Tenure(tenure.into());
                     }
                 }
             }

@@ -13,6 +13,7 @@ use crate::journal::coverage::Coverage;
 use crate::journal::entry::{ANY_OFFSET, Entry, ValidEntry, digest};
 use crate::journal::header::{Base, EntryHeader, EntryKind};
 use crate::journal::keys::JournalKey;
+use crate::journal::view::LastEntry;
 use crate::shutdown::Stage;
 
 /// Reading an entry costs a broker about as much as this many bytes.
@@ -31,6 +32,13 @@ pub(super) struct Appended {
     pub(super) code: i32,
     /// When it was sent, on the [`since_boot`] clock.
     pub(super) sent: Duration,
+}
+
+/// A valid claim.
+pub(super) struct ClaimEntry {
+    pub(super) last: LastEntry,
+    /// It got code 0, so the slave has the earlier entries too.
+    pub(super) is_replicated: bool,
 }
 
 impl Worker {
@@ -104,6 +112,20 @@ impl Worker {
                 return Ok(None);
             }
         }
+    }
+
+    /// `None` if another entry came first.
+    pub(super) async fn append_claim(
+        &mut self,
+        mut header: EntryHeader,
+    ) -> anyhow::Result<Option<ClaimEntry>> {
+        header.part = 0;
+        header.is_last_part = true;
+        self.unfinished_claim = Some(header.owner);
+        self.queue.state.update(|it| it.handover_since = Some(since_boot()));
+        let appended = self.append((header, &[]), &self.owners_key(), true).await?;
+        let entry = appended.zip(self.view.last.clone());
+        Ok(entry.map(|(appended, last)| ClaimEntry { last, is_replicated: appended.code == 0 }))
     }
 
     fn collision_pause(&mut self) -> Duration {

@@ -10,8 +10,8 @@ use std::ops::Range;
 use anyhow::Context;
 use futures_util::future::try_join_all;
 
+use super::Worker;
 use super::read::QueueTail;
-use super::{Tenure, Worker};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::context::JournalContext;
 use crate::journal::queue::Queue;
@@ -98,18 +98,16 @@ impl Worker {
         ChangeApplier { context: &self.context, queue: &self.queue }
     }
 
-    /// Call it when the queue has another writer's entry after those of `tenure`. The queue has no
+    /// Call it when the queue has another writer's entry after the entry `own`. The queue has no
     /// message from the position `unjournaled_from` on.
     pub(super) async fn begin_missed_changes(
         &mut self,
-        tenure: &Tenure,
+        own: LastEntry,
         unjournaled_from: u64,
     ) -> anyhow::Result<()> {
         // First, because a reschedule moves its message to the end of the log.
         self.applier().apply_skipped_changes().await?;
         if self.missed_changes.is_none() && self.queue.is_own() {
-            let own = self.view.last.as_ref().filter(|last| tenure.is_own_entry(&last.header));
-            let own = own.unwrap_or(&tenure.state.last).clone();
             self.context.store().sync().await?;
             // A process that never had the lease has accepted its messages after the changes.
             let end = match own.header.process == self.context.process.id {

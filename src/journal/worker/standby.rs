@@ -1,5 +1,10 @@
 //! Follows a queue that this directory does not own, and claims it when its owner is gone.
 
+mod copy_space;
+mod old_copies;
+mod replay;
+mod takeover;
+
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -7,12 +12,17 @@ use anyhow::Context;
 use bytes::Bytes;
 use tokio::time::sleep;
 
+use self::copy_space::Reclaim;
+use self::old_copies::OldCopies;
+use self::replay::{Replay, open_copies};
+pub(super) use self::takeover::Takeover;
 use super::read::PrefetchedPage;
-use super::{POLL_INTERVAL, Standby, Tenure, Worker};
+use super::{POLL_INTERVAL, Worker};
 use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::entry::PROBE;
 use crate::journal::header::{EntryHeader, EntryKind};
+use crate::journal::host::OnOpenError;
 use crate::journal::outbox::Mode;
 use crate::overrides::Overrides;
 use crate::shutdown::Stage;
@@ -22,6 +32,17 @@ const MAX_SKEW_MS: i64 = 100;
 const SKEW_SAMPLES: u32 = 5;
 /// How often the peers are asked while the roster blocks a claim.
 const BLOCKED_INTERVAL: Duration = Duration::from_secs(2);
+
+/// None of the store's messages is in the queue.
+#[derive(Default)]
+pub(super) struct Standby {
+    replay: Option<Replay>,
+    old_copies: Option<OldCopies>,
+    reclaim: Option<Reclaim>,
+    /// A probe or a claim has failed, and nothing has been appended since.
+    has_failed_append: bool,
+    has_opened_saved_copies: bool,
+}
 
 /// The owner's activity, as seen between two reads at the end of the queue.
 #[derive(Default)]
@@ -55,7 +76,7 @@ fn is_owned_by_standby(worker: &Worker) -> bool {
 
 impl Standby {
     /// Returns when this proxy has claimed the queue, is done, or must use another broker.
-    pub(super) async fn run(&mut self, worker: &mut Worker) -> anyhow::Result<Option<Box<Tenure>>> {
+    pub(super) async fn run(&mut self, worker: &mut Worker) -> anyhow::Result<Option<Takeover>> {
         assert!(worker.queue.outbox.lock().expiry().is_none(), "a standby has no lease");
         self.prepare_replay(worker).await?;
         worker.set_role(Role::Standby);
@@ -106,7 +127,7 @@ impl Standby {
                 if may_claim {
                     match self.claim(worker).await? {
                         None => continue,
-                        tenure => return Ok(tenure),
+                        takeover => return Ok(takeover),
                     }
                 } else if is_owned_by_standby(worker) && started >= watch.next_request {
                     watch.next_request = started + worker.context.settings.lease;
@@ -119,6 +140,36 @@ impl Standby {
             sleep(POLL_INTERVAL).await;
         }
         Ok(None)
+    }
+
+    pub(super) async fn work_offline(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
+        if worker.is_dropped() {
+            self.set_dropped_copies_aside(worker).await?;
+        } else if !worker.queue.is_own() {
+            self.open_saved_copies(worker).await;
+        }
+        if worker.queue.commands.wants_retire.load(Ordering::Acquire) {
+            worker.forget_queue(Mode::Retired);
+        }
+        Ok(())
+    }
+
+    /// Opens the copies of an earlier process, which lookups search if the queue's owner stops. The
+    /// next connection reports any error.
+    async fn open_saved_copies(&mut self, worker: &Worker) {
+        let is_first_try = !std::mem::replace(&mut self.has_opened_saved_copies, true);
+        if is_first_try && self.replay.is_none() && self.old_copies.is_none() {
+            let saved = open_copies(worker, OnOpenError::Keep).await;
+            *worker.queue.saved_copies.lock() = saved.ok().flatten();
+        }
+    }
+
+    fn has_copies(&self) -> bool {
+        self.replay.as_ref().is_some_and(|replay| replay.copies.len() > 0)
+    }
+
+    fn is_complete(&self) -> bool {
+        self.replay.as_ref().is_some_and(Replay::is_complete)
     }
 
     /// A successful read does not clear the report of a failed append.
@@ -245,7 +296,7 @@ impl Standby {
     }
 
     /// Merges the queue's renames and moves into the overrides. Call it at the queue's end.
-    pub(super) async fn adopt_locations(&self, worker: &Worker) -> anyhow::Result<()> {
+    async fn adopt_locations(&self, worker: &Worker) -> anyhow::Result<()> {
         let Some(replay) = &self.replay else { return Ok(()) };
         let locations = replay.overrides.locations();
         if locations != Overrides::default() {
@@ -258,7 +309,7 @@ impl Standby {
     }
 
     /// Leaves a queue that has been retired under its former name: no new message can get into it.
-    pub(super) fn leave_ended_queue(&mut self, worker: &mut Worker) {
+    fn leave_ended_queue(&mut self, worker: &mut Worker) {
         worker.rule_out();
         self.drop_replay(worker);
         worker.view.last = None;

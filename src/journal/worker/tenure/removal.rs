@@ -8,8 +8,7 @@ use anyhow::ensure;
 use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
-use super::read::QueueTail;
-use super::{POLL_INTERVAL, Standby, Tenure, TenureStatus, Worker};
+use super::{Tenure, TenureStatus};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::coverage::{Coverage, Journaled};
@@ -17,13 +16,13 @@ use crate::journal::header::EntryHeader;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::Urgency;
 use crate::journal::view::LastEntry;
+use crate::journal::worker::read::QueueTail;
+use crate::journal::worker::{POLL_INTERVAL, SET_ASIDE_CAUSE, Worker};
 use crate::remoting::stored;
 use crate::store::{
     Changed, Completion, Found, Held, Identity, Lsn, MessagePage, PageOrder, TimerId,
 };
 
-pub(super) const SET_ASIDE_CAUSE: &str =
-    "cannot tell whether the journal's new owner has these messages";
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest wait for a later owner's progress, in leases. The queue's new messages are not
 /// delivered meanwhile.
@@ -112,18 +111,6 @@ impl Tenure {
         result
     }
 
-    /// Call it when the tenure has ended.
-    pub(super) fn take_next_standby(&mut self, worker: &mut Worker) -> Box<Standby> {
-        let mut standby = Standby::default();
-        if let Some(next) = self.next_standby.take() {
-            worker.view = next.view;
-            standby = next.standby;
-        }
-        // Keep the dropped copies if the broker returned before they could be set aside.
-        standby.old_copies = self.dropped_copies.old_copies.take().or(standby.old_copies);
-        Box::new(standby)
-    }
-
     /// Returns when the store has none of the queue's messages, or the worker is done.
     pub(super) async fn give_up(&mut self, worker: &mut Worker) -> anyhow::Result<TenureStatus> {
         if worker.is_done() {
@@ -164,7 +151,7 @@ impl Tenure {
         let limit = self.limit_before_announcement.unwrap_or(state.log_limit());
         let owner: Arc<str> = latest.writer.as_str().into();
         let unjournaled_from = knowledge.unjournaled_from().min(limit);
-        worker.begin_missed_changes(self, unjournaled_from).await?;
+        worker.begin_missed_changes(self.last_own_entry(&worker.view), unjournaled_from).await?;
         // A restart detects a divergence only if the state is still marked as loaded.
         let is_repeatable = !state.needs_reset && self.diverged_at.is_none();
         if tail.last.is_some() && is_repeatable && !worker.is_done() {

@@ -13,7 +13,7 @@ use rand::Rng;
 use tokio::time::{Instant, sleep};
 
 use super::load::{LoadSource, start_load};
-use super::{POLL_INTERVAL, Tenure, TenureStatus, Worker};
+use super::{Tenure, TenureStatus};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::changed_copies::ChangedCopies;
@@ -22,6 +22,7 @@ use crate::journal::coverage::Coverage;
 use crate::journal::entry::{Entry, PROBE};
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::view::{QueueView, takeover_timeout};
+use crate::journal::worker::{POLL_INTERVAL, Worker};
 use crate::overrides::Overrides;
 use crate::shutdown::Stage;
 use crate::store::TimerId;
@@ -97,7 +98,7 @@ impl Handback {
         let header = release.claimed_by(worker.rng.random(), coverage);
         let entry = worker.append_claim(header).await?;
         let entry = entry.context("another proxy has claimed the queue")?;
-        let mut next = worker.begin_tenure(entry, false).await?;
+        let mut next = Tenure::begin(worker, entry, false).await?;
         worker.metrics.takeovers.inc();
         tracing::info!(
             journal = worker.queue.journal,
@@ -160,7 +161,9 @@ impl Handback {
         store.rejection().map_or(Ok(()), Err)?;
         store.check_none_set_aside()?;
         store.wait_ready(Instant::now() + KEY_INDEX_TIMEOUT).await?;
-        worker.begin_missed_changes(tenure, self.own.coverage.end).await?;
+        worker
+            .begin_missed_changes(tenure.last_own_entry(&worker.view), self.own.coverage.end)
+            .await?;
         let table = context.host.files.create_table(worker.queue.table_name()).await?;
 
         // From now on, the store lacks messages that the queue has.

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use anyhow::Context;
 use tokio::task::JoinHandle;
 
-use super::state::QueueState;
-use super::{Tenure, Worker};
+use super::Tenure;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::Urgency;
 use crate::journal::view::LastEntry;
+use crate::journal::worker::Worker;
+use crate::journal::worker::state::QueueState;
 use crate::task::spawn_boxed;
 
 impl Tenure {

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use super::removal::SET_ASIDE_CAUSE;
+use super::Standby;
 use super::replay::open_copies;
-use super::{Standby, Worker};
 use crate::journal::copies::{Copies, MESSAGES};
 use crate::journal::header::EntryHeader;
 use crate::journal::host::OnOpenError;
 use crate::journal::record::Record;
+use crate::journal::worker::{SET_ASIDE_CAUSE, Worker};
 use crate::store::Held;
 
 pub(super) struct OldCopies {
@@ -48,6 +48,10 @@ impl Standby {
         }
     }
 
+    pub(crate) fn take_old_copies_of(&mut self, other: &mut Self) {
+        self.old_copies = other.old_copies.take().or(self.old_copies.take());
+    }
+
     /// Whether the broker has lost changes, and no owner has written since.
     pub(super) fn is_truncated(&self, worker: &Worker) -> bool {
         let end = self.old_copies.as_ref().and_then(|old| old.truncated_at);
@@ -82,7 +86,7 @@ impl Standby {
     }
 
     /// Sets aside this proxy's copies of a queue that an operator has given up.
-    pub(super) async fn set_dropped_copies_aside(
+    pub(crate) async fn set_dropped_copies_aside(
         &mut self,
         worker: &mut Worker,
     ) -> anyhow::Result<()> {

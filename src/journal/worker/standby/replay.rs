@@ -8,8 +8,7 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use futures_util::future::{OptionFuture, join};
 
-use super::read::{INDEX_LAG, PrefetchedPage};
-use super::{Obstacle, Standby, Worker};
+use super::Standby;
 use crate::clock::since_boot;
 use crate::journal::copies::{Copies, ReplayPosition, ReplayUpdate, SavedCopies};
 use crate::journal::entry::{Entry, Unreadable};
@@ -20,6 +19,8 @@ use crate::journal::last_holds::LastHolds;
 use crate::journal::queue_ends::QueueEnds;
 use crate::journal::record::Record;
 use crate::journal::view::{LastEntry, QueueView};
+use crate::journal::worker::read::{INDEX_LAG, PrefetchedPage};
+use crate::journal::worker::{Obstacle, Worker};
 use crate::overrides::Overrides;
 use crate::task::spawn_blocking;
 
@@ -229,6 +230,13 @@ impl Standby {
         Ok(())
     }
 
+    /// Records a gap before `offset`, so that the next claim needs a forced takeover.
+    pub(crate) fn mark_gap_before(&mut self, offset: u64) {
+        if let Some(replay) = &mut self.replay {
+            replay.gap = Some((offset, None));
+        }
+    }
+
     pub(super) fn drop_replay(&mut self, worker: &Worker) {
         self.replay = None;
         worker.release_copies();
@@ -319,7 +327,7 @@ impl Standby {
         }
     }
 
-    pub(super) async fn copy_queue(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
+    pub(crate) async fn copy_queue(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
         self.prepare_replay(worker).await?;
         let mut prefetched = None;
         while !worker.is_done() {

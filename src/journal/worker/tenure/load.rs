@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use anyhow::Context;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Tenure, Worker};
+use super::Tenure;
 use crate::api::journal::Role;
 use crate::clock::EpochMs;
 use crate::journal::copies::Copies;
@@ -14,6 +14,7 @@ use crate::journal::header::EntryHeader;
 use crate::journal::loader::{Loader, Precedence};
 use crate::journal::outbox::Mode;
 use crate::journal::running_loads::{LoadRegistration, LoadStage, RunningLoad};
+use crate::journal::worker::Worker;
 use crate::overrides::Overrides;
 use crate::sync::Mutex;
 use crate::task::spawn_boxed;
@@ -64,7 +65,7 @@ impl Tenure {
     }
 
     /// On return, the load submits no further message.
-    pub(super) async fn stop_load(&mut self) {
+    pub(crate) async fn stop_load(&mut self) {
         if let Some(Load { stage: Stage::Running(task), .. }) = self.load.take() {
             task.abort();
             drop(task.await);

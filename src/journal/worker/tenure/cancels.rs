@@ -2,11 +2,12 @@
 
 use tokio::time::sleep;
 
-use super::{POLL_INTERVAL, Tenure, Worker};
+use super::Tenure;
 use crate::clock::EpochMs;
 use crate::journal::owner_state::Urgency;
 use crate::journal::queue::Queue;
 use crate::journal::view::LastEntry;
+use crate::journal::worker::{POLL_INTERVAL, Worker};
 use crate::store::LookupError;
 
 impl Tenure {

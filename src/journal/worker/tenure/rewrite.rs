@@ -20,13 +20,14 @@ use anyhow::{Context, ensure};
 use futures_util::FutureExt;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Tenure, Worker};
+use super::Tenure;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::context::JournalContext;
 use crate::journal::header::{Base, EntryHeader};
 use crate::journal::host::Connection;
 use crate::journal::outbox::{Batch, is_loaded_copy};
 use crate::journal::record::{put_cancel, put_hold};
+use crate::journal::worker::{POLL_INTERVAL, Worker};
 use crate::store::{CancelRecord, Held, Lsn, MessageKey, PageOrder, Place, StoredRecord};
 use crate::task::spawn_boxed;
 
@@ -225,7 +226,7 @@ impl Rewriter {
         };
         let is_catch_up = matches!(purpose, Purpose::CatchUp(_));
         if is_catch_up {
-            self.not_before = self.not_before.min(now + super::POLL_INTERVAL);
+            self.not_before = self.not_before.min(now + POLL_INTERVAL);
         }
         let keeps_base = !is_catch_up && worker.can_keep_base(header);
         self.start_listing(purpose, list(context, broker, order, purpose, keeps_base, connection));

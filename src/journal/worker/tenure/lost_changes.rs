@@ -6,12 +6,13 @@ use std::time::Duration;
 use anyhow::ensure;
 use tokio::time::sleep;
 
-use super::read::{INDEX_LAG, QueueTail};
-use super::{POLL_INTERVAL, Tenure, Worker};
+use super::Tenure;
 use crate::api::journal::Replication;
 use crate::clock::since_boot;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::view::{LastEntry, QueueView, takeover_timeout};
+use crate::journal::worker::read::{INDEX_LAG, QueueTail};
+use crate::journal::worker::{POLL_INTERVAL, Worker};
 
 /// Whether a later owner took over fewer records than this directory has saved as journaled.
 fn lacks_records(tenure: &Tenure, last: &EntryHeader) -> bool {
@@ -70,7 +71,7 @@ impl Tenure {
         };
         worker.record_loss().await?;
         if let Some(next) = &mut self.next_standby {
-            next.mark_gap_before(tail.max);
+            next.standby.mark_gap_before(tail.max);
         }
         if !last.header.is_refilling
             && tail.unreadable.is_none()

@@ -9,13 +9,14 @@ use tokio::time::timeout;
 use super::compat::record_missing_cancels;
 use super::load::Load;
 use super::rewrite::{RewriteProgress, Rewriter};
-use super::{Tenure, TenureStatus, Worker};
+use super::{Tenure, TenureStatus};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::header::{Base, EntryHeader, EntryKind};
 use crate::journal::outbox::{Acknowledgment, Batch, Mode};
 use crate::journal::queue::Queue;
 use crate::journal::record::put_overrides;
+use crate::journal::worker::Worker;
 
 const HEARTBEATS_PER_LEASE: u32 = 5;
 /// How often the position is saved while records are appended, and while none are.

@@ -1,6 +1,6 @@
 //! Takes over the queues of earlier releases.
 
-use super::Worker;
+use crate::journal::worker::Worker;
 use crate::store::CancelRecord;
 
 /// Tells the store if the queue lacks cancels, because an earlier release wrote its base. That

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use anyhow::bail;
 use tokio::task::JoinHandle;
 
-use super::{Standby, Worker};
+use super::Standby;
+use crate::journal::worker::Worker;
 use crate::store::HoldError;
 use crate::task::spawn_boxed;
 

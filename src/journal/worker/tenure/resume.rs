@@ -10,10 +10,8 @@ use tokio::time::{Instant, sleep};
 
 use super::follow::follow_or_give_up;
 use super::owner::own;
-use super::read::INDEX_LAG;
 use super::rewrite::RewriteProgress;
-use super::roster::Successor;
-use super::{Obstacle, POLL_INTERVAL, Tenure, TenureStatus, Worker};
+use super::{Tenure, TenureStatus};
 use crate::api::journal::Replication;
 use crate::clock::since_boot;
 use crate::journal::entry::Entry;
@@ -22,6 +20,9 @@ use crate::journal::outbox::Mode;
 use crate::journal::queue::Queue;
 use crate::journal::record::Record;
 use crate::journal::view::{LastEntry, QueueView};
+use crate::journal::worker::read::INDEX_LAG;
+use crate::journal::worker::roster::Successor;
+use crate::journal::worker::{Obstacle, POLL_INTERVAL, Worker};
 use crate::store::{HistoryRecord, LookupError, MessageKey, TimerId};
 
 /// If the key index is not ready by then, the messages are loaded from the queue, if it has them all.
@@ -63,7 +64,7 @@ fn standby_may_own(queue: &Queue, waiting: EntryKind) -> bool {
 
 impl Tenure {
     /// Returns when the queue has been owned and released, or has been given up.
-    pub(super) async fn resume(&mut self, worker: &mut Worker) -> anyhow::Result<TenureStatus> {
+    pub(crate) async fn resume(&mut self, worker: &mut Worker) -> anyhow::Result<TenureStatus> {
         let was_interrupted = self.load.is_none() && !self.state.is_loaded;
         if was_interrupted || !(worker.is_verified || self.relocate(worker).await?) {
             return self.give_up(worker).await;

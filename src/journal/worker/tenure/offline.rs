@@ -1,41 +1,53 @@
-//! What a worker does while it cannot read its queue.
+//! What a tenure does while it cannot read its queue.
 
 use std::sync::atomic::Ordering;
 
-use super::replay::open_copies;
-use super::{Phase, Standby, Tenure, Worker};
+use super::{Tenure, TenureStatus};
 use crate::api::journal::Role;
-use crate::journal::host::OnOpenError;
 use crate::journal::outbox::Mode;
 use crate::journal::queue::Queue;
+use crate::journal::worker::Worker;
 use crate::overrides::Listing;
 use crate::store::BrokerTotals;
 
-impl Standby {
-    async fn work_offline(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
-        if worker.is_dropped() {
-            self.set_dropped_copies_aside(worker).await?;
-        } else if !worker.queue.is_own() {
-            self.open_saved_copies(worker).await;
-        }
-        if worker.queue.commands.wants_retire.load(Ordering::Acquire) {
-            worker.forget_queue(Mode::Retired);
-        }
-        Ok(())
-    }
-
-    /// Opens the copies of an earlier process, which lookups search if the queue's owner stops. The
-    /// next connection reports any error.
-    async fn open_saved_copies(&mut self, worker: &Worker) {
-        let is_first_try = !std::mem::replace(&mut self.has_opened_saved_copies, true);
-        if is_first_try && self.replay.is_none() && self.old_copies.is_none() {
-            let saved = open_copies(worker, OnOpenError::Keep).await;
-            *worker.queue.saved_copies.lock() = saved.ok().flatten();
-        }
-    }
-}
-
 impl Tenure {
+    pub(crate) async fn work_offline(
+        &mut self,
+        worker: &mut Worker,
+    ) -> anyhow::Result<TenureStatus> {
+        let is_forced = worker.context.parts.overrides.current().is_forced(&worker.queue.broker);
+        self.poll_load(worker).await?;
+        if self.load.is_some() {
+            // The next process must notice if the broker returns without the last entries.
+            self.save_if_possible(worker).await;
+        }
+        self.handle_interrupted_load(worker, is_forced).await?;
+        if is_forced || worker.context.parts.cluster.master(&worker.queue.broker).is_none() {
+            // The queue may not return, and a restart would then leave the copies unloaded.
+            self.load_all();
+        }
+        self.set_outdated_messages_aside(worker, is_forced).await?;
+        if is_forced && worker.queue.mode() != Mode::Forced {
+            self.state.needs_reset = true;
+            self.save(worker).await?;
+        }
+        worker.queue.outbox.lock().set_mode(if is_forced { Mode::Forced } else { Mode::Journaled });
+        worker.set_role(if is_forced { Role::Forced } else { Role::Waiting });
+        let Queue { journal, broker, commands, .. } = &*worker.queue;
+        let has_left = worker.context.parts.overrides.snapshot().has_left_roster(journal, broker);
+        if has_left {
+            // An operator has given the broker up, or a later owner has found nothing unreplicated.
+            self.state.unreplicated_from_ms = None;
+            worker.queue.outbox.lock().set_unreplicated_from(None);
+        }
+        if commands.wants_retire.load(Ordering::Acquire) && (is_forced || has_left) {
+            self.end(worker, Mode::Retired).await?;
+            self.stop_load().await;
+            return Ok(TenureStatus::Ended);
+        }
+        Ok(TenureStatus::Kept)
+    }
+
     /// Reports an interrupted load, which cannot resume offline: only the queue shows which copies
     /// are still pending. Sets the copies aside after a forced redirect or a drop.
     async fn handle_interrupted_load(
@@ -95,48 +107,6 @@ impl Tenure {
             worker.queue.stored.lock().totals = BrokerTotals::default();
         }
         worker.queue.stored.lock().checked_until_ms = Some(until_ms);
-        Ok(())
-    }
-}
-
-impl Phase {
-    /// Applies the skipped changes, and the operator's requests that do not need the broker.
-    pub(super) async fn work_offline(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
-        worker.applier().apply_skipped_changes().await?;
-        let tenure = match self {
-            Phase::Tenure(tenure) => tenure,
-            Phase::Standby(standby) => return standby.work_offline(worker).await,
-        };
-        let is_forced = worker.context.parts.overrides.current().is_forced(&worker.queue.broker);
-        tenure.poll_load(worker).await?;
-        if tenure.load.is_some() {
-            // The next process must notice if the broker returns without the last entries.
-            tenure.save_if_possible(worker).await;
-        }
-        tenure.handle_interrupted_load(worker, is_forced).await?;
-        if is_forced || worker.context.parts.cluster.master(&worker.queue.broker).is_none() {
-            // The queue may not return, and a restart would then leave the copies unloaded.
-            tenure.load_all();
-        }
-        tenure.set_outdated_messages_aside(worker, is_forced).await?;
-        if is_forced && worker.queue.mode() != Mode::Forced {
-            tenure.state.needs_reset = true;
-            tenure.save(worker).await?;
-        }
-        worker.queue.outbox.lock().set_mode(if is_forced { Mode::Forced } else { Mode::Journaled });
-        worker.set_role(if is_forced { Role::Forced } else { Role::Waiting });
-        let Queue { journal, broker, commands, .. } = &*worker.queue;
-        let has_left = worker.context.parts.overrides.snapshot().has_left_roster(journal, broker);
-        if has_left {
-            // An operator has given the broker up, or a later owner has found nothing unreplicated.
-            tenure.state.unreplicated_from_ms = None;
-            worker.queue.outbox.lock().set_unreplicated_from(None);
-        }
-        if commands.wants_retire.load(Ordering::Acquire) && (is_forced || has_left) {
-            tenure.end(worker, Mode::Retired).await?;
-            tenure.stop_load().await;
-            *self = Phase::Standby(Box::default());
-        }
         Ok(())
     }
 }
