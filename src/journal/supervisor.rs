@@ -131,8 +131,8 @@ impl Supervisor {
                 let state = self.states.extract_if(.., matches_queue).next();
                 let queues = Arc::clone(&self.journal.queues);
                 queue.outbox.lock().set_recovered_end(log_end.0);
-                let worker = Worker::new(Arc::clone(context), queues, queue, state.as_ref());
-                self.tasks.spawn_boxed(worker.run(state, log_end.0));
+                let worker = Worker::start(Arc::clone(context), queues, queue, state, log_end.0);
+                self.tasks.spawn_boxed(async { worker.await.run().await });
             }
         }
     }

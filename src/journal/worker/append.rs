@@ -7,13 +7,15 @@ use bytes::Bytes;
 use rand::Rng;
 use tokio::time::{Instant, sleep};
 
-use super::Worker;
+use super::context::QueueContext;
+use super::cursor::Cursor;
+use super::link::Link;
 use crate::clock::since_boot;
 use crate::journal::coverage::Coverage;
 use crate::journal::entry::{ANY_OFFSET, Entry, ValidEntry, digest};
 use crate::journal::header::{Base, EntryHeader, EntryKind};
 use crate::journal::keys::JournalKey;
-use crate::journal::view::LastEntry;
+use crate::journal::view::{LastEntry, QueueView};
 use crate::shutdown::Stage;
 
 /// Reading an entry costs a broker about as much as this many bytes.
@@ -41,46 +43,82 @@ pub(super) struct ClaimEntry {
     pub(super) is_replicated: bool,
 }
 
-impl Worker {
+impl QueueContext {
     /// A base at the next entry.
-    pub(super) fn next_base(&self, key_id: u32) -> Base {
-        let last = self.view.header();
+    pub(super) fn next_base(&self, view: &QueueView, key_id: u32) -> Base {
+        let last = view.header();
         Base {
-            offset: self.view.next,
+            offset: view.next,
             sequence: last.map_or(0, |it| it.sequence.wrapping_add(1)),
             written: last.map_or(0, |it| it.written),
-            wall_ms: self.context.wall_ms(),
+            wall_ms: self.journal.wall_ms(),
             key_id,
             has_cancels: true,
         }
     }
 
     /// Makes readers discard their copies and start at the next entry.
-    pub(super) fn start_generation(&mut self, header: &mut EntryHeader, key: &JournalKey) {
-        header.generation = self.rng.random();
-        header.base = self.next_base(key.id);
+    pub(super) fn start_generation(
+        &self,
+        view: &QueueView,
+        header: &mut EntryHeader,
+        key: &JournalKey,
+    ) {
+        header.generation = self.rng.lock().random();
+        header.base = self.next_base(view, key.id);
         header.is_refilling = false;
     }
 
     /// Fills in the fields that describe the entry itself.
-    fn stamp(&self, header: &mut EntryHeader, records: &[u8]) {
-        let last = self.view.header();
-        let settings = &self.context.settings;
+    fn stamp(&self, view: &QueueView, header: &mut EntryHeader, records: &[u8]) {
+        let last = view.header();
+        let settings = &self.journal.settings;
         header.sequence = last.map_or(0, |it| it.sequence.wrapping_add(1));
         header.changes = last.map_or(0, |it| it.changes).wrapping_add((!records.is_empty()).into());
         header.written =
             last.map_or(0, |it| it.written).wrapping_add(MIN_ENTRY_COST.max(records.len() as u64));
         header.records_changes = true;
-        header.process = self.context.process.id;
-        header.wall_ms = self.context.wall_ms();
+        header.process = self.journal.process.id;
+        header.wall_ms = self.journal.wall_ms();
         header.lease_ms = settings.lease.as_millis() as u32;
         header.writer.clone_from(&settings.name);
     }
 
+    /// Unless it is forced, a claim has the key and version of the entry before it. So the writer of
+    /// that entry can read it, as long as it has the key.
+    pub(super) fn may_skip_unreadable(&self, view: &QueueView) -> bool {
+        let has_key = |id| self.journal.keys.get(id).is_some();
+        view.last.as_ref().is_some_and(|last| has_key(last.key_id))
+    }
+
+    /// The key that the current owner can read.
+    pub(super) fn owners_key(&self, view: &QueueView) -> JournalKey {
+        let keys = &self.journal.keys;
+        let owners = view.last.as_ref().and_then(|last| keys.get(last.key_id));
+        owners.unwrap_or_else(|| keys.current())
+    }
+
+    pub(super) fn mark_refilling(
+        &self,
+        view: &QueueView,
+        header: &mut EntryHeader,
+        key: &JournalKey,
+        stored_end: u64,
+    ) {
+        if header.base.offset >= view.next {
+            self.start_generation(view, header, key);
+        }
+        header.is_refilling = true;
+        header.coverage = Coverage::starting_at(stored_end);
+    }
+}
+
+impl Link {
     /// Appends one entry. `None`: another entry that may be valid came first, and is the view's
     /// next one.
     pub(super) async fn append(
-        &mut self,
+        &self,
+        cursor: &mut Cursor,
         (mut header, records): (EntryHeader, &[u8]),
         key: &JournalKey,
         wait: bool,
@@ -90,17 +128,18 @@ impl Worker {
         loop {
             // The lease starts before the time in the header, so a successor never underestimates it.
             let sent = since_boot();
-            let expected = self.view.next;
-            self.stamp(&mut header, records);
-            let body = self.codec.seal(expected, (&header, records), key, &mut self.rng);
+            let expected = cursor.view.next;
+            self.ctx.stamp(&cursor.view, &mut header, records);
+            let body =
+                self.codec.seal(expected, (&header, records), key, &mut *self.ctx.rng.lock());
             let body = body.context("cannot encrypt an entry")?;
             let digest = digest(&body);
-            self.metrics.written_bytes.inc_by(body.len() as u64);
-            let (code, offset) = self.connection()?.append(body, wait).await?;
+            self.ctx.metrics.written_bytes.inc_by(body.len() as u64);
+            let (code, offset) = self.connection.append(body, wait).await?;
             if offset == expected {
                 // The records need not be assembled: they come from this proxy.
                 let entry = ValidEntry { key_id: key.id, digest, header, records: Bytes::new() };
-                self.view.observe(Entry::Valid(Box::new(entry)), since_boot());
+                cursor.view.observe(Entry::Valid(Box::new(entry)), since_boot());
                 return Ok(Some(Appended { code, sent }));
             } else if offset < expected {
                 bail!("the queue has lost entries: it ends at offset {offset}, not {expected}");
@@ -108,7 +147,7 @@ impl Worker {
             if std::mem::replace(&mut is_retry, true) {
                 sleep(self.collision_pause()).await;
             }
-            if !self.skip_to(offset + 1).await? {
+            if !self.skip_to(cursor, offset + 1).await? {
                 return Ok(None);
             }
         }
@@ -116,102 +155,82 @@ impl Worker {
 
     /// `None` if another entry came first.
     pub(super) async fn append_claim(
-        &mut self,
+        &self,
+        cursor: &mut Cursor,
         mut header: EntryHeader,
     ) -> anyhow::Result<Option<ClaimEntry>> {
         header.part = 0;
         header.is_last_part = true;
-        self.unfinished_claim = Some(header.owner);
-        self.queue.state.update(|it| it.handover_since = Some(since_boot()));
-        let appended = self.append((header, &[]), &self.owners_key(), true).await?;
-        let entry = appended.zip(self.view.last.clone());
+        cursor.unfinished_claim = Some(header.owner);
+        self.ctx.queue.state.update(|it| it.handover_since = Some(since_boot()));
+        let appended =
+            self.append(cursor, (header, &[]), &self.ctx.owners_key(&cursor.view), true).await?;
+        let entry = appended.zip(cursor.view.last.clone());
         Ok(entry.map(|(appended, last)| ClaimEntry { last, is_replicated: appended.code == 0 }))
     }
 
-    fn collision_pause(&mut self) -> Duration {
+    fn collision_pause(&self) -> Duration {
         let max = match self.location {
             Some(_) => MAX_RENAMED_COLLISION_PAUSE,
             None => MAX_COLLISION_PAUSE,
         };
-        max.mul_f64(self.rng.random())
+        max.mul_f64(self.ctx.rng.lock().random())
     }
 
     /// Reads to the end of the queue, and at least up to `end`. Returns false at the first entry that may be valid.
-    async fn skip_to(&mut self, end: u64) -> anyhow::Result<bool> {
+    async fn skip_to(&self, cursor: &mut Cursor, end: u64) -> anyhow::Result<bool> {
         let mut deadline = Instant::now() + READ_BACK_TIMEOUT;
         let mut is_at_end = false;
-        while self.view.next < end || !is_at_end {
-            let page = self.read().await?.context("the queue has lost entries")?;
+        while cursor.view.next < end || !is_at_end {
+            let page = self.read(&cursor.view).await?.context("the queue has lost entries")?;
             is_at_end = page.is_last;
             if !page.entries.is_empty() {
                 deadline = Instant::now() + READ_BACK_TIMEOUT;
             } else if Instant::now() < deadline {
                 sleep(Duration::from_millis(2)).await;
             } else {
-                bail!("the broker does not return the entry at offset {}", self.view.next);
+                bail!("the broker does not return the entry at offset {}", cursor.view.next);
             }
             for entry in page.entries {
                 match entry {
                     Entry::Valid(_) | Entry::Unreadable(_) => return Ok(false),
-                    _ => self.note_entry(&entry, self.view.next),
+                    _ => self.ctx.note_entry(cursor, &entry, cursor.view.next),
                 }
-                self.view.observe(entry, since_boot());
+                cursor.view.observe(entry, since_boot());
             }
         }
         Ok(true)
     }
 
-    /// Unless it is forced, a claim has the key and version of the entry before it. So the writer of
-    /// that entry can read it, as long as it has the key.
-    pub(super) fn may_skip_unreadable(&self) -> bool {
-        let has_key = |id| self.context.keys.get(id).is_some();
-        self.view.last.as_ref().is_some_and(|last| has_key(last.key_id))
-    }
-
-    /// The key that the current owner can read.
-    pub(super) fn owners_key(&self) -> JournalKey {
-        let keys = &self.context.keys;
-        let owners = self.view.last.as_ref().and_then(|last| keys.get(last.key_id));
-        owners.unwrap_or_else(|| keys.current())
-    }
-
     /// The owner finds the request when its next entry is misplaced.
-    pub(super) async fn request_handback(&mut self) -> anyhow::Result<()> {
-        let is_running = self.context.parts.stopping.stage() == Stage::Running;
-        let Some(last) = self.view.header().filter(|_| is_running) else { return Ok(()) };
+    pub(super) async fn request_handback(&self, view: &QueueView) -> anyhow::Result<()> {
+        let is_running = self.ctx.journal.parts.stopping.stage() == Stage::Running;
+        let Some(last) = view.header().filter(|_| is_running) else { return Ok(()) };
         let mut header = EntryHeader { kind: EntryKind::HandbackRequest, ..last.clone() };
-        self.queue.state.update(|it| it.handover_since = Some(since_boot()));
-        self.stamp(&mut header, &[]);
-        let body = self.codec.seal(ANY_OFFSET, (&header, &[]), &self.owners_key(), &mut self.rng);
-        self.connection()?.append(body.context("cannot encrypt an entry")?, false).await.map(drop)
-    }
-
-    pub(super) fn mark_refilling(
-        &mut self,
-        header: &mut EntryHeader,
-        key: &JournalKey,
-        stored_end: u64,
-    ) {
-        if header.base.offset >= self.view.next {
-            self.start_generation(header, key);
-        }
-        header.is_refilling = true;
-        header.coverage = Coverage::starting_at(stored_end);
+        self.ctx.queue.state.update(|it| it.handover_since = Some(since_boot()));
+        self.ctx.stamp(view, &mut header, &[]);
+        let body = self.codec.seal(
+            ANY_OFFSET,
+            (&header, &[]),
+            &self.ctx.owners_key(view),
+            &mut *self.ctx.rng.lock(),
+        );
+        self.connection.append(body.context("cannot encrypt an entry")?, false).await.map(drop)
     }
 
     /// Whether the base has expired, is about to, or has a former key.
-    pub(super) fn is_base_outdated(&self, header: &EntryHeader) -> bool {
-        let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));
-        self.queue.state.read().tenure().has_expired_base
+    pub(super) fn is_base_outdated(&self, view: &QueueView, header: &EntryHeader) -> bool {
+        let age = Duration::from_millis(self.ctx.journal.wall_ms().abs_diff(header.base.wall_ms));
+        self.ctx.queue.state.read().tenure().has_expired_base
             || age >= self.facts().compaction_period()
-            || header.base.key_id != self.view.last.as_ref().map_or(0, |last| last.key_id)
+            || header.base.key_id != view.last.as_ref().map_or(0, |last| last.key_id)
     }
 
     /// Whether a pass can still be postponed to keep the journal's copies of corrupt messages. Once
     /// the broker deletes the base, the copies of all older messages are lost.
     pub(super) fn can_keep_base(&self, header: &EntryHeader) -> bool {
-        let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));
+        let age = Duration::from_millis(self.ctx.journal.wall_ms().abs_diff(header.base.wall_ms));
         age < 2 * self.facts().compaction_period()
-            && !self.queue.state.read().tenure().has_expired_base
+            && !self.ctx.queue.state.read().tenure().has_expired_base
     }
 }

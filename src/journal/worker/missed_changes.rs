@@ -10,7 +10,8 @@ use std::ops::Range;
 use anyhow::Context;
 use futures_util::future::try_join_all;
 
-use super::Worker;
+use super::context::QueueContext;
+use super::link::Link;
 use super::read::QueueTail;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::context::JournalContext;
@@ -38,7 +39,7 @@ enum Action {
 }
 
 /// The progress of one queue's replay. It lasts until this proxy owns the queue again.
-pub(super) struct MissedChanges {
+struct Progress {
     /// The changes up to this entry are applied. `None`: they are read from the base.
     position: Option<LastEntry>,
     /// The unjournaled messages, indexed by each [`KeyRequest::selector_hash`] that matches them.
@@ -50,9 +51,9 @@ pub(super) struct MissedChanges {
     is_ordered: bool,
 }
 
-impl MissedChanges {
+impl Progress {
     /// Reads the changes from the base. `unlisted` is the log range of the messages to check.
-    pub(super) fn from_base(unlisted: Range<u64>) -> Self {
+    fn from_base(unlisted: Range<u64>) -> Self {
         Self { position: None, messages: HashMap::new(), unlisted, is_ordered: false }
     }
 
@@ -93,69 +94,92 @@ struct Pass {
     is_incomplete: bool,
 }
 
-impl Worker {
-    pub(super) fn applier(&self) -> ChangeApplier<'_> {
-        ChangeApplier { context: &self.context, queue: &self.queue }
+/// The changes that another owner of this proxy's queue has made. They outlast a change of phase.
+pub(super) struct MissedChanges {
+    /// Set for one of this proxy's own queues while another proxy may own it.
+    progress: Option<Progress>,
+    /// Where the log ended at startup.
+    recovered_end: u64,
+}
+
+impl MissedChanges {
+    pub(super) fn new(ctx: &QueueContext, has_tenure: bool, recovered_end: u64) -> Self {
+        let first = ctx.journal.host.first_log_end.unwrap_or(recovered_end).min(recovered_end);
+        let may_have_other_owner = !has_tenure && ctx.queue.is_own();
+        let progress = may_have_other_owner.then(|| Progress::from_base(first..recovered_end));
+        Self { progress, recovered_end }
     }
 
     /// Call it when the queue has another writer's entry after the entry `own`. The queue has no
     /// message from the position `unjournaled_from` on.
-    pub(super) async fn begin_missed_changes(
+    pub(super) async fn begin(
         &mut self,
+        link: &Link,
         own: LastEntry,
         unjournaled_from: u64,
     ) -> anyhow::Result<()> {
         // First, because a reschedule moves its message to the end of the log.
-        self.applier().apply_skipped_changes().await?;
-        if self.missed_changes.is_none() && self.queue.is_own() {
-            self.context.store().sync().await?;
+        link.ctx.applier().apply_skipped_changes().await?;
+        if self.progress.is_none() && link.ctx.queue.is_own() {
+            link.ctx.journal.store().sync().await?;
             // A process that never had the lease has accepted its messages after the changes.
-            let end = match own.header.process == self.context.process.id {
-                true => self.queue.outbox.lock().stored_end(),
+            let end = match own.header.process == link.ctx.journal.process.id {
+                true => link.ctx.queue.outbox.lock().stored_end(),
                 false => self.recovered_end,
             };
-            let missed = MissedChanges::from_base(unjournaled_from.min(end)..end);
-            self.missed_changes = Some(MissedChanges { position: Some(own), ..missed });
+            let progress = Progress::from_base(unjournaled_from.min(end)..end);
+            self.progress = Some(Progress { position: Some(own), ..progress });
         }
-        self.apply_missed_changes().await
+        self.apply(link).await
     }
 
     /// Reads to the end of the queue, and then lets the unjournaled messages be delivered for one
     /// lease. After an error, the next call repeats the pass.
-    pub(super) async fn apply_missed_changes(&mut self) -> anyhow::Result<()> {
-        let started = since_boot();
-        if let Some(mut missed) = self.missed_changes.take() {
-            let result = self.run_pass(&mut missed).await;
-            self.missed_changes = Some(missed);
-            result.context("cannot apply the changes from a takeover")?;
+    pub(super) async fn apply(&mut self, link: &Link) -> anyhow::Result<()> {
+        let until = since_boot() + link.ctx.journal.settings.lease;
+        if let Some(progress) = &mut self.progress {
+            link.run_pass(progress).await.context("cannot apply the changes from a takeover")?;
         }
-        self.applier().apply_skipped_changes().await?;
-        self.queue.outbox.lock().deliver_unjournaled_until(started + self.context.settings.lease);
+        link.ctx.applier().apply_skipped_changes().await?;
+        link.ctx.queue.outbox.lock().deliver_unjournaled_until(until);
         Ok(())
     }
 
-    async fn run_pass(&self, missed: &mut MissedChanges) -> anyhow::Result<()> {
-        let stored_end = self.queue.outbox.lock().stored_end();
-        if !missed.messages.is_empty() || missed.unlisted.start < stored_end {
+    /// Call it when this proxy owns the queue again.
+    pub(super) fn end(&mut self) {
+        self.progress = None;
+    }
+}
+
+impl QueueContext {
+    pub(super) fn applier(&self) -> ChangeApplier<'_> {
+        ChangeApplier { context: &self.journal, queue: &self.queue }
+    }
+}
+
+impl Link {
+    async fn run_pass(&self, progress: &mut Progress) -> anyhow::Result<()> {
+        let stored_end = self.ctx.queue.outbox.lock().stored_end();
+        if !progress.messages.is_empty() || progress.unlisted.start < stored_end {
             let tail = self.read_tail().await?;
             let mut position = tail.last.clone();
-            if tail.last.as_ref().is_some_and(|last| !self.is_writer(&last.header)) {
-                self.applier().list_unjournaled(missed).await?;
-                if !missed.messages.is_empty() {
-                    let pass = self.read_missed(missed, &tail).await?;
+            if tail.last.as_ref().is_some_and(|last| !self.ctx.is_writer(&last.header)) {
+                self.ctx.applier().list_unjournaled(progress).await?;
+                if !progress.messages.is_empty() {
+                    let pass = self.read_missed(progress, &tail).await?;
                     position = pass.last.clone().filter(|_| !pass.is_incomplete).or(position);
-                    self.applier().apply_pass(missed, pass).await?;
+                    self.ctx.applier().apply_pass(progress, pass).await?;
                 }
             }
-            missed.position = position;
+            progress.position = position;
         }
-        missed.unlisted = missed.unlisted.end..stored_end;
-        missed.is_ordered = true;
+        progress.unlisted = progress.unlisted.end..stored_end;
+        progress.is_ordered = true;
         Ok(())
     }
 
-    async fn read_missed(&self, missed: &MissedChanges, tail: &QueueTail) -> anyhow::Result<Pass> {
-        let mut view = match (&missed.position, &tail.last) {
+    async fn read_missed(&self, progress: &Progress, tail: &QueueTail) -> anyhow::Result<Pass> {
+        let mut view = match (&progress.position, &tail.last) {
             (Some(last), _) => QueueView::at(last.offset + 1, Some(last.clone()), since_boot()),
             (None, last) => {
                 let base = last.as_ref().map_or(tail.min, |last| last.header.base.offset);
@@ -165,16 +189,16 @@ impl Worker {
             }
         };
         let mut pass = Pass { last: view.last.clone(), ..Pass::default() };
-        let own = view.header().filter(|header| self.is_writer(header));
+        let own = view.header().filter(|header| self.ctx.is_writer(header));
         let mut owned_until_ms = own.map_or(EpochMs::MIN, |header| header.delivered_until_ms());
         while let Some(page) = self.read_at(view.next).await? {
             for entry in page.entries {
                 let observed = view.observe(entry, since_boot());
                 let Some((observed, header)) = observed.zip(view.header()) else { continue };
-                if self.is_writer(header) {
+                if self.ctx.is_writer(header) {
                     owned_until_ms = header.delivered_until_ms();
                 }
-                let lacks_changes = !header.records_changes && !self.is_writer(header);
+                let lacks_changes = !header.records_changes && !self.ctx.is_writer(header);
                 // The proxies' clocks differ by less than a lease.
                 let written_after_ms = header.wall_ms.saturating_sub(header.lease_ms.into());
                 let covers_until_ms = owned_until_ms.max(written_after_ms);
@@ -182,7 +206,7 @@ impl Worker {
                 pass.is_incomplete |= follows_gap || lacks_changes || records.is_none();
                 for (record, _) in records.into_iter().flatten() {
                     if let Record::Change(change) = record {
-                        missed.select(change, covers_until_ms, &mut pass.actions);
+                        progress.select(change, covers_until_ms, &mut pass.actions);
                     }
                 }
                 if header.is_last_part {
@@ -214,39 +238,39 @@ impl ChangeApplier<'_> {
         }
         self.context.store().sync().await?;
         let first = skipped.first_lsn.max(self.queue.outbox.lock().protected().end);
-        let mut missed = MissedChanges::from_base(first..self.queue.outbox.lock().stored_end());
-        self.list_unjournaled(&mut missed).await?;
+        let mut progress = Progress::from_base(first..self.queue.outbox.lock().stored_end());
+        self.list_unjournaled(&mut progress).await?;
         let mut pass = Pass::default();
         for (change, at) in &skipped.changes {
             let age_ms = i64::try_from(since_boot().saturating_sub(*at).as_millis())?;
-            missed.select(*change, self.context.wall_ms() - age_ms, &mut pass.actions);
+            progress.select(*change, self.context.wall_ms() - age_ms, &mut pass.actions);
         }
-        self.apply_pass(&missed, pass).await?;
+        self.apply_pass(&progress, pass).await?;
         self.queue.skipped_changes.lock().changes.retain(|(_, at)| *at >= started);
         Ok(())
     }
 
-    async fn list_unjournaled(&self, missed: &mut MissedChanges) -> anyhow::Result<()> {
-        let mut from = Some(missed.unlisted.start).filter(|_| !missed.unlisted.is_empty());
+    async fn list_unjournaled(&self, progress: &mut Progress) -> anyhow::Result<()> {
+        let mut from = Some(progress.unlisted.start).filter(|_| !progress.unlisted.is_empty());
         while let Some(start) = from {
             // A series may have advanced beyond the range.
             let order = PageOrder::Lsn(start..u64::MAX);
             let page = self.context.store().list(&self.queue.lane_broker, order, false).await?;
             for (_, held) in &page.messages {
                 // Skip messages from another store: the changes were applied there.
-                if missed.unlisted.contains(&held.id.0) && !held.hold.has_origin() {
-                    missed.add(held);
+                if progress.unlisted.contains(&held.id.0) && !held.hold.has_origin() {
+                    progress.add(held);
                 }
             }
             from = page.next.map(|(_, lsn)| lsn.0 + 1);
         }
-        missed.unlisted.start = missed.unlisted.end;
+        progress.unlisted.start = progress.unlisted.end;
         Ok(())
     }
 
-    async fn apply_pass(&self, missed: &MissedChanges, mut pass: Pass) -> anyhow::Result<()> {
-        if pass.is_incomplete && !missed.is_ordered {
-            for message in missed.messages.values().flatten() {
+    async fn apply_pass(&self, progress: &Progress, mut pass: Pass) -> anyhow::Result<()> {
+        if pass.is_incomplete && !progress.is_ordered {
+            for message in progress.messages.values().flatten() {
                 let action = pass.actions.entry(message.id).or_insert(Action::SetAside);
                 if *action != Action::Cancel {
                     *action = Action::SetAside;

@@ -6,13 +6,15 @@ use anyhow::bail;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::Worker;
+use super::context::QueueContext;
+use super::cursor::Cursor;
+use super::link::Link;
 use crate::api::journal::Replication;
 use crate::clock::since_boot;
 use crate::journal::entry::{Entry, Unreadable, ValidEntry, digest, is_framed};
 use crate::journal::header::EntryHeader;
 use crate::journal::keys::PLAINTEXT;
-use crate::journal::view::LastEntry;
+use crate::journal::view::{LastEntry, QueueView};
 
 /// The most that brokers return.
 const PULL_COUNT: u64 = 32;
@@ -67,21 +69,21 @@ impl QueueTail {
     }
 }
 
-impl Worker {
+impl Link {
     /// `None` if the queue no longer has the view's next offset.
-    pub(super) async fn read(&self) -> anyhow::Result<Option<EntryPage>> {
-        self.read_at(self.view.next).await
+    pub(super) async fn read(&self, view: &QueueView) -> anyhow::Result<Option<EntryPage>> {
+        self.read_at(view.next).await
     }
 
     /// Like [`Self::read`], with several pulls. A busy owner writes many small entries, and the
     /// copies are faster with few large batches.
-    pub(super) async fn read_ahead(&self) -> anyhow::Result<Option<EntryPage>> {
-        let Some(mut page) = self.read().await? else { return Ok(None) };
+    pub(super) async fn read_ahead(&self, view: &QueueView) -> anyhow::Result<Option<EntryPage>> {
+        let Some(mut page) = self.read(view).await? else { return Ok(None) };
         while !page.is_last
             && page.bytes < READ_AHEAD_BYTES
             && page.entries.len() < READ_AHEAD_ENTRIES
         {
-            let offset = self.view.next + page.entries.len() as u64;
+            let offset = view.next + page.entries.len() as u64;
             // Ignore an error here: the next read reports it.
             let Ok(Some(next)) = self.read_at(offset).await else { break };
             page.entries.extend(next.entries);
@@ -95,10 +97,10 @@ impl Worker {
         self.report_facts();
         let deadline = Instant::now() + INDEX_LAG;
         loop {
-            let pulled = self.connection()?.pull(next, PULL_COUNT).await?;
+            let pulled = self.connection.pull(next, PULL_COUNT).await?;
             if !pulled.bodies.is_empty() || next == pulled.max {
                 let is_last = next + pulled.bodies.len() as u64 >= pulled.max;
-                let open = |(at, body)| match self.codec.open(at, body, &self.context.keys) {
+                let open = |(at, body)| match self.codec.open(at, body, &self.ctx.journal.keys) {
                     Entry::Invalid if self.is_of_other_queue(at, body) => Entry::Misplaced,
                     entry => entry,
                 };
@@ -115,11 +117,15 @@ impl Worker {
     }
 
     /// Whether the queue still has the view's last entry. A failover can lose or replace entries.
-    pub(super) async fn verify_view(&mut self, index_lag: Duration) -> anyhow::Result<bool> {
-        let Some(last) = &self.view.last else { return Ok(false) };
+    pub(super) async fn verify_view(
+        &self,
+        view: &mut QueueView,
+        index_lag: Duration,
+    ) -> anyhow::Result<bool> {
+        let Some(last) = &view.last else { return Ok(false) };
         let deadline = Instant::now() + index_lag;
         let is_intact = loop {
-            let pulled = self.connection()?.pull(last.offset, 1).await?;
+            let pulled = self.connection.pull(last.offset, 1).await?;
             match pulled.bodies.first() {
                 Some(body) => break digest(body) == last.digest,
                 None if last.offset < pulled.min || Instant::now() >= deadline => break false,
@@ -128,15 +134,15 @@ impl Worker {
         };
         if is_intact {
             // The entries after it were not valid, but may have been replaced by valid ones.
-            self.view.next = last.offset + 1;
-            self.view.unreadable = None;
+            view.next = last.offset + 1;
+            view.unreadable = None;
         }
         Ok(is_intact)
     }
 
     /// Searches backwards for the last valid entry.
     pub(super) async fn read_tail(&self) -> anyhow::Result<QueueTail> {
-        let (min, max) = self.connection()?.bounds().await?;
+        let (min, max) = self.connection.bounds().await?;
         let mut tail = QueueTail { min, max, last: None, unreadable: None, tag_mismatch: None };
         let mut end = max;
         let mut count = 1;
@@ -146,7 +152,7 @@ impl Worker {
             let mut bodies = Vec::new();
             while start + (bodies.len() as u64) < end && start >= tail.min {
                 let next = start + bodies.len() as u64;
-                let pulled = self.connection()?.pull(next, end - next).await?;
+                let pulled = self.connection.pull(next, end - next).await?;
                 if pulled.bodies.is_empty() && pulled.min <= next {
                     bail!("the broker does not return the entry at offset {next}");
                 }
@@ -158,7 +164,7 @@ impl Worker {
             }
             for (index, body) in bodies.iter().enumerate().rev() {
                 let offset = start + index as u64;
-                match self.codec.open(offset, body, &self.context.keys) {
+                match self.codec.open(offset, body, &self.ctx.journal.keys) {
                     Entry::Valid(entry) => {
                         let ValidEntry { digest, key_id, header, .. } = *entry;
                         tail.last = Some(LastEntry { offset, digest, key_id, header });
@@ -180,18 +186,34 @@ impl Worker {
         Ok(tail)
     }
 
+    pub(super) async fn fetch_page(&self, view: &QueueView) -> PrefetchedPage {
+        let started = since_boot();
+        PrefetchedPage { started, result: self.read_ahead(view).await }
+    }
+
+    /// Where the queue ends, if the broker has lost changes that it may have acknowledged.
+    pub(super) fn find_truncation(&self, view: &QueueView, tail: &QueueTail) -> Option<u64> {
+        let known = view.header()?;
+        let last = &tail.last.as_ref()?.header;
+        let is_behind = last.lineage == known.lineage && last.changes < known.changes;
+        // A broker that replicates loses only entries that it has not acknowledged with 0.
+        (self.facts().replication == Replication::None && is_behind).then_some(tail.max)
+    }
+}
+
+impl QueueContext {
     /// Counts an entry that is skipped, and notes a handback request.
-    pub(super) fn note_entry(&mut self, entry: &Entry, offset: u64) {
+    pub(super) fn note_entry(&self, cursor: &mut Cursor, entry: &Entry, offset: u64) {
         match entry {
-            Entry::HandbackRequest(owner) => self.asked_owner = Some(*owner),
+            Entry::HandbackRequest(owner) => cursor.asked_owner = Some(*owner),
             Entry::Invalid | Entry::Unreadable(_) => self.count_invalid(offset),
             Entry::Valid(_) | Entry::Misplaced => {}
         }
     }
 
     /// Whether the queue's proxy has asked the writer of this entry for the queue.
-    pub(super) fn is_handback_requested(&self, header: &EntryHeader) -> bool {
-        !self.queue.is_own() && self.asked_owner == Some(header.owner)
+    pub(super) fn is_handback_requested(&self, cursor: &Cursor, header: &EntryHeader) -> bool {
+        !self.queue.is_own() && cursor.asked_owner == Some(header.owner)
     }
 
     /// Each entry counts once, although a blocked worker keeps reading it.
@@ -220,7 +242,7 @@ impl Worker {
             Unreadable::Key(PLAINTEXT) => "are not encrypted, and so are not trusted with \
                 --access-key: start their writer with the same account, which rewrites them"
                 .to_owned(),
-            Unreadable::Key(_) if !self.context.keys.has_account() => {
+            Unreadable::Key(_) if !self.journal.keys.has_account() => {
                 "are encrypted: set the --access-key and --secret-key-file of their writer"
                     .to_owned()
             }
@@ -240,20 +262,6 @@ impl Worker {
     }
 
     pub(super) fn is_writer(&self, header: &EntryHeader) -> bool {
-        header.writer == self.context.settings.name
-    }
-
-    pub(super) async fn fetch_page(&self) -> PrefetchedPage {
-        let started = since_boot();
-        PrefetchedPage { started, result: self.read_ahead().await }
-    }
-
-    /// Where the queue ends, if the broker has lost changes that it may have acknowledged.
-    pub(super) fn find_truncation(&self, tail: &QueueTail) -> Option<u64> {
-        let known = self.view.header()?;
-        let last = &tail.last.as_ref()?.header;
-        let is_behind = last.lineage == known.lineage && last.changes < known.changes;
-        // A broker that replicates loses only entries that it has not acknowledged with 0.
-        (self.facts().replication == Replication::None && is_behind).then_some(tail.max)
+        header.writer == self.journal.settings.name
     }
 }

@@ -6,41 +6,36 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use tokio::time::sleep;
 
+use super::POLL_INTERVAL;
+use super::context::QueueContext;
+use super::link::Link;
 use super::read::QueueTail;
-use super::{POLL_INTERVAL, Phase, Worker};
-use crate::api::journal::Role;
+use super::state::Location;
 use crate::journal::entry::{Entry, EntryCodec, digest};
 use crate::journal::queue::Queue;
+use crate::journal::view::QueueView;
 use crate::overrides::{Overrides, QueueMove};
 
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RULED_OUT: usize = 16;
 /// How long a queue stays in use after a move. A retire entry makes standbys forget which
 /// transactions were held, so it must wait until brokers have stopped checking back, which takes
 /// about 15 minutes.
 const MIN_CONTINUATION_MS: i64 = 3_600_000;
 
-impl Worker {
+impl Link {
     /// The current name of the broker on which this worker uses the queue.
     pub(super) fn connected_broker(&self) -> &str {
-        self.location.as_ref().map_or(&self.queue.broker, |it| &it.broker)
-    }
-
-    /// Whether the queue has ended on the other broker, or was not found there.
-    pub(super) fn is_ruled_out(&self) -> bool {
-        let Some(location) = &self.location else { return false };
-        self.queue.state.read().broker.ruled_out.contains(location)
+        self.location.as_ref().map_or(&self.ctx.queue.broker, |it| &it.broker)
     }
 
     pub(super) fn rule_out(&self) {
         let Some(location) = &self.location else { return };
-        self.queue.state.update(|it| {
+        self.ctx.queue.state.update(|it| {
             let ruled_out = &mut it.broker.ruled_out;
             ruled_out.retain(|other| other.broker != location.broker);
             ruled_out.drain(..ruled_out.len().saturating_sub(MAX_RULED_OUT - 1));
@@ -52,7 +47,7 @@ impl Worker {
     /// for on another broker.
     pub(super) fn follow_location(&mut self) -> bool {
         let Some(used) = &self.location else { return true };
-        let latest = self.context.other_location(&self.queue);
+        let latest = self.ctx.journal.other_location(&self.ctx.queue);
         let Some(latest) = latest.filter(|it| it.broker == used.broker) else { return false };
         self.location = Some(latest);
         true
@@ -60,50 +55,48 @@ impl Worker {
 
     /// Returns whether the other broker has the queue. A missing queue is an error if this proxy
     /// has seen any of its entries.
-    pub(super) async fn find_at_location(&mut self, phase: &Phase) -> anyhow::Result<bool> {
+    pub(super) async fn find_at_location(
+        &self,
+        view: &QueueView,
+        has_tenure: bool,
+    ) -> anyhow::Result<bool> {
         let Some(location) = self.location.clone() else { return Ok(true) };
-        let is_unknown = self.view.last.is_none();
-        let may_search = (is_unknown || location.is_recorded) && !self.is_ruled_out();
-        if !(self.has_last_entry().await? || (may_search && self.has_any_entry(phase).await?)) {
+        let is_unknown = view.last.is_none();
+        let may_search =
+            (is_unknown || location.is_recorded) && !self.ctx.is_ruled_out(Some(&location));
+        if !(self.has_last_entry(view).await?
+            || (may_search && self.has_any_entry(has_tenure).await?))
+        {
             self.rule_out();
             let other = &location.broker;
             ensure!(is_unknown, "the broker has no master, and {other} does not have its journal");
             return Ok(false);
         }
-        self.queue
+        self.ctx
+            .queue
             .state
             .update(|it| it.broker.ruled_out.retain(|other| other.broker != location.broker));
         if is_unknown {
-            self.clear_warnings_of(&location.broker);
+            self.ctx.clear_warnings_of(&location.broker);
         }
         Ok(true)
     }
 
-    /// Resets the invalid entry counts of the topic's other queues. They counted this queue's
-    /// entries as invalid until it was known.
-    fn clear_warnings_of(&self, broker: &str) {
-        for queue in self.queues.all().iter().filter(|it| it.journal == self.queue.journal) {
-            if self.context.other_location(queue).is_some_and(|it| it.broker == broker) {
-                queue.diagnostics.lock().invalid_entries = 0;
-            }
-        }
-        self.queues.get(&self.queue.journal, broker).diagnostics.lock().invalid_entries = 0;
-    }
-
-    async fn has_last_entry(&self) -> anyhow::Result<bool> {
-        let Some(last) = &self.view.last else { return Ok(false) };
-        let (min, max) = self.connection()?.bounds().await?;
+    async fn has_last_entry(&self, view: &QueueView) -> anyhow::Result<bool> {
+        let Some(last) = &view.last else { return Ok(false) };
+        let (min, max) = self.connection.bounds().await?;
         if !(min..max).contains(&last.offset) {
             return Ok(false);
         }
-        let pulled = self.connection()?.pull(last.offset, 1).await?;
+        let pulled = self.connection.pull(last.offset, 1).await?;
         Ok(pulled.bodies.first().is_some_and(|body| digest(body) == last.digest))
     }
 
     /// An unreadable entry may be this queue's, so it counts. The search may read the whole topic,
     /// so a forced redirect does not wait for it.
-    async fn has_any_entry(&self, phase: &Phase) -> anyhow::Result<bool> {
-        let is_forced = || self.context.parts.overrides.current().is_forced(&self.queue.broker);
+    async fn has_any_entry(&self, has_tenure: bool) -> anyhow::Result<bool> {
+        let is_forced =
+            || self.ctx.journal.parts.overrides.current().is_forced(&self.ctx.queue.broker);
         let forced = async {
             while !is_forced() {
                 sleep(POLL_INTERVAL).await;
@@ -111,44 +104,36 @@ impl Worker {
         };
         tokio::select! {
             biased;
-            () = forced, if matches!(phase, Phase::Tenure(_)) => bail!("the broker has no master"),
+            () = forced, if has_tenure => bail!("the broker has no master"),
             tail = self.read_tail() => {
                 tail.map(|it| it.last.is_some() || it.unreadable.is_some())
             }
         }
     }
 
-    /// Waits for a change of the brokers or the redirect.
-    pub(super) async fn idle(&mut self, phase: &mut Phase) -> anyhow::Result<()> {
-        self.set_role(Role::Waiting);
-        self.queue.state.update(|it| it.problem = None);
-        phase.work_offline(self).await?;
-        sleep(IDLE_INTERVAL).await;
-        Ok(())
-    }
-
     /// Whether the queue has a former name, and is no longer needed. A requested compaction would
     /// drop the completed transactions from it anyway.
     pub(super) fn should_auto_retire(&self) -> bool {
-        if self.location.is_none() || !self.queue.stored.lock().is_empty {
+        if self.location.is_none() || !self.ctx.queue.stored.lock().is_empty {
             return false;
         }
-        let age_ms = self.last_move().map(|it| self.context.wall_ms().saturating_sub(it.at_ms));
+        let age_ms =
+            self.ctx.last_move().map(|it| self.ctx.journal.wall_ms().saturating_sub(it.at_ms));
         age_ms >= Some(MIN_CONTINUATION_MS)
-            || self.queue.commands.wants_compaction.load(Ordering::Acquire)
+            || self.ctx.queue.commands.wants_compaction.load(Ordering::Acquire)
     }
 
     /// Whether the entry belongs to this journal's queue under another known broker name.
     pub(super) fn is_of_other_queue(&self, offset: u64, body: &Bytes) -> bool {
-        let topic = self.queue.topic();
+        let topic = self.ctx.queue.topic();
         let is_valid_for = |name: &str| {
-            let entry = EntryCodec::new(&topic, name).open(offset, body, &self.context.keys);
+            let entry = EntryCodec::new(&topic, name).open(offset, body, &self.ctx.journal.keys);
             matches!(entry, Entry::Valid(_) | Entry::HandbackRequest(_))
         };
-        let queues = self.queues.of_journal(&self.queue.journal);
+        let queues = self.ctx.queues.of_journal(&self.ctx.queue.journal);
         let names = queues.iter().map(|queue| queue.broker.as_str());
-        let others = names.filter(|name| *name != self.queue.broker);
-        let unlisted = self.connection.as_ref().and_then(|it| it.unlisted_name());
+        let others = names.filter(|name| *name != self.ctx.queue.broker);
+        let unlisted = self.connection.unlisted_name();
         others.chain(unlisted).any(is_valid_for)
     }
 
@@ -158,15 +143,47 @@ impl Worker {
         latest.is_some_and(|(offset, body)| self.is_of_other_queue(*offset, body))
     }
 
+    /// Records a move if the queue was last written under another broker name.
+    pub(super) async fn record_move(&self, owner: u64) -> anyhow::Result<()> {
+        let to = self.connected_broker().to_owned();
+        let from = self.ctx.last_move().map_or_else(|| self.ctx.queue.broker.clone(), |it| it.to);
+        if from == to {
+            return Ok(());
+        }
+        let next = QueueMove { at_ms: self.ctx.journal.wall_ms(), to, owner };
+        let journal = self.ctx.queue.journal.clone();
+        let broker = self.ctx.queue.broker.clone();
+        let change = move |all: &mut Overrides| all.record_move(&journal, &broker, next);
+        self.ctx.journal.parts.overrides.change(change).await.context("cannot write steering.json")
+    }
+}
+
+impl QueueContext {
+    /// Whether the queue has ended on the other broker, or was not found there.
+    pub(super) fn is_ruled_out(&self, location: Option<&Location>) -> bool {
+        location.is_some_and(|it| self.queue.state.read().broker.ruled_out.contains(it))
+    }
+
+    /// Resets the invalid entry counts of the topic's other queues. They counted this queue's
+    /// entries as invalid until it was known.
+    fn clear_warnings_of(&self, broker: &str) {
+        for queue in self.queues.all().iter().filter(|it| it.journal == self.queue.journal) {
+            if self.journal.other_location(queue).is_some_and(|it| it.broker == broker) {
+                queue.diagnostics.lock().invalid_entries = 0;
+            }
+        }
+        self.queues.get(&self.queue.journal, broker).diagnostics.lock().invalid_entries = 0;
+    }
+
     pub(super) fn last_move(&self) -> Option<QueueMove> {
-        let overrides = self.context.parts.overrides.snapshot();
+        let overrides = self.journal.parts.overrides.snapshot();
         overrides.last_move(&self.queue.journal, &self.queue.broker).cloned()
     }
 
     /// The current names of the other brokers that have had this queue.
     pub(super) fn former_brokers(&self) -> BTreeSet<String> {
         let Queue { journal, broker, .. } = &*self.queue;
-        let parts = &self.context.parts;
+        let parts = &self.journal.parts;
         let overrides = parts.overrides.snapshot();
         let ruled_out = self.queue.state.read().broker.ruled_out.clone();
         let mut names = BTreeSet::new();
@@ -181,19 +198,5 @@ impl Worker {
         }
         names.remove(broker);
         names
-    }
-
-    /// Records a move if the queue was last written under another broker name.
-    pub(super) async fn record_move(&self, owner: u64) -> anyhow::Result<()> {
-        let to = self.connected_broker().to_owned();
-        let from = self.last_move().map_or_else(|| self.queue.broker.clone(), |it| it.to);
-        if from == to {
-            return Ok(());
-        }
-        let next = QueueMove { at_ms: self.context.wall_ms(), to, owner };
-        let journal = self.queue.journal.clone();
-        let broker = self.queue.broker.clone();
-        let change = move |all: &mut Overrides| all.record_move(&journal, &broker, next);
-        self.context.parts.overrides.change(change).await.context("cannot write steering.json")
     }
 }

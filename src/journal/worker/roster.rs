@@ -5,10 +5,10 @@
 
 use std::sync::atomic::Ordering;
 
-use super::Worker;
+use super::context::QueueContext;
 use super::read::QueueTail;
 use crate::journal::header::EntryKind;
-use crate::journal::view::LastEntry;
+use crate::journal::view::{LastEntry, QueueView};
 use crate::overrides::{Listing, Overrides};
 
 /// A proxy that may have owned the queue after this one.
@@ -40,7 +40,7 @@ impl Successor {
     }
 }
 
-impl Worker {
+impl QueueContext {
     /// Why this directory must not write its messages to the queue again.
     pub(super) async fn explain_successor(&self, successor: Option<Successor>) -> Option<String> {
         let owner = match successor? {
@@ -66,10 +66,10 @@ impl Worker {
 
     /// Why this proxy must not claim a queue without entries: its former owners would set their
     /// messages aside. A queue that is in no roster may be new, so a silent peer does not block it.
-    pub(super) async fn explain_listed_owner(&self) -> Option<String> {
+    pub(super) async fn explain_listed_owner(&self, view: &QueueView) -> Option<String> {
         let is_forced = self.queue.commands.skips_unreadable.load(Ordering::Acquire);
-        let peers = &self.context.parts.peers;
-        if is_forced || self.view.header().is_some() || !peers.is_enabled() {
+        let peers = &self.journal.parts.peers;
+        if is_forced || view.header().is_some() || !peers.is_enabled() {
             return None;
         }
         let owner = self.other_listed_owner(&peers.fetch_overrides().await.body)?;
@@ -83,56 +83,56 @@ impl Worker {
     /// Without peers, the roster may be older than this directory's claim. A proxy that stands by
     /// for others is then assumed to have a standby too.
     async fn later_owner(&self) -> Result<Option<LaterOwner>, String> {
-        let peers = &self.context.parts.peers;
+        let peers = &self.journal.parts.peers;
         if !peers.is_enabled() {
-            let settings = &self.context.settings;
+            let settings = &self.journal.settings;
             let is_in_group = settings.standby_for.iter().any(|name| *name != settings.name);
             return Ok(is_in_group.then_some(LaterOwner::Unknown));
         }
         let of_peers = peers.fetch_overrides().await.into_complete()?;
         // The peers' overrides may say that the queue has left the roster.
-        let merged = self.context.parts.overrides.merge(&of_peers).await;
+        let merged = self.journal.parts.overrides.merge(&of_peers).await;
         merged.map_err(|err| format!("cannot write steering.json: {err}"))?;
         Ok(self.other_listed_owner(&of_peers).map(LaterOwner::Listed))
     }
 
     fn other_listed_owner(&self, of_peers: &[Overrides]) -> Option<String> {
-        let mut known = self.context.parts.overrides.current();
+        let mut known = self.journal.parts.overrides.current();
         of_peers.iter().for_each(|overrides| known.merge(overrides));
         let owner = known.listed_owner(&self.queue.journal, &self.queue.broker);
-        owner.filter(|owner| *owner != self.context.settings.name).map(str::to_owned)
+        owner.filter(|owner| *owner != self.journal.settings.name).map(str::to_owned)
     }
 
     /// Whether the queue may have had messages, and no rename has taken it to another broker.
     pub(super) fn is_listed_on_this_broker(&self) -> bool {
         let journal = &self.queue.journal;
         let broker = &self.queue.broker;
-        let overrides = self.context.parts.overrides.snapshot();
+        let overrides = self.journal.parts.overrides.snapshot();
         overrides.listed_owner(journal, broker).is_some() && self.former_brokers().is_empty()
     }
 
     /// Whether the queue was empty or retired when it was last used.
     pub(super) fn has_ended(&self) -> bool {
-        let overrides = self.context.parts.overrides.snapshot();
+        let overrides = self.journal.parts.overrides.snapshot();
         overrides.listing(&self.queue.journal, &self.queue.broker) == Some(Listing::Ended)
     }
 
     /// Whether the roster shows another owner, or the queue's removal, after the last known entry.
-    pub(super) fn is_superseded_in_roster(&self) -> bool {
-        let overrides = self.context.parts.overrides.snapshot();
+    pub(super) fn is_superseded_in_roster(&self, view: &QueueView) -> bool {
+        let overrides = self.journal.parts.overrides.snapshot();
         let listing = overrides.listing(&self.queue.journal, &self.queue.broker);
         let listed_ms = overrides.listing_ms(&self.queue.journal, &self.queue.broker);
-        let is_later = listed_ms > self.view.header().map(|it| it.wall_ms);
-        is_later && listing != Some(Listing::Owned(&self.context.settings.name))
+        let is_later = listed_ms > view.header().map(|it| it.wall_ms);
+        is_later && listing != Some(Listing::Owned(&self.journal.settings.name))
     }
 
     pub(super) fn is_dropped(&self) -> bool {
-        let overrides = self.context.parts.overrides.snapshot();
+        let overrides = self.journal.parts.overrides.snapshot();
         overrides.listing(&self.queue.journal, &self.queue.broker) == Some(Listing::Dropped)
     }
 
     pub(super) fn is_in_permanent_redirect(&self) -> bool {
-        let overrides = self.context.parts.overrides.snapshot();
+        let overrides = self.journal.parts.overrides.snapshot();
         let mut all = overrides.redirects.iter().filter(|(from, _)| overrides.is_permanent(from));
         all.any(|(from, to)| [from, to].contains(&&self.queue.broker))
     }

@@ -16,14 +16,19 @@ use self::copy_space::Reclaim;
 use self::old_copies::OldCopies;
 use self::replay::{Replay, open_copies};
 pub(super) use self::takeover::Takeover;
+use super::POLL_INTERVAL;
+use super::context::QueueContext;
+use super::cursor::Cursor;
+use super::link::Link;
+use super::missed_changes::MissedChanges;
 use super::read::PrefetchedPage;
-use super::{POLL_INTERVAL, Worker};
 use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::entry::PROBE;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::OnOpenError;
 use crate::journal::outbox::Mode;
+use crate::journal::view::QueueView;
 use crate::overrides::Overrides;
 use crate::shutdown::Stage;
 
@@ -60,80 +65,87 @@ struct OwnerWatch {
 }
 
 /// Whether this proxy may claim another proxy's queue at once after this release.
-fn is_released_to_standby(worker: &Worker, release: &EntryHeader) -> bool {
-    if worker.is_writer(release) {
+fn is_released_to_standby(ctx: &QueueContext, cursor: &Cursor, release: &EntryHeader) -> bool {
+    if ctx.is_writer(release) {
         // This proxy was restarted during its load.
-        !release.is_loaded && release.process != worker.context.process.id
+        !release.is_loaded && release.process != ctx.journal.process.id
     } else {
         // The writer has stopped gracefully, and all its messages are in the queue.
-        !worker.is_handback_requested(release) && release.coverage.is_backfilled()
+        !ctx.is_handback_requested(cursor, release) && release.coverage.is_backfilled()
     }
 }
 
-fn is_owned_by_standby(worker: &Worker) -> bool {
-    worker.queue.is_own() && worker.view.header().is_some_and(|it| !worker.is_writer(it))
+fn is_owned_by_standby(ctx: &QueueContext, view: &QueueView) -> bool {
+    ctx.queue.is_own() && view.header().is_some_and(|it| !ctx.is_writer(it))
 }
 
 impl Standby {
     /// Returns when this proxy has claimed the queue, is done, or must use another broker.
-    pub(super) async fn run(&mut self, worker: &mut Worker) -> anyhow::Result<Option<Takeover>> {
-        assert!(worker.queue.outbox.lock().expiry().is_none(), "a standby has no lease");
-        self.prepare_replay(worker).await?;
-        worker.set_role(Role::Standby);
+    pub(super) async fn run(
+        &mut self,
+        link: &mut Link,
+        cursor: &mut Cursor,
+        missed: &mut MissedChanges,
+    ) -> anyhow::Result<Option<Takeover>> {
+        assert!(link.ctx.queue.outbox.lock().expiry().is_none(), "a standby has no lease");
+        self.prepare_replay(link, &mut cursor.view).await?;
+        link.ctx.set_role(Role::Standby);
         let mut watch = OwnerWatch::default();
         let mut prefetched: Option<PrefetchedPage> = None;
-        while !worker.is_done() && worker.follow_location() {
+        while !link.ctx.is_done() && link.follow_location() {
             let started = prefetched.as_ref().map_or_else(since_boot, |it| it.started);
-            let started_ms = worker.context.wall_ms();
-            worker.apply_missed_changes().await?;
-            let Some(is_last) = self.copy_page(worker, &mut prefetched).await? else {
-                self.start_replay(worker).await?;
+            let started_ms = link.ctx.journal.wall_ms();
+            missed.apply(link).await?;
+            let Some(is_last) = self.copy_page(link, cursor, &mut prefetched).await? else {
+                self.start_replay(link, &mut cursor.view).await?;
                 continue;
             };
-            worker.extend_fence(started);
+            link.ctx.extend_fence(started);
             if !is_last {
                 continue;
             }
-            worker.backoff.reset();
-            self.adopt_locations(worker).await?;
-            self.resolve_old_copies(worker).await?;
-            watch.observe(worker, started_ms);
-            let is_unused = worker.view.unreadable.is_none()
-                && worker.view.header().is_none_or(|it| it.kind == EntryKind::Retire);
-            worker.report_unused(is_unused, started);
-            if is_unused && worker.queue.commands.wants_retire.load(Ordering::Acquire) {
-                worker.forget_queue(Mode::Retired);
+            cursor.has_caught_up = true;
+            self.adopt_locations(&link.ctx, &cursor.view).await?;
+            self.resolve_old_copies(&link.ctx, &cursor.view).await?;
+            watch.observe(&link.ctx, &cursor.view, started_ms);
+            let is_unused = cursor.view.unreadable.is_none()
+                && cursor.view.header().is_none_or(|it| it.kind == EntryKind::Retire);
+            link.ctx.report_unused(is_unused, started);
+            if is_unused && link.ctx.queue.commands.wants_retire.load(Ordering::Acquire) {
+                link.ctx.forget_queue(&mut cursor.view, Mode::Retired);
                 break;
             }
-            if is_unused && worker.location.is_some() {
-                self.leave_ended_queue(worker);
+            if is_unused && link.location.is_some() {
+                self.leave_ended_queue(link, &mut cursor.view);
                 break;
             }
-            self.expire_forced_takeover(worker, &watch);
-            let obstacle = self.obstacle(worker);
+            self.expire_forced_takeover(&link.ctx, &cursor.view, &watch);
+            let obstacle = self.obstacle(&link.ctx, &cursor.view);
             // Decided once, so that no claim skips the check of the roster.
             let may_claim = obstacle.is_none()
-                && watch.could_owner_have_written(worker, self).await?
-                && self.may_claim(worker);
-            if may_claim && let Some(problem) = worker.explain_listed_owner().await {
-                worker.set_obstacle(problem);
+                && watch.could_owner_have_written(link, &cursor.view, self).await?
+                && self.may_claim(&link.ctx, cursor);
+            if may_claim && let Some(problem) = link.ctx.explain_listed_owner(&cursor.view).await {
+                link.ctx.set_obstacle(problem);
                 sleep(BLOCKED_INTERVAL).await;
                 continue;
             }
-            self.has_failed_append &= !watch.is_alive && (worker.queue.is_own() || !is_unused);
-            self.report(worker, &watch, obstacle.clone());
-            let is_running = worker.context.parts.stopping.stage() == Stage::Running;
+            self.has_failed_append &= !watch.is_alive && (link.ctx.queue.is_own() || !is_unused);
+            self.report(&link.ctx, cursor, &watch, obstacle.clone());
+            let is_running = link.ctx.journal.parts.stopping.stage() == Stage::Running;
             if obstacle.is_none() && is_running {
                 if may_claim {
-                    match self.claim(worker).await? {
+                    match self.claim(link, cursor, missed).await? {
                         None => continue,
                         takeover => return Ok(takeover),
                     }
-                } else if is_owned_by_standby(worker) && started >= watch.next_request {
-                    watch.next_request = started + worker.context.settings.lease;
-                    watch.refusal = self.explain_no_handback(worker).await?;
+                } else if is_owned_by_standby(&link.ctx, &cursor.view)
+                    && started >= watch.next_request
+                {
+                    watch.next_request = started + link.ctx.journal.settings.lease;
+                    watch.refusal = self.explain_no_handback(link, &cursor.view).await?;
                     if watch.refusal.is_none() {
-                        worker.request_handback().await?;
+                        link.request_handback(&cursor.view).await?;
                     }
                 }
             }
@@ -142,25 +154,29 @@ impl Standby {
         Ok(None)
     }
 
-    pub(super) async fn work_offline(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
-        if worker.is_dropped() {
-            self.set_dropped_copies_aside(worker).await?;
-        } else if !worker.queue.is_own() {
-            self.open_saved_copies(worker).await;
+    pub(super) async fn work_offline(
+        &mut self,
+        ctx: &QueueContext,
+        view: &mut QueueView,
+    ) -> anyhow::Result<()> {
+        if ctx.is_dropped() {
+            self.set_dropped_copies_aside(ctx).await?;
+        } else if !ctx.queue.is_own() {
+            self.open_saved_copies(ctx).await;
         }
-        if worker.queue.commands.wants_retire.load(Ordering::Acquire) {
-            worker.forget_queue(Mode::Retired);
+        if ctx.queue.commands.wants_retire.load(Ordering::Acquire) {
+            ctx.forget_queue(view, Mode::Retired);
         }
         Ok(())
     }
 
     /// Opens the copies of an earlier process, which lookups search if the queue's owner stops. The
     /// next connection reports any error.
-    async fn open_saved_copies(&mut self, worker: &Worker) {
+    async fn open_saved_copies(&mut self, ctx: &QueueContext) {
         let is_first_try = !std::mem::replace(&mut self.has_opened_saved_copies, true);
         if is_first_try && self.replay.is_none() && self.old_copies.is_none() {
-            let saved = open_copies(worker, OnOpenError::Keep).await;
-            *worker.queue.saved_copies.lock() = saved.ok().flatten();
+            let saved = open_copies(ctx, OnOpenError::Keep).await;
+            *ctx.queue.saved_copies.lock() = saved.ok().flatten();
         }
     }
 
@@ -173,19 +189,32 @@ impl Standby {
     }
 
     /// A successful read does not clear the report of a failed append.
-    fn report(&self, worker: &Worker, watch: &OwnerWatch, obstacle: Option<String>) {
+    fn report(
+        &self,
+        ctx: &QueueContext,
+        cursor: &Cursor,
+        watch: &OwnerWatch,
+        obstacle: Option<String>,
+    ) {
         match obstacle {
-            Some(cause) => worker.set_obstacle(cause),
+            Some(cause) => ctx.set_obstacle(cause),
             None if self.has_failed_append => {}
-            None => worker.set_problem(self.name_conflict(worker, watch).or(watch.refusal.clone())),
+            None => {
+                ctx.set_problem(self.name_conflict(ctx, cursor, watch).or(watch.refusal.clone()))
+            }
         }
     }
 
-    fn name_conflict(&self, worker: &Worker, watch: &OwnerWatch) -> Option<String> {
-        let name = &worker.context.settings.name;
-        let has_same_name = worker.view.header().is_some_and(|it| worker.is_writer(it));
-        let is_conflict = watch.is_alive && has_same_name && !self.may_claim(worker);
-        worker.queue.state.update(|it| it.has_name_conflict = is_conflict);
+    fn name_conflict(
+        &self,
+        ctx: &QueueContext,
+        cursor: &Cursor,
+        watch: &OwnerWatch,
+    ) -> Option<String> {
+        let name = &ctx.journal.settings.name;
+        let has_same_name = cursor.view.header().is_some_and(|it| ctx.is_writer(it));
+        let is_conflict = watch.is_alive && has_same_name && !self.may_claim(ctx, cursor);
+        ctx.queue.state.update(|it| it.has_name_conflict = is_conflict);
         is_conflict.then(|| {
             format!(
                 "another running proxy is also named {name}, and owns this journal: give one of \
@@ -196,51 +225,50 @@ impl Standby {
 
     /// Cancels a forced takeover once a running owner has cleared the obstacle. It must not apply
     /// to a later obstacle, which the operator has not seen.
-    fn expire_forced_takeover(&self, worker: &Worker, watch: &OwnerWatch) {
-        if watch.is_alive && self.explain_untrusted_copies(worker).is_none() {
-            worker.queue.commands.skips_unreadable.store(false, Ordering::Release);
+    fn expire_forced_takeover(&self, ctx: &QueueContext, view: &QueueView, watch: &OwnerWatch) {
+        if watch.is_alive && self.explain_untrusted_copies(ctx, view).is_none() {
+            ctx.queue.commands.skips_unreadable.store(false, Ordering::Release);
         }
     }
 
     /// Why this proxy must not take the queue over.
-    fn obstacle(&self, worker: &Worker) -> Option<String> {
+    fn obstacle(&self, ctx: &QueueContext, view: &QueueView) -> Option<String> {
         let replay = self.replay.as_ref()?;
-        if let Some(rejection) =
-            worker.context.store().rejection().filter(|_| replay.copies.len() > 0)
+        if let Some(rejection) = ctx.journal.store().rejection().filter(|_| replay.copies.len() > 0)
         {
             return Some(format!("cannot take over: {rejection}"));
-        } else if worker.queue.commands.skips_unreadable.load(Ordering::Acquire) {
+        } else if ctx.queue.commands.skips_unreadable.load(Ordering::Acquire) {
             return None;
         }
-        self.explain_untrusted_copies(worker)
+        self.explain_untrusted_copies(ctx, view)
     }
 
     /// The obstacles that an operator can overrule.
-    fn explain_untrusted_copies(&self, worker: &Worker) -> Option<String> {
+    fn explain_untrusted_copies(&self, ctx: &QueueContext, view: &QueueView) -> Option<String> {
         let replay = self.replay.as_ref()?;
-        let cause = match (replay.gap, worker.view.unreadable) {
-            (Some((_, Some(why))), _) | (_, Some(why)) => worker.explain(why),
-            (None, None) if !self.is_truncated(worker) && !replay.is_refilling => {
-                self.explain_expired_base(worker)?
+        let cause = match (replay.gap, view.unreadable) {
+            (Some((_, Some(why))), _) | (_, Some(why)) => ctx.explain(why),
+            (None, None) if !self.is_truncated(view) && !replay.is_refilling => {
+                self.explain_expired_base(ctx, view)?
             }
             _ => format!(
                 "the broker has lost entries, or they are corrupt; a running owner writes them \
                  again. {}",
-                worker.force_hint()
+                ctx.force_hint()
             ),
         };
         Some(format!("cannot take over: {cause}"))
     }
 
     /// The silent owner may only be restarting. After a takeover, it would set its messages aside.
-    fn explain_expired_base(&self, worker: &Worker) -> Option<String> {
-        let settings = &worker.context.settings;
-        let owner = &worker.view.header()?.writer;
+    fn explain_expired_base(&self, ctx: &QueueContext, view: &QueueView) -> Option<String> {
+        let settings = &ctx.journal.settings;
+        let owner = &view.header()?.writer;
         let is_blocked = !self.is_complete()
             && *owner != settings.name
-            && worker.view.is_abandoned(settings.lease, since_boot());
+            && view.is_abandoned(settings.lease, since_boot());
         is_blocked.then(|| {
-            let hint = worker.force_hint();
+            let hint = ctx.force_hint();
             format!(
                 "the broker has deleted entries, and {owner} has their messages: start it on its \
                  directory. {hint}"
@@ -248,33 +276,33 @@ impl Standby {
         })
     }
 
-    fn may_claim_incomplete(&self, worker: &Worker) -> bool {
-        let settings = &worker.context.settings;
-        let is_forced = worker.queue.commands.skips_unreadable.load(Ordering::Acquire);
-        match worker.view.header() {
-            None => worker.queue.is_own() || self.has_copies(),
+    fn may_claim_incomplete(&self, ctx: &QueueContext, view: &QueueView) -> bool {
+        let settings = &ctx.journal.settings;
+        let is_forced = ctx.queue.commands.skips_unreadable.load(Ordering::Acquire);
+        match view.header() {
+            None => ctx.queue.is_own() || self.has_copies(),
             Some(_) if is_forced => true,
             // This proxy has lost its directory. A standby with complete copies comes first.
             Some(header) => {
                 header.writer == settings.name
-                    && worker.view.is_abandoned(2 * settings.lease, since_boot())
+                    && view.is_abandoned(2 * settings.lease, since_boot())
             }
         }
     }
 
-    fn may_claim(&self, worker: &Worker) -> bool {
-        let is_own = worker.queue.is_own();
-        let is_abandoned = worker.view.is_abandoned(worker.context.settings.lease, since_boot());
+    fn may_claim(&self, ctx: &QueueContext, cursor: &Cursor) -> bool {
+        let is_own = ctx.queue.is_own();
+        let is_abandoned = cursor.view.is_abandoned(ctx.journal.settings.lease, since_boot());
         let is_complete = self.is_complete();
-        if worker.view.unreadable.is_some() || !is_complete {
-            return is_abandoned && self.may_claim_incomplete(worker);
+        if cursor.view.unreadable.is_some() || !is_complete {
+            return is_abandoned && self.may_claim_incomplete(ctx, &cursor.view);
         }
-        match worker.view.header() {
+        match cursor.view.header() {
             None => is_own,
             Some(header) => match header.kind {
                 EntryKind::Retire => is_own,
-                EntryKind::Release if is_own || is_released_to_standby(worker, header) => true,
-                EntryKind::Data if worker.unfinished_claim == Some(header.owner) => true,
+                EntryKind::Release if is_own || is_released_to_standby(ctx, cursor, header) => true,
+                EntryKind::Data if cursor.unfinished_claim == Some(header.owner) => true,
                 _ => is_abandoned,
             },
         }
@@ -282,9 +310,13 @@ impl Standby {
 
     /// Why this proxy must not request a handback: the owner's store may be the only complete copy,
     /// and a handback would remove it.
-    async fn explain_no_handback(&self, worker: &Worker) -> anyhow::Result<Option<String>> {
-        let Some(header) = worker.view.header() else { return Ok(None) };
-        let (min, _) = worker.connection()?.bounds().await?;
+    async fn explain_no_handback(
+        &self,
+        link: &Link,
+        view: &QueueView,
+    ) -> anyhow::Result<Option<String>> {
+        let Some(header) = view.header() else { return Ok(None) };
+        let (min, _) = link.connection.bounds().await?;
         let is_complete = self.is_complete();
         let owner = &header.writer;
         Ok((!is_complete || header.base.offset < min).then(|| {
@@ -296,23 +328,23 @@ impl Standby {
     }
 
     /// Merges the queue's renames and moves into the overrides. Call it at the queue's end.
-    async fn adopt_locations(&self, worker: &Worker) -> anyhow::Result<()> {
+    async fn adopt_locations(&self, ctx: &QueueContext, view: &QueueView) -> anyhow::Result<()> {
         let Some(replay) = &self.replay else { return Ok(()) };
         let locations = replay.overrides.locations();
         if locations != Overrides::default() {
-            let overrides = &worker.context.parts.overrides;
+            let overrides = &ctx.journal.parts.overrides;
             overrides.merge(&[locations]).await.context("cannot write steering.json")?;
         }
-        let is_readable = worker.view.unreadable.is_none() && !replay.has_unreadable_gap();
-        worker.queue.state.update(|it| it.history.has_been_read |= is_readable);
+        let is_readable = view.unreadable.is_none() && !replay.has_unreadable_gap();
+        ctx.queue.state.update(|it| it.history.has_been_read |= is_readable);
         Ok(())
     }
 
     /// Leaves a queue that has been retired under its former name: no new message can get into it.
-    fn leave_ended_queue(&mut self, worker: &mut Worker) {
-        worker.rule_out();
-        self.drop_replay(worker);
-        worker.view.last = None;
+    fn leave_ended_queue(&mut self, link: &Link, view: &mut QueueView) {
+        link.rule_out();
+        self.drop_replay(&link.ctx);
+        view.last = None;
     }
 }
 
@@ -323,27 +355,28 @@ impl OwnerWatch {
     /// ends. A rejected probe restarts that timeout.
     async fn could_owner_have_written(
         &mut self,
-        worker: &Worker,
+        link: &Link,
+        view: &QueueView,
         standby: &mut Standby,
     ) -> anyhow::Result<bool> {
-        let lease = worker.context.settings.lease;
-        let process = worker.context.process.id;
+        let lease = link.ctx.journal.settings.lease;
+        let process = link.ctx.journal.process.id;
         let is_by_other = |it: &EntryHeader| it.kind == EntryKind::Data && it.process != process;
-        if self.is_alive || !worker.view.header().is_some_and(is_by_other) {
+        if self.is_alive || !view.header().is_some_and(is_by_other) {
             return Ok(true);
         }
         let now = since_boot();
         let has_waited = self.probed_at.is_some_and(|at| now >= at + lease);
-        let is_waiting = !has_waited || !worker.view.is_abandoned(lease, now);
-        let may_lose_entries = worker.facts().replication == Replication::None;
+        let is_waiting = !has_waited || !view.is_abandoned(lease, now);
+        let may_lose_entries = link.facts().replication == Replication::None;
         let needs_probe = match self.probed_at {
             // The owner has missed a heartbeat.
-            None => worker.view.silent_for(now) >= lease * 2 / 5,
+            None => view.silent_for(now) >= lease * 2 / 5,
             Some(_) => may_lose_entries && is_waiting && now >= self.next_probe,
         };
         if needs_probe {
             self.next_probe = since_boot() + lease / 5;
-            let appended = worker.connection()?.append(Bytes::from_static(PROBE), false).await;
+            let appended = link.connection.append(Bytes::from_static(PROBE), false).await;
             standby.has_failed_append = appended.is_err();
             // A failure ends the connection, which restarts the takeover timeout.
             appended?;
@@ -353,17 +386,17 @@ impl OwnerWatch {
     }
 
     /// A new entry was written between the previous read and this one, which bounds the skew.
-    fn observe(&mut self, worker: &Worker, started_ms: EpochMs) {
-        let Some(header) = worker.view.header() else { return };
+    fn observe(&mut self, ctx: &QueueContext, view: &QueueView, started_ms: EpochMs) {
+        let Some(header) = view.header() else { return };
         let previous = self.previous.replace((started_ms, header.sequence));
         if let Some((earliest_ms, _)) = previous.filter(|(_, seen)| *seen != header.sequence) {
-            let possible_ms = header.wall_ms.max(earliest_ms).min(worker.context.wall_ms());
+            let possible_ms = header.wall_ms.max(earliest_ms).min(ctx.journal.wall_ms());
             let skew_ms = header.wall_ms.saturating_sub(possible_ms);
             let is_skewed = skew_ms.saturating_abs() > MAX_SKEW_MS;
             self.skewed_entries = if is_skewed { self.skewed_entries + 1 } else { 0 };
             self.is_alive = true;
             let is_steady = self.skewed_entries >= SKEW_SAMPLES;
-            worker.queue.diagnostics.lock().skew_ms = is_steady.then_some(skew_ms);
+            ctx.queue.diagnostics.lock().skew_ms = is_steady.then_some(skew_ms);
         }
     }
 }

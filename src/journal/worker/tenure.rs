@@ -19,7 +19,6 @@ use tokio::task::JoinHandle;
 
 use self::load::Load;
 use self::rewrite::RewriteProgress;
-use super::Worker;
 use super::roster::Successor;
 use super::standby::Standby;
 use crate::journal::header::{Base, EntryHeader};
@@ -98,10 +97,10 @@ impl Tenure {
     }
 
     /// Call it when the tenure has ended.
-    pub(super) fn take_next_standby(&mut self, worker: &mut Worker) -> Box<Standby> {
+    pub(super) fn take_next_standby(&mut self, view: &mut QueueView) -> Box<Standby> {
         let mut standby = Standby::default();
         if let Some(next) = self.next_standby.take() {
-            worker.view = next.view;
+            *view = next.view;
             standby = next.standby;
         }
         // Keep the dropped copies if the broker returned before they could be set aside.

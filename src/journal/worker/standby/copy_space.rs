@@ -6,7 +6,8 @@ use anyhow::bail;
 use tokio::task::JoinHandle;
 
 use super::Standby;
-use crate::journal::worker::Worker;
+use crate::journal::view::QueueView;
+use crate::journal::worker::link::Link;
 use crate::store::HoldError;
 use crate::task::spawn_boxed;
 
@@ -19,28 +20,32 @@ pub(super) struct Reclaim {
 impl Standby {
     /// Fails while the disk is low. The copies may be the cause, so they are dropped once the queue
     /// has replaced all of them.
-    pub(super) async fn check_space(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
-        let Some(low @ HoldError::LowSpace { .. }) = worker.context.store().rejection() else {
+    pub(super) async fn check_space(
+        &mut self,
+        link: &Link,
+        view: &QueueView,
+    ) -> anyhow::Result<()> {
+        let Some(low @ HoldError::LowSpace { .. }) = link.ctx.journal.store().rejection() else {
             return Ok(());
         };
-        if worker.view.header().is_none() {
+        if view.header().is_none() {
             return Ok(());
         }
-        let tail = worker.read_tail().await?;
+        let tail = link.read_tail().await?;
         let is_replaced = tail.last.as_ref().is_some_and(|last| {
             let header = &last.header;
-            header.base.offset >= worker.view.next
-                && worker.view.header().is_some_and(|it| header.coverage_of(it.owner).is_some())
+            header.base.offset >= view.next
+                && view.header().is_some_and(|it| header.coverage_of(it.owner).is_some())
         });
         if is_replaced && tail.has_all_messages() {
-            self.drop_replay(worker);
+            self.drop_replay(&link.ctx);
         }
         bail!("cannot keep copies: {low}")
     }
 
     /// Starts to free space in the background after each compaction pass of the owner.
-    pub(super) fn reclaim_space(&mut self, worker: &mut Worker) {
-        let Some((replay, header)) = self.replay.as_ref().zip(worker.view.header()) else {
+    pub(super) fn reclaim_space(&mut self, view: &QueueView) {
+        let Some((replay, header)) = self.replay.as_ref().zip(view.header()) else {
             return;
         };
         let base_offset = header.base.offset;

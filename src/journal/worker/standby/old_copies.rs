@@ -9,7 +9,9 @@ use crate::journal::copies::{Copies, MESSAGES};
 use crate::journal::header::EntryHeader;
 use crate::journal::host::OnOpenError;
 use crate::journal::record::Record;
-use crate::journal::worker::{SET_ASIDE_CAUSE, Worker};
+use crate::journal::view::QueueView;
+use crate::journal::worker::SET_ASIDE_CAUSE;
+use crate::journal::worker::context::QueueContext;
 use crate::store::Held;
 
 pub(super) struct OldCopies {
@@ -33,8 +35,13 @@ impl OldCopies {
 
 impl Standby {
     /// Call it before the replay is dropped. Older copies take precedence, as the more complete ones.
-    pub(super) async fn keep_old_copies(&mut self, worker: &Worker, truncated_at: Option<u64>) {
-        let Some((replay, header)) = self.replay.as_ref().zip(worker.view.header()) else {
+    pub(super) async fn keep_old_copies(
+        &mut self,
+        ctx: &QueueContext,
+        view: &QueueView,
+        truncated_at: Option<u64>,
+    ) {
+        let Some((replay, header)) = self.replay.as_ref().zip(view.header()) else {
             return;
         };
         if let Some(old) = &mut self.old_copies {
@@ -42,7 +49,7 @@ impl Standby {
         } else if truncated_at.is_some() || replay.copies.len() > 0 {
             let copies = Arc::clone(&replay.copies);
             // The next process reopens these copies, and so detects the same loss.
-            *worker.queue.old_copies.lock() = Arc::downgrade(&copies);
+            *ctx.queue.old_copies.lock() = Arc::downgrade(&copies);
             copies.flush_or_warn().await;
             self.old_copies = Some(OldCopies { copies, header: header.clone(), truncated_at });
         }
@@ -53,20 +60,24 @@ impl Standby {
     }
 
     /// Whether the broker has lost changes, and no owner has written since.
-    pub(super) fn is_truncated(&self, worker: &Worker) -> bool {
+    pub(super) fn is_truncated(&self, view: &QueueView) -> bool {
         let end = self.old_copies.as_ref().and_then(|old| old.truncated_at);
-        end.is_some_and(|end| worker.view.last.as_ref().is_none_or(|last| last.offset < end))
+        end.is_some_and(|end| view.last.as_ref().is_none_or(|last| last.offset < end))
     }
 
     /// Call it at the end of the queue.
-    pub(super) async fn resolve_old_copies(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
-        let Some((old, header)) = self.old_copies.as_ref().zip(worker.view.header()) else {
+    pub(super) async fn resolve_old_copies(
+        &mut self,
+        ctx: &QueueContext,
+        view: &QueueView,
+    ) -> anyhow::Result<()> {
+        let Some((old, header)) = self.old_copies.as_ref().zip(view.header()) else {
             return Ok(());
         };
-        if self.is_truncated(worker) {
+        if self.is_truncated(view) {
             return Ok(());
         } else if old.may_be_missing_from(header) {
-            return self.set_old_copies_aside(worker).await;
+            return self.set_old_copies_aside(ctx).await;
         } else if self.is_complete() {
             self.old_copies = None;
         }
@@ -74,13 +85,13 @@ impl Standby {
     }
 
     /// They may be outdated, so an operator must decide about them.
-    pub(super) async fn set_old_copies_aside(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
+    pub(super) async fn set_old_copies_aside(&mut self, ctx: &QueueContext) -> anyhow::Result<()> {
         let Some(copies) = self.old_copies.as_ref().map(|it| Arc::clone(&it.copies)) else {
             return Ok(());
         };
-        worker.queue.state.update(|it| it.history.has_set_copies_aside = true);
-        worker.record_loss().await?;
-        set_copies_aside(worker, &copies).await?;
+        ctx.queue.state.update(|it| it.history.has_set_copies_aside = true);
+        ctx.record_loss().await?;
+        set_copies_aside(ctx, &copies).await?;
         self.old_copies = None;
         Ok(())
     }
@@ -88,29 +99,29 @@ impl Standby {
     /// Sets aside this proxy's copies of a queue that an operator has given up.
     pub(crate) async fn set_dropped_copies_aside(
         &mut self,
-        worker: &mut Worker,
+        ctx: &QueueContext,
     ) -> anyhow::Result<()> {
         if self.old_copies.is_none()
-            && let Some(saved) = open_copies(worker, OnOpenError::Keep).await?
+            && let Some(saved) = open_copies(ctx, OnOpenError::Keep).await?
         {
             let header = saved.position.last.header;
             let copies = saved.copies;
-            *worker.queue.old_copies.lock() = Arc::downgrade(&copies);
+            *ctx.queue.old_copies.lock() = Arc::downgrade(&copies);
             self.old_copies = Some(OldCopies { copies, header, truncated_at: None });
         }
         if let Some(old) = &self.old_copies {
-            set_copies_aside(worker, &old.copies).await?;
+            set_copies_aside(ctx, &old.copies).await?;
             self.old_copies = None;
         }
         if let Some(replay) = &self.replay {
-            set_copies_aside(worker, &replay.copies).await?;
-            self.drop_replay(worker);
+            set_copies_aside(ctx, &replay.copies).await?;
+            self.drop_replay(ctx);
         }
         Ok(())
     }
 }
 
-async fn set_copies_aside(worker: &Worker, copies: &Arc<Copies>) -> anyhow::Result<()> {
+async fn set_copies_aside(ctx: &QueueContext, copies: &Arc<Copies>) -> anyhow::Result<()> {
     let mut cursor = vec![MESSAGES];
     loop {
         let (page, next) = copies.next_page(cursor).await?;
@@ -120,10 +131,10 @@ async fn set_copies_aside(worker: &Worker, copies: &Arc<Copies>) -> anyhow::Resu
         }
         let messages = page.into_iter().filter_map(|record| {
             let Record::Hold(key, mut hold) = record else { return None };
-            hold.lane.broker.clone_from(&worker.queue.broker);
-            Some(Held { id: key.id, hold: worker.context.keys.authenticated(hold) })
+            hold.lane.broker.clone_from(&ctx.queue.broker);
+            Some(Held { id: key.id, hold: ctx.journal.keys.authenticated(hold) })
         });
-        worker.context.set_aside(&worker.queue, messages.collect(), SET_ASIDE_CAUSE).await?;
+        ctx.journal.set_aside(&ctx.queue, messages.collect(), SET_ASIDE_CAUSE).await?;
     }
     Ok(())
 }

@@ -19,8 +19,11 @@ use crate::journal::last_holds::LastHolds;
 use crate::journal::queue_ends::QueueEnds;
 use crate::journal::record::Record;
 use crate::journal::view::{LastEntry, QueueView};
+use crate::journal::worker::Obstacle;
+use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::cursor::Cursor;
+use crate::journal::worker::link::Link;
 use crate::journal::worker::read::{INDEX_LAG, PrefetchedPage};
-use crate::journal::worker::{Obstacle, Worker};
 use crate::overrides::Overrides;
 use crate::task::spawn_blocking;
 
@@ -131,45 +134,49 @@ impl Replay {
 
 impl Standby {
     /// Positions the view after the entries that the copies reflect, or starts a new replay.
-    pub(super) async fn prepare_replay(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
-        let may_continue = self.replay.is_some() || self.restore_replay(worker).await?;
-        if !(may_continue && worker.verify_view(INDEX_LAG).await?) {
-            self.start_replay(worker).await?;
+    pub(super) async fn prepare_replay(
+        &mut self,
+        link: &Link,
+        view: &mut QueueView,
+    ) -> anyhow::Result<()> {
+        let may_continue = self.replay.is_some() || self.restore_replay(link, view).await?;
+        if !(may_continue && link.verify_view(view, INDEX_LAG).await?) {
+            self.start_replay(link, view).await?;
         }
         Ok(())
     }
 
     /// Reopens the copies of an earlier process, and treats the restart like a reconnect. Returns
     /// whether resuming from them is better than a replay from the base.
-    async fn restore_replay(&mut self, worker: &mut Worker) -> anyhow::Result<bool> {
+    async fn restore_replay(&mut self, link: &Link, view: &mut QueueView) -> anyhow::Result<bool> {
         // Do not reuse the copies on another broker. After a crash their last entry may be so old
         // that a snapshot of the broker has it too.
-        if worker.location.is_some() {
-            worker.queue.saved_copies.lock().take();
+        if link.location.is_some() {
+            link.ctx.queue.saved_copies.lock().take();
             return Ok(false);
         }
-        let tail = worker.read_tail().await?;
+        let tail = link.read_tail().await?;
         let may_delete = tail.has_all_messages()
-            || worker.queue.commands.skips_unreadable.load(Ordering::Acquire);
+            || link.ctx.queue.commands.skips_unreadable.load(Ordering::Acquire);
         let on_error = if may_delete { OnOpenError::Delete } else { OnOpenError::Keep };
-        let saved = match open_copies(worker, on_error).await {
+        let saved = match open_copies(&link.ctx, on_error).await {
             Ok(saved) => saved,
             Err(err) if may_delete => {
-                let journal = &worker.queue.journal;
-                let broker = &worker.queue.broker;
+                let journal = &link.ctx.queue.journal;
+                let broker = &link.ctx.queue.broker;
                 tracing::warn!(journal, broker, %err, "cannot open the copies; reading them again");
                 None
             }
             Err(err) => bail!(Obstacle(format!(
                 "cannot open the copies, whose entries the broker has deleted: {err:#}. {}",
-                worker.force_hint()
+                link.ctx.force_hint()
             ))),
         };
         let Some(SavedCopies { copies, position, overrides }) = saved else { return Ok(false) };
         let ReplayPosition { last, base_offset } = position;
         let has_later_base = tail.is_complete()
             && tail.last.as_ref().is_some_and(|it| it.header.base.offset > last.offset);
-        worker.queue.copies.store(Some(Arc::clone(&copies)));
+        link.ctx.queue.copies.store(Some(Arc::clone(&copies)));
         self.replay = Some(Replay {
             copies,
             overrides,
@@ -183,13 +190,17 @@ impl Standby {
             has_caught_up: false,
             ends: QueueEnds::default(),
         });
-        worker.view = QueueView::at(last.offset + 1, Some(last), since_boot());
+        *view = QueueView::at(last.offset + 1, Some(last), since_boot());
         Ok(!has_later_base)
     }
 
     /// Discards the copies, and positions the view at the start of the last complete pass.
-    pub(super) async fn start_replay(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
-        let tail = worker.read_tail().await?;
+    pub(super) async fn start_replay(
+        &mut self,
+        link: &Link,
+        view: &mut QueueView,
+    ) -> anyhow::Result<()> {
+        let tail = link.read_tail().await?;
         if let Some(replay) = &mut self.replay
             && replay.copies.len() > 0
             && tail.last.is_none()
@@ -197,22 +208,22 @@ impl Standby {
             // These may be the only copies, but they may also be outdated.
             replay.gap = Some((tail.max, tail.unreadable));
             replay.generation = None;
-            worker.view = QueueView::at(tail.max, worker.view.last.take(), since_boot());
+            *view = QueueView::at(tail.max, view.last.take(), since_boot());
             return Ok(());
         }
-        let is_new_name = worker.is_new_name(&tail);
-        let truncated_at = worker.find_truncation(&tail);
-        self.keep_old_copies(worker, truncated_at).await;
-        self.drop_replay(worker);
-        let table = worker.context.host.files.create_table(worker.queue.table_name()).await;
+        let is_new_name = link.is_new_name(&tail);
+        let truncated_at = link.find_truncation(view, &tail);
+        self.keep_old_copies(&link.ctx, view, truncated_at).await;
+        self.drop_replay(&link.ctx);
+        let table = link.ctx.journal.host.files.create_table(link.ctx.queue.table_name()).await;
         let table = table.context("cannot create a database in journal/copies")?;
         let copies = Arc::new(Copies::new(table));
         let header = tail.last.as_ref().map(|last| &last.header);
         let start = header.map_or(tail.max, |header| header.base.offset.max(tail.min));
-        worker.view = QueueView::at(start, None, since_boot());
-        worker.view.unreadable = tail.unreadable.filter(|_| header.is_none());
-        worker.view.first_sequence = header.map(|header| header.base.sequence);
-        worker.queue.copies.store(Some(Arc::clone(&copies)));
+        *view = QueueView::at(start, None, since_boot());
+        view.unreadable = tail.unreadable.filter(|_| header.is_none());
+        view.first_sequence = header.map(|header| header.base.sequence);
+        link.ctx.queue.copies.store(Some(Arc::clone(&copies)));
         self.replay = Some(Replay {
             copies,
             overrides: Overrides::default(),
@@ -237,50 +248,51 @@ impl Standby {
         }
     }
 
-    pub(super) fn drop_replay(&mut self, worker: &Worker) {
+    pub(super) fn drop_replay(&mut self, ctx: &QueueContext) {
         self.replay = None;
-        worker.release_copies();
+        ctx.release_copies();
     }
 
     /// Frees the copies' space only if the queue can replace them.
-    async fn drop_unwritable_replay(&mut self, worker: &Worker) {
-        if !worker.read_tail().await.is_ok_and(|tail| tail.has_all_messages()) {
-            self.keep_old_copies(worker, None).await;
+    async fn drop_unwritable_replay(&mut self, link: &Link, view: &QueueView) {
+        if !link.read_tail().await.is_ok_and(|tail| tail.has_all_messages()) {
+            self.keep_old_copies(&link.ctx, view, None).await;
         }
-        self.drop_replay(worker);
+        self.drop_replay(&link.ctx);
     }
 
     /// Returns whether the page was the last, or `None` if the replay must start again. A
     /// prefetched page never counts as the last, because the queue may have grown since.
     pub(super) async fn copy_page(
         &mut self,
-        worker: &mut Worker,
+        link: &Link,
+        cursor: &mut Cursor,
         prefetched: &mut Option<PrefetchedPage>,
     ) -> anyhow::Result<Option<bool>> {
-        self.check_space(worker).await?;
+        self.check_space(link, &cursor.view).await?;
         let is_current = prefetched.is_none();
         let PrefetchedPage { started, result } = match prefetched.take() {
             Some(page) => page,
-            None => worker.fetch_page().await,
+            None => link.fetch_page(&cursor.view).await,
         };
         let Some(page) = result? else { return Ok(None) };
-        for (offset, entry) in (worker.view.next..).zip(&page.entries) {
-            worker.note_entry(entry, offset);
+        for (offset, entry) in (cursor.view.next..).zip(&page.entries) {
+            link.ctx.note_entry(cursor, entry, offset);
         }
         let Some(replay) = &mut self.replay else { return Ok(None) };
-        let unreadable = replay.gap.and_then(|(_, why)| why).or(worker.view.unreadable);
-        if matches!(unreadable, Some(Unreadable::Key(id)) if worker.context.keys.get(id).is_some())
+        let unreadable = replay.gap.and_then(|(_, why)| why).or(cursor.view.unreadable);
+        if matches!(unreadable, Some(Unreadable::Key(id)) if link.ctx.journal.keys.get(id).is_some())
         {
-            self.drop_replay(worker);
+            self.drop_replay(&link.ctx);
             return Ok(None);
         }
         let Some(Decoded { records, last_applied }) =
-            replay.observe(&mut worker.view, page.entries)
+            replay.observe(&mut cursor.view, page.entries)
         else {
             return Ok(None);
         };
         if page.is_last {
-            replay.is_refilling = worker.view.header().is_some_and(|it| it.is_refilling);
+            replay.is_refilling = cursor.view.header().is_some_and(|it| it.is_refilling);
         }
         let has_overrides = replay.keep_other_records(&records);
         let copies = Arc::clone(&replay.copies);
@@ -290,11 +302,11 @@ impl Standby {
         });
         let has_changes = update.is_some() || !records.is_empty();
         let apply = has_changes.then(|| copies.run(move |copies| copies.apply(&records, update)));
-        let fetch = (!page.is_last).then(|| worker.fetch_page());
+        let fetch = (!page.is_last).then(|| link.fetch_page(&cursor.view));
         let (applied, next) = join(OptionFuture::from(apply), OptionFuture::from(fetch)).await;
         *prefetched = next;
         if let Some(Err(err)) = applied {
-            self.drop_unwritable_replay(worker).await;
+            self.drop_unwritable_replay(link, &cursor.view).await;
             return Err(err.context("cannot write to journal/copies"));
         }
         if page.is_last && !std::mem::replace(&mut replay.has_caught_up, true) && copies.len() > 0 {
@@ -302,39 +314,43 @@ impl Standby {
             copies.flush_or_warn().await;
         }
         replay.ends.observe(page.queue_end, started);
-        if let Some(applied_until) = replay.ends.apply(worker.view.next) {
-            worker.queue.diagnostics.lock().applied_until = Some(applied_until);
+        if let Some(applied_until) = replay.ends.apply(cursor.view.next) {
+            link.ctx.queue.diagnostics.lock().applied_until = Some(applied_until);
         }
-        self.reclaim_space(worker);
-        self.report_replay(worker);
+        self.reclaim_space(&cursor.view);
+        self.report_replay(&link.ctx, &cursor.view);
         Ok(Some(page.is_last && is_current))
     }
 
-    fn report_replay(&self, worker: &Worker) {
-        worker.queue.state.update_standby(|it| {
-            it.lacks_copies = !self.is_complete() || worker.view.unreadable.is_some();
-            it.is_abandoned = worker.view.is_abandoned(worker.context.settings.lease, since_boot());
+    fn report_replay(&self, ctx: &QueueContext, view: &QueueView) {
+        ctx.queue.state.update_standby(|it| {
+            it.lacks_copies = !self.is_complete() || view.unreadable.is_some();
+            it.is_abandoned = view.is_abandoned(ctx.journal.settings.lease, since_boot());
         });
-        match worker.view.header() {
+        match view.header() {
             Some(header) => {
-                worker.queue.state.update(|it| it.follow(header));
-                worker.queue.diagnostics.lock().follow(header);
+                ctx.queue.state.update(|it| it.follow(header));
+                ctx.queue.diagnostics.lock().follow(header);
             }
-            None => worker
+            None => ctx
                 .queue
                 .state
                 .update(|it| (it.last_entry.replay_bytes, it.last_entry.owner) = (0, None)),
         }
     }
 
-    pub(crate) async fn copy_queue(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
-        self.prepare_replay(worker).await?;
+    pub(crate) async fn copy_queue(
+        &mut self,
+        link: &Link,
+        cursor: &mut Cursor,
+    ) -> anyhow::Result<()> {
+        self.prepare_replay(link, &mut cursor.view).await?;
         let mut prefetched = None;
-        while !worker.is_done() {
-            match self.copy_page(worker, &mut prefetched).await? {
+        while !link.ctx.is_done() {
+            match self.copy_page(link, cursor, &mut prefetched).await? {
                 Some(true) => break,
                 Some(false) => {}
-                None => self.start_replay(worker).await?,
+                None => self.start_replay(link, &mut cursor.view).await?,
             }
         }
         let replay = self.replay.as_ref().context("the replay has stopped")?;
@@ -343,22 +359,21 @@ impl Standby {
 }
 
 pub(super) async fn open_copies(
-    worker: &Worker,
+    ctx: &QueueContext,
     on_error: OnOpenError,
 ) -> anyhow::Result<Option<SavedCopies>> {
-    if let Some(saved) = worker.queue.saved_copies.lock().take() {
+    if let Some(saved) = ctx.queue.saved_copies.lock().take() {
         return Ok(Some(saved));
     }
-    let saved =
-        match worker.context.host.files.open_table(worker.queue.table_name(), on_error).await? {
-            Some(table) if table.may_block() => spawn_blocking(|| Copies::reopen(table)).await??,
-            Some(table) => Copies::reopen(table)?,
-            None => None,
-        };
+    let saved = match ctx.journal.host.files.open_table(ctx.queue.table_name(), on_error).await? {
+        Some(table) if table.may_block() => spawn_blocking(|| Copies::reopen(table)).await??,
+        Some(table) => Copies::reopen(table)?,
+        None => None,
+    };
     // A proxy with an account does not trust the copies of an unencrypted journal.
     Ok(saved.filter(|saved| {
         let key_ids = saved.position.last.key_ids();
-        let keys = &worker.context.keys;
+        let keys = &ctx.journal.keys;
         key_ids
             .into_iter()
             .all(|id| keys.get(id).is_some() && (id != PLAINTEXT || !keys.has_account()))

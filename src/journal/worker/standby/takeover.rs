@@ -11,8 +11,11 @@ use crate::journal::copies::Copies;
 use crate::journal::coverage::Coverage;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::view::LastEntry;
-use crate::journal::worker::Worker;
 use crate::journal::worker::append::ClaimEntry;
+use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::cursor::Cursor;
+use crate::journal::worker::link::Link;
+use crate::journal::worker::missed_changes::MissedChanges;
 use crate::overrides::Overrides;
 
 /// A standby's valid claim, from which a tenure starts.
@@ -27,52 +30,64 @@ pub(in crate::journal::worker) struct Takeover {
 
 impl Standby {
     /// `None` if another entry came first.
-    pub(super) async fn claim(&mut self, worker: &mut Worker) -> anyhow::Result<Option<Takeover>> {
-        self.set_old_copies_aside(worker).await?;
-        worker.apply_missed_changes().await?;
-        let copied_until = worker.view.last.clone();
-        let previous = worker.view.header().cloned();
-        let lease = worker.context.settings.lease;
+    pub(super) async fn claim(
+        &mut self,
+        link: &Link,
+        cursor: &mut Cursor,
+        missed: &mut MissedChanges,
+    ) -> anyhow::Result<Option<Takeover>> {
+        self.set_old_copies_aside(&link.ctx).await?;
+        missed.apply(link).await?;
+        let copied_until = cursor.view.last.clone();
+        let previous = cursor.view.header().cloned();
+        let lease = link.ctx.journal.settings.lease;
         let may_have_lease = |it: &EntryHeader| {
-            it.kind == EntryKind::Data && worker.unfinished_claim != Some(it.owner)
+            it.kind == EntryKind::Data && cursor.unfinished_claim != Some(it.owner)
         };
         let is_free = !previous.as_ref().is_some_and(may_have_lease)
-            || worker.view.is_abandoned(lease, since_boot());
+            || cursor.view.is_abandoned(lease, since_boot());
         assert!(is_free, "leases do not overlap");
-        let has_gap = worker.view.unreadable.is_some()
+        let has_gap = cursor.view.unreadable.is_some()
             || self.replay.iter().any(|it| it.gap.is_some() || it.is_refilling);
-        let is_forced = worker.queue.commands.skips_unreadable.load(Ordering::Acquire);
+        let is_forced = link.ctx.queue.commands.skips_unreadable.load(Ordering::Acquire);
         assert!(is_forced || !has_gap, "missing entries block a takeover");
         let is_complete = !has_gap && self.is_complete();
-        let owner = worker.rng.random();
-        let coverage = Coverage::starting_at(worker.queue.outbox.lock().stored_end());
+        let owner = link.ctx.rng.lock().random();
+        let coverage = Coverage::starting_at(link.ctx.queue.outbox.lock().stored_end());
         let mut header = match &previous {
             Some(previous) => previous.claimed_by(owner, coverage),
-            None => {
-                EntryHeader { lineage: worker.rng.random(), owner, coverage, ..Default::default() }
-            }
+            None => EntryHeader {
+                lineage: link.ctx.rng.lock().random(),
+                owner,
+                coverage,
+                ..Default::default()
+            },
         };
         header.is_refilling = false;
         let starts_anew = previous.as_ref().is_none_or(|it| it.kind == EntryKind::Retire);
         if starts_anew {
             // Record the loss first, because the new base hides it from the next claim.
-            let was_reset = previous.is_none() && worker.is_listed_on_this_broker();
-            if has_gap || was_reset || !(is_complete || worker.has_ended()) {
-                worker.record_loss().await?;
+            let was_reset = previous.is_none() && link.ctx.is_listed_on_this_broker();
+            if has_gap || was_reset || !(is_complete || link.ctx.has_ended()) {
+                link.ctx.record_loss().await?;
             }
-            worker.start_generation(&mut header, &worker.owners_key());
+            link.ctx.start_generation(
+                &cursor.view,
+                &mut header,
+                &link.ctx.owners_key(&cursor.view),
+            );
         }
         if !is_complete {
             // A former owner may have the only copy of a message, and must not just remove it.
             header.former_owners.clear();
         }
-        let appended = worker.append_claim(header).await;
+        let appended = link.append_claim(cursor, header).await;
         self.has_failed_append = appended.is_err();
         let Some(claim) = appended? else { return Ok(None) };
         if !is_complete && !starts_anew {
-            worker.record_loss().await?;
+            link.ctx.record_loss().await?;
         }
-        self.keep_last_holds(worker, previous.as_ref());
+        self.keep_last_holds(&link.ctx, previous.as_ref());
         Ok(Some(Takeover { claim, previous: copied_until, has_gap, is_complete }))
     }
 
@@ -85,10 +100,10 @@ impl Standby {
 
     /// Keeps only the lists from the process that wrote the last entry. They are current, because a
     /// process writes them only when it stops.
-    fn keep_last_holds(&mut self, worker: &Worker, previous: Option<&EntryHeader>) {
+    fn keep_last_holds(&mut self, ctx: &QueueContext, previous: Option<&EntryHeader>) {
         let lists = self.replay.as_mut().map(|it| std::mem::take(&mut it.last_holds));
         let mut lists = Vec::from_iter(lists.unwrap_or_default().into_values());
         lists.retain(|list| previous.is_some_and(|header| header.process == list.process));
-        *worker.queue.last_holds.lock() = lists;
+        *ctx.queue.last_holds.lock() = lists;
     }
 }

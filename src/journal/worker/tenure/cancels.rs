@@ -7,7 +7,8 @@ use crate::clock::EpochMs;
 use crate::journal::owner_state::Urgency;
 use crate::journal::queue::Queue;
 use crate::journal::view::LastEntry;
-use crate::journal::worker::{POLL_INTERVAL, Worker};
+use crate::journal::worker::POLL_INTERVAL;
+use crate::journal::worker::context::QueueContext;
 use crate::store::LookupError;
 
 impl Tenure {
@@ -15,7 +16,7 @@ impl Tenure {
     /// entry, because a restart reads only the tombstones after it.
     pub(super) async fn save_unreplicated(
         &mut self,
-        worker: &Worker,
+        ctx: &QueueContext,
         from_ms: EpochMs,
         position: Option<&LastEntry>,
     ) -> anyhow::Result<()> {
@@ -24,7 +25,7 @@ impl Tenure {
         }
         self.finish_saving().await;
         self.state.unreplicated_from_ms = Some(from_ms);
-        let saved = self.save_task(worker, position, Urgency::Required).await;
+        let saved = self.save_task(ctx, position, Urgency::Required).await;
         // Nothing is appended until a save has succeeded.
         self.is_process_saved &= saved.is_ok();
         saved
@@ -34,32 +35,32 @@ impl Tenure {
     /// code is unknown. Call it before they complete. `position` precedes that entry.
     pub(super) async fn assume_unreplicated(
         &mut self,
-        worker: &Worker,
+        ctx: &QueueContext,
         first_ms: EpochMs,
         position: Option<&LastEntry>,
     ) {
-        let known_ms = worker.queue.outbox.lock().unreplicated_from_ms();
+        let known_ms = ctx.queue.outbox.lock().unreplicated_from_ms();
         let from_ms = known_ms.map_or(first_ms, |ms| ms.min(first_ms));
-        worker.queue.outbox.lock().set_unreplicated_from(Some(from_ms));
+        ctx.queue.outbox.lock().set_unreplicated_from(Some(from_ms));
         // A failed save is retried before the next append.
-        drop(self.save_unreplicated(worker, from_ms, position).await);
+        drop(self.save_unreplicated(ctx, from_ms, position).await);
     }
 
     /// Puts the unconfirmed cancels of earlier processes into the outbox. Call it before the first
     /// connection, so that no release or removal misses them.
-    pub(super) async fn resume_cancels(&self, worker: &Worker) {
+    pub(super) async fn resume_cancels(&self, ctx: &QueueContext) {
         let last_entry_ms = self.state.last.header.wall_ms;
-        while !worker.is_done() {
-            let store = worker.context.store();
-            match store.resume_cancels(&worker.queue.lane_broker, last_entry_ms).await {
+        while !ctx.is_done() {
+            let store = ctx.journal.store();
+            match store.resume_cancels(&ctx.queue.lane_broker, last_entry_ms).await {
                 Ok(0) => return,
                 Ok(cancels) => {
-                    let Queue { journal, broker, .. } = &*worker.queue;
+                    let Queue { journal, broker, .. } = &*ctx.queue;
                     tracing::info!(journal, broker, cancels, "resuming unconfirmed cancels");
                     return;
                 }
                 Err(LookupError::NotReady) => {}
-                Err(err) => worker.set_problem(Some(format!("cannot search for cancels: {err}"))),
+                Err(err) => ctx.set_problem(Some(format!("cannot search for cancels: {err}"))),
             }
             sleep(POLL_INTERVAL).await;
         }

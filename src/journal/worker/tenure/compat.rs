@@ -1,14 +1,18 @@
 //! Takes over the queues of earlier releases.
 
-use crate::journal::worker::Worker;
+use crate::journal::view::QueueView;
+use crate::journal::worker::context::QueueContext;
 use crate::store::CancelRecord;
 
 /// Tells the store if the queue lacks cancels, because an earlier release wrote its base. That
 /// release may also have made the claim.
-pub(super) async fn record_missing_cancels(worker: &mut Worker) -> anyhow::Result<()> {
-    if let Some(header) = worker.view.header().filter(|header| header.lacks_former_cancels()) {
+pub(super) async fn record_missing_cancels(
+    ctx: &QueueContext,
+    view: &QueueView,
+) -> anyhow::Result<()> {
+    if let Some(header) = view.header().filter(|header| header.lacks_former_cancels()) {
         let record = CancelRecord::unrecorded_before(header.delivered_until_ms());
-        worker.context.store().add_cancels(vec![record]).await?;
+        ctx.journal.store().add_cancels(vec![record]).await?;
     }
     Ok(())
 }

@@ -22,7 +22,11 @@ use crate::journal::coverage::Coverage;
 use crate::journal::entry::{Entry, PROBE};
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::view::{QueueView, takeover_timeout};
-use crate::journal::worker::{POLL_INTERVAL, Worker};
+use crate::journal::worker::POLL_INTERVAL;
+use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::cursor::Cursor;
+use crate::journal::worker::link::Link;
+use crate::journal::worker::missed_changes::MissedChanges;
 use crate::overrides::Overrides;
 use crate::shutdown::Stage;
 use crate::store::TimerId;
@@ -45,106 +49,114 @@ struct Handback {
 
 /// Call it at the first entry that this directory has not written, if [`Tenure::may_follow`].
 pub(super) async fn follow_or_give_up(
-    worker: &mut Worker,
+    link: &Link,
+    cursor: &mut Cursor,
+    missed: &mut MissedChanges,
     tenure: &mut Tenure,
 ) -> anyhow::Result<TenureStatus> {
-    if let Some(own) = worker.view.last.clone() {
-        let own_view = QueueView::at(worker.view.next, Some(own.clone()), since_boot());
+    if let Some(own) = cursor.view.last.clone() {
+        let own_view = QueueView::at(cursor.view.next, Some(own.clone()), since_boot());
         let handback = Handback { own: own.header };
-        let result = handback.run(worker, tenure).await;
-        worker.queue.outbox.lock().stop_tracking();
+        let result = handback.run(link, cursor, missed, tenure).await;
+        link.ctx.queue.outbox.lock().stop_tracking();
         match result {
             Ok(next) => {
                 *tenure = next;
                 return Ok(TenureStatus::Kept);
             }
-            Err(cause) if !worker.is_done() => tracing::info!(
-                journal = worker.queue.journal,
-                broker = worker.queue.broker,
+            Err(cause) if !link.ctx.is_done() => tracing::info!(
+                journal = link.ctx.queue.journal,
+                broker = link.ctx.queue.broker,
                 cause = format!("{cause:#}"),
                 "cannot keep the stored messages; reading the whole journal"
             ),
             Err(_) => {}
         }
         // The ownership file and the removal need the directory's own position.
-        worker.view = own_view;
+        cursor.view = own_view;
     }
-    tenure.give_up(worker).await
+    tenure.give_up(link, cursor, missed).await
 }
 
 impl Handback {
     /// Returns the new tenure.
-    async fn run(&self, worker: &mut Worker, tenure: &mut Tenure) -> anyhow::Result<Tenure> {
-        let (owner, is_abandoned) = self.await_owner(worker).await?;
+    async fn run(
+        &self,
+        link: &Link,
+        cursor: &mut Cursor,
+        missed: &mut MissedChanges,
+        tenure: &mut Tenure,
+    ) -> anyhow::Result<Tenure> {
+        let (owner, is_abandoned) = self.await_owner(link).await?;
         let abandoned_at = is_abandoned.then_some(owner.sequence);
-        let mut changed = self.begin_following(worker, tenure, owner).await?;
-        self.read_changes(worker, &mut changed).await?;
-        let latest = worker.view.header().context("the queue is empty")?.clone();
-        tenure.report_if_outdated(worker, &latest);
+        let mut changed = self.begin_following(link, &cursor.view, missed, tenure, owner).await?;
+        self.read_changes(link, cursor, &mut changed).await?;
+        let latest = cursor.view.header().context("the queue is empty")?.clone();
+        tenure.report_if_outdated(&link.ctx, &latest);
         changed.move_due(latest.wall_ms).await?;
         changed.check_tail().await?;
-        let release = self.await_release(worker, &mut changed, abandoned_at).await?;
+        let release = self.await_release(link, cursor, &mut changed, abandoned_at).await?;
 
-        worker.apply_missed_changes().await?;
+        missed.apply(link).await?;
         changed.move_due(release.delivered_until_ms()).await?;
-        worker.context.parts.overrides.merge(std::slice::from_ref(&changed.overrides)).await?;
+        link.ctx.journal.parts.overrides.merge(std::slice::from_ref(&changed.overrides)).await?;
         let (completed, start) = {
-            let mut outbox = worker.queue.outbox.lock();
+            let mut outbox = link.ctx.queue.outbox.lock();
             let completed = outbox.end_following();
             (completed, outbox.stored_end())
         };
         changed.restore(completed).await?;
         let coverage = Coverage { filled: self.own.coverage.end, ..Coverage::starting_at(start) };
-        let header = release.claimed_by(worker.rng.random(), coverage);
-        let entry = worker.append_claim(header).await?;
+        let header = release.claimed_by(link.ctx.rng.lock().random(), coverage);
+        let entry = link.append_claim(cursor, header).await?;
         let entry = entry.context("another proxy has claimed the queue")?;
-        let mut next = Tenure::begin(worker, entry, false).await?;
-        worker.metrics.takeovers.inc();
+        let mut next = Tenure::begin(&link.ctx, cursor, entry, false).await?;
+        link.ctx.metrics.takeovers.inc();
         tracing::info!(
-            journal = worker.queue.journal,
-            broker = worker.queue.broker,
+            journal = link.ctx.queue.journal,
+            broker = link.ctx.queue.broker,
             from = release.writer,
             changed = changed.copies.len(),
             "journal taken over; the unchanged messages stay in the store"
         );
-        worker.queue.copies.store(Some(Arc::clone(&changed.copies)));
+        link.ctx.queue.copies.store(Some(Arc::clone(&changed.copies)));
         let source = LoadSource {
             copies: changed.copies,
             overrides: changed.overrides,
             base_ms: Some(EpochMs::MIN),
             precedence: changed.precedence,
         };
-        next.load = Some(start_load(worker, source, Some(&release)));
+        next.load = Some(start_load(link, source, Some(&release)));
         Ok(next)
     }
 
     /// Returns the last header, and whether its writer has been silent for the takeover timeout.
     /// Requests go on meanwhile as if the broker were down, because the store is unchanged.
-    async fn await_owner(&self, worker: &Worker) -> anyhow::Result<(EntryHeader, bool)> {
+    async fn await_owner(&self, link: &Link) -> anyhow::Result<(EntryHeader, bool)> {
         let mut first = None;
         let mut next_probe = Duration::ZERO;
         loop {
-            ensure!(!worker.is_done(), "the proxy is stopping");
-            let tail = worker.read_tail().await?;
+            ensure!(!link.ctx.is_done(), "the proxy is stopping");
+            let tail = link.read_tail().await?;
             ensure!(tail.has_all_messages(), "the broker has deleted or lost entries");
             let latest = tail.last.context("the queue is empty")?.header;
-            self.check_successor(worker, &latest)?;
+            self.check_successor(&link.ctx, &latest)?;
             let now = since_boot();
             let (sequence, since) = *first.get_or_insert((latest.sequence, now));
-            let has_lease = worker.context.wall_ms() < latest.delivered_until_ms();
+            let has_lease = link.ctx.journal.wall_ms() < latest.delivered_until_ms();
             if has_lease || latest.kind == EntryKind::Release || latest.sequence != sequence {
                 return Ok((latest, false));
             }
-            let lease = latest.lease().max(worker.context.settings.lease);
+            let lease = latest.lease().max(link.ctx.journal.settings.lease);
             if now >= since + takeover_timeout(lease) {
                 return Ok((latest, true));
             }
-            worker.set_role(Role::Waiting);
-            worker.set_problem(Some(format!("waiting for {}, which is silent", latest.writer)));
+            link.ctx.set_role(Role::Waiting);
+            link.ctx.set_problem(Some(format!("waiting for {}, which is silent", latest.writer)));
             if now >= next_probe {
                 // The silence counts only while the broker accepts writes.
                 next_probe = now + lease / 5;
-                worker.connection()?.append(Bytes::from_static(PROBE), false).await?;
+                link.connection.append(Bytes::from_static(PROBE), false).await?;
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -152,36 +164,36 @@ impl Handback {
 
     async fn begin_following(
         &self,
-        worker: &mut Worker,
+        link: &Link,
+        view: &QueueView,
+        missed: &mut MissedChanges,
         tenure: &mut Tenure,
         latest: EntryHeader,
     ) -> anyhow::Result<ChangedCopies> {
-        let context = Arc::clone(&worker.context);
+        let context = Arc::clone(&link.ctx.journal);
         let store = context.store();
         store.rejection().map_or(Ok(()), Err)?;
         store.check_none_set_aside()?;
         store.wait_ready(Instant::now() + KEY_INDEX_TIMEOUT).await?;
-        worker
-            .begin_missed_changes(tenure.last_own_entry(&worker.view), self.own.coverage.end)
-            .await?;
-        let table = context.host.files.create_table(worker.queue.table_name()).await?;
+        missed.begin(link, tenure.last_own_entry(view), self.own.coverage.end).await?;
+        let table = context.host.files.create_table(link.ctx.queue.table_name()).await?;
 
         // From now on, the store lacks messages that the queue has.
         tenure.state.is_loaded = false;
         tenure.state.add_process(&context.process);
-        tenure.save(worker).await?;
-        worker.queue.outbox.lock().start_tracking();
+        tenure.save(&link.ctx, view).await?;
+        link.ctx.queue.outbox.lock().start_tracking();
         let unjournaled_from = TimerId(self.own.coverage.end);
-        worker.queue.outbox.lock().begin_removal(latest.writer.as_str().into(), unjournaled_from);
-        worker.set_problem(None);
-        worker.queue.state.update(|it| {
+        link.ctx.queue.outbox.lock().begin_removal(latest.writer.as_str().into(), unjournaled_from);
+        link.ctx.set_problem(None);
+        link.ctx.queue.state.update(|it| {
             it.role = Role::Removing;
             it.history.has_been_owned = false;
             it.last_entry.owner = Some(latest.writer.clone());
         });
         Ok(ChangedCopies {
             context,
-            queue: Arc::clone(&worker.queue),
+            queue: Arc::clone(&link.ctx.queue),
             copies: Arc::new(Copies::new(table)),
             overrides: Overrides::default(),
             unjournaled_from: self.own.coverage.end,
@@ -192,8 +204,8 @@ impl Handback {
     }
 
     /// Fails unless a standby wrote `header`, and took over everything this directory journaled.
-    fn check_successor(&self, worker: &Worker, header: &EntryHeader) -> anyhow::Result<()> {
-        ensure!(!worker.is_writer(header), "another data directory has used this journal name");
+    fn check_successor(&self, ctx: &QueueContext, header: &EntryHeader) -> anyhow::Result<()> {
+        ensure!(!ctx.is_writer(header), "another data directory has used this journal name");
         let is_continued = header.generation == self.own.generation
             && !header.is_refilling
             && header.coverage_of(self.own.owner) == Some(self.own.coverage);
@@ -205,22 +217,23 @@ impl Handback {
     /// Reads to the end of the queue.
     async fn read_changes(
         &self,
-        worker: &mut Worker,
+        link: &Link,
+        cursor: &mut Cursor,
         changed: &mut ChangedCopies,
     ) -> anyhow::Result<()> {
         let mut records = Vec::new();
         let mut bytes = 0;
         loop {
-            ensure!(!worker.is_done(), "the proxy is stopping");
-            let page = worker.read().await?.context("the queue has lost entries")?;
+            ensure!(!link.ctx.is_done(), "the proxy is stopping");
+            let page = link.read(&cursor.view).await?.context("the queue has lost entries")?;
             for entry in page.entries {
-                worker.note_entry(&entry, worker.view.next);
+                link.ctx.note_entry(cursor, &entry, cursor.view.next);
                 if let Entry::Valid(valid) = &entry {
-                    self.check_successor(worker, &valid.header)?;
+                    self.check_successor(&link.ctx, &valid.header)?;
                     changed.owner.clone_from(&valid.header.writer);
                 }
-                let observed = worker.view.observe(entry, since_boot()).unwrap_or_default();
-                ensure!(worker.view.unreadable.is_none(), "an entry is unreadable");
+                let observed = cursor.view.observe(entry, since_boot()).unwrap_or_default();
+                ensure!(cursor.view.unreadable.is_none(), "an entry is unreadable");
                 ensure!(!observed.follows_gap, "an entry is missing");
                 bytes += observed.records.len();
                 records.extend(observed.decode().context("an entry is corrupt")?);
@@ -238,31 +251,32 @@ impl Handback {
     /// wait if the last sequence number is `abandoned_at`.
     async fn await_release(
         &self,
-        worker: &mut Worker,
+        link: &Link,
+        cursor: &mut Cursor,
         changed: &mut ChangedCopies,
         abandoned_at: Option<u64>,
     ) -> anyhow::Result<EntryHeader> {
-        let lease = worker.context.settings.lease;
+        let lease = link.ctx.journal.settings.lease;
         let deadline = since_boot() + lease * HANDBACK_LEASES;
         let mut next_request = Duration::ZERO;
         loop {
-            self.read_changes(worker, changed).await?;
+            self.read_changes(link, cursor, changed).await?;
             let now = since_boot();
             ensure!(
-                worker.context.parts.stopping.stage() == Stage::Running,
+                link.ctx.journal.parts.stopping.stage() == Stage::Running,
                 "the proxy is stopping"
             );
-            let last = worker.view.header().context("the queue is empty")?;
+            let last = cursor.view.header().context("the queue is empty")?;
             if last.kind == EntryKind::Release || abandoned_at == Some(last.sequence) {
                 return Ok(last.clone());
             }
-            ensure!(worker.view.silent_for(now) < lease, "{} is silent", changed.owner);
+            ensure!(cursor.view.silent_for(now) < lease, "{} is silent", changed.owner);
             ensure!(now < deadline, "{} keeps the queue", changed.owner);
             // Ask only after the owner's backfill, because it does not release the queue earlier.
             if now >= next_request && last.coverage.is_backfilled() {
-                worker.context.store().rejection().map_or(Ok(()), Err)?;
+                link.ctx.journal.store().rejection().map_or(Ok(()), Err)?;
                 next_request = now + lease;
-                worker.request_handback().await?;
+                link.request_handback(&cursor.view).await?;
             }
             sleep(RELEASE_POLL_INTERVAL).await;
         }

@@ -14,7 +14,9 @@ use crate::journal::header::EntryHeader;
 use crate::journal::loader::{Loader, Precedence};
 use crate::journal::outbox::Mode;
 use crate::journal::running_loads::{LoadRegistration, LoadStage, RunningLoad};
-use crate::journal::worker::Worker;
+use crate::journal::view::QueueView;
+use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::link::Link;
 use crate::overrides::Overrides;
 use crate::sync::Mutex;
 use crate::task::spawn_boxed;
@@ -73,47 +75,51 @@ impl Tenure {
     }
 
     /// Ends a deferral if the owner has work that needs every message in the store.
-    pub(super) fn load_all_if_needed(&self, worker: &Worker, header: &EntryHeader) {
+    pub(super) fn load_all_if_needed(&self, link: &Link, view: &QueueView, header: &EntryHeader) {
         if self.load.is_none() {
             return;
         }
         let is_needed = self.state.needs_reset
             || header.is_refilling
-            || worker.location.is_some()
-            || worker.queue.commands.wants_compaction.load(Ordering::Acquire)
-            || worker.is_base_outdated(header)
-            || worker.is_in_permanent_redirect();
+            || link.location.is_some()
+            || link.ctx.queue.commands.wants_compaction.load(Ordering::Acquire)
+            || link.is_base_outdated(view, header)
+            || link.ctx.is_in_permanent_redirect();
         if is_needed {
             self.load_all();
         }
     }
 
     /// Records the end of the load. After an error, the queue is read again.
-    pub(super) async fn poll_load(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
+    pub(super) async fn poll_load(
+        &mut self,
+        ctx: &QueueContext,
+        view: &QueueView,
+    ) -> anyhow::Result<()> {
         let Some(Load { stage, shared, registration }) = self.load.take() else { return Ok(()) };
-        worker.queue.state.update_tenure(|it| it.is_load_deferred = shared.is_deferred());
+        ctx.queue.state.update_tenure(|it| it.is_load_deferred = shared.is_deferred());
         let stage = match stage {
             Stage::Running(task) if task.is_finished() => {
                 // Drop the copies: they are now in the store, or the load failed and they may be
                 // corrupt.
                 self.next_standby = None;
                 task.await?.context("cannot load the copies")?;
-                Stage::Stored(worker.queue.outbox.lock().stored_end())
+                Stage::Stored(ctx.queue.outbox.lock().stored_end())
             }
             stage => stage,
         };
         // An own queue waits for the coverage, which later shows which messages are journaled.
-        let ignores_coverage = worker.queue.mode() == Mode::Forced
-            || !(worker.queue.is_own() || worker.queue.role().is_owner());
+        let ignores_coverage = ctx.queue.mode() == Mode::Forced
+            || !(ctx.queue.is_own() || ctx.queue.role().is_owner());
         if let Stage::Stored(end) = stage
-            && (ignores_coverage || worker.view.header().is_some_and(|it| it.coverage.end >= end))
+            && (ignores_coverage || view.header().is_some_and(|it| it.coverage.end >= end))
         {
             assert_eq!(shared.stage(), LoadStage::Stored, "the owner's store has every copy");
             self.state.is_loaded = true;
-            worker.release_copies();
-            self.save(worker).await?;
+            ctx.release_copies();
+            self.save(ctx, view).await?;
             // Update the role before the registration is dropped, so that lookups stay complete.
-            worker.queue.state.update(|it| {
+            ctx.queue.state.update(|it| {
                 if it.role == Role::Loading {
                     it.role = Role::Owner;
                 }
@@ -127,21 +133,17 @@ impl Tenure {
 }
 
 /// `previous`: the last header of the former owner.
-pub(super) fn start_load(
-    worker: &Worker,
-    source: LoadSource,
-    previous: Option<&EntryHeader>,
-) -> Load {
-    *worker.queue.load_problem.lock() = None;
+pub(super) fn start_load(link: &Link, source: LoadSource, previous: Option<&EntryHeader>) -> Load {
+    *link.ctx.queue.load_problem.lock() = None;
     let LoadSource { copies, overrides, base_ms, precedence } = source;
-    worker.queue.outbox.lock().set_load_limit(precedence.map(|it| it.first_due_ms));
-    let (load, requests) = RunningLoad::new(worker.queue.lane_broker.clone(), copies);
-    let registration = worker.queues.loads.register(Arc::clone(&load));
+    link.ctx.queue.outbox.lock().set_load_limit(precedence.map(|it| it.first_due_ms));
+    let (load, requests) = RunningLoad::new(link.ctx.queue.lane_broker.clone(), copies);
+    let registration = link.ctx.queues.loads.register(Arc::clone(&load));
     let loader = Loader {
-        context: Arc::clone(&worker.context),
-        queue: Arc::clone(&worker.queue),
+        context: Arc::clone(&link.ctx.journal),
+        queue: Arc::clone(&link.ctx.queue),
         load: Arc::clone(&load),
-        current_name: worker.connected_broker().to_owned(),
+        current_name: link.connected_broker().to_owned(),
         delivered_until_ms: previous.map_or(EpochMs::MIN, EntryHeader::delivered_until_ms),
         base_ms,
         precedence: Mutex::new(precedence),

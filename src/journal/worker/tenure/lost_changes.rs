@@ -11,8 +11,11 @@ use crate::api::journal::Replication;
 use crate::clock::since_boot;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::view::{LastEntry, QueueView, takeover_timeout};
+use crate::journal::worker::POLL_INTERVAL;
+use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::cursor::Cursor;
+use crate::journal::worker::link::Link;
 use crate::journal::worker::read::{INDEX_LAG, QueueTail};
-use crate::journal::worker::{POLL_INTERVAL, Worker};
 
 /// Whether a later owner took over fewer records than this directory has saved as journaled.
 fn lacks_records(tenure: &Tenure, last: &EntryHeader) -> bool {
@@ -24,36 +27,41 @@ fn lacks_records(tenure: &Tenure, last: &EntryHeader) -> bool {
 impl Tenure {
     /// Blocks takeovers while this proxy waits to refill the queue. A standby that never read the
     /// lost entries would otherwise restore what they completed. The entry grants no lease.
-    pub(super) async fn announce_refill(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
-        let Some(last) = worker.view.header() else { return Ok(()) };
+    pub(super) async fn announce_refill(
+        &mut self,
+        link: &Link,
+        cursor: &mut Cursor,
+    ) -> anyhow::Result<()> {
+        let Some(last) = cursor.view.header() else { return Ok(()) };
         let mut header =
             EntryHeader { kind: EntryKind::Data, part: 0, is_last_part: true, ..last.clone() };
-        self.register_process(worker).await?;
-        let key = worker.context.keys.current();
-        let stored_end = worker.queue.outbox.lock().stored_end();
-        worker.mark_refilling(&mut header, &key, stored_end);
-        worker.append((header, &[]), &key, false).await.map(drop)
+        self.register_process(&link.ctx, &cursor.view).await?;
+        let key = link.ctx.journal.keys.current();
+        let stored_end = link.ctx.queue.outbox.lock().stored_end();
+        link.ctx.mark_refilling(&cursor.view, &mut header, &key, stored_end);
+        link.append(cursor, (header, &[]), &key, false).await.map(drop)
     }
 
     /// Whether the last entry may confirm a reschedule that the broker can lose unnoticed. The next
     /// load would then restore the old due time.
-    pub(super) fn has_unsaved_reschedule(&self, worker: &Worker) -> bool {
-        let appended_end = worker.view.header().map_or(0, |header| header.coverage.end);
-        let rescheduled_end = worker.queue.outbox.lock().rescheduled_end;
-        worker.facts().replication == Replication::None
+    pub(super) fn has_unsaved_reschedule(&self, link: &Link, view: &QueueView) -> bool {
+        let appended_end = view.header().map_or(0, |header| header.coverage.end);
+        let rescheduled_end = link.ctx.queue.outbox.lock().rescheduled_end;
+        link.facts().replication == Replication::None
             && rescheduled_end.min(appended_end) > self.saved_end
     }
 
     /// Call it after the last part of an entry, which has the changes up to `last_number`.
     pub(super) async fn save_before_confirming(
         &mut self,
-        worker: &Worker,
+        ctx: &QueueContext,
+        view: &QueueView,
         last_number: u64,
         code: Option<i32>,
     ) -> anyhow::Result<()> {
         // A restart does not read the tombstones before the saved position.
-        worker.queue.outbox.lock().complete_changes(last_number, code);
-        let saved = self.save(worker).await;
+        ctx.queue.outbox.lock().complete_changes(last_number, code);
+        let saved = self.save(ctx, view).await;
         // An owner that cannot save must not append either, or no standby would take over.
         self.is_process_saved = saved.is_ok();
         saved
@@ -63,28 +71,29 @@ impl Tenure {
     /// announcement then keeps every proxy from claiming the queue without force.
     pub(super) async fn report_lost_changes(
         &mut self,
-        worker: &mut Worker,
+        link: &Link,
+        cursor: &mut Cursor,
         tail: &mut QueueTail,
     ) -> anyhow::Result<bool> {
-        let Some(last) = self.confirm_lost_changes(worker, tail).await? else {
+        let Some(last) = self.confirm_lost_changes(link, &cursor.view, tail).await? else {
             return Ok(false);
         };
-        worker.record_loss().await?;
+        link.ctx.record_loss().await?;
         if let Some(next) = &mut self.next_standby {
             next.standby.mark_gap_before(tail.max);
         }
         if !last.header.is_refilling
             && tail.unreadable.is_none()
-            && self.is_from_stopped_writer(worker, &last)
+            && self.is_from_stopped_writer(&link.ctx, &last)
         {
-            worker.view = QueueView::at(tail.max, Some(last), since_boot());
+            cursor.view = QueueView::at(tail.max, Some(last), since_boot());
             // Save this, so that a restart detects the loss too.
             self.state.needs_reset = true;
-            self.save(worker).await?;
+            self.save(&link.ctx, &cursor.view).await?;
             // The announcement registers this process, although it journals no message.
             self.limit_before_announcement.get_or_insert(self.state.log_limit());
-            self.announce_refill(worker).await?;
-            *tail = worker.read_tail().await?;
+            self.announce_refill(link, cursor).await?;
+            *tail = link.read_tail().await?;
         }
         Ok(true)
     }
@@ -94,22 +103,23 @@ impl Tenure {
     /// one.
     async fn confirm_lost_changes(
         &self,
-        worker: &Worker,
+        link: &Link,
+        view: &QueueView,
         tail: &mut QueueTail,
     ) -> anyhow::Result<Option<LastEntry>> {
-        let replication = worker.facts().replication;
+        let replication = link.facts().replication;
         let started = since_boot();
         let mut has_waited = false;
         loop {
             let Some(last) = tail.last.clone() else { return Ok(None) };
-            if !self.lacks_changes(worker, &last.header, replication) {
+            if !self.lacks_changes(view, &last.header, replication) {
                 // Another proxy may have claimed the queue without the changes meanwhile.
                 return Ok(Some(last).filter(|it| has_waited && lacks_records(self, &it.header)));
             }
-            let last = self.lost_own_entry(worker, &last.header).unwrap_or(last);
+            let last = self.lost_own_entry(view, &last.header).unwrap_or(last);
             let header = &last.header;
             let may_be_running =
-                self.is_own_entry(header) && !self.is_from_stopped_writer(worker, &last);
+                self.is_own_entry(header) && !self.is_from_stopped_writer(&link.ctx, &last);
             let wait = if header.is_refilling {
                 Duration::ZERO
             } else if may_be_running {
@@ -123,16 +133,16 @@ impl Tenure {
                 return Ok(Some(last));
             }
             // The removal must not go on without the result.
-            ensure!(!worker.is_done(), "the proxy is stopping");
+            ensure!(!link.ctx.is_done(), "the proxy is stopping");
             sleep(POLL_INTERVAL).await;
             has_waited = true;
-            *tail = worker.read_tail().await?;
+            *tail = link.read_tail().await?;
         }
     }
 
     /// This directory's last entry, if the broker has lost its claim too.
-    fn lost_own_entry(&self, worker: &Worker, remaining: &EntryHeader) -> Option<LastEntry> {
-        let mut own = worker.view.last.clone().unwrap_or_else(|| self.state.last.clone());
+    fn lost_own_entry(&self, view: &QueueView, remaining: &EntryHeader) -> Option<LastEntry> {
+        let mut own = view.last.clone().unwrap_or_else(|| self.state.last.clone());
         // A newer timestamp means that the former owner may have resumed. Timestamps are too coarse
         // to order a handback, so a release always counts as earlier.
         let is_earlier =
@@ -148,9 +158,14 @@ impl Tenure {
         Some(own)
     }
 
-    fn lacks_changes(&self, worker: &Worker, last: &EntryHeader, replication: Replication) -> bool {
+    fn lacks_changes(
+        &self,
+        view: &QueueView,
+        last: &EntryHeader,
+        replication: Replication,
+    ) -> bool {
         let state = &self.state;
-        let known = worker.view.header().unwrap_or(&state.last.header);
+        let known = view.header().unwrap_or(&state.last.header);
         // A broker that replicates loses only entries that it has not acknowledged with 0.
         let is_behind = replication == Replication::None
             && known.coverage_of(last.owner).is_some()
@@ -161,10 +176,10 @@ impl Tenure {
 
     /// Whether a process on this directory wrote the entry, and cannot still be running on the
     /// directory that this one may be copied from.
-    fn is_from_stopped_writer(&self, worker: &Worker, last: &LastEntry) -> bool {
+    fn is_from_stopped_writer(&self, ctx: &QueueContext, last: &LastEntry) -> bool {
         let header = &last.header;
-        let own = &worker.context.process;
-        let age = Duration::from_millis(worker.context.wall_ms().abs_diff(header.wall_ms));
+        let own = &ctx.journal.process;
+        let age = Duration::from_millis(ctx.journal.wall_ms().abs_diff(header.wall_ms));
         self.state.writer_of(header).is_some_and(|writer| {
             writer.has_same_lock(own) || age >= takeover_timeout(header.lease())
         })

@@ -6,42 +6,44 @@ use super::{Tenure, TenureStatus};
 use crate::api::journal::Role;
 use crate::journal::outbox::Mode;
 use crate::journal::queue::Queue;
-use crate::journal::worker::Worker;
+use crate::journal::view::QueueView;
+use crate::journal::worker::context::QueueContext;
 use crate::overrides::Listing;
 use crate::store::BrokerTotals;
 
 impl Tenure {
     pub(crate) async fn work_offline(
         &mut self,
-        worker: &mut Worker,
+        ctx: &QueueContext,
+        view: &mut QueueView,
     ) -> anyhow::Result<TenureStatus> {
-        let is_forced = worker.context.parts.overrides.current().is_forced(&worker.queue.broker);
-        self.poll_load(worker).await?;
+        let is_forced = ctx.journal.parts.overrides.current().is_forced(&ctx.queue.broker);
+        self.poll_load(ctx, view).await?;
         if self.load.is_some() {
             // The next process must notice if the broker returns without the last entries.
-            self.save_if_possible(worker).await;
+            self.save_if_possible(ctx, view).await;
         }
-        self.handle_interrupted_load(worker, is_forced).await?;
-        if is_forced || worker.context.parts.cluster.master(&worker.queue.broker).is_none() {
+        self.handle_interrupted_load(ctx, view, is_forced).await?;
+        if is_forced || ctx.journal.parts.cluster.master(&ctx.queue.broker).is_none() {
             // The queue may not return, and a restart would then leave the copies unloaded.
             self.load_all();
         }
-        self.set_outdated_messages_aside(worker, is_forced).await?;
-        if is_forced && worker.queue.mode() != Mode::Forced {
+        self.set_outdated_messages_aside(ctx, view, is_forced).await?;
+        if is_forced && ctx.queue.mode() != Mode::Forced {
             self.state.needs_reset = true;
-            self.save(worker).await?;
+            self.save(ctx, view).await?;
         }
-        worker.queue.outbox.lock().set_mode(if is_forced { Mode::Forced } else { Mode::Journaled });
-        worker.set_role(if is_forced { Role::Forced } else { Role::Waiting });
-        let Queue { journal, broker, commands, .. } = &*worker.queue;
-        let has_left = worker.context.parts.overrides.snapshot().has_left_roster(journal, broker);
+        ctx.queue.outbox.lock().set_mode(if is_forced { Mode::Forced } else { Mode::Journaled });
+        ctx.set_role(if is_forced { Role::Forced } else { Role::Waiting });
+        let Queue { journal, broker, commands, .. } = &*ctx.queue;
+        let has_left = ctx.journal.parts.overrides.snapshot().has_left_roster(journal, broker);
         if has_left {
             // An operator has given the broker up, or a later owner has found nothing unreplicated.
             self.state.unreplicated_from_ms = None;
-            worker.queue.outbox.lock().set_unreplicated_from(None);
+            ctx.queue.outbox.lock().set_unreplicated_from(None);
         }
         if commands.wants_retire.load(Ordering::Acquire) && (is_forced || has_left) {
-            self.end(worker, Mode::Retired).await?;
+            self.end(ctx, view, Mode::Retired).await?;
             self.stop_load().await;
             return Ok(TenureStatus::Ended);
         }
@@ -52,61 +54,63 @@ impl Tenure {
     /// are still pending. Sets the copies aside after a forced redirect or a drop.
     async fn handle_interrupted_load(
         &mut self,
-        worker: &mut Worker,
+        ctx: &QueueContext,
+        view: &QueueView,
         is_forced: bool,
     ) -> anyhow::Result<()> {
         if self.load.is_some() || self.state.is_loaded || self.state.has_given_up_copies {
             return Ok(());
         }
-        worker.queue.state.update_tenure(|it| it.is_load_interrupted = true);
-        if !is_forced && !worker.is_dropped() {
+        ctx.queue.state.update_tenure(|it| it.is_load_interrupted = true);
+        if !is_forced && !ctx.is_dropped() {
             return Ok(());
         }
         if let Some(next) = self.next_standby.take() {
             self.dropped_copies = next.standby;
         }
-        if !worker.is_superseded_in_roster() {
-            worker.record_loss().await?;
+        if !ctx.is_superseded_in_roster(view) {
+            ctx.record_loss().await?;
         }
-        self.dropped_copies.set_dropped_copies_aside(worker).await?;
+        self.dropped_copies.set_dropped_copies_aside(ctx).await?;
         self.state.has_given_up_copies = true;
-        worker.queue.state.update_tenure(|it| it.is_load_interrupted = false);
-        self.save(worker).await
+        ctx.queue.state.update_tenure(|it| it.is_load_interrupted = false);
+        self.save(ctx, view).await
     }
 
     /// Sets aside the messages that a later owner may have completed. Does so only if `is_forced`
     /// or the queue has left the roster. Otherwise they wait until the broker returns.
     pub(super) async fn set_outdated_messages_aside(
         &mut self,
-        worker: &mut Worker,
+        ctx: &QueueContext,
+        view: &QueueView,
         is_forced: bool,
     ) -> anyhow::Result<()> {
-        let overrides = worker.context.parts.overrides.snapshot();
-        let Queue { journal, broker, .. } = &*worker.queue;
+        let overrides = ctx.journal.parts.overrides.snapshot();
+        let Queue { journal, broker, .. } = &*ctx.queue;
         let has_successor = match overrides.listing(journal, broker) {
-            Some(Listing::Owned(owner)) => is_forced && owner != worker.context.settings.name,
+            Some(Listing::Owned(owner)) => is_forced && owner != ctx.journal.settings.name,
             Some(Listing::Ended | Listing::Dropped) => true,
             None => false,
         };
         let until_ms = overrides.listing_ms(journal, broker).filter(|_| has_successor);
-        let checked_until_ms = worker.queue.stored.lock().checked_until_ms;
+        let checked_until_ms = ctx.queue.stored.lock().checked_until_ms;
         let Some(until_ms) = until_ms.filter(|it| Some(*it) > checked_until_ms) else {
             return Ok(());
         };
-        let last_entry_ms = worker.view.header().unwrap_or(&self.state.last.header).wall_ms;
+        let last_entry_ms = view.header().unwrap_or(&self.state.last.header).wall_ms;
         // An operator can drop a queue at a standby while this proxy has it.
-        let was_running = until_ms > worker.context.started_ms
-            || worker.queue.mode() == Mode::Forced
-            || worker.queue.state.read().history.has_been_owned;
+        let was_running = until_ms > ctx.journal.started_ms
+            || ctx.queue.mode() == Mode::Forced
+            || ctx.queue.state.read().history.has_been_owned;
         let is_dropped_in_use = was_running
-            && overrides.dropped_owner(journal, broker) == Some(&worker.context.settings.name);
+            && overrides.dropped_owner(journal, broker) == Some(&ctx.journal.settings.name);
         if until_ms > last_entry_ms && !is_dropped_in_use {
             let owner = overrides.listed_owner(journal, broker).unwrap_or(journal).to_owned();
-            self.set_aside_accepted_before(worker, until_ms, &owner).await?;
+            self.set_aside_accepted_before(ctx, view, until_ms, &owner).await?;
             // Clear the stale count, which would add the queue to the roster again.
-            worker.queue.stored.lock().totals = BrokerTotals::default();
+            ctx.queue.stored.lock().totals = BrokerTotals::default();
         }
-        worker.queue.stored.lock().checked_until_ms = Some(until_ms);
+        ctx.queue.stored.lock().checked_until_ms = Some(until_ms);
         Ok(())
     }
 }

@@ -16,7 +16,10 @@ use crate::journal::header::{Base, EntryHeader, EntryKind};
 use crate::journal::outbox::{Acknowledgment, Batch, Mode};
 use crate::journal::queue::Queue;
 use crate::journal::record::put_overrides;
-use crate::journal::worker::Worker;
+use crate::journal::view::QueueView;
+use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::cursor::Cursor;
+use crate::journal::worker::link::Link;
 
 const HEARTBEATS_PER_LEASE: u32 = 5;
 /// How often the position is saved while records are appended, and while none are.
@@ -46,28 +49,32 @@ struct Session {
 }
 
 /// Whether a release must wait beyond its deadline. Later cancels do not delay it further.
-fn must_flush_cancels(worker: &Worker, deadline: Duration) -> bool {
-    let outbox = worker.queue.outbox.lock();
-    let is_caught_up =
-        worker.view.header().is_some_and(|it| it.coverage.end >= outbox.buffered_from());
+fn must_flush_cancels(ctx: &QueueContext, view: &QueueView, deadline: Duration) -> bool {
+    let outbox = ctx.queue.outbox.lock();
+    let is_caught_up = view.header().is_some_and(|it| it.coverage.end >= outbox.buffered_from());
     // Tombstones follow the catch-up, which a failed store may never complete.
-    let can_append = is_caught_up || !worker.context.store().has_failed();
+    let can_append = is_caught_up || !ctx.journal.store().has_failed();
     can_append && outbox.cancels.has_any_before(deadline)
 }
 
 impl Session {
     /// Appends once, or waits. Returns whether this proxy still owns the queue.
-    async fn step(&mut self, worker: &mut Worker, tenure: &mut Tenure) -> anyhow::Result<bool> {
-        tenure.poll_load(worker).await?;
-        let Some(last) = worker.view.header() else {
+    async fn step(
+        &mut self,
+        link: &Link,
+        cursor: &mut Cursor,
+        tenure: &mut Tenure,
+    ) -> anyhow::Result<bool> {
+        tenure.poll_load(&link.ctx, &cursor.view).await?;
+        let Some(last) = cursor.view.header() else {
             return Ok(false);
         };
         let is_loaded = tenure.state.is_loaded;
         let mut header = EntryHeader { kind: EntryKind::Data, is_loaded, ..last.clone() };
-        tenure.load_all_if_needed(worker, &header);
+        tenure.load_all_if_needed(link, &cursor.view, &header);
         let was_interrupted = header.is_refilling && tenure.refill_base.is_none();
         if (tenure.state.needs_reset || was_interrupted) && is_loaded {
-            return self.start_refill(worker, tenure, header).await;
+            return self.start_refill(link, cursor, tenure, header).await;
         }
         let is_refilled = is_loaded && header.is_refilling && header.coverage.is_backfilled();
         if let Some(base) = tenure.refill_base.filter(|_| is_refilled) {
@@ -75,24 +82,25 @@ impl Session {
             header.is_refilling = false;
         }
         if self.release.is_none() {
-            self.begin_release(worker, tenure, &header);
+            self.begin_release(link, cursor, tenure, &header);
         }
         let now = since_boot();
         // The changes before a release do not linger.
-        let full_bytes = if self.release.is_some() { 0 } else { worker.facts().part_bytes };
-        let next_change = worker.queue.outbox.lock().next_append(full_bytes);
+        let full_bytes = if self.release.is_some() { 0 } else { link.facts().part_bytes };
+        let next_change = link.ctx.queue.outbox.lock().next_append(full_bytes);
         if let Some((kind, deadline)) = self.release
-            && ((now >= deadline && !must_flush_cancels(worker, deadline)) || is_drained(worker))
+            && ((now >= deadline && !must_flush_cancels(&link.ctx, &cursor.view, deadline))
+                || is_drained(&link.ctx))
         {
-            return self.release(worker, tenure, EntryHeader { kind, ..header }).await;
+            return self.release(link, cursor, tenure, EntryHeader { kind, ..header }).await;
         }
-        if self.rewriter.poll(worker, tenure, worker.connection()?, &header) {
+        if self.rewriter.poll(link, &cursor.view, is_loaded, &header) {
             // A pass includes the overrides.
             self.overrides_version = None;
         }
         tenure.rewrite_progress = self.rewriter.progress;
-        let overrides = &worker.context.parts.overrides;
-        let is_caught_up = header.coverage.end >= worker.queue.outbox.lock().buffered_from();
+        let overrides = &link.ctx.journal.parts.overrides;
+        let is_caught_up = header.coverage.end >= link.ctx.queue.outbox.lock().buffered_from();
         let is_urgent = is_refilled
             || self.overrides_version != Some(overrides.version())
             || (is_caught_up && tenure.load.as_ref().is_some_and(Load::is_stored));
@@ -103,47 +111,48 @@ impl Session {
             let is_busy =
                 self.rewriter.is_listing() || self.release.is_some() || tenure.is_load_busy();
             let limit = if is_busy { BUSY_POLL_INTERVAL } else { Duration::MAX };
-            drop(timeout((due - now).min(limit), worker.queue.wakeup.notified()).await);
+            drop(timeout((due - now).min(limit), link.ctx.queue.wakeup.notified()).await);
             return Ok(true);
         }
         let mut batch = Batch::default();
         if !self.was_slow {
-            batch = self.collect(worker, &mut header);
+            batch = self.collect(link, &mut header);
         }
-        self.append_all(worker, tenure, header, &batch).await
+        self.append_all(link, cursor, tenure, header, &batch).await
     }
 
     /// Takes the waiting changes, and updates the header to include them.
-    fn collect(&mut self, worker: &Worker, header: &mut EntryHeader) -> Batch {
-        let part_bytes = worker.facts().part_bytes;
-        let overrides = &worker.context.parts.overrides;
-        worker.queues.extend_coverage(&worker.queue);
-        let batch = worker.queue.outbox.lock().batch(header.coverage.end, part_bytes);
+    fn collect(&mut self, link: &Link, header: &mut EntryHeader) -> Batch {
+        let part_bytes = link.facts().part_bytes;
+        let overrides = &link.ctx.journal.parts.overrides;
+        link.ctx.queues.extend_coverage(&link.ctx.queue);
+        let batch = link.ctx.queue.outbox.lock().batch(header.coverage.end, part_bytes);
         let mut batch = batch.unwrap_or(Batch { end: header.coverage.end, ..Batch::default() });
         header.coverage.end = batch.end;
         let version = overrides.version();
         if self.overrides_version.replace(version) != Some(version) {
             put_overrides(&mut batch.records, &overrides.current());
         }
-        self.rewriter.fill(&mut batch, header, part_bytes, worker.context.settings.rate);
+        self.rewriter.fill(&mut batch, header, part_bytes, link.ctx.journal.settings.rate);
         batch
     }
 
     /// Checks the invariants of `docs/design/journal.md` that concern an owner's entry.
     fn assert_may_append(
         &self,
-        worker: &Worker,
+        ctx: &QueueContext,
+        view: &QueueView,
         tenure: &Tenure,
         header: &EntryHeader,
         batch: &Batch,
     ) {
         assert!(tenure.is_process_saved, "a restart must recognize this process's entries");
         assert_eq!(header.owner, tenure.state.owner(), "only the owner appends");
-        let outbox = worker.queue.outbox.lock();
+        let outbox = ctx.queue.outbox.lock();
         assert_eq!(*outbox.mode(), Mode::Journaled, "journaled messages need a lease");
         let may_deliver = self.release.is_none() || outbox.expiry().is_some();
         assert!(header.kind == EntryKind::Data || !may_deliver, "the lease ends before a release");
-        let keeps_base = worker.view.header().is_some_and(|last| last.base == header.base);
+        let keeps_base = view.header().is_some_and(|last| last.base == header.base);
         assert!(keeps_base || tenure.state.is_loaded, "only a complete store moves the base");
         assert!(batch.records.is_empty() || !self.was_slow, "records wait for the slave");
     }
@@ -151,45 +160,47 @@ impl Session {
     /// Appends the records in as many parts as they need. Only the last part changes the state.
     async fn append_all(
         &mut self,
-        worker: &mut Worker,
+        link: &Link,
+        cursor: &mut Cursor,
         tenure: &mut Tenure,
         last_header: EntryHeader,
         batch: &Batch,
     ) -> anyhow::Result<bool> {
-        self.assert_may_append(worker, tenure, &last_header, batch);
-        let key = worker.context.keys.current();
-        let lease = worker.context.settings.lease;
-        let part_bytes = worker.facts().part_bytes;
+        self.assert_may_append(&link.ctx, &cursor.view, tenure, &last_header, batch);
+        let key = link.ctx.journal.keys.current();
+        let lease = link.ctx.journal.settings.lease;
+        let part_bytes = link.facts().part_bytes;
         let count = batch.records.len().div_ceil(part_bytes).max(1);
         let parts = batch.records.chunks(part_bytes).chain([&[][..]]).take(count);
         let wait = !self.was_slow;
-        let previous_entry = worker.view.last.clone();
-        let previous = worker.view.header().cloned().unwrap_or_default();
+        let previous_entry = cursor.view.last.clone();
+        let previous = cursor.view.header().cloned().unwrap_or_default();
         for (index, records) in parts.enumerate() {
             let is_last_part = index + 1 == count;
             let state = if is_last_part { &last_header } else { &previous };
             let kind = last_header.kind;
             let part = index as u32;
             let header = EntryHeader { kind, part, is_last_part, ..state.clone() };
-            let Some(appended) = worker.append((header, records), &key, wait).await? else {
+            let Some(appended) = link.append(cursor, (header, records), &key, wait).await? else {
                 return Ok(false);
             };
             let last_number = if is_last_part { batch.last_number } else { 0 };
             let code = wait.then_some(appended.code);
-            let unreplicated_ms = worker.queue.outbox.lock().unreplicated_after(last_number, code);
+            let unreplicated_ms =
+                link.ctx.queue.outbox.lock().unreplicated_after(last_number, code);
             if let Some(from_ms) = unreplicated_ms {
-                tenure.save_unreplicated(worker, from_ms, previous_entry.as_ref()).await?;
+                tenure.save_unreplicated(&link.ctx, from_ms, previous_entry.as_ref()).await?;
             }
-            if tenure.has_unsaved_reschedule(worker) {
+            if tenure.has_unsaved_reschedule(link, &cursor.view) {
                 if !is_last_part {
                     // A restart in the middle of an entry would miss its tombstones.
                     continue;
                 }
-                tenure.save_before_confirming(worker, last_number, code).await?;
+                tenure.save_before_confirming(&link.ctx, &cursor.view, last_number, code).await?;
             }
             let until_ms =
-                worker.view.header().map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
-            let mut outbox = worker.queue.outbox.lock();
+                cursor.view.header().map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
+            let mut outbox = link.ctx.queue.outbox.lock();
             outbox.limit_due_times(until_ms);
             outbox.confirm(&Acknowledgment {
                 coverage: state.coverage,
@@ -199,24 +210,30 @@ impl Session {
             });
             outbox.linger_after(batch, appended.sent);
             drop(outbox);
-            worker.extend_fence(appended.sent);
+            link.ctx.extend_fence(appended.sent);
             self.next_heartbeat = appended.sent + lease / HEARTBEATS_PER_LEASE;
             self.was_slow = wait && since_boot() >= self.next_heartbeat;
         }
-        self.after_append(worker, tenure, &previous);
+        self.after_append(&link.ctx, cursor, tenure, &previous);
         Ok(true)
     }
 
-    fn after_append(&mut self, worker: &mut Worker, tenure: &mut Tenure, previous: &EntryHeader) {
-        let Some(header) = worker.view.header() else { return };
+    fn after_append(
+        &mut self,
+        ctx: &QueueContext,
+        cursor: &mut Cursor,
+        tenure: &mut Tenure,
+        previous: &EntryHeader,
+    ) {
+        let Some(header) = cursor.view.header() else { return };
         let is_loaded = tenure.state.is_loaded;
         let is_compacted = header.base != previous.base;
-        let mut diagnostics = worker.queue.diagnostics.lock();
+        let mut diagnostics = ctx.queue.diagnostics.lock();
         diagnostics.follow(header);
         diagnostics.compacted_ms = Some(header.base.wall_ms);
         diagnostics.is_compacting = self.rewriter.is_compacting();
         drop(diagnostics);
-        let had_problem = worker.queue.state.update(|it| {
+        let had_problem = ctx.queue.state.update(|it| {
             it.role = if is_loaded { Role::Owner } else { Role::Loading };
             it.history.has_been_owned |= is_loaded;
             it.tenure_mut().overrides_version = self.overrides_version.unwrap_or_default();
@@ -226,29 +243,29 @@ impl Session {
             it.problem.is_some()
         });
         if is_compacted && header.generation == previous.generation {
-            worker.metrics.compactions.inc();
-            let Queue { journal, broker, .. } = &*worker.queue;
+            ctx.metrics.compactions.inc();
+            let Queue { journal, broker, .. } = &*ctx.queue;
             let bytes = header.replay_bytes();
             tracing::info!(journal, broker, bytes, "journal compacted");
         }
         let now = since_boot();
         let changes = header.changes;
         let interval = if changes == self.saved.1 { IDLE_SAVE_INTERVAL } else { SAVE_INTERVAL };
-        let unreplicated_ms = worker.queue.outbox.lock().unreplicated_from_ms();
+        let unreplicated_ms = ctx.queue.outbox.lock().unreplicated_from_ms();
         let saved_ms = std::mem::replace(&mut tenure.state.unreplicated_from_ms, unreplicated_ms);
         self.is_state_changed |= unreplicated_ms != saved_ms;
         let is_due = self.is_state_changed || now >= self.saved.0 + interval;
-        if is_due && tenure.save_in_background(worker) {
+        if is_due && tenure.save_in_background(ctx, &cursor.view) {
             self.saved = (now, changes);
             self.is_state_changed = false;
         }
         if had_problem {
-            worker.set_problem(None);
+            ctx.set_problem(None);
         }
-        if !tenure.journaled_completions.is_empty() && worker.queue.outbox.lock().is_empty() {
+        if !tenure.journaled_completions.is_empty() && ctx.queue.outbox.lock().is_empty() {
             tenure.journaled_completions = HashSet::new();
         }
-        worker.backoff.reset();
+        cursor.has_caught_up = true;
         tenure.must_wait = false;
     }
 
@@ -256,75 +273,83 @@ impl Session {
     /// it is complete: they may lack tombstones, but they are all that a successor would have.
     async fn start_refill(
         &mut self,
-        worker: &mut Worker,
+        link: &Link,
+        cursor: &mut Cursor,
         tenure: &mut Tenure,
         mut header: EntryHeader,
     ) -> anyhow::Result<bool> {
-        let key = worker.context.keys.current();
+        let key = link.ctx.journal.keys.current();
         let stored_end = {
-            let mut outbox = worker.queue.outbox.lock();
+            let mut outbox = link.ctx.queue.outbox.lock();
             outbox.drop_holds();
             outbox.stored_end()
         };
-        worker.mark_refilling(&mut header, &key, stored_end);
+        link.ctx.mark_refilling(&cursor.view, &mut header, &key, stored_end);
         *self = Session::default();
         tenure.refill_base = None;
         tenure.rewrite_progress = RewriteProgress::default();
-        let base = worker.next_base(key.id);
-        let is_owner = self.append_all(worker, tenure, header, &Batch::default()).await?;
+        let base = link.ctx.next_base(&cursor.view, key.id);
+        let is_owner = self.append_all(link, cursor, tenure, header, &Batch::default()).await?;
         if is_owner {
-            tenure.refill_base = Some(Base { offset: worker.view.next - 1, ..base });
-            worker.queue.commands.skips_unreadable.store(false, Ordering::Release);
+            tenure.refill_base = Some(Base { offset: cursor.view.next - 1, ..base });
+            link.ctx.queue.commands.skips_unreadable.store(false, Ordering::Release);
             tenure.state.needs_reset = false;
-            tenure.save(worker).await?;
+            tenure.save(&link.ctx, &cursor.view).await?;
         }
         Ok(is_owner)
     }
 
     /// Stops deliveries if there is a reason to release the queue.
-    fn begin_release(&mut self, worker: &mut Worker, tenure: &Tenure, header: &EntryHeader) {
+    fn begin_release(
+        &mut self,
+        link: &Link,
+        cursor: &mut Cursor,
+        tenure: &Tenure,
+        header: &EntryHeader,
+    ) {
         let is_loaded = tenure.state.is_loaded;
-        let kind = if worker.context.is_finished() {
+        let kind = if link.ctx.journal.is_finished() {
             EntryKind::Release
         } else if is_loaded
-            && (worker.queue.commands.wants_retire.load(Ordering::Acquire)
-                || worker.should_auto_retire())
+            && (link.ctx.queue.commands.wants_retire.load(Ordering::Acquire)
+                || link.should_auto_retire())
         {
             EntryKind::Retire
-        } else if worker.is_handback_requested(header)
+        } else if link.ctx.is_handback_requested(cursor, header)
             && tenure.may_hand_back()
-            && is_replayable(worker, header)
+            && is_replayable(&link.ctx, header)
         {
-            let Queue { journal, broker, .. } = &*worker.queue;
+            let Queue { journal, broker, .. } = &*link.ctx.queue;
             tracing::info!(journal, broker, "handing the journal back");
             EntryKind::Release
         } else {
             return;
         };
-        worker.asked_owner = None;
-        worker.queue.outbox.lock().revoke_lease();
+        cursor.asked_owner = None;
+        link.ctx.queue.outbox.lock().revoke_lease();
         self.release = Some((kind, since_boot() + RELEASE_TIMEOUT));
     }
 
     async fn release(
         &mut self,
-        worker: &mut Worker,
+        link: &Link,
+        cursor: &mut Cursor,
         tenure: &mut Tenure,
         mut header: EntryHeader,
     ) -> anyhow::Result<bool> {
         let is_retiring = header.kind == EntryKind::Retire;
         // The former name may return, and its new messages must then be journaled.
-        let is_automatic = worker.location.is_some()
-            && !worker.queue.commands.wants_retire.load(Ordering::Acquire);
+        let is_automatic = link.location.is_some()
+            && !link.ctx.queue.commands.wants_retire.load(Ordering::Acquire);
         if is_retiring {
-            worker.start_generation(&mut header, &worker.context.keys.current());
+            link.ctx.start_generation(&cursor.view, &mut header, &link.ctx.journal.keys.current());
         }
-        worker.queues.extend_coverage(&worker.queue);
-        let unsent = worker.queue.outbox.lock().batch(header.coverage.end, 0);
+        link.ctx.queues.extend_coverage(&link.ctx.queue);
+        let unsent = link.ctx.queue.outbox.lock().batch(header.coverage.end, 0);
         if let Some(batch) = unsent.filter(|batch| batch.records.is_empty()) {
             header.coverage.end = batch.end;
         }
-        if !self.append_all(worker, tenure, header, &Batch::default()).await? {
+        if !self.append_all(link, cursor, tenure, header, &Batch::default()).await? {
             return Ok(false);
         }
         if is_retiring {
@@ -333,58 +358,65 @@ impl Session {
             // If no other proxy claims the queue, this one resumes after the takeover timeout.
             tenure.must_wait = true;
             // This fails if the store has failed, and a restart then reads more entries.
-            tenure.save_if_possible(worker).await;
+            tenure.save_if_possible(&link.ctx, &cursor.view).await;
         }
         Ok(false)
     }
 }
 
 /// Whether a reader of the queue gets every pending message.
-fn is_replayable(worker: &Worker, header: &EntryHeader) -> bool {
+fn is_replayable(ctx: &QueueContext, header: &EntryHeader) -> bool {
     header.coverage.is_backfilled()
         && !header.is_refilling
-        && !worker.queue.state.read().tenure().has_expired_base
+        && !ctx.queue.state.read().tenure().has_expired_base
 }
 
-fn is_drained(worker: &Worker) -> bool {
-    let outbox = worker.queue.outbox.lock();
+fn is_drained(ctx: &QueueContext) -> bool {
+    let outbox = ctx.queue.outbox.lock();
     !outbox.permit.has_attempts() && outbox.is_empty()
 }
 
 /// Returns after a release, or when another entry that may be valid has come first.
-pub(super) async fn own(worker: &mut Worker, tenure: &mut Tenure) -> anyhow::Result<TenureStatus> {
-    let was_retired = worker.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
+pub(super) async fn own(
+    link: &Link,
+    cursor: &mut Cursor,
+    tenure: &mut Tenure,
+) -> anyhow::Result<TenureStatus> {
+    let was_retired = cursor.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
     tenure.state.needs_reset |= was_retired | std::mem::take(&mut tenure.may_have_lost_cancels);
-    worker.missed_changes = None;
-    worker.queue.stored.lock().checked_until_ms = None;
-    tenure.register_process(worker).await?;
-    worker.record_move(tenure.state.owner()).await?;
+    link.ctx.queue.stored.lock().checked_until_ms = None;
+    tenure.register_process(&link.ctx, &cursor.view).await?;
+    link.record_move(tenure.state.owner()).await?;
     // A forced takeover ends with its refill, or here if it needs none.
-    worker.queue.commands.skips_unreadable.fetch_and(tenure.state.needs_reset, Ordering::AcqRel);
-    record_missing_cancels(worker).await?;
-    probe_if_forced(worker, tenure).await?;
-    worker.queue.outbox.lock().set_mode(Mode::Journaled);
-    worker.queue.diagnostics.lock().rewrite_problem = None;
+    link.ctx.queue.commands.skips_unreadable.fetch_and(tenure.state.needs_reset, Ordering::AcqRel);
+    record_missing_cancels(&link.ctx, &cursor.view).await?;
+    probe_if_forced(link, cursor, tenure).await?;
+    link.ctx.queue.outbox.lock().set_mode(Mode::Journaled);
+    link.ctx.queue.diagnostics.lock().rewrite_problem = None;
     let rewriter = Rewriter::resume(tenure.rewrite_progress);
     let mut session = Session { rewriter, ..Session::default() };
-    while session.step(worker, tenure).await? {}
+    while session.step(link, cursor, tenure).await? {}
     if let Some(mode) = session.mode_after_retire.clone() {
-        tenure.end(worker, mode).await?;
-        let Queue { journal, broker, .. } = &*worker.queue;
+        tenure.end(&link.ctx, &mut cursor.view, mode).await?;
+        let Queue { journal, broker, .. } = &*link.ctx.queue;
         tracing::info!(journal, broker, "journal retired");
     }
-    worker.queue.outbox.lock().revoke_lease();
-    worker.set_role(Role::Waiting);
+    link.ctx.queue.outbox.lock().revoke_lease();
+    link.ctx.set_role(Role::Waiting);
     Ok(session.mode_after_retire.map_or(TenureStatus::Kept, |_| TenureStatus::Ended))
 }
 
 /// A forced redirect applies until the broker accepts an entry. Otherwise a broker that serves
 /// only reads would suspend deliveries and cancels during every attempt to write.
-async fn probe_if_forced(worker: &mut Worker, tenure: &mut Tenure) -> anyhow::Result<()> {
-    let is_forced = worker.context.parts.overrides.current().is_forced(&worker.queue.broker);
+async fn probe_if_forced(
+    link: &Link,
+    cursor: &mut Cursor,
+    tenure: &mut Tenure,
+) -> anyhow::Result<()> {
+    let is_forced = link.ctx.journal.parts.overrides.current().is_forced(&link.ctx.queue.broker);
     let is_loaded = tenure.state.is_loaded;
-    if is_forced && is_loaded && worker.queue.mode() == Mode::Forced {
-        tenure.announce_refill(worker).await?;
+    if is_forced && is_loaded && link.ctx.queue.mode() == Mode::Forced {
+        tenure.announce_refill(link, cursor).await?;
     }
     Ok(())
 }

@@ -15,9 +15,13 @@ use crate::journal::coverage::{Coverage, Journaled};
 use crate::journal::header::EntryHeader;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::Urgency;
-use crate::journal::view::LastEntry;
+use crate::journal::view::{LastEntry, QueueView};
+use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::cursor::Cursor;
+use crate::journal::worker::link::Link;
+use crate::journal::worker::missed_changes::MissedChanges;
 use crate::journal::worker::read::QueueTail;
-use crate::journal::worker::{POLL_INTERVAL, SET_ASIDE_CAUSE, Worker};
+use crate::journal::worker::{POLL_INTERVAL, SET_ASIDE_CAUSE};
 use crate::remoting::stored;
 use crate::store::{
     Changed, Completion, Found, Held, Identity, Lsn, MessagePage, PageOrder, TimerId,
@@ -101,34 +105,43 @@ impl Tenure {
     ///
     /// Returns when the copies are durable, or the worker is done. After an error, the next call
     /// resumes the copy.
-    async fn copy_before_removal(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
+    async fn copy_before_removal(
+        &mut self,
+        link: &Link,
+        cursor: &mut Cursor,
+    ) -> anyhow::Result<()> {
         self.stop_load().await;
         let next = self.next_standby.get_or_insert_default();
         // Use a separate view, because the tenure's position is saved with the ownership state.
-        std::mem::swap(&mut worker.view, &mut next.view);
-        let result = next.standby.copy_queue(worker).await;
-        std::mem::swap(&mut worker.view, &mut next.view);
+        std::mem::swap(&mut cursor.view, &mut next.view);
+        let result = next.standby.copy_queue(link, cursor).await;
+        std::mem::swap(&mut cursor.view, &mut next.view);
         result
     }
 
     /// Returns when the store has none of the queue's messages, or the worker is done.
-    pub(super) async fn give_up(&mut self, worker: &mut Worker) -> anyhow::Result<TenureStatus> {
-        if worker.is_done() {
+    pub(super) async fn give_up(
+        &mut self,
+        link: &Link,
+        cursor: &mut Cursor,
+        missed: &mut MissedChanges,
+    ) -> anyhow::Result<TenureStatus> {
+        if link.ctx.is_done() {
             return Ok(TenureStatus::Kept);
         }
-        let mut tail = worker.read_tail().await?;
+        let mut tail = link.read_tail().await?;
         // Also check before copying, which may take longer than a standby's takeover timeout.
-        let mut lacks_changes = self.report_lost_changes(worker, &mut tail).await?;
+        let mut lacks_changes = self.report_lost_changes(link, cursor, &mut tail).await?;
         if let Some(last) = tail.last.as_ref().filter(|_| tail.is_complete())
             && last.header.owner == self.state.owner()
         {
-            self.report_if_outdated(worker, &last.header);
-            self.copy_before_removal(worker).await?;
-            tail = worker.read_tail().await?;
+            self.report_if_outdated(&link.ctx, &last.header);
+            self.copy_before_removal(link, cursor).await?;
+            tail = link.read_tail().await?;
         }
         let has_other_copy =
-            tail.has_all_messages() || self.await_successor(worker, &mut tail).await?;
-        lacks_changes |= self.report_lost_changes(worker, &mut tail).await?;
+            tail.has_all_messages() || self.await_successor(link, &mut tail).await?;
+        lacks_changes |= self.report_lost_changes(link, cursor, &mut tail).await?;
         let state = &self.state;
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header).clone();
         let is_new_lineage = latest.lineage != state.last.header.lineage;
@@ -151,74 +164,75 @@ impl Tenure {
         let limit = self.limit_before_announcement.unwrap_or(state.log_limit());
         let owner: Arc<str> = latest.writer.as_str().into();
         let unjournaled_from = knowledge.unjournaled_from().min(limit);
-        worker.begin_missed_changes(self.last_own_entry(&worker.view), unjournaled_from).await?;
+        missed.begin(link, self.last_own_entry(&cursor.view), unjournaled_from).await?;
         // A restart detects a divergence only if the state is still marked as loaded.
         let is_repeatable = !state.needs_reset && self.diverged_at.is_none();
-        if tail.last.is_some() && is_repeatable && !worker.is_done() {
+        if tail.last.is_some() && is_repeatable && !link.ctx.is_done() {
             // A restart may find no other owner's entry, and must not resume with a partial store.
-            self.save_as_unloaded(worker).await?;
+            self.save_as_unloaded(&link.ctx).await?;
         }
-        worker.queue.outbox.lock().begin_removal(Arc::clone(&owner), TimerId(unjournaled_from));
-        worker.queue.state.update(|it| {
+        link.ctx.queue.outbox.lock().begin_removal(Arc::clone(&owner), TimerId(unjournaled_from));
+        link.ctx.queue.state.update(|it| {
             (it.role, it.last_entry.owner) = (Role::Removing, Some(owner.to_string()))
         });
-        self.report_if_outdated(worker, &latest);
+        self.report_if_outdated(&link.ctx, &latest);
         self.stop_load().await;
         if self.next_standby.is_none() {
-            worker.release_copies();
+            link.ctx.release_copies();
         }
         let mut status = TenureStatus::Kept;
         let mut removal =
             Removal { knowledge, limit, owner: Arc::clone(&owner), counts: Counts::default() };
-        while !worker.is_done() {
+        while !link.ctx.is_done() {
             let result = async {
-                removal.run(worker).await?;
-                worker.context.store().flush_history().await;
-                self.end(worker, Mode::Local).await
+                removal.run(&link.ctx).await?;
+                link.ctx.journal.store().flush_history().await;
+                self.end(&link.ctx, &mut cursor.view, Mode::Local).await
             };
             let Err(err) = result.await else {
                 status = TenureStatus::Ended;
                 break;
             };
-            worker.set_problem(Some(format!("cannot remove the messages of {owner}: {err:#}")));
+            link.ctx.set_problem(Some(format!("cannot remove the messages of {owner}: {err:#}")));
             sleep(RETRY_INTERVAL).await;
         }
-        removal.log(worker);
+        removal.log(&link.ctx);
         Ok(status)
     }
 
-    async fn save_as_unloaded(&mut self, worker: &Worker) -> anyhow::Result<()> {
+    async fn save_as_unloaded(&mut self, ctx: &QueueContext) -> anyhow::Result<()> {
         self.finish_saving().await;
         self.state.is_loaded = false;
-        self.save_task(worker, None, Urgency::Required).await
+        self.save_task(ctx, None, Urgency::Required).await
     }
 
     /// Keeps the tenure, so that the queue's entries decide the owner if the broker returns.
     pub(super) async fn set_aside_accepted_before(
         &mut self,
-        worker: &mut Worker,
+        ctx: &QueueContext,
+        view: &QueueView,
         until_ms: EpochMs,
         owner: &str,
     ) -> anyhow::Result<()> {
-        worker.queue.outbox.lock().set_mode(Mode::Journaled);
+        ctx.queue.outbox.lock().set_mode(Mode::Journaled);
         self.stop_load().await;
-        let store = worker.context.store();
-        let first = store.list(&worker.queue.lane_broker, PageOrder::Due(None), false).await?;
+        let store = ctx.journal.store();
+        let first = store.list(&ctx.queue.lane_broker, PageOrder::Due(None), false).await?;
         if first.messages.is_empty() && first.next.is_none() {
             return Ok(());
         }
         self.state.needs_reset = true;
-        self.save(worker).await?;
+        self.save(ctx, view).await?;
         let knowledge = Knowledge::Unreadable { until_ms };
         let limit = self.state.log_limit();
         let mut removal =
             Removal { knowledge, limit, owner: owner.into(), counts: Counts::default() };
-        removal.run(worker).await?;
-        Ok(worker.context.store().sync().await?)
+        removal.run(ctx).await?;
+        Ok(ctx.journal.store().sync().await?)
     }
 
     /// Tells the other queues if this entry shows that the directory is an older copy.
-    pub(super) fn report_if_outdated(&self, worker: &Worker, latest: &EntryHeader) {
+    pub(super) fn report_if_outdated(&self, ctx: &QueueContext, latest: &EntryHeader) {
         let state = &self.state;
         // After a crash, the ownership file lacks the directory's own last entries.
         let is_own_claim =
@@ -226,27 +240,27 @@ impl Tenure {
         let is_reloading = !state.is_loaded && (self.is_own_entry(latest) || is_own_claim);
         let is_outdated = self.diverged_at.is_some()
             || latest.coverage_of(state.owner()).is_some_and(|it| it.end > state.log_limit())
-            || latest.writer == worker.context.settings.name
+            || latest.writer == ctx.journal.settings.name
                 && latest.changes != state.last.header.changes
                 && !is_reloading;
-        worker.queue.state.update(|it| it.history.was_ahead_of_directory |= is_outdated);
+        ctx.queue.state.update(|it| it.history.was_ahead_of_directory |= is_outdated);
     }
 
     /// Whether a later owner is running, and has loaded the messages of this directory. Waits for
     /// its refill while that makes progress, and updates the tail meanwhile.
-    async fn await_successor(&self, worker: &Worker, tail: &mut QueueTail) -> anyhow::Result<bool> {
+    async fn await_successor(&self, link: &Link, tail: &mut QueueTail) -> anyhow::Result<bool> {
         let owner = self.state.owner();
-        let max_wait = worker.context.settings.lease * MAX_SUCCESSOR_WAIT_LEASES;
+        let max_wait = link.ctx.journal.settings.lease * MAX_SUCCESSOR_WAIT_LEASES;
         let mut deadline = since_boot() + max_wait;
         let mut silent_since = since_boot();
         while let Some(LastEntry { offset, header, .. }) = tail.last.clone()
             && header.owner != owner
             && header.coverage_of(owner).is_some()
             && since_boot() < deadline.min(silent_since + header.lease())
-            && !worker.is_done()
+            && !link.ctx.is_done()
         {
             sleep(POLL_INTERVAL).await;
-            *tail = worker.read_tail().await?;
+            *tail = link.read_tail().await?;
             if let Some(last) = tail.last.as_ref().filter(|last| last.offset > offset) {
                 if last.header.is_loaded && !last.header.is_refilling {
                     return Ok(true);
@@ -254,8 +268,8 @@ impl Tenure {
                 if last.header.is_refilling && last.header.coverage.filled > header.coverage.filled
                 {
                     deadline = since_boot() + max_wait;
-                    worker.queue.state.update(|it| it.broker.is_outage = false);
-                    worker.set_problem(Some(format!("{} is refilling the queue", header.writer)));
+                    link.ctx.queue.state.update(|it| it.broker.is_outage = false);
+                    link.ctx.set_problem(Some(format!("{} is refilling the queue", header.writer)));
                 }
                 silent_since = since_boot();
             }
@@ -265,9 +279,9 @@ impl Tenure {
 }
 
 impl Removal {
-    async fn run(&mut self, worker: &Worker) -> anyhow::Result<()> {
+    async fn run(&mut self, ctx: &QueueContext) -> anyhow::Result<()> {
         let Self { knowledge, limit, owner, counts } = self;
-        let context = &worker.context;
+        let context = &ctx.journal;
         let mut after = None;
         let mut busy = 0;
         let store = context.store();
@@ -275,7 +289,7 @@ impl Removal {
         counts.kept = 0;
         loop {
             let order = PageOrder::Due(after);
-            let page = store.list(&worker.queue.lane_broker, order, knowledge.needs_bodies());
+            let page = store.list(&ctx.queue.lane_broker, order, knowledge.needs_bodies());
             let MessagePage { messages, next, .. } = page.await?;
             let mut removed = Vec::new();
             let mut unknown = Vec::new();
@@ -292,7 +306,7 @@ impl Removal {
             if !knowledge.needs_bodies() {
                 unknown = context.read_bodies(unknown).await?;
             }
-            context.set_aside(&worker.queue, unknown, SET_ASIDE_CAUSE).await?;
+            context.set_aside(&ctx.queue, unknown, SET_ASIDE_CAUSE).await?;
             let discards = removed.iter().map(|found| {
                 let mut identity = Identity::with_tag(&found.held, stored::tag);
                 identity.set_new_owner(owner);
@@ -313,11 +327,11 @@ impl Removal {
         Ok(())
     }
 
-    fn log(&self, worker: &Worker) {
+    fn log(&self, ctx: &QueueContext) {
         let Self { owner, counts: Counts { removed, set_aside, kept }, .. } = self;
-        let journal = &worker.queue.journal;
-        let broker = &worker.queue.broker;
-        let cause = match worker.queue.state.read().history.was_ahead_of_directory {
+        let journal = &ctx.queue.journal;
+        let broker = &ctx.queue.broker;
+        let cause = match ctx.queue.state.read().history.was_ahead_of_directory {
             true => "the journal is ahead of this data directory",
             false => "the journal is read again",
         };

@@ -20,9 +20,13 @@ use crate::journal::outbox::Mode;
 use crate::journal::queue::Queue;
 use crate::journal::record::Record;
 use crate::journal::view::{LastEntry, QueueView};
+use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::cursor::Cursor;
+use crate::journal::worker::link::Link;
+use crate::journal::worker::missed_changes::MissedChanges;
 use crate::journal::worker::read::INDEX_LAG;
 use crate::journal::worker::roster::Successor;
-use crate::journal::worker::{Obstacle, POLL_INTERVAL, Worker};
+use crate::journal::worker::{Obstacle, POLL_INTERVAL};
 use crate::store::{HistoryRecord, LookupError, MessageKey, TimerId};
 
 /// If the key index is not ready by then, the messages are loaded from the queue, if it has them all.
@@ -64,70 +68,84 @@ fn standby_may_own(queue: &Queue, waiting: EntryKind) -> bool {
 
 impl Tenure {
     /// Returns when the queue has been owned and released, or has been given up.
-    pub(crate) async fn resume(&mut self, worker: &mut Worker) -> anyhow::Result<TenureStatus> {
+    pub(crate) async fn resume(
+        &mut self,
+        link: &Link,
+        cursor: &mut Cursor,
+        missed: &mut MissedChanges,
+    ) -> anyhow::Result<TenureStatus> {
         let was_interrupted = self.load.is_none() && !self.state.is_loaded;
-        if was_interrupted || !(worker.is_verified || self.relocate(worker).await?) {
-            return self.give_up(worker).await;
+        if was_interrupted || !(cursor.is_verified || self.relocate(link, cursor).await?) {
+            return self.give_up(link, cursor, missed).await;
         }
-        worker.is_verified = true;
+        cursor.is_verified = true;
         let mut first_sequence = None;
-        while !worker.is_done() {
-            let Some(page) = worker.read().await? else {
-                worker.is_verified = false;
+        while !link.ctx.is_done() {
+            let Some(page) = link.read(&cursor.view).await? else {
+                cursor.is_verified = false;
                 return Ok(TenureStatus::Kept);
             };
-            let step = self.apply_own_entries(worker, page.entries).await?;
+            let step = self.apply_own_entries(link, cursor, page.entries).await?;
             if !matches!(step, NextStep::Resume) {
-                worker.queue.state.update_tenure(|it| it.resumes_after = None);
+                link.ctx.queue.state.update_tenure(|it| it.resumes_after = None);
             }
             match step {
                 NextStep::Resume if page.is_last => {}
                 NextStep::Resume => continue,
-                NextStep::Follow => return follow_or_give_up(worker, self).await,
-                NextStep::GiveUp => return self.give_up(worker).await,
+                NextStep::Follow => return follow_or_give_up(link, cursor, missed, self).await,
+                NextStep::GiveUp => return self.give_up(link, cursor, missed).await,
             }
-            if let Some(why) = worker.view.unreadable.filter(|_| !worker.may_skip_unreadable()) {
-                self.skip_or_fail(worker, &worker.explain(why))?;
+            if let Some(why) =
+                cursor.view.unreadable.filter(|_| !link.ctx.may_skip_unreadable(&cursor.view))
+            {
+                self.skip_or_fail(&link.ctx, &link.ctx.explain(why))?;
             }
-            if let Some(cause) = worker.explain_successor(self.successor).await {
-                self.skip_or_fail(worker, &cause)?;
+            if let Some(cause) = link.ctx.explain_successor(self.successor).await {
+                self.skip_or_fail(&link.ctx, &cause)?;
             }
             if self.successor.is_some() && self.state.is_loaded {
-                self.set_outdated_messages_aside(worker, false).await?;
+                self.set_outdated_messages_aside(&link.ctx, &cursor.view, false).await?;
             }
-            if !awaits_handbacks(worker) && self.may_resume(worker) {
-                if self.may_have_delivered_since_start(worker) {
-                    return self.give_up(worker).await;
+            if !awaits_handbacks(&link.ctx, &cursor.view)
+                && self.may_resume(&link.ctx, &cursor.view)
+            {
+                if self.may_have_delivered_since_start(&link.ctx, &cursor.view) {
+                    return self.give_up(link, cursor, missed).await;
                 }
                 self.successor = None;
                 if self.load.is_none() && self.next_standby.take().is_some() {
-                    worker.release_copies();
+                    link.ctx.release_copies();
                 }
-                return own(worker, self).await;
+                missed.end();
+                return own(link, cursor, self).await;
             }
-            let sequence = worker.view.header().map(|it| it.sequence);
-            self.explain_wait(worker, *first_sequence.get_or_insert(sequence) != sequence);
+            let sequence = cursor.view.header().map(|it| it.sequence);
+            self.explain_wait(
+                &link.ctx,
+                &cursor.view,
+                *first_sequence.get_or_insert(sequence) != sequence,
+            );
             sleep(POLL_INTERVAL).await;
         }
         Ok(TenureStatus::Kept)
     }
 
     /// `is_copy`: a process that this directory knows is still writing.
-    fn explain_wait(&self, worker: &Worker, is_copy: bool) {
+    fn explain_wait(&self, ctx: &QueueContext, view: &QueueView, is_copy: bool) {
         let problem = if is_copy {
             Some(RUNNING_ORIGINAL)
-        } else if worker.view.unreadable.is_some() {
+        } else if view.unreadable.is_some() {
             Some(UNREADABLE_WRITER)
         } else {
             self.state.needs_reset.then_some(AWAITING_REFILL)
         };
-        worker.queue.state.update(|it| it.has_name_conflict = is_copy);
-        worker.set_problem(problem.map(str::to_owned));
+        ctx.queue.state.update(|it| it.has_name_conflict = is_copy);
+        ctx.set_problem(problem.map(str::to_owned));
     }
 
     /// Goes on without some entries if the operator has asked for that.
-    fn skip_or_fail(&mut self, worker: &Worker, cause: &str) -> anyhow::Result<()> {
-        if !worker.queue.commands.skips_unreadable.load(Ordering::Acquire) {
+    fn skip_or_fail(&mut self, ctx: &QueueContext, cause: &str) -> anyhow::Result<()> {
+        if !ctx.queue.commands.skips_unreadable.load(Ordering::Acquire) {
             bail!(Obstacle(cause.to_owned()));
         }
         self.must_wait = true;
@@ -136,16 +154,16 @@ impl Tenure {
     }
 
     /// Call it with the first entry that this directory has not written.
-    fn note_divergence(&mut self, worker: &Worker, header: &EntryHeader) {
+    fn note_divergence(&mut self, view: &QueueView, header: &EntryHeader) {
         let is_by_copy = header.owner == self.state.owner()
             && self.state.processes.iter().all(|it| it.id != header.process);
-        self.diverged_at = worker.view.header().filter(|_| is_by_copy).map(|it| it.coverage.end);
+        self.diverged_at = view.header().filter(|_| is_by_copy).map(|it| it.coverage.end);
     }
 
     /// Whether the last entry is by a process on this directory that no longer delivers under it.
-    fn has_writer_stopped(&self, worker: &Worker) -> bool {
-        let own = &worker.context.process;
-        let header = worker.view.header();
+    fn has_writer_stopped(&self, ctx: &QueueContext, view: &QueueView) -> bool {
+        let own = &ctx.journal.process;
+        let header = view.header();
         let writer = header.and_then(|it| self.state.writer_of(it));
         writer.zip(header).is_some_and(|(writer, header)| {
             writer.id == own.id || header.kind != EntryKind::Data || writer.has_same_lock(own)
@@ -154,36 +172,36 @@ impl Tenure {
 
     /// Whether this directory may be a copy, and the proxy on the original may have had a lease
     /// after this process started. Only a load marks the affected messages as possibly sent.
-    fn may_have_delivered_since_start(&self, worker: &Worker) -> bool {
-        let until_ms = worker.view.header().map(EntryHeader::delivered_until_ms);
+    fn may_have_delivered_since_start(&self, ctx: &QueueContext, view: &QueueView) -> bool {
+        let until_ms = view.header().map(EntryHeader::delivered_until_ms);
         // A queue that must be refilled cannot be loaded.
         !self.state.needs_reset
-            && !self.has_writer_stopped(worker)
-            && until_ms > Some(worker.context.started_ms)
+            && !self.has_writer_stopped(ctx, view)
+            && until_ms > Some(ctx.journal.started_ms)
     }
 
-    fn may_resume(&self, worker: &Worker) -> bool {
+    fn may_resume(&self, ctx: &QueueContext, view: &QueueView) -> bool {
         // An unreadable entry may be a forced claim.
-        (self.has_writer_stopped(worker) && !self.must_wait && worker.view.unreadable.is_none())
-            || worker.view.is_abandoned(worker.context.settings.lease, since_boot())
+        (self.has_writer_stopped(ctx, view) && !self.must_wait && view.unreadable.is_none())
+            || view.is_abandoned(ctx.journal.settings.lease, since_boot())
     }
 
     /// Positions the view in the queue. Returns false if the queue is ahead of this directory.
-    async fn relocate(&mut self, worker: &mut Worker) -> anyhow::Result<bool> {
+    async fn relocate(&mut self, link: &Link, cursor: &mut Cursor) -> anyhow::Result<bool> {
         // Do not wait if a refill is needed anyway. It must be announced before a standby's
         // takeover timeout ends.
         let index_lag = if self.state.needs_reset { Duration::ZERO } else { INDEX_LAG };
-        if worker.verify_view(index_lag).await? {
+        if link.verify_view(&mut cursor.view, index_lag).await? {
             return Ok(true);
         }
         self.rewrite_progress = RewriteProgress::default();
-        let tail = worker.read_tail().await?;
-        let Some(known) = worker.view.last.take() else { return Ok(false) };
-        worker.view = QueueView::at(tail.max, Some(known.clone()), since_boot());
+        let tail = link.read_tail().await?;
+        let Some(known) = cursor.view.last.take() else { return Ok(false) };
+        cursor.view = QueueView::at(tail.max, Some(known.clone()), since_boot());
         self.must_wait = true;
         self.successor = Successor::of(&tail, &known);
         if let Some(why) = tail.unreadable {
-            self.skip_or_fail(worker, &worker.explain(why))?;
+            self.skip_or_fail(&link.ctx, &link.ctx.explain(why))?;
         }
         let mut is_older = false;
         if let Some(last) = &tail.last {
@@ -195,31 +213,35 @@ impl Tenure {
                 && (is_own || known.former_owners.iter().any(|(id, _)| *id == header.owner));
             if is_own && header.changes == known.changes {
                 // Only heartbeats differ.
-                worker.view = QueueView::at(last.offset + 1, Some(last.clone()), since_boot());
+                cursor.view = QueueView::at(last.offset + 1, Some(last.clone()), since_boot());
                 return Ok(true);
             } else if !is_older && (!is_own || tail.is_complete()) {
-                self.note_divergence(worker, header);
+                self.note_divergence(&cursor.view, header);
                 return Ok(false);
             }
-            if let Some(LastEntry { header: known, .. }) = &mut worker.view.last {
+            if let Some(LastEntry { header: known, .. }) = &mut cursor.view.last {
                 known.generation = header.generation;
                 known.base = header.base;
             }
         }
-        if !worker.queue.state.read().has_obstacle() {
+        if !link.ctx.queue.state.read().has_obstacle() {
             tracing::warn!(
-                journal = worker.queue.journal,
-                broker = worker.queue.broker,
+                journal = link.ctx.queue.journal,
+                broker = link.ctx.queue.broker,
                 "the broker has lost or deleted journal entries; writing the pending messages again"
             );
         }
         self.state.needs_reset = true;
         self.load_all();
         let can_refill = self.state.is_loaded || self.load.is_some();
-        if is_older && can_refill && tail.unreadable.is_none() && self.has_writer_stopped(worker) {
-            self.announce_refill(worker).await?;
+        if is_older
+            && can_refill
+            && tail.unreadable.is_none()
+            && self.has_writer_stopped(&link.ctx, &cursor.view)
+        {
+            self.announce_refill(link, cursor).await?;
             // The entry in the ownership file may be among the lost ones.
-            self.save_if_possible(worker).await;
+            self.save_if_possible(&link.ctx, &cursor.view).await;
         }
         Ok(true)
     }
@@ -227,10 +249,11 @@ impl Tenure {
     /// Stops at another writer's entry.
     async fn apply_own_entries(
         &mut self,
-        worker: &mut Worker,
+        link: &Link,
+        cursor: &mut Cursor,
         entries: Vec<Entry>,
     ) -> anyhow::Result<NextStep> {
-        let position = worker.view.last.clone().filter(|it| it.header.is_last_part);
+        let position = cursor.view.last.clone().filter(|it| it.header.is_last_part);
         // Only the last entry matters: a process saves unreplicated cancels before its next append.
         let mut last_entry_cancel_ms = None;
         let mut tombstones = Tombstones::new();
@@ -239,25 +262,25 @@ impl Tenure {
             let mut is_earlier_process = false;
             if let Entry::Valid(valid) = &entry {
                 let header = &valid.header;
-                let expected = worker.view.header().map(|it| it.sequence.wrapping_add(1));
-                let skipped = worker.view.unreadable.filter(|_| expected != Some(header.sequence));
+                let expected = cursor.view.header().map(|it| it.sequence.wrapping_add(1));
+                let skipped = cursor.view.unreadable.filter(|_| expected != Some(header.sequence));
                 if !self.is_own_entry(header) {
-                    self.note_divergence(worker, header);
-                    if !self.may_follow(worker) {
+                    self.note_divergence(&cursor.view, header);
+                    if !self.may_follow(link, &cursor.view) {
                         return Ok(NextStep::GiveUp);
                     }
                     result = Ok(NextStep::Follow);
                     break;
                 } else if let Some(Err(err)) =
-                    skipped.map(|it| self.skip_or_fail(worker, &worker.explain(it)))
+                    skipped.map(|it| self.skip_or_fail(&link.ctx, &link.ctx.explain(it)))
                 {
                     result = Err(err);
                     break;
                 }
-                is_earlier_process = header.process != worker.context.process.id;
+                is_earlier_process = header.process != link.ctx.journal.process.id;
             }
-            worker.note_entry(&entry, worker.view.next);
-            let Some(observed) = worker.view.observe(entry, since_boot()) else { continue };
+            link.ctx.note_entry(cursor, &entry, cursor.view.next);
+            let Some(observed) = cursor.view.observe(entry, since_boot()) else { continue };
             if observed.follows_gap {
                 self.state.needs_reset = true;
             }
@@ -277,11 +300,11 @@ impl Tenure {
             }
         }
         if let Some(first_ms) = last_entry_cancel_ms
-            && worker.facts().replication != Replication::None
+            && link.facts().replication != Replication::None
         {
-            self.assume_unreplicated(worker, first_ms, position.as_ref()).await;
+            self.assume_unreplicated(&link.ctx, first_ms, position.as_ref()).await;
         }
-        if complete_all(worker, tombstones).await.is_err() {
+        if complete_all(link, tombstones).await.is_err() {
             // The store may have messages that the queue has completed.
             self.state.is_loaded = false;
             return Ok(NextStep::GiveUp);
@@ -290,48 +313,48 @@ impl Tenure {
     }
 
     /// Whether the store is known to match the queue as of the view's last entry.
-    pub(super) fn may_follow(&self, worker: &Worker) -> bool {
+    pub(super) fn may_follow(&self, link: &Link, view: &QueueView) -> bool {
         let state = &self.state;
         let is_fully_journaled = |it: &EntryHeader| {
             it.coverage.is_backfilled() && !it.is_refilling && it.coverage.end <= state.log_limit()
         };
-        worker.queue.is_own()
-            && worker.location.is_none()
+        link.ctx.queue.is_own()
+            && link.location.is_none()
             && state.is_loaded
             && !state.needs_reset
             && !self.may_have_lost_cancels
             && self.successor.is_none()
             && self.diverged_at.is_none()
-            && worker.view.unreadable.is_none()
-            && worker.view.header().is_some_and(is_fully_journaled)
+            && view.unreadable.is_none()
+            && view.header().is_some_and(is_fully_journaled)
     }
 }
 
 /// Whether the first resume after a start must wait for the proxy's other queues. A standby
 /// that owns one of them may respond for this queue too, using its list of last holds. A new
 /// message would make that list stale. See `journal/unreachable_queues.rs`.
-fn awaits_handbacks(worker: &Worker) -> bool {
-    let last = worker.view.header().filter(|it| it.process != worker.context.process.id);
-    let kind = last.map(|it| it.kind).filter(|_| worker.queue.is_own());
-    worker.queue.state.update_tenure(|it| it.resumes_after = kind);
-    let Some(kind) = kind.filter(|_| worker.context.host.has_peers) else { return false };
-    let mut others = worker.queues.of_journal(&worker.queue.journal);
-    others.retain(|queue| !Arc::ptr_eq(queue, &worker.queue));
+fn awaits_handbacks(ctx: &QueueContext, view: &QueueView) -> bool {
+    let last = view.header().filter(|it| it.process != ctx.journal.process.id);
+    let kind = last.map(|it| it.kind).filter(|_| ctx.queue.is_own());
+    ctx.queue.state.update_tenure(|it| it.resumes_after = kind);
+    let Some(kind) = kind.filter(|_| ctx.journal.host.has_peers) else { return false };
+    let mut others = ctx.queues.of_journal(&ctx.queue.journal);
+    others.retain(|queue| !Arc::ptr_eq(queue, &ctx.queue));
     others.iter().any(|queue| standby_may_own(queue, kind))
 }
 
 /// A completion reaches the queue before the disk, so a crash can leave it unrecorded.
-async fn complete_all(worker: &Worker, tombstones: Tombstones) -> anyhow::Result<()> {
+async fn complete_all(link: &Link, tombstones: Tombstones) -> anyhow::Result<()> {
     if tombstones.is_empty() {
         return Ok(());
     }
-    let store = worker.context.store();
+    let store = link.ctx.journal.store();
     while let Err(err) = store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await {
-        let may_load = worker.read_tail().await.is_ok_and(|tail| tail.has_all_messages());
-        if may_load || worker.is_done() || !matches!(err, LookupError::NotReady) {
+        let may_load = link.read_tail().await.is_ok_and(|tail| tail.has_all_messages());
+        if may_load || link.ctx.is_done() || !matches!(err, LookupError::NotReady) {
             return Err(err.into());
         }
-        worker.set_problem(Some(format!("waiting for the key index: {err}")));
+        link.ctx.set_problem(Some(format!("waiting for the key index: {err}")));
         sleep(POLL_INTERVAL).await;
     }
     let completions: Vec<_> = tombstones.into_values().collect();

@@ -20,14 +20,16 @@ use anyhow::{Context, ensure};
 use futures_util::FutureExt;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Tenure;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::context::JournalContext;
 use crate::journal::header::{Base, EntryHeader};
 use crate::journal::host::Connection;
 use crate::journal::outbox::{Batch, is_loaded_copy};
 use crate::journal::record::{put_cancel, put_hold};
-use crate::journal::worker::{POLL_INTERVAL, Worker};
+use crate::journal::view::QueueView;
+use crate::journal::worker::POLL_INTERVAL;
+use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::link::Link;
 use crate::store::{CancelRecord, Held, Lsn, MessageKey, PageOrder, Place, StoredRecord};
 use crate::task::spawn_boxed;
 
@@ -175,15 +177,15 @@ impl Rewriter {
     /// Starts and collects listings. Returns whether a pass starts with the next entry.
     pub(super) fn poll(
         &mut self,
-        worker: &Worker,
-        tenure: &Tenure,
-        connection: &Connection,
+        link: &Link,
+        view: &QueueView,
+        is_loaded: bool,
         header: &EntryHeader,
     ) -> bool {
         let now = since_boot();
         let coverage = header.coverage;
-        let buffered_from = worker.queue.outbox.lock().buffered_from();
-        self.check_expiry(worker, connection, header);
+        let buffered_from = link.ctx.queue.outbox.lock().buffered_from();
+        self.check_expiry(link, header);
         let purpose = self.page.as_ref().map(|it| it.0).or(self.listing.as_ref().map(|it| it.0));
         if coverage.end < buffered_from
             && purpose.is_some_and(|it| !matches!(it, Purpose::CatchUp(_)))
@@ -192,25 +194,26 @@ impl Rewriter {
             self.page = None;
             self.not_before = now;
         }
-        self.collect_listing(worker);
+        self.collect_listing(&link.ctx);
         if self.listing.is_some() || self.page.is_some() {
             return false;
         }
         let needs_backfill = !coverage.is_backfilled();
         let is_idle =
             coverage.end >= buffered_from && !needs_backfill && self.progress.pass.is_none();
-        let starts_pass = is_idle && needs_pass(worker, tenure, header);
+        let starts_pass = is_idle && is_loaded && needs_pass(link, view, header);
         if starts_pass {
-            self.progress.pass = Some((worker.next_base(worker.context.keys.current().id), None));
-            self.progress.pass_start = worker.queue.outbox.lock().stored_end();
+            self.progress.pass =
+                Some((link.ctx.next_base(view, link.ctx.journal.keys.current().id), None));
+            self.progress.pass_start = link.ctx.queue.outbox.lock().stored_end();
         }
         if starts_pass || (needs_backfill && !self.progress.has_backfill_cancels) {
-            self.progress.cancels_from_ms = Some(worker.context.wall_ms());
+            self.progress.cancels_from_ms = Some(link.ctx.journal.wall_ms());
         }
         self.progress.has_backfill_cancels = needs_backfill;
-        let context = Arc::clone(&worker.context);
-        let broker = worker.queue.lane_broker.clone();
-        let connection = Arc::clone(connection);
+        let context = Arc::clone(&link.ctx.journal);
+        let broker = link.ctx.queue.lane_broker.clone();
+        let connection = Arc::clone(&link.connection);
         let (purpose, order) = if coverage.end < buffered_from {
             (Purpose::CatchUp(buffered_from), PageOrder::Lsn(coverage.end..buffered_from))
         } else if let Some(from_ms) = self.progress.cancels_from_ms {
@@ -228,7 +231,7 @@ impl Rewriter {
         if is_catch_up {
             self.not_before = self.not_before.min(now + POLL_INTERVAL);
         }
-        let keeps_base = !is_catch_up && worker.can_keep_base(header);
+        let keeps_base = !is_catch_up && link.can_keep_base(header);
         self.start_listing(purpose, list(context, broker, order, purpose, keeps_base, connection));
         self.changed = HashSet::new();
         starts_pass
@@ -249,13 +252,13 @@ impl Rewriter {
         self.listing = Some((purpose, AbortOnDropHandle::new(task)));
     }
 
-    fn collect_listing(&mut self, worker: &Worker) {
+    fn collect_listing(&mut self, ctx: &QueueContext) {
         let Some((purpose, task)) = self.listing.take_if(|(_, task)| task.is_finished()) else {
             return;
         };
         let problem = match tokio::task::unconstrained(task).now_or_never() {
             Some(Ok(Ok(page))) => {
-                let stored_end = worker.queue.outbox.lock().stored_end();
+                let stored_end = ctx.queue.outbox.lock().stored_end();
                 self.page = Some((purpose, Page { stored_end, ..page }));
                 None
             }
@@ -263,24 +266,22 @@ impl Rewriter {
             _ => Some("the listing was interrupted".to_owned()),
         };
         if problem.is_some() {
-            self.not_before = since_boot() + worker.context.settings.lease;
+            self.not_before = since_boot() + ctx.journal.settings.lease;
         }
-        let previous = std::mem::replace(
-            &mut worker.queue.diagnostics.lock().rewrite_problem,
-            problem.clone(),
-        );
+        let previous =
+            std::mem::replace(&mut ctx.queue.diagnostics.lock().rewrite_problem, problem.clone());
         if let Some(cause) = problem.filter(|_| previous.is_none()) {
-            let journal = &worker.queue.journal;
-            let broker = &worker.queue.broker;
+            let journal = &ctx.queue.journal;
+            let broker = &ctx.queue.broker;
             tracing::warn!(journal, broker, cause, "cannot write pending messages to the journal");
         }
     }
 
-    fn check_expiry(&mut self, worker: &Worker, connection: &Connection, header: &EntryHeader) {
+    fn check_expiry(&mut self, link: &Link, header: &EntryHeader) {
         if let Some(task) = self.expiry_check.take_if(|task| task.is_finished())
             && let Some(Ok(Ok((min, _)))) = tokio::task::unconstrained(task).now_or_never()
         {
-            worker.queue.state.update_tenure(|it| it.has_expired_base = header.base.offset < min);
+            link.ctx.queue.state.update_tenure(|it| it.has_expired_base = header.base.offset < min);
             self.progress.pass.take_if(|(base, _)| base.offset < min).inspect(|_| {
                 self.listing = None;
                 self.page = None;
@@ -288,8 +289,8 @@ impl Rewriter {
         }
         if since_boot() >= self.next_expiry_check {
             self.next_expiry_check =
-                since_boot() + worker.context.settings.lease * EXPIRY_CHECK_LEASES;
-            let connection = Arc::clone(connection);
+                since_boot() + link.ctx.journal.settings.lease * EXPIRY_CHECK_LEASES;
+            let connection = Arc::clone(&link.connection);
             let task = spawn_boxed(async move { connection.bounds().await });
             self.expiry_check = Some(AbortOnDropHandle::new(task));
         }
@@ -360,17 +361,14 @@ async fn check_room(
     Ok(())
 }
 
-fn needs_pass(worker: &Worker, tenure: &Tenure, header: &EntryHeader) -> bool {
-    if !tenure.state.is_loaded {
-        return false;
-    }
+fn needs_pass(link: &Link, view: &QueueView, header: &EntryHeader) -> bool {
     // A tombstone is less than twice as large as its cancel record.
-    let cancel_bytes = 2 * worker.context.store().cancel_bytes();
-    let stored = *worker.queue.stored.lock();
+    let cancel_bytes = 2 * link.ctx.journal.store().cancel_bytes();
+    let stored = *link.ctx.queue.stored.lock();
     let needed_bytes = stored.totals.bytes + cancel_bytes;
     let max_bytes = MAX_REPLAY_FACTOR * needed_bytes + REPLAY_SLACK_BYTES;
     let is_too_long = stored.replay_bytes.min(header.replay_bytes()) > max_bytes;
-    worker.queue.commands.wants_compaction.swap(false, Ordering::AcqRel)
+    link.ctx.queue.commands.wants_compaction.swap(false, Ordering::AcqRel)
         || is_too_long
-        || worker.is_base_outdated(header)
+        || link.is_base_outdated(view, header)
 }

@@ -8,8 +8,8 @@ use tokio::task::JoinHandle;
 use super::Tenure;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::Urgency;
-use crate::journal::view::LastEntry;
-use crate::journal::worker::Worker;
+use crate::journal::view::{LastEntry, QueueView};
+use crate::journal::worker::context::QueueContext;
 use crate::journal::worker::state::QueueState;
 use crate::task::spawn_boxed;
 
@@ -21,24 +21,29 @@ impl Tenure {
     }
 
     /// Records that none of the store's messages is in the queue.
-    pub(super) async fn end(&mut self, worker: &mut Worker, mode: Mode) -> anyhow::Result<()> {
+    pub(super) async fn end(
+        &mut self,
+        ctx: &QueueContext,
+        view: &mut QueueView,
+        mode: Mode,
+    ) -> anyhow::Result<()> {
         self.finish_saving().await;
-        worker.context.store().sync().await?;
-        let removed = worker.context.host.files.remove_state(&self.state).await;
+        ctx.journal.store().sync().await?;
+        let removed = ctx.journal.host.files.remove_state(&self.state).await;
         removed.context("cannot update journal/owned")?;
-        worker.forget_queue(mode);
-        worker.queue.state.update(QueueState::end_tenure);
+        ctx.forget_queue(view, mode);
+        ctx.queue.state.update(QueueState::end_tenure);
         Ok(())
     }
 
     /// Saves the state with `position`. Syncs the store first, so earlier completions are durable.
     pub(super) fn save_task(
         &self,
-        worker: &Worker,
+        ctx: &QueueContext,
         position: Option<&LastEntry>,
         urgency: Urgency,
     ) -> impl Future<Output = anyhow::Result<()>> + use<> {
-        let context = Arc::clone(&worker.context);
+        let context = Arc::clone(&ctx.journal);
         let mut state = self.state.clone();
         if let Some(last) = position {
             state.last = last.clone();
@@ -50,34 +55,42 @@ impl Tenure {
         }
     }
 
-    pub(super) async fn save(&mut self, worker: &Worker) -> anyhow::Result<()> {
+    pub(super) async fn save(
+        &mut self,
+        ctx: &QueueContext,
+        view: &QueueView,
+    ) -> anyhow::Result<()> {
         self.finish_saving().await;
-        self.save_task(worker, worker.view.last.as_ref(), Urgency::Required).await?;
-        self.saved_end = worker.view.header().map_or(0, |header| header.coverage.end);
+        self.save_task(ctx, view.last.as_ref(), Urgency::Required).await?;
+        self.saved_end = view.header().map_or(0, |header| header.coverage.end);
         Ok(())
     }
 
-    pub(super) async fn save_if_possible(&mut self, worker: &Worker) {
+    pub(super) async fn save_if_possible(&mut self, ctx: &QueueContext, view: &QueueView) {
         self.finish_saving().await;
-        drop(self.save_task(worker, worker.view.last.as_ref(), Urgency::Optional).await);
+        drop(self.save_task(ctx, view.last.as_ref(), Urgency::Optional).await);
     }
 
     /// Returns false if the previous save is still running. After a failure, a restart merely reads
     /// more entries.
-    pub(super) fn save_in_background(&mut self, worker: &Worker) -> bool {
+    pub(super) fn save_in_background(&mut self, ctx: &QueueContext, view: &QueueView) -> bool {
         let is_idle = self.saving.as_ref().is_none_or(JoinHandle::is_finished);
         if is_idle {
-            let task = self.save_task(worker, worker.view.last.as_ref(), Urgency::Optional);
+            let task = self.save_task(ctx, view.last.as_ref(), Urgency::Optional);
             self.saving = Some(spawn_boxed(async move { drop(task.await) }));
         }
         is_idle
     }
 
     /// Lets the directory recognize this process's entries.
-    pub(super) async fn register_process(&mut self, worker: &mut Worker) -> anyhow::Result<()> {
-        self.state.add_process(&worker.context.process);
+    pub(super) async fn register_process(
+        &mut self,
+        ctx: &QueueContext,
+        view: &QueueView,
+    ) -> anyhow::Result<()> {
+        self.state.add_process(&ctx.journal.process);
         if !self.is_process_saved {
-            self.save(worker).await?;
+            self.save(ctx, view).await?;
             self.is_process_saved = true;
         }
         Ok(())

@@ -10,44 +10,52 @@ use crate::journal::last_holds::OwnerPosition;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::OwnerState;
 use crate::journal::view::QueueView;
-use crate::journal::worker::Worker;
 use crate::journal::worker::append::ClaimEntry;
+use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::cursor::Cursor;
+use crate::journal::worker::link::Link;
 use crate::journal::worker::standby::{Standby, Takeover};
 use crate::journal::worker::state::QueueState;
 
 impl Tenure {
     /// Continues the tenure of an earlier process, whose log ended at `log_end`.
-    pub(crate) async fn restore(worker: &Worker, mut state: OwnerState, log_end: u64) -> Self {
+    pub(crate) async fn restore(
+        ctx: &QueueContext,
+        view: &QueueView,
+        mut state: OwnerState,
+        log_end: u64,
+    ) -> Self {
         for process in &mut state.processes {
             process.log_end.get_or_insert(log_end);
         }
         let position = OwnerPosition::of(&state.last.header);
-        worker.queue.state.update(|it| it.last_entry.position = Some(position));
+        ctx.queue.state.update(|it| it.last_entry.position = Some(position));
         let mut tenure = Self::new(state);
         // An error recurs, and is reported, before the first append.
-        tenure.save_if_possible(worker).await;
-        tenure.resume_cancels(worker).await;
+        tenure.save_if_possible(ctx, view).await;
+        tenure.resume_cancels(ctx).await;
         tenure
     }
 
     /// Starts to load the standby's copies. After an error, the standby keeps them.
     pub(crate) async fn take_over(
-        worker: &mut Worker,
+        link: &Link,
+        cursor: &mut Cursor,
         standby: &mut Standby,
         takeover: Takeover,
     ) -> anyhow::Result<Self> {
         let Takeover { claim, previous, has_gap, is_complete } = takeover;
         // Expired entries need only a compaction pass, which keeps the rest protected.
-        let mut tenure = Self::begin(worker, claim, has_gap).await?;
+        let mut tenure = Self::begin(&link.ctx, cursor, claim, has_gap).await?;
         let header = previous.as_ref().map(|last| &last.header);
-        record_unfinished_backfill(worker, header);
+        record_unfinished_backfill(&link.ctx, header);
         let copied = standby.take_copies();
         let messages = copied.as_ref().map_or(0, |(copies, ..)| copies.len());
-        log_claim(worker, messages, header, is_complete);
+        log_claim(&link.ctx, messages, header, is_complete);
         let Some((copies, overrides, standby)) = copied else { return Ok(tenure) };
         let base_ms = header.map(|header| header.base.wall_ms);
         let source = LoadSource { copies, overrides, base_ms, precedence: None };
-        tenure.load = Some(start_load(worker, source, header));
+        tenure.load = Some(start_load(link, source, header));
         if let Some(last) = previous.filter(|it| is_complete && it.header.kind != EntryKind::Retire)
         {
             let position = QueueView::at(last.offset + 1, Some(last), since_boot());
@@ -58,18 +66,19 @@ impl Tenure {
 
     /// Saves the ownership file for the claim.
     pub(super) async fn begin(
-        worker: &mut Worker,
+        ctx: &QueueContext,
+        cursor: &mut Cursor,
         ClaimEntry { last, is_replicated }: ClaimEntry,
         needs_reset: bool,
     ) -> anyhow::Result<Self> {
-        worker.queues.claims.fetch_add(1, Ordering::AcqRel);
+        ctx.queues.claims.fetch_add(1, Ordering::AcqRel);
         let is_first_entry = last.header.sequence == 0;
         let unreplicated_from_ms = (!is_replicated && !is_first_entry).then_some(EpochMs::MIN);
         let mut tenure = Self::new(OwnerState {
-            proxy: worker.context.settings.name.clone(),
-            journal: worker.queue.journal.clone(),
-            broker: worker.queue.broker.clone(),
-            processes: vec![worker.context.process.clone()],
+            proxy: ctx.journal.settings.name.clone(),
+            journal: ctx.queue.journal.clone(),
+            broker: ctx.queue.broker.clone(),
+            processes: vec![ctx.journal.process.clone()],
             journaled_before: last.header.coverage.filled,
             last,
             is_loaded: false,
@@ -77,29 +86,29 @@ impl Tenure {
             needs_reset,
             unreplicated_from_ms,
         });
-        tenure.save(worker).await?;
+        tenure.save(ctx, &cursor.view).await?;
         tenure.is_process_saved = true;
-        worker.set_problem(None);
-        worker.is_verified = true;
-        worker.asked_owner = None;
-        worker.unfinished_claim = None;
-        worker.queue.outbox.lock().set_mode(Mode::Journaled);
-        worker.queue.outbox.lock().set_unreplicated_from(unreplicated_from_ms);
-        worker.queue.commands.skips_unreadable.store(false, Ordering::Release);
-        worker.queue.state.update(QueueState::begin_tenure);
-        worker.queue.diagnostics.lock().skew_ms = None;
+        ctx.set_problem(None);
+        cursor.is_verified = true;
+        cursor.asked_owner = None;
+        cursor.unfinished_claim = None;
+        ctx.queue.outbox.lock().set_mode(Mode::Journaled);
+        ctx.queue.outbox.lock().set_unreplicated_from(unreplicated_from_ms);
+        ctx.queue.commands.skips_unreadable.store(false, Ordering::Release);
+        ctx.queue.state.update(QueueState::begin_tenure);
+        ctx.queue.diagnostics.lock().skew_ms = None;
         Ok(tenure)
     }
 }
 
 /// Records whether the previous owner's backfill was unfinished. Only the proxy that the
 /// journal is named for can have messages that predate the journal.
-fn record_unfinished_backfill(worker: &Worker, previous: Option<&EntryHeader>) {
+fn record_unfinished_backfill(ctx: &QueueContext, previous: Option<&EntryHeader>) {
     let is_open = |header: &&EntryHeader| {
-        header.writer == worker.queue.journal && !header.coverage.is_backfilled()
+        header.writer == ctx.queue.journal && !header.coverage.is_backfilled()
     };
-    let open = previous.filter(|_| !worker.queue.is_own()).filter(is_open);
-    worker.queue.state.update(|it| {
+    let open = previous.filter(|_| !ctx.queue.is_own()).filter(is_open);
+    ctx.queue.state.update(|it| {
         // After the first claim, a backfill has only messages that did not get code 0.
         it.tenure_mut().lacks_acknowledged =
             open.is_some_and(|it| it.former_owners.is_empty() || it.is_refilling);
@@ -109,11 +118,11 @@ fn record_unfinished_backfill(worker: &Worker, previous: Option<&EntryHeader>) {
     });
 }
 
-fn log_claim(worker: &Worker, messages: u64, previous: Option<&EntryHeader>, is_complete: bool) {
-    let journal = &worker.queue.journal;
-    let broker = &worker.queue.broker;
+fn log_claim(ctx: &QueueContext, messages: u64, previous: Option<&EntryHeader>, is_complete: bool) {
+    let journal = &ctx.queue.journal;
+    let broker = &ctx.queue.broker;
     if let Some(previous) = previous.filter(|it| it.kind != EntryKind::Retire) {
-        worker.metrics.takeovers.inc();
+        ctx.metrics.takeovers.inc();
         tracing::info!(journal, broker, from = previous.writer, messages, "journal taken over");
     }
     if !is_complete {

@@ -1,0 +1,44 @@
+//! A worker's connection to its queue. Code that does not get it cannot reach the broker.
+
+use std::sync::Arc;
+
+use super::context::QueueContext;
+use super::state::Location;
+use crate::api::journal::Replication;
+use crate::journal::broker_facts::BrokerFacts;
+use crate::journal::entry::EntryCodec;
+use crate::journal::host::Connection;
+
+pub(super) struct Link {
+    pub(super) ctx: Arc<QueueContext>,
+    pub(super) connection: Connection,
+    /// Set while the queue is looked for or continued on a broker with another name.
+    pub(super) location: Option<Location>,
+    pub(super) codec: EntryCodec,
+}
+
+impl Link {
+    pub(super) async fn open(
+        ctx: Arc<QueueContext>,
+        location: Option<Location>,
+    ) -> anyhow::Result<Self> {
+        let (topic, broker) = (ctx.queue.topic(), &ctx.queue.broker);
+        let other_broker = location.as_ref().map(|it| it.broker.as_str());
+        let connection = ctx.journal.connect(&topic, broker, other_broker).await?;
+        Ok(Self { codec: EntryCodec::new(&topic, broker), ctx, connection, location })
+    }
+
+    /// The broker's current settings.
+    pub(super) fn facts(&self) -> BrokerFacts {
+        self.connection.facts()
+    }
+
+    pub(super) fn report_facts(&self) {
+        let facts = self.facts();
+        let previous = self.ctx.queue.state.update(|it| it.broker.facts.replace(facts));
+        if facts.replication == Replication::None && previous != Some(facts) {
+            let topic = self.ctx.queue.topic();
+            tracing::warn!(broker = self.ctx.queue.broker, topic, "{}", Replication::NONE_WARNING);
+        }
+    }
+}
