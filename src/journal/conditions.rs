@@ -95,7 +95,8 @@ impl<'a> QueueReport<'a> {
         if state.role == Role::Standby && self.lag() > Some(MAX_LAG) {
             add(JournalLag, "this standby is behind, so a takeover would be late");
         }
-        let lacks_copies = state.is_following() && state.standby().lacks_copies;
+        let lacks_copies =
+            state.is_following() && state.standby().is_some_and(|it| it.lacks_copies);
         // An obstacle's message already includes a remedy.
         let wait = journal.readiness.copies_wait(queue).filter(|_| !state.has_obstacle());
         if let Some(detail) = wait.and_then(|wait| explain_readiness_wait(queue, wait)) {
@@ -147,7 +148,7 @@ impl<'a> QueueReport<'a> {
         match state.role {
             Role::Standby => {
                 let applied_until = self.diagnostics.applied_until.unwrap_or_default();
-                let current_at = state.standby().caught_up_at?.max(applied_until);
+                let current_at = state.standby()?.caught_up_at?.max(applied_until);
                 Some(since_boot().saturating_sub(current_at))
             }
             Role::Retired => None,
@@ -211,7 +212,7 @@ impl<'a> QueueReport<'a> {
                 format!("compaction and backfill are paused, and old entries may expire: {cause}");
             all.push(of_queue(JournalCompactionPaused, queue).with_detail(detail));
         }
-        if state.tenure().has_expired_base {
+        if state.has_expired_base() {
             let detail = "the broker has deleted entries: older messages are unprotected until \
                 compaction completes; raise its fileReservedTime or free disk space";
             all.push(of_queue(JournalEntriesExpired, queue).with_detail(detail));

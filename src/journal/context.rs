@@ -138,7 +138,7 @@ impl JournalContext {
     /// Whether the queue may have messages that are neither here nor at a known owner.
     pub(super) fn is_unrecovered(&self, queue: &Queue) -> bool {
         let is_following = !queue.is_own() && queue.state.read().is_following();
-        let is_interrupted = queue.state.read().tenure().is_load_interrupted;
+        let is_interrupted = queue.state.read().tenure().is_some_and(|it| it.is_load_interrupted);
         is_interrupted || (queue.mode() == Mode::Local && !is_following && !self.is_unused(queue))
     }
 

@@ -160,7 +160,7 @@ impl Readiness {
             let state = queue.state.read();
             let is_rejected = state.problem.is_some() && !state.broker.is_outage;
             (
-                state.standby().caught_up_at.is_none(),
+                state.standby().is_none_or(|it| it.caught_up_at.is_none()),
                 is_rejected,
                 state.last_entry.lacks_backfill && !state.is_unused,
             )
@@ -211,7 +211,7 @@ impl Readiness {
             // Release 0cd96f6 has no roster.
             None if is_empty && peer_reports_messages => true,
             Some(Listing::Ended | Listing::Dropped) if state.is_unused => false,
-            _ => state.standby().lacks_copies,
+            _ => state.standby().is_some_and(|it| it.lacks_copies),
         }
     }
 
@@ -258,7 +258,7 @@ impl Readiness {
         match mode {
             Mode::Local => {
                 let has_read_all =
-                    state.standby().caught_up_at.is_some() && !state.standby().lacks_copies;
+                    state.standby().is_some_and(|it| it.caught_up_at.is_some() && !it.lacks_copies);
                 !(is_unused || (has_read_all && copies == Some(0)))
             }
             Mode::Journaled | Mode::Forced => !state.broker.is_outage || copies.is_some(),

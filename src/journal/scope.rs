@@ -169,7 +169,7 @@ impl Journal {
         let is_unused = self.context.is_unused(queue);
         let has_copies = queue.copies.load().is_some();
         let state = queue.state.read();
-        let has_all = !has_copies && !state.tenure().is_load_interrupted;
+        let has_all = !has_copies && !state.tenure().is_some_and(|it| it.is_load_interrupted);
         // One broker that is down must not make every request incomplete.
         let is_down =
             (state.problem.is_some() || state.broker.facts.is_none()) && !state.has_obstacle();
@@ -210,7 +210,7 @@ impl Journal {
     /// messages.
     fn lacks_acknowledged(&self, queue: &Queue) -> bool {
         let overrides = &self.context.parts.overrides;
-        let is_lacking = queue.state.read().tenure().lacks_acknowledged;
+        let is_lacking = queue.state.read().tenure().is_some_and(|it| it.lacks_acknowledged);
         is_lacking
             && queue.mode() == Mode::Journaled
             && overrides.snapshot().membership(&queue.journal) != Some(Membership::Removed)

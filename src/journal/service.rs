@@ -297,7 +297,8 @@ impl Journal {
             // them, or after it has cleared `caught_up_at`.
             let mode = queue.mode();
             let copies = queue.copies.load_full();
-            let is_current = queue.state.read().standby().caught_up_at >= Some(since);
+            let is_current =
+                queue.state.read().standby().and_then(|it| it.caught_up_at) >= Some(since);
             let is_unchanged = copies.is_some() == queue.copies.load().is_some();
             match mode {
                 Mode::Journaled if queue.outbox.lock().is_writable() => return Ok(copies),
@@ -325,7 +326,7 @@ impl Journal {
         let version = self.context.parts.overrides.version();
         let is_behind = |queue: &Queue| {
             let state = queue.state.read();
-            state.role.is_owner() && state.tenure().overrides_version < version
+            state.role.is_owner() && state.tenure().is_some_and(|it| it.overrides_version < version)
         };
         self.publish_overrides();
         self.wait_while(self.context.settings.wait, is_behind).await;

@@ -150,8 +150,7 @@ async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
         for queue in &queues {
             let coverage = queue.outbox.lock().protected();
             let state = queue.state.read();
-            let coverage =
-                if state.tenure().has_expired_base { Coverage::default() } else { coverage };
+            let coverage = if state.has_expired_base() { Coverage::default() } else { coverage };
             protected.insert(queue.lane_broker.clone(), coverage);
             // During a load, the message count is too low to compare with `replay_bytes`.
             let is_owner = state.role == Role::Owner;

@@ -221,7 +221,7 @@ impl Link {
     /// Whether the base has expired, is about to, or has a former key.
     pub(super) fn is_base_outdated(&self, view: &QueueView, header: &EntryHeader) -> bool {
         let age = Duration::from_millis(self.ctx.journal.wall_ms().abs_diff(header.base.wall_ms));
-        self.ctx.queue.state.read().tenure().has_expired_base
+        self.ctx.queue.state.read().has_expired_base()
             || age >= self.facts().compaction_period()
             || header.base.key_id != view.last.as_ref().map_or(0, |last| last.key_id)
     }
@@ -231,6 +231,6 @@ impl Link {
     pub(super) fn can_keep_base(&self, header: &EntryHeader) -> bool {
         let age = Duration::from_millis(self.ctx.journal.wall_ms().abs_diff(header.base.wall_ms));
         age < 2 * self.facts().compaction_period()
-            && !self.ctx.queue.state.read().tenure().has_expired_base
+            && !self.ctx.queue.state.read().has_expired_base()
     }
 }

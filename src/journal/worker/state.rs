@@ -50,6 +50,7 @@ impl SharedState {
 
 #[derive(Debug, Clone, Default)]
 pub(in crate::journal) struct QueueState {
+    /// Not part of the phase: it keeps its value until the next phase has made progress.
     pub role: Role,
     phase: PhaseState,
     pub problem: Option<Problem>,
@@ -162,26 +163,24 @@ pub(in crate::journal) struct History {
 }
 
 impl QueueState {
-    /// The default values during a tenure.
-    pub(in crate::journal) fn standby(&self) -> StandbyState {
+    pub(in crate::journal) fn standby(&self) -> Option<StandbyState> {
         match self.phase {
-            PhaseState::Standby(standby) => standby,
-            PhaseState::Tenure(_) => StandbyState::default(),
+            PhaseState::Standby(standby) => Some(standby),
+            PhaseState::Tenure(_) => None,
         }
     }
 
-    /// The default values for a standby.
-    pub(in crate::journal) fn tenure(&self) -> TenureState {
+    pub(in crate::journal) fn tenure(&self) -> Option<TenureState> {
         match self.phase {
-            PhaseState::Tenure(tenure) => tenure,
-            PhaseState::Standby(_) => TenureState::default(),
+            PhaseState::Tenure(tenure) => Some(tenure),
+            PhaseState::Standby(_) => None,
         }
     }
 
     /// Reports a deferred load as `Owner`, because it is a steady state that nobody must wait for.
     pub(in crate::journal) fn public_role(&self) -> Role {
         match self.role {
-            Role::Loading if self.tenure().is_load_deferred => Role::Owner,
+            Role::Loading if self.tenure().is_some_and(|it| it.is_load_deferred) => Role::Owner,
             role => role,
         }
     }
@@ -196,13 +195,17 @@ impl QueueState {
         self.role == Role::Waiting && self.problem.is_some()
     }
 
+    pub(in crate::journal) fn has_expired_base(&self) -> bool {
+        self.tenure().is_some_and(|it| it.has_expired_base)
+    }
+
     pub(in crate::journal) fn has_obstacle(&self) -> bool {
         self.problem.as_ref().is_some_and(|it| it.is_obstacle)
     }
 
     /// Whether this proxy is a standby, and has no sign that the owner has stopped.
     pub(in crate::journal) fn may_have_running_owner(&self) -> bool {
-        matches!(self.phase, PhaseState::Standby(standby) if !standby.is_abandoned)
+        self.standby().is_some_and(|it| !it.is_abandoned)
     }
 
     pub(super) fn tenure_mut(&mut self) -> &mut TenureState {

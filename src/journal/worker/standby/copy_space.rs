@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 
 use super::Standby;
 use crate::journal::view::QueueView;
-use crate::journal::worker::link::Link;
+use crate::journal::worker::Link;
 use crate::store::HoldError;
 use crate::task::spawn_boxed;
 

@@ -10,8 +10,7 @@ use crate::journal::header::EntryHeader;
 use crate::journal::host::OnOpenError;
 use crate::journal::record::Record;
 use crate::journal::view::QueueView;
-use crate::journal::worker::SET_ASIDE_CAUSE;
-use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::{QueueContext, SET_ASIDE_CAUSE};
 use crate::store::Held;
 
 pub(super) struct OldCopies {

@@ -19,11 +19,8 @@ use crate::journal::last_holds::LastHolds;
 use crate::journal::queue_ends::QueueEnds;
 use crate::journal::record::Record;
 use crate::journal::view::{LastEntry, QueueView};
-use crate::journal::worker::Obstacle;
-use crate::journal::worker::context::QueueContext;
-use crate::journal::worker::cursor::Cursor;
-use crate::journal::worker::link::Link;
 use crate::journal::worker::read::{INDEX_LAG, PrefetchedPage};
+use crate::journal::worker::{Cursor, Link, Obstacle, QueueContext};
 use crate::overrides::Overrides;
 use crate::task::spawn_blocking;
 

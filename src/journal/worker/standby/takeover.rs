@@ -12,10 +12,7 @@ use crate::journal::coverage::Coverage;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::view::LastEntry;
 use crate::journal::worker::append::ClaimEntry;
-use crate::journal::worker::context::QueueContext;
-use crate::journal::worker::cursor::Cursor;
-use crate::journal::worker::link::Link;
-use crate::journal::worker::missed_changes::MissedChanges;
+use crate::journal::worker::{Cursor, Link, MissedChanges, QueueContext};
 use crate::overrides::Overrides;
 
 /// A standby's valid claim, from which a tenure starts.

@@ -7,8 +7,7 @@ use crate::clock::EpochMs;
 use crate::journal::owner_state::Urgency;
 use crate::journal::queue::Queue;
 use crate::journal::view::LastEntry;
-use crate::journal::worker::POLL_INTERVAL;
-use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::{POLL_INTERVAL, QueueContext};
 use crate::store::LookupError;
 
 impl Tenure {

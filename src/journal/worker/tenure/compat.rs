@@ -1,7 +1,7 @@
 //! Takes over the queues of earlier releases.
 
 use crate::journal::view::QueueView;
-use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::QueueContext;
 use crate::store::CancelRecord;
 
 /// Tells the store if the queue lacks cancels, because an earlier release wrote its base. That

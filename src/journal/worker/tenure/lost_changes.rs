@@ -11,11 +11,8 @@ use crate::api::journal::Replication;
 use crate::clock::since_boot;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::view::{LastEntry, QueueView, takeover_timeout};
-use crate::journal::worker::POLL_INTERVAL;
-use crate::journal::worker::context::QueueContext;
-use crate::journal::worker::cursor::Cursor;
-use crate::journal::worker::link::Link;
 use crate::journal::worker::read::{INDEX_LAG, QueueTail};
+use crate::journal::worker::{Cursor, Link, POLL_INTERVAL, QueueContext};
 
 /// Whether a later owner took over fewer records than this directory has saved as journaled.
 fn lacks_records(tenure: &Tenure, last: &EntryHeader) -> bool {

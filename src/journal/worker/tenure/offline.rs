@@ -7,7 +7,7 @@ use crate::api::journal::Role;
 use crate::journal::outbox::Mode;
 use crate::journal::queue::Queue;
 use crate::journal::view::QueueView;
-use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::QueueContext;
 use crate::overrides::Listing;
 use crate::store::BrokerTotals;
 

@@ -17,9 +17,7 @@ use crate::journal::outbox::{Acknowledgment, Batch, Mode};
 use crate::journal::queue::Queue;
 use crate::journal::record::put_overrides;
 use crate::journal::view::QueueView;
-use crate::journal::worker::context::QueueContext;
-use crate::journal::worker::cursor::Cursor;
-use crate::journal::worker::link::Link;
+use crate::journal::worker::{Cursor, Link, QueueContext};
 
 const HEARTBEATS_PER_LEASE: u32 = 5;
 /// How often the position is saved while records are appended, and while none are.
@@ -368,7 +366,7 @@ impl Session {
 fn is_replayable(ctx: &QueueContext, header: &EntryHeader) -> bool {
     header.coverage.is_backfilled()
         && !header.is_refilling
-        && !ctx.queue.state.read().tenure().has_expired_base
+        && !ctx.queue.state.read().has_expired_base()
 }
 
 fn is_drained(ctx: &QueueContext) -> bool {

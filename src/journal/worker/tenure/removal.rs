@@ -16,12 +16,10 @@ use crate::journal::header::EntryHeader;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::Urgency;
 use crate::journal::view::{LastEntry, QueueView};
-use crate::journal::worker::context::QueueContext;
-use crate::journal::worker::cursor::Cursor;
-use crate::journal::worker::link::Link;
-use crate::journal::worker::missed_changes::MissedChanges;
 use crate::journal::worker::read::QueueTail;
-use crate::journal::worker::{POLL_INTERVAL, SET_ASIDE_CAUSE};
+use crate::journal::worker::{
+    Cursor, Link, MissedChanges, POLL_INTERVAL, QueueContext, SET_ASIDE_CAUSE,
+};
 use crate::remoting::stored;
 use crate::store::{
     Changed, Completion, Found, Held, Identity, Lsn, MessagePage, PageOrder, TimerId,

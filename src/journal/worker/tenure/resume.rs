@@ -20,13 +20,9 @@ use crate::journal::outbox::Mode;
 use crate::journal::queue::Queue;
 use crate::journal::record::Record;
 use crate::journal::view::{LastEntry, QueueView};
-use crate::journal::worker::context::QueueContext;
-use crate::journal::worker::cursor::Cursor;
-use crate::journal::worker::link::Link;
-use crate::journal::worker::missed_changes::MissedChanges;
 use crate::journal::worker::read::INDEX_LAG;
 use crate::journal::worker::roster::Successor;
-use crate::journal::worker::{Obstacle, POLL_INTERVAL};
+use crate::journal::worker::{Cursor, Link, MissedChanges, Obstacle, POLL_INTERVAL, QueueContext};
 use crate::store::{HistoryRecord, LookupError, MessageKey, TimerId};
 
 /// If the key index is not ready by then, the messages are loaded from the queue, if it has them all.
@@ -57,11 +53,11 @@ fn standby_may_own(queue: &Queue, waiting: EntryKind) -> bool {
     if state.is_unreadable() || state.role.is_owner() {
         return false;
     }
-    match (mode, state.tenure().resumes_after) {
+    match (mode, state.tenure().and_then(|it| it.resumes_after)) {
         // A standby can claim a released queue at any moment, so released queues are resumed first.
         (Mode::Journaled, Some(kind)) => kind != EntryKind::Data && waiting == EntryKind::Data,
         (Mode::Journaled, None) | (Mode::Removing(_), _) => true,
-        (Mode::Local, _) => has_other_owner && !state.standby().is_abandoned,
+        (Mode::Local, _) => has_other_owner && !state.standby().is_some_and(|it| it.is_abandoned),
         (Mode::Forced | Mode::Retired, _) => false,
     }
 }

@@ -27,9 +27,7 @@ use crate::journal::host::Connection;
 use crate::journal::outbox::{Batch, is_loaded_copy};
 use crate::journal::record::{put_cancel, put_hold};
 use crate::journal::view::QueueView;
-use crate::journal::worker::POLL_INTERVAL;
-use crate::journal::worker::context::QueueContext;
-use crate::journal::worker::link::Link;
+use crate::journal::worker::{Link, POLL_INTERVAL, QueueContext};
 use crate::store::{CancelRecord, Held, Lsn, MessageKey, PageOrder, Place, StoredRecord};
 use crate::task::spawn_boxed;
 

@@ -9,7 +9,7 @@ use super::Tenure;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::Urgency;
 use crate::journal::view::{LastEntry, QueueView};
-use crate::journal::worker::context::QueueContext;
+use crate::journal::worker::QueueContext;
 use crate::journal::worker::state::QueueState;
 use crate::task::spawn_boxed;
 

@@ -11,11 +11,9 @@ use crate::journal::outbox::Mode;
 use crate::journal::owner_state::OwnerState;
 use crate::journal::view::QueueView;
 use crate::journal::worker::append::ClaimEntry;
-use crate::journal::worker::context::QueueContext;
-use crate::journal::worker::cursor::Cursor;
-use crate::journal::worker::link::Link;
 use crate::journal::worker::standby::{Standby, Takeover};
 use crate::journal::worker::state::QueueState;
+use crate::journal::worker::{Cursor, Link, QueueContext};
 
 impl Tenure {
     /// Continues the tenure of an earlier process, whose log ended at `log_end`.
