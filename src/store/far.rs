@@ -14,7 +14,6 @@
 //! between any two steps leaves either the old state or the new one.
 
 mod backlog;
-mod bitset;
 mod cancel_files;
 mod catalog;
 mod checkpoint;

@@ -1,6 +1,5 @@
 //! The timerlog on disk: records, segments, segment indexes and scanning.
 
-mod completed_offsets;
 pub(super) mod completions;
 mod flipped_bit;
 #[cfg(any(test, fuzzing))]

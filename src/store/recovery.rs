@@ -345,7 +345,7 @@ impl Recoverer<'_> {
         let seq = segment.seq;
         segment.rescheduled.store(contents.rescheduled, Ordering::Release);
         let SegmentMessages { mut pending, completed } = tracker.classify(seq, contents);
-        completed.iter().for_each(|(hold, _)| segment.completed.lock().insert(hold.offset.into()));
+        completed.iter().for_each(|(hold, _)| segment.mark_completed(hold.offset.into()));
         let lsn_of = |offset: u32| self.dir.format.lsn(seq, u64::from(offset));
         let checkpoint = &self.progress.far.checkpoint;
         // The checkpoint covers the message and does not list it as impossible to copy.

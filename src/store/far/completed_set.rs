@@ -8,7 +8,8 @@
 
 use std::io;
 
-use super::bitset::{BitSet, word_count};
+use fixedbitset::FixedBitSet;
+
 use super::checkpoint::FileState;
 use super::completion_file;
 use crate::store::data_dir::DataDir;
@@ -21,41 +22,43 @@ const HEADER_LEN: usize = 40;
 /// The ordinals of the completed entries. Marking is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in super::super) struct CompletedSet {
-    pub(super) bits: BitSet,
-    pub(super) entries: u64,
+    pub(super) bits: FixedBitSet,
+    /// The number of set bits.
+    count: u64,
 }
 
 impl CompletedSet {
     pub(super) fn new(entries: u64) -> Self {
-        Self { bits: BitSet::new(entries), entries }
+        Self { bits: FixedBitSet::with_capacity(entries as usize), count: 0 }
     }
 
     /// Marks an entry as completed. Returns `false` if it already was.
     pub(super) fn mark(&mut self, ordinal: u64) -> bool {
-        self.bits.set(ordinal)
+        let is_new = ordinal < self.bits.len() as u64 && !self.bits.put(ordinal as usize);
+        self.count += u64::from(is_new);
+        is_new
     }
 
     pub(in super::super) fn contains(&self, ordinal: u64) -> bool {
-        self.bits.contains(ordinal)
+        self.bits.contains(ordinal as usize)
     }
 
     /// Returns the number of completed entries.
     pub(super) fn count(&self) -> u64 {
-        self.bits.count()
+        self.count
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.count() == self.entries
+        self.count == self.bits.len() as u64
     }
 
     pub(super) fn encode(&self, number: u32, generation: u32, format: &Format) -> Vec<u8> {
         let mut out = KIND.encode_header(format.store_id);
-        out.reserve(self.bits.words().len() * 8 + 20);
         out.put_u32s([number, generation]);
-        out.put_u64s([self.entries]);
-        for word in self.bits.words() {
-            out.put_u64s([*word]);
-        }
+        out.put_u64s([self.bits.len() as u64]);
+        out.extend(self.bits.as_slice().iter().flat_map(|block| block.to_le_bytes()));
+        // A block has the size of a pointer.
+        out.resize(out.len().next_multiple_of(8), 0);
         out.append_crc();
         out
     }
@@ -72,10 +75,12 @@ impl CompletedSet {
         let ours = KIND.has_header(body, format.store_id)
             && u32_at(body, 24)? == number
             && u64_at(body, 32)? == entries;
-        let words = body.get(HEADER_LEN..)?.chunks_exact(8);
-        let words: Vec<_> = words.map(|word| u64_at(word, 0)).collect::<Option<_>>()?;
-        let fits = words.len() == word_count(entries);
-        (ours && fits).then(|| Self { bits: BitSet::from_words(words), entries })
+        let words = body
+            .get(HEADER_LEN..)
+            .filter(|it| ours && it.len() as u64 == entries.div_ceil(64) * 8)?;
+        let blocks = words.as_chunks().0.iter().map(|block| usize::from_le_bytes(*block));
+        let bits = FixedBitSet::with_capacity_and_blocks(entries as usize, blocks);
+        Some(Self { count: bits.count_ones(..) as u64, bits })
     }
 }
 
@@ -94,6 +99,8 @@ mod tests {
         assert!(!completed.mark(1_000));
         assert_eq!(completed.count(), 4);
         let bytes = completed.encode(3, 1, &format);
+        let words = [(1 << 63) + 1, 1, 2].map(u64::to_le_bytes);
+        assert_eq!(&bytes[HEADER_LEN..bytes.len() - 4], words.as_flattened());
         assert_eq!(CompletedSet::decode(&bytes, 3, 130, &format), Some(completed.clone()));
         assert_eq!(CompletedSet::decode(&bytes, 4, 130, &format), None);
         assert_eq!(CompletedSet::decode(&bytes, 3, 131, &format), None);

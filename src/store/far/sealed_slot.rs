@@ -7,7 +7,8 @@ use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::bitset::BitSet;
+use fixedbitset::FixedBitSet;
+
 use super::checkpoint::FileState;
 use super::completed_set::CompletedSet;
 use super::index_entry::{OrdinalEntries, SlotEntry};
@@ -34,7 +35,7 @@ pub(super) struct SealedSlot {
 struct Entries {
     completed: CompletedSet,
     /// Entries that are in memory and must not be loaded again.
-    loaded: BitSet,
+    loaded: FixedBitSet,
     /// Whether the completed set has changed since it was written.
     dirty: bool,
     is_file_missing: bool,
@@ -80,7 +81,7 @@ impl SealedSlot {
     ) -> Arc<Self> {
         let entries = Mutex::new(Entries {
             completed: completed.unwrap_or_else(|| CompletedSet::new(index.entries)),
-            loaded: BitSet::new(index.entries),
+            loaded: FixedBitSet::with_capacity(index.entries as usize),
             dirty: false,
             is_file_missing: index.is_file_missing,
             has_lost_completions: false,
@@ -112,10 +113,9 @@ impl SealedSlot {
             // The old ordinals now refer to different messages.
             entries.has_lost_completions |= entries.completed.count() > 0;
             entries.completed = CompletedSet::new(new.entries);
-            entries.loaded = match entries.has_lost_completions || entries.loaded.count() > 0 {
-                true => BitSet::full(new.entries),
-                false => BitSet::new(new.entries),
-            };
+            let blocks_loading = entries.has_lost_completions || !entries.loaded.is_clear();
+            entries.loaded = FixedBitSet::with_capacity(new.entries as usize);
+            entries.loaded.set_range(.., blocks_loading);
         }
         entries.is_file_missing = new.is_file_missing;
         entries.dirty = true;
@@ -207,7 +207,7 @@ impl SealedSlot {
     // === The entries ===
 
     pub(super) fn len(&self) -> u64 {
-        self.entries.lock().completed.entries
+        self.entries.lock().completed.bits.len() as u64
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -234,14 +234,15 @@ impl SealedSlot {
     /// Counts the entries that are neither completed nor loaded.
     pub(super) fn count_unloaded(&self) -> u64 {
         let Entries { completed, loaded, .. } = &*self.entries.lock();
-        completed.entries.saturating_sub(loaded.union_count(&completed.bits))
+        loaded.len().saturating_sub(loaded.union_count(&completed.bits)) as u64
     }
 
     pub(super) fn set_loaded(&self, ordinals: &[u64], is_loaded: bool) {
-        let change = if is_loaded { BitSet::set } else { BitSet::clear };
         let mut entries = self.entries.lock();
-        for ordinal in ordinals {
-            change(&mut entries.loaded, *ordinal);
+        // The index may have been replaced by a shorter one.
+        let len = entries.loaded.len() as u64;
+        for ordinal in ordinals.iter().filter(|it| **it < len) {
+            entries.loaded.set(*ordinal as usize, is_loaded);
         }
     }
 
@@ -274,7 +275,7 @@ impl Entries {
         match () {
             () if self.has_lost_completions => EntryState::Unknown,
             () if self.completed.contains(ordinal) => EntryState::Completed,
-            () if self.loaded.contains(ordinal) => EntryState::Loaded,
+            () if self.loaded.contains(ordinal as usize) => EntryState::Loaded,
             () => EntryState::Unloaded,
         }
     }

@@ -19,7 +19,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
-use super::completed_offsets::CompletedOffsets;
+use fixedbitset::FixedBitSet;
+
 use super::lock_and_format::Format;
 pub(crate) use super::lock_and_format::SegmentSeq;
 use crate::clock::EpochMs;
@@ -32,6 +33,8 @@ use crate::sync::Mutex;
 pub(crate) const END_MARKER_LEN: usize = 8;
 /// Size of the segment header.
 pub(crate) const HEADER_LEN: u64 = 64;
+/// A message's record is longer than this, so no two share a bit of [`Segment::completed`].
+const BYTES_PER_BIT: u64 = 64;
 const KIND: FileKind = FileKind { magic: b"RMQTIMER", version: 1, header_len: HEADER_LEN as usize };
 
 impl Format {
@@ -112,7 +115,8 @@ pub(crate) struct Segment {
     pub(crate) file: File,
     /// Whether it contains RESCHEDULE records, whose timer id differs from their LSN.
     pub(crate) rescheduled: AtomicBool,
-    pub(crate) completed: Mutex<CompletedOffsets>,
+    /// The records that a lookup need not read. Takes about 128 KiB for a segment of 64 MiB.
+    completed: Mutex<FixedBitSet>,
 }
 
 impl Segment {
@@ -190,6 +194,15 @@ impl Segment {
             true if bytes[24..40] != expected[24..40] => Err("wrong segment number or size"),
             true => Ok(()),
         })
+    }
+
+    pub(crate) fn mark_completed(&self, offset: u64) {
+        self.completed.lock().grow_and_insert((offset / BYTES_PER_BIT) as usize);
+    }
+
+    /// A message's record must start at `offset`.
+    pub(crate) fn is_completed(&self, offset: u64) -> bool {
+        self.completed.lock().contains((offset / BYTES_PER_BIT) as usize)
     }
 
     /// Fills `buffer` with the bytes at `offset`.

@@ -35,7 +35,7 @@ impl Segments {
         let files = self.files.read();
         for (seq, offset) in records {
             if let Some(segment) = files.get(&seq) {
-                segment.completed.lock().insert(offset);
+                segment.mark_completed(offset);
             }
         }
     }

@@ -272,7 +272,7 @@ impl Finder {
     ) -> HashSet<Lsn> {
         let is_completed_in_log = |lsn: &Lsn| {
             let (seq, offset) = self.files.dir.format.locate(*lsn);
-            self.files.segments.get(seq).is_some_and(|it| it.completed.lock().contains(offset))
+            self.files.segments.get(seq).is_some_and(|it| it.is_completed(offset))
         };
         let mut completed: HashSet<_> =
             records.iter().copied().filter(is_completed_in_log).collect();
