@@ -48,10 +48,6 @@ pub(crate) const QUERY_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
 const OPEN_DELAY: Duration = Duration::from_secs(1);
 /// Limits the segments that wait for the indexer. Each release is for up to 256 MiB of far messages.
 const MAX_DELAYED_RELEASES: usize = 16;
-/// Until the first lookup, checkpoints are indexed together, because a few large SST files need
-/// less compaction. The indexer waits for this many messages, for the linger time, or for a release.
-const BATCH_MESSAGES: u64 = 1 << 17;
-const LINGER: Duration = Duration::from_secs(3);
 
 /// Returns the directory of the key index. It may be deleted while the proxy is stopped.
 pub(crate) fn dir_of(data_dir: &Path) -> PathBuf {
@@ -91,6 +87,14 @@ struct State {
     error: Option<io::Error>,
 }
 
+impl State {
+    /// Whether the indexer has nothing to do after checkpoint `generation`.
+    fn is_unchanged(&self, generation: u64) -> bool {
+        let latest = self.latest.as_ref().map_or(0, |it| it.generation);
+        !self.stopped && self.error.is_none() && latest <= generation
+    }
+}
+
 #[derive(Debug, Clone, Copy, Default)]
 struct Progress {
     /// The generation of the last fully indexed checkpoint.
@@ -127,7 +131,6 @@ impl KeyIndex {
             state.required_generation = state.required_generation.max(release.generation);
             release.apply(queue);
         }
-        self.changed.notify_all();
     }
 
     /// Stops the indexer and waits until the database is closed. RocksDB aborts if the process
@@ -148,7 +151,7 @@ impl KeyIndex {
         let idle =
             |state: &mut State| !state.has_lookups && !state.stopped && !state.is_needed_at_start;
         self.changed.wait_while_for(&mut self.state.lock(), idle, OPEN_DELAY);
-        let first = self.next_checkpoint(0, 0).ok()??;
+        let first = self.next_checkpoint(0).ok()??;
         let mut state = self.state.lock();
         state.is_open = !state.stopped;
         state.is_open.then_some(first)
@@ -163,34 +166,15 @@ impl KeyIndex {
     /// Waits up to `limit` for a checkpoint after `generation`, an error or a stop. Returns `false`
     /// on a timeout.
     fn wait_for_change(&self, generation: u64, limit: Duration) -> bool {
-        let is_unchanged = |state: &mut State| {
-            let latest = state.latest.as_ref().map_or(0, |it| it.generation);
-            !state.stopped && state.error.is_none() && latest <= generation
-        };
         let mut state = self.state.lock();
-        self.changed.wait_while_for(&mut state, is_unchanged, limit);
-        !is_unchanged(&mut state)
+        self.changed.wait_while_for(&mut state, |it| it.is_unchanged(generation), limit);
+        !state.is_unchanged(generation)
     }
 
-    /// Waits for a checkpoint newer than `generation`, which had `messages` messages, then lingers
-    /// for more work. Returns `None` once stopped.
-    fn next_checkpoint(
-        &self,
-        generation: u64,
-        messages: u64,
-    ) -> io::Result<Option<Arc<Checkpoint>>> {
-        let latest = |state: &State| {
-            state.latest.as_ref().map_or((0, 0), |it| (it.generation, it.messages()))
-        };
-        let is_done = |state: &State| state.stopped || state.error.is_some();
-        let is_unchanged = |state: &mut State| !is_done(state) && latest(state).0 <= generation;
-        let should_linger = |state: &mut State| {
-            let is_awaited = generation == 0 || state.has_lookups || !state.releases.is_empty();
-            !is_done(state) && !is_awaited && latest(state).1 < messages + BATCH_MESSAGES
-        };
+    /// Waits for a checkpoint newer than `generation`. Returns `None` once stopped.
+    fn next_checkpoint(&self, generation: u64) -> io::Result<Option<Arc<Checkpoint>>> {
         let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, is_unchanged);
-        self.changed.wait_while_for(&mut state, should_linger, LINGER);
+        self.changed.wait_while(&mut state, |it| it.is_unchanged(generation));
         match state.error.take() {
             Some(err) => Err(err),
             None => Ok(state.latest.clone().filter(|_| !state.stopped)),
@@ -330,38 +314,5 @@ impl KeyIndex {
             self.changed.notify_all();
             NotReady
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::clock::{Clock, SystemClock};
-    use crate::store::far::FileState;
-    use crate::store::level::{Level, Slot};
-
-    fn checkpoint(generation: u64, messages: u64) -> Checkpoint {
-        let slot = Slot { level: Level::Day, start_ms: 0 };
-        let file = FileState { messages, ..FileState::new(1, slot, 64) };
-        Checkpoint { generation, files: vec![file], ..Checkpoint::default() }
-    }
-
-    #[test]
-    fn lingers_only_for_small_batches_before_the_first_lookup() {
-        let keys = KeyIndex::default();
-        let next = |after, messages| {
-            let clock = SystemClock::new();
-            let next = keys.next_checkpoint(after, messages).unwrap().unwrap();
-            (next.generation, clock.monotonic() >= LINGER)
-        };
-        keys.publish(&checkpoint(1, 5));
-        assert_eq!(next(0, 0), (1, false), "first checkpoint");
-        keys.publish(&checkpoint(2, 5 + BATCH_MESSAGES));
-        assert_eq!(next(1, 5), (2, false), "large batch");
-        keys.publish(&checkpoint(3, 5 + BATCH_MESSAGES));
-        assert_eq!(next(2, 5 + BATCH_MESSAGES), (3, true), "small batch");
-        keys.begin_lookup().unwrap();
-        keys.publish(&checkpoint(4, 6 + BATCH_MESSAGES));
-        assert_eq!(next(3, 5 + BATCH_MESSAGES), (4, false), "after a lookup");
     }
 }

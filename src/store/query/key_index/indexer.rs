@@ -309,7 +309,7 @@ impl IndexerRun<'_> {
                 healthy_at = None;
                 clear_starts(&self.indexer.dir)?;
             }
-            next = keys.next_checkpoint(checkpoint.generation, checkpoint.messages())?;
+            next = keys.next_checkpoint(checkpoint.generation)?;
         }
         Ok(())
     }
