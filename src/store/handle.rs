@@ -549,18 +549,11 @@ impl Store {
 
     /// Waits until lookups can succeed. Fails at once if the key index has failed.
     pub(crate) async fn wait_ready(&self, deadline: Instant) -> Result<(), LookupError> {
-        let key_index = &self.shared.finder.key_index;
         let ready = async {
             self.wait_recovered().await;
-            key_index.latest()?;
-            while !key_index.has_caught_up() && key_index.wait_caught_up().await.is_err() {
-                if key_index.has_failed() {
-                    return Err(LookupError::NotReady);
-                }
-            }
-            Ok(())
+            self.shared.finder.key_index.caught_up().await
         };
-        timeout_at(deadline, ready).await.unwrap_or(Err(LookupError::NotReady))
+        Ok(timeout_at(deadline, ready).await.unwrap_or(Err(NotReady))?)
     }
 
     pub(crate) fn exports(&self) -> &ExportTracker {

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 pub(in crate::store) use super::key_index::database::MIN_INDEXED_BYTES;
 use super::key_index::database::{KeyCursor, KeyDatabase};
@@ -216,13 +217,15 @@ impl KeyIndex {
 
     /// Waits until every message removed from the timerlog is indexed.
     pub(crate) async fn wait_caught_up(&self) -> Result<(), NotReady> {
+        timeout(QUERY_TIMEOUT.get(), self.caught_up()).await.unwrap_or(Err(NotReady))
+    }
+
+    /// Like [`KeyIndex::wait_caught_up`], without a time limit. Fails if the index does.
+    pub(crate) async fn caught_up(&self) -> Result<(), NotReady> {
         let required = self.begin_lookup()?;
         let mut progress = self.progress.subscribe();
         let done = progress.wait_for(|current| current.failed || current.generation >= required);
-        match tokio::time::timeout(QUERY_TIMEOUT.get(), done).await {
-            Ok(Ok(progress)) if !progress.failed => Ok(()),
-            _ => Err(NotReady),
-        }
+        if done.await.is_ok_and(|current| !current.failed) { Ok(()) } else { Err(NotReady) }
     }
 
     /// The non-waiting form of [`KeyIndex::wait_caught_up`].
