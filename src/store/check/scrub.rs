@@ -5,7 +5,7 @@
 
 use std::cell::Cell;
 use std::collections::HashSet;
-use std::io;
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -15,11 +15,10 @@ use bytes::Bytes;
 
 use crate::store::context::StoreContext;
 use crate::store::corruption::Corruption;
-use crate::store::encoding::u32_at;
 use crate::store::far::{Checkpoint, DAMAGED_CANCEL_FILE, SlotFile};
 use crate::store::log::record::RecordCodec;
 use crate::store::log::scan::scan;
-use crate::store::log::segment::{HEADER_LEN, Segment};
+use crate::store::log::segment::{END_MARKER_LEN, HEADER_LEN, Segment};
 use crate::store::log::segment_index::SegmentContents;
 use crate::store::query::history::History;
 
@@ -112,30 +111,25 @@ impl Scrubber {
 
     /// Verifies a sealed segment record by record. Falls back to a full scan on any error.
     fn verify_segment(&self, segment: &Segment) -> Result<Vec<Corruption>, Stopped> {
-        let codec = RecordCodec::new(self.ctx.dir.format.store_id);
-        let len = self.ctx.dir.format.segment_bytes;
-        let mut window = ReadWindow { segment, len, start: 0, bytes: Vec::new() };
-        let mut offset = HEADER_LEN;
-        while offset < len {
-            let Ok(bytes) = window.read_at(offset, 16) else { return self.scan_segment(segment) };
-            let record_len = u32_at(bytes, 0).unwrap_or_default() as usize;
-            if record_len == 0 {
-                break;
+        let dir = &self.ctx.dir;
+        let codec = RecordCodec::new(dir.format.store_id);
+        // All other readers use offsets, so the file's cursor is free.
+        let mut reader = BufReader::with_capacity(READ_BLOCK_BYTES, &segment.file);
+        // A recycled segment has stale data after its last record, so take the end from the index.
+        let end = SegmentContents::read(&dir.log, segment.seq, &dir.format).map(|index| index.end);
+        let (Some(end), Ok(mut offset)) = (end, reader.seek(SeekFrom::Start(HEADER_LEN))) else {
+            return self.scan_segment(segment);
+        };
+        while offset < end {
+            let record = read_record(&mut reader, end - offset).unwrap_or_default();
+            if codec.check(&record, dir.format.lsn(segment.seq, offset)).is_err() {
+                return self.scan_segment(segment);
             }
-            let lsn = self.ctx.dir.format.lsn(segment.seq, offset);
-            match window.read_at(offset, record_len) {
-                Ok(record) if codec.check(record, lsn).is_ok() => offset += record_len as u64,
-                _ => return self.scan_segment(segment),
-            }
-            self.throttle(record_len as u64)?;
+            offset += record.len() as u64;
+            self.throttle(record.len() as u64)?;
         }
-        // A recycled segment has stale data after its last record, so check the end by the index.
-        let index = SegmentContents::read(&self.ctx.dir.log, segment.seq, &self.ctx.dir.format);
-        if index.is_some_and(|index| index.end == offset) {
-            Ok(Vec::new())
-        } else {
-            self.scan_segment(segment)
-        }
+        let has_end_marker = reader.bytes().take(END_MARKER_LEN).all(|byte| matches!(byte, Ok(0)));
+        if has_end_marker { Ok(Vec::new()) } else { self.scan_segment(segment) }
     }
 
     /// Reads the whole segment into memory and returns all corrupt ranges.
@@ -176,26 +170,11 @@ impl Scrubber {
     }
 }
 
-/// A read buffer over part of a segment.
-struct ReadWindow<'a> {
-    segment: &'a Segment,
-    len: u64,
-    start: u64,
-    bytes: Vec<u8>,
-}
-
-impl ReadWindow<'_> {
-    /// Returns `count` bytes at `offset`, or fewer at the end of the segment.
-    fn read_at(&mut self, offset: u64, count: usize) -> io::Result<&[u8]> {
-        let count = count.min(usize::try_from(self.len - offset).unwrap_or(usize::MAX));
-        let have = self.start..self.start + self.bytes.len() as u64;
-        if !have.contains(&offset) || offset + count as u64 > have.end {
-            let take = (self.len - offset).min(count.max(READ_BLOCK_BYTES) as u64);
-            self.bytes.resize(usize::try_from(take).unwrap_or_default(), 0);
-            self.start = offset;
-            self.segment.read_at(&mut self.bytes, offset)?;
-        }
-        let from = usize::try_from(offset - self.start).unwrap_or(usize::MAX);
-        Ok(self.bytes.get(from..from + count).unwrap_or_default())
-    }
+/// Reads the next record without verifying it. A corrupt length is cut to `max_len`.
+fn read_record(reader: &mut impl Read, max_len: u64) -> io::Result<Vec<u8>> {
+    let mut len = [0; 4];
+    reader.read_exact(&mut len)?;
+    let mut record = vec![0; max_len.min(u32::from_le_bytes(len).into()) as usize];
+    len.as_slice().chain(reader).read_exact(&mut record)?;
+    Ok(record)
 }
