@@ -56,34 +56,6 @@ impl From<LookupError> for ChangeError {
     }
 }
 
-/// The next record of a message, checked against the size limit before the message is withdrawn.
-pub(super) struct Rewrite {
-    hold: Hold,
-    len: u64,
-    /// The record's length with the mark for an unconfirmed delivery.
-    pub(super) marked_len: u64,
-}
-
-impl Rewrite {
-    pub(super) fn new(hold: Hold, limit: u64) -> Result<Self, HoldError> {
-        let mut marked = hold.clone();
-        marked.set_maybe_sent();
-        let marked_len = record::hold_len(&marked)? + RESCHEDULE_TRAILER_LEN;
-        if marked_len > limit {
-            return Err(HoldError::TooLarge { len: marked_len, limit });
-        }
-        Ok(Self { len: record::hold_len(&hold)? + RESCHEDULE_TRAILER_LEN, hold, marked_len })
-    }
-
-    /// The record and its length. It remembers an unconfirmed delivery for a later cancel.
-    pub(super) fn finish(mut self, maybe_sent: bool) -> (Hold, u64) {
-        if maybe_sent {
-            self.hold.set_maybe_sent();
-        }
-        (self.hold, if maybe_sent { self.marked_len } else { self.len })
-    }
-}
-
 type ChangeFuture = BoxFuture<'static, Result<Changed, HoldError>>;
 
 impl Store {
@@ -150,19 +122,24 @@ impl Store {
         if is_manual_run && hold.is_series() {
             hold.set_run_history(&RunHistory { manual_ms: due_ms, ..hold.run_history() });
         }
-        let rewrite = Rewrite::new(hold, self.shared.max_record_bytes)?;
+        self.check_rewrite(&hold)?;
         let write_record = move |queue: &CommitQueue, due, maybe_sent, on_durable| {
-            let (hold, len) = rewrite.finish(maybe_sent);
-            queue.reschedule(QueuedReschedule {
-                id,
-                due,
-                hold,
-                len,
-                is_advance: false,
-                on_durable,
-            });
+            if maybe_sent {
+                hold.set_maybe_sent();
+            }
+            queue.reschedule(QueuedReschedule { id, due, hold, is_advance: false, on_durable });
         };
         Ok(self.withdraw_then((id, position), topic, maybe_sent, write_record).await?)
+    }
+
+    /// Checks the size of a message's next record, before the message is withdrawn. Leaves room for
+    /// the mark that remembers an unconfirmed delivery for a later cancel.
+    fn check_rewrite(&self, hold: &Hold) -> Result<(), HoldError> {
+        let mut marked = hold.clone();
+        marked.set_maybe_sent();
+        let len = record::hold_len(&marked)? + RESCHEDULE_TRAILER_LEN;
+        let limit = self.shared.max_record_bytes;
+        if len <= limit { Ok(()) } else { Err(HoldError::TooLarge { len, limit }) }
     }
 
     /// Reschedules a series that is leaving the dispatcher. Writes no history entry and no floor,
@@ -170,20 +147,17 @@ impl Store {
     pub(crate) fn advance(&self, due: Due, held: Held, next_ms: EpochMs, done: DurableCallback) {
         let Held { id, mut hold } = held;
         hold.advance_to(next_ms);
-        let (hold, len) = match Rewrite::new(hold, self.shared.max_record_bytes) {
-            Ok(rewrite) => rewrite.finish(false),
-            Err(err) => {
-                tracing::error!(id = id.0, %err, "a series cannot advance; register it again");
-                return done(Err(err));
-            }
-        };
+        if let Err(err) = self.check_rewrite(&hold) {
+            tracing::error!(id = id.0, %err, "a series cannot advance; register it again");
+            return done(Err(err));
+        }
         let guard = self.shared.withdrawn.insert(id, due.lsn);
         self.shared.withdrawn.take_maybe_sent(id);
         let on_durable = Box::new(move |result: Result<_, _>| {
             guard.release(result.is_ok(), true);
             done(result);
         });
-        let advance = QueuedReschedule { id, due, hold, len, is_advance: true, on_durable };
+        let advance = QueuedReschedule { id, due, hold, is_advance: true, on_durable };
         self.shared.queue.reschedule(advance);
     }
 
@@ -349,27 +323,21 @@ impl Store {
     pub(crate) async fn withdraw_for_transfer(
         &self,
         lsn: Lsn,
-        held: Held,
+        mut held: Held,
         maybe_sent: bool,
     ) -> Result<Option<WithdrawnMessage>, HoldError> {
         let (id, topic, position) =
             (held.id, held.hold.lane.topic.clone(), (held.hold.due_ms, lsn));
         let (queue, removal) = (Arc::clone(&self.shared.queue), self.removal(&held, lsn));
-        let rewrite = Rewrite::new(held.hold, self.shared.max_record_bytes)?;
-        let marked_len = rewrite.marked_len;
+        self.check_rewrite(&held.hold)?;
         let (sender, mut receiver) = oneshot::channel();
         let withdrawn = Arc::clone(&self.shared.withdrawn);
         let then = move |_: &CommitQueue, due, maybe_sent, done: DurableCallback| {
-            let ((hold, len), guard) = (rewrite.finish(maybe_sent), withdrawn.insert(id, lsn));
-            let message = WithdrawnMessage {
-                held: Held { id, hold },
-                due,
-                len,
-                marked_len,
-                guard,
-                queue,
-                removal,
-            };
+            if maybe_sent {
+                held.hold.set_maybe_sent();
+            }
+            let guard = withdrawn.insert(id, lsn);
+            let message = WithdrawnMessage { held, due, guard, queue, removal };
             sender.send(message).unwrap_or_else(WithdrawnMessage::put_back);
             done(Ok(()));
         };
@@ -391,9 +359,6 @@ impl Store {
 pub(crate) struct WithdrawnMessage {
     held: Held,
     due: Due,
-    /// The length of the record that puts it back.
-    len: u64,
-    marked_len: u64,
     guard: WithdrawnGuard,
     queue: Arc<CommitQueue>,
     removal: Removal,
@@ -413,18 +378,16 @@ impl WithdrawnMessage {
     /// For a message of which a copy may be delivered elsewhere.
     pub(crate) fn put_back_as_maybe_sent(mut self) {
         self.held.hold.set_maybe_sent();
-        self.len = self.marked_len;
         self.put_back();
     }
 
     pub(crate) fn put_back(self) {
-        let Self { held: Held { id, hold }, due, len, guard, queue, .. } = self;
+        let Self { held: Held { id, hold }, due, guard, queue, .. } = self;
         let maybe_sent = hold.is_maybe_sent();
         queue.reschedule(QueuedReschedule {
             id,
             due,
             hold,
-            len,
             is_advance: false,
             on_durable: Box::new(move |result| guard.release(result.is_ok(), maybe_sent)),
         });

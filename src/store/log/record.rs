@@ -289,14 +289,21 @@ pub(crate) const RESCHEDULE_TRAILER_LEN: u64 = 16;
 /// Returns the size of the HOLD record, or an error that names the field that is too long.
 pub(crate) fn hold_len(hold: &Hold) -> Result<u64, HoldError> {
     const NAMES: [&str; 5] = ["broker name", "topic", "unique key", "keys", "client address"];
-    let mut len = HOLD_FIXED_LEN as u64;
     for (part, section) in NAMES.into_iter().zip(short_sections(hold)) {
         let too_long = |_| HoldError::TooLong { part, len: section.len(), limit: u16::MAX };
-        len += u64::from(u16::try_from(section.len()).map_err(too_long)?);
+        u16::try_from(section.len()).map_err(too_long)?;
     }
-    // Both come from one frame, whose length is 32 bits.
-    len += hold.header.len() as u64 + hold.body.len() as u64;
-    Ok(len.next_multiple_of(ALIGN as u64))
+    Ok(unchecked_hold_len(hold))
+}
+
+/// The size of the RESCHEDULE record of a message that [`hold_len`] accepts.
+pub(crate) fn reschedule_len(hold: &Hold) -> u64 {
+    unchecked_hold_len(hold) + RESCHEDULE_TRAILER_LEN
+}
+
+fn unchecked_hold_len(hold: &Hold) -> u64 {
+    let short: usize = short_sections(hold).iter().map(|section| section.len()).sum();
+    (HOLD_FIXED_LEN + short + hold.header.len() + hold.body.len()).next_multiple_of(ALIGN) as u64
 }
 
 impl<'a> Record<'a> {

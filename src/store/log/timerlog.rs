@@ -203,9 +203,8 @@ impl Timerlog {
         hold: &Hold,
         (id, due): (TimerId, Due),
         level: Level,
-        len: u64,
     ) -> Option<Lsn> {
-        let lsn = self.begin_record(len)?;
+        let lsn = self.begin_record(record::reschedule_len(hold))?;
         let (replaced, due_ms) = self.completion_entry(due);
         let replaced = ReplacedRecord { id, key: (due_ms, replaced) };
         self.codec.encode_hold(hold, Some(replaced), level, lsn, &mut self.batch.bytes);

@@ -43,9 +43,8 @@ pub(crate) struct QueuedReschedule {
     pub(crate) id: TimerId,
     /// The entry being replaced.
     pub(crate) due: Due,
-    /// The updated message; `len` is the size of its record.
+    /// The updated message. Its record must fit a segment.
     pub(crate) hold: Hold,
-    pub(crate) len: u64,
     /// Whether it moves a series to its next occurrence.
     pub(crate) is_advance: bool,
     pub(crate) on_durable: DurableCallback,

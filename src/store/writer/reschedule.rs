@@ -8,7 +8,7 @@ use crate::store::cancel_record::CancelRecord;
 use crate::store::error::HoldError;
 use crate::store::export_tracker::Rescheduled;
 use crate::store::level::{Level, UncopiedMessage};
-use crate::store::log::record::ReplacedRecord;
+use crate::store::log::record::{ReplacedRecord, reschedule_len};
 use crate::store::log::timerlog::{Timerlog, record_len};
 use crate::store::message::{Due, Home, Lsn};
 use crate::store::queues::to_writer::QueuedReschedule;
@@ -56,8 +56,7 @@ impl Writer {
         }
         loop {
             let replaced = (request.id, request.due);
-            if let Some(lsn) = self.log.add_reschedule(&request.hold, replaced, level, request.len)
-            {
+            if let Some(lsn) = self.log.add_reschedule(&request.hold, replaced, level) {
                 // Recovery derives it from the RESCHEDULE record, but never as transient.
                 let place = (request.due.due_ms, request.due.lsn);
                 let mut record = CancelRecord::replaced(place);
@@ -99,9 +98,9 @@ impl Writer {
 
     /// Schedules the new record. The message keeps its reservation in the memory budget.
     fn schedule_replacement(&mut self, request: QueuedReschedule, level: Level, lsn: Lsn) {
-        let QueuedReschedule { id, due: old, hold, len, on_durable: ended, .. } = request;
+        let QueuedReschedule { id, due: old, hold, on_durable: ended, .. } = request;
         let lane = self.ctx.lanes.acquire(&hold.lane, 1);
-        let (len, home) = (record_len(len), Home::default());
+        let (len, home) = (record_len(reschedule_len(&hold)), Home::default());
         let due = Due { due_ms: hold.due_ms, lsn, len, lane, home };
         let replaced = ReplacedRecord { id, key: (old.due_ms, old.lsn) };
         self.log.register_hold(&hold, Some(replaced), level, due);
