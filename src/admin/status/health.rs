@@ -242,7 +242,7 @@ impl StatusService {
         if let Some(error) = self.overrides.save_error() {
             all.push(ConditionCode::OverridesNotWritable.condition().with_detail(error));
         }
-        for slot in store.set_aside_slots() {
+        for slot in store.set_aside_losses().unwrap_or_default() {
             all.push(ConditionCode::SlotsSetAside.condition().with_detail(slot));
         }
         all

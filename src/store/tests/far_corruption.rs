@@ -386,7 +386,7 @@ fn a_restored_slot_file_delivers_no_cancelled_message() {
     let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(due_ms - 60_000));
     block_on(fixture.store.wait_recovered());
     // That depends on whether the cancel record has expired meanwhile.
-    let is_restored = fixture.store.set_aside_slots().is_empty();
+    let is_restored = fixture.store.set_aside_losses().unwrap().is_empty();
     assert_eq!(fixture.store.pending(), later + u64::from(is_restored));
     fixture.close();
 }
