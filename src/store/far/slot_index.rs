@@ -329,19 +329,19 @@ fn write(
 
 // === external sort ===
 
-/// An external merge sort of entries. Removes its temporary files when dropped.
+/// An external merge sort of entries.
 struct ExternalSort<'a> {
     far_dir: &'a Path,
     number: u32,
     disk: &'a Disk,
     current: Vec<SlotEntry>,
-    files: Vec<(PathBuf, File, u64)>,
+    spilled: Vec<SortedRun>,
     entries: u64,
 }
 
 impl<'a> ExternalSort<'a> {
     fn new(far_dir: &'a Path, number: u32, disk: &'a Disk) -> Self {
-        Self { far_dir, number, disk, current: Vec::new(), files: Vec::new(), entries: 0 }
+        Self { far_dir, number, disk, current: Vec::new(), spilled: Vec::new(), entries: 0 }
     }
 
     fn add(&mut self, entry: SlotEntry) -> io::Result<()> {
@@ -355,24 +355,24 @@ impl<'a> ExternalSort<'a> {
 
     fn spill(&mut self) -> io::Result<()> {
         self.current.sort_unstable();
-        let name = format!("{:010}.run{}.new", self.number, self.files.len());
+        let name = format!("{:010}.run{}.new", self.number, self.spilled.len());
         let path = self.far_dir.join(name);
         let file = self.disk.create(&path)?;
+        // Closing the file frees its space. If this fails, the next start removes it.
+        drop(self.disk.unlink(&path));
         let mut bytes = Vec::with_capacity(self.current.len() * ENTRY_LEN);
         for entry in self.current.drain(..) {
             entry.encode(&mut bytes);
         }
         self.disk.write_at(&file, &path, &bytes, 0)?;
-        let entries = bytes.len() as u64 / ENTRY_LEN as u64;
-        self.files.push((path, file, entries));
+        self.spilled.push(read_run(file, bytes.len() / ENTRY_LEN));
         Ok(())
     }
 
     fn merge(mut self, visit: &mut dyn FnMut(SlotEntry) -> io::Result<()>) -> io::Result<()> {
         self.current.sort_unstable();
-        let current = std::mem::take(&mut self.current);
-        let mut runs: Vec<SortedRun<'_>> = vec![Box::new(current.into_iter().map(Ok))];
-        runs.extend(self.files.iter().map(|(_, file, entries)| read_run(file, *entries)));
+        let mut runs = self.spilled;
+        runs.push(Box::new(self.current.into_iter().map(Ok)));
         let mut heap = BinaryHeap::new();
         for (i, run) in runs.iter_mut().enumerate() {
             heap.extend(run.next().transpose()?.map(|entry| Reverse((entry, i))));
@@ -385,19 +385,10 @@ impl<'a> ExternalSort<'a> {
     }
 }
 
-impl Drop for ExternalSort<'_> {
-    fn drop(&mut self) {
-        for (path, _, _) in &self.files {
-            // Leftover files are removed at startup.
-            drop(self.disk.unlink(path));
-        }
-    }
-}
-
-type SortedRun<'a> = Box<dyn Iterator<Item = io::Result<SlotEntry>> + 'a>;
+type SortedRun = Box<dyn Iterator<Item = io::Result<SlotEntry>>>;
 
 /// The file was written by offset, so its cursor is still at the start.
-fn read_run(file: &File, entries: u64) -> SortedRun<'_> {
+fn read_run(file: File, entries: usize) -> SortedRun {
     let mut reader = BufReader::with_capacity(CHUNK_ENTRIES as usize * ENTRY_LEN, file);
     Box::new((0..entries).map(move |_| {
         let mut bytes = [0; ENTRY_LEN];
