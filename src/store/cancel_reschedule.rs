@@ -17,7 +17,7 @@ use super::message::{Due, Held, Hold, Lsn, Place, TimerId};
 use super::near::order_gate::{Withdrawal, Withdrawn};
 use super::query::key_index::NotReady;
 use super::query::{Found, LookupError};
-use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule};
+use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule, WriterCommand};
 use super::removal::Removal;
 use super::replication::Replicated;
 use super::withdrawn::WithdrawnGuard;
@@ -292,7 +292,7 @@ impl Store {
         // Skip the writer if possible, because it may be blocked on the disk.
         match shared.far.upgrade().filter(|far| far.ctx.inbox.has_received(withdrawal.place.1)) {
             Some(far) => far.withdraw(withdrawal),
-            None => shared.queue.withdraw(withdrawal),
+            None => shared.queue.send(WriterCommand::Withdraw(withdrawal)),
         }
     }
 

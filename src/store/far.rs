@@ -67,7 +67,7 @@ use super::context::StoreContext;
 use super::level::{Boundaries, Level, UncopiedMessage};
 use super::log::tail::LogTail;
 use super::message::{Due, Lsn, Place};
-use super::queues::to_writer::CommitQueue;
+use super::queues::to_writer::{CommitQueue, WriterCommand};
 use crate::clock::EpochMs;
 use crate::disk::access::{ShortageWait, wait_during_shortages};
 use crate::disk::failure::is_temporary;
@@ -112,9 +112,9 @@ pub(super) struct LogRelease {
 
 impl LogRelease {
     pub(super) fn apply(self, queue: &CommitQueue) {
-        queue.report_checkpoint(self.position);
+        queue.send(WriterCommand::Checkpointed(self.position));
         if let Some(CompactionResult { upto, unreadable }) = self.compaction {
-            queue.report_compacted(upto, unreadable);
+            queue.send(WriterCommand::Compacted(upto, unreadable));
         }
     }
 }
@@ -267,7 +267,8 @@ impl Far {
             Err(err) if is_temporary(&err) => self.handle_disk_full(&err),
             Err(err) => {
                 self.failed = true;
-                self.ctx.queue.fail(&format!("cannot update slot files: {err}"));
+                let why = format!("cannot update slot files: {err}");
+                self.ctx.queue.send(WriterCommand::Fail(why));
                 self.load_without_writing();
             }
         }
@@ -326,7 +327,9 @@ impl Far {
             self.ctx.lanes.release(message.due.lane, 1);
             *by_segment.entry(self.ctx.dir.format.locate(message.lsn()).0).or_default() += 1;
         }
-        self.ctx.queue.report_copied(by_segment);
+        if !by_segment.is_empty() {
+            self.ctx.queue.send(WriterCommand::Copied(by_segment));
+        }
     }
 
     /// Updates the on-disk message count. Unreadable messages no longer count as pending.

@@ -78,7 +78,7 @@ impl Writer {
         if let Err(err) = self.sync() {
             self.poison(&err);
         }
-        self.ctx.metrics.store_segments.set(self.log.segments() as i64);
+        self.ctx.metrics.store_segments.set(self.ctx.segments.len() as i64);
         self.space.check(self.ctx.clock.monotonic());
     }
 
@@ -139,7 +139,7 @@ impl Writer {
         if self.completions.is_empty() {
             self.on_durable.drain(..).for_each(|callback| callback(Ok(())));
         }
-        self.ctx.metrics.store_segments.set(self.log.segments() as i64);
+        self.ctx.metrics.store_segments.set(self.ctx.segments.len() as i64);
         Ok(())
     }
 
@@ -189,7 +189,7 @@ impl Writer {
                     self.ctx.counts.by_topic.reset();
                 }
                 // The caller may have timed out.
-                let _sent = reply.send(self.log.snapshot());
+                let _sent = reply.send(self.ctx.segments.snapshot());
             }
         }
         Ok(())

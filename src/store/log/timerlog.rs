@@ -10,7 +10,7 @@ use super::positions::LogPositions;
 use super::record::{self, RecordCodec, ReplacedRecord};
 use super::segment::{END_MARKER_LEN, HEADER_LEN, Segment, SegmentSeq};
 use super::segment_allocator::SegmentAllocator;
-use super::segment_index::{LogSnapshot, SegmentContents};
+use super::segment_index::SegmentContents;
 use super::segments::Segments;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
@@ -179,15 +179,6 @@ impl Timerlog {
             self.request_spare();
         }
         Ok(())
-    }
-
-    pub(crate) fn largest_record(&self) -> u64 {
-        self.format.largest_record()
-    }
-
-    /// Number of segments, including the open one.
-    pub(crate) fn segments(&self) -> usize {
-        self.segments.len()
     }
 
     /// Adds a HOLD record of `len` bytes. Returns its LSN, or `None` if the segment is too full.
@@ -401,11 +392,6 @@ impl Timerlog {
         assert!(position <= self.positions.synced, "the checkpoint is past the synced position");
         self.checkpoint = position;
         self.reclaim();
-    }
-
-    /// Every written hold must have been registered with [`Timerlog::register_hold`] first.
-    pub(crate) fn snapshot(&self) -> LogSnapshot {
-        self.segments.snapshot()
     }
 
     /// The LSN of the next batch.

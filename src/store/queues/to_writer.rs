@@ -84,7 +84,8 @@ pub(crate) enum WriterCommand {
     /// Selects old segments for compaction, if worthwhile, and from then on sends their completions
     /// to the far levels. With a backlog, any sealed segment qualifies.
     SelectOld(Backlogged, SyncSender<Option<CompactionRange>>),
-    /// Poisons the store after a disk failure in another thread.
+    /// Poisons the store after a disk failure in another thread. Only the writer can settle its
+    /// in-flight holds.
     Fail(String),
     /// Starts a withdrawal at the writer, the first possible owner of a message.
     Withdraw(Withdrawal),
@@ -281,10 +282,6 @@ impl CommitQueue {
         self.wake_writer(state);
     }
 
-    pub(crate) fn withdraw(&self, withdrawal: Withdrawal) {
-        self.send_command(WriterCommand::Withdraw(withdrawal));
-    }
-
     /// Fails if a cancel or reschedule cannot be persisted now.
     pub(crate) fn check_writable(&self) -> Result<(), HoldError> {
         let state = self.state.lock();
@@ -298,34 +295,15 @@ impl CommitQueue {
     /// Blocks until the writer uses the new `boundaries` or has exited.
     pub(crate) fn move_boundaries(&self, boundaries: Boundaries) {
         let (done, applied) = std::sync::mpsc::sync_channel(1);
-        self.send_command(WriterCommand::Boundaries(boundaries, done));
+        self.send(WriterCommand::Boundaries(boundaries, done));
         let _dropped = applied.recv();
-    }
-
-    pub(crate) fn report_copied(&self, by_segment: BTreeMap<SegmentSeq, u64>) {
-        if !by_segment.is_empty() {
-            self.send_command(WriterCommand::Copied(by_segment));
-        }
-    }
-
-    pub(crate) fn report_checkpoint(&self, position: Lsn) {
-        self.send_command(WriterCommand::Checkpointed(position));
-    }
-
-    /// Asks the writer to poison the store. Only the writer can settle its in-flight holds.
-    pub(crate) fn fail(&self, why: &str) {
-        self.send_command(WriterCommand::Fail(why.to_owned()));
     }
 
     /// Selects segments for compaction; see [`WriterCommand::SelectOld`].
     pub(crate) fn select_old(&self, backlogged: Backlogged) -> Option<CompactionRange> {
         let (reply, receiver) = std::sync::mpsc::sync_channel(1);
-        self.send_command(WriterCommand::SelectOld(backlogged, reply));
+        self.send(WriterCommand::SelectOld(backlogged, reply));
         receiver.recv().ok().flatten()
-    }
-
-    pub(crate) fn report_compacted(&self, upto: Lsn, unreadable: BTreeMap<SegmentSeq, u64>) {
-        self.send_command(WriterCommand::Compacted(upto, unreadable));
     }
 
     /// Takes a snapshot after the queued completions are written. Waits for the writer for up to
@@ -336,14 +314,15 @@ impl CommitQueue {
         timeout: Duration,
     ) -> Result<Option<LogSnapshot>, RecvTimeoutError> {
         let (reply, receiver) = std::sync::mpsc::sync_channel(1);
-        self.send_command(WriterCommand::Snapshot(purpose, reply));
+        self.send(WriterCommand::Snapshot(purpose, reply));
         match receiver.recv_timeout(timeout) {
             Err(RecvTimeoutError::Disconnected) => Ok(None),
             result => result.map(Some),
         }
     }
 
-    fn send_command(&self, command: WriterCommand) {
+    /// A command is dropped once the queue is closing.
+    pub(crate) fn send(&self, command: WriterCommand) {
         let mut state = self.state.lock();
         if state.phase != QueuePhase::Closing {
             state.work.commands.push(command);

@@ -4,6 +4,7 @@ use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
 use super::keys::retry_until_ready;
 use super::*;
 use crate::disk::DiskOp;
+use crate::store::queues::to_writer::WriterCommand;
 
 /// How far a message has progressed when the test acts on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -275,7 +276,7 @@ fn withdrawn_message_is_pending_again_after_a_restart() {
         let (sender, found) = std::sync::mpsc::channel();
         let withdrawal =
             Withdrawal::new((due_ms, Lsn(id.0)), move |found| sender.send(found).unwrap());
-        fixture.store.shared.queue.withdraw(withdrawal);
+        fixture.store.shared.queue.send(WriterCommand::Withdraw(withdrawal));
         assert!(matches!(found.recv().unwrap(), Withdrawn::Here { maybe_sent: false, .. }));
         let checkpoints = fixture.metrics.store_checkpoints.get();
         fixture.hold(hold(due_ms, b"d")).unwrap();

@@ -86,7 +86,7 @@ impl Writer {
 
     /// The number of entries that are certain to fit one COMPLETE record in an empty segment.
     fn max_complete_entries(&self) -> usize {
-        let max_bytes = usize::try_from(self.log.largest_record()).unwrap_or(usize::MAX);
+        let max_bytes = usize::try_from(self.ctx.dir.format.largest_record()).unwrap_or(usize::MAX);
         let entries = max_bytes.saturating_sub(complete_len(0, 0)) / (16 + CANCEL_RECORD_LEN);
         entries.clamp(1, MAX_COMPLETIONS)
     }
