@@ -20,7 +20,7 @@ const MAX_BLOCK_BYTES: u64 = 4 << 20;
 pub(super) const MAX_PASS_BYTES: u64 = 256 << 20;
 /// Records at most this many bytes apart are read with one call.
 const MAX_READ_GAP_BYTES: u64 = 2 << 10;
-/// Maximum bytes per read call, unless a single record is larger.
+/// The records of one read start within this many bytes.
 const MAX_READ_BYTES: u64 = 1 << 20;
 
 impl Far {
@@ -77,21 +77,16 @@ impl Far {
     ) {
         let codec = RecordCodec::new(self.ctx.dir.format.store_id);
         let end_of = |message: &UncopiedMessage| message.lsn().0 + u64::from(message.due.len);
-        let mut rest = messages;
-        while let Some(first) = rest.first() {
-            let seq = self.ctx.dir.format.locate(first.lsn()).0;
-            let mut end = first.lsn().0;
-            let count = rest.iter().take_while(|message| {
-                let joins = message.lsn() == first.lsn()
-                    || self.ctx.dir.format.locate(message.lsn()).0 == seq
-                        && message.lsn().0 <= end + MAX_READ_GAP_BYTES
-                        && end_of(message) - first.lsn().0 <= MAX_READ_BYTES;
-                end = if joins { end_of(message) } else { end };
-                joins
-            });
-            let (run, tail) = rest.split_at(count.count());
-            rest = tail;
-            let bytes = self.read_range(first.lsn(), end);
+        let window_of = |message: &UncopiedMessage| {
+            let (seq, offset) = self.ctx.dir.format.locate(message.lsn());
+            (seq, offset / MAX_READ_BYTES)
+        };
+        let is_near = |one: &UncopiedMessage, next: &UncopiedMessage| {
+            next.lsn().0 <= end_of(one) + MAX_READ_GAP_BYTES && window_of(one) == window_of(next)
+        };
+        for run in messages.chunk_by(is_near) {
+            let Some((first, last)) = run.first().zip(run.last()) else { continue };
+            let bytes = self.read_range(first.lsn(), end_of(last));
             for message in run {
                 // If the combined read failed, read one by one to isolate the bad sector.
                 let single;
