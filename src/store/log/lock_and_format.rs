@@ -15,6 +15,7 @@ use rand::Rng;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::Disk;
+use crate::disk::access::if_exists;
 use crate::store::error::OpenError;
 use crate::store::message::Hold;
 use crate::util::random::new_rng;
@@ -153,23 +154,24 @@ impl DirectoryState {
 
 /// Reads the FORMAT file of an existing store.
 pub(crate) fn read(dir: &Path) -> Result<Format, OpenError> {
+    let (format, _) =
+        read_with_version(dir)?.ok_or_else(|| OpenError::NoStore(dir.to_path_buf()))?;
+    Ok(format)
+}
+
+/// `None` if there is no FORMAT file.
+fn read_with_version(dir: &Path) -> Result<Option<(Format, u64)>, OpenError> {
     let path = dir.join("FORMAT");
-    match std::fs::read(&path) {
-        Ok(bytes) => parse(&path, &bytes),
-        Err(err) if err.kind() == std::io::ErrorKind::NotFound => {
-            Err(OpenError::NoStore(dir.to_path_buf()))
-        }
-        Err(err) => Err(OpenError::io("cannot read", &path)(err)),
-    }
+    let bytes = if_exists(std::fs::read(&path)).map_err(OpenError::io("cannot read", &path))?;
+    bytes.map(|bytes| parse(&path, &bytes)).transpose()
 }
 
 /// Rejects an invalid or newer FORMAT file before anything in the directory is modified.
 pub(crate) fn check_format(dir: &Path) -> Result<(), OpenError> {
-    let path = dir.join("FORMAT");
-    match std::fs::read(&path) {
-        Ok(bytes) => parse(&path, &bytes).map(|_| ()),
+    match read_with_version(dir) {
         // I/O errors are reported later, when the directory is locked and opened.
-        Err(_) => Ok(()),
+        Err(OpenError::Io { .. }) => Ok(()),
+        found => found.map(drop),
     }
 }
 
@@ -181,26 +183,19 @@ pub(crate) fn read_or_create(
     disk: &Disk,
 ) -> Result<Format, OpenError> {
     let path = dir.join("FORMAT");
-    match std::fs::read(&path) {
-        Ok(bytes) => {
-            let format = parse(&path, &bytes)?;
-            // Write only if needed: the disk may be full.
-            if version_in(&bytes) < FORMAT_VERSION {
-                raise(&path, format, FORMAT_VERSION, disk)
-                    .map_err(OpenError::io("cannot write", &path))?;
-            }
-            Ok(format)
-        }
-        Err(err) if err.kind() == std::io::ErrorKind::NotFound => {
-            reject_orphaned_log(dir, &path)?;
-            let first = SegmentSeq(new_rng().random_range(0..MAX_FIRST_LSN / segment_bytes));
-            let format = Format { store_id: new_rng().random(), segment_bytes, first };
-            write(&path, format, FORMAT_VERSION, disk)
+    if let Some((format, version)) = read_with_version(dir)? {
+        // Write only if needed: the disk may be full.
+        if version < FORMAT_VERSION {
+            raise(&path, format, FORMAT_VERSION, disk)
                 .map_err(OpenError::io("cannot write", &path))?;
-            Ok(format)
         }
-        Err(err) => Err(OpenError::io("cannot read", &path)(err)),
+        return Ok(format);
     }
+    reject_orphaned_log(dir, &path)?;
+    let first = SegmentSeq(new_rng().random_range(0..MAX_FIRST_LSN / segment_bytes));
+    let format = Format { store_id: new_rng().random(), segment_bytes, first };
+    write(&path, format, FORMAT_VERSION, disk).map_err(OpenError::io("cannot write", &path))?;
+    Ok(format)
 }
 
 /// Raises the directory's format before its first series is written.
@@ -214,7 +209,7 @@ pub(crate) struct SeriesFormat {
 impl SeriesFormat {
     pub(crate) fn new(dir: &Path, format: Format, disk: Disk) -> Self {
         let path = dir.join("FORMAT");
-        let is_written = std::fs::read(&path).is_ok_and(|it| version_in(&it) == SERIES_VERSION);
+        let is_written = matches!(read_with_version(dir), Ok(Some((_, SERIES_VERSION))));
         Self { path, format, disk, is_written }
     }
 
@@ -228,10 +223,6 @@ impl SeriesFormat {
         }
         Ok(())
     }
-}
-
-fn version_in(bytes: &[u8]) -> u64 {
-    serde_json::from_slice(bytes).map_or(0, |file: FormatFile| file.format)
 }
 
 fn raise(path: &Path, format: Format, version: u64, disk: &Disk) -> std::io::Result<()> {
@@ -263,7 +254,7 @@ fn reject_orphaned_log(dir: &Path, format: &Path) -> Result<(), OpenError> {
     Err(OpenError::Format { path: format.to_path_buf(), why })
 }
 
-fn parse(path: &Path, bytes: &[u8]) -> Result<Format, OpenError> {
+fn parse(path: &Path, bytes: &[u8]) -> Result<(Format, u64), OpenError> {
     let invalid = |why: String| OpenError::Format { path: path.to_path_buf(), why };
     let value: serde_json::Value =
         serde_json::from_slice(bytes).map_err(|err| invalid(err.to_string()))?;
@@ -291,7 +282,8 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Format, OpenError> {
     if on_disk.first_segment >= MAX_FIRST_LSN / segment_bytes {
         return Err(invalid(format!("first_segment {} is out of bounds", on_disk.first_segment)));
     }
-    Ok(Format { store_id, segment_bytes, first: SegmentSeq(on_disk.first_segment) })
+    let first = SegmentSeq(on_disk.first_segment);
+    Ok((Format { store_id, segment_bytes, first }, on_disk.format))
 }
 
 #[cfg(test)]
