@@ -7,7 +7,6 @@ pub(crate) mod fuzz;
 pub(super) mod lane_encoding;
 pub(super) mod lock_and_format;
 pub(super) mod missing_segments;
-pub(super) mod positions;
 pub(super) mod record;
 pub(super) mod scan;
 pub(super) mod segment;

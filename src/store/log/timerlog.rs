@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::lock_and_format::Format;
-use super::positions::LogPositions;
 use super::record::{self, RecordCodec, ReplacedRecord};
 use super::segment::{END_MARKER_LEN, HEADER_LEN, Segment, SegmentSeq};
 use super::segment_allocator::SegmentAllocator;
@@ -82,7 +81,8 @@ pub(crate) struct Timerlog {
     opened_ms: EpochMs,
     /// Offset in the open segment where the next batch starts.
     end: u64,
-    positions: LogPositions,
+    /// Everything before this LSN is durable.
+    synced: Lsn,
     usage: BTreeMap<SegmentSeq, SegmentUsage>,
     /// The far levels have durably stored everything they need before this LSN.
     checkpoint: Lsn,
@@ -123,7 +123,7 @@ impl Timerlog {
         segments.open_next(recovered.open.seq, recovered.contents);
         let mut log = Self {
             codec: RecordCodec::new(format.store_id),
-            positions: LogPositions::at(format.lsn(recovered.open.seq, end)),
+            synced: format.lsn(recovered.open.seq, end),
             format,
             disk,
             allocator,
@@ -258,9 +258,9 @@ impl Timerlog {
         if self.batch.bytes.is_empty() {
             return Ok(());
         }
-        let start = self.format.lsn(self.open.seq, self.end);
+        let start = self.end();
         let WriteBatch { bytes, records, .. } = &mut self.batch;
-        self.codec.finish_batch(bytes, start, self.positions.synced, *records);
+        self.codec.finish_batch(bytes, start, self.synced, *records);
         let len = self.batch.bytes.len() as u64;
         let free = self.format.segment_bytes - self.end - len;
         let end = usize::try_from(free).unwrap_or(usize::MAX).min(END_MARKER_LEN);
@@ -282,9 +282,9 @@ impl Timerlog {
             contents.has_cancels |= has_cancels;
             contents.completions.append(completed);
         });
-        self.positions.set_written(Lsn(start.0 + len));
+        let written = self.end();
         if std::mem::take(&mut self.batch.concerns_far) || has_cancels {
-            self.usage.entry(self.open.seq).or_default().far_until = self.positions.written;
+            self.usage.entry(self.open.seq).or_default().far_until = written;
         }
         for lsn in self.batch.completed_in_log.drain(..) {
             let Some(usage) = self.usage.get_mut(&self.format.locate(lsn).0) else {
@@ -294,7 +294,7 @@ impl Timerlog {
                 Some(pending) => usage.pending = pending,
                 None => tracing::error!(lsn = lsn.0, "a message was completed twice"),
             }
-            usage.finished_at = self.positions.written;
+            usage.finished_at = written;
         }
         self.batch.bytes.clear();
         self.batch.records = 0;
@@ -372,7 +372,7 @@ impl Timerlog {
             return None;
         }
         self.compacted_before = upto;
-        Some(CompactionRange { upto, end: self.positions.synced })
+        Some(CompactionRange { upto, end: self.synced })
     }
 
     pub(crate) fn pending_in_open(&self) -> u64 {
@@ -389,14 +389,14 @@ impl Timerlog {
 
     /// Records that the far levels need nothing before `position` any more.
     pub(crate) fn record_checkpoint(&mut self, position: Lsn) {
-        assert!(position <= self.positions.synced, "the checkpoint is past the synced position");
+        assert!(position <= self.synced, "the checkpoint is past the synced position");
         self.checkpoint = position;
         self.reclaim();
     }
 
     /// The LSN of the next batch.
     pub(crate) fn end(&self) -> Lsn {
-        self.positions.written
+        self.format.lsn(self.open.seq, self.end)
     }
 
     /// The first LSN of the oldest segment.
@@ -406,18 +406,18 @@ impl Timerlog {
     }
 
     pub(crate) fn synced(&self) -> Lsn {
-        self.positions.synced
+        self.synced
     }
 
     /// Whether there are unsynced writes.
     pub(crate) fn is_dirty(&self) -> bool {
-        self.positions.synced < self.positions.written
+        self.synced < self.end()
     }
 
     /// Syncs the open segment.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
         self.disk.sync(&self.open.file, &self.open.path)?;
-        self.positions.set_synced(self.positions.written);
+        self.synced = self.end();
         Ok(())
     }
 
@@ -448,9 +448,7 @@ impl Timerlog {
         }
         self.usage.entry(sealed.seq).or_default().sealed_ms = now_ms;
         self.end = HEADER_LEN;
-        let start = self.format.lsn(self.open.seq, self.end);
-        self.positions.set_written(start);
-        self.positions.set_synced(start);
+        self.synced = self.end();
         self.reclaim();
         Ok(())
     }
@@ -463,13 +461,13 @@ impl Timerlog {
     /// Every written hold must have been registered, or a lookup could miss both records of a
     /// rescheduled message.
     pub(crate) fn reclaim(&mut self) {
-        if self.positions.synced <= self.format.lsn(self.open.seq, HEADER_LEN) {
+        if self.synced <= self.format.lsn(self.open.seq, HEADER_LEN) {
             return;
         }
         while let Some(oldest) = self.usage.first_entry() {
             let usage = oldest.get();
             let finished = usage.pending == 0
-                && usage.finished_at <= self.positions.synced
+                && usage.finished_at <= self.synced
                 && usage.far_until <= self.checkpoint;
             if *oldest.key() == self.open.seq || !finished {
                 break;
