@@ -194,17 +194,11 @@ impl UntypedFile {
 
 /// Lists the state files in `dir`. A missing file is included if its version file exists.
 pub(crate) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let Some(entries) = access::if_exists(std::fs::read_dir(dir))? else { return Ok(Vec::new()) };
-    let mut paths = Vec::new();
-    for entry in entries {
-        let mut path = entry?.path();
-        if path.extension().is_some_and(|it| it == VERSION_EXTENSION) {
-            path.set_extension("");
-        }
-        if path.extension().is_some_and(|it| it == "json") {
-            paths.push(path);
-        }
-    }
+    let parse = |name: &str| {
+        let path = dir.join(name.strip_suffix(&format!(".{VERSION_EXTENSION}")).unwrap_or(name));
+        (path.extension()? == "json").then_some(path)
+    };
+    let mut paths = access::if_exists(access::list(dir, parse))?.unwrap_or_default();
     paths.sort_unstable();
     paths.dedup();
     Ok(paths)

@@ -31,6 +31,7 @@ use super::message::{Due, Home, Lsn, Place};
 use super::near::lane_ids::LaneIds;
 use super::progress_files::SavedProgress;
 use crate::clock::Clock;
+use crate::disk::access;
 
 /// A summary of startup recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -87,7 +88,7 @@ impl Recoverer<'_> {
         if seqs.is_empty() && self.was_used {
             self.report_missing(&self.dir.log);
         }
-        self.remove_temporary_files(&seqs)?;
+        self.remove_temporary_files()?;
         self.read_checkpoint(&seqs)?;
         let hidden = HiddenCancels {
             dir: self.dir,
@@ -163,10 +164,12 @@ impl Recoverer<'_> {
         Ok(slots.count() > 0 || checkpoints.any(|path| path.exists()))
     }
 
-    fn remove_temporary_files(&self, seqs: &[SegmentSeq]) -> Result<(), OpenError> {
-        let stray = segment::stray_files(&self.dir.log, seqs)
-            .map_err(OpenError::io("cannot list", &self.dir.log))?;
-        for path in stray.temporary {
+    /// Removes the files that a crash has left before their rename.
+    fn remove_temporary_files(&self) -> Result<(), OpenError> {
+        let is_temporary = |name: &str| name.ends_with(".idx.new") || name.ends_with(".log.new");
+        let log_dir = &self.dir.log;
+        let paths = access::list(log_dir, |name| is_temporary(name).then(|| log_dir.join(name)));
+        for path in paths.map_err(OpenError::io("cannot list", log_dir))? {
             self.dir.disk.unlink(&path).map_err(OpenError::io("cannot remove", &path))?;
         }
         Ok(())

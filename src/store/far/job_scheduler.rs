@@ -3,9 +3,8 @@
 use std::io;
 
 use super::copy_from_log::{DISK_FULL_PASS_BYTES, count_fitting};
-use super::{Far, ROUND_DELAY_MS};
+use super::{Far, ROUND_DELAY_MS, unreferenced_files};
 use crate::clock::EpochMs;
-use crate::disk::access;
 use crate::disk::failure::is_temporary;
 use crate::store::queues::to_far::FarInboxStatus;
 
@@ -120,21 +119,15 @@ impl Far {
     /// Removes files that neither checkpoint references, and truncates uncommitted appends.
     pub(super) fn discard_uncommitted(&self) -> io::Result<()> {
         self.catalog.truncate_uncommitted()?;
-        let disk = &self.ctx.dir.disk;
-        for entry in access::read_dir(&self.ctx.dir.far)? {
-            let path = entry?.path();
+        for path in unreferenced_files(&self.ctx.dir.far, &self.catalog.checkpoint)? {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let (number, kind) = name.split_once('.').unwrap_or_default();
             let Ok(number) = number.parse() else { continue };
-            match self.catalog.get(number) {
-                _ if kind.ends_with("new") => disk.unlink(&path)?,
-                None if matches!(kind, "slot" | "idx" | "done" | "ends" | "cancels")
-                    && !self.catalog.checkpoint.references(name)
-                    && !self.catalog.obsolete_files().contains(&number) =>
-                {
-                    disk.unlink(&path)?;
-                }
-                _ => {}
+            // The older checkpoint may need it.
+            let is_in_use = self.catalog.get(number).is_some()
+                || self.catalog.obsolete_files().contains(&number);
+            if kind.ends_with("new") || !is_in_use {
+                self.ctx.dir.disk.unlink(&path)?;
             }
         }
         Ok(())

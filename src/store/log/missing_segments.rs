@@ -6,8 +6,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::lock_and_format::Format;
-use super::segment::{self, SegmentSeq, log_path};
+use super::segment::{SegmentSeq, log_path};
 use super::start_marker;
+use crate::disk::access;
 
 /// Returns the gaps, which may overlap. `seqs` are the segments that exist, sorted, and `is_used`
 /// tells whether one of them has a record.
@@ -17,8 +18,10 @@ pub(crate) fn find(
     is_used: bool,
     format: &Format,
 ) -> io::Result<Vec<Range<SegmentSeq>>> {
-    let orphans = segment::stray_files(log_dir, seqs)?.orphans;
-    let mut gaps: Vec<_> = orphans.into_iter().map(|seq| seq..seq.next()).collect();
+    let parse_index = |name: &str| name.strip_suffix(".idx")?.parse().ok().map(SegmentSeq);
+    let indexed = access::list(log_dir, parse_index)?;
+    let orphans = indexed.into_iter().filter(|seq| seqs.binary_search(seq).is_err());
+    let mut gaps: Vec<_> = orphans.map(|seq| seq..seq.next()).collect();
     gaps.extend(seqs.iter().zip(seqs.iter().skip(1)).map(|(seq, next)| seq.next()..*next));
     if let Some(&oldest) = seqs.first() {
         gaps.extend(start_marker::read(log_dir)?.map(|first| first..oldest));

@@ -82,31 +82,6 @@ pub(crate) fn has_first_segment(segments: &[SegmentSeq], format: &Format) -> boo
     segments.first().is_none_or(|first| *first == format.first)
 }
 
-/// Files in the timerlog directory that do not belong to a segment.
-#[derive(Debug, Default)]
-pub(crate) struct StrayFiles {
-    /// The numbers of the indexes whose segment is missing.
-    pub(crate) orphans: Vec<SegmentSeq>,
-    /// Temporary files left by a crash before their rename.
-    pub(crate) temporary: Vec<PathBuf>,
-}
-
-/// Finds the files that do not belong to `segments`, which must be sorted.
-pub(crate) fn stray_files(log_dir: &Path, segments: &[SegmentSeq]) -> io::Result<StrayFiles> {
-    let mut found = StrayFiles::default();
-    for entry in access::read_dir(log_dir)? {
-        let path = entry?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let index = name.strip_suffix(".idx").and_then(|seq| seq.parse().ok()).map(SegmentSeq);
-        if name.ends_with(".idx.new") || name.ends_with(".log.new") {
-            found.temporary.push(path);
-        } else {
-            found.orphans.extend(index.filter(|seq| segments.binary_search(seq).is_err()));
-        }
-    }
-    Ok(found)
-}
-
 /// An open segment file.
 #[derive(Debug)]
 pub(crate) struct Segment {
