@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::log::lock_and_format::{self, Format};
+use super::lock_and_format::{self, Format};
 use crate::disk::Disk;
 
 pub(crate) struct DataDir {
@@ -52,8 +52,12 @@ impl DataDir {
 
 #[cfg(test)]
 impl DataDir {
-    /// Keeps the files of `far/` directly in `dir`.
+    /// Keeps all files directly in `dir`.
     pub(super) fn for_test(dir: &Path) -> Self {
-        Self { far: dir.to_owned(), ..Self::new(dir, Format::for_test(5, 8192), Disk::default()) }
+        Self {
+            log: dir.to_owned(),
+            far: dir.to_owned(),
+            ..Self::new(dir, Format::for_test(5, 8192), Disk::default())
+        }
     }
 }

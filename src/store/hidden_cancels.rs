@@ -65,8 +65,7 @@ impl HiddenCancels<'_> {
                 && (is_recorded || index.completions.is_empty())
         };
         gap.start.next() == gap.end
-            && SegmentContents::read(&self.dir.log, gap.start, &self.dir.format)
-                .is_some_and(is_harmless)
+            && SegmentContents::read(self.dir, gap.start).is_some_and(is_harmless)
     }
 
     /// Checks a segment that has no index. `is_last`: no later one has a record.

@@ -5,7 +5,6 @@ mod flipped_bit;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 pub(super) mod lane_encoding;
-pub(super) mod lock_and_format;
 pub(super) mod missing_segments;
 pub(super) mod record;
 pub(super) mod scan;

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cancel_record::{CANCEL_RECORD_LEN, CancelRecord};
 use super::far::Checkpoint;
-use super::log::lock_and_format::{Format, SegmentSeq};
+use super::lock_and_format::{Format, SegmentSeq};
 use super::message::Lsn;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};

@@ -21,7 +21,7 @@ use super::level::{Level, UncopiedMessage};
 use super::log::completions::{CompletionTracker, SegmentMessages};
 use super::log::missing_segments;
 use super::log::scan::{SegmentScan, contents_of, scan};
-use super::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
+use super::log::segment::{self, Segment, SegmentSeq, log_path};
 use super::log::segment_index::{SegmentContents, SegmentEntry};
 use super::log::segments::Segments;
 use super::log::start_marker;
@@ -195,7 +195,7 @@ impl Recoverer<'_> {
     ) -> Result<(Arc<Segment>, SegmentContents), OpenError> {
         let mut blank = None;
         while let Some(last) = seqs.last().copied() {
-            if self.index_of(last).is_some() {
+            if SegmentContents::read(self.dir, last).is_some() {
                 break;
             }
             let segment = self.open(last)?;
@@ -252,7 +252,7 @@ impl Recoverer<'_> {
         hidden: Option<&HiddenCancels<'_>>,
     ) -> Result<(Segment, SegmentContents), OpenError> {
         let segment = self.open(seq)?;
-        if let Some(contents) = self.index_of(seq) {
+        if let Some(contents) = SegmentContents::read(self.dir, seq) {
             let checked = segment.check(&self.dir.format);
             if let Err(why) = checked.map_err(OpenError::io("cannot read", &segment.path))? {
                 self.report_corruptions(&segment, &SegmentScan::from_header_error(why));
@@ -266,13 +266,7 @@ impl Recoverer<'_> {
         }
         scanned.treat_as_sealed();
         self.report_corruptions(&segment, &scanned);
-        scanned.contents.prune(seq, &self.dir.format);
-        let path = index_path(&self.dir.log, seq);
-        if let Err(err) =
-            self.dir.disk.replace(&path, &scanned.contents.encode(seq, &self.dir.format))
-        {
-            tracing::warn!(file = %path.display(), %err, "cannot write a segment's index");
-        }
+        scanned.contents.seal(self.dir, seq);
         Ok((segment, scanned.contents))
     }
 
@@ -280,14 +274,9 @@ impl Recoverer<'_> {
         &self,
         seq: SegmentSeq,
     ) -> Result<(Arc<Segment>, SegmentContents), OpenError> {
-        let now_ms = self.clock.wall_ms();
-        let segment = Segment::create(&self.dir.log, seq, &self.dir.format, now_ms, &self.dir.disk)
+        let segment = Segment::create(self.dir, seq, self.clock.wall_ms())
             .map_err(OpenError::io("cannot create", &log_path(&self.dir.log, seq)))?;
         Ok((Arc::new(segment), SegmentContents::empty()))
-    }
-
-    fn index_of(&self, seq: SegmentSeq) -> Option<SegmentContents> {
-        SegmentContents::read(&self.dir.log, seq, &self.dir.format)
     }
 
     fn open(&self, seq: SegmentSeq) -> Result<Segment, OpenError> {
@@ -416,7 +405,7 @@ impl Recoverer<'_> {
         let mut reclaimed: Vec<_> = reclaimed.map(|(lsn, due_ms)| (*due_ms, *lsn)).collect();
         let (seq, offset) = self.dir.format.locate(position);
         if seq == segment.seq && !reclaimed.is_empty() {
-            let earlier = contents_of(&self.dir.log, segment, Some(offset), &self.dir.format)
+            let earlier = contents_of(self.dir, segment, Some(offset))
                 .map_err(OpenError::io("cannot read", &segment.path))?;
             let earlier: HashSet<_> = earlier.completions.into_iter().map(|(lsn, _)| lsn).collect();
             reclaimed.retain(|(_, lsn)| !earlier.contains(lsn));

@@ -40,8 +40,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::log::lock_and_format::Format;
-use super::log::{lock_and_format, record, segment, segment_index};
+use super::lock_and_format::Format;
+use super::log::{record, segment, segment_index};
 use super::*;
 use crate::clock::{Clock, EpochMs, ManualClock};
 use crate::config::Flush;

@@ -15,7 +15,7 @@ use super::far::FarOwnership;
 use super::free_space::FreeSpace;
 use super::hold_outcome::Outcome;
 use super::level::{Boundaries, Level, UncopiedMessage};
-use super::log::lock_and_format::SeriesFormat;
+use super::lock_and_format::SeriesFormat;
 use super::log::timerlog::{Timerlog, record_len};
 use super::message::{Due, Hold, Home, Lsn, TimerId};
 use super::queues::holds::QueuedHold;

@@ -116,7 +116,7 @@ impl Scrubber {
         // All other readers use offsets, so the file's cursor is free.
         let mut reader = BufReader::with_capacity(READ_BLOCK_BYTES, &segment.file);
         // A recycled segment has stale data after its last record, so take the end from the index.
-        let end = SegmentContents::read(&dir.log, segment.seq, &dir.format).map(|index| index.end);
+        let end = SegmentContents::read(dir, segment.seq).map(|index| index.end);
         let (Some(end), Ok(mut offset)) = (end, reader.seek(SeekFrom::Start(HEADER_LEN))) else {
             return self.scan_segment(segment);
         };

@@ -94,7 +94,7 @@ impl Far {
         for segment in segments.into_iter().rev() {
             let seq = segment.seq;
             let end = (seq == last).then_some(end_offset);
-            let contents = contents_of(&self.ctx.dir.log, &segment, end, format)?;
+            let contents = contents_of(&self.ctx.dir, &segment, end)?;
             if format.lsn(seq, 0) >= range.upto {
                 tracker.collect(&contents);
                 continue;

@@ -19,7 +19,7 @@ use super::completion_file;
 use crate::clock::EpochMs;
 use crate::store::data_dir::DataDir;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u64_at, verify_crc};
-use crate::store::log::lock_and_format::Format;
+use crate::store::lock_and_format::Format;
 use crate::store::message::{Lsn, Place};
 use crate::sync::RwLock;
 

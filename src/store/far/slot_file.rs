@@ -32,7 +32,7 @@ use crate::store::corruption::Corruption;
 use crate::store::data_dir::DataDir;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u64_at};
 use crate::store::level::Slot;
-use crate::store::log::lock_and_format::Format;
+use crate::store::lock_and_format::Format;
 use crate::store::log::record::{ALIGN, Record, RecordCodec};
 use crate::store::message::{Held, Lsn};
 

@@ -4,10 +4,10 @@
 
 use std::collections::HashMap;
 
-use super::lock_and_format::Format;
 use super::segment::SegmentSeq;
 use super::segment_index::{SegmentContents, SegmentEntry};
 use crate::clock::EpochMs;
+use crate::store::lock_and_format::Format;
 use crate::store::message::Lsn;
 
 /// Tracks completions whose message has not been visited yet.

@@ -5,10 +5,10 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use super::lock_and_format::Format;
 use super::segment::{SegmentSeq, log_path};
 use super::start_marker;
 use crate::disk::access;
+use crate::store::lock_and_format::Format;
 
 /// Returns the gaps, which may overlap. `seqs` are the segments that exist, sorted, and `is_used`
 /// tells whether one of them has a record.

@@ -12,14 +12,15 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::flipped_bit;
-use super::lock_and_format::Format;
 use super::record::{
     ALIGN, InvalidRecord, RecordCodec, RecordKind, ReplacedRecord, is_harmless_when_corrupt,
 };
 use super::segment::{END_MARKER_LEN, HEADER_LEN, Segment, SegmentSeq};
 use super::segment_index::SegmentContents;
 use crate::store::corruption::Corruption;
+use crate::store::data_dir::DataDir;
 use crate::store::encoding::{u32_at, u32_of, u64_at};
+use crate::store::lock_and_format::Format;
 use crate::store::loss::Loss;
 use crate::store::message::{LaneId, LaneKey, Lsn};
 
@@ -91,20 +92,19 @@ fn torn_len(rest: &[u8], lsn: Lsn) -> u64 {
 
 /// Reads a segment's index, or scans the segment if it has none. Pass `end` for the open segment.
 pub(crate) fn contents_of(
-    log_dir: &Path,
+    dir: &DataDir,
     segment: &Segment,
     end: Option<u64>,
-    format: &Format,
 ) -> io::Result<SegmentContents> {
     if end.is_none()
-        && let Some(contents) = SegmentContents::read(log_dir, segment.seq, format)
+        && let Some(contents) = SegmentContents::read(dir, segment.seq)
     {
         return Ok(contents);
     }
-    let len = end.unwrap_or(format.segment_bytes);
+    let len = end.unwrap_or(dir.format.segment_bytes);
     let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
     segment.read_at(&mut bytes, 0)?;
-    Ok(scan(&Bytes::from(bytes), segment.seq, format).contents)
+    Ok(scan(&Bytes::from(bytes), segment.seq, &dir.format).contents)
 }
 
 impl SegmentScan {

@@ -21,11 +21,12 @@ use std::sync::atomic::AtomicBool;
 
 use fixedbitset::FixedBitSet;
 
-use super::lock_and_format::Format;
-pub(crate) use super::lock_and_format::SegmentSeq;
 use crate::clock::EpochMs;
-use crate::disk::{Disk, access, temporary};
+use crate::disk::{access, temporary};
+use crate::store::data_dir::DataDir;
 use crate::store::encoding::{FileKind, PutFields, u64_at, verify_crc};
+use crate::store::lock_and_format::Format;
+pub(crate) use crate::store::lock_and_format::SegmentSeq;
 use crate::store::message::{Lsn, TimerId};
 use crate::sync::Mutex;
 
@@ -101,13 +102,8 @@ impl Segment {
 
     /// Creates segment `seq`: reserves its blocks, then syncs the header and the directory.
     /// Replaces a partial file left by a crash.
-    pub(crate) fn create(
-        log_dir: &Path,
-        seq: SegmentSeq,
-        format: &Format,
-        now_ms: EpochMs,
-        disk: &Disk,
-    ) -> io::Result<Self> {
+    pub(crate) fn create(dir: &DataDir, seq: SegmentSeq, now_ms: EpochMs) -> io::Result<Self> {
+        let DataDir { log: log_dir, format, disk, .. } = dir;
         let path = log_path(log_dir, seq);
         disk.unlink(&path)?;
         let created = disk.allocate(&path, format.segment_bytes).and_then(|file| {
@@ -124,12 +120,11 @@ impl Segment {
     /// Reuses a reclaimed segment as segment `seq`. Its index must already be removed.
     pub(crate) fn recycle(
         self,
-        log_dir: &Path,
+        dir: &DataDir,
         seq: SegmentSeq,
-        format: &Format,
         now_ms: EpochMs,
-        disk: &Disk,
     ) -> io::Result<Self> {
+        let DataDir { log: log_dir, format, disk, .. } = dir;
         let path = log_path(log_dir, seq);
         disk.withdraw(&self.path, &path)?;
         let mut start = encode_header(seq, format, now_ms);
@@ -206,8 +201,7 @@ mod tests {
     #[test]
     fn check_detects_wrong_store_number_size_and_checksum() {
         let dir = tempfile::tempdir().unwrap();
-        let disk = Disk::default();
-        let created = Segment::create(dir.path(), SegmentSeq(3), &FORMAT, 9, &disk).unwrap();
+        let created = Segment::create(&DataDir::for_test(dir.path()), SegmentSeq(3), 9).unwrap();
         assert_eq!(created.check(&FORMAT).unwrap(), Ok(()));
         assert_eq!(list(dir.path()).unwrap(), [SegmentSeq(3)]);
 

@@ -3,20 +3,19 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::lock_and_format::Format;
 use super::segment::{Segment, SegmentSeq, index_path, log_path};
 use super::segment_index::SegmentContents;
 use super::start_marker;
 use crate::clock::Clock;
 use crate::disk::failure::{Failure, with_context};
-use crate::disk::{Disk, temporary};
+use crate::disk::temporary;
+use crate::store::data_dir::DataDir;
 use crate::store::thread::spawn;
 
 /// Reclaimed segments kept for reuse. A checkpoint releases several at once, and new segments are
@@ -56,9 +55,7 @@ impl Drop for SegmentAllocator {
 }
 
 struct AllocatorThread {
-    log_dir: PathBuf,
-    format: Format,
-    disk: Disk,
+    dir: Arc<DataDir>,
     clock: Arc<dyn Clock>,
     spares: Sender<io::Result<Segment>>,
     may_zero_fill: Arc<AtomicBool>,
@@ -73,19 +70,12 @@ struct AllocatorThread {
 
 impl SegmentAllocator {
     /// Starts the thread.
-    pub(crate) fn start(
-        log_dir: PathBuf,
-        format: Format,
-        disk: Disk,
-        clock: Arc<dyn Clock>,
-    ) -> io::Result<Self> {
+    pub(crate) fn start(dir: Arc<DataDir>, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let (tasks, incoming) = channel();
         let (outgoing, spares) = channel();
         let may_zero_fill = Arc::default();
         let worker = AllocatorThread {
-            log_dir,
-            format,
-            disk,
+            dir,
             clock,
             spares: outgoing,
             may_zero_fill: Arc::clone(&may_zero_fill),
@@ -146,7 +136,7 @@ impl AllocatorThread {
                 }
                 Ok(AllocatorTask::Seal(seq, contents)) => {
                     // Lookups use the original until the file exists.
-                    self.seal(seq, SegmentContents::clone(&contents));
+                    SegmentContents::clone(&contents).seal(&self.dir, seq);
                 }
                 Ok(AllocatorTask::Remove(segment)) => self.reclaimed.push_back(segment),
                 // The last segment is removed only at shutdown.
@@ -178,10 +168,9 @@ impl AllocatorThread {
             }
         }
         if let Some(err) = &self.sync_failure {
-            return Err(with_context(self.log_dir.display(), err));
+            return Err(with_context(self.dir.log.display(), err));
         }
-        let segment =
-            Segment::create(&self.log_dir, seq, &self.format, self.clock.wall_ms(), &self.disk)?;
+        let segment = Segment::create(&self.dir, seq, self.clock.wall_ms())?;
         self.fill_with_zeros(&segment)?;
         Ok(segment)
     }
@@ -189,33 +178,24 @@ impl AllocatorThread {
     /// Blocks that have been written sync faster than those that are only reserved.
     fn fill_with_zeros(&self, Segment { file, path, .. }: &Segment) -> io::Result<()> {
         // The first step has the header.
-        let steps = 1..self.format.segment_bytes / ZERO_FILL_STEP_BYTES;
+        let steps = 1..self.dir.format.segment_bytes / ZERO_FILL_STEP_BYTES;
         for step in steps.take_while(|_| self.may_zero_fill.load(Ordering::Relaxed)) {
             let offset = step * ZERO_FILL_STEP_BYTES;
             // The segment is valid without it.
-            if self.disk.zero(file, path, offset, ZERO_FILL_STEP_BYTES).is_err() {
+            if self.dir.disk.zero(file, path, offset, ZERO_FILL_STEP_BYTES).is_err() {
                 break;
             }
-            self.disk.sync(file, path)?;
+            self.dir.disk.sync(file, path)?;
         }
         Ok(())
     }
 
     fn recycle(&self, old: Segment, seq: SegmentSeq) -> io::Result<Segment> {
-        let dir = &self.log_dir;
-        start_marker::advance(dir, old.seq.next(), &self.disk)?;
-        self.disk.unlink(&index_path(dir, old.seq))?;
-        old.recycle(dir, seq, &self.format, self.clock.wall_ms(), &self.disk)
-            .inspect_err(|_| drop(self.disk.unlink(&temporary(&log_path(dir, seq)))))
-    }
-
-    /// Writes the index. If that fails, the next startup scans the segment instead.
-    fn seal(&self, seq: SegmentSeq, mut contents: SegmentContents) {
-        contents.prune(seq, &self.format);
-        let path = index_path(&self.log_dir, seq);
-        if let Err(err) = self.disk.replace(&path, &contents.encode(seq, &self.format)) {
-            tracing::warn!(file = %path.display(), %err, "cannot write a segment's index");
-        }
+        let dir = &self.dir.log;
+        start_marker::advance(dir, old.seq.next(), &self.dir.disk)?;
+        self.dir.disk.unlink(&index_path(dir, old.seq))?;
+        old.recycle(&self.dir, seq, self.clock.wall_ms())
+            .inspect_err(|_| drop(self.dir.disk.unlink(&temporary(&log_path(dir, seq)))))
     }
 
     /// Returns whether no segment remains to be removed.
@@ -226,7 +206,7 @@ impl AllocatorThread {
         match self.remove(seq) {
             Ok(()) => self.pending_removal = None,
             Err(err) => {
-                let file = log_path(&self.log_dir, seq);
+                let file = log_path(&self.dir.log, seq);
                 tracing::warn!(file = %file.display(), %err, "cannot remove an old timerlog file");
                 self.sync_failure = Some(err).filter(|err| Failure::of(err) == Failure::Sync);
             }
@@ -237,9 +217,9 @@ impl AllocatorThread {
     /// Removes the index first. A segment without an index is only slower to read, but recovery
     /// reports an index without a segment as data loss.
     fn remove(&self, seq: SegmentSeq) -> io::Result<()> {
-        start_marker::advance(&self.log_dir, seq.next(), &self.disk)?;
-        self.disk.unlink(&index_path(&self.log_dir, seq))?;
-        self.disk.unlink_gradually(&log_path(&self.log_dir, seq), Some(&self.log_dir))
+        start_marker::advance(&self.dir.log, seq.next(), &self.dir.disk)?;
+        self.dir.disk.unlink(&index_path(&self.dir.log, seq))?;
+        self.dir.disk.unlink_gradually(&log_path(&self.dir.log, seq), Some(&self.dir.log))
     }
 }
 
@@ -251,9 +231,8 @@ mod tests {
 
     use super::*;
     use crate::clock::SystemClock;
-    use crate::disk::{DiskOp, Fault};
-
-    const FORMAT: Format = Format::for_test(5, 8192);
+    use crate::disk::{Disk, DiskOp, Fault};
+    use crate::store::lock_and_format::Format;
 
     #[test]
     fn a_new_segment_is_filled_unless_it_is_urgent() {
@@ -270,7 +249,8 @@ mod tests {
         let (dir, written) = (tempfile::tempdir().unwrap(), Arc::new(Written(0.into())));
         let format = Format::for_test(5, 4 * ZERO_FILL_STEP_BYTES);
         let (disk, clock) = (Disk::new(written.clone()), Arc::new(SystemClock::new()));
-        let allocator = SegmentAllocator::start(dir.path().into(), format, disk, clock).unwrap();
+        let data_dir = Arc::new(DataDir { format, disk, ..DataDir::for_test(dir.path()) });
+        let allocator = SegmentAllocator::start(data_dir, clock).unwrap();
         for (is_urgent, steps) in [(true, 0), (false, 3)] {
             allocator.prepare(SegmentSeq(steps), is_urgent);
             let segment = allocator.spares.recv().unwrap().unwrap();
@@ -282,9 +262,9 @@ mod tests {
     #[test]
     fn segments_reclaimed_together_are_all_recycled() {
         let dir = tempfile::tempdir().unwrap();
-        let log_dir = dir.path().to_owned();
+        let data_dir = Arc::new(DataDir::for_test(dir.path()));
         let clock = Arc::new(SystemClock::new());
-        let allocator = SegmentAllocator::start(log_dir, FORMAT, Disk::default(), clock).unwrap();
+        let allocator = SegmentAllocator::start(data_dir, clock).unwrap();
         let next = |seq| {
             allocator.prepare(SegmentSeq(seq), true);
             allocator.spare().unwrap()

@@ -22,16 +22,16 @@
 //! A missing or corrupt index is rebuilt from its segment.
 
 use std::collections::{HashMap, HashSet};
-use std::path::Path;
 
 use super::lane_encoding::{decode_lane, encode_lane};
-use super::lock_and_format::Format;
 use super::record::ReplacedRecord;
 use super::segment::{SegmentSeq, index_path};
 use crate::clock::EpochMs;
+use crate::store::data_dir::DataDir;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u32_of, u64_at, verify_crc};
 use crate::store::key_hash::key_hashes;
 use crate::store::level::{Level, TEN_MINUTES};
+use crate::store::lock_and_format::Format;
 use crate::store::message::{Hold, LaneId, LaneKey, Lsn};
 use crate::util::background::yield_cpu;
 
@@ -258,8 +258,17 @@ impl SegmentContents {
     }
 
     /// Reads the index of segment `seq`. Returns `None` if it is missing or corrupt.
-    pub(crate) fn read(log_dir: &Path, seq: SegmentSeq, format: &Format) -> Option<Self> {
-        Self::decode(&std::fs::read(index_path(log_dir, seq)).ok()?, seq, format)
+    pub(crate) fn read(dir: &DataDir, seq: SegmentSeq) -> Option<Self> {
+        Self::decode(&std::fs::read(index_path(&dir.log, seq)).ok()?, seq, &dir.format)
+    }
+
+    /// Prunes and writes the index. If that fails, the next startup scans the segment instead.
+    pub(crate) fn seal(&mut self, dir: &DataDir, seq: SegmentSeq) {
+        self.prune(seq, &dir.format);
+        let path = index_path(&dir.log, seq);
+        if let Err(err) = dir.disk.replace(&path, &self.encode(seq, &dir.format)) {
+            tracing::warn!(file = %path.display(), %err, "cannot write a segment's index");
+        }
     }
 
     /// Decodes the index file of segment `seq`. Returns `None` if it is invalid.

@@ -5,7 +5,6 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::lock_and_format::Format;
 use super::record::{self, RecordCodec, ReplacedRecord};
 use super::segment::{END_MARKER_LEN, HEADER_LEN, Segment, SegmentSeq};
 use super::segment_allocator::SegmentAllocator;
@@ -17,6 +16,7 @@ use crate::disk::failure::Failure;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::encoding::u32_of;
 use crate::store::level::Level;
+use crate::store::lock_and_format::Format;
 use crate::store::message::{Due, Hold, Lsn, TimerId};
 
 /// Number of preallocated segments. The last one is reserved for control records, so that

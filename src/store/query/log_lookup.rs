@@ -156,7 +156,7 @@ impl Finder {
         let build = || {
             let contents = match files.segments.unindexed(segment.seq) {
                 Some(contents) => contents,
-                None => Arc::new(contents_of(&files.dir.log, segment, None, &files.dir.format)?),
+                None => Arc::new(contents_of(&files.dir, segment, None)?),
             };
             Ok(SealedKeyIndex::of(&contents))
         };

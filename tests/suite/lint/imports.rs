@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 49] = [
+const STORE: [&str; 50] = [
     "error",
     "message",
     "marks",
@@ -27,8 +27,9 @@ const STORE: [&str; 49] = [
     "hold_outcome",
     "topic_counts",
     "counts",
-    "log",
+    "lock_and_format",
     "data_dir",
+    "log",
     "options",
     "free_space",
     "near",

@@ -157,7 +157,7 @@ impl Finder {
         if is_active && let Some(contents) = segments.copy_open(cut) {
             return Ok((contents, None));
         }
-        let (mut contents, loss) = match SegmentContents::read(&dir.log, segment.seq, format) {
+        let (mut contents, loss) = match SegmentContents::read(dir, segment.seq) {
             Some(contents) => (contents, None),
             None => {
                 let (bytes, failure) = read_skipping_errors(segment, format.segment_bytes)?;
