@@ -45,8 +45,6 @@ const MAX_LOOKUP_THREADS: usize = 4;
 const MIN_KEYS_PER_THREAD: usize = 4_096;
 /// How long a query waits for the index to catch up, or for the timerlog writer.
 pub(crate) const QUERY_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
-/// Delay before opening a database that is not needed yet. A lookup ends it early.
-const OPEN_DELAY: Duration = Duration::from_secs(1);
 /// Limits the segments that wait for the indexer. Each release is for up to 256 MiB of far messages.
 const MAX_DELAYED_RELEASES: usize = 16;
 
@@ -78,7 +76,6 @@ struct State {
     required_generation: u64,
     /// The releases that wait for the indexer, oldest first.
     releases: VecDeque<LogRelease>,
-    has_lookups: bool,
     /// Whether the store had slot files at the start. Without them, lookups need no index.
     is_needed_at_start: bool,
     stopped: bool,
@@ -147,15 +144,12 @@ impl KeyIndex {
 
     // === called by the indexer ===
 
-    /// Waits for the first checkpoint. The caller must call [`KeyIndex::mark_closed`] when done.
-    fn wait_for_start(&self) -> Option<Arc<Checkpoint>> {
-        let idle =
-            |state: &mut State| !state.has_lookups && !state.stopped && !state.is_needed_at_start;
-        self.changed.wait_while_for(&mut self.state.lock(), idle, OPEN_DELAY);
-        let first = self.next_checkpoint(0).ok()??;
+    /// Returns the checkpoint to start from; `None` once stopped. The far levels have published one
+    /// by now. The caller must call [`KeyIndex::mark_closed`] when done.
+    fn start(&self) -> Option<Arc<Checkpoint>> {
         let mut state = self.state.lock();
         state.is_open = !state.stopped;
-        state.is_open.then_some(first)
+        state.latest.clone().filter(|_| state.is_open)
     }
 
     /// Signals that the database is closed.
@@ -222,7 +216,7 @@ impl KeyIndex {
 
     /// Like [`KeyIndex::wait_caught_up`], without a time limit. Fails if the index does.
     pub(crate) async fn caught_up(&self) -> Result<(), NotReady> {
-        let required = self.begin_lookup()?;
+        let required = self.required_generation()?;
         let mut progress = self.progress.subscribe();
         let done = progress.wait_for(|current| current.failed || current.generation >= required);
         if done.await.is_ok_and(|current| !current.failed) { Ok(()) } else { Err(NotReady) }
@@ -230,7 +224,7 @@ impl KeyIndex {
 
     /// The non-waiting form of [`KeyIndex::wait_caught_up`].
     pub(crate) fn has_caught_up(&self) -> bool {
-        let required = self.begin_lookup();
+        let required = self.required_generation();
         let progress = *self.progress.borrow();
         !progress.failed
             && required.is_ok_and(|required| progress.generation >= required)
@@ -249,11 +243,8 @@ impl KeyIndex {
     }
 
     /// Returns the generation that must be indexed.
-    fn begin_lookup(&self) -> Result<u64, NotReady> {
-        let mut state = self.state.lock();
-        if !std::mem::replace(&mut state.has_lookups, true) {
-            self.changed.notify_all();
-        }
+    fn required_generation(&self) -> Result<u64, NotReady> {
+        let state = self.state.lock();
         state.latest.as_ref().map(|_| state.required_generation).ok_or(NotReady)
     }
 

@@ -66,7 +66,7 @@ impl KeyIndexer {
         let mut next_log = Duration::ZERO;
         let mut log_recovery = false;
         let mut source = Source::Disk;
-        let mut next = self.key_index.wait_for_start();
+        let mut next = self.key_index.start();
         while let Some(first) = next {
             let started = clock.monotonic();
             let fits_memory = first.messages() <= MAX_MESSAGES_IN_MEMORY;
