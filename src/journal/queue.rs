@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use anyhow::{anyhow, ensure};
 use arc_swap::ArcSwapOption;
 use dashmap::DashMap;
 use futures_util::FutureExt;
@@ -367,7 +368,7 @@ impl Replicator for Queues {
         queue.wakeup.notify_one();
     }
 
-    fn begin_change(&self, message: &Held) -> Result<ChangeConfirmation, String> {
+    fn begin_change(&self, message: &Held) -> anyhow::Result<ChangeConfirmation> {
         let queue = self.of_lane(&message.hold.lane.broker);
         let wait = self.wait;
         let outbox = queue.outbox.lock();
@@ -376,18 +377,15 @@ impl Replicator for Queues {
         let is_blocked = needs_queue && !outbox.is_writable();
         let mode_changes = outbox.mode_changes;
         drop(outbox);
-        if is_blocked {
-            return Err(queue.unavailable());
-        }
+        ensure!(!is_blocked, "{}", queue.unavailable());
         let confirmation = async move {
-            if is_forced {
-                return Err(FORCED.to_owned());
-            }
+            ensure!(!is_forced, "{FORCED}");
             if needs_queue {
-                queue.require_replicated(queue.confirm_stored(wait).await)?;
+                let stored = queue.confirm_stored(wait).await;
+                queue.require_replicated(stored).map_err(|cause| anyhow!(cause))?;
             }
             let is_same_mode = queue.outbox.lock().mode_changes == mode_changes;
-            if is_same_mode { Ok(()) } else { Err(queue.unavailable()) }
+            if is_same_mode { Ok(()) } else { Err(anyhow!(queue.unavailable())) }
         };
         Ok(confirmation.boxed())
     }

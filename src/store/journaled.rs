@@ -39,7 +39,7 @@ impl Store {
     pub(crate) fn begin_change(
         &self,
         message: &Held,
-    ) -> Result<Option<ChangeConfirmation>, String> {
+    ) -> anyhow::Result<Option<ChangeConfirmation>> {
         self.shared.replicator.as_ref().map(|it| it.begin_change(message)).transpose()
     }
 

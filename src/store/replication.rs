@@ -71,7 +71,7 @@ pub(crate) struct CancelFallback {
 }
 
 /// Resolves once the changes that were stored before its first poll are replicated.
-pub(crate) type ChangeConfirmation = BoxFuture<'static, Result<(), String>>;
+pub(crate) type ChangeConfirmation = BoxFuture<'static, anyhow::Result<()>>;
 
 /// Called after a listing. It receives the page's last due time if the page is full. It marks the
 /// request as incomplete if the page skipped a message that was not loaded.
@@ -104,7 +104,7 @@ pub(crate) trait Replicator: Send + Sync {
     );
 
     /// Fails with the reason if this proxy may not change the message at the moment.
-    fn begin_change(&self, message: &Held) -> Result<ChangeConfirmation, String>;
+    fn begin_change(&self, message: &Held) -> anyhow::Result<ChangeConfirmation>;
 
     /// Records the changes for each proxy that this one responds on behalf of. `None` if there is
     /// no such proxy.

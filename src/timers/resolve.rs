@@ -147,7 +147,7 @@ impl TimerService {
     /// `None` unless the message's cancel waits for a journal that is not writable.
     fn unconfirmed_state(&self, timer: &Timer) -> Option<TimerState> {
         let record = timer.record.as_ref().filter(|_| self.store.is_unconfirmed(timer.local_id))?;
-        let cause = self.store.begin_change(&record.held).err()?;
+        let cause = self.store.begin_change(&record.held).err()?.to_string();
         Some(TimerState::Unknown(Undecided::Unconfirmed(cause)))
     }
 

@@ -246,7 +246,7 @@ impl Reassigner {
         if is_in_doubt || (is_due_soon && !held.hold.is_series()) {
             return Ok(None);
         }
-        self.timers.store.begin_change(held).map(drop).map_err(|cause| anyhow!(cause))?;
+        self.timers.store.begin_change(held).map(drop)?;
         let maybe_sent = self.timers.maybe_sent_before_start(lsn, &held.hold);
         Ok(self.timers.store.withdraw_for_transfer(lsn, held.clone(), maybe_sent).await?)
     }

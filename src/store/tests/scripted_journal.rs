@@ -56,8 +56,8 @@ impl Replicator for ScriptedJournal {
         self.blocked.lock().push((key, record, then));
     }
 
-    fn begin_change(&self, _: &Held) -> Result<ChangeConfirmation, String> {
-        Err("blocked".into())
+    fn begin_change(&self, _: &Held) -> anyhow::Result<ChangeConfirmation> {
+        anyhow::bail!("blocked")
     }
 
     fn record_changes(&self, _: &dyn Fn() -> Vec<KeyChange>) -> Option<BoxFuture<'static, ()>> {
