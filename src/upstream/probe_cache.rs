@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dashmap::{DashMap, Entry};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, broadcast};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::task::spawn_boxed;
@@ -69,12 +69,9 @@ pub(crate) enum ProbeVerdict {
     },
 }
 
-/// Receives the verdict for a waiting message. Must not block.
-pub(crate) type VerdictCallback = Box<dyn FnOnce(ProbeVerdict) + Send + Sync>;
-
 enum ProbeState {
-    /// Callbacks waiting for the first probe, in arrival order.
-    FirstProbe(Vec<VerdictCallback>),
+    /// Messages wait for the verdict of this probe.
+    FirstProbe(broadcast::Sender<ProbeVerdict>),
     /// A background probe is running. Messages do not wait for it.
     Probing,
     /// The first message after this time triggers a new probe.
@@ -98,54 +95,40 @@ impl<A: Prober> ProbeCache<A> {
         }
     }
 
-    /// Runs `callback` when the verdict is known or the probe times out. Callbacks for the same key
-    /// run in call order.
+    /// Starts a probe if one is due. Returns the verdict to wait for, or `None` if the message is
+    /// accepted at once.
     pub(crate) fn check(
         self: &Arc<Self>,
         key: &Bytes,
         sample: &A::Sample,
-        callback: VerdictCallback,
-    ) {
+    ) -> Option<broadcast::Receiver<ProbeVerdict>> {
         if self.entries.len() >= MAX_CACHED_KEYS {
             self.entries.retain(|_, state| matches!(state, ProbeState::FirstProbe(_)));
         }
-        let permit = Arc::clone(&self.permits).try_acquire_owned().ok();
-        let mut callback = Some(callback);
-        let starts_probe = match self.entries.entry(key.clone()) {
-            Entry::Occupied(mut entry) => match entry.get_mut() {
-                ProbeState::FirstProbe(waiting) => {
-                    waiting.extend(callback.take());
-                    false
-                }
-                ProbeState::CachedUntil(until) if Instant::now() >= *until && permit.is_some() => {
-                    let next = match until.elapsed() < A::STALE_TTL {
-                        true => ProbeState::Probing,
-                        false => ProbeState::FirstProbe(callback.take().into_iter().collect()),
-                    };
-                    entry.insert(next);
-                    true
-                }
-                ProbeState::CachedUntil(_) | ProbeState::Probing => false,
+        let entry = self.entries.entry(key.clone());
+        let expired_at = match &entry {
+            Entry::Occupied(entry) => match entry.get() {
+                ProbeState::FirstProbe(verdict) => return Some(verdict.subscribe()),
+                ProbeState::CachedUntil(until) if Instant::now() >= *until => Some(*until),
+                ProbeState::CachedUntil(_) | ProbeState::Probing => return None,
             },
-            Entry::Vacant(entry) if permit.is_some() => {
-                entry.insert(ProbeState::FirstProbe(callback.take().into_iter().collect()));
-                true
-            }
-            Entry::Vacant(_) => {
-                self.prober.on_accepted_unverified(key);
-                false
-            }
+            Entry::Vacant(_) => None,
         };
-        if let Some(callback) = callback {
-            callback(ProbeVerdict::Accepted);
-        }
-        if starts_probe {
-            let (cache, key, sample) = (Arc::clone(self), key.clone(), sample.clone());
-            spawn_boxed(async move {
-                cache.run_probes(&key, &sample).await;
-                drop(permit);
-            });
-        }
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
+            if expired_at.is_none() {
+                self.prober.on_accepted_unverified(key);
+            }
+            return None;
+        };
+        let must_wait = expired_at.is_none_or(|at| at.elapsed() >= A::STALE_TTL);
+        let (sender, verdict) = broadcast::channel(1);
+        entry.insert(if must_wait { ProbeState::FirstProbe(sender) } else { ProbeState::Probing });
+        let (cache, key, sample) = (Arc::clone(self), key.clone(), sample.clone());
+        spawn_boxed(async move {
+            cache.run_probes(&key, &sample).await;
+            drop(permit);
+        });
+        must_wait.then_some(verdict)
     }
 
     /// Probes until a result is conclusive or the attempts run out. Callers wait only for the
@@ -155,47 +138,34 @@ impl<A: Prober> ProbeCache<A> {
         for _ in 0..MAX_ATTEMPTS {
             match timeout(time_limit, self.prober.probe(key, sample)).await.ok().flatten() {
                 Some(ProbeVerdict::Accepted) => break,
-                Some(rejected) => return self.publish(key, &rejected, None),
+                Some(rejected) => return self.publish(key, rejected, None),
                 None => {
                     if self.has_waiting_messages(key) {
                         self.prober.on_accepted_unverified(key);
                     }
-                    self.publish(key, &ProbeVerdict::Accepted, Some(ProbeState::Probing));
+                    self.publish(key, ProbeVerdict::Accepted, Some(ProbeState::Probing));
                 }
             }
             sleep(backoff.next()).await;
             time_limit = RETRY_TIMEOUT.get();
         }
-        self.publish(
-            key,
-            &ProbeVerdict::Accepted,
-            Some(ProbeState::CachedUntil(Instant::now() + A::CACHE_TTL)),
-        );
+        let cached = ProbeState::CachedUntil(Instant::now() + A::CACHE_TTL);
+        self.publish(key, ProbeVerdict::Accepted, Some(cached));
     }
 
     fn has_waiting_messages(&self, key: &Bytes) -> bool {
         matches!(self.entries.get(key).as_deref(), Some(ProbeState::FirstProbe(_)))
     }
 
-    /// Runs all waiting callbacks, then stores `next`. `None` removes the entry.
-    fn publish(&self, key: &Bytes, verdict: &ProbeVerdict, next: Option<ProbeState>) {
-        while let Entry::Occupied(mut entry) = self.entries.entry(key.clone()) {
-            let waiting = match entry.get_mut() {
-                ProbeState::FirstProbe(waiting) => std::mem::take(waiting),
-                ProbeState::Probing | ProbeState::CachedUntil(_) => Vec::new(),
-            };
-            if waiting.is_empty() {
-                match next {
-                    Some(next) => drop(entry.insert(next)),
-                    None => drop(entry.remove()),
-                }
-                return;
-            }
-            // Callbacks added in the meantime run after these.
-            drop(entry);
-            for callback in waiting {
-                callback(verdict.clone());
-            }
+    /// Stores `next`, and passes the verdict to the waiting messages. `None` removes the entry.
+    fn publish(&self, key: &Bytes, verdict: ProbeVerdict, next: Option<ProbeState>) {
+        let Entry::Occupied(mut entry) = self.entries.entry(key.clone()) else { return };
+        let previous = match next {
+            Some(next) => entry.insert(next),
+            None => entry.remove(),
+        };
+        if let ProbeState::FirstProbe(waiting) = previous {
+            drop(waiting.send(verdict));
         }
     }
 }

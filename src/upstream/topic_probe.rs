@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dashmap::DashMap;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::cluster::Cluster;
@@ -71,11 +70,11 @@ impl TopicCache {
     ) -> ProbeVerdict {
         let mut verdict = ProbeVerdict::Accepted;
         if !self.is_cached(topic) {
-            let (sender, probed) = oneshot::channel();
             // Copies, so that the cache does not keep the whole frame in memory.
             let (topic, sample) = (Bytes::copy_from_slice(topic), (stored::encode(send), grant));
-            self.check(&topic, &sample, Box::new(move |verdict| drop(sender.send(verdict))));
-            verdict = probed.await.unwrap_or(verdict);
+            if let Some(mut probed) = self.check(&topic, &sample) {
+                verdict = probed.recv().await.unwrap_or(verdict);
+            }
         }
         let TopicProber { broker, new_topics, .. } = &self.prober;
         let is_new = verdict == ProbeVerdict::Accepted && new_topics.contains(broker, topic);
