@@ -4,16 +4,14 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncWrite, AsyncWriteExt, BufWriter};
 use tokio::sync::mpsc;
 
 use super::shared_state::ConnectionState;
 
 const MAX_FRAMES_PER_WRITE: usize = 256;
-/// Maximum number of bytes buffered for one write.
-const MAX_BUFFER_BYTES: usize = 256 * 1024;
 /// Frames of at least this size are written directly, without a copy.
-const DIRECT_WRITE_BYTES: usize = 64 * 1024;
+const BUFFER_BYTES: usize = 64 * 1024;
 
 /// A frame to write.
 #[derive(Debug)]
@@ -41,47 +39,21 @@ pub(super) async fn run(
 }
 
 async fn write(
-    mut socket: impl AsyncWrite + Unpin,
+    socket: impl AsyncWrite + Unpin,
     mut queue: mpsc::Receiver<OutgoingFrame>,
     state: &ConnectionState,
 ) -> io::Result<()> {
     let mut batch = Vec::with_capacity(MAX_FRAMES_PER_WRITE);
-    let mut buffer = Vec::new();
-    let mut opaques = Vec::with_capacity(MAX_FRAMES_PER_WRITE);
+    let mut socket = BufWriter::with_capacity(BUFFER_BYTES, socket);
     while queue.recv_many(&mut batch, MAX_FRAMES_PER_WRITE).await > 0 {
         // Skip requests whose callers have stopped waiting.
         state.retain_pending(&mut batch, |outgoing| outgoing.opaque);
-        for OutgoingFrame { bytes, opaque } in batch.drain(..) {
-            let large = bytes.len() >= DIRECT_WRITE_BYTES;
-            if large || buffer.len() + bytes.len() > MAX_BUFFER_BYTES {
-                flush(&mut socket, &mut buffer, &mut opaques, state).await?;
-            }
-            if large {
-                socket.write_all(&bytes).await?;
-                socket.flush().await?;
-                state.mark_written(opaque.into_iter());
-            } else {
-                buffer.extend_from_slice(&bytes);
-                opaques.extend(opaque);
-            }
+        for frame in &batch {
+            socket.write_all(&frame.bytes).await?;
         }
-        flush(&mut socket, &mut buffer, &mut opaques, state).await?;
-    }
-    Ok(())
-}
-
-async fn flush(
-    socket: &mut (impl AsyncWrite + Unpin),
-    buffer: &mut Vec<u8>,
-    opaques: &mut Vec<i32>,
-    state: &ConnectionState,
-) -> io::Result<()> {
-    if !buffer.is_empty() {
-        socket.write_all(buffer).await?;
-        // TLS may still buffer the last bytes.
         socket.flush().await?;
-        buffer.clear();
-        state.mark_written(opaques.drain(..));
+        state.mark_written(batch.iter().filter_map(|frame| frame.opaque));
+        batch.clear();
     }
     Ok(())
 }
