@@ -20,7 +20,7 @@ use tokio::sync::{OnceCell, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use self::shared_state::{ConnectionState, ReceivedResponse};
+use self::shared_state::ConnectionState;
 use self::writer::OutgoingFrame;
 use super::UpstreamError;
 use super::broker_config::{BrokerConfig, unsigned_request};
@@ -104,7 +104,7 @@ pub struct InFlight {
     started: Instant,
     timeout: Duration,
     silence: Silence,
-    response: oneshot::Receiver<Result<ReceivedResponse, UpstreamError>>,
+    response: oneshot::Receiver<UpstreamResponse>,
 }
 
 // === impl Client ===
@@ -442,9 +442,9 @@ impl InFlight {
     ) -> Result<UpstreamResponse, UpstreamError> {
         let state = Arc::clone(&self.shared.state);
         let (mut wait_limit, extension) = (self.timeout, max_wait);
-        let received = loop {
+        let mut response = loop {
             match timeout_at(self.started + wait_limit, &mut self.response).await {
-                Ok(Ok(received)) => break received?,
+                Ok(Ok(response)) => break response,
                 Ok(Err(_)) => return Err(state.closed_error()),
                 Err(_) => {}
             }
@@ -463,9 +463,8 @@ impl InFlight {
             }
             wait_limit = extended;
         };
-        let ReceivedResponse { frame, mut header, written } = received;
-        header.opaque = self.original_opaque;
-        Ok(UpstreamResponse { frame, header, written })
+        response.header.opaque = self.original_opaque;
+        Ok(response)
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::Silence;
+use super::{Silence, UpstreamResponse};
 use crate::remoting::frame::Frame;
 use crate::remoting::header::Header;
 use crate::sync::Mutex;
@@ -30,14 +30,6 @@ pub(super) struct ConnectionState {
     pub(super) closed: CancellationToken,
 }
 
-/// A response as decoded by the reader.
-#[derive(Debug)]
-pub(super) struct ReceivedResponse {
-    pub(super) frame: Frame,
-    pub(super) header: Header,
-    pub(super) written: Instant,
-}
-
 /// Locked briefly, and never across an await.
 #[derive(Debug)]
 struct PendingRequests {
@@ -51,7 +43,7 @@ struct PendingRequests {
 
 #[derive(Debug)]
 struct PendingRequest {
-    reply: oneshot::Sender<Result<ReceivedResponse, UpstreamError>>,
+    reply: oneshot::Sender<UpstreamResponse>,
     written: Option<Instant>,
 }
 
@@ -76,8 +68,7 @@ impl ConnectionState {
     /// Allocates an opaque and a channel for its response.
     pub(super) fn register(
         &self,
-    ) -> Result<(i32, oneshot::Receiver<Result<ReceivedResponse, UpstreamError>>), UpstreamError>
-    {
+    ) -> Result<(i32, oneshot::Receiver<UpstreamResponse>), UpstreamError> {
         let (sender, receiver) = oneshot::channel();
         let mut table = self.table.lock();
         if let Some(why) = &table.close_reason {
@@ -137,12 +128,11 @@ impl ConnectionState {
                 continue;
             };
             let written = waiting.written.unwrap_or(now);
-            let received = ReceivedResponse { frame, header, written };
-            deliveries.push((waiting.reply, received));
+            deliveries.push((waiting.reply, UpstreamResponse { frame, header, written }));
         }
         drop(table);
         for (reply, received) in deliveries {
-            if reply.send(Ok(received)).is_err() {
+            if reply.send(received).is_err() {
                 // The caller stopped waiting after the lock was released.
                 self.unmatched.inc();
             }
@@ -152,17 +142,12 @@ impl ConnectionState {
     /// Closes the connection and fails all pending requests. Only the first reason is kept.
     pub(super) fn close(&self, why: &str) {
         let mut table = self.table.lock();
-        if table.close_reason.is_some() {
-            return;
-        }
-        table.close_reason = Some(why.to_owned());
+        table.close_reason.get_or_insert_with(|| why.to_owned());
         let waiting = std::mem::take(&mut table.waiting);
         drop(table);
         self.closed.cancel();
-        for waiting in waiting.into_values() {
-            // The caller may have stopped waiting.
-            drop(waiting.reply.send(Err(self.error(why))));
-        }
+        // This wakes the callers, which must find the connection closed.
+        drop(waiting);
     }
 
     /// Closes the connection once nothing has been received for [`RETIRED_IDLE_TIMEOUT`].
