@@ -131,13 +131,8 @@ struct PoolEntry {
     _task: DropGuard,
 }
 
-#[derive(Debug, Clone)]
-struct ConnectState {
-    /// Number of finished connect attempts.
-    attempts: u64,
-    /// The result of the latest attempt.
-    last: Option<Result<Client, UpstreamError>>,
-}
+/// The result of the latest connect attempt; `None` until the first has finished.
+type ConnectState = Option<Result<Client, UpstreamError>>;
 
 // === impl Pool ===
 
@@ -171,18 +166,11 @@ impl Pool {
     /// connect attempt.
     pub async fn client(&self, address: &str) -> Result<Client, UpstreamError> {
         let (mut state, connect_now) = self.entry(address);
-        let attempts_before = {
-            let state = state.borrow_and_update();
-            if let Some(client) = state.open_client() {
-                return Ok(client);
-            }
-            state.attempts
-        };
+        if let Some(client) = open_client(&state.borrow_and_update()) {
+            return Ok(client);
+        }
         connect_now.notify_one();
-        let outcome = state
-            .wait_for(|state| state.attempts > attempts_before || state.open_client().is_some())
-            .await;
-        let last = outcome.ok().and_then(|state| state.last.clone());
+        let last = state.changed().await.ok().and_then(|()| state.borrow().clone());
         last.unwrap_or_else(|| {
             Err(UpstreamError::Connect {
                 address: address.to_owned(),
@@ -249,7 +237,7 @@ impl Pool {
     fn retire_all_but(&self, addresses: &BTreeSet<&str>) {
         self.shared.entries.lock().retain(|address, entry| {
             let keep = addresses.contains(address.as_str());
-            if !keep && let Some(client) = entry.state.borrow().open_client() {
+            if !keep && let Some(client) = open_client(&entry.state.borrow()) {
                 client.retire();
             }
             keep
@@ -261,7 +249,7 @@ impl Pool {
         if let Some(entry) = entries.get(address) {
             return (entry.state.clone(), Arc::clone(&entry.connect_now));
         }
-        let (sender, state) = watch::channel(ConnectState { attempts: 0, last: None });
+        let (sender, state) = watch::channel(None);
         let connect_now = Arc::new(Notify::new());
         let stop = CancellationToken::new();
         let connector = Connector {
@@ -283,11 +271,8 @@ fn masters(table: &BTreeMap<BrokerId, String>) -> BTreeSet<&str> {
     table.iter().filter(|(broker, _)| broker.id == 0).map(|(_, address)| address.as_str()).collect()
 }
 
-impl ConnectState {
-    fn open_client(&self) -> Option<Client> {
-        let client = self.last.as_ref()?.as_ref().ok()?;
-        client.is_open().then(|| client.clone())
-    }
+fn open_client(state: &ConnectState) -> Option<Client> {
+    state.as_ref()?.as_ref().ok().filter(|client| client.is_open()).cloned()
 }
 
 // === Connector ===
@@ -310,10 +295,7 @@ impl Connector {
             let outcome = self.dialer.connect(&self.address, Purpose::Pooled).await;
             self.log(outcome.as_ref().err());
             let client = outcome.as_ref().ok().cloned();
-            self.state.send_modify(|state| {
-                state.attempts += 1;
-                state.last = Some(outcome);
-            });
+            self.state.send_replace(Some(outcome));
             if let Some(client) = client {
                 let since = Instant::now();
                 self.keep_alive(&client).await;
