@@ -28,6 +28,9 @@ pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for one response while others keep arriving. Responses to earlier requests extend it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long a message waits for the disk before its next attempt.
+pub(super) const DISK_RETRY_DELAY: Duration = Duration::from_secs(5);
+
 /// Queue and offset of a message on a broker.
 pub(super) type QueuePosition = (i32, u64);
 
@@ -133,10 +136,8 @@ pub(super) enum SendOutcome {
     Denied { remark: String },
     /// The message has expired, or an occurrence is skipped; nothing was sent. This value omits the body.
     Expired(Box<Held>),
-    /// An expired message cannot be saved, or a series could not advance; nothing was sent.
-    AwaitsDisk,
-    /// The series has not replaced its earlier registration yet; nothing was sent.
-    HeldBack,
+    /// The message waits this long, for the disk or for a series' registration; nothing was sent.
+    Postponed(Duration),
     /// The process is shutting down, the round was cut short or the lease has ended; nothing was sent.
     NotStarted,
 }

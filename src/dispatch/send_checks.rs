@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::permit::DeliveryPermit;
-use super::send_attempt::{Occurrence, SendJob, SendOutcome};
+use super::send_attempt::{DISK_RETRY_DELAY, Occurrence, SendJob, SendOutcome};
 use super::series::SeriesAdvancer;
 use crate::api::series::RunOutcome;
 use crate::clock::{Clock, EpochMs};
@@ -89,7 +89,7 @@ impl CheckResults {
             let outcome = match &saved {
                 Ok(()) if !has_lease(permit) => SendOutcome::NotStarted,
                 Ok(()) => expired_outcome(held),
-                Err(_) => SendOutcome::AwaitsDisk,
+                Err(_) => SendOutcome::Postponed(DISK_RETRY_DELAY),
             };
             results.deadlines.insert(lsn, Err(outcome));
         }

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::override_store::OverrideStore;
 use super::permit::PermitGuard;
 use super::recent_runs::{RecentRuns, name_of};
-use super::send_attempt::{Occurrence, SendOutcome};
+use super::send_attempt::{DISK_RETRY_DELAY, Occurrence, SendOutcome};
 use super::write_queues::WriteQueues;
 use crate::acl::{Acl, Signer};
 use crate::api::names::TopicAndName;
@@ -25,6 +25,8 @@ use crate::util::log_limit::LogLimiter;
 
 /// Limits the records of the occurrences that are in flight, or whose advance is not synced.
 const MEMORY_BYTES: usize = 128 << 20;
+/// The retry delay of a series that has not replaced its earlier registration yet.
+const HELD_BACK_DELAY: Duration = Duration::from_millis(20);
 const MAX_ROUTE_WAIT: Duration = Duration::from_millis(10);
 /// A series has its name checked for other series at most once in this time.
 const NAME_CHECK_INTERVAL_MS: i64 = 60_000;
@@ -69,7 +71,7 @@ impl SeriesAdvancer {
         now_ms: EpochMs,
     ) -> Result<Occurrence, SendOutcome> {
         if self.parts.recent_runs.is_held_back(&held.hold) {
-            return Err(SendOutcome::HeldBack);
+            return Err(SendOutcome::Postponed(HELD_BACK_DELAY));
         }
         let unreadable = |error| SendOutcome::Unreadable { error };
         let (header, signer) =
@@ -85,7 +87,7 @@ impl SeriesAdvancer {
             if let Some(unlogged) = self.log.may_log("disk", since_boot()) {
                 tracing::warn!(unlogged, "series wait, because the disk is full, slow or failed");
             }
-            return Err(SendOutcome::AwaitsDisk);
+            return Err(SendOutcome::Postponed(DISK_RETRY_DELAY));
         };
         let due_ms = held.hold.due_ms;
         let mut history = held.hold.run_history().until(now_ms);

@@ -26,9 +26,6 @@ pub(super) const TOPIC_REJECTIONS: [Parked; 3] = [
 
 /// Maximum number of events handled before the affected lanes are dispatched.
 const MAX_EVENTS_PER_PASS: usize = 256;
-/// How long a message waits for the disk before its next attempt.
-const DISK_RETRY_DELAY: Duration = Duration::from_secs(5);
-const HELD_BACK_DELAY: Duration = Duration::from_millis(20);
 
 impl<S: Source> Dispatcher<S> {
     /// Handles queued task events, then starts the deliveries that they unblock.
@@ -106,8 +103,7 @@ impl<S: Source> Dispatcher<S> {
                 self.with_lane(id, |state| state.lane.unreadable(job.attempt));
             }
             SendOutcome::Expired(held) => self.on_expired(job, &held),
-            SendOutcome::AwaitsDisk => self.postpone(job.attempt, now + DISK_RETRY_DELAY),
-            SendOutcome::HeldBack => self.postpone(job.attempt, now + HELD_BACK_DELAY),
+            SendOutcome::Postponed(delay) => self.postpone(job.attempt, now + delay),
             SendOutcome::Denied { remark } => {
                 let cause = Parked::Refused(response::SYSTEM_ERROR);
                 self.on_rejection(broker, job.attempt, cause, &remark, now);
