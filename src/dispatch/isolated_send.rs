@@ -59,18 +59,14 @@ impl<S: Source> IsolatedSend<S> {
         }
         let (_, held) = held.pop().ok_or(DispatchError::StoreGone)?;
         let mut disconnected_by = None;
-        loop {
+        let (outcome, batch_rejected_by) = loop {
             let (master, client) = match self.connect().await {
                 Ok(connected) => connected,
-                Err(outcome) => {
-                    return Ok(IsolatedResult { job, outcome, batch_rejected_by: None });
-                }
+                Err(outcome) => break (outcome, None),
             };
             let send = match prepare_send(&held, &mut job, client.release()) {
                 Ok(send) => send,
-                Err(outcome) => {
-                    return Ok(IsolatedResult { job, outcome, batch_rejected_by: None });
-                }
+                Err(outcome) => break (outcome, None),
             };
             let round =
                 SendRound::new(vec![(job, send)], client.clone(), self.batch_target.clone());
@@ -83,23 +79,18 @@ impl<S: Source> IsolatedSend<S> {
             match outcome {
                 // Not the message's fault. `job.maybe_stored` records that the broker may have it.
                 SendOutcome::Disconnected { .. } if master.is_replaced() => {
-                    return Ok(IsolatedResult {
-                        job,
-                        outcome: master.replaced_outcome(),
-                        batch_rejected_by: None,
-                    });
+                    break (master.replaced_outcome(), None);
                 }
                 SendOutcome::Disconnected { .. } if self.batch_target.is_some() => {
                     disconnected_by = self.batch_target.take()
                 }
                 outcome => {
-                    let batch_rejected_by = result
-                        .batch_rejected_by
-                        .or(disconnected_by.filter(|_| outcome.lane_can_continue()));
-                    return Ok(IsolatedResult { job, outcome, batch_rejected_by });
+                    let disconnected_by = disconnected_by.filter(|_| outcome.lane_can_continue());
+                    break (outcome, result.batch_rejected_by.or(disconnected_by));
                 }
             }
-        }
+        };
+        Ok(IsolatedResult { job, outcome, batch_rejected_by })
     }
 
     async fn connect(&mut self) -> Result<(MasterWatch, Client), SendOutcome> {
