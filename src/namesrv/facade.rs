@@ -7,7 +7,6 @@
 mod acting_master;
 mod client_routing;
 mod compat;
-mod replicas;
 mod response;
 
 use std::io;

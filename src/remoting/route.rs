@@ -87,24 +87,24 @@ fn no_endpoint(address: &str) -> RouteError {
 }
 
 /// Returns `body` with each byte range replaced.
-fn splice(body: &[u8], mut replacements: Vec<(Range<usize>, Vec<u8>)>) -> Vec<u8> {
+fn splice(body: &[u8], mut replacements: Vec<(Range<usize>, String)>) -> Vec<u8> {
     // Replacements are not collected in body order.
     replacements.sort_by_key(|(span, _)| span.start);
     let mut out = Vec::with_capacity(body.len() + 16 * replacements.len());
     let mut copied = 0;
     for (span, replacement) in replacements {
         out.extend_from_slice(body.get(copied..span.start).unwrap_or_default());
-        out.extend_from_slice(&replacement);
+        out.extend_from_slice(replacement.as_bytes());
         copied = span.end;
     }
     out.extend_from_slice(body.get(copied..).unwrap_or_default());
     out
 }
 
-fn json_string(text: &str) -> Vec<u8> {
+fn json_string(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len() + 2);
     write_string(text.as_bytes(), &mut out);
-    out
+    String::from_utf8_lossy(&out).into_owned()
 }
 
 /// Maps real brokers to the proxy's endpoints.
@@ -122,92 +122,70 @@ pub use AddressMapper as Ours;
 
 /// Whether the ids in `brokerAddrs` of a 105 body are quoted; `None` if there are no ids.
 pub fn ids_are_quoted(body: &[u8]) -> Result<Option<bool>, RouteError> {
-    let mut first = None;
-    for_each_id(body, &mut |id| {
-        first.get_or_insert(id.quote().is_some());
-        Ok(())
-    })?;
-    Ok(first)
+    let first = broker_datas(body)?.into_iter().flat_map(|data| data.replicas).next();
+    Ok(first.map(|(id, _)| id.quote().is_some()))
 }
 
 /// Adds or removes the quotes around the ids in `brokerAddrs` of a 105 body, so that a body fetched
 /// for one client can be served to a client that expects the other format.
 pub fn with_ids_quoted(body: &[u8], quoted: bool) -> Result<Vec<u8>, RouteError> {
     let mut replacements = Vec::new();
-    for_each_id(body, &mut |id| {
+    for (id, _) in broker_datas(body)?.into_iter().flat_map(|data| data.replicas) {
         if id.quote().is_some() != quoted {
-            let number = utf8(&id)?;
             // Only numbers mean the same without quotes.
-            let plain = number.parse::<i64>().is_ok();
-            let plain = plain.then(|| number.clone().into_bytes());
-            let bare = plain.ok_or_else(|| RouteError("broker id is not an integer".to_owned()))?;
-            replacements.push((id.span(), if quoted { json_string(&number) } else { bare }));
+            parse_id(&id)?;
+            let number = utf8(&id)?;
+            replacements.push((id.span(), if quoted { json_string(&number) } else { number }));
         }
-        Ok(())
-    })?;
+    }
     Ok(splice(body, replacements))
 }
 
-fn for_each_id<'a>(
-    body: &'a [u8],
-    visit: &mut dyn FnMut(Text<'a>) -> Result<(), RouteError>,
-) -> Result<(), RouteError> {
-    let mut broker = |reader: &mut Reader<'a>| {
-        for_each_field(reader, &mut |reader, key| match key {
-            b"brokerAddrs" if reader.null() => Ok(()),
-            b"brokerAddrs" => reader.object(|reader, id| {
-                visit(id)?;
-                Ok(reader.skip()?)
-            }),
-            _ => Ok(reader.skip()?),
-        })
-    };
-    for_each_member(body, &mut |reader, key| match key {
-        b"brokerDatas" => for_each_value(reader, &mut broker),
-        _ => Ok(reader.skip()?),
-    })
+/// Replaces each `brokerAddrs` of a 105 body with that broker's entries in `current`. Brokers
+/// without an entry, the quoting of ids and all other bytes are unchanged.
+pub(crate) fn with_replicas(
+    body: &[u8],
+    current: &BTreeMap<BrokerId, String>,
+) -> Result<Vec<u8>, RouteError> {
+    let quote = if ids_are_quoted(body)? == Some(true) { "\"" } else { "" };
+    let mut replacements = Vec::new();
+    for BrokerData { name, cluster, replicas_span, .. } in broker_datas(body)? {
+        let entries: Vec<_> = current
+            .iter()
+            .filter(|(it, _)| it.cluster == cluster && Some(&it.name) == name.as_ref())
+            .map(|(it, address)| format!("{quote}{}{quote}:{}", it.id, json_string(address)))
+            .collect();
+        if let Some(span) = replicas_span.filter(|_| !entries.is_empty()) {
+            replacements.push((span, json_object(entries)));
+        }
+    }
+    Ok(splice(body, replacements))
+}
+
+fn json_object(members: impl IntoIterator<Item = String>) -> String {
+    format!("{{{}}}", Vec::from_iter(members).join(","))
 }
 
 /// Builds a 106 body in the format of a 4.x name server: compact, with unquoted ids.
 pub fn cluster_body(brokers: &BTreeMap<BrokerId, String>) -> Vec<u8> {
-    let mut tables = BTreeMap::<&str, (&str, Vec<u8>)>::new();
+    let mut tables = BTreeMap::<&str, (&str, Vec<String>)>::new();
     let mut clusters = BTreeMap::<&str, BTreeSet<&str>>::new();
     for (broker, address) in brokers {
         clusters.entry(&broker.cluster).or_default().insert(&broker.name);
         let (_, addresses) = tables.entry(&broker.name).or_insert((&broker.cluster, Vec::new()));
-        if !addresses.is_empty() {
-            addresses.push(b',');
-        }
-        addresses.extend_from_slice(format!("{}:", broker.id).as_bytes());
-        addresses.extend_from_slice(&json_string(address));
+        addresses.push(format!("{}:{}", broker.id, json_string(address)));
     }
     let tables = tables.into_iter().map(|(name, (cluster, addresses))| {
         let (name, cluster) = (json_string(name), json_string(cluster));
-        let parts: [&[u8]; 8] = [
-            &name,
-            br#":{"brokerAddrs":{"#,
-            &addresses,
-            br#"},"brokerName":"#,
-            &name,
-            br#","cluster":"#,
-            &cluster,
-            b"}",
-        ];
-        parts.concat()
+        let addresses = json_object(addresses);
+        format!(r#"{name}:{{"brokerAddrs":{addresses},"brokerName":{name},"cluster":{cluster}}}"#)
     });
     let clusters = clusters.into_iter().map(|(cluster, names)| {
         let names: Vec<_> = names.into_iter().map(json_string).collect();
-        [&json_string(cluster), &b":["[..], &names.join(&b','), b"]"].concat()
+        format!("{}:[{}]", json_string(cluster), names.join(","))
     });
-    let (tables, clusters): (Vec<_>, Vec<_>) = (tables.collect(), clusters.collect());
-    let parts: [&[u8]; 5] = [
-        br#"{"brokerAddrTable":{"#,
-        &tables.join(&b','),
-        br#"},"clusterAddrTable":{"#,
-        &clusters.join(&b','),
-        b"}}",
-    ];
-    parts.concat()
+    let (tables, clusters) = (json_object(tables), json_object(clusters));
+    format!(r#"{{"brokerAddrTable":{tables},"clusterAddrTable":{clusters}}}"#).into_bytes()
 }
 
 /// One entry of `queueDatas`: a topic's queues on one broker.
@@ -237,22 +215,10 @@ impl QueueData {
 
 /// The queues of a topic, from a 105 body.
 pub fn queues(body: &[u8]) -> Result<Vec<QueueData>, RouteError> {
-    Ok(queue_datas(body)?.into_iter().map(|(data, _)| data).collect())
+    Ok(read_list(body, "queueDatas", queue_data)?.into_iter().map(|(data, _)| data).collect())
 }
 
-/// Each entry, with its number of read queues.
-fn queue_datas(body: &[u8]) -> Result<Vec<(QueueData, i32)>, RouteError> {
-    let mut queues = Vec::new();
-    for_each_member(body, &mut |reader, key| match key {
-        b"queueDatas" => for_each_value(reader, &mut |reader| {
-            queues.push(queue_data(reader)?);
-            Ok(())
-        }),
-        _ => Ok(reader.skip()?),
-    })?;
-    Ok(queues)
-}
-
+/// Reads one entry, with its number of read queues.
 fn queue_data(reader: &mut Reader<'_>) -> Result<(QueueData, i32), RouteError> {
     let mut broker = None;
     let (mut read_queues, mut write_queues, mut perm) = (None, 0, 0);
@@ -273,8 +239,8 @@ fn queue_data(reader: &mut Reader<'_>) -> Result<(QueueData, i32), RouteError> {
 /// The number of queues for which `broker` accepts sends, from a 105 body. This is the larger of
 /// the read and write counts, which differ while a topic is resized.
 pub(crate) fn queue_count(body: &[u8], broker: &str) -> Option<i32> {
-    let (data, read_queues) =
-        queue_datas(body).ok()?.into_iter().find(|it| it.0.broker == broker)?;
+    let entries = read_list(body, "queueDatas", queue_data).ok()?;
+    let (data, read_queues) = entries.into_iter().find(|it| it.0.broker == broker)?;
     Some(data.write_queues.max(read_queues))
 }
 
@@ -307,8 +273,8 @@ fn for_each_address<'a>(
     visit: &mut dyn FnMut(AddressToken<'a>) -> Result<(), RouteError>,
 ) -> Result<(), RouteError> {
     for_each_member(body, &mut |reader, key| match key {
-        b"brokerDatas" => for_each_value(reader, &mut |reader| broker_data(reader, visit)),
-        b"brokerAddrTable" => for_each_field(reader, &mut |reader, _| broker_data(reader, visit)),
+        b"brokerDatas" => for_each_value(reader, &mut |reader| visit_broker(reader, visit)),
+        b"brokerAddrTable" => for_each_field(reader, &mut |reader, _| visit_broker(reader, visit)),
         b"filterServerTable" if reader.null() => Ok(()),
         b"filterServerTable" => reader.object(|reader, broker| {
             visit(AddressToken::Address(broker))?;
@@ -322,33 +288,54 @@ fn for_each_address<'a>(
     })
 }
 
-/// Reads one `{"brokerAddrs":{id:"host:port"},"brokerName":..,"cluster":..}`. The addresses are
-/// buffered because they precede the broker name.
-fn broker_data<'a>(
-    reader: &mut Reader<'a>,
-    visit: &mut dyn FnMut(AddressToken<'a>) -> Result<(), RouteError>,
-) -> Result<(), RouteError> {
-    let mut addresses = Vec::new();
-    let (mut name, mut cluster) = (None, None);
+/// One `{"brokerAddrs":{id:"host:port"},"brokerName":..,"cluster":..}`.
+#[derive(Default)]
+struct BrokerData<'a> {
+    name: Option<String>,
+    cluster: String,
+    /// The ids and addresses in `brokerAddrs`.
+    replicas: Vec<(Text<'a>, Option<Text<'a>>)>,
+    replicas_span: Option<Range<usize>>,
+}
+
+fn broker_data<'a>(reader: &mut Reader<'a>) -> Result<BrokerData<'a>, RouteError> {
+    let mut data = BrokerData::default();
     for_each_field(reader, &mut |reader, key| {
         match key {
-            b"brokerAddrs" => for_each_field(reader, &mut |reader, id| {
-                let id = std::str::from_utf8(id).ok().and_then(|id| id.parse().ok());
-                let id = id.ok_or_else(|| RouteError("broker id is not an integer".to_owned()))?;
-                let address = reader.text()?;
-                let address =
-                    address.ok_or_else(|| RouteError("broker address is null".to_owned()))?;
-                addresses.push((id, address));
-                Ok(())
-            })?,
-            b"brokerName" => name = text(reader)?,
-            b"cluster" => cluster = text(reader)?,
+            b"brokerAddrs" if reader.null() => {}
+            b"brokerAddrs" => {
+                data.replicas_span = reader.clone().text()?.map(|object| object.span());
+                reader.object(|reader, id| reader.text().map(|it| data.replicas.push((id, it))))?;
+            }
+            b"brokerName" => data.name = text(reader)?,
+            b"cluster" => data.cluster = text(reader)?.unwrap_or_default(),
             _ => reader.skip()?,
         }
         Ok(())
     })?;
+    Ok(data)
+}
+
+fn broker_datas(body: &[u8]) -> Result<Vec<BrokerData<'_>>, RouteError> {
+    read_list(body, "brokerDatas", broker_data)
+}
+
+fn parse_id(id: &Text<'_>) -> Result<i64, RouteError> {
+    utf8(id)?.parse().map_err(|_| RouteError("broker id is not an integer".to_owned()))
+}
+
+/// Calls `visit` for every address of the next broker.
+fn visit_broker<'a>(
+    reader: &mut Reader<'a>,
+    visit: &mut dyn FnMut(AddressToken<'a>) -> Result<(), RouteError>,
+) -> Result<(), RouteError> {
+    let BrokerData { name, cluster, replicas, .. } = broker_data(reader)?;
+    let mut addresses = Vec::new();
+    for (id, address) in replicas {
+        let address = address.ok_or_else(|| RouteError("broker address is null".to_owned()))?;
+        addresses.push((parse_id(&id)?, address));
+    }
     let name = name.ok_or_else(|| RouteError("broker entry has no brokerName".to_owned()))?;
-    let cluster = cluster.unwrap_or_default();
     for (id, address) in addresses {
         let broker = BrokerId { cluster: cluster.clone(), name: name.clone(), id };
         visit(AddressToken::Broker(broker, address))?;
@@ -359,6 +346,20 @@ fn broker_data<'a>(
 // === reading ===
 
 type MemberVisitor<'m, 'a> = &'m mut dyn FnMut(&mut Reader<'a>, &[u8]) -> Result<(), RouteError>;
+
+/// Reads the entries of the top-level array `name`.
+fn read_list<'a, T>(
+    body: &'a [u8],
+    name: &str,
+    read: fn(&mut Reader<'a>) -> Result<T, RouteError>,
+) -> Result<Vec<T>, RouteError> {
+    let mut entries = Vec::new();
+    for_each_member(body, &mut |reader, key| match key == name.as_bytes() {
+        true => for_each_value(reader, &mut |reader| read(reader).map(|it| entries.push(it))),
+        false => Ok(reader.skip()?),
+    })?;
+    Ok(entries)
+}
 
 /// Calls `member` for each top-level member. It must read or skip the value.
 fn for_each_member<'a>(body: &'a [u8], member: MemberVisitor<'_, 'a>) -> Result<(), RouteError> {

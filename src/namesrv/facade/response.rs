@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::client_routing::{AdvertisedPorts, ClientRouting};
-use super::{Parts, acting_master, replicas};
+use super::{Parts, acting_master};
 use crate::remoting::code::request::{
     ADD_WRITE_PERM_OF_BROKER, DELETE_KV_CONFIG, DELETE_TOPIC_IN_NAMESRV, GET_BROKER_CLUSTER_INFO,
     GET_ROUTEINFO_BY_TOPIC, GET_SYSTEM_TOPIC_LIST_FROM_NS, PUT_KV_CONFIG, QUERY_DATA_VERSION,
@@ -25,7 +25,7 @@ use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::Header;
 use crate::remoting::route::{
-    AddressMapper, QueueData, broker_addresses, cluster_body, queues, rewrite,
+    AddressMapper, QueueData, broker_addresses, cluster_body, queues, rewrite, with_replicas,
 };
 use crate::upstream::UpstreamError;
 use crate::upstream::client::{Request, UpstreamResponse};
@@ -211,7 +211,9 @@ impl Responder {
         let ports = current.into_iter().filter_map(|id| Some((id.clone(), advertised.by_id(id)?)));
         let body = rewrite(&body, &advertised).map_err(rewrite_error)?;
         let mut response = command.reply(SUCCESS, None);
-        response.body = replicas::replace(&body, &ports.collect()).map_err(rewrite_error)?.into();
+        // A route cached during an election has no master, and lists the new leader under a
+        // follower id whose port is closed.
+        response.body = with_replicas(&body, &ports.collect()).map_err(rewrite_error)?.into();
         self.parts.routes.served();
         Ok(Some(response.encode()))
     }
