@@ -267,7 +267,7 @@ impl<'a> Connection<'a> {
                     if should_disconnect {
                         self.schedule_disconnect(FAILOVER_DISCONNECT);
                     }
-                    if !self.write(&frame.unwrap_or_default(), &mut stopping).await {
+                    if !self.write(&frame, &mut stopping).await {
                         return Ok(());
                     }
                     self.last_active = Instant::now();

@@ -48,21 +48,22 @@ pub(super) struct Responder {
 
 #[derive(Default)]
 pub(super) struct FacadeResponse {
-    /// `None` for one-way requests, for response frames, and for requests that the name server does
+    /// Empty for one-way requests, for response frames, and for requests that the name server does
     /// not respond to either.
-    pub(super) frame: Option<Bytes>,
+    pub(super) frame: Bytes,
     /// Disconnect the client, because another proxy may be able to serve it.
     pub(super) should_disconnect: bool,
 }
 
-impl From<Option<Bytes>> for FacadeResponse {
-    fn from(frame: Option<Bytes>) -> Self {
+/// An error's code and remark.
+type ErrorReply = (i32, String);
+type Reply = Result<FacadeResponse, ErrorReply>;
+
+impl From<Bytes> for FacadeResponse {
+    fn from(frame: Bytes) -> Self {
         Self { frame, should_disconnect: false }
     }
 }
-
-/// An error's code and remark.
-type ErrorReply = (i32, String);
 
 impl Responder {
     pub(super) async fn respond(&self, frame: Frame, header: Header) -> FacadeResponse {
@@ -90,21 +91,17 @@ impl Responder {
             Ok(response) => response,
             Err(_) if command.is_oneway() => FacadeResponse::default(),
             Err((code, remark)) => {
-                let frame = Some(command.reply(code, Some(&remark)).encode());
+                let frame = command.reply(code, Some(&remark)).encode();
                 FacadeResponse { frame, should_disconnect: code == SYSTEM_ERROR }
             }
         }
     }
 
-    async fn handle(
-        &self,
-        command: &Command,
-        request: Request,
-    ) -> Result<FacadeResponse, ErrorReply> {
-        let frame = match command.header.code {
+    async fn handle(&self, command: &Command, request: Request) -> Reply {
+        match command.header.code {
             code if is_broadcast(code) => self.write_to_all(&request).await,
             GET_ROUTEINFO_BY_TOPIC | GET_BROKER_CLUSTER_INFO => {
-                return self.query_route(command, request).await;
+                self.query_route(command, request).await
             }
             GET_SYSTEM_TOPIC_LIST_FROM_NS => match self.parts.nameservers.ask(request).await {
                 Ok(response) if response.header.code == SUCCESS => {
@@ -113,23 +110,18 @@ impl Responder {
                 response => self.relay_result(response),
             },
             _ => self.relay_result(self.parts.nameservers.ask(request).await),
-        };
-        Ok(frame?.into())
+        }
     }
 
     /// Serves a route or cluster info query from a name server, or else from the cache.
-    async fn query_route(
-        &self,
-        command: &Command,
-        request: Request,
-    ) -> Result<FacadeResponse, ErrorReply> {
+    async fn query_route(&self, command: &Command, request: Request) -> Reply {
         let mut pending = pin!(self.parts.nameservers.ask(request));
         let known_down = self.parts.routes.is_outage() && !*self.parts.cluster.answered().borrow();
         let response = if known_down {
             match timeout(OUTAGE_WAIT, &mut pending).await {
                 Ok(response) => response,
                 Err(_) => match self.cached_response(command).await? {
-                    Some(cached) => return Ok(Some(cached).into()),
+                    Some(cached) => return Ok(cached),
                     None => pending.await,
                 },
             }
@@ -137,26 +129,22 @@ impl Responder {
             pending.await
         };
         match response {
-            Ok(response) if self.is_from_empty_server(command, &response) => match self
-                .cached_response(command)
-                .await?
-            {
-                Some(cached) => Ok(Some(cached).into()),
-                None => Ok(FacadeResponse { frame: relay(&response)?, should_disconnect: true }),
-            },
+            Ok(response) if self.is_from_empty_server(command, &response) => {
+                let relayed = FacadeResponse { should_disconnect: true, ..relay(&response)? };
+                Ok(self.cached_response(command).await?.unwrap_or(relayed))
+            }
             Ok(response) => {
                 self.parts.routes.answered();
                 self.update_cache(command, &response);
                 if response.header.code != SUCCESS {
-                    return Ok(relay(&response)?.into());
+                    return relay(&response);
                 }
                 self.register_brokers(&response).await?;
-                Ok(self.rewrite_response(command, &response).await?.into())
+                self.rewrite_response(command, &response).await
             }
-            Err(err) => match self.cached_response(command).await? {
-                Some(cached) => Ok(Some(cached).into()),
-                None => Err(self.no_response_error(&err)),
-            },
+            Err(err) => {
+                self.cached_response(command).await?.ok_or_else(|| self.no_response_error(&err))
+            }
         }
     }
 
@@ -184,7 +172,10 @@ impl Responder {
     }
 
     /// Builds a response from the route cache or the broker table, if they have the data.
-    async fn cached_response(&self, command: &Command) -> Result<Option<Bytes>, ErrorReply> {
+    async fn cached_response(
+        &self,
+        command: &Command,
+    ) -> Result<Option<FacadeResponse>, ErrorReply> {
         let body = if command.header.code == GET_BROKER_CLUSTER_INFO {
             let brokers = self.parts.cluster.watch().borrow().clone();
             (!brokers.is_empty()).then(|| cluster_body(&brokers).into())
@@ -198,7 +189,7 @@ impl Responder {
             // its topic on every broker, although the topic may exist on some.
             let remark =
                 proxy_remark("the name servers are unavailable, so no topic can be created");
-            return Ok(Some(command.reply(SYSTEM_ERROR, Some(&remark)).encode()));
+            return Ok(Some(command.reply(SYSTEM_ERROR, Some(&remark)).encode().into()));
         }
         // The broker table is newer than a cached route, so it is not updated here.
         let brokers = broker_addresses(&body).map_err(rewrite_error)?;
@@ -215,17 +206,14 @@ impl Responder {
         // follower id whose port is closed.
         response.body = with_replicas(&body, &ports.collect()).map_err(rewrite_error)?.into();
         self.parts.routes.served();
-        Ok(Some(response.encode()))
+        Ok(Some(response.encode().into()))
     }
 
-    fn relay_result(
-        &self,
-        response: Result<UpstreamResponse, UpstreamError>,
-    ) -> Result<Option<Bytes>, ErrorReply> {
+    fn relay_result(&self, response: Result<UpstreamResponse, UpstreamError>) -> Reply {
         match response {
             Ok(response) => relay(&response),
             // A name server does not respond to unknown codes, so neither does the proxy.
-            Err(UpstreamError::Timeout { .. }) => Ok(None),
+            Err(UpstreamError::Timeout { .. }) => Ok(FacadeResponse::default()),
             Err(err) => Err(self.no_response_error(&err)),
         }
     }
@@ -240,11 +228,7 @@ impl Responder {
         self.parts.endpoints.ensure(brokers.keys()).await.map_err(system_error)
     }
 
-    async fn rewrite_response(
-        &self,
-        command: &Command,
-        response: &UpstreamResponse,
-    ) -> Result<Option<Bytes>, ErrorReply> {
+    async fn rewrite_response(&self, command: &Command, response: &UpstreamResponse) -> Reply {
         let body = response.frame.body();
         if body.is_empty() {
             return relay(response);
@@ -267,7 +251,7 @@ impl Responder {
 
     /// Sends a write to every name server. Succeeds only if all of them do; otherwise returns the
     /// first failure with that server's address.
-    async fn write_to_all(&self, request: &Request) -> Result<Option<Bytes>, ErrorReply> {
+    async fn write_to_all(&self, request: &Request) -> Reply {
         let mut first = None;
         for (address, outcome) in self.parts.nameservers.ask_all(request).await {
             match outcome {
@@ -336,13 +320,13 @@ fn expects_standard_json(command: &Command) -> bool {
         || flag.is_some_and(|flag| flag.eq_ignore_ascii_case(b"true"))
 }
 
-fn relay(response: &UpstreamResponse) -> Result<Option<Bytes>, ErrorReply> {
+fn relay(response: &UpstreamResponse) -> Reply {
     check_size(response.to_bytes(None))
 }
 
-fn check_size(bytes: Option<Bytes>) -> Result<Option<Bytes>, ErrorReply> {
+fn check_size(bytes: Option<Bytes>) -> Reply {
     let too_large = || system_error("the response exceeds the maximum frame size");
-    bytes.ok_or_else(too_large).map(Some)
+    bytes.ok_or_else(too_large).map(FacadeResponse::from)
 }
 
 fn broker_only_error(code: i32) -> ErrorReply {
