@@ -4,9 +4,10 @@
 //! `java_number`), and no value can overflow the arithmetic. Called by [`super::decide`].
 
 use std::fmt;
+use std::num::IntErrorKind;
 use std::ops::RangeInclusive;
 
-use super::java_number::{self, ParsedLong};
+use super::java_number;
 use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::remoting::properties::{Properties, name};
@@ -172,10 +173,10 @@ fn parse_value<'a>(
         return parse_level(value, arrival_ms, policy);
     }
     let number = match java_number::parse_long(value) {
-        ParsedLong::Valid(number) => number,
-        ParsedLong::TooLarge => return bad(Fault::TooLong(None)),
-        ParsedLong::TooSmall => return bad(Fault::TooSmall),
-        ParsedLong::Invalid => return bad(Fault::NotANumber),
+        Ok(number) => number,
+        Err(IntErrorKind::PosOverflow) => return bad(Fault::TooLong(None)),
+        Err(IntErrorKind::NegOverflow) => return bad(Fault::TooSmall),
+        Err(_) => return bad(Fault::NotANumber),
     };
     let delay_ms = match kind {
         Kind::StartDeliverTime | Kind::DeliverMs if EPOCH_SECONDS.contains(&number) => {

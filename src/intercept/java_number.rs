@@ -6,48 +6,25 @@
 //! leading zeros is allowed; whitespace, separators, prefixes, suffixes and exponents are not.
 //! Invalid UTF-8 is rejected because Java decodes it to replacement characters.
 
-/// The result of parsing a `long`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ParsedLong {
-    /// Accepted by `Long.parseLong`.
-    Valid(i64),
-    /// Well-formed, but greater than `Long.MAX_VALUE`.
-    TooLarge,
-    /// Well-formed, but less than `Long.MIN_VALUE`.
-    TooSmall,
-    /// Not an integer.
-    Invalid,
-}
+use std::num::IntErrorKind::{self, InvalidDigit, NegOverflow, PosOverflow};
 
 /// Parses like `Long.parseLong`.
-pub(super) fn parse_long(text: &[u8]) -> ParsedLong {
-    let Ok(text) = std::str::from_utf8(text) else {
-        return ParsedLong::Invalid;
-    };
+pub(super) fn parse_long(text: &[u8]) -> Result<i64, IntErrorKind> {
+    let text = std::str::from_utf8(text).map_err(|_| InvalidDigit)?;
     if let Ok(number) = text.parse() {
-        return ParsedLong::Valid(number);
+        return Ok(number);
     }
     let sign = if text.starts_with('-') { -1 } else { 1 };
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     let append = |sum: u64, c| Some(sum.saturating_mul(10).saturating_add(digit(c)?));
     let magnitude = digits.chars().try_fold(0, append).filter(|_| !digits.is_empty());
-    match magnitude.map(|it| i64::try_from(sign * i128::from(it))) {
-        Some(Ok(number)) => ParsedLong::Valid(number),
-        Some(Err(_)) if sign < 0 => ParsedLong::TooSmall,
-        Some(Err(_)) => ParsedLong::TooLarge,
-        None => ParsedLong::Invalid,
-    }
-}
-
-/// Like [`parse_long`], without the cause of a failure.
-pub(super) fn valid_long(text: &[u8]) -> Option<i64> {
-    let ParsedLong::Valid(number) = parse_long(text) else { return None };
-    Some(number)
+    let number = sign * i128::from(magnitude.ok_or(InvalidDigit)?);
+    i64::try_from(number).map_err(|_| if sign < 0 { NegOverflow } else { PosOverflow })
 }
 
 /// Parses like `Integer.parseInt`.
 pub(super) fn parse_int(text: &[u8]) -> Option<i32> {
-    valid_long(text)?.try_into().ok()
+    parse_long(text).ok()?.try_into().ok()
 }
 
 /// `Character.digit(c, 10)` of one UTF-16 unit.
@@ -86,10 +63,10 @@ mod tests {
             ("9223372036854775807", i64::MAX),
             ("-9223372036854775808", i64::MIN),
         ] {
-            assert_eq!(parse_long(text.as_bytes()), ParsedLong::Valid(number), "{text}");
+            assert_eq!(parse_long(text.as_bytes()), Ok(number), "{text}");
         }
         let zeros = format!("{}5", "0".repeat(65_536));
-        assert_eq!(parse_long(zeros.as_bytes()), ParsedLong::Valid(5));
+        assert_eq!(parse_long(zeros.as_bytes()), Ok(5));
         assert_eq!(parse_int(b"+3"), Some(3));
         assert_eq!(parse_int(b"-2147483648"), Some(i32::MIN));
     }
@@ -122,18 +99,18 @@ mod tests {
             "\u{00b2}",
             "\u{2155}",
         ] {
-            assert_eq!(parse_long(text.as_bytes()), ParsedLong::Invalid, "{text:?}");
+            assert_eq!(parse_long(text.as_bytes()), Err(InvalidDigit), "{text:?}");
             assert_eq!(parse_int(text.as_bytes()), None, "{text:?}");
         }
-        assert_eq!(parse_long(b"5\xff"), ParsedLong::Invalid);
-        assert_eq!(parse_long(b"9223372036854775808"), ParsedLong::TooLarge);
-        assert_eq!(parse_long(b"-9223372036854775809"), ParsedLong::TooSmall);
-        assert_eq!(parse_long(&[b'9'; 65_536]), ParsedLong::TooLarge);
+        assert_eq!(parse_long(b"5\xff"), Err(InvalidDigit));
+        assert_eq!(parse_long(b"9223372036854775808"), Err(PosOverflow));
+        assert_eq!(parse_long(b"-9223372036854775809"), Err(NegOverflow));
+        assert_eq!(parse_long(&[b'9'; 65_536]), Err(PosOverflow));
         let mut invalid = vec![b'9'; 65_536];
         invalid.push(b'x');
         assert_eq!(
             parse_long(&invalid),
-            ParsedLong::Invalid,
+            Err(InvalidDigit),
             "invalid syntax takes precedence over overflow"
         );
         assert_eq!(parse_int(b"2147483648"), None);

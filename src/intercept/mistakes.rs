@@ -77,7 +77,7 @@ pub(crate) fn report_early_date(request: &Command, client: &str, problems: &Clie
     for (given, value) in all_properties(send, &request.body) {
         let mut names = [name::START_DELIVER_TIME, name::TIMER_DELIVER_MS].into_iter();
         if let Some(name) = names.find(|it| it.as_bytes() == given)
-            && let Some(ms) = java_number::valid_long(value).filter(|it| EARLY_MS.contains(it))
+            && let Some(ms) = java_number::parse_long(value).ok().filter(|it| EARLY_MS.contains(it))
         {
             let detail = format_args!("client {client} sent {name}={ms}");
             problems.report(ConditionCode::DurationAsTime, send.topic(), name, &detail);

@@ -9,7 +9,7 @@ use jiff::{Timestamp, ZonedDateTime};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::delay::Excerpt;
-use super::java_number::{ParsedLong, parse_long};
+use super::java_number::parse_long;
 use super::schedule::{LONGEST_DELAY_MS, MIN_DUE_MS, NameMode, name_hash};
 use crate::clock::EpochMs;
 use crate::config::times::rfc3339;
@@ -169,7 +169,7 @@ fn parse_property<T>(
 /// Zero aligns an interval with the clock.
 fn parse_start(text: &str) -> Result<EpochMs, String> {
     match parse_long(text.as_bytes()) {
-        ParsedLong::Valid(ms @ (0 | MIN_DUE_MS..MAX_TIME_MS)) => Ok(ms),
+        Ok(ms @ (0 | MIN_DUE_MS..MAX_TIME_MS)) => Ok(ms),
         _ => Err("is not a time in milliseconds since 1970".to_owned()),
     }
 }

@@ -17,7 +17,7 @@ impl ReplyExpectation {
         let names = [name::REPLY_TO_CLIENT, name::CORRELATION_ID, name::TTL];
         let [reply_to, correlation, ttl] = properties.find(names);
         let is_request = reply_to.is_some() || (correlation.is_some() && ttl.is_some());
-        let timeout = ttl.and_then(java_number::valid_long);
+        let timeout = ttl.and_then(|ttl| java_number::parse_long(ttl).ok());
         // The Go client writes seconds, all others milliseconds.
         let unit = if language == b"GO" { 1_000 } else { 1 };
         is_request.then(|| Self { timeout_ms: timeout.map(|timeout| timeout.saturating_mul(unit)) })

@@ -1,7 +1,7 @@
 //! Parses the properties of named and expiring messages. Does no I/O.
 
 use super::delay::{Excerpt, Kind, RequestedDelay};
-use super::java_number::{self, ParsedLong};
+use super::java_number;
 use super::transaction_marks::without_marks;
 use crate::clock::EpochMs;
 use crate::remoting::properties::{Properties, name};
@@ -109,10 +109,9 @@ impl Schedule {
             return None;
         };
         self.expire_ms?;
-        match java_number::parse_long(properties.get(kind.property())?) {
-            ParsedLong::Valid(due_ms @ MIN_DUE_MS..) => Some(due_ms),
-            _ => None,
-        }
+        java_number::parse_long(properties.get(kind.property())?)
+            .ok()
+            .filter(|ms| *ms >= MIN_DUE_MS)
     }
 }
 
@@ -157,10 +156,7 @@ fn parse_mode(mode: &[u8]) -> Result<NameMode, String> {
 }
 
 fn parse_expiry(value: &[u8]) -> Result<u64, String> {
-    let number = match java_number::parse_long(value) {
-        ParsedLong::Valid(number) => u64::try_from(number).ok(),
-        _ => None,
-    };
+    let number = java_number::parse_long(value).ok().and_then(|ms| u64::try_from(ms).ok());
     number.filter(|ms| (1..=LONGEST_DELAY_MS.cast_unsigned()).contains(ms)).ok_or_else(|| {
         format!(
             "SCHEDULE_EXPIRE_MS={} is not a number of milliseconds from 1 to {LONGEST_DELAY_MS}; it \

@@ -43,7 +43,7 @@ impl SendBack {
             return None;
         }
         let int = |key| java_number::parse_int(header.ext.get(key)?);
-        let offset = java_number::valid_long(header.ext.get("offset")?)?;
+        let offset = java_number::parse_long(header.ext.get("offset")?).ok()?;
         let group = std::str::from_utf8(header.ext.get("group")?).ok()?.to_owned();
         let max_retries =
             int("maxReconsumeTimes").filter(|_| header.version >= FIRST_VERSION_WITH_LIMIT);

@@ -55,7 +55,7 @@ pub(crate) fn check(send: &Command, cluster: &str) -> Result<StoredSize, String>
         let key = field.key(send.header.code);
         let value = view.field(field).ok_or_else(|| format!("the field {key} is missing"))?;
         let is_number = match field {
-            SendField::BornTimestamp => java_number::valid_long(value).is_some(),
+            SendField::BornTimestamp => java_number::parse_long(value).is_ok(),
             _ => java_number::parse_int(value).is_some(),
         };
         if !is_number {
