@@ -12,9 +12,9 @@ use super::transaction_marks::without_marks;
 use crate::acl::Signer;
 use crate::clock::EpochMs;
 use crate::remoting::code::response;
-use crate::remoting::command::Command;
+use crate::remoting::command::{Command, proxy_header};
 use crate::remoting::frame::SerializeType;
-use crate::remoting::header::{FLAG_RESPONSE, Header, VERSION_4_9_7};
+use crate::remoting::header::{FLAG_RESPONSE, Header};
 use crate::remoting::message_id;
 pub use crate::remoting::message_id::TIMER_BIT;
 use crate::remoting::properties::name;
@@ -236,15 +236,8 @@ impl PendingResponse {
         if self.oneway {
             return None;
         }
-        let mut header = Header {
-            code,
-            opaque: self.opaque,
-            flag: FLAG_RESPONSE,
-            language: Bytes::from_static(b"JAVA"),
-            version: VERSION_4_9_7,
-            remark,
-            ..Header::default()
-        };
+        let mut header =
+            Header { opaque: self.opaque, flag: FLAG_RESPONSE, remark, ..proxy_header(code) };
         let mut set = |key: &'static str, value: Bytes| {
             header.ext.set(Bytes::from_static(key.as_bytes()), value);
         };

@@ -7,7 +7,7 @@
 //! Like the broker, the parser follows the body and property lengths and ignores size, magic and
 //! CRC. Used to inspect client batches and to deliver due messages in batches.
 
-use bytes::BufMut;
+use bytes::{Buf, BufMut};
 
 use super::properties::Properties;
 
@@ -43,19 +43,13 @@ impl<'a> Entries<'a> {
     }
 
     fn next_entry(&mut self) -> Option<Entry<'a>> {
-        self.take(IGNORED_PREFIX_LEN)?;
-        let flag = self.take(4)?.try_into().ok().map(i32::from_be_bytes)?;
-        let len = self.take(4)?.try_into().ok().map(i32::from_be_bytes)?;
-        let body = self.take(usize::try_from(len).ok()?)?;
-        let len = self.take(2)?.try_into().ok().map(i16::from_be_bytes)?;
-        let properties = Properties::new(self.take(usize::try_from(len).ok()?)?);
+        self.rest.split_off(..IGNORED_PREFIX_LEN)?;
+        let flag = self.rest.try_get_i32().ok()?;
+        let len = self.rest.try_get_i32().ok()?;
+        let body = self.rest.split_off(..usize::try_from(len).ok()?)?;
+        let len = self.rest.try_get_i16().ok()?;
+        let properties = Properties::new(self.rest.split_off(..usize::try_from(len).ok()?)?);
         Some(Entry { flag, body, properties })
-    }
-
-    fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.rest.split_at_checked(len)?;
-        self.rest = rest;
-        Some(taken)
     }
 }
 

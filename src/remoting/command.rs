@@ -79,38 +79,28 @@ impl Command {
     /// binary format needs no escapes, so a command that arrived in a frame fits in one again.
     /// Returns empty bytes if the body alone exceeds the limit.
     pub fn encode(&self) -> Bytes {
-        let frame = match self.encode_as(self.serialize) {
-            Err(TooLarge) if self.serialize == SerializeType::Json => {
-                self.encode_as(SerializeType::RocketMq)
-            }
-            frame => frame,
-        };
-        frame.unwrap_or_default()
+        let frame = self.encode_as(self.serialize);
+        frame.or_else(|| self.encode_as(SerializeType::RocketMq)).unwrap_or_default()
     }
 
-    fn encode_as(&self, serialize: SerializeType) -> Result<Bytes, TooLarge> {
+    /// `None` if the frame exceeds the size limit.
+    fn encode_as(&self, serialize: SerializeType) -> Option<Bytes> {
         let mut out = Vec::with_capacity(PREFIX_LEN + TYPICAL_HEADER_LEN + self.body.len());
         out.extend_from_slice(&[0; PREFIX_LEN]);
         self.header.encode(serialize, &mut out);
         let prefix =
             Prefix { serialize, header_len: out.len() - PREFIX_LEN, body_len: self.body.len() };
-        let prefix = prefix.to_bytes().ok_or(TooLarge)?;
-        if let Some(target) = out.first_chunk_mut() {
-            *target = prefix;
-        }
+        out[..PREFIX_LEN].copy_from_slice(&prefix.to_bytes()?);
         out.extend_from_slice(&self.body);
-        Ok(Bytes::from(out))
+        Some(Bytes::from(out))
     }
 }
 
 /// Initial capacity for the header of a send, including its properties.
 const TYPICAL_HEADER_LEN: usize = 768;
 
-/// The frame exceeds the size limit.
-struct TooLarge;
-
 /// A header with the language and version of a Java 4.9.7 peer.
-fn proxy_header(code: i32) -> Header {
+pub(crate) fn proxy_header(code: i32) -> Header {
     Header {
         code,
         language: Bytes::from_static(b"JAVA"),

@@ -10,7 +10,7 @@ use memchr::memmem::Finder;
 
 use super::frame::SerializeType;
 use super::header::{FLAG_ONEWAY, FLAG_RESPONSE};
-use super::json::is_whitespace;
+use super::json::skip_whitespace;
 
 static CODE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"code\""));
 static FLAG: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"flag\""));
@@ -89,11 +89,6 @@ fn number(bytes: &[u8]) -> Option<(i32, &[u8])> {
     let add =
         |sum: i32, digit: &u8| sum.wrapping_mul(10).wrapping_add(sign * i32::from(digit - b'0'));
     Some((digits.iter().fold(0, add), rest))
-}
-
-fn skip_whitespace(bytes: &[u8]) -> &[u8] {
-    let blanks = bytes.iter().take_while(|byte| is_whitespace(**byte)).count();
-    bytes.get(blanks..).unwrap_or_default()
 }
 
 #[cfg(test)]

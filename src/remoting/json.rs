@@ -322,8 +322,13 @@ impl<'a> Reader<'a> {
 }
 
 /// Whitespace as defined by fastjson's lexer.
-pub(super) fn is_whitespace(byte: u8) -> bool {
+fn is_whitespace(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x08 | 0x0c)
+}
+
+pub(super) fn skip_whitespace(bytes: &[u8]) -> &[u8] {
+    let blanks = bytes.iter().take_while(|byte| is_whitespace(**byte)).count();
+    bytes.get(blanks..).unwrap_or_default()
 }
 
 fn is_word(byte: u8) -> bool {
@@ -339,19 +344,9 @@ fn is_bare_key(byte: u8) -> bool {
 /// Whether `word` is a decimal number. Like fastjson, accepts a plus sign and leading zeros.
 fn is_number(word: &[u8]) -> bool {
     let digits = |bytes: &[u8]| !bytes.is_empty() && bytes.iter().all(u8::is_ascii_digit);
-    let unsigned = unsigned_part(word);
-    let (mantissa, exponent) = match memchr::memchr2(b'e', b'E', unsigned) {
-        Some(at) => (unsigned.get(..at), unsigned.get(at + 1..)),
-        None => (Some(unsigned), None),
-    };
-    let mantissa = mantissa.unwrap_or_default();
-    let (whole, fraction) = match memchr::memchr(b'.', mantissa) {
-        Some(at) => (mantissa.get(..at), mantissa.get(at + 1..)),
-        None => (Some(mantissa), None),
-    };
-    whole.is_some_and(digits)
-        && fraction.is_none_or(digits)
-        && exponent.is_none_or(|exponent| digits(unsigned_part(exponent)))
+    let mut parts = word.splitn(2, |byte| matches!(byte, b'e' | b'E')).map(unsigned_part);
+    let (mantissa, exponent) = (parts.next().unwrap_or_default(), parts.next());
+    mantissa.splitn(2, |byte| *byte == b'.').chain(exponent).all(digits)
 }
 
 fn unsigned_part(number: &[u8]) -> &[u8] {

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use memchr::memmem::Finder;
 
 use super::frame::SerializeType;
-use super::json::is_whitespace;
+use super::json::skip_whitespace;
 use super::properties::NAME_END;
 
 /// The substring common to all delay property names.
@@ -175,11 +175,6 @@ fn value_of(after_key: &[u8]) -> KeyValue<'_> {
         [b'/', ..] => KeyValue::Unknown,
         value => KeyValue::Found(value),
     }
-}
-
-fn skip_whitespace(bytes: &[u8]) -> &[u8] {
-    let blanks = bytes.iter().position(|byte| !is_whitespace(*byte));
-    after(bytes, blanks.unwrap_or(bytes.len()))
 }
 
 fn starts_with_true(value: &[u8]) -> bool {
