@@ -260,28 +260,27 @@ impl UpstreamConnector {
         let name =
             name.map_err(|_| Invalid("--upstream-tls-name is not a valid host name".to_owned()))?;
         let (ca, identity) = (settings.broker_ca.clone(), settings.to_brokers.clone());
+        Ok(Some(Self { name, ..Self::from_files("--upstream-tls", ca, identity)? }))
+    }
+
+    fn from_files(
+        flag: &'static str,
+        ca: Option<PathBuf>,
+        identity: Option<Identity>,
+    ) -> Result<Self, Invalid> {
         let paths: Vec<_> = identity.iter().flat_map(Identity::files).chain(ca.clone()).collect();
-        let config = Reloadable::read(
-            "--upstream-tls",
-            move || paths.clone(),
-            move || client_config(ca.as_ref(), identity.as_ref()).map(Arc::new),
-        )?;
-        Ok(Some(Self { config, name }))
+        let load = move || client_config(ca.as_ref(), identity.as_ref()).map(Arc::new);
+        Ok(Self { config: Reloadable::read(flag, move || paths.clone(), load)?, name: None })
     }
 
     /// A connector that does not verify server certificates.
     pub(crate) fn unverified() -> Result<Self, Invalid> {
-        let config =
-            Reloadable::read("--tls", Vec::new, || client_config(None, None).map(Arc::new))?;
-        Ok(Self { config, name: None })
+        Self::from_files("--tls", None, None)
     }
 
     /// A connector for proxies whose certificates are issued by a CA in `ca`.
     pub(crate) fn for_peers(ca: PathBuf) -> Result<Self, Invalid> {
-        let paths = vec![ca.clone()];
-        let make = move || client_config(Some(&ca), None).map(Arc::new);
-        let config = Reloadable::read("--admin-ca", move || paths.clone(), make)?;
-        Ok(Self { config, name: None })
+        Self::from_files("--admin-ca", Some(ca), None)
     }
 
     /// Performs the TLS handshake on a socket connected to `address` (`host:port`).
