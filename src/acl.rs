@@ -16,6 +16,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
+use anyhow::bail;
+
 use self::rules::AclRules;
 pub(crate) use self::rules::AuthMethod;
 use self::signature::Secret;
@@ -31,8 +33,6 @@ use crate::util::text_file::unquote;
 
 /// Size limit of `--secret-key-file`.
 const MAX_SECRET_FILE_BYTES: u64 = 4_096;
-/// How a broker's remark starts when its ACL denies a request.
-const DENIAL_PREFIX: &str = "org.apache.rocketmq.acl.common.AclException: ";
 
 /// Permission to sign with the proxy's account. It comes from [`Acl::authorize`], or from a record
 /// or a sealed export line that stores such a decision.
@@ -79,6 +79,11 @@ pub(crate) struct Authorized {
     /// `None` if the proxy has no account.
     pub(crate) grant: Option<Grant>,
 }
+
+/// Why the rules deny a request. It is worded like a broker's remark.
+#[derive(Debug, thiserror::Error)]
+#[error("org.apache.rocketmq.acl.common.AclException: {0}")]
+pub(crate) struct Denial(pub(crate) String);
 
 /// The credentials that the proxy signs with.
 #[derive(Debug)]
@@ -142,22 +147,17 @@ impl Acl {
         }
     }
 
-    /// Applies the rules to a request from `client` (`ip:port`). A denial is worded like a
-    /// broker's. Returns `None` if there are no rules.
+    /// Applies the rules to a request from `client` (`ip:port`). Returns `None` if there are none.
     pub(crate) fn authorize(
         &self,
         request: &Command,
         client: &str,
         right: AccessRight,
-    ) -> Option<Result<Authorized, String>> {
+    ) -> Option<Result<Authorized, Denial>> {
         let rules = self.rules.as_ref()?.load();
         let method = rules.authorize(request, client_ip(client), right);
         let grant = self.account.as_ref().map(|_| Grant(()));
-        Some(
-            method
-                .map(|method| Authorized { method, grant })
-                .map_err(|why| format!("{DENIAL_PREFIX}{why}")),
-        )
+        Some(method.map(|method| Authorized { method, grant }).map_err(Denial))
     }
 
     /// Whether the rules have verified the signature of this request.
@@ -179,14 +179,13 @@ impl Acl {
     }
 
     /// Fails like a broker if the account that signed this send may no longer publish to its topic.
-    pub(crate) fn check_sender(&self, header: Header) -> Result<(), String> {
+    pub(crate) fn check_sender(&self, header: Header) -> anyhow::Result<()> {
         let rules = match (&self.rules, &self.account) {
             (Some(rules), _) => rules,
             // The proxy signs nothing, so the broker decides.
             (None, None) => return Ok(()),
-            (None, Some(_)) => return Err(
+            (None, Some(_)) => bail!(
                 "this series was registered under --acl file; set it, or register the series again"
-                    .to_owned(),
             ),
         };
         let send = Command { header, ..Command::request(0, &[], Default::default()) };
@@ -194,10 +193,10 @@ impl Acl {
         let key = String::from_utf8_lossy(key);
         match rules.load().may_send(&key, &send) {
             Some(true) => Ok(()),
-            Some(false) | None => Err(format!(
-                "{DENIAL_PREFIX}the account {key}, which registered this series, has no PUB \
+            Some(false) | None => bail!(Denial(format!(
+                "the account {key}, which registered this series, has no PUB \
                  permission on the topic in --acl-dir"
-            )),
+            ))),
         }
     }
 

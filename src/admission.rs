@@ -240,7 +240,7 @@ impl Admission {
             BrokerAclMode::Disabled => Ok(()),
             BrokerAclMode::WhiteListed => Err(ProbeError::WhiteListed),
             BrokerAclMode::Enforced(remark) if request.header.ext.get(SIGNATURE).is_none() => {
-                return Err(Rejection::denied(remark.clone()));
+                return Err(Rejection::denied(remark));
             }
             BrokerAclMode::Enforced(_) if is_send(request) => {
                 return Err(Rejection::acl_setup(

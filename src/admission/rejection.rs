@@ -30,8 +30,8 @@ impl Rejection {
     }
 
     /// The ACL denies the request. `remark` is worded like a broker's.
-    pub(super) fn denied(remark: String) -> Self {
-        Self::new(SYSTEM_ERROR, why::SIGNATURE, remark)
+    pub(super) fn denied(remark: impl std::fmt::Display) -> Self {
+        Self::new(SYSTEM_ERROR, why::SIGNATURE, remark.to_string())
     }
 
     /// The ACL configuration of the proxy or the broker does not support the request.

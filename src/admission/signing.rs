@@ -2,7 +2,7 @@
 //! broker would accept none (policy P19). Does no I/O.
 
 use super::Rejection;
-use crate::acl::{AuthMethod, Authorized, Signer};
+use crate::acl::{AuthMethod, Authorized, Denial, Signer};
 use crate::intercept::signature_status::SignatureStatus;
 use crate::remoting::properties::name;
 use crate::upstream::broker_config::{
@@ -18,7 +18,7 @@ pub(super) struct SigningFacts<'a> {
     pub(super) broker: &'a str,
     pub(super) config: &'a BrokerConfig,
     /// The decision of the ACL rules, under `--acl file`.
-    pub(super) rules: Option<Result<Authorized, String>>,
+    pub(super) rules: Option<Result<Authorized, Denial>>,
     pub(super) signature: SignatureStatus,
     /// The rules deny the proxy's own account PUB on the topic.
     pub(super) account_lacks_topic: bool,
@@ -34,7 +34,7 @@ impl SigningFacts<'_> {
         let unsigned_remark = match (&self.config.acl, self.rules) {
             // The account is used anyway, in case ACL is enabled before the due time.
             (BrokerAclMode::Disabled, _) => return Ok(proxy.unwrap_or(Signer::Sender)),
-            (_, Some(Err(remark))) => return Err(Rejection::denied(remark)),
+            (_, Some(Err(denial))) => return Err(Rejection::denied(denial)),
             (BrokerAclMode::WhiteListed, _) if self.probes => {
                 return Err(unsupported(WHITE_LIST_WARNING));
             }
@@ -54,7 +54,7 @@ impl SigningFacts<'_> {
         };
         let Some(proxy) = proxy else {
             return sender.map_err(|cause| match cause {
-                None => Rejection::denied(unsigned_remark.clone()),
+                None => Rejection::denied(unsigned_remark),
                 Some(cause) if name::SCHEDULE.contains(&cause) => unsupported(&format!(
                     "ACL is enabled, and delivery removes {cause}, which invalidates the message's \
                      signature. Let the proxy sign it (--acl file, --access-key)"
@@ -100,7 +100,7 @@ mod tests {
             (None, relative, Accepted, false, Ok(Signer::SenderVerbatim)),
             (None, level, Accepted, false, Err(13)),
             (None, Missing, Accepted, false, Err(1)),
-            (Some(Err(String::new())), Valid, Accepted, false, Err(1)),
+            (Some(Err(Denial(String::new()))), Valid, Accepted, false, Err(1)),
             (allowed(AuthMethod::Signature), relative, Accepted, false, proxy),
             (allowed(AuthMethod::Signature), relative, Accepted, true, Ok(Signer::SenderVerbatim)),
             (allowed(AuthMethod::Signature), level, Accepted, true, Err(13)),

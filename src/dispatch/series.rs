@@ -79,7 +79,8 @@ impl SeriesAdvancer {
         let rule = Recurrence::of(&header).map_err(unreadable)?;
         // The broker checks only the proxy's account.
         if signer.grant().is_some() {
-            self.parts.acl.check_sender(header).map_err(|remark| SendOutcome::Denied { remark })?;
+            let allowed = self.parts.acl.check_sender(header);
+            allowed.map_err(|err| SendOutcome::Denied { remark: err.to_string() })?;
         }
         // Without its advance, the occurrence would be sent again and again.
         let memory = Arc::clone(&self.memory).try_acquire_many_owned(record_len);
