@@ -20,7 +20,7 @@ pub(crate) trait Expirer: Send + Sync {
     fn deadline_ms(&self, hold: &Hold) -> Option<EpochMs>;
 
     /// Returns when the messages are durable in a file.
-    fn save(&self, messages: Vec<Held>) -> BoxFuture<'_, Result<(), String>>;
+    fn save(&self, messages: Vec<Held>) -> BoxFuture<'_, std::io::Result<()>>;
 
     /// Completes a saved message that is leaving its lane. `maybe_sent` is true if an attempt by
     /// this process got no response. Must not block.

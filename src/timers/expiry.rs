@@ -113,12 +113,12 @@ impl Expirer for ExpiryService {
         self.timers.expiry_deadline_ms(hold)
     }
 
-    fn save(&self, messages: Vec<Held>) -> BoxFuture<'_, Result<(), String>> {
+    fn save(&self, messages: Vec<Held>) -> BoxFuture<'_, io::Result<()>> {
         let save = async move {
             let count = messages.len();
             let saved = self.write(messages).await;
             self.report(count, &saved);
-            saved.map_err(|err| err.to_string())
+            saved
         };
         save.boxed()
     }
