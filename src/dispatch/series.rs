@@ -76,7 +76,7 @@ impl SeriesAdvancer {
         let unreadable = |error| SendOutcome::Unreadable { error };
         let (header, signer) =
             Signer::decode(&held.hold.header).map_err(|err| unreadable(err.to_string()))?;
-        let rule = Recurrence::of(&header).map_err(unreadable)?;
+        let rule = Recurrence::of(&header).map_err(|err| unreadable(err.to_string()))?;
         // The broker checks only the proxy's account.
         if signer.grant().is_some() {
             let allowed = self.parts.acl.check_sender(header);

@@ -75,7 +75,7 @@ pub fn decide(command: &Command, arrival_ms: EpochMs, master: bool, policy: &Pol
     let request = ReplyExpectation::of(send.properties(), &command.header.language);
     let schedule = match schedule {
         Ok(schedule) => schedule,
-        Err(remark) => return reject(why::ILLEGAL, remark),
+        Err(err) => return reject(why::ILLEGAL, err.to_string()),
     };
     if is_transactional(send.properties())
         && schedule.mode().is_some_and(|it| it != NameMode::Replace)
@@ -87,7 +87,7 @@ pub fn decide(command: &Command, arrival_ms: EpochMs, master: bool, policy: &Pol
     if schedule.mode() == Some(NameMode::Repeat) {
         return match first_occurrence(command, arrival_ms, policy) {
             Ok(due_ms) => Decision::Hold { due_ms, kind: name::SCHEDULE_REPEAT },
-            Err(remark) => reject(why::ILLEGAL, remark),
+            Err(err) => reject(why::ILLEGAL, err.to_string()),
         };
     }
     if let Some(decision) =
@@ -339,13 +339,13 @@ impl Decider<'_> {
     fn decide_member(
         &self,
         properties: Properties<'_>,
-        schedule: Result<Schedule, String>,
+        schedule: anyhow::Result<Schedule>,
         arrival_ms: EpochMs,
         number: usize,
     ) -> Decision {
         let delay = RequestedDelay::of(properties, arrival_ms, self.policy);
         let decision = match schedule {
-            Err(remark) => reject(why::BATCH, remark),
+            Err(err) => reject(why::BATCH, err.to_string()),
             Ok(schedule) if schedule.mode() == Some(NameMode::Repeat) => {
                 reject(why::BATCH, "a series must be sent singly".to_owned())
             }

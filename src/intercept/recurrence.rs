@@ -2,6 +2,7 @@
 
 mod dialects;
 
+use anyhow::{Context, anyhow};
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
 use jiff::tz::TimeZone;
@@ -45,17 +46,18 @@ enum Pattern {
 
 impl Recurrence {
     /// Fails with the remark for the producer.
-    pub(crate) fn of_registration(header: &Header) -> Result<Self, String> {
+    pub(crate) fn of_registration(header: &Header) -> anyhow::Result<Self> {
         Self::of(&in_stored_syntax(header)?)
     }
 
     /// For a rule that is [`in_stored_syntax`].
-    pub(crate) fn of(header: &Header) -> Result<Self, String> {
+    pub(crate) fn of(header: &Header) -> anyhow::Result<Self> {
         let [given_name, mode] =
             header.properties().find([name::SCHEDULE_NAME, name::SCHEDULE_MODE]);
         let send = Send::of(header).filter(|_| mode == Some(NameMode::Repeat.as_str().as_bytes()));
-        let (send, given_name) =
-            send.zip(given_name).ok_or("a series needs SCHEDULE_NAME and SCHEDULE_MODE=repeat")?;
+        let (send, given_name) = send
+            .zip(given_name)
+            .context("a series needs SCHEDULE_NAME and SCHEDULE_MODE=repeat")?;
         let start_ms = parse_property(header, name::START_DELIVER_TIME, parse_start)?;
         let until_ms = parse_property(header, name::SCHEDULE_UNTIL, parse_until)?;
         let zone = parse_property(header, name::SCHEDULE_ZONE, parse_zone)?;
@@ -64,7 +66,7 @@ impl Recurrence {
         let phase_ms = start_ms.unwrap_or(hash.cast_signed());
         let pattern =
             parse_property(header, name::SCHEDULE_REPEAT, |it| Pattern::parse(it, phase_ms, zone))?;
-        let pattern = pattern.ok_or("SCHEDULE_MODE=repeat needs SCHEDULE_REPEAT")?;
+        let pattern = pattern.context("SCHEDULE_MODE=repeat needs SCHEDULE_REPEAT")?;
         let digest = xxh3_64(
             &header
                 .properties()
@@ -129,7 +131,7 @@ impl Pattern {
 }
 
 /// The header of a registration, with a rule that every release with series can read.
-pub(super) fn in_stored_syntax(header: &Header) -> Result<Header, String> {
+pub(super) fn in_stored_syntax(header: &Header) -> anyhow::Result<Header> {
     let mut zone = parse_property(header, name::SCHEDULE_ZONE, |it| Ok(dialects::zone(it)?))?;
     let rule = parse_property(header, name::SCHEDULE_REPEAT, |text| {
         let (prefix, rule) = dialects::split_zone(text);
@@ -157,13 +159,13 @@ fn parse_property<T>(
     header: &Header,
     property: &str,
     parse: impl FnOnce(&str) -> Result<T, String>,
-) -> Result<Option<T>, String> {
+) -> anyhow::Result<Option<T>> {
     let Some(value) = header.properties().get(property) else { return Ok(None) };
     let parsed = match value.len() {
         ..=MAX_VALUE_BYTES => parse(String::from_utf8_lossy(value).trim()),
         _ => Err(format!("is longer than {MAX_VALUE_BYTES} bytes")),
     };
-    parsed.map(Some).map_err(|cause| format!("{property}={} {cause}", Excerpt(value)))
+    parsed.map(Some).map_err(|cause| anyhow!("{property}={} {cause}", Excerpt(value)))
 }
 
 /// Zero aligns an interval with the clock.

@@ -1,5 +1,7 @@
 //! Parses the properties of named and expiring messages. Does no I/O.
 
+use anyhow::{Context, anyhow, bail};
+
 use super::delay::{Excerpt, Kind, RequestedDelay};
 use super::java_number;
 use super::transaction_marks::without_marks;
@@ -52,25 +54,25 @@ pub(crate) struct Schedule {
 
 impl Schedule {
     /// Fails with the remark for the producer.
-    pub(crate) fn of(properties: Properties<'_>) -> Result<Self, String> {
+    pub(crate) fn of(properties: Properties<'_>) -> anyhow::Result<Self> {
         if !may_have_schedule(properties.bytes()) {
             return Ok(Self::default());
         }
         // A broker ignores an empty property, so a cancel could be delivered as a message.
         if let Some(empty) = name::SCHEDULE.into_iter().find(|it| properties.has_empty(it)) {
-            return Err(format!("{empty} is empty"));
+            bail!("{empty} is empty");
         }
         let [given_name, mode, expire_ms] = properties.find(name::SCHEDULE);
         let naming = match (given_name, mode) {
             (None, None) => None,
             (None, Some(mode)) => {
-                return Err(format!("SCHEDULE_MODE={} needs a SCHEDULE_NAME", Excerpt(mode)));
+                bail!("SCHEDULE_MODE={} needs a SCHEDULE_NAME", Excerpt(mode));
             }
             (Some(_), _) if properties.get(name::TIMER_DEL_UNIQKEY).is_some() => {
-                return Err("SCHEDULE_NAME cannot be combined with TIMER_DEL_UNIQKEY".to_owned());
+                bail!("SCHEDULE_NAME cannot be combined with TIMER_DEL_UNIQKEY");
             }
             (Some(given), mode) => {
-                let invalid = |cause| format!("SCHEDULE_NAME={} {cause}", Excerpt(given));
+                let invalid = |cause| anyhow!("SCHEDULE_NAME={} {cause}", Excerpt(given));
                 let name = check_name(given).map_err(invalid)?.to_owned();
                 Some(Naming { name, mode: mode.map_or(Ok(NameMode::Replace), parse_mode)? })
             }
@@ -78,7 +80,7 @@ impl Schedule {
         let is_single =
             naming.as_ref().is_none_or(|it| matches!(it.mode, NameMode::Replace | NameMode::Keep));
         if is_single && properties.get(name::SCHEDULE_REPEAT).is_some() {
-            return Err("SCHEDULE_REPEAT needs SCHEDULE_NAME and SCHEDULE_MODE=repeat".to_owned());
+            bail!("SCHEDULE_REPEAT needs SCHEDULE_NAME and SCHEDULE_MODE=repeat");
         }
         Ok(Self { naming, expire_ms: expire_ms.map(parse_expiry).transpose()? })
     }
@@ -134,30 +136,30 @@ pub(crate) fn name_hash(name: &str, topic: &[u8]) -> u64 {
 }
 
 /// Validates a name. The error text has no subject, as in "is not UTF-8".
-pub(crate) fn check_name(name: &[u8]) -> Result<&str, String> {
+pub(crate) fn check_name(name: &[u8]) -> anyhow::Result<&str> {
     if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
-        return Err(format!("has {} bytes; a name has 1 to {MAX_NAME_BYTES}", name.len()));
+        bail!("has {} bytes; a name has 1 to {MAX_NAME_BYTES}", name.len());
     }
-    let name = std::str::from_utf8(name).map_err(|_| "is not UTF-8")?;
+    let name = std::str::from_utf8(name).ok().context("is not UTF-8")?;
     if name.chars().any(|it| it.is_whitespace() || it.is_control()) {
-        return Err("contains a space or a control character".to_owned());
+        bail!("contains a space or a control character");
     }
     Ok(name)
 }
 
-fn parse_mode(mode: &[u8]) -> Result<NameMode, String> {
+fn parse_mode(mode: &[u8]) -> anyhow::Result<NameMode> {
     match mode {
         b"replace" => Ok(NameMode::Replace),
         b"keep" => Ok(NameMode::Keep),
         b"cancel" => Ok(NameMode::Cancel),
         b"repeat" => Ok(NameMode::Repeat),
-        _ => Err(format!("SCHEDULE_MODE={} is not replace, keep, cancel or repeat", Excerpt(mode))),
+        _ => bail!("SCHEDULE_MODE={} is not replace, keep, cancel or repeat", Excerpt(mode)),
     }
 }
 
-fn parse_expiry(value: &[u8]) -> Result<u64, String> {
+fn parse_expiry(value: &[u8]) -> anyhow::Result<u64> {
     let number = java_number::parse_long(value).ok().and_then(|ms| u64::try_from(ms).ok());
-    number.filter(|ms| (1..=LONGEST_DELAY_MS.cast_unsigned()).contains(ms)).ok_or_else(|| {
+    number.filter(|ms| (1..=LONGEST_DELAY_MS.cast_unsigned()).contains(ms)).with_context(|| {
         format!(
             "SCHEDULE_EXPIRE_MS={} is not a number of milliseconds from 1 to {LONGEST_DELAY_MS}; it \
              takes the greatest acceptable lateness, not a date",
@@ -172,6 +174,7 @@ mod tests {
 
     fn parse(text: &str) -> Result<Schedule, String> {
         Schedule::of(Properties::new(text.replace('=', "\u{1}").replace(';', "\u{2}").as_bytes()))
+            .map_err(|err| err.to_string())
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Checks the send that registers a series, and marks its record (policy P22). Does no I/O.
 
+use anyhow::bail;
+
 use super::delay::{Kind, has_level};
 use super::recurrence::{Recurrence, in_stored_syntax};
 use crate::clock::EpochMs;
@@ -19,7 +21,7 @@ pub(super) fn first_occurrence(
     send: &Command,
     arrival_ms: EpochMs,
     policy: &Policy,
-) -> Result<EpochMs, String> {
+) -> anyhow::Result<EpochMs> {
     let properties = send.header.properties();
     let is_other_delay = |kind: &Kind| match kind {
         Kind::StartDeliverTime => false,
@@ -27,25 +29,25 @@ pub(super) fn first_occurrence(
         _ => properties.get(kind.property()).is_some(),
     };
     if let Some(other) = Kind::ALL.into_iter().find(is_other_delay).map(Kind::property) {
-        return Err(format!("a series cannot have {other}; set its start with __STARTDELIVERTIME"));
+        bail!("a series cannot have {other}; set its start with __STARTDELIVERTIME");
     }
     if send.body.len() > MAX_BODY_BYTES || properties.len() > MAX_PROPERTIES_BYTES {
-        return Err("a series can have a body of 64 KiB and properties of 16 KiB at most".into());
+        bail!("a series can have a body of 64 KiB and properties of 16 KiB at most");
     }
     let rule = Recurrence::of_registration(&send.header)?.within_longest_delay(arrival_ms);
     match (rule.next_after(arrival_ms), rule.until_ms) {
         (Some(first_ms), _) if first_ms.saturating_sub(arrival_ms) <= policy.max_delay_ms => {
             Ok(first_ms)
         }
-        (Some(first_ms), _) => Err(format!(
+        (Some(first_ms), _) => bail!(
             "the first occurrence is at {}; the maximum delay is {} (--max-delay)",
             utc(first_ms),
             Millis(policy.max_delay_ms.into())
-        )),
+        ),
         (None, Some(until_ms)) => {
-            Err(format!("no occurrence is left before SCHEDULE_UNTIL, which is {}", utc(until_ms)))
+            bail!("no occurrence is left before SCHEDULE_UNTIL, which is {}", utc(until_ms))
         }
-        (None, None) => Err("SCHEDULE_REPEAT matches no date in the next ten years".to_owned()),
+        (None, None) => bail!("SCHEDULE_REPEAT matches no date in the next ten years"),
     }
 }
 

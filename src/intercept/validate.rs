@@ -4,6 +4,8 @@
 //! Does no I/O. Called by [`crate::session`] before a send becomes a record. Broker-specific limits
 //! (topics, maximum message size) come from [`crate::upstream`].
 
+use anyhow::{Context, bail, ensure};
+
 use super::hold;
 use super::java_number;
 use crate::remoting::command::Command;
@@ -48,40 +50,35 @@ impl StoredSize {
 }
 
 /// Validates a send and returns its stored size on a broker in `cluster`.
-pub(crate) fn check(send: &Command, cluster: &str) -> Result<StoredSize, String> {
-    hold::check(send).map_err(|err| err.to_string())?;
-    let view = Send::of(&send.header).ok_or("not a send request")?;
+pub(crate) fn check(send: &Command, cluster: &str) -> anyhow::Result<StoredSize> {
+    hold::check(send)?;
+    let view = Send::of(&send.header).context("not a send request")?;
     for field in REQUIRED_NUMERIC_FIELDS {
         let key = field.key(send.header.code);
-        let value = view.field(field).ok_or_else(|| format!("the field {key} is missing"))?;
+        let value = view.field(field).with_context(|| format!("the field {key} is missing"))?;
         let is_number = match field {
             SendField::BornTimestamp => java_number::parse_long(value).is_ok(),
             _ => java_number::parse_int(value).is_some(),
         };
-        if !is_number {
-            return Err(format!("the field {key} is not a valid integer"));
-        }
+        ensure!(is_number, "the field {key} is not a valid integer");
     }
     if is_hidden_from_consumers(&view) {
-        return Err(
+        bail!(
             "sysFlag marks the message as prepared or rolled back, but TRAN_MSG is not set; \
              consumers would never receive it"
-                .to_owned(),
         );
     }
     let topic = String::from_utf8_lossy(view.topic());
     let units = topic.encode_utf16().count();
     if units > MAX_TOPIC_UNITS {
-        return Err(format!(
-            "the topic name has {units} characters; the limit is {MAX_TOPIC_UNITS}"
-        ));
+        bail!("the topic name has {units} characters; the limit is {MAX_TOPIC_UNITS}");
     }
     let properties = stored_properties_len(view.properties(), cluster);
     if properties > MAX_PROPERTIES_BYTES {
-        return Err(format!(
+        bail!(
             "the properties take {properties} bytes on the broker; the limit is \
              {MAX_PROPERTIES_BYTES}"
-        ));
+        );
     }
     Ok(StoredSize {
         body: send.body.len(),
@@ -125,7 +122,7 @@ mod tests {
         let mut send = Command::request(10, &FIELDS, Bytes::from_static(b"body"));
         let value = Bytes::copy_from_slice(value.as_bytes());
         send.header.ext.set(Bytes::copy_from_slice(key.as_bytes()), value);
-        check(&send, "DefaultCluster")
+        check(&send, "DefaultCluster").map_err(|err| err.to_string())
     }
 
     #[test]
@@ -142,13 +139,19 @@ mod tests {
             }
             let remaining = FIELDS.into_iter().filter(|(key, _)| *key != field);
             let send = Command::request(10, &remaining.collect::<Vec<_>>(), Bytes::new());
-            assert_eq!(check(&send, "c"), Err(format!("the field {field} is missing")));
+            assert_eq!(
+                check(&send, "c").unwrap_err().to_string(),
+                format!("the field {field} is missing")
+            );
         }
         assert!(check_with("queueId", "2147483648").is_err());
         assert!(check_with("bornTimestamp", "1766000000000").is_ok());
         let letters = [("b", "T"), ("e", "0.0"), ("f", "0"), ("g", "1"), ("h", "0")];
         let send = Command::request(310, &letters, Bytes::new());
-        assert_eq!(check(&send, "c"), Err("the field e is not a valid integer".to_owned()));
+        assert_eq!(
+            check(&send, "c").unwrap_err().to_string(),
+            "the field e is not a valid integer"
+        );
     }
 
     #[test]

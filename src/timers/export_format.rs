@@ -146,7 +146,7 @@ pub(crate) fn read(
         hold.set_restored();
     }
     if source.is_series || hold.is_series() {
-        Recurrence::of_registration(&send.header)?;
+        Recurrence::of_registration(&send.header).map_err(|err| err.to_string())?;
         hold.name().ok_or("marks: a series needs the mark of its name")?;
         hold = into_series(hold);
     }

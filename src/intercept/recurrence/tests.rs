@@ -2,7 +2,7 @@ use super::*;
 use crate::remoting::command::Command;
 
 /// `more` has further properties, as in `A=1;B=2`.
-fn parse(rule: &str, more: &str) -> Result<Recurrence, String> {
+fn parse(rule: &str, more: &str) -> anyhow::Result<Recurrence> {
     let properties = format!("SCHEDULE_NAME=n;SCHEDULE_MODE=repeat;SCHEDULE_REPEAT=RULE;{more}");
     let properties = properties.replace('=', "\u{1}").replace(';', "\u{2}").replace("RULE", rule);
     let ext = [("b", "Orders"), ("i", &*properties)];
@@ -119,7 +119,7 @@ fn a_bad_rule_is_explained() {
         ("1s", "SCHEDULE_UNTIL=1800000000", "milliseconds since 1970, nor a date"),
         ("1s", "__STARTDELIVERTIME=-1", "milliseconds since 1970"),
     ] {
-        let remark = parse(rule, more).unwrap_err();
+        let remark = parse(rule, more).unwrap_err().to_string();
         assert!(remark.contains(expected), "{rule}: {remark}");
     }
 }

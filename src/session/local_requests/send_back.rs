@@ -105,7 +105,7 @@ impl ClientRequest {
             return Err(illegal(why::LEFT_ALONE, "the topic is not held"));
         }
         let size = validate::check(&send, &admission.broker.cluster);
-        let size = size.map_err(|fault| illegal(why::ILLEGAL, &fault))?;
+        let size = size.map_err(|fault| illegal(why::ILLEGAL, &fault.to_string()))?;
         let action = AdmissionAction::Retry { send: &send, size };
         let signer = admission.admit(&self.command, action).await?.signer;
         self.shared.check_quota(topic_of(&send))?;

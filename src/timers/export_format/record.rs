@@ -174,7 +174,7 @@ impl ExportRecord {
         if let Some(TextMap(properties)) = properties {
             record.set_properties(properties)?;
         }
-        validate::check(&record.send, "")?;
+        validate::check(&record.send, "").map_err(|err| err.to_string())?;
         Ok(record)
     }
 

@@ -143,7 +143,7 @@ impl Producer {
         PreparedSend { to, mut request, due_ms }: PreparedSend,
         now_ms: EpochMs,
     ) -> anyhow::Result<(SendOutcome, String)> {
-        let mode = Schedule::of(request.header.properties()).map_err(anyhow::Error::msg)?.mode();
+        let mode = Schedule::of(request.header.properties())?.mode();
         let client = self.connection(&to.address).await.map_err(|err| to.explain(&err))?;
         let attempt = async |request| {
             let request = client.sign(request, Some(Grant::for_operator()));
