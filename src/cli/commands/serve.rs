@@ -280,9 +280,9 @@ pub(crate) struct ServeArgs {
     adopt_store: bool,
 
     /// Token file for admin API authentication, reloaded when it changes. Each line is `NAME read
-    /// TOKEN` or `NAME full TOKEN`, with a token of at least 16 characters. Without it, held
-    /// messages are accessible to all local users if --admin is a loopback address, and to nobody
-    /// otherwise.
+    /// TOKEN`, `NAME full TOKEN` or `NAME app TOKEN TOPIC,TOPIC`, with a token of at least 16
+    /// characters. Without it, held messages are accessible to all local users if --admin is a
+    /// loopback address, and to nobody otherwise.
     #[arg(long, value_name = "FILE")]
     admin_token_file: Option<PathBuf>,
 
