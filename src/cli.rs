@@ -141,7 +141,7 @@ fn into_action(
 /// The clap definition of the command line, for shell completions and man pages.
 pub fn command() -> clap::Command {
     let command = Cli::command().mut_subcommands(add_common_flags);
-    help::group_commands(command.mut_subcommands(sources::add_flags))
+    help::group_commands(command.mut_subcommands(sources::add_flags).mut_subcommands(help::shorten))
 }
 
 /// Rewrites `--flag -1s` to `--flag=-1s`. Clap would parse `-1s` as short flags, and its error

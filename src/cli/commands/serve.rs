@@ -44,7 +44,7 @@ const MAX_DELAY_RANGE: (&str, &str) = ("1s", "3660d");
 #[derive(Debug, Args)]
 #[command(
     mut_args(as_setting),
-    after_help = "\
+    after_long_help = "\
 Example, for clients on the same machine:
   rocketmq-timer-proxy serve --namesrv '10.0.0.1:9876;10.0.0.2:9876' \\
       --data-dir /var/lib/rocketmq-timer-proxy
