@@ -29,7 +29,7 @@ usage() {
 		Usage: benches/compare.sh [--quick] [--long] [--only orders|cancel|journal] [--binary FILE] [--out FILE]
 
 		Starts a stock RocketMQ $NEW with and without SYNC_FLUSH, and a stock $OLD behind the proxy, all on loopback. Runs the same
-		workloads against each in turn, and writes the results and their verdicts to docs/reference/benchmarks.md. Holds and
+		workloads against each in turn, and writes the results to docs/reference/benchmarks.md. Holds and
 		cancels are also compared with a stock $ROCKSDB that has its RocksDB timer store, which needs 16 GiB of free disk space. The
 		journal is measured on a stock $OLD SYNC_MASTER with a slave. A chart is written beside the report. The order mix needs
 		a quiet machine. Elsewhere each ratio has an interval, and noise only widens it.

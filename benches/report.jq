@@ -1,5 +1,4 @@
 # Formats several `bench --json` reports of one machine as docs/reference/benchmarks.md. Called by compare.sh.
-# The verdicts come from the reports; src/bench/thresholds.rs is the only place that judges results.
 
 def commas: tostring | if length > 3 then (.[:-3] | commas) + "," + .[-3:] else . end;
 def places($n): . * pow(10; $n) | round / pow(10; $n);
@@ -28,9 +27,9 @@ def significant: if . == 0 then . else places(1 - (log10 | floor)) end
 def interval: if . then "\(.[0] | significant) to \(.[1] | significant)" else "–" end;
 
 def ratios:
-    "| Comparison | Ratio | 95% interval | Pairs | Control | Goal | Verdict |", "|---|---|---|---|---|---|---|",
+    "| Comparison | Ratio | 95% interval | Pairs | Control |", "|---|---|---|---|---|",
     (.[] | select(.pairs)
-        | "| \(.what) | \(.seen | significant) | \(.interval | interval) | \(.pairs) | \(.control.interval | interval) | \(.bar) | \(.verdict) |"),
+        | "| \(.what) | \(.seen | significant) | \(.interval | interval) | \(.pairs) | \(.control.interval | interval) |"),
     "";
 
 def orders:
@@ -123,7 +122,7 @@ def journal:
   "- At the peak rate, a cancel is slower than at a stock 5.5.0, which neither looks the message up nor syncs before it responds.",
   "- Plain sends are slower than on a direct connection, because they take one more hop.", "",
   "## Method", "",
-  "`benches/compare.sh` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`, which also prints its targets and regression thresholds.", "",
+  "`benches/compare.sh` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`.", "",
   "- Machine: \(.machine.cpu), \(.machine.cores) cores, \(.machine.memory_mib / 1024 | round) GiB, Linux \(.machine.kernel). Brokers, proxy and load generator share it, over loopback.",
   "- \"proxy\" is the static binary of the packages, version \(.version), with `--flush sync` and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
   "- \"stock 5.3.3\" has default settings and acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers are warmed up first.",
@@ -131,8 +130,6 @@ def journal:
   "- A ratio is the median of the rounds' ratios, and its interval comes from the sign test. A pair is discarded if its steal times differ by over five points, unless fewer than six would remain.",
   "- The control compares two consecutive turns of one subject. Thirty pairs grow to at most 45 until its interval includes 1 and is within 10% of it.",
   "- An interval covers the noise within one run. A ratio can also shift with the host's load between runs.",
-  "- A goal is met or missed only if the whole interval is on one side of it.",
-  "- The cancel rates without a peer have no goal. Their thresholds only guard against regressions.",
   "- A burst takes seconds, so it gets only seven pairs.",
   "- Bursts without a ratio, pending messages, names and takeovers are measured once. Bodies have 1 KiB unless stated.",
   "- Lateness is measured at 1,000 sends per second, without a journal.",
