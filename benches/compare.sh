@@ -61,7 +61,7 @@ main() {
     if [[ -n $ONLY ]]; then
         cp "$SCRATCH/$ONLY.json" "$OUT"
     else
-        local chart=${OUT%.md}.svg reports=("$SCRATCH"/{orders,hold,journal,steady,storm,mixed,relay,cancel,pending,names}.json)
+        local chart=${OUT%.md}.svg reports=("$SCRATCH"/{orders,sustained,hold,journal,steady,storm,mixed,relay,cancel,pending,names}.json)
         jq --slurp --raw-output --arg chart "${chart##*/}" --from-file "$ROOT/benches/report.jq" "${reports[@]}" >"$OUT"
         jq --slurp --raw-output --from-file "$ROOT/benches/chart.jq" "${reports[@]}" >"$chart"
     fi
@@ -80,6 +80,8 @@ measure_unreplicated() {
     measure storm storm "${STORM[@]}" --target "$NEW_NAME=$NEW_AT" --target "$BOTH_NAME=$BOTH_AT"
     measure mixed mixed "${MIXED[@]}" --target "$BOTH_NAME=$BOTH_AT" --target "$UNBATCHED_NAME=$UNBATCHED_AT"
     measure relay relay "${RELAY[@]}" --target "$OLD_NAME=$OLD_AT" --target "$BOTH_NAME=$BOTH_AT"
+    # Last, because it leaves millions of messages on the broker.
+    measure sustained sustained "${SUSTAINED[@]}" --target "$NEW_NAME=$NEW_AT"
     stop_all
 }
 
@@ -129,6 +131,8 @@ parse_options() {
     NAMES=(--messages 3000)
     WARM=(--slice 7s)
     HOLD=("${pairs[@]}" --shapes '4x64,1x32,1x1')
+    # A turn must outlast the 15 s that a round of the far thread may wait.
+    SUSTAINED=(--runs 7 --messages 1000000)
     STEADY=(--runs 2 --slice 3s)
     # A burst takes seconds, so it gets seven pairs, or one run if it has no ratio.
     STORM=(--runs 1 --slice 2s --messages 50000)
@@ -145,6 +149,7 @@ parse_options() {
                 NAMES=(--messages 1000)
                 WARM=(--quick)
                 HOLD=(--quick)
+                SUSTAINED=(--quick)
                 STEADY=(--quick)
                 STORM=(--quick)
                 MIXED=(--quick)

@@ -110,7 +110,9 @@ def journal:
   "## Results", "",
   "These figures depend on the machine and its load. Compare them only within a row.", "",
   "Delayed sends accepted per second. \"1 x 32\" is one connection with 32 requests in flight, as in a Java application with 32 sending threads.", "",
-  ($parts.hold | map(select(.case | contains("in batches") | not) | .case |= split(" in flight")[0]) | table("In flight"; "accepted_per_s")),
+  (($parts.hold | map(select(.case | contains("in batches") | not) | .case |= split(" in flight")[0]))
+      + ($parts.sustained | map(.case |= sub(" in flight,"; ", sustained for")))
+      | table("In flight"; "accepted_per_s")),
   "Seconds until the last message of a burst is stored by the broker:", "",
   ($parts.mixed | table("Burst"; "last_after_s")),
   ($parts.cancel // empty | cancel),
@@ -130,7 +132,8 @@ def journal:
   "- A ratio is the median of the rounds' ratios, and its interval comes from the sign test. A pair is discarded if its steal times differ by over five points, unless fewer than six would remain.",
   "- The control compares two consecutive turns of one subject. Thirty pairs grow to at most 45 until its interval includes 1 and is within 10% of it.",
   "- An interval covers the noise within one run. A ratio can also shift with the host's load between runs.",
-  "- A burst takes seconds, so it gets only seven pairs.",
+  "- The sustained rate is no peak rate: its long turns include the background work done meanwhile. Each turn has a new proxy.",
+  "- Bursts and sustained turns take seconds, so they get only seven pairs.",
   "- Bursts without a ratio, pending messages, names and takeovers are measured once. Bodies have 1 KiB unless stated.",
   "- Lateness is measured at 1,000 sends per second, without a journal.",
   "- An early or missing message fails the run. Lateness at a stock broker comes from its store time, in whole milliseconds.",

@@ -43,6 +43,7 @@ pub(crate) enum Scenario {
     Reclaim,
     Journal,
     Names,
+    Sustained,
 }
 
 impl Scenario {
@@ -55,6 +56,7 @@ impl Scenario {
             Self::Reclaim,
             Self::Journal,
             Self::Names,
+            Self::Sustained,
         ])
     }
 
@@ -67,6 +69,7 @@ impl Scenario {
             Self::Reclaim => "reclaim",
             Self::Journal => "journal",
             Self::Names => "names",
+            Self::Sustained => "sustained",
         }
     }
 
@@ -81,6 +84,7 @@ impl Scenario {
             Self::Reclaim => "disk space after cancelling 95% of the pending messages",
             Self::Journal => "hold rate, standby lag and takeover with --journal; needs a --target",
             Self::Names => "replaces by name beside the hold rate, with many names and with one",
+            Self::Sustained => "hold rate over --messages sends without a pause",
         }
     }
 
@@ -98,7 +102,7 @@ impl Scenario {
             Self::Part(Part::Disk) => options.max_slice_messages() / 6,
             Self::Part(Part::Hold) => options.max_case_messages(),
             Self::Part(Part::Steady) => options.steady_messages(),
-            Self::Part(Part::Storm) | Self::Mixed => options.messages,
+            Self::Part(Part::Storm) | Self::Mixed | Self::Sustained => options.messages,
             Self::Part(Part::Pending) | Self::Reclaim => options.pending + options.near,
             Self::Part(Part::Relay) => 0,
             Self::Orders(None) => orders::SCALE * options.messages,
@@ -124,6 +128,7 @@ pub(super) fn measure(scenario: Scenario, bench: &BenchContext) -> anyhow::Resul
         Scenario::Reclaim => reclaim::measure(bench),
         Scenario::Journal => journal::measure(bench),
         Scenario::Names => names::measure(bench),
+        Scenario::Sustained => hold::measure_sustained(bench),
         Scenario::Part(Part::Disk) => disk::measure(bench),
         Scenario::Part(Part::Hold) => {
             hold::measure(bench)?.into_iter().map(Ok).chain(batches::measure(bench)).collect()

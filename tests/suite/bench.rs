@@ -74,16 +74,19 @@ fn rejects_a_proxy_data_directory() {
 fn optional_scenarios_count_correctly() {
     let dir = tempfile::tempdir().unwrap();
     let output = Command::new(crate::BINARY)
-        .args(["bench", "mixed", "orders", "reclaim", "--json", "--quick", "--slice", "50ms"])
-        .args(["--messages", "50", "--pending", "300", "--data-dir"])
+        .args(["bench", "mixed", "orders", "reclaim", "sustained", "--json", "--quick"])
+        .args(["--slice", "50ms", "--messages", "50", "--pending", "300", "--data-dir"])
         .arg(dir.path())
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    for (scenario, expected) in
-        [("mixed", &[50; 14][..]), ("orders", &[50, 500, 50]), ("reclaim", &[300])]
-    {
+    for (scenario, expected) in [
+        ("mixed", &[50; 14][..]),
+        ("orders", &[50, 500, 50]),
+        ("reclaim", &[300]),
+        ("sustained", &[50]),
+    ] {
         let messages = rows(&report, scenario).iter().map(|row| &row["figures"]["messages"]);
         assert_eq!(
             messages.map(|it| it.as_u64().unwrap()).collect::<Vec<_>>(),

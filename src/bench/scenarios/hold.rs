@@ -1,13 +1,14 @@
 //! Throughput and latency of delayed sends, with a fixed number of sends in flight.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::alternate;
 use crate::bench::environment::{BenchContext, Testbed};
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::{Options, Shape};
-use crate::bench::report::Case;
+use crate::bench::report::{Case, format_count};
 use crate::bench::sample::Sample;
 use crate::bench::traffic::Traffic;
 use crate::clock::{Clock, SystemClock};
@@ -32,6 +33,18 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
         compare(bench, case, subjects, shape)
     });
     cases.collect()
+}
+
+/// Unlike a short slice, a long run competes with the background work that it causes. Each run has a
+/// new proxy, so that none of that work falls into another subject's turn.
+pub(super) fn measure_sustained(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
+    let (options, shape) = (&bench.options, Shape::APPLICATION);
+    let case = format!("{shape} in flight, {} sends", format_count(options.messages));
+    let case = alternate(bench, case, options.runs, &mut bench.subjects(), |subject| {
+        let mut testbed = bench.testbed(subject, options.messages)?;
+        send(bench, &mut testbed, shape, Traffic::Keyed, Duration::MAX)
+    })?;
+    Ok(vec![case])
 }
 
 pub(super) fn shapes(options: &Options) -> Vec<Shape> {
@@ -65,10 +78,21 @@ pub(super) fn measure_rate(
     traffic: Traffic,
 ) -> anyhow::Result<Sample> {
     testbed.ledger = Arc::new(TimingLedger::new(bench.options.max_slice_messages()));
+    send(bench, testbed, shape, traffic, bench.options.short_slice())
+}
+
+/// Sends until `time` has passed or the ledger is full.
+fn send(
+    bench: &BenchContext,
+    testbed: &mut Testbed,
+    shape: Shape,
+    traffic: Traffic,
+    time: Duration,
+) -> anyhow::Result<Sample> {
     let due = SystemClock::new().wall_ms() + bench.options.delay.as_millis() as i64;
     testbed.start_cpu_timer();
     let load = Workload { traffic, ..testbed.workload(bench.options.body) };
-    let per_s = load.run_for(bench.options.short_slice(), shape, |_| due)?;
+    let per_s = load.run_for(time, shape, |_| due)?;
     let (accepted, latencies) = (testbed.ledger.accepted_count(), testbed.ledger.response_times());
     let sample = Sample::default()
         .measured("accepted_per_s", per_s)

@@ -100,8 +100,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "COUNT", default_value = "1000", value_parser = count(1..=100_000))]
     rate: usize,
 
-    /// Number of messages in the storm (burst), mixed and orders scenarios, and of names in the
-    /// names scenario [default: 50000, or 5000 with --quick].
+    /// Number of messages in the storm (burst), mixed, orders and sustained scenarios, and of names
+    /// in the names scenario [default: 50000, or 5000 with --quick].
     #[arg(long, value_name = "COUNT", value_parser = count(1..=10_000_000))]
     messages: Option<usize>,
 
