@@ -203,7 +203,7 @@ prepare() {
     [[ -n $ONLY ]] || fetch_jars "$NEW-broker"
     # On a disk, which the usual place for such folders may not be.
     TMPDIR=$CACHE scratch_dir SCRATCH
-    mkdir "$SCRATCH"/{old,new,sync,rocksdb,pair}-{namesrv,broker} "$SCRATCH"/{proxy,unbatched,pair-slave}
+    mkdir "$SCRATCH"/{old,new,sync,rocksdb,pair}-{namesrv,broker} "$SCRATCH"/{proxy,orders,unbatched,pair-slave}
     PROXY_BINARY=$SCRATCH/rocketmq-timer-proxy
     if [[ -n $BINARY ]]; then cp "$BINARY" "$PROXY_BINARY"; else build_static "$PROXY_BINARY"; fi
     BEGAN_MS=$(now_ms)

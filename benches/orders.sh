@@ -15,7 +15,12 @@ measure_orders() {
 
     start_replicated_broker
     on_disk "${CLOUD_DISK[@]}" start_journaled_pair
-    measure_warm_mix "journaled pair on $OLD_NAME, 5 ms per sync" 200 "proxy=$GROUP_AT"
+    measure_warm_mix "journaled pair on $OLD_NAME, 5 ms per sync" 200 "proxy=$GROUP_AT" --target "bypass=$PAIR_AT"
+    stop_all
+    start_stock "$OLD" old OLD_AT
+    warm_up --target "$OLD_NAME=$OLD_AT"
+    start_proxy orders BOTH_AT "$OLD_AT" 0
+    measure_warm_mix "$BOTH_NAME, local disk" 2000 "proxy=$BOTH_AT" --target "bypass=$OLD_AT"
     stop_all
     start_rocksdb_broker
     measure_warm_mix "$ROCKSDB_NAME, local disk" 2000 "$ROCKSDB_NAME=$ROCKSDB_AT"
@@ -32,10 +37,10 @@ measure_mix() {
     jq --arg setup "$1" '.parts.orders[].setup = $setup' "$SCRATCH/mix.json" >>"$SCRATCH/mixes.json"
 }
 
-# measure_warm_mix SETUP RATE TARGET: after the broker's JVM has compiled the code for this load.
+# measure_warm_mix SETUP RATE TARGET [ARGUMENT...]: after the broker's JVM has compiled the code for this load.
 measure_warm_mix() {
     bench orders --mix usual --rate "$2" --duration 15s --target "$3" >>"$SCRATCH/warm.log" 2>&1
-    measure_mix "$1" usual "$2" --target "$3"
+    measure_mix "$1" usual "$2" --target "$3" "${@:4}"
 }
 
 # on_disk MILLISECONDS IOPS MB_PER_S COMMAND...: slows the disks of the proxies that the command starts.

@@ -59,7 +59,6 @@ def other_results:
     "| exported messages per second | \(figure("pending"; "proxy"; "exported_per_s")) |",
     "| imported messages per second | \(figure("pending"; "proxy"; "imported_per_s")) |",
     "| bulk cancels per second | \(figure("pending"; "proxy"; "bulk_cancels_per_s")) |",
-    "| p99 lateness at 4.9.7, ms | \(figure("steady"; "proxy + 4.9.7"; "late_p99_ms")) |",
     "| p99 lateness of another topic during a uniform burst, ms | \(figure("mixed"; "proxy + 4.9.7"; "other_topic_late_p99_ms")) |",
     "| latency added by relaying, 4 x 16 in flight, µs | \(figure("relay"; "proxy"; "added_p50_us")) |", "";
 
@@ -135,6 +134,6 @@ def journal:
   "- The sustained rate is no peak rate: its long turns include the background work done meanwhile. Each turn has a new proxy.",
   "- Bursts and sustained turns take seconds, so they get only seven pairs.",
   "- Bursts without a ratio, pending messages, names and takeovers are measured once. Bodies have 1 KiB unless stated.",
-  "- Lateness is measured at 1,000 sends per second, without a journal.",
+  "- A direct send has no delay and bypasses the proxy, during the same run. Its lateness is that of the machine and the broker.",
   "- An early or missing message fails the run. Lateness at a stock broker comes from its store time, in whole milliseconds.",
   (.notes[] | "- Note: \(.)")

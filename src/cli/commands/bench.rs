@@ -88,7 +88,8 @@ pub(crate) struct BenchArgs {
 
     /// Run the orders scenario with named orders at --rate. Nine in ten are cancelled after 2 to
     /// 40 s, and the others are delivered. With --target, only the targets are measured; those
-    /// whose NAME does not start with "proxy" get cancels by unique key.
+    /// whose NAME does not start with "proxy" get cancels by unique key. One named "bypass" is the
+    /// cluster behind a proxy, and gets only the direct sends that lateness is compared with.
     #[arg(long, value_name = "KIND")]
     mix: Option<MixVariant>,
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::ensure;
 
 use super::schedule::{Kind, Request, requests};
-use crate::bench::blocking_client::BlockingConn;
+use crate::bench::blocking_client::{BlockingConn, find_master};
 use crate::bench::environment::{BenchContext, DATA_DIR, PROXY, Subject, TOPIC};
 use crate::bench::ledger::NANOS_PER_MS;
 use crate::bench::load_generator::{SendTemplates, Workload};
@@ -29,6 +29,8 @@ const DAY_MS: EpochMs = 86_400_000;
 const MAX_DELAY: Duration = Duration::from_hours(360 * 24);
 /// Stock brokers accept delays of up to three days.
 const MAX_STOCK_DELAY: Duration = Duration::from_hours(48);
+/// The name of the target that gets only the direct sends.
+const BYPASS: &str = "bypass";
 const CONNECTIONS: usize = 4;
 const FILL_STEP: usize = 20_000;
 /// A message that is later than this at the end of the run counts as missing.
@@ -47,6 +49,7 @@ pub(super) fn measure(bench: &BenchContext, mix: Mix) -> anyhow::Result<Vec<Case
     let mut subjects = bench.subjects();
     // A target has a real broker, so a proxy with the stub broker would be no comparison.
     subjects.retain(|(_, it)| matches!(it, Subject::Target(_)) || bench.options.targets.is_empty());
+    subjects.retain(|(name, _)| name != BYPASS);
     let run = |subject: &mut Subject| match subject {
         Subject::Target(target) => run_target(bench, mix, target),
         Subject::Build(binary) => run_build(bench, mix, binary),
@@ -59,7 +62,9 @@ fn run_target(bench: &BenchContext, mix: Mix, target: &Target) -> anyhow::Result
     let topic = bench.create_topic(target)?;
     let mut run = Run::new(bench, mix, topic.broker, &topic.name);
     run.has_names = target.name.starts_with(PROXY);
-    let end_ms = run.send(&[topic.broker], topic.broker)?;
+    let bypass = bench.options.targets.iter().find(|it| it.name == BYPASS && run.has_names);
+    let direct = bypass.map_or(Ok(topic.broker), |it| find_master(it.namesrv))?;
+    let end_ms = run.send(&[topic.broker], direct)?;
     topic.read_arrivals(&run.load.ledger)?;
     run.results(end_ms)
 }
