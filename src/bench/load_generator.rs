@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 
-pub(super) use self::send_templates::SendTemplates;
+pub(super) use self::send_templates::{SendTemplates, java_request};
 use super::blocking_client::BlockingConn;
 use super::ledger::TimingLedger;
 use super::options::Shape;

@@ -259,6 +259,14 @@ fn request(load: &Workload<'_>, variant: Variant) -> Command {
     command
 }
 
+/// The request of a Java client, for callers that build each message themselves.
+pub(in crate::bench) fn java_request(load: &Workload<'_>, properties: String) -> Command {
+    let mut command = request(load, Variant::Java);
+    command.header.set_field(SendField::Properties, properties);
+    command.header.set_field(SendField::BornTimestamp, SystemClock::new().wall_ms().to_string());
+    command
+}
+
 fn write_digits(digits: &mut [u8], mut number: usize) {
     for digit in digits.iter_mut().rev() {
         *digit = b'0' + (number % 10) as u8;

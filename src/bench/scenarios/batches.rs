@@ -5,6 +5,7 @@ use anyhow::{anyhow, ensure};
 use super::{alternate, hold};
 use crate::bench::blocking_client::BlockingConn;
 use crate::bench::environment::{BenchContext, PROXY, Subject, Testbed};
+use crate::bench::load_generator::{Workload, java_request};
 use crate::bench::options::Shape;
 use crate::bench::report::Case;
 use crate::bench::sample::Sample;
@@ -14,7 +15,7 @@ use crate::config::units::Millis;
 use crate::disk::run_parallel;
 use crate::remoting::batch::put_entry;
 use crate::remoting::code::request;
-use crate::remoting::command::Command;
+use crate::remoting::send::SendField;
 
 const BATCH_SIZE: usize = 32;
 /// The single-send baselines: one synchronous producer, and as many messages in flight as with
@@ -44,10 +45,8 @@ fn run_slice(bench: &BenchContext, testbed: &mut Testbed, shape: Shape) -> anyho
     let due = clock.wall_ms() + bench.options.delay.as_millis() as i64;
     let has_time_left = || clock.monotonic() < bench.options.short_slice();
     testbed.start_cpu_timer();
-    let (broker, body) = (testbed.broker, bench.options.body);
-    let connection = |number| {
-        move || send_batches(BlockingConn::open(broker)?, number, due, body, &has_time_left)
-    };
+    let load = &bench.workload(testbed.broker, 0);
+    let connection = |number| move || send_batches(load, number, due, &has_time_left);
     let accepted = run_parallel((0..shape.connections).map(connection))?.into_iter().sum();
     let took = clock.monotonic().as_secs_f64();
     let sample = Sample::default().measured("accepted_per_s", accepted as f64 / took);
@@ -59,28 +58,14 @@ const NUMBER_STRIDE: usize = 1_000_000_000;
 
 /// Sends batches sequentially and returns the number of accepted messages.
 fn send_batches(
-    mut conn: BlockingConn,
+    load: &Workload<'_>,
     first: usize,
     due: EpochMs,
-    body: usize,
     has_time_left: &impl Fn() -> bool,
 ) -> anyhow::Result<usize> {
-    let (mut accepted, body) = (0, vec![b'x'; body]);
-    let clock = SystemClock::new();
+    let (mut accepted, body) = (0, vec![b'x'; load.body_size]);
+    let mut conn = BlockingConn::open(load.broker)?;
     while has_time_left() {
-        let born = clock.wall_ms().to_string();
-        let ext = [
-            ("a", "rocketmq-timer-proxy-bench"),
-            ("b", "bench"),
-            ("c", "TBW102"),
-            ("d", "8"),
-            ("e", "0"),
-            ("f", "0"),
-            ("g", &born),
-            ("h", "0"),
-            ("i", "WAIT\u{1}true"),
-            ("m", "true"),
-        ];
         let mut entries = Vec::new();
         for index in 0..BATCH_SIZE {
             let number = first * NUMBER_STRIDE + accepted + index;
@@ -91,7 +76,9 @@ fn send_batches(
             put_entry(&mut entries, 0, &body, properties.as_bytes())
                 .ok_or_else(|| anyhow!("a message body is too large for a batch"))?;
         }
-        let batch = Command::request(request::SEND_BATCH_MESSAGE, &ext, entries.into());
+        let mut batch = java_request(load, "WAIT\u{1}true".to_owned());
+        batch.header.set_field(SendField::Batch, "true");
+        (batch.header.code, batch.body) = (request::SEND_BATCH_MESSAGE, entries.into());
         let response = conn.call(&batch)?;
         ensure!(response.header.code == 0, "a batch was rejected: {response:?}");
         accepted += BATCH_SIZE;

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::{alternate, transactions};
-use crate::bench::environment::{BenchContext, PROXY, TOPIC};
+use crate::bench::environment::{BenchContext, TOPIC};
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
 use crate::bench::process::{IDLE_WINDOW, cpu_us_when_idle, start_copy_relay};
@@ -49,11 +49,8 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
         proxies.push(proxy);
     }
     let mut cases = compare(bench, "to a stub", &to_stub)?;
-    let names = proxies.iter().map(|proxy| proxy.broker).zip(bench.builds());
-    // Older builds do not accept delayed transactional messages.
-    let proxied = names.map(|(broker, (name, _))| (name.clone(), broker, name == PROXY));
-    let direct = ("straight".to_owned(), stub, false);
-    cases.push(transactions::measure(bench, [direct].into_iter().chain(proxied))?);
+    let builds = bench.builds().into_iter().zip(&proxies);
+    cases.push(transactions::measure(bench, builds.map(|((name, _), it)| (name, it.broker)))?);
     let mut to_targets = Vec::new();
     for target in &bench.options.targets {
         let topic = bench.create_topic(target)?;

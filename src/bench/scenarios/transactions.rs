@@ -4,25 +4,25 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
-use bytes::Bytes;
 
 use super::alternate;
 use crate::bench::blocking_client::BlockingConn;
-use crate::bench::environment::BenchContext;
+use crate::bench::environment::{BenchContext, PROXY};
 use crate::bench::ledger::SortedTimes;
-use crate::bench::load_generator::unique_key;
+use crate::bench::load_generator::{Workload, java_request, unique_key};
 use crate::bench::report::Case;
 use crate::bench::sample::Sample;
 use crate::clock::{Clock, SystemClock};
 use crate::disk::run_parallel;
 use crate::remoting::code::request;
-use crate::remoting::command::Command;
 use crate::remoting::message_id;
+use crate::remoting::send::SendField;
 
 /// Each connection has one transaction in flight, like a Java producer thread.
 const CONNECTIONS: usize = 16;
 /// A delay that outlasts the benchmark.
 const DELAY_PROPERTY: &str = "\u{2}TIMER_DELAY_SEC\u{1}86400";
+const PREPARED_FLAG: &str = "4";
 const GROUP: &str = "rocketmq-timer-proxy-bench";
 
 /// The broker address, and the delay property (empty for no delay).
@@ -30,27 +30,29 @@ type TransactionPath = (SocketAddr, &'static str);
 
 pub(super) fn measure(
     bench: &BenchContext,
-    paths: impl Iterator<Item = (String, SocketAddr, bool)>,
+    builds: impl Iterator<Item = (String, SocketAddr)>,
 ) -> anyhow::Result<Case> {
-    let mut subjects: Vec<(String, TransactionPath)> = paths
-        .flat_map(|(name, broker, supports_delay)| {
-            let delayed =
-                supports_delay.then(|| (format!("{name}, delayed"), (broker, DELAY_PROPERTY)));
-            [(name, (broker, ""))].into_iter().chain(delayed)
-        })
-        .collect();
+    let mut subjects = vec![("straight".to_owned(), (bench.stub.address, ""))];
+    for (name, broker) in builds {
+        subjects.push((name.clone(), (broker, "")));
+        // Older builds do not accept delayed transactional messages.
+        if name == PROXY {
+            subjects.push((format!("{name}, delayed"), (broker, DELAY_PROPERTY)));
+        }
+    }
     let case = format!("{CONNECTIONS} transactions at a time, to a stub");
     alternate(bench, case, bench.options.few_pairs(), &mut subjects, |path| run_slice(bench, *path))
 }
 
 fn run_slice(bench: &BenchContext, (broker, delay): TransactionPath) -> anyhow::Result<Sample> {
+    let load = bench.workload(broker, 0);
     let clock = SystemClock::new();
     let connection = |number| -> anyhow::Result<Vec<i64>> {
         let mut conn = BlockingConn::open(broker)?;
         let (mut latencies_ns, mut id) = (Vec::new(), number);
         while clock.monotonic() < bench.options.short_slice() {
             let start = clock.monotonic();
-            run_transaction(&mut conn, id, delay, bench.options.body)?;
+            run_transaction(&mut conn, id, delay, &load)?;
             latencies_ns.push((clock.monotonic() - start).as_nanos() as i64);
             id += CONNECTIONS;
         }
@@ -71,25 +73,13 @@ fn run_transaction(
     conn: &mut BlockingConn,
     id: usize,
     delay: &str,
-    body: usize,
+    load: &Workload<'_>,
 ) -> anyhow::Result<()> {
     let key = unique_key(id);
     let properties =
         format!("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}{GROUP}\u{2}UNIQ_KEY\u{1}{key}{delay}");
-    let born = SystemClock::new().wall_ms().to_string();
-    let ext = [
-        ("a", GROUP),
-        ("b", "bench"),
-        ("c", "TBW102"),
-        ("d", "4"),
-        ("e", "0"),
-        ("f", "4"),
-        ("g", &born),
-        ("h", "0"),
-        ("i", &properties),
-        ("m", "false"),
-    ];
-    let half = Command::request(request::SEND_MESSAGE_V2, &ext, Bytes::from(vec![b'x'; body]));
+    let mut half = java_request(load, properties);
+    half.header.set_field(SendField::SysFlag, PREPARED_FLAG);
     let stored = conn.call(&half)?;
     ensure!(stored.header.code == 0, "a half message was rejected: {stored:?}");
     let text = |key| -> anyhow::Result<&str> {
