@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
+use super::cancel::cancel_all;
 use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::{Workload, unique_key};
@@ -13,10 +14,9 @@ use crate::bench::options::Shape;
 use crate::bench::process::ProxyProcess;
 use crate::bench::sample::Sample;
 use crate::clock::{Clock, SystemClock};
-use crate::disk::run_parallel;
 
 const CONNECTIONS: usize = 8;
-const CANCELS_PER_CONNECTION: usize = 4_000;
+const CANCELS: usize = 32_000;
 const LOOKUP_REQUESTS: usize = 1_000;
 pub(super) const BULK_SIZE: usize = 50_000;
 /// The number of requests to each of the topics and forecast endpoints.
@@ -116,19 +116,9 @@ fn measure_endpoints(
     let find_ms = timed("/api/v1/timers/KEY", LOOKUP_REQUESTS)?;
 
     let start = clock.monotonic();
-    let connection = |first| -> anyhow::Result<()> {
-        let mut http = AdminConn::open(proxy.admin)?;
-        for i in 0..CANCELS_PER_CONNECTION {
-            let path = format!("/api/v1/timers/{}", unique_key(first * CANCELS_PER_CONNECTION + i));
-            // A busy disk causes 503, and a cancel is safe to retry.
-            http.request_ok("DELETE", &path, "", MAX_RETRIES)?;
-        }
-        Ok(())
-    };
-    let connection = &connection;
-    run_parallel((0..CONNECTIONS).map(|first| move || connection(first)))?;
-    let cancels =
-        (CONNECTIONS * CANCELS_PER_CONNECTION) as f64 / (clock.monotonic() - start).as_secs_f64();
+    let paths = (0..CANCELS).map(|id| format!("/api/v1/timers/{}", unique_key(id)));
+    cancel_all(proxy.admin, paths, CONNECTIONS)?;
+    let cancels = CANCELS as f64 / (clock.monotonic() - start).as_secs_f64();
 
     let (ids, start) = (Vec::from_iter(BULK_SIZE..2 * BULK_SIZE), clock.monotonic());
     bulk_cancel(http, &ids)?;

@@ -5,7 +5,7 @@ mod http_cancels;
 mod reused_key;
 
 use self::deployment::Deployment;
-pub(super) use self::http_cancels::check_cancelled;
+pub(super) use self::http_cancels::{cancel_all, cancel_path, check_cancelled};
 use super::alternate;
 use crate::bench::environment::{BenchContext, DATA_DIR, Subject};
 use crate::bench::options::Options;

@@ -8,20 +8,17 @@ mod schedule;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::ensure;
-
 use super::alternate;
-use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
+use super::cancel::{cancel_all, cancel_path};
 use crate::bench::environment::{BenchContext, DATA_DIR};
 use crate::bench::ledger::SortedTimes;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::{Mix, Shape};
-use crate::bench::process::{ProxyProcess, memory_mib};
+use crate::bench::process::memory_mib;
 use crate::bench::report::{Case, format_count};
 use crate::bench::sample::Sample;
 use crate::bench::traffic::{Traffic, order_of};
 use crate::clock::{Clock, EpochMs, SystemClock};
-use crate::disk::run_parallel;
 use crate::util::text::plural;
 
 const TIMEOUT_MS: EpochMs = 30 * 60_000;
@@ -57,11 +54,10 @@ fn run_slice(
     let clock = SystemClock::new();
     load.run_closed_loop(Shape::APPLICATION, |_| Some(clock.wall_ms() + TIMEOUT_MS))?;
     let sent_after = clock.monotonic();
-    let connection =
-        |first| cancel_most(&proxy, (first..messages).step_by(CANCEL_CONNECTIONS), topics);
-    let connection = &connection;
-    let latencies = run_parallel((0..CANCEL_CONNECTIONS).map(|first| move || connection(first)))?;
-    let (latencies, took) = (latencies.concat(), clock.monotonic() - sent_after);
+    let cancelled = (0..messages).filter(|id| id % 10 != 0).map(|id| order_of(TOPIC, topics, id));
+    let paths = cancelled.map(|(topic, key)| cancel_path(&topic, &key));
+    let latencies = cancel_all(proxy.admin, paths, CANCEL_CONNECTIONS)?;
+    let took = clock.monotonic() - sent_after;
     let expected = load.ledger.accepted_count().saturating_sub(latencies.len());
     Ok(Sample::default()
         .measured("accepted_per_s", messages as f64 / sent_after.as_secs_f64())
@@ -72,22 +68,4 @@ fn run_slice(
         .counted("messages", load.ledger.accepted_count())
         .counted("missing", expected.saturating_sub(proxy.metric("store_pending")? as usize))
         .counted("refused", load.ledger.rejected_count()))
-}
-
-/// Cancels nine of ten orders by key. Returns the latencies in nanoseconds.
-fn cancel_most(
-    proxy: &ProxyProcess,
-    ids: impl Iterator<Item = usize>,
-    topics: usize,
-) -> anyhow::Result<Vec<i64>> {
-    let (mut http, clock) = (AdminConn::open(proxy.admin)?, SystemClock::new());
-    let cancel = |id| {
-        let ((topic, key), start) = (order_of(TOPIC, topics, id), clock.monotonic());
-        let path = format!("/api/v1/timers?topic={topic}&key={key}");
-        let response = http.request_ok("DELETE", &path, "", MAX_RETRIES)?;
-        let response = String::from_utf8(response)?;
-        ensure!(response.contains("\"never\""), "{key} was not cancelled: {response}");
-        Ok((clock.monotonic() - start).as_nanos() as i64)
-    };
-    ids.filter(|id| id % 10 != 0).map(cancel).collect()
 }

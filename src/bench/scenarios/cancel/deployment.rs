@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
-use super::http_cancels::cancel_by_key;
+use super::http_cancels::{cancel_all, cancel_path};
 use crate::bench::environment::{BenchContext, Subject, TOPIC};
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
@@ -273,10 +273,10 @@ impl<'a> Deployment<'a> {
         numbers: impl Iterator<Item = usize>,
     ) -> anyhow::Result<usize> {
         let clock = SystemClock::new();
-        let keys = numbers
+        let paths = numbers
             .take_while(|_| clock.monotonic() < self.bench.options.short_slice())
-            .map(key_of);
-        let cancelled = cancel_by_key(admin, &self.topic, keys, Shape::APPLICATION.window)?;
+            .map(|number| cancel_path(&self.topic, &key_of(number)));
+        let cancelled = cancel_all(admin, paths, Shape::APPLICATION.window)?.len();
         self.cancelled += cancelled;
         Ok(cancelled)
     }

@@ -1,4 +1,4 @@
-//! Cancels by key over several HTTP connections, from one thread.
+//! Cancels over several HTTP connections, from one thread.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -11,32 +11,31 @@ use hyper::{Method, StatusCode};
 use crate::api::client::{AdminClient, ConnectionPool, Request};
 use crate::api::path;
 use crate::bench::admin_client::MAX_RETRIES;
+use crate::clock::{Clock, SystemClock};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Cancels the one pending message of each key, and returns their number.
-pub(super) fn cancel_by_key(
+/// Cancels the one pending message at each path. Returns the latencies in nanoseconds.
+pub(in crate::bench) fn cancel_all(
     admin: SocketAddr,
-    topic: &str,
-    keys: impl Iterator<Item = String>,
+    paths: impl Iterator<Item = String>,
     in_flight: usize,
-) -> anyhow::Result<usize> {
+) -> anyhow::Result<Vec<i64>> {
     let client = AdminClient::new(admin, "", None);
     let pool = ConnectionPool::default();
-    let keys = RefCell::new(keys);
-    let next_key = || keys.borrow_mut().next();
+    let paths = RefCell::new(paths);
+    let next_path = || paths.borrow_mut().next();
     let sender = async || {
-        let mut cancelled = 0;
-        while let Some(key) = next_key() {
-            let request = Request::new(Method::DELETE, &cancel_path(topic, &key));
-            cancel(&pool, &client, &request).await.map_err(|err| err.context(key))?;
-            cancelled += 1;
+        let (clock, mut latencies) = (SystemClock::new(), Vec::new());
+        while let Some(path) = next_path() {
+            let (request, start) = (Request::new(Method::DELETE, &path), clock.monotonic());
+            cancel(&pool, &client, &request).await.map_err(|err| err.context(path))?;
+            latencies.push((clock.monotonic() - start).as_nanos() as i64);
         }
-        anyhow::Ok(cancelled)
+        anyhow::Ok(latencies)
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let counts: Vec<usize> = runtime.block_on(try_join_all((0..in_flight).map(|_| sender())))?;
-    Ok(counts.into_iter().sum())
+    Ok(runtime.block_on(try_join_all((0..in_flight).map(|_| sender())))?.concat())
 }
 
 /// Repeats an undecided request, as a user must.
@@ -49,7 +48,8 @@ async fn cancel(
         let response = pool.send(client, request, TIMEOUT).await?.0;
         let body = std::str::from_utf8(response.body())?;
         if response.status() != StatusCode::SERVICE_UNAVAILABLE && !body.contains(INCOMPLETE) {
-            return check_cancelled(body);
+            // The first release, which `--against` may name, has no field `complete`.
+            return check_outcome(body);
         }
     }
     bail!("the outcome is still undecided after {MAX_RETRIES} requests")
@@ -57,16 +57,19 @@ async fn cancel(
 
 const INCOMPLETE: &str = "\"complete\":false";
 
-pub(super) fn cancel_path(topic: &str, key: &str) -> String {
+pub(in crate::bench) fn cancel_path(topic: &str, key: &str) -> String {
     format!("{}?topic={topic}&key={key}", path::TIMERS)
 }
 
 /// Fails unless the response reports exactly one message, which will never be delivered.
 pub(in crate::bench) fn check_cancelled(response: &str) -> anyhow::Result<()> {
+    ensure!(response.contains("\"complete\":true"), "the cancel is incomplete: {response:.500}");
+    check_outcome(response)
+}
+
+fn check_outcome(response: &str) -> anyhow::Result<()> {
     ensure!(
-        response.matches("\"outcome\":").count() == 1
-            && response.contains("\"outcome\":\"never\"")
-            && response.contains("\"complete\":true"),
+        response.matches("\"outcome\":").count() == 1 && response.contains("\"outcome\":\"never\""),
         "expected one cancelled message, but got {response:.500}"
     );
     Ok(())
