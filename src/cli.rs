@@ -14,22 +14,17 @@ mod utf16_input;
 mod value_parsers;
 
 use std::ffi::{OsStr, OsString};
-use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::bench::{Options, Scenario};
-
-use crate::cli::commands::admin::{AdminCommand, AdminOptions};
+use crate::cli::commands::admin::AdminOptions;
 use crate::cli::commands::audit::AuditArgs;
 use crate::cli::commands::send::SendArgs;
 use crate::cli::commands::transfer::TransferCommand;
-use crate::config::tls::Identity;
 use crate::config::{Invalid, Settings};
 
 use self::commands::admin::flags::{AdminSubcommand, add_common_flags, common_options};
@@ -48,40 +43,17 @@ pub const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
 /// The version and the commit that it was built from.
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
 
-/// A parsed command.
+/// Where a command's settings come from.
 #[derive(Debug)]
-pub(crate) enum Action {
-    /// Run the proxy.
-    Serve(Box<Settings>),
-    /// Summarize a data directory.
-    Inspect(PathBuf),
-    /// Check every record of a data directory.
-    Verify(PathBuf),
-    /// Send a request to a running proxy's admin API.
-    Admin(AdminOptions, Box<AdminCommand>),
-    /// Export, import or evacuate held messages.
-    Transfer(AdminOptions, TransferCommand),
-    /// Send messages through a running proxy.
-    Send(SendArgs),
-    /// Check the configuration and the environment.
-    Check(Box<Settings>),
-    /// Find clients that bypass the proxy.
-    Audit(AuditArgs),
-    /// Benchmark the proxy on this machine.
-    Bench(Box<Options>, Vec<Scenario>),
-    /// Print a completion script.
-    Completions(Shell),
-    /// Print the man page.
-    Man,
-    /// Run the proxy as a child of `bench`, with its clock set ahead by this duration.
-    BenchProxy(Box<Settings>, Duration),
-    /// Run the copy-only relay as a child of `bench`, with TLS if a certificate is given.
-    BenchCopy(SocketAddr, Option<Identity>),
+struct Invocation {
+    subcommand: String,
+    flags: ArgMatches,
+    sources: Sources,
 }
 
 /// Parses the arguments, the environment and the settings file. `--help` and `--version` also
 /// return `Err`; see [`exit_code`].
-fn parse_action<I>(args: I) -> Result<(Action, Sources), clap::Error>
+fn parse_command<I>(args: I) -> Result<(Command, Invocation), clap::Error>
 where
     I: IntoIterator<Item = OsString>,
 {
@@ -90,51 +62,42 @@ where
     let to_error = |invalid| usage_error_in(&subcommand, invalid);
     let command = command();
     let sources = Sources::read(&command, &args).map_err(to_error)?;
-    // A misspelled variable is the likely cause of a missing setting.
-    let with_warnings = |Invalid(cause)| {
-        let lines = [vec![cause], sources.systemd_problems(), sources.file_warnings()];
-        to_error(Invalid(lines.concat().join("\n  tip: ")))
-    };
     let args = match sources.complete(args.clone()) {
         Ok(args) => args,
         // Report an invalid flag first, because `sources` is missing all flags after it.
         Err(invalid) => match command.try_get_matches_from(args) {
             Err(error) if error.kind() != ErrorKind::MissingRequiredArgument => return Err(error),
-            _ => return Err(with_warnings(invalid)),
+            _ => return Err(to_error(with_warnings(invalid, &sources))),
         },
     };
-    let matches = command.try_get_matches_from(args).map_err(|error| sources.explain(error))?;
+    let mut matches = command.try_get_matches_from(args).map_err(|error| sources.explain(error))?;
     let parsed = Cli::from_arg_matches(&matches)?.command;
-    let action = into_action(parsed, &matches, &sources).map_err(with_warnings)?;
-    Ok((action, sources))
+    let (subcommand, flags) = matches.remove_subcommand().unwrap_or_default();
+    Ok((parsed, Invocation { subcommand, flags, sources }))
 }
 
-fn into_action(
-    command: Command,
-    matches: &ArgMatches,
-    sources: &Sources,
-) -> Result<Action, Invalid> {
-    let flags = matches.subcommand().map_or(matches, |(_, flags)| flags);
-    let proxy = || {
-        common_options(flags).map_err(|err| Invalid(err.to_string()))?.with_host_settings(sources)
-    };
-    let settings_of = |serve: ServeArgs| {
+/// A misspelled variable is the likely cause of a missing setting.
+fn with_warnings(Invalid(cause): Invalid, sources: &Sources) -> Invalid {
+    let lines = [vec![cause], sources.systemd_problems(), sources.file_warnings()];
+    Invalid(lines.concat().join("\n  tip: "))
+}
+
+impl Invocation {
+    fn settings(&self, serve: ServeArgs) -> Result<Settings, clap::Error> {
+        // `bench-child proxy` has its flags one level deeper.
+        let flags = self.flags.subcommand().map_or(&self.flags, |(_, flags)| flags);
         let has_own_levels = flags.value_source("delay_levels") != Some(ValueSource::DefaultValue);
-        Ok(Box::new(Settings { has_own_levels, ..serve.into_settings()? }))
-    };
-    match command {
-        Command::Serve(serve) => settings_of(*serve).map(Action::Serve),
-        Command::Inspect(DataDirArgs { dir }) => Ok(Action::Inspect(dir)),
-        Command::Verify(DataDirArgs { dir }) => Ok(Action::Verify(dir)),
-        Command::Admin(admin) => Ok(Action::Admin(proxy()?, Box::new(admin.into_command()))),
-        Command::Transfer(transfer) => Ok(Action::Transfer(proxy()?, transfer)),
-        Command::Send(send) => Ok(Action::Send(send)),
-        Command::Audit(audit) => Ok(Action::Audit(audit)),
-        Command::Check(serve) => settings_of(*serve).map(Action::Check),
-        Command::Bench(bench) => Ok(bench.into_action()),
-        Command::Completions { shell } => Ok(Action::Completions(shell)),
-        Command::Man => Ok(Action::Man),
-        Command::BenchChild(child) => child.into_action(),
+        let settings = serve.into_settings().map_err(|invalid| self.usage_error(invalid))?;
+        Ok(Settings { has_own_levels, ..settings })
+    }
+
+    fn admin_options(&self) -> Result<AdminOptions, clap::Error> {
+        let options = common_options(&self.flags)?.with_host_settings(&self.sources);
+        options.map_err(|invalid| self.usage_error(invalid))
+    }
+
+    fn usage_error(&self, invalid: Invalid) -> clap::Error {
+        usage_error_in(&self.subcommand, with_warnings(invalid, &self.sources))
     }
 }
 

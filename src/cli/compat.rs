@@ -3,10 +3,12 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use super::{Action, parse_action, usage_error_in};
+use super::commands::bench::BenchChild;
+use super::commands::serve::ServeArgs;
+use super::{Command, parse_command, usage_error_in};
 use crate::bench::child::Role;
 use crate::bench::{Options, Part, Scenario};
-use crate::config::{Config, Invalid, Settings};
+use crate::config::{Config, Invalid};
 
 /// A command returned by [`parse`]. Callers match it exhaustively, so adding a variant would be a
 /// breaking change.
@@ -31,28 +33,28 @@ pub fn parse<I>(args: I) -> Result<Task, clap::Error>
 where
     I: IntoIterator<Item = OsString>,
 {
-    let to_config = |settings: Box<Settings>| Config::try_from(*settings).map(Box::new);
-    let task = match parse_action(args)?.0 {
-        Action::Serve(settings) => to_config(settings).map(Task::Serve),
-        Action::Inspect(dir) => Ok(Task::Inspect(dir)),
-        Action::Verify(dir) => Ok(Task::Verify(dir)),
-        Action::Bench(options, all) if all.len() == options.parts.len() => Ok(Task::Bench(options)),
-        // By default, such a program runs the released scenarios without the mix.
-        Action::Bench(options, all) if is_default(&all) => Ok(Task::Bench(options)),
-        Action::Bench(..)
-        | Action::Admin(..)
-        | Action::Transfer(..)
-        | Action::Send(_)
-        | Action::Check(_)
-        | Action::Audit(_)
-        | Action::Completions(_)
-        | Action::Man => Err(Invalid("this program does not support that command".to_owned())),
-        Action::BenchProxy(settings, ahead) => {
-            to_config(settings).map(|config| Task::BenchChild(Role::Proxy(config, ahead)))
-        }
-        Action::BenchCopy(to, _) => Ok(Task::BenchChild(Role::Copy(to))),
+    let (command, invocation) = parse_command(args)?;
+    let to_error = |invalid| usage_error_in("serve", invalid);
+    let unsupported = || to_error(Invalid("this program does not support that command".to_owned()));
+    let to_config = |serve: ServeArgs| -> Result<_, clap::Error> {
+        Config::try_from(invocation.settings(serve)?).map(Box::new).map_err(to_error)
     };
-    task.map_err(|invalid| usage_error_in("serve", invalid))
+    match command {
+        Command::Serve(serve) => to_config(*serve).map(Task::Serve),
+        Command::Inspect(args) => Ok(Task::Inspect(args.dir)),
+        Command::Verify(args) => Ok(Task::Verify(args.dir)),
+        Command::Bench(args) => {
+            let (options, all) = args.into_plan();
+            // By default, such a program runs the released scenarios without the mix.
+            let is_supported = all.len() == options.parts.len() || is_default(&all);
+            if is_supported { Ok(Task::Bench(Box::new(options))) } else { Err(unsupported()) }
+        }
+        Command::BenchChild(BenchChild::Proxy { serve, clock_ahead }) => {
+            Ok(Task::BenchChild(Role::Proxy(to_config(*serve)?, clock_ahead)))
+        }
+        Command::BenchChild(BenchChild::Copy { to, .. }) => Ok(Task::BenchChild(Role::Copy(to))),
+        _ => Err(unsupported()),
+    }
 }
 
 fn is_default(scenarios: &[Scenario]) -> bool {

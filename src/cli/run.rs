@@ -11,52 +11,70 @@ use tracing_subscriber::EnvFilter;
 
 use super::sources::Sources;
 use super::text::{Text, escaped};
-use super::{Action, EXIT_USAGE, VERSION, command, exit_code, parse_action, stray_environment};
+use super::{Command, EXIT_USAGE, VERSION, command, exit_code, parse_command, stray_environment};
 use crate::bench::child;
+use crate::cli::commands::bench::BenchChild;
 use crate::cli::commands::{admin, audit, check, generate, inspect, send, transfer};
 use crate::clock::SystemClock;
 use crate::config::Settings;
+use crate::config::tls::Identity;
 use crate::{app, bench};
 
 /// Runs the program with the process's arguments and environment. Installs the global logger.
 pub fn main() -> ExitCode {
-    let (action, sources) = match parse_action(std::env::args_os()) {
-        Ok(parsed) => parsed,
-        Err(error) => {
+    parse_and_run().unwrap_or_else(|error| {
+        if let Some(usage) = error.downcast_ref::<clap::Error>() {
             // If the terminal is closed, the error cannot be reported anywhere.
-            drop(error.print());
-            return ExitCode::from(exit_code(&error));
+            drop(usage.print());
+            return ExitCode::from(exit_code(usage));
         }
-    };
-    Text::use_local_time(sources.uses_local_time());
-    if let Err(error) = init_logging(&action, &sources) {
-        note!("error: {error:#}");
-        return ExitCode::from(EXIT_USAGE);
-    }
-    let result = match action {
-        Action::Serve(settings) => run(async {
-            let signals = app::Signals::listen()?;
-            log_effective_config(&settings, &sources);
-            app::run_until(signals, *settings, Arc::new(SystemClock::new())).await
-        }),
-        Action::Inspect(dir) => inspect::inspect(&dir),
-        Action::Verify(dir) => inspect::verify(&dir),
-        Action::Admin(proxy, command) => run_to_code(admin::run(&proxy, &command)),
-        Action::Transfer(proxy, request) => run_to_code(transfer::run(&proxy, request)),
-        Action::Send(send_options) => run_to_code(send::send(&send_options)),
-        Action::Audit(audit_options) => run_to_code(audit::audit(&audit_options)),
-        Action::Check(settings) => check::become_service_user(&sources)
-            .and_then(|()| run_to_code(check::check(&settings, &sources))),
-        Action::Bench(options, scenarios) => bench::run_all(*options, scenarios),
-        Action::Completions(shell) => generate::completions(command(), shell),
-        Action::Man => generate::man(command()),
-        Action::BenchProxy(settings, ahead) => run(child::run_proxy(*settings, ahead)),
-        Action::BenchCopy(to, identity) => run(child::run_copy_relay(to, identity)),
-    };
-    result.unwrap_or_else(|error| {
         format!("error: {error:#}").lines().for_each(|line| note!("{}", escaped(line)));
         ExitCode::FAILURE
     })
+}
+
+fn parse_and_run() -> anyhow::Result<ExitCode> {
+    let (action, invocation) = parse_command(std::env::args_os())?;
+    let sources = &invocation.sources;
+    Text::use_local_time(sources.uses_local_time());
+    if let Err(error) = init_logging(&action, sources) {
+        note!("error: {error:#}");
+        return Ok(ExitCode::from(EXIT_USAGE));
+    }
+    match action {
+        Command::Serve(args) => run(async {
+            let settings = invocation.settings(*args)?;
+            let signals = app::Signals::listen()?;
+            log_effective_config(&settings, sources);
+            app::run_until(signals, settings, Arc::new(SystemClock::new())).await
+        }),
+        Command::Inspect(args) => inspect::inspect(&args.dir),
+        Command::Verify(args) => inspect::verify(&args.dir),
+        Command::Admin(args) => {
+            run_to_code(admin::run(&invocation.admin_options()?, &args.into_command()))
+        }
+        Command::Transfer(args) => run_to_code(transfer::run(&invocation.admin_options()?, args)),
+        Command::Send(args) => run_to_code(send::send(&args)),
+        Command::Audit(args) => run_to_code(audit::audit(&args)),
+        Command::Check(args) => {
+            let settings = invocation.settings(*args)?;
+            check::become_service_user(sources)?;
+            run_to_code(check::check(&settings, sources))
+        }
+        Command::Bench(args) => {
+            let (options, scenarios) = args.into_plan();
+            bench::run_all(options, scenarios)
+        }
+        Command::Completions { shell } => generate::completions(command(), shell),
+        Command::Man => generate::man(command()),
+        Command::BenchChild(BenchChild::Proxy { serve, clock_ahead }) => {
+            run(child::run_proxy(invocation.settings(*serve)?, clock_ahead))
+        }
+        Command::BenchChild(BenchChild::Copy { to, identity }) => {
+            let files = <[_; 2]>::try_from(identity).ok();
+            run(child::run_copy_relay(to, files.map(|[cert, key]| Identity { cert, key })))
+        }
+    }
 }
 
 /// Runs a future on a multi-threaded runtime.
@@ -76,20 +94,20 @@ fn run_to_code(future: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow
         .block_on(future)
 }
 
-fn init_logging(action: &Action, sources: &Sources) -> anyhow::Result<()> {
+fn init_logging(action: &Command, sources: &Sources) -> anyhow::Result<()> {
     let level = match action {
         // These commands print their own results, which logs would only repeat.
-        Action::Check(_) => LevelFilter::OFF,
-        Action::Bench(..) | Action::Send(_) => LevelFilter::ERROR,
+        Command::Check(_) => LevelFilter::OFF,
+        Command::Bench(..) | Command::Send(_) => LevelFilter::ERROR,
         _ => LevelFilter::INFO,
     };
     let builder = EnvFilter::builder().with_default_directive(level.into());
     let mut filter = builder.from_env().context("invalid environment variable RUST_LOG")?;
     if let Some(directives) = sources.file_value("RUST_LOG")
-        && matches!(action, Action::Serve(_) | Action::Check(_))
+        && matches!(action, Command::Serve(_) | Command::Check(_))
     {
         let of_file = builder.parse(directives).context("invalid RUST_LOG in the settings file")?;
-        if matches!(action, Action::Serve(_)) && std::env::var_os("RUST_LOG").is_none() {
+        if matches!(action, Command::Serve(_)) && std::env::var_os("RUST_LOG").is_none() {
             filter = of_file;
         }
     }

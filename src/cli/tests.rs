@@ -5,8 +5,8 @@ use crate::bench::child::Role;
 /// Parses `serve` with a fixed `--namesrv` and these arguments.
 fn serve(args: &[&str]) -> Result<Settings, clap::Error> {
     let all = ["rocketmq-timer-proxy", "serve", "--namesrv", "10.0.0.1:9876"];
-    match parse_action(all.iter().chain(args).map(OsString::from))?.0 {
-        Action::Serve(settings) => Ok(*settings),
+    match parse_command(all.iter().chain(args).map(OsString::from))? {
+        (Command::Serve(args), invocation) => invocation.settings(*args),
         other => panic!("{other:?}"),
     }
 }

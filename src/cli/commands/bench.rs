@@ -9,10 +9,9 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 
 use crate::bench::{Mix, MixVariant, Options, Part, Scenario, Shape, Target};
+use crate::cli::ServeArgs;
 use crate::cli::value_parsers::{address, duration_within, size_within};
-use crate::cli::{Action, ServeArgs};
 use crate::config::Invalid;
-use crate::config::tls::Identity;
 
 /// Benchmark the proxy on this machine.
 ///
@@ -122,7 +121,7 @@ pub(crate) struct BenchArgs {
 }
 
 impl BenchArgs {
-    pub(crate) fn into_action(self) -> Action {
+    pub(crate) fn into_plan(self) -> (Options, Vec<Scenario>) {
         let by_size = |normal, quick| if self.quick { quick } else { normal };
         let mut scenarios = Vec::new();
         let duration = self.duration.unwrap_or(Duration::from_secs(by_size(60, 2) as u64));
@@ -160,7 +159,7 @@ impl BenchArgs {
             body: self.body as usize,
             json: self.json,
         };
-        Action::Bench(Box::new(options), scenarios)
+        (options, scenarios)
     }
 }
 
@@ -203,18 +202,4 @@ pub(crate) enum BenchChild {
         #[arg(num_args = 2)]
         identity: Vec<PathBuf>,
     },
-}
-
-impl BenchChild {
-    pub(crate) fn into_action(self) -> Result<Action, Invalid> {
-        Ok(match self {
-            Self::Proxy { clock_ahead, serve } => {
-                Action::BenchProxy(Box::new(serve.into_settings()?), clock_ahead)
-            }
-            Self::Copy { to, identity } => {
-                let own = <[PathBuf; 2]>::try_from(identity).ok();
-                Action::BenchCopy(to, own.map(|[cert, key]| Identity { cert, key }))
-            }
-        })
-    }
 }
