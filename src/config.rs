@@ -196,6 +196,17 @@ impl Default for Policy {
 
 // === Value parsers ===
 
+pub(crate) const FLUSH_MODES: [(&str, Flush); 2] = [("sync", Flush::Sync), ("async", Flush::Async)];
+pub(crate) const BAD_DELAY_MODES: [(&str, BadDelay); 2] =
+    [("refuse", BadDelay::Refuse), ("relay", BadDelay::Relay)];
+pub(crate) const STORE_FAILURE_MODES: [(&str, OnStoreFailure); 2] =
+    [("serve", OnStoreFailure::Serve), ("exit", OnStoreFailure::Exit)];
+
+/// The name of a mode, from the table with which its flag is parsed.
+fn name_in<T: PartialEq>(modes: &[(&str, T)], mode: T) -> String {
+    modes.iter().find(|(_, it)| *it == mode).map_or("", |(name, _)| *name).to_owned()
+}
+
 impl std::str::FromStr for BrokerPorts {
     type Err = Invalid;
 
@@ -401,22 +412,8 @@ impl Config {
                 if levels.is_empty() { "off".to_owned() } else { format_levels(levels) },
             ),
             ("max-delay", Millis(i128::from(self.policy.max_delay_ms)).to_string()),
-            (
-                "flush",
-                match self.flush {
-                    Flush::Sync => "sync",
-                    Flush::Async => "async",
-                }
-                .to_owned(),
-            ),
-            (
-                "bad-delay",
-                match self.policy.bad_delay {
-                    BadDelay::Refuse => "refuse",
-                    BadDelay::Relay => "relay",
-                }
-                .to_owned(),
-            ),
+            ("flush", name_in(&FLUSH_MODES, self.flush)),
+            ("bad-delay", name_in(&BAD_DELAY_MODES, self.policy.bad_delay)),
             ("ordered-topics", self.policy.ordered_topics.to_string()),
             ("failover-after", self.failover_after.to_string()),
             ("park-after", ms(self.park_after)),
@@ -427,14 +424,7 @@ impl Config {
             ("min-free", Bytes(self.min_free).to_string()),
             ("history", ms(self.history)),
             ("scrub-rate", Bytes(self.scrub_rate).to_string()),
-            (
-                "on-store-failure",
-                match self.on_store_failure {
-                    OnStoreFailure::Serve => "serve",
-                    OnStoreFailure::Exit => "exit",
-                }
-                .to_owned(),
-            ),
+            ("on-store-failure", name_in(&STORE_FAILURE_MODES, self.on_store_failure)),
             ("adopt-store", self.adopt_store.to_string()),
             ("admin", self.admin.to_string()),
         ]

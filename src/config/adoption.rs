@@ -1,12 +1,13 @@
 //! Gradual rollout: hold messages for all topics, for some topics, or only observe.
 
-use super::Invalid;
 use super::topics::TopicPatterns;
+use super::{Invalid, name_in};
 
 /// Default of `--mode`.
 pub const DEFAULT_MODE: &str = "hold";
 /// Default of `--hold-topics`.
 pub const DEFAULT_HOLD_TOPICS: &str = "*";
+pub(crate) const MODES: [(&str, Mode); 2] = [("hold", Mode::Hold), ("observe", Mode::Observe)];
 
 /// How delayed sends are handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -57,12 +58,8 @@ impl Adoption {
 
     /// The flag name and value of each setting, in command-line syntax.
     pub(super) fn flags(&self) -> Vec<(&'static str, String)> {
-        let mode = match self.mode {
-            Mode::Hold => DEFAULT_MODE,
-            Mode::Observe => "observe",
-        };
         vec![
-            ("mode", mode.to_owned()),
+            ("mode", name_in(&MODES, self.mode)),
             ("hold-topics", self.topics.to_string()),
             ("skip-topics", self.skipped.to_string()),
         ]

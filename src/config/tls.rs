@@ -2,7 +2,15 @@
 
 use std::path::PathBuf;
 
-use super::Invalid;
+use super::{Invalid, name_in};
+
+pub(crate) const CLIENT_MODES: [(&str, ClientTls); 3] = [
+    ("off", ClientTls::Off),
+    ("permissive", ClientTls::Permissive),
+    ("required", ClientTls::Required),
+];
+pub(crate) const BROKER_MODES: [(&str, BrokerTls); 3] =
+    [("off", BrokerTls::Off), ("on", BrokerTls::On), ("unverified", BrokerTls::Unverified)];
 
 /// The TLS mode of a listening port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -115,28 +123,18 @@ impl TlsSettings {
     /// The flag name and value of each setting, in command-line syntax.
     pub(super) fn flags(&self) -> Vec<(&'static str, String)> {
         let path = |path: Option<&PathBuf>| path.map_or(String::new(), |p| p.display().to_string());
-        let mode = |mode| match mode {
-            ClientTls::Off => "off".to_owned(),
-            ClientTls::Permissive => "permissive".to_owned(),
-            ClientTls::Required => "required".to_owned(),
-        };
-        let brokers = match self.brokers {
-            BrokerTls::Off => "off",
-            BrokerTls::On => "on",
-            BrokerTls::Unverified => "unverified",
-        };
         let (own, to_brokers) = (self.own.as_ref(), self.to_brokers.as_ref());
         vec![
-            ("tls", mode(self.clients)),
+            ("tls", name_in(&CLIENT_MODES, self.clients)),
             ("tls-cert", path(own.map(|own| &own.cert))),
             ("tls-key", path(own.map(|own| &own.key))),
             ("tls-client-ca", path(self.client_ca.as_ref())),
-            ("upstream-tls", brokers.to_owned()),
+            ("upstream-tls", name_in(&BROKER_MODES, self.brokers)),
             ("upstream-tls-ca", path(self.broker_ca.as_ref())),
             ("upstream-tls-name", self.broker_name.clone().unwrap_or_default()),
             ("upstream-tls-cert", path(to_brokers.map(|own| &own.cert))),
             ("upstream-tls-key", path(to_brokers.map(|own| &own.key))),
-            ("admin-tls", mode(self.admin)),
+            ("admin-tls", name_in(&CLIENT_MODES, self.admin)),
             ("admin-ca", path(self.admin_ca.as_ref())),
         ]
     }

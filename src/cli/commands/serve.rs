@@ -127,7 +127,7 @@ pub(crate) struct ServeArgs {
         long,
         value_name = "MODE",
         default_value = config::DEFAULT_FLUSH,
-        value_parser = one_of([("sync", Flush::Sync), ("async", Flush::Async)])
+        value_parser = one_of(config::FLUSH_MODES)
     )]
     flush: Flush,
 
@@ -137,7 +137,7 @@ pub(crate) struct ServeArgs {
         long,
         value_name = "MODE",
         default_value = config::DEFAULT_BAD_DELAY,
-        value_parser = one_of([("refuse", BadDelay::Refuse), ("relay", BadDelay::Relay)])
+        value_parser = one_of(config::BAD_DELAY_MODES)
     )]
     bad_delay: BadDelay,
 
@@ -269,7 +269,7 @@ pub(crate) struct ServeArgs {
         long,
         value_name = "MODE",
         default_value = config::DEFAULT_ON_STORE_FAILURE,
-        value_parser = one_of([("serve", OnStoreFailure::Serve), ("exit", OnStoreFailure::Exit)])
+        value_parser = one_of(config::STORE_FAILURE_MODES)
     )]
     on_store_failure: OnStoreFailure,
 

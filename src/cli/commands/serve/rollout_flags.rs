@@ -4,7 +4,7 @@ use clap::Args;
 
 use crate::cli::value_parsers::one_of;
 use crate::config::Invalid;
-use crate::config::adoption::{self, DEFAULT_HOLD_TOPICS, DEFAULT_MODE, Mode};
+use crate::config::adoption::{self, DEFAULT_HOLD_TOPICS, DEFAULT_MODE, MODES, Mode};
 use crate::config::topics::TopicPatterns;
 
 // No doc comment: clap would use it as the description of `serve`.
@@ -13,12 +13,7 @@ use crate::config::topics::TopicPatterns;
 pub(crate) struct RolloutArgs {
     /// "hold" holds delayed messages until they are due. "observe" relays everything unchanged and
     /// records what would be held, changed or rejected; the `observed` command shows the result.
-    #[arg(
-        long,
-        value_name = "MODE",
-        default_value = DEFAULT_MODE,
-        value_parser = one_of([(DEFAULT_MODE, Mode::Hold), ("observe", Mode::Observe)])
-    )]
+    #[arg(long, value_name = "MODE", default_value = DEFAULT_MODE, value_parser = one_of(MODES))]
     mode: Mode,
 
     /// Topics whose delayed messages are held (* matches any text, ? one character). Other topics

@@ -6,13 +6,7 @@ use clap::Args;
 
 use crate::cli::value_parsers::one_of;
 use crate::config::Invalid;
-use crate::config::tls::{BrokerTls, ClientTls, Identity, TlsSettings};
-
-const MODES: [(&str, ClientTls); 3] = [
-    ("off", ClientTls::Off),
-    ("permissive", ClientTls::Permissive),
-    ("required", ClientTls::Required),
-];
+use crate::config::tls::{BROKER_MODES, BrokerTls, CLIENT_MODES, ClientTls, Identity, TlsSettings};
 
 // No doc comment: clap would use it as the description of `serve`.
 #[derive(Debug, Args)]
@@ -21,7 +15,7 @@ pub(crate) struct TlsArgs {
     /// TLS for client connections to the name server port and the broker ports. "off" accepts only
     /// plaintext, "permissive" accepts both like a stock broker, and "required" accepts only TLS.
     /// TLS needs --tls-cert and --tls-key.
-    #[arg(long, value_name = "MODE", default_value = "off", value_parser = one_of(MODES))]
+    #[arg(long, value_name = "MODE", default_value = "off", value_parser = one_of(CLIENT_MODES))]
     tls: ClientTls,
 
     /// Server certificate chain (PEM), leaf first. Used by --tls and --admin-tls.
@@ -40,16 +34,7 @@ pub(crate) struct TlsArgs {
     /// TLS for connections to brokers and name servers. "off" uses plaintext. "on" verifies their
     /// certificates against --upstream-tls-ca. "unverified" accepts any certificate, as stock
     /// clients do by default, and does not prevent man-in-the-middle attacks.
-    #[arg(
-        long,
-        value_name = "MODE",
-        default_value = "off",
-        value_parser = one_of([
-            ("off", BrokerTls::Off),
-            ("on", BrokerTls::On),
-            ("unverified", BrokerTls::Unverified),
-        ])
-    )]
+    #[arg(long, value_name = "MODE", default_value = "off", value_parser = one_of(BROKER_MODES))]
     upstream_tls: BrokerTls,
 
     /// CA certificates (PEM) for verifying brokers and name servers. Required by --upstream-tls on.
@@ -71,7 +56,7 @@ pub(crate) struct TlsArgs {
 
     /// TLS for the --admin address, using --tls-cert. "off" accepts only HTTP, "permissive" accepts
     /// HTTP and HTTPS, and "required" accepts only HTTPS.
-    #[arg(long, value_name = "MODE", default_value = "off", value_parser = one_of(MODES))]
+    #[arg(long, value_name = "MODE", default_value = "off", value_parser = one_of(CLIENT_MODES))]
     admin_tls: ClientTls,
 
     /// CA certificates (PEM) for verifying other proxies. Enables HTTPS for requests to --peers.
