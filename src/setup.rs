@@ -12,7 +12,7 @@ mod proxy_stats;
 
 pub(crate) use self::advertise::AdvertiseCheck;
 pub(crate) use self::brokers::{check_broker_flags, check_clock};
-pub(crate) use self::findings::{Findings, REQUEST_TIMEOUT, Verdict};
+pub(crate) use self::findings::{Finding, REQUEST_TIMEOUT, Verdict};
 pub(crate) use self::monitor::SetupMonitor;
 pub(crate) use self::peers::PeerCheck;
 pub(crate) use self::proxy_stats::ProxyStats;

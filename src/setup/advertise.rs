@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::findings::{Findings, REQUEST_TIMEOUT, Verdict};
+use super::findings::{Finding, REQUEST_TIMEOUT, Verdict};
 use crate::config::Config;
 use crate::net::dns;
 use crate::net::local_address::reaches_directly;
@@ -27,7 +27,7 @@ impl AdvertiseCheck {
         config: &Config,
         listen_port: u16,
         brokers: &[(BrokerId, u16)],
-    ) -> Findings {
+    ) -> Finding {
         let host = config.advertise.trim_matches(['[', ']']);
         let mut ports: BTreeSet<_> = brokers.iter().map(|(_, port)| *port).collect();
         ports.extend(self.open_ports.is_empty().then_some(listen_port));
@@ -39,7 +39,6 @@ impl AdvertiseCheck {
                 Err(err) => error = error.or(Some(format!("its port {port} ({err})"))),
             }
         }
-        let mut findings = Findings::default();
         let subject = format!("--advertise {}", config.advertise);
         let closed = brokers.iter().filter(|(_, port)| !self.open_ports.contains(port));
         let closed: Vec<_> =
@@ -49,22 +48,18 @@ impl AdvertiseCheck {
                 "cannot connect to {error}; routes send clients to this address, so it must lead to --listen {}",
                 config.listen
             );
-            findings.add(
-                if self.has_clients { Verdict::Note } else { Verdict::Warning },
-                &subject,
-                problem,
-            );
+            let verdict = if self.has_clients { Verdict::Note } else { Verdict::Warning };
+            Finding::new(verdict, &subject, problem)
         } else if closed.is_empty() {
-            findings.add(Verdict::Passed, &subject, "it accepts connections");
+            Finding::new(Verdict::Passed, &subject, "it accepts connections")
         } else {
             let problem = format!(
                 "it does not forward the ports of {}; forward all of --broker-ports, or give each \
                  broker a forwarded port in --broker-map",
                 closed.join(", ")
             );
-            findings.add(Verdict::Warning, &subject, problem);
+            Finding::new(Verdict::Warning, &subject, problem)
         }
-        findings
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::findings::{Findings, Verdict};
+use super::findings::{Finding, Verdict};
 use crate::clock::EpochMs;
 use crate::config::Config;
 use crate::remoting::route::BrokerId;
@@ -11,42 +11,40 @@ use crate::remoting::route::BrokerId;
 const MAX_CLOCK_SKEW_MS: i64 = 5_000;
 
 /// Finds the flags that have no effect with these brokers.
-pub(crate) fn check_broker_flags(config: &Config, brokers: &BTreeSet<BrokerId>) -> Findings {
-    let mut findings = Findings::default();
+pub(crate) fn check_broker_flags(config: &Config, brokers: &BTreeSet<BrokerId>) -> Vec<Finding> {
+    let mut findings = Vec::new();
     if brokers.is_empty() {
         return findings;
     }
     for (name, id, _) in config.broker_map.entries() {
         if !brokers.iter().any(|broker| broker.name == name && broker.id == id) {
             let problem = format!("{name}:{id} has no effect: no such broker is registered");
-            findings.add(Verdict::Warning, "--broker-map", problem);
+            findings.push(Finding::new(Verdict::Warning, "--broker-map", problem));
         }
     }
     let names: BTreeSet<_> = brokers.iter().map(|broker| &broker.name).collect();
     if config.failover_after.is_enabled() && names.len() == 1 {
         let problem = "has no effect while the cluster has only one master";
-        findings.add(Verdict::Warning, "--failover-after", problem);
+        findings.push(Finding::new(Verdict::Warning, "--failover-after", problem));
     }
     findings
 }
 
 /// `runtime_info` is the response to GET_BROKER_RUNTIME_INFO, which arrived at `now_ms`.
-pub(crate) fn check_clock(subject: &str, runtime_info: &[u8], now_ms: EpochMs) -> Findings {
-    let mut findings = Findings::default();
+pub(crate) fn check_clock(subject: &str, runtime_info: &[u8], now_ms: EpochMs) -> Finding {
     match broker_time(runtime_info).map(|broker_ms| now_ms.saturating_sub(broker_ms)) {
-        None => findings.add(Verdict::Passed, subject, "reachable"),
+        None => Finding::new(Verdict::Passed, subject, "reachable"),
         Some(ahead_ms) if ahead_ms.saturating_abs() < MAX_CLOCK_SKEW_MS => {
-            findings.add(Verdict::Passed, subject, "reachable, clocks in sync");
+            Finding::new(Verdict::Passed, subject, "reachable, clocks in sync")
         }
         Some(ahead_ms) => {
             let seconds = ahead_ms / 1_000;
             let problem = format!(
                 "the local clock differs from the broker's by {seconds:+} s; synchronize both with NTP"
             );
-            findings.add(Verdict::Warning, subject, problem);
+            Finding::new(Verdict::Warning, subject, problem)
         }
     }
-    findings
 }
 
 /// Derives the broker's current time from its boot time and uptime.

@@ -27,35 +27,16 @@ pub(crate) struct Finding {
     peer: Option<SocketAddr>,
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct Findings(Vec<Finding>);
-
-impl Findings {
-    pub(super) fn add(&mut self, verdict: Verdict, subject: &str, detail: impl Display) {
-        let subject = subject.to_owned();
-        self.0.push(Finding { verdict, subject, detail: detail.to_string(), peer: None });
-    }
-
-    pub(super) fn add_for_peer(&mut self, verdict: Verdict, peer: SocketAddr, detail: &str) {
-        let subject = format!("peer {peer}");
-        self.0.push(Finding { verdict, subject, detail: detail.to_string(), peer: Some(peer) });
-    }
-
-    pub(super) fn extend(&mut self, other: Self) {
-        self.0.extend(other.0);
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Finding> {
-        self.0.iter()
-    }
-
-    pub(super) fn conditions(&self) -> Vec<Condition> {
-        self.iter().filter_map(Finding::condition).collect()
-    }
-}
-
 impl Finding {
-    fn condition(&self) -> Option<Condition> {
+    pub(super) fn new(verdict: Verdict, subject: &str, detail: impl Display) -> Self {
+        Self { verdict, subject: subject.to_owned(), detail: detail.to_string(), peer: None }
+    }
+
+    pub(super) fn of_peer(verdict: Verdict, peer: SocketAddr, detail: &str) -> Self {
+        Self { peer: Some(peer), ..Self::new(verdict, &format!("peer {peer}"), detail) }
+    }
+
+    pub(super) fn condition(&self) -> Option<Condition> {
         match (self.verdict, self.peer) {
             (Verdict::Passed | Verdict::Note, _) => None,
             (Verdict::Failed, Some(peer)) => {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::advertise::AdvertiseCheck;
 use super::brokers::{check_broker_flags, check_clock};
-use super::findings::{Findings, REQUEST_TIMEOUT};
+use super::findings::{Finding, REQUEST_TIMEOUT};
 use super::peers::PeerCheck;
 use crate::acl::Grant;
 use crate::admin::tokens::Tokens;
@@ -23,8 +23,6 @@ use crate::peers::PeerVerifier;
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
 use crate::upstream::broker_metadata::{BrokerRegistry, MasterHealth};
-use crate::upstream::cluster::Cluster;
-use crate::upstream::pool::Pool;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// A broker needs several milliseconds to collect its runtime information.
@@ -35,9 +33,7 @@ pub(crate) struct SetupMonitor {
     /// The port that clients use as their name server.
     pub(crate) listen_port: u16,
     pub(crate) endpoints: Endpoints,
-    pub(crate) cluster: Cluster,
     pub(crate) brokers: Arc<BrokerRegistry>,
-    pub(crate) pool: Pool,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) tokens: Option<Arc<Tokens>>,
     pub(crate) verifier: Arc<PeerVerifier>,
@@ -49,7 +45,7 @@ impl SetupMonitor {
     pub(crate) async fn run(self) {
         // Includes the brokers that are down now, so that their flags are not reported as unused.
         let mut seen_brokers = BTreeSet::new();
-        let mut clocks = Findings::default();
+        let mut clocks = Vec::new();
         let mut check = AdvertiseCheck::default();
         let mut next_clock_check = Instant::now() + INTERVAL;
         loop {
@@ -57,13 +53,13 @@ impl SetupMonitor {
                 clocks = self.check_clocks().await;
                 next_clock_check = Instant::now() + CLOCK_INTERVAL;
             }
-            seen_brokers.extend(self.cluster.watch().borrow().keys().cloned());
+            seen_brokers.extend(self.brokers.cluster.watch().borrow().keys().cloned());
             let mut findings = check_broker_flags(&self.settings.config, &seen_brokers);
             let (advertise, peers) =
                 tokio::join!(self.check_advertise(&mut check), self.check_peers());
             findings.extend(advertise);
             findings.extend(peers);
-            self.publish([findings.conditions(), clocks.conditions()].concat());
+            self.publish(findings.iter().chain(&clocks).filter_map(Finding::condition).collect());
             sleep(INTERVAL).await;
         }
     }
@@ -76,7 +72,7 @@ impl SetupMonitor {
     }
 
     /// Covers the masters without clients. The port of one that is down is closed.
-    async fn check_advertise(&self, check: &mut AdvertiseCheck) -> Findings {
+    async fn check_advertise(&self, check: &mut AdvertiseCheck) -> Option<Finding> {
         let health = self.brokers.health(None);
         // The name servers may also list other teams' clusters.
         let used: BTreeSet<_> =
@@ -90,12 +86,12 @@ impl SetupMonitor {
         ports.retain(|(it, _)| it.id == 0 && health.get(&it.name).is_some_and(is_unproven));
         check.has_clients = !used.is_empty();
         if check.has_clients && ports.is_empty() {
-            return Findings::default();
+            return None;
         }
-        check.run(&self.settings.config, self.listen_port, &ports).await
+        Some(check.run(&self.settings.config, self.listen_port, &ports).await)
     }
 
-    async fn check_peers(&self) -> Findings {
+    async fn check_peers(&self) -> Vec<Finding> {
         let check = PeerCheck {
             settings: &self.settings,
             tokens: self.tokens.as_deref(),
@@ -107,8 +103,8 @@ impl SetupMonitor {
     }
 
     /// Asks only the masters whose current configuration the proxy has been able to read.
-    async fn check_clocks(&self) -> Findings {
-        let mut masters = self.cluster.masters();
+    async fn check_clocks(&self) -> Vec<Finding> {
+        let mut masters = self.brokers.cluster.masters();
         // The name servers may also list other teams' clusters.
         let health = self.brokers.health(None);
         if health.values().any(|master| master.has_clients) {
@@ -118,13 +114,11 @@ impl SetupMonitor {
             self.brokers.current_config(name).is_some_and(|config| config.name.is_some())
         });
         let checks = masters.iter().map(|(name, address)| self.check_clock(name, address));
-        let mut findings = Findings::default();
-        join_all(checks).await.into_iter().flatten().for_each(|it| findings.extend(it));
-        findings
+        join_all(checks).await.into_iter().flatten().collect()
     }
 
-    async fn check_clock(&self, name: &str, address: &str) -> Option<Findings> {
-        let client = self.pool.client(address).await.ok()?;
+    async fn check_clock(&self, name: &str, address: &str) -> Option<Finding> {
+        let client = self.brokers.pool.client(address).await.ok()?;
         let request = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
         let request = client.sign(request, Some(Grant::for_broker_config()));
         let response = client.call(request, REQUEST_TIMEOUT).await.ok()?;

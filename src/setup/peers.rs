@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use hyper::StatusCode;
 
 use super::findings::Verdict::{self, Failed, Note, Passed, Warning};
-use super::findings::{Findings, REQUEST_TIMEOUT};
+use super::findings::{Finding, REQUEST_TIMEOUT};
 use super::proxy_stats::ProxyStats;
 use crate::admin::tokens::{Permission, Token, Tokens};
 use crate::api::access::Access;
@@ -41,25 +41,22 @@ enum Responder {
 }
 
 impl PeerCheck<'_> {
-    pub(crate) async fn run(&self) -> Findings {
-        let mut findings = Findings::default();
+    pub(crate) async fn run(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
         if self.settings.peers.is_empty() {
             return findings;
         }
         if self.tokens.is_some_and(|tokens| tokens.peer_token().is_none()) {
             let problem = "peers need a token; add a line NAME full TOKEN";
-            findings.add(Failed, "--admin-token-file", problem);
+            findings.push(Finding::new(Failed, "--admin-token-file", problem));
         }
         let mut is_complete = true;
         let mut own_addresses = Vec::new();
         let mut journals = Vec::new();
         for entry in &self.settings.peers {
             let addresses = dns::resolve(entry, dns::REFRESH_WAIT).await.unwrap_or_else(|err| {
-                findings.add(
-                    Note,
-                    &format!("peer {entry}"),
-                    format!("cannot resolve the name: {err:#}"),
-                );
+                let problem = format!("cannot resolve the name: {err:#}");
+                findings.push(Finding::new(Note, &format!("peer {entry}"), problem));
                 is_complete = false;
                 Vec::new()
             });
@@ -81,7 +78,7 @@ impl PeerCheck<'_> {
 
     fn check_group(
         &self,
-        findings: &mut Findings,
+        findings: &mut Vec<Finding>,
         own_addresses: &[SocketAddr],
         journals: &[String],
     ) {
@@ -91,20 +88,29 @@ impl PeerCheck<'_> {
             Some(address) => {
                 let problem = "it leads back to this proxy, through NAT or a load balancer; if \
                                other proxies share it, list each one's own address in --peers";
-                findings.add_for_peer(Note, *address, problem);
+                findings.push(Finding::of_peer(Note, *address, problem));
             }
-            None => findings.add(Note, "--peers", "has no effect while it lists only this proxy"),
+            None => findings.push(Finding::new(
+                Note,
+                "--peers",
+                "has no effect while it lists only this proxy",
+            )),
         }
         let journal = &self.settings.journal;
         let others = journal.standby_for.iter().filter(|name| **name != journal.name);
         for name in others.filter(|name| !journals.contains(name)) {
-            findings.add(Note, "--standby-for", format!("no peer has a journal named {name}"));
+            findings.push(Finding::new(
+                Note,
+                "--standby-for",
+                format!("no peer has a journal named {name}"),
+            ));
         }
     }
 
-    async fn check_address(&self, findings: &mut Findings, client: &AdminClient) -> Responder {
+    async fn check_address(&self, findings: &mut Vec<Finding>, client: &AdminClient) -> Responder {
         let address = client.address;
-        let add = &mut |verdict, detail: &str| findings.add_for_peer(verdict, address, detail);
+        let add =
+            &mut |verdict, detail: &str| findings.push(Finding::of_peer(verdict, address, detail));
         let admin = self.settings.config.admin;
         let is_remote = !address.ip().is_loopback() && !is_local(address.ip());
         if admin.ip().is_loopback() && is_remote {

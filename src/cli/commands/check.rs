@@ -28,7 +28,7 @@ use crate::metrics::Metrics;
 use crate::peers::{PeerNetwork, PeerVerifier};
 use crate::remoting::code::request::GET_BROKER_CONFIG;
 use crate::remoting::command::Command;
-use crate::setup::{Findings, PeerCheck, REQUEST_TIMEOUT, Verdict, check_broker_flags};
+use crate::setup::{Finding, PeerCheck, REQUEST_TIMEOUT, Verdict, check_broker_flags};
 use crate::upstream::UpstreamError;
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
@@ -60,8 +60,8 @@ impl CheckReport {
         say!("bad   {}", escaped(&format!("{subject}: {detail}")));
     }
 
-    fn add(&self, findings: &Findings) {
-        for finding in findings.iter() {
+    fn add(&self, findings: &[Finding]) {
+        for finding in findings {
             let print = match finding.verdict {
                 Verdict::Passed => Self::pass,
                 Verdict::Note | Verdict::Warning => Self::warn,

@@ -137,7 +137,7 @@ async fn check_broker(checker: &Checker<'_>, name: &str, address: &str) {
         );
     }
     retries::check_acl(checker, name, &config);
-    report.add(&check_clock(&subject, &response.body, SystemClock::new().wall_ms()));
+    report.add(&[check_clock(&subject, &response.body, SystemClock::new().wall_ms())]);
 }
 
 /// The caller reports connection errors.

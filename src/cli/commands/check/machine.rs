@@ -122,7 +122,7 @@ pub(super) async fn check_advertised_address(
     let mut port_of =
         |it: &BrokerId| config.broker_map.port(&it.name, it.id).map_or(unmapped, &mut bind);
     let ports: Vec<_> = brokers.map(|it| (it.clone(), port_of(it))).collect();
-    report.add(&AdvertiseCheck::default().run(config, listen_port, &ports).await);
+    report.add(&[AdvertiseCheck::default().run(config, listen_port, &ports).await]);
 }
 
 pub(super) fn check_disk(report: &CheckReport, config: &Config) {
