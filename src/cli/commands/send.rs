@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use clap::Args;
 
 use self::producer::Producer;
@@ -180,14 +180,8 @@ impl SendArgs {
         let topic = self.topic.as_deref().unwrap_or_default();
         let body = if self.body.is_empty() { DEFAULT_BODY } else { &self.body };
         let mut record = ExportRecord::new(topic, body.to_owned().into(), now_ms);
-        if let Some(due) = &self.delay {
-            // As for any producer, a past date means no delay and a negative delay is an error.
-            ensure!(
-                !due.trim().starts_with('-'),
-                "--delay: {due} is negative; use 0s for no delay"
-            );
-            record.due_ms = Some(parse_time(due, now_ms).context("--delay")?);
-        }
+        let due_ms = self.delay.as_ref().map(|it| parse_time(it, now_ms));
+        record.due_ms = due_ms.transpose().context("--delay")?;
         let expire_ms = self.expire.map(|lateness| lateness.as_millis().to_string());
         let until = self.until.as_ref().map(|it| parse_time(it, now_ms).map(|ms| ms.to_string()));
         let until = until.transpose().context("--until")?;
