@@ -51,11 +51,11 @@ fn nonzero<T: Default + PartialEq>(value: T) -> Option<T> {
 }
 
 fn state(message: &Message) -> Option<String> {
-    let state = match message.ended_as {
-        Some(ended_as) => serde_json::to_value(ended_as),
-        None => serde_json::to_value(message.state),
-    };
-    cell(state.ok()?.as_str()?)
+    message.ended_as.map_or_else(|| json_name(message.state), json_name)
+}
+
+fn json_name(value: impl serde::Serialize) -> Option<String> {
+    serde_json::to_value(value).ok()?.as_str().map(str::to_owned)
 }
 
 fn rule(series: &Series) -> String {

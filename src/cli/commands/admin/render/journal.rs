@@ -1,6 +1,6 @@
 //! Formats the state of the journal queues for a terminal.
 
-use super::{Render, Text};
+use super::{Render, Text, json_name};
 use crate::api::journal::{JournalQueue, Journals};
 use crate::config::units::{Millis, approximate_size};
 
@@ -54,8 +54,4 @@ pub(super) fn render_queues(queues: &[JournalQueue], text: &mut Text) {
             has_messages.then(|| approximate_size(it.compaction_bytes_per_day) + note),
         ]
     });
-}
-
-fn json_name(value: impl serde::Serialize) -> Option<String> {
-    serde_json::to_value(value).ok()?.as_str().map(str::to_owned)
 }
