@@ -29,9 +29,11 @@ export async function apply(method, path, body) {
   }
 }
 
-/** @param {string} title @param {string} text @param {string} label @param {string} method @param {string} path */
-const confirm = (title, text, label, method, path) =>
-  openDialog({ title, content: [dim(text)], submitLabel: label, submit: () => apply(method, path) });
+/** @param {string} label @param {string} action @param {string} title @param {string} text @param {string} method @param {string} path */
+const confirmButton = (label, action, title, text, method, path) =>
+  changeButton(label, action, () =>
+    openDialog({ title, content: [dim(text)], submitLabel: label, submit: () => apply(method, path) }),
+  );
 
 /** @param {string} topic */
 const topicInput = (topic) => input("topic", topic, { required: true, readonly: topic !== "", pattern: ".*\\S.*" });
@@ -61,8 +63,8 @@ export function pauseButton(topic) {
 /** @param {string} topic */
 export function resumeButton(topic) {
   const [label, text] = [t("Resume"), t("Its overdue messages are delivered now.")];
-  const open = () => confirm(t("Resume {topic}?", { topic }), text, label, "DELETE", `pauses${queryString({ topic })}`);
-  return changeButton(label, "resume", open);
+  const title = t("Resume {topic}?", { topic });
+  return confirmButton(label, "resume", title, text, "DELETE", `pauses${queryString({ topic })}`);
 }
 
 /** @param {string} topic Empty lets the operator name one. @param {number | null} limit */
@@ -88,9 +90,7 @@ export function limitButton(topic, limit) {
 export function removeLimitButton(topic) {
   const [label, text] = [t("Remove limit"), t("Its overdue messages are delivered at full speed.")];
   const title = t("Remove the rate limit of {topic}?", { topic });
-  return changeButton(label, "remove-limit", () =>
-    confirm(title, text, label, "DELETE", `rates${queryString({ topic })}`),
-  );
+  return confirmButton(label, "remove-limit", title, text, "DELETE", `rates${queryString({ topic })}`);
 }
 
 /** @param {string} topic Empty for all topics. */
@@ -99,9 +99,7 @@ export function redriveButton(topic, label = t("Retry parked")) {
   const title = topic
     ? t("Retry the parked messages of {topic} now?", { topic })
     : t("Retry the parked messages of all topics now?");
-  return changeButton(label, "redrive", () =>
-    confirm(title, text, label, "POST", `parked/redrive${queryString({ topic })}`),
-  );
+  return confirmButton(label, "redrive", title, text, "POST", `parked/redrive${queryString({ topic })}`);
 }
 
 /** @param {string} from */
@@ -140,9 +138,7 @@ export const redirectButton = (from) => changeButton(t("Redirect"), "redirect", 
 export function removeRedirectButton(from) {
   const [label, text] = [t("Remove redirect"), t("Messages that are still held go to their own broker again.")];
   const title = t("Remove the redirect of {broker}?", { broker: from });
-  return changeButton(label, "remove-redirect", () =>
-    confirm(title, text, label, "DELETE", `redirects${queryString({ from })}`),
-  );
+  return confirmButton(label, "remove-redirect", title, text, "DELETE", `redirects${queryString({ from })}`);
 }
 
 /** @typedef {{kind: string, name: string, text: string, missingAt?: string[], actions: Child[]}} Override */
