@@ -10,6 +10,7 @@ mod handover;
 mod introduction;
 mod members;
 mod moves;
+mod network;
 mod owners;
 mod resolution;
 mod responses;
@@ -35,12 +36,13 @@ use self::addresses::PeerAddresses;
 pub(crate) use self::fan_out::FanOut;
 use self::handover::Handover;
 pub(crate) use self::members::PeerMembers;
+pub(crate) use self::network::PeerNetwork;
 use self::resolution::Resolution;
 pub(crate) use self::responses::{LOCAL, Responses};
 use self::scope::ScopeSource;
 pub(crate) use self::scope::{Extent, MissCheck, ScopeSnapshot};
 pub(crate) use self::survey::PeerSurvey;
-pub(crate) use self::verifier::{PeerNetwork, PeerVerifier};
+pub(crate) use self::verifier::PeerVerifier;
 #[cfg(test)]
 pub(crate) use self::{members::Member, owners::Owners};
 use crate::api::client::{

@@ -35,7 +35,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio::time::Instant;
 
-pub(crate) use self::change::{CHANGE_TIMEOUT, UNSTORED_TIMEOUT};
+pub(crate) use self::change::UNSTORED_TIMEOUT;
 pub(crate) use self::completeness::{SendStage, check_not_evacuated};
 pub(crate) use self::copies::{CopyRound, Originals};
 pub(crate) use self::describe::{add_contents, text};
@@ -70,6 +70,9 @@ pub(crate) const MAX_MESSAGES: usize = 10_000;
 pub(crate) const MAX_UNCONFIRMED: usize = 100;
 /// The maximum number of records that a bulk request may match.
 pub(crate) const MAX_BULK_RECORDS: usize = 200_000;
+/// Outcomes that are still unknown after this time are reported as undecided. It is shorter than
+/// the time for which a peer waits for the response.
+pub(crate) const CHANGE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(900);
 /// The timeout for lookups and for bulk changes.
 pub(crate) const BULK_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(30);
 

@@ -12,26 +12,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::PeerMembers;
 use super::compat::brokers_of_older_peer;
+use super::network::PeerNetwork;
 use crate::api::client::{AdminClient, ProxyCheck, Response, WrongServer};
 use crate::api::header;
-use crate::net::tls::UpstreamConnector;
 use crate::sync::Mutex;
-use crate::upstream::connect_options::ConnectOptions;
-use crate::upstream::known_brokers::KnownBrokers;
 
 /// A proxy reports only the smallest hashes, so two similar lists still have some in common.
 const MAX_HASHES: usize = 32;
 const MAX_VERDICTS: usize = 1_000;
-
-/// How this proxy reaches its peers and its cluster.
-#[derive(Debug, Default)]
-pub(crate) struct PeerNetwork {
-    pub(crate) tls: Option<Arc<UpstreamConnector>>,
-    pub(crate) brokers: Arc<KnownBrokers>,
-    /// `--namesrv`.
-    pub(crate) namesrv: Vec<String>,
-    pub(crate) namesrv_options: ConnectOptions,
-}
 
 pub(crate) struct PeerVerifier {
     network: PeerNetwork,

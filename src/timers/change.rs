@@ -22,9 +22,6 @@ use crate::remoting::message_id;
 use crate::store::KeyChange;
 use crate::util::slowdown::RequestTimeout;
 
-/// Outcomes that are still unknown after this time are reported as undecided. It is shorter than
-/// the time for which a peer waits for the response.
-pub(crate) const CHANGE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(900);
 /// Shorter than the clients' timeout of 3 s.
 pub(super) const RECALL_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_500);
 /// How long a request waits for a matching send that is being committed or stored.

@@ -12,12 +12,14 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(crate) use self::everywhere::{CopyRound, Originals};
-use super::change::{CHANGE_TIMEOUT, UNSTORED_TIMEOUT};
+use super::change::UNSTORED_TIMEOUT;
 use super::describe::text;
 use super::resolve::{Operation, with_deadline};
 use super::target::{Coverage, Target};
 use super::timer::{Timer, TimerState};
-use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
+use super::{
+    BULK_TIMEOUT, CHANGE_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService,
+};
 use crate::api::changes::{BulkResults, LineResult, MessageResult, Outcome, Results};
 use crate::api::copies::{ChangeCopies, SendIdentity};
 use crate::clock::EpochMs;

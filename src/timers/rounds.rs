@@ -13,12 +13,12 @@ use hyper::Method;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::TimerService;
-use super::change::{CHANGE_TIMEOUT, RECALL_TIMEOUT};
+use super::change::RECALL_TIMEOUT;
 use super::recall::{RecallRequest, query_of};
 use super::resolve::Operation;
 use super::target::{Coverage, Target};
 use super::timer::Timer;
+use super::{CHANGE_TIMEOUT, TimerService};
 use crate::api::cancel_steps::{
     CancelStep, CancelSteps, ForwardedStep, MAX_CANCEL_STEPS, StepResults,
 };

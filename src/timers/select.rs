@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::change::{CHANGE_TIMEOUT, UNSTORED_TIMEOUT};
+use super::change::UNSTORED_TIMEOUT;
 use super::completeness::SendStage;
 use super::resolve::{Operation, with_deadline};
 use super::selector::{Selector, SelectorKind};
@@ -14,7 +14,8 @@ use super::timer::Timer;
 use super::topic_scope::TopicScope;
 use super::undecided::Undecided;
 use super::{
-    BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, MAX_UNCONFIRMED, TimerError, TimerService,
+    BULK_TIMEOUT, CHANGE_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, MAX_UNCONFIRMED, TimerError,
+    TimerService,
 };
 use crate::api::changes::{Changed, Results};
 use crate::api::messages::MatchedBy;

@@ -16,6 +16,7 @@ use super::handoff_files::{HandoffFiles, HandoffReceipt};
 use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
 use super::known_outcome::{self, Known};
+use super::lines::MAX_IMPORT_LINES;
 use super::peer_check::PeerCheck;
 use crate::api::transfer::{ImportOutcome, ImportResult};
 use crate::dispatch::override_store::OverrideStore;
@@ -34,7 +35,6 @@ const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
 const RECOVERY_INTERVAL_AFTER_ERROR: Duration = Duration::from_secs(1);
 /// How far the clock of a handoff's source may be ahead.
 const CLOCK_MARGIN_MS: i64 = 300_000;
-pub(super) const MAX_LINES: usize = 200_000;
 
 pub(crate) struct Importer {
     timers: Arc<TimerService>,
@@ -137,7 +137,7 @@ impl Importer {
                 "this proxy's data directory belongs to another cluster; check its --namesrv",
             ));
         }
-        if memchr::memchr_iter(b'\n', &body).count() > MAX_LINES {
+        if memchr::memchr_iter(b'\n', &body).count() > MAX_IMPORT_LINES {
             return Err(TransferError::Conflict("one request may have at most 200000 lines"));
         }
         if source == (ImportSource::File { again: false }) {

@@ -10,6 +10,8 @@ use crate::timers::export_format::{self, LineFormat};
 
 /// A quarter of what an import of any release accepts. A larger line gets its own page.
 pub(super) const MAX_PAGE_BYTES: usize = 16 << 20;
+/// The limit for one import request, and so for its check at a peer.
+pub(super) const MAX_IMPORT_LINES: usize = 200_000;
 /// About the size of the fields that are neither header nor body.
 const LINE_OVERHEAD_BYTES: usize = 256;
 

@@ -9,14 +9,13 @@ use super::TransferError;
 use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
 use super::known_outcome;
+use super::lines::MAX_IMPORT_LINES;
 use crate::api::client::Request;
 use crate::api::path;
 use crate::api::transfer::{ImportCheck, ImportChecked, ImportOutcome};
 use crate::peers::FanOut;
 use crate::store::Filter;
 use crate::timers::TimerService;
-
-const MAX_MESSAGES: usize = super::import::MAX_LINES;
 
 pub(crate) struct PeerCheck {
     pub(crate) peers: FanOut,
@@ -68,7 +67,7 @@ pub(crate) async fn check(
 ) -> Result<ImportChecked, TransferError> {
     let messages: Option<Vec<_>> =
         request.messages.iter().map(MessageIdentity::from_request).collect();
-    let messages = messages.filter(|messages| messages.len() <= MAX_MESSAGES).ok_or(
+    let messages = messages.filter(|messages| messages.len() <= MAX_IMPORT_LINES).ok_or(
         TransferError::Conflict("expected at most 200000 messages, each with valid origins"),
     )?;
     timers.store.check_none_set_aside(&Filter::default().due_ms)?;
