@@ -71,10 +71,18 @@ fn module(source: &Source) -> Path {
     if name == "lib" { Path::new() } else { path(&name) }
 }
 
-/// Expands a use tree such as `a::{b, c::{d, e}}` into its paths.
-fn leaves(tree: &str, before: &Path, found: &mut Vec<Path>) {
+/// A path that a file uses, and the name that it has there.
+struct Import {
+    path: Path,
+    name: String,
+}
+
+/// Expands a use tree such as `a::{b, c::{d, e as f}}` into its paths.
+fn leaves(tree: &str, before: &Path, found: &mut Vec<Import>) {
     let Some((prefix, inner)) = tree.split_once('{') else {
-        return found.push([before.clone(), path(tree)].concat());
+        let original = tree.split(" as ").next().unwrap_or_default();
+        let name = tree.rsplit([':', ' ']).next().unwrap_or_default().to_owned();
+        return found.push(Import { path: [before.clone(), path(original)].concat(), name });
     };
     let before = [before.clone(), path(prefix)].concat();
     let inner = inner.trim_end().strip_suffix('}').expect("balanced braces");
@@ -95,23 +103,21 @@ fn leaves(tree: &str, before: &Path, found: &mut Vec<Path>) {
     }
 }
 
-/// A file's imports, as paths from the crate root.
-fn imports(source: &Source, own: &Path) -> Vec<Path> {
-    let code: Vec<_> = source.statements().collect();
+/// The paths within this crate that a file has in `use` items or in other code, from the crate root.
+fn imports(source: &Source, own: &Path) -> Vec<Import> {
+    let code = source.statements().collect::<Vec<_>>().join("\n");
+    let is_in_path = |it: char| it.is_alphanumeric() || matches!(it, '_' | ':');
     let mut found = Vec::new();
-    for statement in code.join("\n").split(';') {
-        let last = statement.rsplit("\n\n").next().unwrap_or_default().trim();
-        let is_visibility = |vis: &str| {
-            matches!(vis, "" | "pub ") || (vis.starts_with("pub(") && vis.ends_with(") "))
-        };
-        let uses =
-            last.split_once("use ").filter(|(vis, _)| is_visibility(vis) && !vis.contains('\n'));
-        // In a string, "use" may also follow a semicolon.
-        let is_local =
-            |tree: &str| ["crate::", "super::", "self::"].iter().any(|it| tree.starts_with(it));
-        if let Some((_, tree)) = uses.filter(|(_, tree)| is_local(tree)) {
-            leaves(tree, &Path::new(), &mut found);
+    for (at, _) in
+        ["crate::", "super::", "self::"].into_iter().flat_map(|it| code.match_indices(it))
+    {
+        let (before, rest) = code.split_at(at);
+        if before.ends_with(is_in_path) {
+            continue;
         }
+        let is_use = before.trim_end().rsplit([' ', '\n']).next() == Some("use");
+        let end = if is_use { rest.find(';') } else { rest.find(|it: char| !is_in_path(it)) };
+        leaves(&rest[..end.unwrap_or(rest.len())], &Path::new(), &mut found);
     }
     let absolute = |path: Path| {
         let ups = path.iter().take_while(|part| *part == "super").count();
@@ -122,21 +128,35 @@ fn imports(source: &Source, own: &Path) -> Vec<Path> {
             _ => None,
         }
     };
-    found.into_iter().filter_map(absolute).collect()
+    found
+        .into_iter()
+        .filter_map(|Import { path, name }| Some(Import { path: absolute(path)?, name }))
+        .collect()
+}
+
+/// The module that `path` leads to, and then the submodules from which its item is re-exported.
+fn providers(files: &BTreeMap<Path, Vec<Import>>, path: &[String]) -> Vec<Path> {
+    let mut prefixes = (0..=path.len()).rev().map(|len| &path[..len]);
+    let Some(module) = prefixes.find(|it| files.contains_key(*it)) else { return Vec::new() };
+    let is_reexport = |it: &&Import| {
+        let child = it.path.get(..=module.len());
+        path.get(module.len()) == Some(&it.name)
+            && child.is_some_and(|child| child.starts_with(module) && files.contains_key(child))
+    };
+    let mut found = vec![module.to_vec()];
+    if let Some(reexport) = files[module].iter().find(is_reexport) {
+        found.extend(providers(files, &reexport.path));
+    }
+    found
 }
 
 /// Maps each module to the modules it imports. Ancestors are ignored: children extend their types.
-fn graph() -> BTreeMap<Path, BTreeSet<Path>> {
-    let files: Vec<_> = sources("src").into_iter().filter(|source| !source.is_test()).collect();
-    let modules: BTreeSet<Path> = files.iter().map(module).collect();
-    let target = |path: &Path| {
-        (0..=path.len()).rev().map(|len| path[..len].to_vec()).find(|part| modules.contains(part))
-    };
-    let edges = files.iter().map(|source| {
-        let own = module(source);
-        let targets = imports(source, &own).iter().filter_map(target).collect::<BTreeSet<_>>();
-        let others = targets.into_iter().filter(|target| !own.starts_with(target)).collect();
-        (own, others)
+fn graph(sources: &[Source]) -> BTreeMap<Path, BTreeSet<Path>> {
+    let sources = sources.iter().filter(|source| !source.is_test());
+    let files: BTreeMap<_, _> = sources.map(|it| (module(it), imports(it, &module(it)))).collect();
+    let edges = files.iter().map(|(own, imports)| {
+        let targets = imports.iter().flat_map(|it| providers(&files, &it.path));
+        (own.clone(), targets.filter(|target| !own.starts_with(target)).collect())
     });
     edges.collect()
 }
@@ -162,16 +182,47 @@ fn find_cycle(
     false
 }
 
-#[test]
-fn imports_have_no_cycles() {
-    let graph = graph();
-    assert!(graph.len() > 100 && graph.values().flatten().count() > 400, "too few imports parsed");
-    let circles = graph.keys().filter_map(|from| {
+/// One cycle for each module that is part of any.
+fn cycles(graph: &BTreeMap<Path, BTreeSet<Path>>) -> Vec<String> {
+    let cycles = graph.keys().filter_map(|from| {
         let mut way = vec![from.clone()];
-        find_cycle(&graph, &mut way, &mut BTreeSet::new())
+        find_cycle(graph, &mut way, &mut BTreeSet::new())
             .then(|| way.iter().map(|part| part.join("::")).collect::<Vec<_>>().join(" -> "))
     });
-    assert_none(&circles.collect::<Vec<_>>());
+    cycles.collect()
+}
+
+#[test]
+fn imports_have_no_cycles() {
+    let graph = graph(&sources("src"));
+    assert!(graph.len() > 100 && graph.values().flatten().count() > 400, "too few imports parsed");
+    assert_none(&cycles(&graph));
+}
+
+#[test]
+fn the_lint_finds_cycles_through_qualified_paths_and_reexports() {
+    let cycles_with = |text: &str| {
+        let files = [
+            ("top.rs", "pub use self::a::{LIMIT, run as run_a};\npub struct Shared;"),
+            ("top/a.rs", "use super::b::Check;"),
+            ("top/b.rs", text),
+        ];
+        cycles(&graph(&files.map(|(name, text)| Source { name: name.into(), text: text.into() })))
+    };
+    for text in [
+        "use super::a::LIMIT;",
+        "use super::a as other;",
+        "const MAX: usize = super::a::LIMIT;",
+        "fn check() {\n    crate::top::a::run();\n}",
+        "fn check() {\n    use super::a::run;\n}",
+        "use super::{LIMIT, Shared};",
+        "use crate::top::run_a;",
+    ] {
+        assert_eq!(cycles_with(text), ["top::a -> top::b", "top::b -> top::a"], "{text}");
+    }
+    for text in ["use super::Shared;", "/// See [`super::a`].", "#[cfg(test)]\nuse super::a;"] {
+        assert_none(&cycles_with(text));
+    }
 }
 
 #[test]
@@ -181,7 +232,7 @@ fn store_modules_import_only_lower_layers() {
         inner.map(|room| (STORE.iter().position(|known| known == room), room.clone()))
     };
     let mut complaints = Vec::new();
-    for (module, others) in graph() {
+    for (module, others) in graph(&sources("src")) {
         let Some((rank, name)) = room(&module) else { continue };
         if rank.is_none() {
             complaints.push(format!("store::{name} is missing from STORE_LAYERS"));
