@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_path_to_error::Segment;
 
 use crate::clock::EpochMs;
 
@@ -34,70 +35,60 @@ pub(super) fn lossy_text(bytes: &[u8]) -> Cow<'_, str> {
     std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
 
-/// Declares [`Line`]. A derived `Deserialize` would not name the field that has the wrong type.
-macro_rules! line_fields {
-    ($($(#[$doc:meta])* $name:literal => $field:ident: $type:ty,)*) => {
-        /// Every field that any kind of line can have, in the order written.
-        #[derive(Debug, Default, PartialEq, Eq, Serialize)]
-        pub(super) struct Line<'a> {
-            $(
-                $(#[$doc])*
-                #[serde(rename = $name, skip_serializing_if = "Option::is_none")]
-                pub(super) $field: Option<$type>,
-            )*
-        }
-
-        impl Line<'_> {
-            fn read_field<'de, A: MapAccess<'de>>(
-                &mut self,
-                name: &str,
-                map: &mut A,
-            ) -> Result<(), A::Error> {
-                match name {
-                    $(
-                        $name if self.$field.is_some() => {
-                            return Err(Error::duplicate_field($name));
-                        }
-                        $name => self.$field = named_value(name, map)?,
-                    )*
-                    _ => return Err(Error::custom(format_args!("unknown field `{name}`"))),
-                }
-                Ok(())
-            }
-        }
-    };
-}
-
-line_fields! {
-    "id" => id: String,
-    "topic" => topic: String,
+/// Every field that any kind of line can have, in the order written.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Line<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) topic: Option<String>,
     /// Backups only: release 89519ed rejects it in an export.
-    "queue" => queue: i32,
-    "dueMs" => due_ms: EpochMs,
-    "acceptedMs" => accepted_ms: EpochMs,
-    "broker" => broker: String,
-    "ordered" => ordered: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) queue: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) due_ms: Option<EpochMs>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) accepted_ms: Option<EpochMs>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) broker: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) ordered: Option<bool>,
     /// Releases before 0.4.0 reject it. They would deliver a series only once.
-    "series" => series: bool,
-    "client" => client: String,
-    "code" => code: i32,
-    "version" => version: i32,
-    "language" => language: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) series: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) client: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) code: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) version: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) language: Option<String>,
     /// The ext fields of the send request.
-    "fields" => fields: TextMap,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) fields: Option<TextMap>,
     /// The stored header, if `language` and `fields` cannot hold it. Release 0cd96f6 rejects it.
-    "headerBase64" => header_base64: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) header_base64: Option<String>,
     /// Backups only, like `queue`.
-    "properties" => properties: TextMap,
-    "body" => body: Cow<'a, str>,
-    "bodyBase64" => body_base64: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) properties: Option<TextMap>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) body: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) body_base64: Option<String>,
     /// The marks that proxies have added to the keys.
-    "marks" => marks: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) marks: Option<String>,
     /// The legacy seal of a message that the proxy signs.
-    "seal" => seal: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) seal: Option<String>,
     /// The trailer of an export has only these two.
-    "messages" => messages: usize,
-    "complete" => complete: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) messages: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) complete: Option<bool>,
 }
 
 impl Line<'_> {
@@ -115,13 +106,15 @@ impl Line<'_> {
             _ => return Err(expected.to_owned()),
         }
         let mut json = serde_json::Deserializer::from_slice(text);
-        let line = json.deserialize_map(LineVisitor).and_then(|line| json.end().map(|()| line));
+        let line: Result<Self, _> =
+            serde_path_to_error::deserialize(&mut json).map_err(with_field_names);
+        let line = line.and_then(|line| json.end().map(|()| line).map_err(|err| err.to_string()));
         line.map_err(|err| {
             if std::str::from_utf8(text).is_err_and(|err| err.error_len().is_some()) {
                 return "the text is not UTF-8: save the file in UTF-8".to_owned();
             }
             // The parser sees a single line, so its line number would mislead.
-            err.to_string().replace(" at line 1 column ", " at character ")
+            err.replace(" at line 1 column ", " at character ")
         })
     }
 
@@ -154,33 +147,9 @@ impl Line<'_> {
     }
 }
 
-fn named_value<'de, T: Deserialize<'de>, A: MapAccess<'de>>(
-    name: &str,
-    map: &mut A,
-) -> Result<T, A::Error> {
-    map.next_value().map_err(|err| Error::custom(format_args!("{name}: {err}")))
-}
-
-/// A field name, borrowed from the input unless it contains escapes.
-#[derive(Deserialize)]
-struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
-
-struct LineVisitor;
-
-impl<'de> Visitor<'de> for LineVisitor {
-    type Value = Line<'static>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let mut line = Line::default();
-        while let Some(Name(name)) = map.next_key()? {
-            line.read_field(&name, &mut map)?;
-        }
-        Ok(line)
-    }
+fn with_field_names(err: serde_path_to_error::Error<serde_json::Error>) -> String {
+    let fields = err.path().iter().filter(|it| matches!(it, Segment::Map { .. }));
+    fields.map(ToString::to_string).chain([err.inner().to_string()]).collect::<Vec<_>>().join(": ")
 }
 
 /// A JSON object of strings, in order. Invalid UTF-8 is written as U+FFFD, as a broker reads it.
@@ -211,11 +180,10 @@ impl<'de> Visitor<'de> for TextMapVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<TextMap, A::Error> {
         let mut entries = Vec::with_capacity(16);
-        while let Some(name) = map.next_key::<String>()? {
+        while let Some((name, value)) = map.next_entry::<String, String>()? {
             if entries.len() == MAX_MAP_ENTRIES {
                 return Err(Error::custom(format_args!("more than {MAX_MAP_ENTRIES} entries")));
             }
-            let value: String = named_value(&name, &mut map)?;
             entries.push((name.into(), value.into()));
         }
         Ok(TextMap(entries))
