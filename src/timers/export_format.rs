@@ -23,9 +23,10 @@ mod round_trip;
 use std::borrow::Cow;
 
 pub(crate) use self::header::LineFormat;
-use self::json::{Line, is_compact_text, lossy_text};
+use self::json::{Line, is_compact_text};
 use self::record::listed_properties;
 pub(crate) use self::record::{ExportEntry, ExportRecord, TEMPLATE_TOPIC};
+use super::describe::text;
 use crate::acl::{ProxyAccount, Signer, export_seal};
 use crate::clock::EpochMs;
 use crate::intercept::hold;
@@ -87,14 +88,14 @@ fn to_line(
     let seal = account.and_then(|account| export_seal::apply(&mut send, account));
     let line = Line {
         id: Some(message_id::short(held.id.0)),
-        topic: Some(lossy_text(&hold.lane.topic).into_owned()),
+        topic: Some(text(&hold.lane.topic)),
         due_ms: Some(hold.due_ms),
         accepted_ms: Some(hold.accepted_ms),
         broker: Some(hold.lane.broker_name().to_owned()),
         ordered: hold.lane.ordered.then_some(true),
         series: hold.is_series().then_some(true),
         client: Some(hold.client.clone()),
-        marks: Some(marks(&lossy_text(&hold.keys)).to_owned()).filter(|marks| !marks.is_empty()),
+        marks: Some(marks(&text(&hold.keys)).to_owned()).filter(|marks| !marks.is_empty()),
         seal,
         ..Line::default()
     };

@@ -12,8 +12,6 @@ use crate::timers::export_format::{self, LineFormat};
 pub(super) const MAX_PAGE_BYTES: usize = 16 << 20;
 /// The limit for one import request, and so for its check at a peer.
 pub(super) const MAX_IMPORT_LINES: usize = 200_000;
-/// About the size of the fields that are neither header nor body.
-const LINE_OVERHEAD_BYTES: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct EncodedPage {
@@ -25,14 +23,11 @@ pub(super) struct EncodedPage {
 
 /// Encodes as many messages as fit a page, and at least one.
 pub(super) fn encode_page<'a>(
-    messages: impl Iterator<Item = &'a Held> + Clone,
+    messages: impl Iterator<Item = &'a Held>,
     account: Option<&ProxyAccount>,
     format: LineFormat,
 ) -> EncodedPage {
-    let estimate =
-        |it: &Held| it.hold.body.len() * 4 / 3 + 2 * it.hold.header.len() + LINE_OVERHEAD_BYTES;
     let mut page = EncodedPage::default();
-    page.lines.reserve(messages.clone().map(estimate).sum::<usize>().min(MAX_PAGE_BYTES));
     for mut held in messages.map(Cow::Borrowed) {
         // The importer derives this mark again. Release 89519ed would index it wrongly.
         if held.hold.original_id().is_some() {

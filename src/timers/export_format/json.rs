@@ -30,11 +30,6 @@ pub(super) fn is_compact_text<'a, I: Iterator<Item = &'a [u8]>>(parts: impl Fn()
             && parts().flatten().map(added_by_escape).sum::<usize>() <= len / 3)
 }
 
-/// Like [`String::from_utf8_lossy`], which is slower for valid text.
-pub(super) fn lossy_text(bytes: &[u8]) -> Cow<'_, str> {
-    std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
-}
-
 /// Every field that any kind of line can have, in the order written.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -120,29 +115,9 @@ impl Line<'_> {
 
     /// Appends the line and its ending. Writes `body` in Base64, unless the line has it as text.
     pub(super) fn write(mut self, body: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
-        // The serializer would examine the body byte by byte. Without an early exit, this is vectorized.
-        let is_escaped = |any, byte| any | matches!(byte, ..b' ' | b'"' | b'\\');
-        let text = self.body.take_if(|it| !it.bytes().fold(false, is_escaped));
-        let last_fields = [("marks", self.marks.take()), ("seal", self.seal.take())];
+        self.body_base64 = self.body.is_none().then(|| STANDARD.encode(body));
         serde_json::to_writer(&mut *out, &self).map_err(|err| err.to_string())?;
-        assert_eq!(out.pop(), Some(b'}'));
-        if let Some(text) = text {
-            out.extend_from_slice(b",\"body\":\"");
-            out.extend_from_slice(text.as_bytes());
-            out.push(b'"');
-        } else if self.body.is_none() {
-            out.extend_from_slice(b",\"bodyBase64\":\"");
-            let start = out.len();
-            out.resize(start + body.len().div_ceil(3) * 4, 0);
-            STANDARD.encode_slice(body, &mut out[start..]).map_err(|err| err.to_string())?;
-            out.push(b'"');
-        }
-        for (name, value) in last_fields {
-            if let Some(value) = value {
-                out.extend(format!(",\"{name}\":{}", serde_json::Value::from(value)).bytes());
-            }
-        }
-        out.extend_from_slice(b"}\n");
+        out.push(b'\n');
         Ok(())
     }
 }
@@ -158,8 +133,8 @@ pub(super) struct TextMap(pub(super) Vec<(Bytes, Bytes)>);
 
 impl Serialize for TextMap {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer
-            .collect_map(self.0.iter().map(|(name, value)| (lossy_text(name), lossy_text(value))))
+        let text = String::from_utf8_lossy;
+        serializer.collect_map(self.0.iter().map(|(name, value)| (text(name), text(value))))
     }
 }
 
