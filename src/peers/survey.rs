@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::sync::read_overrides;
+use super::sync::ask;
 use super::{Peers, SHORT_TIMEOUT};
 use crate::api::client::{Request, WrongServer};
 use crate::api::journal::{JournalQueue, JournalScope, Journals};
@@ -29,17 +29,12 @@ pub(crate) struct PeerSurvey {
 impl Peers {
     pub(crate) async fn survey(self: &Arc<Self>) -> PeerSurvey {
         let mut fan_out = self.fan_out();
-        let (overrides, errors) = read_overrides(&mut fan_out).await;
-        let silent = errors.into_keys().collect();
-        let mut survey = PeerSurvey { overrides, silent, ..PeerSurvey::default() };
-        for (peer, response) in fan_out.send(|_| Request::get(path::JOURNAL)).await {
-            match response.json::<Journals>() {
-                Ok(body) => survey.queues.extend(body.journals),
-                // Release 89519ed has no journal.
-                Err(problem) if problem.is_not_found() => {}
-                Err(_) => survey.silent.push(peer),
-            }
-        }
+        let (overrides, errors) = ask(&mut fan_out, Request::get(path::OVERRIDES)).await;
+        let (journals, journal_errors) =
+            ask::<Journals>(&mut fan_out, Request::get(path::JOURNAL)).await;
+        let queues = journals.into_iter().flat_map(|it| it.journals).collect();
+        let silent = errors.into_keys().chain(journal_errors.into_keys()).collect();
+        let mut survey = PeerSurvey { overrides, queues, silent, stopped: Vec::new() };
         let mut unanswered = Vec::from_iter(fan_out.unanswered().clone());
         unanswered.retain(|peer| !self.is_replaced(peer, fan_out.scopes()));
         let states = join_all(unanswered.iter().map(|peer| self.is_stopped(peer))).await;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use hyper::Method;
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use super::addresses::{LOAD_BALANCED_PROBLEM, parse_label};
@@ -49,7 +50,7 @@ impl Peers {
             let resolution = Resolution::of(&self.names, dns::REFRESH_WAIT).await;
             let mut fan_out = self.fan_out();
             let ((others, mut errors), (), ()) = tokio::join!(
-                read_overrides(&mut fan_out),
+                ask::<Overrides>(&mut fan_out, Request::get(path::OVERRIDES)),
                 self.sample_addresses(&resolution, samples),
                 self.introduce(&introduction, &mut outdated, &mut moves)
             );
@@ -124,24 +125,21 @@ impl Peers {
         join_all(sampled.map(sample)).await;
     }
 
-    /// Sends the overrides to the peers. Fails unless every peer has saved them.
+    /// The result is complete if every peer has saved the overrides.
     pub(crate) async fn push_overrides(
         self: &Arc<Self>,
-        overrides: &Overrides,
-    ) -> Result<(), String> {
-        let mut fan_out = self.fan_out();
-        for (peer, response) in fan_out.send(|_| push_request(overrides)).await {
-            // Release 89519ed has no such route, and no names.
-            if let Some(problem) = response.bytes().err().filter(|it| !it.is_not_found()) {
-                return Err(format!("{peer}: {problem}"));
-            }
-        }
-        fan_out.unanswered().first().map_or(Ok(()), |peer| Err(format!("no response from {peer}")))
+        own: &Overrides,
+    ) -> Merged<Vec<Overrides>> {
+        self.exchange_overrides(push_request(own)).await
     }
 
     pub(crate) async fn fetch_overrides(self: &Arc<Self>) -> Merged<Vec<Overrides>> {
+        self.exchange_overrides(Request::get(path::OVERRIDES)).await
+    }
+
+    async fn exchange_overrides(self: &Arc<Self>, request: Request) -> Merged<Vec<Overrides>> {
         let mut fan_out = self.fan_out();
-        let (body, errors) = read_overrides(&mut fan_out).await;
+        let (body, errors) = ask(&mut fan_out, request).await;
         let problems = errors.iter().map(|(peer, cause)| format!("{peer}: {cause}")).collect();
         let unanswered = fan_out.unanswered().iter().cloned().collect();
         Merged { body, unanswered, problems }
@@ -179,16 +177,18 @@ fn push_request(overrides: &Overrides) -> Request {
     Request::new(Method::PUT, path::OVERRIDES).json(overrides)
 }
 
-/// The overrides of the peers that respond, and their errors.
-pub(super) async fn read_overrides(
+/// The bodies of the peers that respond, and their errors.
+pub(super) async fn ask<T: DeserializeOwned>(
     fan_out: &mut FanOut,
-) -> (Vec<Overrides>, BTreeMap<String, String>) {
+    request: Request,
+) -> (Vec<T>, BTreeMap<String, String>) {
+    let responses = fan_out.send(|_| request.clone()).await;
     let mut all = Vec::new();
     let mut errors = BTreeMap::new();
-    for (peer, response) in fan_out.send(|_| Request::get(path::OVERRIDES)).await {
-        match response.json::<Overrides>() {
-            Ok(overrides) => all.push(overrides),
-            // Release 89519ed has no such route.
+    for (peer, response) in responses {
+        match response.json() {
+            Ok(body) => all.push(body),
+            // Release 89519ed has no routes for overrides and journals.
             Err(problem) if problem.is_not_found() => {}
             Err(problem) => drop(errors.insert(peer, problem.to_string())),
         }

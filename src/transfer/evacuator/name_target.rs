@@ -38,8 +38,8 @@ pub(super) async fn record(
     let now_ms = overrides.now_ms();
     let saved = overrides.change(move |all| all.set(&store, entry, now_ms)).await;
     saved.context("cannot write steering.json")?;
-    let pushed = peers.push_overrides(&overrides.current()).await;
-    pushed.map_err(|cause| mention_entry(explain_missing_peer(cause), to, overrides))
+    let pushed = peers.push_overrides(&overrides.current()).await.into_complete();
+    pushed.map(drop).map_err(|cause| mention_entry(explain_missing_peer(cause), to, overrides))
 }
 
 /// Adds to `err` how to remove the target's entry, which remains after a failed page.
