@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
@@ -46,12 +47,6 @@ pub(crate) struct Reassigner {
     pub(crate) new_topics: NewTopics,
     /// This proxy's identity, which the history records as the new owner of each message.
     pub(crate) owner: String,
-}
-
-/// `F` resolves to the outcome of the write.
-enum Replacement<F> {
-    Earlier(Box<Timer>),
-    Submitted(F),
 }
 
 impl Reassigner {
@@ -259,16 +254,15 @@ impl Reassigner {
         reassignment: &Reassignment,
     ) -> impl Future<Output = anyhow::Result<()>> {
         let hold = original.held().reassigned_to(reassignment.target());
-        let replacement = match earlier {
-            Some(timer) => Replacement::Earlier(Box::new(timer)),
-            None => Replacement::Submitted(self.timers.store.submit_async(hold.clone())),
+        let stored = match earlier {
+            Some(timer) => self.adopt(timer, hold.is_maybe_sent()).boxed(),
+            None => {
+                let outcome = self.timers.store.submit_async(hold.clone());
+                outcome.map(|outcome| record_of(hold, outcome)).boxed()
+            }
         };
         async move {
-            let stored = match replacement {
-                Replacement::Earlier(timer) => self.adopt(*timer, hold.is_maybe_sent()).await,
-                Replacement::Submitted(outcome) => record_of(hold, outcome.await),
-            };
-            match stored {
+            match stored.await {
                 Ok(record) => self.complete(original, &record, reassignment).await,
                 Err(err) => {
                     original.put_back();
