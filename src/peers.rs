@@ -51,7 +51,7 @@ use crate::api::client::{
 use crate::api::journal::JournalScope;
 use crate::api::peers::{PeerRemoved, PeerState, PeerStates, RemovePeerQuery};
 use crate::api::{header, path};
-use crate::clock::{Clock, SystemClock};
+use crate::clock::since_boot;
 use crate::disk::Disk;
 use crate::sync::Mutex;
 use crate::util::log_limit::LogLimiter;
@@ -97,7 +97,6 @@ pub(crate) struct Peers {
     pub(crate) own_state: ArcSwap<PeerState>,
     states: ArcSwap<PeerStates>,
     log: LogLimiter,
-    clock: SystemClock,
 }
 
 /// An address that a peer may have.
@@ -139,7 +138,6 @@ impl Peers {
             own_state: ArcSwap::default(),
             states: ArcSwap::default(),
             log: LogLimiter::default(),
-            clock: SystemClock::new(),
         })
     }
 
@@ -298,7 +296,7 @@ impl Peers {
             }
             Err(err) => {
                 if self.suspects.insert(address, err.wrong_server()).is_none()
-                    && let Some(unlogged) = self.log.may_log("peer", self.clock.monotonic())
+                    && let Some(unlogged) = self.log.may_log("peer", since_boot())
                 {
                     tracing::warn!(%address, cause = %err, unlogged, "peer is unreachable");
                 }

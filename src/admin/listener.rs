@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use self::connections::{Connection, Connections};
 use super::ServerOptions;
-use crate::clock::{Clock, SystemClock};
+use crate::clock::since_boot;
 use crate::metrics::{Why, why};
 use crate::net::accept::accept_unfenced;
 use crate::net::fence::{Fence, FenceToken};
@@ -42,20 +42,19 @@ pub(super) struct AdminListener {
     router: Router,
     options: ServerOptions,
     log: LogLimiter,
-    clock: SystemClock,
 }
 
 impl AdminListener {
     pub(super) fn new(options: ServerOptions) -> Arc<Self> {
         let router = super::router(options.clone());
-        Arc::new(Self { router, options, log: LogLimiter::default(), clock: SystemClock::new() })
+        Arc::new(Self { router, options, log: LogLimiter::default() })
     }
 
     /// Never returns. When it is dropped, each connection closes after its current request.
     pub(super) async fn run(self: Arc<Self>, listener: TcpListener, fence: Fence) {
         let connections = Connections::default();
         let failed = |err| {
-            if let Some(unlogged) = self.may_log("accept") {
+            if let Some(unlogged) = self.log.may_log("accept", since_boot()) {
                 tracing::error!(%err, unlogged, "cannot accept connections to the admin address");
             }
         };
@@ -78,7 +77,7 @@ impl AdminListener {
             if connections.evict_one() {
                 let metrics = &self.options.state.metrics;
                 metrics.session_over_limit.get_or_create(&Why { why: why::ADMIN_PORT }).inc();
-                if let Some(unlogged) = self.may_log("full") {
+                if let Some(unlogged) = self.log.may_log("full", since_boot()) {
                     tracing::warn!(
                         limit = self.options.descriptors.admin_connections(),
                         unlogged,
@@ -131,14 +130,10 @@ impl AdminListener {
         let kind = reason.kind()?;
         let metrics = &self.options.state.metrics;
         metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
-        if let Some(unlogged) = self.may_log(kind) {
+        if let Some(unlogged) = self.log.may_log(kind, since_boot()) {
             tracing::warn!(%peer, %reason, unlogged, "rejected a connection to the admin address");
         }
         None
-    }
-
-    fn may_log(&self, kind: &'static str) -> Option<u64> {
-        self.log.may_log(kind, self.clock.monotonic())
     }
 }
 

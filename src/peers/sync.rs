@@ -19,7 +19,7 @@ use crate::api::client::Request;
 use crate::api::peers::Introduction;
 use crate::api::status::{Condition, ConditionCode, ConditionParams};
 use crate::api::{Merged, path};
-use crate::clock::Clock;
+use crate::clock::since_boot;
 use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::startup_gate::StartupGuard;
 use crate::net::dns;
@@ -163,7 +163,7 @@ impl Peers {
 
     fn log_sync_error(&self, cause: &str) {
         // Log at most once per minute.
-        if let Some(unlogged) = self.log.may_log("sync", self.clock.monotonic() / 60) {
+        if let Some(unlogged) = self.log.may_log("sync", since_boot() / 60) {
             tracing::warn!(
                 cause,
                 unlogged,
