@@ -69,28 +69,21 @@ pub(super) fn add_represented(scope: &mut JournalScope, members: &PeerMembers) {
     }
 }
 
-/// The peers without a store id that have responded to one request.
-#[derive(Clone, Default)]
-pub(super) struct LegacyPeers(HashSet<SocketAddr>);
-
-impl LegacyPeers {
-    pub(super) fn insert(&mut self, address: SocketAddr) {
-        self.0.insert(address);
+/// The new owners in `response` whose names resolve to one of the `legacy` peers.
+pub(super) async fn legacy_owners(
+    legacy: &HashSet<SocketAddr>,
+    response: &mut impl HasResults,
+) -> HashSet<String> {
+    let mut names = HashSet::new();
+    for results in response.results() {
+        let without_store = results.transferred.iter().filter(|it| it.store().is_none());
+        names.extend(without_store.map(|it| it.to.clone()));
     }
-
-    /// The new owners in `response` whose names resolve to one of these peers.
-    pub(super) async fn owners_in(&self, response: &mut impl HasResults) -> HashSet<String> {
-        let mut names = HashSet::new();
-        for results in response.results() {
-            let without_store = results.transferred.iter().filter(|it| it.store().is_none());
-            names.extend(without_store.map(|it| it.to.clone()));
-        }
-        let check = |name: String| async move {
-            let addresses = dns::resolve(&name, dns::REFRESH_WAIT).await.ok()?;
-            addresses.iter().any(|address| self.0.contains(address)).then_some(name)
-        };
-        join_all(names.into_iter().map(check)).await.into_iter().flatten().collect()
-    }
+    let check = |name: String| async move {
+        let addresses = dns::resolve(&name, dns::REFRESH_WAIT).await.ok()?;
+        addresses.iter().any(|address| legacy.contains(address)).then_some(name)
+    };
+    join_all(names.into_iter().map(check)).await.into_iter().flatten().collect()
 }
 
 /// This proxy has parsed the request, so a peer that cannot is older.

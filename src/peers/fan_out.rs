@@ -10,7 +10,7 @@ use hyper::StatusCode;
 use tokio::time::Instant;
 
 use super::addresses::label;
-use super::compat::LegacyPeers;
+use super::compat::legacy_owners;
 use super::members::Member;
 use super::owners::Owners;
 use super::responses::Responses;
@@ -42,7 +42,8 @@ pub(crate) struct FanOut {
     timeout: Duration,
     /// Peers that did not respond. Later rounds skip them.
     unanswered: BTreeSet<String>,
-    legacy: LegacyPeers,
+    /// The peers without a store id that have responded.
+    legacy: HashSet<SocketAddr>,
     /// Set if the request concerns messages, for which a journal's owner responds.
     extent: Option<Extent>,
     /// The journal scopes of this proxy and of the peers that responded in the last round.
@@ -57,7 +58,7 @@ impl FanOut {
             token,
             timeout,
             unanswered: BTreeSet::new(),
-            legacy: LegacyPeers::default(),
+            legacy: HashSet::new(),
             extent: None,
             scopes: Vec::new(),
         }
@@ -248,7 +249,7 @@ impl FanOut {
             && let Ok(mut retry) = Box::pin(self.gather(request, local())).await.merge()
             && !retry.is_partial()
         {
-            let legacy_owners = Box::pin(self.legacy.owners_in(&mut merged.body)).await;
+            let legacy_owners = Box::pin(legacy_owners(&self.legacy, &mut merged.body)).await;
             let has_all_journals = self.has_all_journals();
             for (first, second) in merged.body.results().zip(retry.body.results()) {
                 first.add_retry(std::mem::take(second), &legacy_owners);
@@ -327,7 +328,7 @@ impl FanOut {
                         peers.members.insert(&store, &process, member);
                     }
                     Some(_) => {}
-                    None => self.legacy.insert(address),
+                    None => _ = self.legacy.insert(address),
                 }
                 responses.push((address.to_string(), response));
             }
