@@ -22,6 +22,8 @@ mod round_trip;
 
 use std::borrow::Cow;
 
+use anyhow::{Context, anyhow, bail, ensure};
+
 pub(crate) use self::header::LineFormat;
 use self::json::{Line, is_compact_text};
 use self::record::listed_properties;
@@ -55,7 +57,7 @@ pub(crate) fn write(
     account: Option<&ProxyAccount>,
     format: LineFormat,
     out: &mut Vec<u8>,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let (line, send) = to_line(held, account)?;
     let body = body_text(&held.hold.body).map(Cow::Borrowed);
     header::add_to(Line { body, ..line }, send.header, format).write(&held.hold.body, out)
@@ -66,10 +68,10 @@ pub(crate) fn write_backup(
     held: &Held,
     account: Option<&ProxyAccount>,
     out: &mut Vec<u8>,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let (line, send) = to_line(held, account)?;
     let line = header::add_to(line, send.header.clone(), LineFormat::Exact);
-    let send = Send::of(&send.header).ok_or("the record is not a send request")?;
+    let send = Send::of(&send.header).context("the record is not a send request")?;
     let properties = line.fields.is_some().then(|| listed_properties(send.properties()));
     Line { queue: Some(held.hold.lane.queue), properties, ..line }.write(&held.hold.body, out)
 }
@@ -78,12 +80,12 @@ pub(crate) fn write_backup(
 fn to_line(
     held: &Held,
     account: Option<&ProxyAccount>,
-) -> Result<(Line<'static>, Command), String> {
+) -> anyhow::Result<(Line<'static>, Command)> {
     let mut hold = Cow::Borrowed(&held.hold);
     if hold.journal_id().is_some() {
         hold.to_mut().set_journal_id(None);
     }
-    let header = stored::decode(&hold.header).map_err(|err| err.to_string())?;
+    let header = stored::decode(&hold.header)?;
     let mut send = Command { header, ..Command::request(0, &[], hold.body.clone()) };
     let seal = account.and_then(|account| export_seal::apply(&mut send, account));
     let line = Line {
@@ -112,19 +114,20 @@ pub(crate) fn read(
     line: &[u8],
     account: Option<&ProxyAccount>,
     now_ms: EpochMs,
-) -> Result<ImportedMessage, String> {
+) -> anyhow::Result<ImportedMessage> {
     let entry = ExportEntry::parse(line, now_ms)?;
     let is_backup = matches!(entry, ExportEntry::Backup(_));
     let (ExportEntry::Export(record) | ExportEntry::Backup(record)) = entry else {
-        return Err("this is the last line of an export, not a message".to_owned());
+        bail!("this is the last line of an export, not a message");
     };
     let ExportRecord { mut send, due_ms: Some(due_ms), source: Some(source) } = record else {
-        return Err("an old bulk-cancel backup has no `id`, `broker` or `fields` and cannot be \
-                    imported: restore it with send --from FILE"
-            .to_owned());
+        bail!(
+            "an old bulk-cancel backup has no `id`, `broker` or `fields` and cannot be \
+             imported: restore it with send --from FILE"
+        );
     };
     let id =
-        message_id::decode(&source.id).ok_or("id: not a message id issued by a timer proxy")?;
+        message_id::decode(&source.id).context("id: not a message id issued by a timer proxy")?;
     let signer = signer_of(&mut send, source.seal.as_deref(), account)?;
     let accepted_ms = source.accepted_ms;
     let mut hold = hold::signed_record(
@@ -147,13 +150,11 @@ pub(crate) fn read(
         hold.set_restored();
     }
     if source.is_series || hold.is_series() {
-        Recurrence::of_registration(&send.header).map_err(|err| err.to_string())?;
-        hold.name().ok_or("marks: a series needs the mark of its name")?;
+        Recurrence::of_registration(&send.header)?;
+        hold.name().context("marks: a series needs the mark of its name")?;
         hold = into_series(hold);
     }
-    if hold.lane.broker_name() != hold.lane.broker {
-        return Err("broker: not a broker name".to_owned());
-    }
+    ensure!(hold.lane.broker_name() == hold.lane.broker, "broker: not a broker name");
     let origins = source.marks.split(' ').filter_map(Origin::read).chain([last]);
     Ok(ImportedMessage { id: source.id, origins: origins.collect(), hold })
 }
@@ -163,12 +164,12 @@ fn signer_of(
     send: &mut Command,
     legacy_seal: Option<&str>,
     account: Option<&ProxyAccount>,
-) -> Result<Signer, &'static str> {
+) -> anyhow::Result<Signer> {
     match export_seal::verify(send, legacy_seal, account) {
         Some(signer) => Ok(signer),
         // The broker verifies the sender's signature, so accepting it grants no access.
         None if SignatureStatus::of(send).is_valid_on_v4() => Ok(Signer::Sender),
-        None => Err(
+        None => bail!(
             "the proxy signs this message for its sender: only its time and broker may be edited, and \
                      the importing proxy needs the --access-key and secret of the exporting one",
         ),
@@ -198,6 +199,14 @@ mod tests {
     use crate::store::producer_keys;
 
     const NOW: EpochMs = 1_800_000_000_000;
+
+    fn read(
+        line: &[u8],
+        account: Option<&ProxyAccount>,
+        now_ms: EpochMs,
+    ) -> Result<ImportedMessage, String> {
+        super::read(line, account, now_ms).map_err(|err| err.to_string())
+    }
 
     fn held(body: &'static [u8]) -> Held {
         let number = |name: &'static str| (name, "3");

@@ -429,7 +429,8 @@ fn parse(
                 // An earlier attempt may have accepted the line, and its receipt is keyed by id.
                 let id =
                     matches!(source, ImportSource::Handoff { .. }).then(|| id_of(line)).flatten();
-                (id.unwrap_or_else(|| format!("line-{number}")), ImportOutcome::Refused(cause))
+                let id = id.unwrap_or_else(|| format!("line-{number}"));
+                (id, ImportOutcome::Refused(cause.to_string()))
             }
             Ok(it)
                 if !seen.insert((

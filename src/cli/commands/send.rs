@@ -197,7 +197,7 @@ impl SendArgs {
             (name::SCHEDULE_EXPIRE_MS, expire_ms.as_deref()),
         ];
         let properties = properties.into_iter().filter_map(|(name, value)| Some((name, value?)));
-        record.set_properties(properties).map_err(anyhow::Error::msg)?;
+        record.set_properties(properties)?;
         Ok(record)
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use anyhow::{Context, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -41,12 +42,12 @@ pub(super) fn add_to(line: Line<'_>, header: Header, format: LineFormat) -> Line
 }
 
 /// Takes the header from a line. Text that has been edited takes precedence over the Base64 form.
-pub(super) fn from_line(line: &mut Line<'_>) -> Result<Header, String> {
-    let code = line.code.ok_or("missing field `code`")?;
+pub(super) fn from_line(line: &mut Line<'_>) -> anyhow::Result<Header> {
+    let code = line.code.context("missing field `code`")?;
     let exact = line.header_base64.take().map(|text| decode(&text)).transpose();
-    let exact = exact.map_err(|cause| format!("headerBase64: {cause}"))?;
+    let exact = exact.map_err(|cause| anyhow!("headerBase64: {cause}"))?;
     let header = match (line.fields.take(), exact) {
-        (None, None) => return Err("missing field `fields`".to_owned()),
+        (None, None) => bail!("missing field `fields`"),
         (None, Some(exact)) => exact,
         (Some(TextMap(mut fields)), exact) => {
             let mut language = Bytes::from(line.language.take().unwrap_or_default());
@@ -62,9 +63,8 @@ pub(super) fn from_line(line: &mut Line<'_>) -> Result<Header, String> {
     Ok(Header { code, version: line.version.unwrap_or_default(), ..header })
 }
 
-fn decode(text: &str) -> Result<Header, String> {
-    let bytes = STANDARD.decode(text).map_err(|err| err.to_string())?;
-    stored::decode(&bytes.into()).map_err(|err| err.to_string())
+fn decode(text: &str) -> anyhow::Result<Header> {
+    Ok(stored::decode(&STANDARD.decode(text)?.into())?)
 }
 
 /// Restores the original bytes of each field that has not been edited.

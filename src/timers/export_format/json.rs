@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use anyhow::{anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -87,18 +88,14 @@ pub(super) struct Line<'a> {
 }
 
 impl Line<'_> {
-    pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
+    pub(super) fn parse(text: &[u8]) -> anyhow::Result<Self> {
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text).trim_ascii();
         let expected = "expected one JSON object per line";
         match text {
-            [b'[', ..] => {
-                return Err(format!("{expected}, found a JSON array: convert it with jq -c '.[]'"));
-            }
-            [b'{'] => {
-                return Err(format!("{expected}, found indented JSON: convert it with jq -c ."));
-            }
+            [b'[', ..] => bail!("{expected}, found a JSON array: convert it with jq -c '.[]'"),
+            [b'{'] => bail!("{expected}, found indented JSON: convert it with jq -c ."),
             [b'{', ..] => {}
-            _ => return Err(expected.to_owned()),
+            _ => bail!(expected),
         }
         let mut json = serde_json::Deserializer::from_slice(text);
         let line: Result<Self, _> =
@@ -106,17 +103,17 @@ impl Line<'_> {
         let line = line.and_then(|line| json.end().map(|()| line).map_err(|err| err.to_string()));
         line.map_err(|err| {
             if std::str::from_utf8(text).is_err_and(|err| err.error_len().is_some()) {
-                return "the text is not UTF-8: save the file in UTF-8".to_owned();
+                return anyhow!("the text is not UTF-8: save the file in UTF-8");
             }
             // The parser sees a single line, so its line number would mislead.
-            err.replace(" at line 1 column ", " at character ")
+            anyhow!(err.replace(" at line 1 column ", " at character "))
         })
     }
 
     /// Appends the line and its ending. Writes `body` in Base64, unless the line has it as text.
-    pub(super) fn write(mut self, body: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
+    pub(super) fn write(mut self, body: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
         self.body_base64 = self.body.is_none().then(|| STANDARD.encode(body));
-        serde_json::to_writer(&mut *out, &self).map_err(|err| err.to_string())?;
+        serde_json::to_writer(&mut *out, &self)?;
         out.push(b'\n');
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -70,23 +71,24 @@ pub(super) struct RecordSource {
 
 impl ExportEntry {
     /// Errors name the field; the caller adds the line number.
-    pub(crate) fn parse(text: &[u8], now_ms: EpochMs) -> Result<Self, String> {
-        Line::parse(text).and_then(|line| Self::from_line(line, now_ms)).map_err(|mut err| {
-            if err.len() > MAX_ERROR_BYTES {
-                err.replace_range(err.floor_char_boundary(MAX_ERROR_BYTES).., "...");
-                err.shrink_to_fit();
+    pub(crate) fn parse(text: &[u8], now_ms: EpochMs) -> anyhow::Result<Self> {
+        Line::parse(text).and_then(|line| Self::from_line(line, now_ms)).map_err(|err| {
+            let text = err.to_string();
+            match text.len() > MAX_ERROR_BYTES {
+                true => anyhow!("{}...", &text[..text.floor_char_boundary(MAX_ERROR_BYTES)]),
+                false => err,
             }
-            err
         })
     }
 
-    fn from_line(mut line: Line<'_>, now_ms: EpochMs) -> Result<Self, String> {
+    fn from_line(mut line: Line<'_>, now_ms: EpochMs) -> anyhow::Result<Self> {
         if line.messages.is_some() || line.complete.is_some() {
             let messages = line.messages.take();
             let complete = line.complete.take();
-            if line != Line::default() {
-                return Err("`messages` and `complete` belong on a line of their own".to_owned());
-            }
+            ensure!(
+                line == Line::default(),
+                "`messages` and `complete` belong on a line of their own"
+            );
             let messages = required(messages, "messages")?;
             return Ok(Self::Trailer { messages, complete: required(complete, "complete")? });
         }
@@ -140,7 +142,7 @@ impl ExportRecord {
         Some((xxh3_128(&[send.topic(), given].join(&b' ')), stamp?))
     }
 
-    fn from_line(mut line: Line<'_>, now_ms: EpochMs) -> Result<Self, String> {
+    fn from_line(mut line: Line<'_>, now_ms: EpochMs) -> anyhow::Result<Self> {
         let topic = required(line.topic.take(), "topic")?;
         let due_ms = line.due_ms.take().map(|due_ms| check_due(due_ms, now_ms)).transpose()?;
         let queue = line.queue.take();
@@ -151,12 +153,12 @@ impl ExportRecord {
             check_topic(&topic)?;
             Self { due_ms, ..Self::new(&topic, body.unwrap_or_default(), now_ms) }
         } else {
-            let body = body.ok_or("missing field `body` or `bodyBase64`")?;
+            let body = body.context("missing field `body` or `bodyBase64`")?;
             Self::with_source(line, required(due_ms, "dueMs")?, body)?
         };
 
         // Fields that were not edited keep their bytes, which a signature or seal may cover.
-        let send = Send::of(&record.send.header).ok_or("code: not the code of a send request")?;
+        let send = Send::of(&record.send.header).context("code: not the code of a send request")?;
         let queue = queue.filter(|queue| *queue != send.queue_id());
         let properties = properties.filter(|TextMap(listed)| {
             let TextMap(original) = listed_properties(send.properties());
@@ -174,11 +176,11 @@ impl ExportRecord {
         if let Some(TextMap(properties)) = properties {
             record.set_properties(properties)?;
         }
-        validate::check(&record.send, "").map_err(|err| err.to_string())?;
+        validate::check(&record.send, "")?;
         Ok(record)
     }
 
-    fn with_source(mut line: Line<'_>, due_ms: EpochMs, body: Bytes) -> Result<Self, String> {
+    fn with_source(mut line: Line<'_>, due_ms: EpochMs, body: Bytes) -> anyhow::Result<Self> {
         let header = header::from_line(&mut line);
         let source = RecordSource {
             id: required(line.id, "id")?,
@@ -223,14 +225,14 @@ impl ExportRecord {
     pub(crate) fn set_properties<T: AsRef<[u8]>>(
         &mut self,
         properties: impl IntoIterator<Item = (T, T)>,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let mut text = Vec::new();
         for (name, value) in properties {
             let name = name.as_ref();
             let value = value.as_ref();
             if name.iter().chain(value).any(|byte| [NAME_END, PROPERTY_END].contains(byte)) {
                 let name = String::from_utf8_lossy(name);
-                return Err(format!("properties: {name:?} must not contain the bytes 1 and 2"));
+                bail!("properties: {name:?} must not contain the bytes 1 and 2");
             }
             text.extend([name, &[NAME_END], value, &[PROPERTY_END]].concat());
         }
@@ -246,31 +248,31 @@ pub(super) fn listed_properties(properties: Properties<'_>) -> TextMap {
     TextMap(unique.iter().map(|(name, value)| (name.clone(), value.clone())).collect())
 }
 
-fn required<T>(value: Option<T>, name: &str) -> Result<T, String> {
-    value.ok_or_else(|| format!("missing field `{name}`"))
+fn required<T>(value: Option<T>, name: &str) -> anyhow::Result<T> {
+    value.with_context(|| format!("missing field `{name}`"))
 }
 
-fn take_body(line: &mut Line<'_>) -> Result<Option<Bytes>, String> {
+fn take_body(line: &mut Line<'_>) -> anyhow::Result<Option<Bytes>> {
     match (line.body.take(), line.body_base64.take()) {
         (None, None) => Ok(None),
         (Some(text), None) => Ok(Some(text.into_owned().into())),
         (None, Some(text)) => match STANDARD.decode(text) {
             Ok(body) => Ok(Some(body.into())),
-            Err(err) => Err(format!("bodyBase64: {err}")),
+            Err(err) => bail!("bodyBase64: {err}"),
         },
-        (Some(_), Some(_)) => Err("give `body` or `bodyBase64`, not both".to_owned()),
+        (Some(_), Some(_)) => bail!("give `body` or `bodyBase64`, not both"),
     }
 }
 
-fn check_topic(topic: &str) -> Result<(), String> {
+fn check_topic(topic: &str) -> anyhow::Result<()> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"%|-_".contains(&byte);
     if topic.is_empty() || !topic.bytes().all(is_allowed) {
-        return Err(format!("topic: {topic:?} is not a name of letters, digits and % | - _"));
+        bail!("topic: {topic:?} is not a name of letters, digits and % | - _");
     }
     Ok(())
 }
 
-fn check_due(due_ms: EpochMs, now_ms: EpochMs) -> Result<EpochMs, String> {
+fn check_due(due_ms: EpochMs, now_ms: EpochMs) -> anyhow::Result<EpochMs> {
     let problem = if EPOCH_SECONDS.contains(&due_ms) {
         "looks like a time in seconds"
     } else if due_ms < MIN_DUE_MS {
@@ -280,5 +282,5 @@ fn check_due(due_ms: EpochMs, now_ms: EpochMs) -> Result<EpochMs, String> {
     } else {
         return Ok(due_ms);
     };
-    Err(format!("dueMs: {due_ms} {problem}; expected milliseconds since 1970, not a delay"))
+    bail!("dueMs: {due_ms} {problem}; expected milliseconds since 1970, not a delay")
 }

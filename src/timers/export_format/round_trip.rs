@@ -296,7 +296,9 @@ fn an_edit_takes_precedence_over_the_exact_header_and_keeps_the_other_bytes() {
     assert_eq!((hold.lane.queue, &hold.lane.topic[..]), (2, &b"U"[..]));
     assert!(hold.keys.starts_with(b"\xb6\xa9 "));
     let corrupt = line.replace(r#""headerBase64":""#, r#""headerBase64":"AAAA"#);
-    assert!(read(corrupt.as_bytes(), None, NOW).unwrap_err().starts_with("headerBase64: "));
+    assert!(
+        read(corrupt.as_bytes(), None, NOW).unwrap_err().to_string().starts_with("headerBase64: ")
+    );
     assert!(!line_in(LineFormat::TextOnly).contains("headerBase64"));
 }
 

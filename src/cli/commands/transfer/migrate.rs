@@ -5,7 +5,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use futures_util::FutureExt;
 use hyper::Method;
@@ -140,9 +140,7 @@ impl Migration<'_> {
     async fn send_page(&mut self, lines: &[u8]) -> anyhow::Result<()> {
         for line in lines.split(|byte| *byte == b'\n').filter(|it| !it.is_empty()) {
             let now_ms = self.progress.clock.wall_ms();
-            let ExportEntry::Export(record) =
-                ExportEntry::parse(line, now_ms).map_err(|it| anyhow!(it))?
-            else {
+            let ExportEntry::Export(record) = ExportEntry::parse(line, now_ms)? else {
                 bail!("the proxy's export has a line that is not a message");
             };
             let topic = text(Send::of(&record.send.header).context("not a send request")?.topic());
