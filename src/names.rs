@@ -18,6 +18,7 @@ mod transactions;
 
 use std::sync::{Arc, Weak};
 
+use anyhow::anyhow;
 use tokio::time::{Instant, timeout_at};
 
 use self::open_halves::OpenHalves;
@@ -126,16 +127,17 @@ impl NameService {
     }
 
     /// Whether any proxy has a pending message with one of these names.
-    pub(crate) async fn has_pending(&self, names: Vec<TopicAndName>) -> Result<bool, String> {
+    pub(crate) async fn has_pending(&self, names: Vec<TopicAndName>) -> anyhow::Result<bool> {
         let search = NameSearch { awaits_commits: true, ..NameSearch::default() };
         let steps = names.into_iter().map(|of| NameStep { of, action: NameAction::Find(search) });
         let find = self.run_everywhere(&self.send_rounds, steps.collect());
-        let found =
-            timeout_at(Instant::now() + SUBMIT_TIMEOUT.get(), find).await.map_err(|_| TIMED_OUT)?;
+        let found = timeout_at(Instant::now() + SUBMIT_TIMEOUT.get(), find)
+            .await
+            .map_err(|_| anyhow!(TIMED_OUT))?;
         if found.iter().any(|it| it.pending > 0 || it.has_open_commit) {
             return Ok(true);
         }
-        found.into_iter().find_map(|it| it.undecided).map_or(Ok(false), Err)
+        found.into_iter().find_map(|it| it.undecided).map_or(Ok(false), |cause| Err(anyhow!(cause)))
     }
 
     /// For each message of an import: whether a later request has replaced it, or why that is
@@ -148,7 +150,7 @@ impl NameService {
         &self,
         messages: &[(TopicAndName, Stamp)],
         is_file: bool,
-    ) -> Option<Vec<Result<bool, String>>> {
+    ) -> Option<Vec<anyhow::Result<bool>>> {
         let action = NameAction::Find(NameSearch {
             wants_survivor: !is_file,
             awaits_commits: false,
@@ -171,8 +173,8 @@ impl NameService {
                     true => found.highest.max(name.floor()) > *stamp,
                     false => found.survivor.is_some_and(|it| it.is_protected && it.stamp > *stamp),
                 };
-                replaced
-                    .push(found.undecided.filter(|_| !is_replaced).map_or(Ok(is_replaced), Err));
+                let cause = found.undecided.filter(|_| !is_replaced);
+                replaced.push(cause.map_or(Ok(is_replaced), |cause| Err(anyhow!(cause))));
             }
         }
         Some(replaced)

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use anyhow::{Context, anyhow, bail, ensure};
 use futures_util::future::{join, join_all};
 use tokio::time::{Instant, timeout_at};
 
@@ -65,7 +66,7 @@ pub(crate) struct Applied {
 /// Why a request has changed nothing.
 pub(crate) enum NotApplied {
     /// A retry may succeed.
-    Unavailable(String),
+    Unavailable(anyhow::Error),
     Illegal(&'static str),
 }
 
@@ -115,10 +116,10 @@ impl Member {
 
 impl NamedSend {
     /// A `keep` must not replace a message that an incomplete search has missed.
-    fn check_keeps(&self, found: &[NameResult]) -> Result<(), String> {
+    fn check_keeps(&self, found: &[NameResult]) -> anyhow::Result<()> {
         let mut missed = self.found_for_keeps(found).filter(|it| it.current().is_none());
         match missed.find_map(|it| it.undecided.as_ref()) {
-            Some(cause) => Err(format!("cannot tell whether the name is pending: {cause}")),
+            Some(cause) => bail!("cannot tell whether the name is pending: {cause}"),
             None => Ok(()),
         }
     }
@@ -291,7 +292,7 @@ impl NameService {
         });
         let _was_set = send.progress.submitted.set(());
         let (plan, stored, registration) =
-            planned.ok_or_else(|| NotApplied::Unavailable(NO_STAMP_LEFT.into()))?;
+            planned.ok_or_else(|| NotApplied::Unavailable(anyhow!(NO_STAMP_LEFT)))?;
         let stored = stored.await;
         let outcome = |source: &Source| match source {
             Source::Submitted(at) => stored[*at].clone(),
@@ -341,7 +342,7 @@ impl NameService {
     }
 
     /// Issues the stamp of a half message. It exceeds the name's floors, whatever the clocks say.
-    pub(crate) async fn stamp_half_message(&self, send: NamedSend) -> Result<Stamp, String> {
+    pub(crate) async fn stamp_half_message(&self, send: NamedSend) -> anyhow::Result<Stamp> {
         let store = self.timers.store.store_id();
         let search = self.search(&send, NameSearch { wants_floor: true, ..NameSearch::default() });
         let deadline = send.started + SUBMIT_TIMEOUT.get();
@@ -352,9 +353,11 @@ impl NameService {
         // This leaves room for the stamp of a `keep`.
         let after = found.latest_time().saturating_add(1);
         let stamp = self.table.stamp(send.arrival_ms, store, |it| it.next(name, after));
-        let stamp = stamp.ok_or(NO_STAMP_LEFT)?;
+        let stamp = stamp.context(NO_STAMP_LEFT)?;
         self.expect_commit(&name.of, stamp);
-        timeout_at(deadline, self.stamp_bound.cover(stamp)).await.map_err(|_| TIMED_OUT)??;
+        timeout_at(deadline, self.stamp_bound.cover(stamp))
+            .await
+            .map_err(|_| anyhow!(TIMED_OUT))??;
         self.announce_latest_half(&name.of, deadline).await;
         Ok(stamp)
     }
@@ -365,7 +368,7 @@ impl NameService {
         &self,
         send: &NamedSend,
         search: NameSearch,
-    ) -> Result<(Vec<NameResult>, Option<Matches>), String> {
+    ) -> anyhow::Result<(Vec<NameResult>, Option<Matches>)> {
         let find = async {
             // A `keep` must not return a message that an earlier send is about to withdraw.
             for earlier in send.earlier.iter().filter(|_| search.wants_survivor) {
@@ -378,12 +381,12 @@ impl NameService {
             };
             join(wait_for_turn, self.find_everywhere(send, search)).await.1
         };
-        let (found, records) =
-            timeout_at(send.started + SUBMIT_TIMEOUT.get(), find).await.map_err(|_| TIMED_OUT)?;
+        let found = timeout_at(send.started + SUBMIT_TIMEOUT.get(), find).await;
+        let (found, records) = found.map_err(|_| anyhow!(TIMED_OUT))?;
         if found.iter().any(|it| it.has_open_commit) {
-            return Err("a transaction with this name is being committed".to_owned());
+            bail!("a transaction with this name is being committed");
         } else if let Some(failed) = found.iter().find(|it| it.has_failed) {
-            return Err(failed.undecided.clone().unwrap_or_default());
+            bail!(failed.undecided.clone().unwrap_or_default());
         }
         send.check_keeps(&found)?;
         Ok((found, records))
@@ -418,14 +421,11 @@ impl NameService {
     }
 
     /// A send that has been stalled here must not replace or cancel what its producer has sent since.
-    fn check_may_submit(&self, broker: &str, deadline: Instant) -> Result<(), String> {
-        if Instant::now() >= deadline {
-            return Err(TIMED_OUT.to_owned());
-        }
-        match self.journal.as_ref().is_some_and(|journal| journal.may_be_replaced(broker)) {
-            true => Err(format!("this proxy cannot write its journal on {broker}")),
-            false => Ok(()),
-        }
+    fn check_may_submit(&self, broker: &str, deadline: Instant) -> anyhow::Result<()> {
+        ensure!(Instant::now() < deadline, TIMED_OUT);
+        let may_be_replaced = self.journal.as_ref().is_some_and(|it| it.may_be_replaced(broker));
+        ensure!(!may_be_replaced, "this proxy cannot write its journal on {broker}");
+        Ok(())
     }
 
     /// Whether the journal is enabled and a new message has not reached it.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use anyhow::anyhow;
 use tokio::sync::Semaphore;
 
 use crate::api::names::Stamp;
@@ -30,7 +31,7 @@ impl StampBound {
     }
 
     /// Call it before the half message goes to the broker.
-    pub(super) async fn cover(&self, stamp: Stamp) -> Result<(), String> {
+    pub(super) async fn cover(&self, stamp: Stamp) -> anyhow::Result<()> {
         // The semaphore is never closed.
         let _turn = self.saving.acquire().await;
         if stamp.time <= self.overrides.snapshot().half_stamp_bound {
@@ -40,7 +41,7 @@ impl StampBound {
     }
 
     /// Saves `time`, unless a later stamp is saved. Zero means that there was no half message.
-    pub(super) async fn save(&self, time: u64) -> Result<(), String> {
+    pub(super) async fn save(&self, time: u64) -> anyhow::Result<()> {
         let bound = time.saturating_add(LEAD_US);
         if time == 0 || bound <= self.overrides.snapshot().half_stamp_bound {
             return Ok(());
@@ -48,7 +49,7 @@ impl StampBound {
         let saved = self
             .overrides
             .change(move |all| all.half_stamp_bound = all.half_stamp_bound.max(bound));
-        saved.await.map_err(|err| format!("cannot write steering.json: {err}"))?;
+        saved.await.map_err(|err| anyhow!("cannot write steering.json: {err}"))?;
         self.journal.iter().for_each(|journal| journal.publish_overrides());
         Ok(())
     }

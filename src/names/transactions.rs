@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use anyhow::bail;
 use futures_util::FutureExt;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -105,7 +106,7 @@ impl NameService {
     /// Call it after the last request, so that the next process knows the exact stamp.
     pub(crate) async fn save_latest_half(&self) {
         if let Err(cause) = self.stamp_bound.save(self.table.latest_half()).await {
-            tracing::warn!(cause, "cannot save the latest stamp of a half message");
+            tracing::warn!(%cause, "cannot save the latest stamp of a half message");
         }
     }
 
@@ -121,13 +122,13 @@ impl NameService {
         (of, stamp): (TopicAndName, Stamp),
         mut hold: Hold,
         is_prompt: bool,
-    ) -> Result<Option<(Outcome, NamedCommit)>, String> {
+    ) -> anyhow::Result<Option<(Outcome, NamedCommit)>> {
         let name = self.table.enter(of);
         let found = self.run_for_commit(&name.of, FIND_HIGHEST).await;
         if found.highest > stamp {
             return Ok(None);
         } else if let Some(cause) = found.undecided.filter(|_| !is_prompt) {
-            return Err(cause);
+            bail!(cause);
         }
         hold.set_name(&name.of.name, stamp);
         hold.inherit_latest_due(found.latest_due_ms);
@@ -146,7 +147,7 @@ impl NameService {
         &self,
         (of, stamp): (TopicAndName, Stamp),
         commit: NamedCommit,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let mut withdrawal = NameWithdrawal::new(stamp, WithdrawalCause::Replace);
         let mut undecided = None;
         match commit {
@@ -162,7 +163,7 @@ impl NameService {
         let withdrawn = self.run_for_commit(&of, NameAction::Withdraw(withdrawal)).await;
         let Some(cause) = undecided.or(withdrawn.undecided) else { return Ok(()) };
         self.metrics.unconfirmed.inc();
-        Err(cause)
+        bail!(cause)
     }
 
     async fn run_for_commit(&self, of: &TopicAndName, action: NameAction) -> NameResult {

@@ -130,7 +130,9 @@ impl RequestContext {
         {
             match Box::pin(requests.names().stamp_half_message(*send)).await {
                 Ok(issued) => *stamp = Some(issued),
-                Err(cause) => result = Err(Rejection::unavailable(cause + NOTHING_STORED)),
+                Err(cause) => {
+                    result = Err(Rejection::unavailable(format!("{cause}{NOTHING_STORED}")))
+                }
             }
         }
         AdmissionDecision { request, intent, result }
@@ -339,7 +341,9 @@ impl RequestContext {
         }
         let of = |it: Naming| TopicAndName { topic: text(topic), name: it.name };
         let names: Vec<_> = namings.into_iter().map(of).collect();
-        match names.is_empty() || Box::pin(requests.names().has_pending(names)).await == Ok(false) {
+        match names.is_empty()
+            || matches!(Box::pin(requests.names().has_pending(names)).await, Ok(false))
+        {
             true => Err(rejection),
             false => Ok(()),
         }

@@ -307,7 +307,7 @@ impl LocalRequests {
             commit.unreplicated = None;
             if let Some(name) = stamped_name(&half) {
                 let finish = self.parts.names.finish_commit(name, commit.named);
-                Box::pin(finish).await.map_err(CommitError::Retry)?;
+                Box::pin(finish).await.map_err(|err| CommitError::Retry(err.to_string()))?;
             }
             broker.roll_back().await?;
         } else {
@@ -446,7 +446,7 @@ impl HoldAttempt<'_> {
         let (outcome, named) = match name.clone() {
             Some(name) => {
                 let held = Box::pin(parts.names.hold_committed(name, hold, !may_be_repeated));
-                match held.await.map_err(CommitError::Retry)? {
+                match held.await.map_err(|err| CommitError::Retry(err.to_string()))? {
                     None => return Ok(Ok(Holding { record: None, named: NamedCommit::Void })),
                     Some((outcome, named)) => (Some(outcome), named),
                 }
