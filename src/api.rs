@@ -150,12 +150,12 @@ impl<T> Merged<T> {
     }
 
     /// Returns the body, or an error that lists the proxies and journals that gave no result.
-    pub(crate) fn into_complete(self) -> Result<T, String> {
+    pub(crate) fn into_complete(self) -> anyhow::Result<T> {
         if !self.is_partial() {
             return Ok(self.body);
         }
         let silent = self.unanswered.iter().map(|peer| format!("no response from {peer}"));
-        Err(silent.chain(self.problems).collect::<Vec<_>>().join("; "))
+        anyhow::bail!(silent.chain(self.problems).collect::<Vec<_>>().join("; "))
     }
 
     pub(crate) fn is_partial(&self) -> bool {

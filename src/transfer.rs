@@ -61,9 +61,9 @@ pub(crate) enum TransferError {
     Conflict(&'static str),
     /// The request has had no effect.
     #[error("{0}")]
-    JournalUnavailable(String),
+    JournalUnavailable(anyhow::Error),
     #[error("undecided: {0}")]
-    NotJournaled(String),
+    NotJournaled(anyhow::Error),
     /// The request has had no effect.
     #[error(
         "a peer may hold these messages, or have cancelled them: {0}. Retry when it responds and \

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
+
 use super::outbox::Mode;
 use super::queue::Queue;
 use super::readiness::CopiesWait;
@@ -18,29 +20,28 @@ use crate::store::BrokerTotals;
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Journal {
-    fn named(&self, name: &str) -> Result<Vec<Arc<Queue>>, String> {
+    fn named(&self, name: &str) -> anyhow::Result<Vec<Arc<Queue>>> {
         let queues = self.queues.of_journal(name);
         if queues.is_empty() {
-            return Err(format!("this proxy neither owns nor follows a journal named {name:?}"));
+            bail!("this proxy neither owns nor follows a journal named {name:?}");
         }
         Ok(queues)
     }
 
     /// The store's messages by [`Queue::lane_broker`].
-    async fn count_messages(&self) -> Result<BTreeMap<String, BrokerTotals>, String> {
-        let totals = self.context.store().totals_by_broker(Box::new(|_, _| false)).await;
-        totals.map_err(|err| err.to_string())
+    async fn count_messages(&self) -> anyhow::Result<BTreeMap<String, BrokerTotals>> {
+        Ok(self.context.store().totals_by_broker(Box::new(|_, _| false)).await?)
     }
 
     /// Makes standbys drop their copies, and stops journaling until the next start.
     ///
     /// Several standbys may have taken over one queue each, so each retires those that it owns.
-    pub(crate) async fn retire(&self, name: &str) -> Result<(), String> {
+    pub(crate) async fn retire(&self, name: &str) -> anyhow::Result<()> {
         let mut queues = self.named(name)?;
         queues.iter().for_each(|queue| self.queues.loads.load_all_of(&queue.lane_broker));
         let is_loading = |it: &Queue| it.journal == name && it.role() == Role::Loading;
         if !self.wait_while(RETIRE_TIMEOUT, is_loading).await {
-            return Err(format!("the messages of {name} are being loaded. Repeat the command"));
+            bail!("the messages of {name} are being loaded. Repeat the command");
         }
         self.await_series_pass(name).await;
         let totals = self.count_messages().await?;
@@ -73,8 +74,8 @@ impl Journal {
         }
         self.flush_overrides().await;
         match (queues.iter().find(|queue| is_active(queue)), elsewhere) {
-            (Some(queue), _) => Err(format!("{}. Repeat the command", queue.unavailable())),
-            (None, Some(cause)) => Err(format!("this proxy's queues are retired, but {cause}")),
+            (Some(queue), _) => bail!("{}. Repeat the command", queue.unavailable()),
+            (None, Some(cause)) => bail!("this proxy's queues are retired, but {cause}"),
             (None, None) => Ok(()),
         }
     }
@@ -93,7 +94,7 @@ impl Journal {
 
     /// Removes a proxy from the group after a standby has retired its journal. Requests then no
     /// longer need its response.
-    async fn remove_proxy(&self, name: &str) -> Result<(), String> {
+    async fn remove_proxy(&self, name: &str) -> anyhow::Result<()> {
         let overrides = &self.context.parts.overrides;
         let name = name.to_owned();
         let now_ms = overrides.now_ms();
@@ -109,16 +110,16 @@ impl Journal {
         Some(format!("{owner} owns the journal {}: retire it there", queue.journal))
     }
 
-    fn check_retire(&self, queue: &Queue, totals: Option<&BrokerTotals>) -> Result<(), String> {
+    fn check_retire(&self, queue: &Queue, totals: Option<&BrokerTotals>) -> anyhow::Result<()> {
         let Queue { journal, broker, .. } = queue;
         if let Some(cause) = self.explain_other_owner(queue) {
-            return Err(cause);
+            bail!(cause);
         } else if self.context.is_missing(queue) {
-            return Err(format!(
+            bail!(
                 "the messages of {journal} on {broker} are not recovered: start that broker, or \
                  give them up with `{}`",
                 drop_command(journal, broker)
-            ));
+            );
         }
         let has_no_master = self.context.parts.cluster.master(broker).is_none();
         let has_left = self.context.parts.overrides.snapshot().has_left_roster(journal, broker);
@@ -127,26 +128,24 @@ impl Journal {
             || (has_left && totals.is_none() && queue.role() == Role::Waiting);
         if !matches!(queue.role(), Role::Owner | Role::Retired | Role::Forced) && !is_free {
             let cause = queue.unavailable();
-            return Err(format!(
-                "{cause}. For a broker that is gone, run `redirect --force` first"
-            ));
+            bail!("{cause}. For a broker that is gone, run `redirect --force` first");
         }
         if queue.role() == Role::Owner && queue.outbox.lock().awaits_slave() {
             let cause = queue.explain_unreplicated();
-            return Err(format!("a failover could undo the retire and earlier cancels; {cause}"));
+            bail!("a failover could undo the retire and earlier cancels; {cause}");
         }
         match totals.filter(|_| !queue.is_own()) {
-            Some(BrokerTotals { messages, .. }) => Err(format!(
+            Some(BrokerTotals { messages, .. }) => bail!(
                 "{messages} messages of {journal} are still pending here: evacuate them, or wait \
                  until they are delivered. Its series move to this proxy after `peers --remove \
                  {journal}`"
-            )),
+            ),
             None => Ok(()),
         }
     }
 
     /// Stops waiting for one queue. It deletes nothing: a queue that becomes readable is recovered.
-    pub(crate) async fn drop_queue(&self, name: &str, broker: &str) -> Result<(), String> {
+    pub(crate) async fn drop_queue(&self, name: &str, broker: &str) -> anyhow::Result<()> {
         let overrides = self.context.parts.overrides.snapshot();
         let is_known = overrides.listing(name, broker).is_some()
             || self.orphans.describe().iter().any(|it| it.journal == name && it.broker == broker);
@@ -154,7 +153,7 @@ impl Journal {
         if let Some(queue) = queue {
             self.check_drop(&queue).await?;
         } else if !is_known {
-            return Err(format!("this proxy knows no journal {name:?} on a broker {broker:?}"));
+            bail!("this proxy knows no journal {name:?} on a broker {broker:?}");
         }
         self.roster.unlist(name, broker, Listing::Dropped).await.map_err(explain_save)?;
         tracing::warn!(journal = name, broker, "an operator has dropped a journal queue");
@@ -162,31 +161,31 @@ impl Journal {
         Ok(())
     }
 
-    async fn check_drop(&self, queue: &Queue) -> Result<(), String> {
+    async fn check_drop(&self, queue: &Queue) -> anyhow::Result<()> {
         let Queue { journal, broker, .. } = queue;
         let totals = self.count_messages().await?;
         if !matches!(queue.role(), Role::Waiting | Role::Forced) {
-            Err(format!(
+            bail!(
                 "the journal {journal} on {broker} can be read; an empty queue is dropped \
                  automatically once its broker is removed"
-            ))
+            )
         } else if let Some(BrokerTotals { messages, .. }) = totals.get(&queue.lane_broker) {
-            Err(format!(
+            bail!(
                 "{messages} messages for {broker} are pending here: deliver them with `redirect \
                  --force`, and the queue is then dropped automatically"
-            ))
+            )
         } else if let Some(other) = self.context.possible_location(queue) {
-            Err(format!("{other} may have the queue of {broker}: {}", queue.unavailable()))
+            bail!("{other} may have the queue of {broker}: {}", queue.unavailable())
         } else {
             Ok(())
         }
     }
 
     /// Clears the report that a journal's messages may be missing.
-    pub(crate) async fn acknowledge_loss(&self, name: &str) -> Result<(), String> {
+    pub(crate) async fn acknowledge_loss(&self, name: &str) -> anyhow::Result<()> {
         let overrides = &self.context.parts.overrides;
         if overrides.snapshot().brokers_with_loss(name).is_empty() {
-            return Err(format!("no loss is reported for a journal named {name:?}"));
+            bail!("no loss is reported for a journal named {name:?}");
         }
         let journal = name.to_owned();
         overrides
@@ -198,11 +197,11 @@ impl Journal {
     }
 
     /// Starts a compaction pass in each owned queue of a journal.
-    pub(crate) fn compact(&self, name: &str) -> Result<(), String> {
+    pub(crate) fn compact(&self, name: &str) -> anyhow::Result<()> {
         let queues = self.named(name)?;
         let owned: Vec<_> = queues.iter().filter(|queue| queue.role().is_owner()).collect();
         if owned.is_empty() {
-            return Err(queues[0].unavailable());
+            bail!(queues[0].unavailable());
         }
         owned
             .iter()
@@ -216,7 +215,7 @@ impl Journal {
     ///
     /// A queue that cannot be read keeps its checks for when its broker returns: the operator has
     /// not seen their results yet.
-    pub(crate) fn force_takeover(&self, name: &str) -> Result<(), String> {
+    pub(crate) fn force_takeover(&self, name: &str) -> anyhow::Result<()> {
         let queues = self.named(name)?;
         let mut has_effect = false;
         for queue in &queues {
@@ -238,15 +237,13 @@ impl Journal {
         if has_effect {
             return Ok(());
         }
-        Err(match queues.iter().find(|queue| queue.state.read().problem.is_some()) {
-            Some(queue) => format!("a forced takeover does not help: {}", queue.unavailable()),
-            None => {
-                format!("nothing blocks a takeover of {name}; it happens once its owner is silent")
-            }
-        })
+        if let Some(queue) = queues.iter().find(|queue| queue.state.read().problem.is_some()) {
+            bail!("a forced takeover does not help: {}", queue.unavailable());
+        }
+        bail!("nothing blocks a takeover of {name}; it happens once its owner is silent")
     }
 }
 
-fn explain_save(err: std::io::Error) -> String {
-    format!("cannot write steering.json: {err}. Repeat the command")
+fn explain_save(err: std::io::Error) -> anyhow::Error {
+    anyhow!("cannot write steering.json: {err}. Repeat the command")
 }

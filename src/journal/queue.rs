@@ -40,6 +40,11 @@ const WAIT_DIVISOR: u32 = 4;
 const FORCED: &str = "the new time applies at this proxy, but during a forced redirect it is not \
     journaled: after a takeover, the message would have its old due time";
 
+/// Why a queue cannot confirm or decide a request now. A retry may succeed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Unavailable(pub(super) String);
+
 /// Queue 0 of one proxy's journal topic on one broker.
 #[derive(Default)]
 pub(super) struct Queue {
@@ -198,11 +203,11 @@ impl Queue {
         self.outbox.lock().code() != 0
     }
 
-    pub(super) fn require_replicated(&self, confirmation: Confirmation) -> Result<(), String> {
+    pub(super) fn require_replicated(&self, confirmation: Confirmation) -> Result<(), Unavailable> {
         match confirmation {
             Confirmation::Replicated => Ok(()),
-            Confirmation::Unreplicated(code) => Err(self.explain_code(code)),
-            Confirmation::Missing => Err(self.unavailable()),
+            Confirmation::Unreplicated(code) => Err(Unavailable(self.explain_code(code))),
+            Confirmation::Missing => Err(Unavailable(self.unavailable())),
         }
     }
 
@@ -382,7 +387,7 @@ impl Replicator for Queues {
             ensure!(!is_forced, "{FORCED}");
             if needs_queue {
                 let stored = queue.confirm_stored(wait).await;
-                queue.require_replicated(stored).map_err(|cause| anyhow!(cause))?;
+                queue.require_replicated(stored)?;
             }
             let is_same_mode = queue.outbox.lock().mode_changes == mode_changes;
             if is_same_mode { Ok(()) } else { Err(anyhow!(queue.unavailable())) }

@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use anyhow::bail;
+
 use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
@@ -65,7 +67,7 @@ impl Journal {
     }
 
     /// Fails with the cause unless messages can be reassigned now.
-    pub(crate) fn check_reassignment(&self, reassignment: &Reassignment) -> Result<(), String> {
+    pub(crate) fn check_reassignment(&self, reassignment: &Reassignment) -> anyhow::Result<()> {
         let Reassignment { source, target, former, .. } = reassignment;
         let overrides = self.context.parts.overrides.snapshot();
         // Do not wait for the `former` queue if another standby owns it.
@@ -77,18 +79,18 @@ impl Journal {
             self.permanent_target(source, &overrides).or(series_target(source, &overrides));
         for queue in leased_source.into_iter().chain([target]).chain(former) {
             if queue.role() != Role::Owner || !queue.outbox.lock().is_writable() {
-                return Err(queue.unavailable());
+                bail!(queue.unavailable());
             }
         }
         if self.context.parts.stopping.stage() != Stage::Running {
-            Err("the proxy is stopping".to_owned())
+            bail!("the proxy is stopping")
         } else if wanted != Some(&target.broker) {
-            Err("the redirect has changed".to_owned())
+            bail!("the redirect has changed")
         } else if reassignment.has_lost_source() || reassignment.has_lost_target() {
-            Err("the journal was interrupted".to_owned())
+            bail!("the journal was interrupted")
         } else if source.broker != target.broker && overrides.redirects.contains_key(&target.broker)
         {
-            Err(format!("{} is redirected too: choose another target", target.broker))
+            bail!("{} is redirected too: choose another target", target.broker)
         } else {
             Ok(())
         }
@@ -143,7 +145,8 @@ impl Reassignment {
         mode_changes(&self.target) + mode_changes(&self.former) != self.target_mode_changes
     }
 
-    pub(crate) fn report(&self, result: Result<(), String>) {
+    pub(crate) fn report(&self, result: anyhow::Result<()>) {
+        let result = result.map_err(|err| format!("{err:#}"));
         let Queue { journal, broker, reassignment, commands, .. } = &*self.source;
         commands.awaits_reassignment.store(false, Ordering::Release);
         // The other messages and the cancels are still in the source.

@@ -12,7 +12,7 @@ use super::context::JournalContext;
 use super::copies::Copies;
 use super::orphans::Orphans;
 use super::outbox::{Confirmation, Mode};
-use super::queue::{Queue, Queues};
+use super::queue::{Queue, Queues, Unavailable};
 use super::readiness::Readiness;
 use super::record::encode_cancels;
 use super::roster::Roster;
@@ -108,7 +108,7 @@ impl Journal {
     }
 
     /// Waits up to `--journal-wait` for a record.
-    pub(crate) async fn confirm(&self, lane: &LaneKey, lsn: Lsn) -> Result<(), String> {
+    pub(crate) async fn confirm(&self, lane: &LaneKey, lsn: Lsn) -> Result<(), Unavailable> {
         let queue = self.queues.of_lane(&lane.broker);
         queue.require_replicated(queue.confirm(lsn.0, self.context.settings.wait).await)
     }
@@ -120,7 +120,7 @@ impl Journal {
     }
 
     /// Like [`Self::confirm`], but a message that has completed needs no copy.
-    pub(crate) async fn confirm_pending(&self, record: &Found) -> Result<(), String> {
+    pub(crate) async fn confirm_pending(&self, record: &Found) -> Result<(), Unavailable> {
         let Err(cause) = self.confirm(&record.held.hold.lane, record.lsn).await else {
             return Ok(());
         };
@@ -128,38 +128,45 @@ impl Journal {
     }
 
     /// Fails if a new message for this broker is not expected to get code 0.
-    pub(crate) fn check_replicating(&self, broker: &str) -> Result<(), String> {
+    pub(crate) fn check_replicating(&self, broker: &str) -> Result<(), Unavailable> {
         let queue = self.queues.of_lane(broker);
         let expects_replication = queue.outbox.lock().expects_replication();
-        if expects_replication { Ok(()) } else { Err(queue.explain_unreplicated()) }
+        if expects_replication { Ok(()) } else { Err(Unavailable(queue.explain_unreplicated())) }
     }
 
     /// Fails unless new messages for this broker are journaled and replicated at the moment.
-    pub(crate) fn check_importable(&self, broker: &str) -> Result<(), String> {
+    pub(crate) fn check_importable(&self, broker: &str) -> Result<(), Unavailable> {
         self.check_writable(broker)?;
         let queue = self.queues.of_lane(broker);
-        if queue.is_slave_behind() { Err(queue.explain_unreplicated()) } else { Ok(()) }
+        if queue.is_slave_behind() {
+            Err(Unavailable(queue.explain_unreplicated()))
+        } else {
+            Ok(())
+        }
     }
 
     /// Fails unless new messages for this broker are journaled at the moment.
-    pub(crate) fn check_writable(&self, broker: &str) -> Result<(), String> {
+    pub(crate) fn check_writable(&self, broker: &str) -> Result<(), Unavailable> {
         let queue = self.queues.of_lane(broker);
         let is_writable = {
             let outbox = queue.outbox.lock();
             outbox.is_writable() || matches!(outbox.mode(), Mode::Retired | Mode::Forced)
         };
-        if is_writable { Ok(()) } else { Err(queue.unavailable()) }
+        if is_writable { Ok(()) } else { Err(Unavailable(queue.unavailable())) }
     }
 
     /// Like [`Self::check_writable`], but accepts a queue that this proxy has been unable to claim.
-    pub(crate) fn check_not_recovering(&self, broker: &str) -> Result<(), String> {
+    pub(crate) fn check_not_recovering(&self, broker: &str) -> Result<(), Unavailable> {
         let queue = self.queues.of_lane(broker);
         let is_blocked = queue.mode() == Mode::Local && queue.state.read().problem.is_some();
         if is_blocked { Ok(()) } else { self.check_writable(broker) }
     }
 
     /// Waits until the messages that have been stored for these brokers are replicated.
-    pub(crate) async fn flush(&self, brokers: impl Iterator<Item = &str>) -> Result<(), String> {
+    pub(crate) async fn flush(
+        &self,
+        brokers: impl Iterator<Item = &str>,
+    ) -> Result<(), Unavailable> {
         let flush = async |broker: &str| {
             let queue = self.queues.of_lane(broker);
             if queue.outbox.lock().is_empty() {
@@ -176,7 +183,7 @@ impl Journal {
         &self,
         brokers: &[String],
         cancels: &[CancelRecord],
-    ) -> Result<(), String> {
+    ) -> Result<(), Unavailable> {
         let add = async |broker: &String| {
             let queue = self.queues.of_lane(broker);
             let own: Vec<_> =
@@ -194,7 +201,11 @@ impl Journal {
             let result = timeout(IMPORT_TIMEOUT.get(), queue.append(encode_cancels(&own))).await;
             let is_done = matches!(result, Ok(Ok(Replicated::Done | Replicated::Bypassed)))
                 && !queue.is_slave_behind();
-            if must_wait && !is_done { Err(queue.explain_unreplicated()) } else { Ok(()) }
+            if must_wait && !is_done {
+                Err(Unavailable(queue.explain_unreplicated()))
+            } else {
+                Ok(())
+            }
         };
 
         join_all(brokers.iter().map(add)).await.into_iter().collect()
@@ -228,7 +239,7 @@ impl Journal {
 
     /// Waits until the store has the messages and cancels of the queues that are being loaded, and
     /// of this proxy's queues on renamed brokers. An import could not recognize them before.
-    pub(crate) async fn await_recovery(&self) -> Result<(), String> {
+    pub(crate) async fn await_recovery(&self) -> Result<(), Unavailable> {
         self.queues.loads.load_all();
         let deadline = Instant::now() + IMPORT_TIMEOUT.get();
         let is_missing = |queue: &Queue| {
@@ -241,14 +252,14 @@ impl Journal {
         };
         while let Some(queue) = awaited() {
             if Instant::now() >= deadline {
-                return Err(match queue.role() {
+                return Err(Unavailable(match queue.role() {
                     Role::Loading => format!(
                         "the messages of journal {} are being loaded; retry when `journal` shows \
                          this proxy as their owner",
                         queue.journal
                     ),
                     _ => queue.unavailable(),
-                });
+                }));
             }
             sleep(FORMER_QUEUE_POLL_INTERVAL).await;
         }
@@ -261,7 +272,7 @@ impl Journal {
         broker: &str,
         topic: &[u8],
         marks: &[String],
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Unavailable> {
         let started = since_boot();
         let mut all_copies = Vec::new();
         self.roster.open_configured(broker);
@@ -279,7 +290,7 @@ impl Journal {
             let topic = Bytes::copy_from_slice(topic);
             let marks = marks.to_vec();
             let found = copies.run(move |copies| copies.has_transaction(&topic, &marks)).await;
-            if found.map_err(|err| err.to_string())? {
+            if found.map_err(|err| Unavailable(err.to_string()))? {
                 return Ok(true);
             }
         }
@@ -291,7 +302,7 @@ impl Journal {
         &self,
         queue: &Queue,
         since: Duration,
-    ) -> Result<Option<Arc<Copies>>, String> {
+    ) -> Result<Option<Arc<Copies>>, Unavailable> {
         loop {
             // The order of these reads matters: the worker drops the copies only when the store has
             // them, or after it has cleared `caught_up_at`.
@@ -310,7 +321,9 @@ impl Journal {
                 }
                 _ => {
                     let name = &queue.journal;
-                    return Err(format!("cannot tell yet whether {name} has held the message"));
+                    return Err(Unavailable(format!(
+                        "cannot tell yet whether {name} has held the message"
+                    )));
                 }
             }
         }

@@ -122,7 +122,7 @@ impl NameService {
         missing.problems.extend(older.into_iter().chain(peers.unsearched()));
         if let Err(cause) = missing.into_complete() {
             for result in &mut results {
-                result.undecided.get_or_insert_with(|| cause.clone());
+                result.undecided.get_or_insert_with(|| cause.to_string());
             }
         }
         results

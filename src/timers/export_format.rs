@@ -22,7 +22,7 @@ mod round_trip;
 
 use std::borrow::Cow;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 
 pub(crate) use self::header::LineFormat;
 use self::json::{Line, is_compact_text};

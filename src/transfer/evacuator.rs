@@ -241,7 +241,7 @@ impl Evacuator {
         self.losses.extend(std::mem::take(&mut page.losses));
         for (_, held) in &page.messages {
             let change = self.timers.store.begin_change(held);
-            change.map(drop).map_err(|err| TransferError::JournalUnavailable(err.to_string()))?;
+            change.map(drop).map_err(TransferError::JournalUnavailable)?;
         }
         let recorded = name_target::record(&page, (to, target), &self.overrides, &self.peers).await;
         recorded.map_err(|err| rejection(to, &err))?;

@@ -155,7 +155,10 @@ impl Importer {
             let destinations = self.redirect(&mut lines);
             let brokers = self.journaled_brokers(&lines, &destinations)?;
             if let Some(journal) = self.journal.as_ref().filter(|_| !lines.is_empty()) {
-                journal.await_recovery().await.map_err(TransferError::JournalUnavailable)?;
+                journal
+                    .await_recovery()
+                    .await
+                    .map_err(|err| TransferError::JournalUnavailable(err.into()))?;
             }
             if lacks_cancels {
                 self.add_cancels(vec![self.missing_cancels()]).await?;
@@ -172,7 +175,10 @@ impl Importer {
             }
             if let Some(journal) = &self.journal {
                 let brokers = brokers.iter().map(String::as_str);
-                journal.flush(brokers).await.map_err(TransferError::NotJournaled)?;
+                journal
+                    .flush(brokers)
+                    .await
+                    .map_err(|err| TransferError::NotJournaled(err.into()))?;
             }
             Ok(results)
         };
@@ -196,7 +202,10 @@ impl Importer {
         CancelRecord::assign_to_brokers(&mut records, &brokers);
         self.timers.store.add_cancels(records.clone()).await?;
         if let Some(journal) = &self.journal {
-            journal.add_cancels(&brokers, &records).await.map_err(TransferError::NotJournaled)?;
+            journal
+                .add_cancels(&brokers, &records)
+                .await
+                .map_err(|err| TransferError::NotJournaled(err.into()))?;
         }
         Ok(())
     }
@@ -226,7 +235,9 @@ impl Importer {
         let brokers: Vec<_> =
             destinations.masters.keys().filter(|it| named.contains(it)).cloned().collect();
         for broker in &brokers {
-            journal.check_importable(broker).map_err(TransferError::JournalUnavailable)?;
+            journal
+                .check_importable(broker)
+                .map_err(|err| TransferError::JournalUnavailable(err.into()))?;
         }
         Ok(brokers)
     }

@@ -56,14 +56,14 @@ impl Reassigner {
             let started = Instant::now();
             for reassignment in self.journal.reassignments() {
                 let result = self.run_pass(&reassignment).await;
-                reassignment.report(result.map_err(|err| format!("{err:#}")));
+                reassignment.report(result);
             }
             sleep((started.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE)).await;
         }
     }
 
     async fn run_pass(&self, reassignment: &Reassignment) -> anyhow::Result<()> {
-        self.journal.check_reassignment(reassignment).map_err(|cause| anyhow!(cause))?;
+        self.journal.check_reassignment(reassignment)?;
         let mut writable_topics = HashMap::new();
         match reassignment.is_for_series {
             true => self.reassign_series(reassignment, &mut writable_topics).await?,
@@ -158,7 +158,7 @@ impl Reassigner {
             for batch in missing.chunks(BATCH_MESSAGES) {
                 let append = async || {
                     let added = self.journal.add_cancels(&[target.to_owned()], batch).await;
-                    added.map_err(|cause| anyhow!(cause))
+                    added.map_err(anyhow::Error::new)
                 };
                 // Append to the journal first, because the next pass skips records that are in the
                 // store. Append again afterwards, in case a compaction started in between.
@@ -193,7 +193,7 @@ impl Reassigner {
     ) -> anyhow::Result<()> {
         let store = &self.timers.store;
         let earlier = self.find_replacements(batch, reassignment.target()).await?;
-        self.journal.check_reassignment(reassignment).map_err(|cause| anyhow!(cause))?;
+        self.journal.check_reassignment(reassignment)?;
         if let Some(rejection) = store.rejection() {
             bail!(rejection);
         }
@@ -301,7 +301,7 @@ impl Reassigner {
             && !reassignment.has_lost_source()
             && !reassignment.has_lost_target()
         {
-            reassignment.report(Err(cause));
+            reassignment.report(Err(cause.into()));
             sleep(MIN_PAUSE).await;
         }
         if reassignment.has_lost_target() {

@@ -50,7 +50,7 @@ fn journal(api: &AdminServices) -> Result<&Journal, Problem> {
     api.status.journal.as_deref().ok_or_else(disabled)
 }
 
-fn respond(api: &AdminServices, result: Result<(), String>) -> CommandReply {
-    result.map_err(Problem::conflict)?;
+fn respond(api: &AdminServices, result: anyhow::Result<()>) -> CommandReply {
+    result.map_err(|err| Problem::conflict(err.to_string()))?;
     Ok(Json(Journals { journals: api.status.journals() }))
 }

@@ -37,7 +37,10 @@ pub(crate) async fn find(
         TransactionSearch::Held(record) => {
             if let Some((journal, record)) = api.status.journal.as_ref().zip(record) {
                 // The peer will roll back the half message, possibly the only replicated copy.
-                journal.confirm_pending(&record).await.map_err(|cause| undecided(&cause))?;
+                journal
+                    .confirm_pending(&record)
+                    .await
+                    .map_err(|err| undecided(&err.to_string()))?;
             }
             true
         }

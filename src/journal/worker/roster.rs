@@ -5,6 +5,8 @@
 
 use std::sync::atomic::Ordering;
 
+use anyhow::anyhow;
+
 use super::context::QueueContext;
 use super::read::QueueTail;
 use crate::journal::header::EntryKind;
@@ -82,7 +84,7 @@ impl QueueContext {
 
     /// Without peers, the roster may be older than this directory's claim. A proxy that stands by
     /// for others is then assumed to have a standby too.
-    async fn later_owner(&self) -> Result<Option<LaterOwner>, String> {
+    async fn later_owner(&self) -> anyhow::Result<Option<LaterOwner>> {
         let peers = &self.journal.parts.peers;
         if !peers.is_enabled() {
             let settings = &self.journal.settings;
@@ -92,7 +94,7 @@ impl QueueContext {
         let of_peers = peers.fetch_overrides().await.into_complete()?;
         // The peers' overrides may say that the queue has left the roster.
         let merged = self.journal.parts.overrides.merge(&of_peers).await;
-        merged.map_err(|err| format!("cannot write steering.json: {err}"))?;
+        merged.map_err(|err| anyhow!("cannot write steering.json: {err}"))?;
         Ok(self.other_listed_owner(&of_peers).map(LaterOwner::Listed))
     }
 

@@ -302,7 +302,10 @@ impl LocalRequests {
         if commit.needs_rollback {
             // The half message is the only replicated copy until the journal has the record.
             if let (Some(journal), Some(record)) = (&self.parts.journal, &commit.unreplicated) {
-                journal.confirm_pending(record).await.map_err(CommitError::Retry)?;
+                journal
+                    .confirm_pending(record)
+                    .await
+                    .map_err(|err| CommitError::Retry(err.to_string()))?;
             }
             commit.unreplicated = None;
             if let Some(name) = stamped_name(&half) {
@@ -383,7 +386,9 @@ impl HoldAttempt<'_> {
         if let Some(journal) = &self.parts.journal
             && open_since.is_none_or(|since| since.elapsed() < JOURNAL_TIMEOUT)
         {
-            journal.check_not_recovering(&admission.broker.name).map_err(CommitError::Retry)?;
+            journal
+                .check_not_recovering(&admission.broker.name)
+                .map_err(|err| CommitError::Retry(err.to_string()))?;
         }
         let needs_proxy = has_expired || !message.schedule.is_empty();
         let signer = match admitted {

@@ -111,7 +111,9 @@ impl ClientRequest {
         self.shared.check_quota(topic_of(&send))?;
         if let Some(journal) = &self.shared.parts.journal {
             journal.await_lease(&admission.broker.name).await.ok();
-            journal.check_writable(&admission.broker.name).map_err(Rejection::unavailable)?;
+            journal
+                .check_writable(&admission.broker.name)
+                .map_err(|err| Rejection::unavailable(err.to_string()))?;
         }
         let delay_ms = schedule.delay_ms(message.reconsume_times);
         Ok(Some(AdmittedRetry { send, signer, delay_ms, marks: retry_marks(&message), _budget }))

@@ -34,7 +34,7 @@ impl Handoff {
             while store.is_withdrawn(id) {
                 if Instant::now() >= deadline {
                     let cause = "the journal has not recorded the transfer";
-                    return Err(TransferError::NotJournaled(cause.to_owned()));
+                    return Err(TransferError::NotJournaled(anyhow::anyhow!(cause)));
                 }
                 sleep(COMPLETION_POLL_INTERVAL).await;
             }

@@ -54,7 +54,7 @@ pub(super) fn mention_entry(
     err
 }
 
-fn explain_missing_peer(cause: String) -> anyhow::Error {
+fn explain_missing_peer(cause: anyhow::Error) -> anyhow::Error {
     anyhow!(
         "it is not a peer, so every peer must learn that it has named messages: {cause}. Start \
          that peer. If it is gone permanently, restart the other proxies without it in --peers or \
