@@ -1,6 +1,6 @@
 //! Counts pending messages and enforces the `--near-memory` budget.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use prometheus_client::metrics::gauge::Gauge;
 
@@ -14,6 +14,8 @@ pub(super) struct PendingCounts {
     pending: AtomicU64,
     pub(super) limit: u64,
     far: AtomicU64,
+    /// The sum of `pending` and `far`. Reading both could miss a message that moves between them.
+    total: AtomicI64,
     /// Messages in memory that have been handed to the dispatcher or withdrawn.
     overdue: AtomicU64,
     /// How many withdrawn records have become pending again, after a failed reschedule.
@@ -59,7 +61,7 @@ impl PendingCounts {
             self.pending.fetch_sub(count, Ordering::Relaxed);
             return Err(HoldError::Full { pending, limit: self.limit });
         }
-        self.gauge.inc_by(signed(count));
+        self.add_to_total(signed(count));
         self.near_gauge.inc_by(signed(count));
         Ok(())
     }
@@ -82,19 +84,24 @@ impl PendingCounts {
     /// Adds the messages found by recovery, even if they exceed the budget.
     pub(super) fn add_recovered(&self, count: u64) {
         self.pending.fetch_add(count, Ordering::Relaxed);
-        self.gauge.inc_by(signed(count));
+        self.add_to_total(signed(count));
         self.near_gauge.inc_by(signed(count));
     }
 
-    pub(super) fn far(&self) -> u64 {
-        self.far.load(Ordering::Relaxed)
+    pub(super) fn total(&self) -> u64 {
+        u64::try_from(self.total.load(Ordering::Relaxed)).unwrap_or(0)
+    }
+
+    fn add_to_total(&self, change: i64) {
+        self.total.fetch_add(change, Ordering::Relaxed);
+        self.gauge.inc_by(change);
     }
 
     /// Sets the number of messages that are only in slot files. Between calls, loads, unloads and
     /// withdrawals keep it current.
     pub(super) fn set_far(&self, count: u64) {
         let before = self.far.swap(count, Ordering::Relaxed);
-        self.gauge.inc_by(signed(count) - signed(before));
+        self.add_to_total(signed(count) - signed(before));
     }
 
     /// Accounts for messages that left memory because they are now in slot files.
@@ -110,8 +117,8 @@ impl PendingCounts {
         let subtract = |far: u64| Some(far.saturating_sub(count));
         let (Ok(far) | Err(far)) =
             self.far.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
-        // The gauge stays the sum of both counts, even if a recount has left these messages out.
-        self.gauge.inc_by(signed(count.saturating_sub(far)));
+        // The total stays the sum of both counts, even if a recount has left these messages out.
+        self.add_to_total(signed(count.saturating_sub(far)));
         self.near_gauge.inc_by(signed(count));
     }
 
@@ -149,7 +156,7 @@ impl PendingCounts {
 
     pub(super) fn release(&self, count: u64) {
         self.pending.fetch_sub(count, Ordering::Relaxed);
-        self.gauge.dec_by(signed(count));
+        self.add_to_total(-signed(count));
         self.near_gauge.dec_by(signed(count));
     }
 }
@@ -161,6 +168,23 @@ fn signed(count: u64) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_total_includes_a_message_that_is_being_loaded() {
+        let counts = PendingCounts::new(10, &Metrics::new());
+        counts.set_far(1);
+        std::thread::scope(|scope| {
+            let loader = scope.spawn(|| {
+                for _ in 0..100_000 {
+                    counts.record_loaded(1);
+                    counts.record_unloaded(1);
+                }
+            });
+            while !loader.is_finished() {
+                assert_eq!(counts.total(), 1);
+            }
+        });
+    }
 
     #[test]
     fn a_load_beyond_the_far_count_leaves_no_negative_gauge() {

@@ -467,7 +467,7 @@ impl Store {
 
     /// Number of messages accepted and not yet completed.
     pub fn pending(&self) -> u64 {
-        self.shared.counts.pending() + self.shared.counts.far()
+        self.shared.counts.total()
     }
 
     /// Whether the lane may have messages due by `by_ms` that have not reached the broker yet.

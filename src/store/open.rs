@@ -194,7 +194,7 @@ impl Engine {
             let mut report = initial.report.clone();
             let start = self.start(initial, withdrawn, scrub_stopped);
             let start = start.map_err(OpenError::io("cannot start threads for", path))?;
-            report.pending = self.ctx.counts.pending() + self.ctx.counts.far();
+            report.pending = self.ctx.counts.total();
             Ok((start.0, start.1, report))
         });
         match outcome {
