@@ -112,6 +112,29 @@ fn every_level_releases_at_the_exact_due_time() {
 }
 
 #[test]
+fn a_cancel_in_a_removed_file_does_not_count_against_an_overlapping_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let hour_ms = (NOW / HOUR + 30) * HOUR;
+    let in_hour_file = fixture.hold(hold(hour_ms + 55 * MINUTE, b"cancelled")).unwrap();
+    fixture.flush_to_slots(0);
+    fixture.clock.set_wall(hour_ms - HOUR);
+    fixture.hold(hold(hour_ms + 55 * MINUTE, b"in a file of ten minutes")).unwrap();
+    fixture.flush_to_slots(0);
+    withdraw::cancel(&mut fixture, &mut Vec::new(), in_hour_file);
+    fixture.clock.set_wall(hour_ms);
+    wait_until("removal of the hour's file", || {
+        fixture.flush_to_slots(0);
+        far_files(dir.path(), ".slot") == 1
+    });
+    let clock = ManualClock::new(fixture.clock.wall_ms());
+    fixture.close();
+    let fixture = StoreFixture::start(options(dir.path()), clock);
+    assert_eq!(fixture.recovery.pending, 1);
+    fixture.close();
+}
+
+#[test]
 fn overdue_messages_of_all_levels_are_released_in_order() {
     for delay in [12 * MINUTE, 30 * HOUR, 20 * DAY] {
         let dir = tempfile::tempdir().unwrap();

@@ -313,6 +313,7 @@ fn listings_match_the_model() {
             fixture.close();
             queued.clear();
             fixture = StoreFixture::start(options(dir.path()), ManualClock::new(now_ms));
+            assert_eq!(list(&fixture.store, &Filter::default(), 200).len(), pending.len());
             assert_eq!(fixture.recovery.pending, pending.len() as u64);
         }
     }

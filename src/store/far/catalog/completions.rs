@@ -14,13 +14,17 @@ use crate::store::message::{Lsn, Place};
 
 impl Catalog {
     /// Counts the pending messages that are only on disk. May undercount, because a completion in
-    /// the time range of an unsealed file is assumed to belong to that file.
+    /// the time and LSN range of an unsealed file is assumed to belong to that file.
     pub(in super::super) fn recount(&self) {
         // The next commit reports a failure.
         drop(self.apply_completions());
         let unsealed = || self.files().filter(|state| !self.is_sealed(state.number));
-        let mut completed: Vec<_> =
-            unsealed().flat_map(|state| self.ownership.completions.of(state.number)).collect();
+        let own_completions = |state: &FileState| {
+            let mut places = self.ownership.completions.of(state.number);
+            places.retain(|place| state.may_contain(*place));
+            places
+        };
+        let mut completed: Vec<_> = unsealed().flat_map(own_completions).collect();
         // The stable sort merges sorted runs.
         completed.sort();
         completed.dedup();
