@@ -115,13 +115,13 @@ impl Copies {
         records: &[(Record, Bytes)],
         update: Option<ReplayUpdate>,
     ) -> anyhow::Result<()> {
-        let mut batch = self.table.batch();
+        let mut batch = TableBatch::default();
         let mut count = self.len();
         // The batch is not readable before it is written.
         let mut written = HashMap::<MessageKey, Option<IndexEntry>>::with_capacity(records.len());
         for (position, (record, encoded)) in records.iter().enumerate() {
             if let Some(cancel) = record.to_cancel_record("") {
-                put_cancel(&mut *batch, &cancel, encoded);
+                put_cancel(&mut batch, &cancel, encoded);
             }
             let (key, entry) = match record {
                 Record::Cancel(cancel @ CancelRecord { key, .. }) => {
@@ -143,7 +143,7 @@ impl Copies {
                 None => self.index_entry(key)?,
             };
             count = (count + u64::from(entry.is_some())).saturating_sub(previous.is_some().into());
-            update_index(&mut *batch, key, previous.as_ref(), entry.as_ref());
+            update_index(&mut batch, key, previous.as_ref(), entry.as_ref());
             if let Some(entry) = &entry {
                 batch.put(&message_key((entry.due_ms, key)), encoded);
             }
@@ -156,17 +156,15 @@ impl Copies {
             }
             if let Record::Hold(_, hold) = record {
                 for mark in hold.keys.split(|it| *it == b' ').filter(|it| is_transaction_mark(it)) {
-                    batch.put(
-                        &transaction_key(&hold.lane.topic, mark),
-                        &hold.accepted_ms.to_be_bytes(),
-                    );
+                    let key = transaction_key(&hold.lane.topic, mark);
+                    batch.put(&key, &hold.accepted_ms.to_be_bytes());
                 }
             }
         }
         let position =
             update.as_ref().and_then(|it| OwnerPosition::if_backfilled(&it.position.last.header));
-        self.put_checkpoint(&mut *batch, update, count)?;
-        batch.commit()?;
+        self.put_checkpoint(&mut batch, update, count)?;
+        self.table.write(batch)?;
         *self.position.lock() = position;
         self.messages.store(count, Ordering::Relaxed);
         Ok(())
@@ -396,7 +394,7 @@ impl Copies {
 
 /// Replaces the index entry of a message, and deletes the table keys that become stale.
 fn update_index(
-    batch: &mut dyn TableBatch,
+    batch: &mut TableBatch,
     key: MessageKey,
     previous: Option<&IndexEntry>,
     entry: Option<&IndexEntry>,
@@ -427,7 +425,7 @@ fn hashes_only_in(
     hashes.filter(move |hash| other.is_none_or(|other| !other.has_hash(*hash)))
 }
 
-fn put_cancel(batch: &mut dyn TableBatch, record: &CancelRecord, encoded: &[u8]) {
+fn put_cancel(batch: &mut TableBatch, record: &CancelRecord, encoded: &[u8]) {
     let CancelRecord { key, latest_due_ms: due_ms, .. } = *record;
     // A compaction can repeat a floor after a higher one of its name.
     let id = record.floor_time().map_or(key.id, TimerId);

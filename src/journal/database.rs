@@ -1,7 +1,6 @@
 //! The RocksDB database of a standby's copies. They are derived from the queue, so it has no
 //! write-ahead log: after a crash, it has the batches up to its last flush.
 
-use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,15 +38,6 @@ struct OpenDatabase {
 struct DirGuard {
     path: PathBuf,
     is_kept: AtomicBool,
-}
-
-/// The changes are written in key order. Each then starts its search of the memtable where the
-/// previous one has ended.
-struct DatabaseBatch<'a> {
-    database: &'a Database,
-    bytes: Vec<u8>,
-    /// The ranges in `bytes` of each key, and of its value unless it is deleted.
-    changes: Vec<(Range<usize>, Option<Range<usize>>)>,
 }
 
 impl Database {
@@ -89,8 +79,19 @@ impl Table for Database {
         Ok(entries.status()?)
     }
 
-    fn batch(&self) -> Box<dyn TableBatch + '_> {
-        Box::new(DatabaseBatch { database: self, bytes: Vec::new(), changes: Vec::new() })
+    /// The changes are written in key order. Each then starts its search of the memtable where the
+    /// previous one has ended.
+    fn write(&self, TableBatch { bytes, mut changes }: TableBatch) -> anyhow::Result<()> {
+        // The sort is stable, so the last change of a key wins.
+        changes.sort_by_key(|(key, _)| &bytes[key.clone()]);
+        let mut batch = WriteBatch::default();
+        for (key, value) in changes {
+            match value {
+                Some(value) => batch.put(&bytes[key], &bytes[value]),
+                None => batch.delete(&bytes[key]),
+            }
+        }
+        Ok(self.db()?.write_without_wal(batch)?)
     }
 
     fn keep(&self) -> anyhow::Result<()> {
@@ -116,40 +117,6 @@ impl Table for Database {
             db.compact_range(None::<&[u8]>, None::<&[u8]>);
         }
         Ok(())
-    }
-}
-
-impl DatabaseBatch<'_> {
-    fn append(&mut self, bytes: &[u8]) -> Range<usize> {
-        let start = self.bytes.len();
-        self.bytes.extend_from_slice(bytes);
-        start..self.bytes.len()
-    }
-}
-
-impl TableBatch for DatabaseBatch<'_> {
-    fn put(&mut self, key: &[u8], value: &[u8]) {
-        let change = (self.append(key), Some(self.append(value)));
-        self.changes.push(change);
-    }
-
-    fn delete(&mut self, key: &[u8]) {
-        let change = (self.append(key), None);
-        self.changes.push(change);
-    }
-
-    fn commit(self: Box<Self>) -> anyhow::Result<()> {
-        let Self { database, bytes, mut changes } = *self;
-        // The sort is stable, so the last change of a key wins.
-        changes.sort_by_key(|(key, _)| &bytes[key.clone()]);
-        let mut batch = WriteBatch::default();
-        for (key, value) in changes {
-            match value {
-                Some(value) => batch.put(&bytes[key], &bytes[value]),
-                None => batch.delete(&bytes[key]),
-            }
-        }
-        Ok(database.db()?.write_without_wal(batch)?)
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -169,7 +170,7 @@ pub(super) trait Table: Send + Sync {
     fn may_block(&self) -> bool;
     fn get(&self, key: &[u8]) -> anyhow::Result<Option<Vec<u8>>>;
     fn scan(&self, from: &[u8], visit: TableVisitor<'_>) -> anyhow::Result<()>;
-    fn batch(&self) -> Box<dyn TableBatch + '_>;
+    fn write(&self, batch: TableBatch) -> anyhow::Result<()>;
     /// Makes the batches so far durable.
     fn flush(&self) -> anyhow::Result<()>;
     /// Makes the batches so far durable, and keeps the table when it is dropped.
@@ -178,11 +179,30 @@ pub(super) trait Table: Send + Sync {
     fn reclaim(&self, live_bytes: u64) -> anyhow::Result<()>;
 }
 
-/// Changes that are not readable until they are committed.
-pub(super) trait TableBatch {
-    fn put(&mut self, key: &[u8], value: &[u8]);
-    fn delete(&mut self, key: &[u8]);
-    fn commit(self: Box<Self>) -> anyhow::Result<()>;
+/// Changes that are written to a table together.
+#[derive(Default)]
+pub(super) struct TableBatch {
+    pub(super) bytes: Vec<u8>,
+    /// The ranges in `bytes` of each key, and of its value unless it is deleted.
+    pub(super) changes: Vec<(Range<usize>, Option<Range<usize>>)>,
+}
+
+impl TableBatch {
+    pub(super) fn put(&mut self, key: &[u8], value: &[u8]) {
+        let change = (self.append(key), Some(self.append(value)));
+        self.changes.push(change);
+    }
+
+    pub(super) fn delete(&mut self, key: &[u8]) {
+        let change = (self.append(key), None);
+        self.changes.push(change);
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> Range<usize> {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(bytes);
+        start..self.bytes.len()
+    }
 }
 
 /// Consecutive message bodies, and the queue's offset range.

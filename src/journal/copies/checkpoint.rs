@@ -97,7 +97,7 @@ impl Copies {
     /// `messages` is the number of pending messages after the batch.
     pub(super) fn put_checkpoint(
         &self,
-        batch: &mut dyn TableBatch,
+        batch: &mut TableBatch,
         update: Option<ReplayUpdate>,
         messages: u64,
     ) -> anyhow::Result<()> {

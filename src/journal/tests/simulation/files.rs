@@ -181,11 +181,6 @@ struct MemoryTable {
     batches: AtomicU64,
 }
 
-struct MemoryBatch<'a> {
-    table: &'a MemoryTable,
-    changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-}
-
 impl Table for MemoryTable {
     fn may_block(&self) -> bool {
         false
@@ -205,8 +200,24 @@ impl Table for MemoryTable {
         Ok(())
     }
 
-    fn batch(&self) -> Box<dyn TableBatch + '_> {
-        Box::new(MemoryBatch { table: self, changes: Vec::new() })
+    fn write(&self, TableBatch { bytes, changes }: TableBatch) -> anyhow::Result<()> {
+        let mut entries = self.entries.lock();
+        for (key, value) in changes {
+            let key = &bytes[key];
+            match (self.defect, key[0], value) {
+                (Some(Defect::CopiesDropMessages), MESSAGES, Some(_))
+                | (Some(Defect::CopiesLackLookupKeys), LOOKUP_KEYS, Some(_))
+                | (Some(Defect::CopiesKeepMessages), _, None) => continue,
+                (_, _, Some(value)) => entries.insert(key.to_vec(), bytes[value].to_vec()),
+                (_, _, None) => entries.remove(key),
+            };
+        }
+        drop(entries);
+        let batches = self.batches.fetch_add(1, Ordering::Relaxed) + 1;
+        if batches.is_multiple_of(BATCHES_PER_FLUSH) {
+            self.keep()?;
+        }
+        Ok(())
     }
 
     fn keep(&self) -> anyhow::Result<()> {
@@ -220,41 +231,6 @@ impl Table for MemoryTable {
 
     fn reclaim(&self, _: u64) -> anyhow::Result<()> {
         self.directory.lock().reclaims += 1;
-        Ok(())
-    }
-}
-
-impl TableBatch for MemoryBatch<'_> {
-    fn put(&mut self, key: &[u8], value: &[u8]) {
-        let is_dropped = matches!(
-            (self.table.defect, key[0]),
-            (Some(Defect::CopiesDropMessages), MESSAGES)
-                | (Some(Defect::CopiesLackLookupKeys), LOOKUP_KEYS)
-        );
-        if !is_dropped {
-            self.changes.push((key.to_vec(), Some(value.to_vec())));
-        }
-    }
-
-    fn delete(&mut self, key: &[u8]) {
-        if self.table.defect != Some(Defect::CopiesKeepMessages) {
-            self.changes.push((key.to_vec(), None));
-        }
-    }
-
-    fn commit(self: Box<Self>) -> anyhow::Result<()> {
-        let mut entries = self.table.entries.lock();
-        for (key, value) in self.changes {
-            match value {
-                Some(value) => entries.insert(key, value),
-                None => entries.remove(&key),
-            };
-        }
-        drop(entries);
-        let batches = self.table.batches.fetch_add(1, Ordering::Relaxed) + 1;
-        if batches.is_multiple_of(BATCHES_PER_FLUSH) {
-            self.table.keep()?;
-        }
         Ok(())
     }
 }
