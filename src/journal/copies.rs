@@ -238,7 +238,8 @@ impl Copies {
         let by_hash = names.hashes.iter().map(|hash| numbered(LOOKUP_KEYS, *hash));
         let mut keys = Vec::new();
         for prefix in by_id.chain(by_hash) {
-            self.collect_keys(&prefix, &mut keys, limit)?;
+            keys.extend(self.keys_while(&prefix, limit.saturating_add(1), |_| true)?);
+            ensure!(keys.len() <= limit, "more than {limit} messages match");
         }
         let mut places = BTreeSet::new();
         for key in keys {
@@ -268,7 +269,7 @@ impl Copies {
             if key.first() != Some(&INDEX) {
                 return Ok(false);
             }
-            let (due_ms, topic) = IndexEntry::decode_due_and_topic(value)?;
+            let (due_ms, topic, _) = index_entry::split(value).context("a copy is corrupt")?;
             visit((due_ms, trailing_key(key).context("a copy is corrupt")?), topic);
             Ok(true)
         })
@@ -283,25 +284,27 @@ impl Copies {
         Ok(Some(keys))
     }
 
-    /// Adds the message key at the end of each table key that starts with `prefix`.
-    fn collect_keys(
+    /// The message keys at the end of the first `limit` table keys that start with `prefix`, for as
+    /// long as they meet the condition.
+    fn keys_while(
         &self,
         prefix: &[u8],
-        keys: &mut Vec<MessageKey>,
         limit: usize,
-    ) -> anyhow::Result<()> {
+        condition: impl Fn(&[u8]) -> bool,
+    ) -> anyhow::Result<Vec<MessageKey>> {
+        let mut keys = Vec::new();
         let mut next = Some(prefix.to_vec());
         while let Some(from) = next.take() {
             self.table.scan(&from, &mut |key, _| {
-                next = key.starts_with(prefix).then(|| [key, &[0]].concat());
-                if next.is_some() {
-                    ensure!(keys.len() < limit, "more than {limit} messages match");
+                let is_wanted = keys.len() < limit && key.starts_with(prefix) && condition(key);
+                next = is_wanted.then(|| [key, &[0]].concat());
+                if is_wanted {
                     keys.push(trailing_key(key).context("a copy is corrupt")?);
                 }
-                Ok(next.is_some())
+                Ok(is_wanted)
             })?;
         }
-        Ok(())
+        Ok(keys)
     }
 
     /// The messages that precede these and have the same due time. They must be stored first to
@@ -326,18 +329,9 @@ impl Copies {
     fn places_before(&self, place: CopyPlace, limit: usize) -> anyhow::Result<Vec<CopyPlace>> {
         let (due_ms, _) = place;
         let end = message_key(place);
-        let mut places = Vec::new();
-        let mut next = Some([&[MESSAGES], &sortable(due_ms)[..]].concat());
-        while let Some(from) = next.take() {
-            self.table.scan(&from, &mut |key, _| {
-                next = (*key < *end && places.len() < limit).then(|| [key, &[0]].concat());
-                if next.is_some() {
-                    places.push((due_ms, trailing_key(key).context("a copy is corrupt")?));
-                }
-                Ok(next.is_some())
-            })?;
-        }
-        Ok(places)
+        let prefix = [&[MESSAGES], &sortable(due_ms)[..]].concat();
+        let keys = self.keys_while(&prefix, limit, |key| *key < *end)?;
+        Ok(keys.into_iter().map(|key| (due_ms, key)).collect())
     }
 
     /// Reads the first of these messages, as many as fit in a page.
@@ -409,20 +403,14 @@ fn update_index(
     if let Some(previous) = previous.filter(|it| entry.is_none_or(|new| new.due_ms != it.due_ms)) {
         batch.delete(&message_key((previous.due_ms, key)));
     }
-    for hash in hashes_only_in(previous, entry) {
-        batch.delete(&lookup_key(hash, key));
+    let old_hashes = previous.map_or(&[][..], |it| &it.hashes[..]);
+    let new_hashes = entry.map_or(&[][..], |it| &it.hashes[..]);
+    for hash in old_hashes.iter().filter(|hash| new_hashes.binary_search(hash).is_err()) {
+        batch.delete(&lookup_key(*hash, key));
     }
-    for hash in hashes_only_in(entry, previous) {
-        batch.put(&lookup_key(hash, key), &[]);
+    for hash in new_hashes.iter().filter(|hash| old_hashes.binary_search(hash).is_err()) {
+        batch.put(&lookup_key(*hash, key), &[]);
     }
-}
-
-fn hashes_only_in(
-    entry: Option<&IndexEntry>,
-    other: Option<&IndexEntry>,
-) -> impl Iterator<Item = u64> {
-    let hashes = entry.into_iter().flat_map(|entry| entry.hashes.iter().copied());
-    hashes.filter(move |hash| other.is_none_or(|other| !other.has_hash(*hash)))
 }
 
 fn put_cancel(batch: &mut TableBatch, record: &CancelRecord, encoded: &[u8]) {

@@ -38,19 +38,10 @@ impl IndexEntry {
         let hashes = hashes.as_chunks().0.iter().map(|hash| u64::from_be_bytes(*hash)).collect();
         Ok(Self { due_ms, topic: Bytes::copy_from_slice(topic), hashes })
     }
-
-    pub(super) fn decode_due_and_topic(encoded: &[u8]) -> anyhow::Result<(EpochMs, &[u8])> {
-        let (due_ms, topic, _) = split(encoded).context("a copy is corrupt")?;
-        Ok((due_ms, topic))
-    }
-
-    pub(super) fn has_hash(&self, hash: u64) -> bool {
-        self.hashes.binary_search(&hash).is_ok()
-    }
 }
 
 /// Returns the due time, the topic and the encoded hashes.
-fn split(encoded: &[u8]) -> Option<(EpochMs, &[u8], &[u8])> {
+pub(super) fn split(encoded: &[u8]) -> Option<(EpochMs, &[u8], &[u8])> {
     let (due, rest) = encoded.split_first_chunk()?;
     let (topic_len, rest) = rest.split_first_chunk()?;
     let topic_len = usize::try_from(u32::from_be_bytes(*topic_len)).ok()?;
