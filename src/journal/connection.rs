@@ -50,7 +50,7 @@ pub(super) struct Masters {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) has_account: bool,
     /// Provides each broker's current configuration. `None` for one-time checks.
-    registry: Option<Arc<BrokerRegistry>>,
+    pub(super) registry: Option<Arc<BrokerRegistry>>,
     /// For each broker, the masters that were listed at the same time at other addresses.
     neighbors: Mutex<BTreeMap<String, BTreeSet<String>>>,
 }
@@ -63,10 +63,6 @@ impl Masters {
         has_account: bool,
     ) -> Self {
         Self { pool, cluster, clock, has_account, registry: None, neighbors: Mutex::default() }
-    }
-
-    pub(super) fn with_registry(self, registry: Arc<BrokerRegistry>) -> Self {
-        Self { registry: Some(registry), ..self }
     }
 
     fn update_neighbors(&self, broker: &str, address: &str) -> BTreeSet<String> {
@@ -183,10 +179,6 @@ impl MasterConnection {
 }
 
 impl BrokerQueue for MasterConnection {
-    fn topic(&self) -> &str {
-        &self.topic
-    }
-
     fn unlisted_name(&self) -> Option<&str> {
         self.unlisted_name.as_deref()
     }

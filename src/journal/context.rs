@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::Context;
 use rand::Rng;
 
-use super::host::{Connection, Host, JournalStore, QueueAddress};
+use super::host::{Host, JournalStore};
 use super::keys::Keyring;
 use super::outbox::Mode;
 use super::owner_state::ProcessRecord;
@@ -112,16 +112,6 @@ impl JournalContext {
             "{cause}; they are set aside"
         );
         files.set_aside(&name, messages).await.context("cannot write to journal/set-aside")
-    }
-
-    /// `other_broker` is the broker to connect to, if that is not `broker`.
-    pub(super) async fn connect(
-        &self,
-        topic: &str,
-        broker: &str,
-        other_broker: Option<&str>,
-    ) -> anyhow::Result<Connection> {
-        self.host.brokers.connect(QueueAddress { topic, broker, other_broker }).await
     }
 
     pub(super) fn is_configured(&self, name: &str) -> bool {

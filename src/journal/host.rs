@@ -234,7 +234,6 @@ pub(super) trait Connector: Send + Sync {
 
 /// The requests to queue 0 of a journal's topic on one master.
 pub(super) trait BrokerQueue: Send + Sync {
-    fn topic(&self) -> &str;
     /// The broker's current settings. Two calls can differ, after a change at run time.
     fn facts(&self) -> BrokerFacts;
     /// The name that the broker reports, if it has been renamed since the table of brokers was read.

@@ -11,6 +11,7 @@ use anyhow::Context;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::connection::{name_of_topic, topic_of};
+use super::host::QueueAddress;
 use super::roster::Roster;
 use super::tail::Tail;
 use crate::api::journal::JournalQueue;
@@ -129,8 +130,8 @@ impl Orphans {
         let Roster { context, queues } = &self.roster;
         for queue in queues.all().iter().filter(|it| it.is_own() && it.role().is_owner()) {
             let broker = &queue.broker;
-            let list =
-                async { context.connect(&queue.topic(), broker, None).await?.topic_names().await };
+            let address = QueueAddress { topic: &queue.topic(), broker, other_broker: None };
+            let list = async { context.host.brokers.connect(address).await?.topic_names().await };
             let log = |err: &anyhow::Error| tracing::debug!(broker, %err, "cannot list the topics");
             let topics = list.await.inspect_err(log).unwrap_or_default();
             let names = topics.iter().filter_map(|topic| name_of_topic(topic));
@@ -170,9 +171,8 @@ impl Orphans {
         if !masters.contains_key(broker) {
             return Ok(Tail::NoMaster);
         }
-        let topic = topic_of(journal);
-        let connection = self.roster.context.connect(&topic, broker, None).await?;
-        Tail::read(&connection, broker, &self.roster.context.keys).await
+        let context = &self.roster.context;
+        Tail::read(&*context.host.brokers, &topic_of(journal), broker, &context.keys).await
     }
 
     /// One row for each orphan that has not been adopted or dropped since it was found.

@@ -145,11 +145,12 @@ impl JournalSetup {
         };
         let first_start = FirstStart::open(store.disk(), data_dir, earlier, clock.wall_ms())
             .context("cannot write journal/first-start.json in the data directory")?;
-        let masters = Masters::new(pool, parts.cluster.clone(), clock, keys.has_account());
+        let mut masters = Masters::new(pool, parts.cluster.clone(), clock, keys.has_account());
+        masters.registry = Some(registry);
         let host = Host {
             store: Box::new(StoreAdapter(store.clone())),
             files: Box::new(files),
-            brokers: Box::new(masters.with_registry(registry)),
+            brokers: Box::new(masters),
             has_peers: parts.peers.is_enabled(),
             first_log_end: first_start.log_end,
             has_been_ready: first_start.has_been_ready,

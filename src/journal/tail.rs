@@ -6,7 +6,7 @@ use anyhow::Context;
 
 use super::entry::{Entry, EntryCodec};
 use super::header::EntryKind;
-use super::host::Connection;
+use super::host::{Connector, QueueAddress};
 use super::keys::Keyring;
 
 /// How many messages at the end of a queue are searched for its last entry.
@@ -30,15 +30,18 @@ pub(super) enum Tail {
 
 impl Tail {
     pub(super) async fn read(
-        connection: &Connection,
+        brokers: &dyn Connector,
+        topic: &str,
         broker: &str,
         keys: &Keyring,
     ) -> anyhow::Result<Self> {
+        let connection =
+            brokers.connect(QueueAddress { topic, broker, other_broker: None }).await?;
         let (min, end) = connection.bounds().await?;
         if min >= end {
             return Ok(Self::Empty { end });
         }
-        let codec = EntryCodec::new(connection.topic(), broker);
+        let codec = EntryCodec::new(topic, broker);
         for offset in (min.max(end.saturating_sub(TAIL_LENGTH))..end).rev() {
             let pulled = connection.pull(offset, 1).await?;
             let body = pulled.bodies.first().context("the broker does not return the entry")?;

@@ -7,7 +7,6 @@ use anyhow::{Context, bail, ensure};
 use futures_util::future::try_join_all;
 
 use super::connection::{Masters, topic_of};
-use super::host::{Connector, QueueAddress};
 use super::keys::Keyring;
 use super::tail::Tail;
 use super::topic_routes::lacks_topic;
@@ -53,11 +52,7 @@ async fn find_used_queue(
     let is_foreign = cluster.bound().borrow().is_foreign();
     ensure!(!brokers.is_empty() && !is_foreign, "no name server lists a master of its cluster");
     let checks = brokers.keys().map(|broker| async move {
-        let read = async {
-            let address = QueueAddress { topic, broker, other_broker: None };
-            Tail::read(&masters.connect(address).await?, broker, keys).await
-        };
-        match read.await {
+        match Tail::read(masters, topic, broker, keys).await {
             Ok(Tail::Empty { end: 0 } | Tail::Retired) => Ok(None),
             Ok(tail) => Ok(Some((broker.clone(), tail))),
             Err(_) if lacks_topic(nameservers, broker, topic).await => Ok(None),

@@ -7,7 +7,7 @@ use super::state::Location;
 use crate::api::journal::Replication;
 use crate::journal::broker_facts::BrokerFacts;
 use crate::journal::entry::EntryCodec;
-use crate::journal::host::Connection;
+use crate::journal::host::{Connection, QueueAddress};
 
 pub(super) struct Link {
     pub(super) ctx: Arc<QueueContext>,
@@ -24,7 +24,8 @@ impl Link {
     ) -> anyhow::Result<Self> {
         let (topic, broker) = (ctx.queue.topic(), &ctx.queue.broker);
         let other_broker = location.as_ref().map(|it| it.broker.as_str());
-        let connection = ctx.journal.connect(&topic, broker, other_broker).await?;
+        let address = QueueAddress { topic: &topic, broker, other_broker };
+        let connection = ctx.journal.host.brokers.connect(address).await?;
         Ok(Self { codec: EntryCodec::new(&topic, broker), ctx, connection, location })
     }
 

@@ -221,10 +221,6 @@ async fn travel(latency: Duration) -> anyhow::Result<()> {
 }
 
 impl BrokerQueue for BrokerConnection {
-    fn topic(&self) -> &str {
-        &self.topic
-    }
-
     fn facts(&self) -> BrokerFacts {
         let replication: Replication = self.shared.replication;
         BrokerFacts { replication, part_bytes: PART_BYTES, ..BrokerFacts::of(&Default::default()) }
