@@ -61,6 +61,7 @@ pub(super) enum Entry {
 }
 
 /// Seals and opens the entries of one queue.
+#[derive(Clone)]
 pub(super) struct EntryCodec {
     /// The topic and the broker's name.
     context: Vec<u8>,

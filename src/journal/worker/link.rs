@@ -9,6 +9,8 @@ use crate::journal::broker_facts::BrokerFacts;
 use crate::journal::entry::EntryCodec;
 use crate::journal::host::{Connection, QueueAddress};
 
+/// Clones share the connection.
+#[derive(Clone)]
 pub(super) struct Link {
     pub(super) ctx: Arc<QueueContext>,
     pub(super) connection: Connection,

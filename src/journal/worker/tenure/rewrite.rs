@@ -21,9 +21,7 @@ use futures_util::FutureExt;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::clock::{EpochMs, since_boot};
-use crate::journal::context::JournalContext;
 use crate::journal::header::{Base, EntryHeader};
-use crate::journal::host::Connection;
 use crate::journal::outbox::{Batch, is_loaded_copy};
 use crate::journal::record::{put_cancel, put_hold};
 use crate::journal::view::QueueView;
@@ -209,14 +207,10 @@ impl Rewriter {
             self.progress.cancels_from_ms = Some(link.ctx.journal.wall_ms());
         }
         self.progress.has_backfill_cancels = needs_backfill;
-        let context = Arc::clone(&link.ctx.journal);
-        let broker = link.ctx.queue.lane_broker.clone();
-        let connection = Arc::clone(&link.connection);
         let (purpose, order) = if coverage.end < buffered_from {
             (Purpose::CatchUp(buffered_from), PageOrder::Lsn(coverage.end..buffered_from))
         } else if let Some(from_ms) = self.progress.cancels_from_ms {
-            let list = list_cancels(context, broker, from_ms, connection);
-            self.start_listing(Purpose::Cancels, list);
+            self.start_listing(Purpose::Cancels, list_cancels(link.clone(), from_ms));
             return starts_pass;
         } else if needs_backfill {
             (Purpose::Backfill(coverage.start), PageOrder::Lsn(coverage.filled..coverage.start))
@@ -230,7 +224,7 @@ impl Rewriter {
             self.not_before = self.not_before.min(now + POLL_INTERVAL);
         }
         let keeps_base = !is_catch_up && link.can_keep_base(header);
-        self.start_listing(purpose, list(context, broker, order, purpose, keeps_base, connection));
+        self.start_listing(purpose, list(link.clone(), order, purpose, keeps_base));
         self.changed = HashSet::new();
         starts_pass
     }
@@ -298,17 +292,16 @@ impl Rewriter {
 /// Lists a page. Except for a catch-up, fails unless the broker has room for it. With
 /// `keeps_base`, fails if messages cannot be read: the queue may have their only copies.
 async fn list(
-    context: Arc<JournalContext>,
-    broker: String,
+    link: Link,
     order: PageOrder,
     purpose: Purpose,
     keeps_base: bool,
-    connection: Connection,
 ) -> anyhow::Result<Page> {
+    let store = link.ctx.journal.store();
     if keeps_base {
-        context.store().check_none_set_aside()?;
+        store.check_none_set_aside()?;
     }
-    let page = context.store().list(&broker, order, true).await?;
+    let page = store.list(&link.ctx.queue.lane_broker, order, true).await?;
     if let Some(loss) = page.losses.first() {
         // Only a compaction drops the journal's copies of the unreadable messages.
         ensure!(
@@ -321,36 +314,28 @@ async fn list(
     let bytes: usize =
         page.messages.iter().map(|(_, it)| it.hold.body.len() + it.hold.header.len()).sum();
     if !matches!(purpose, Purpose::CatchUp(_)) {
-        check_room(&context, &connection, bytes).await?;
+        check_room(&link, bytes).await?;
     }
     Ok(Page { messages: page.messages.into(), next: page.next, ..Page::default() })
 }
 
-async fn list_cancels(
-    context: Arc<JournalContext>,
-    broker: String,
-    from_ms: EpochMs,
-    connection: Connection,
-) -> anyhow::Result<Page> {
+async fn list_cancels(link: Link, from_ms: EpochMs) -> anyhow::Result<Page> {
+    let store = link.ctx.journal.store();
     // A cancel whose tombstone precedes the new base may still be queued.
-    context.store().sync().await?;
-    let (cancels, next_ms) = context.store().list_cancels(&broker, from_ms).await?;
-    check_room(&context, &connection, 2 * size_of_val(cancels.as_slice())).await?;
+    store.sync().await?;
+    let (cancels, next_ms) = store.list_cancels(&link.ctx.queue.lane_broker, from_ms).await?;
+    check_room(&link, 2 * size_of_val(cancels.as_slice())).await?;
     Ok(Page { cancels, next: next_ms.map(|due_ms| (due_ms, Lsn(0))), ..Page::default() })
 }
 
-async fn check_room(
-    context: &JournalContext,
-    connection: &Connection,
-    bytes: usize,
-) -> anyhow::Result<()> {
-    let max_percent = context.settings.max_disk_percent;
+async fn check_room(link: &Link, bytes: usize) -> anyhow::Result<()> {
+    let max_percent = link.ctx.journal.settings.max_disk_percent;
     if bytes <= NEGLIGIBLE_BYTES || max_percent >= 100 {
         return Ok(());
     }
     let unknown =
         "the broker does not report its disk usage; --journal-max-disk 100 skips the check";
-    let percent = 100.0 * connection.disk_usage().await?.context(unknown)?;
+    let percent = 100.0 * link.connection.disk_usage().await?.context(unknown)?;
     ensure!(
         percent < f64::from(max_percent),
         "the broker's disk is {percent:.0}% full, and --journal-max-disk is {max_percent}: free \
