@@ -13,11 +13,8 @@ use crate::journal::header::EntryKind;
 use crate::journal::view::{LastEntry, QueueView};
 use crate::overrides::{Listing, Overrides};
 
-/// A proxy that may have owned the queue after this one.
-enum LaterOwner {
-    Listed(String),
-    Unknown,
-}
+const UNKNOWN_OWNER: &str = "it is possible that another proxy has owned the queue after this one: \
+    if so, start it on its directory, and force the takeover there";
 
 /// Whether another proxy has written the entries that are gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,22 +42,15 @@ impl Successor {
 impl QueueContext {
     /// Why this directory must not write its messages to the queue again.
     pub(super) async fn explain_successor(&self, successor: Option<Successor>) -> Option<String> {
-        let owner = match successor? {
-            Successor::Likely => Ok(Some(LaterOwner::Unknown)),
-            Successor::Possible => self.later_owner().await,
-        };
-        let cause = match owner.transpose()? {
-            Ok(LaterOwner::Unknown) => {
-                "it is possible that another proxy has owned the queue after this \
-                 one: if so, start it on its directory, and force the takeover there"
-                    .to_owned()
+        let cause = match successor? {
+            Successor::Likely => UNKNOWN_OWNER.to_owned(),
+            Successor::Possible => {
+                self.explain_later_owner().await.transpose()?.unwrap_or_else(|err| {
+                    format!(
+                        "a peer may have owned the queue after this proxy: {err}. Start that proxy"
+                    )
+                })
             }
-            Ok(LaterOwner::Listed(owner)) => {
-                format!("{owner} has owned the queue after this one: start it on its directory")
-            }
-            Err(cause) => format!(
-                "a peer may have owned the queue after this proxy: {cause}. Start that proxy"
-            ),
         };
         let hint = self.force_hint();
         Some(format!("the broker has deleted or lost all entries, and {cause}. {hint}"))
@@ -84,18 +74,19 @@ impl QueueContext {
 
     /// Without peers, the roster may be older than this directory's claim. A proxy that stands by
     /// for others is then assumed to have a standby too.
-    async fn later_owner(&self) -> anyhow::Result<Option<LaterOwner>> {
+    async fn explain_later_owner(&self) -> anyhow::Result<Option<String>> {
         let peers = &self.journal.parts.peers;
         if !peers.is_enabled() {
             let settings = &self.journal.settings;
             let is_in_group = settings.standby_for.iter().any(|name| *name != settings.name);
-            return Ok(is_in_group.then_some(LaterOwner::Unknown));
+            return Ok(is_in_group.then(|| UNKNOWN_OWNER.to_owned()));
         }
         let of_peers = peers.fetch_overrides().await.into_complete()?;
         // The peers' overrides may say that the queue has left the roster.
         let merged = self.journal.parts.overrides.merge(&of_peers).await;
         merged.map_err(|err| anyhow!("cannot write steering.json: {err}"))?;
-        Ok(self.other_listed_owner(&of_peers).map(LaterOwner::Listed))
+        let Some(owner) = self.other_listed_owner(&of_peers) else { return Ok(None) };
+        Ok(Some(format!("{owner} has owned the queue after this one: start it on its directory")))
     }
 
     fn other_listed_owner(&self, of_peers: &[Overrides]) -> Option<String> {
