@@ -20,10 +20,7 @@ use super::queue::Queue;
 use super::record::{Record, decode_all, put_hold};
 use crate::clock::EpochMs;
 use crate::overrides::Overrides;
-use crate::remoting::stored;
-use crate::store::{
-    Changed, Completion, Found, Held, Identity, LookupError, MessageKey, PageOrder, TimerId,
-};
+use crate::store::{Changed, Found, Held, LookupError, MessageKey, PageOrder, TimerId};
 use crate::util::slowdown::RequestTimeout;
 
 /// How long to wait for a message that another request has withdrawn.
@@ -212,12 +209,7 @@ impl ChangedCopies {
     /// Returns the records that were pending. The others have completed in another way.
     async fn discard<'a>(&self, records: &'a [Found]) -> anyhow::Result<Vec<&'a Found>> {
         let store = self.context.store();
-        let discards = records.iter().map(|found| {
-            let mut identity = Identity::with_tag(&found.held, stored::tag);
-            identity.set_new_owner(&self.owner);
-            let (_, record) = identity.completion(Completion::Transferred, self.context.wall_ms());
-            store.discard(found, record)
-        });
+        let discards = records.iter().map(|found| self.context.transfer_to(&self.owner, found));
         let outcomes = try_join_all(discards.collect::<Vec<_>>()).await?;
         let mut discarded = Vec::new();
         let mut missed = BTreeSet::new();

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::Context;
 use rand::Rng;
 
-use super::host::{Host, JournalStore};
+use super::host::{Host, JournalStore, StoreFuture};
 use super::keys::Keyring;
 use super::outbox::Mode;
 use super::owner_state::ProcessRecord;
@@ -20,8 +20,9 @@ use crate::dispatch::override_store::OverrideStore;
 use crate::metrics::Metrics;
 use crate::net::fence::Fence;
 use crate::peers::Peers;
+use crate::remoting::stored;
 use crate::shutdown::Stopping;
-use crate::store::Held;
+use crate::store::{Changed, Completion, Found, Held, Identity};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 
@@ -81,6 +82,14 @@ impl JournalContext {
             *held = found.context("a message has moved")?;
         }
         Ok(messages)
+    }
+
+    /// Removes a message from the store, and records that `owner` has it.
+    pub(super) fn transfer_to(&self, owner: &str, found: &Found) -> StoreFuture<'_, Changed> {
+        let mut identity = Identity::with_tag(&found.held, stored::tag);
+        identity.set_new_owner(owner);
+        let (_, record) = identity.completion(Completion::Transferred, self.wall_ms());
+        self.store().discard(found, record)
     }
 
     pub(super) fn wall_ms(&self) -> i64 {

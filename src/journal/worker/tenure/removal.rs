@@ -20,10 +20,7 @@ use crate::journal::worker::read::QueueTail;
 use crate::journal::worker::{
     Cursor, Link, MissedChanges, POLL_INTERVAL, QueueContext, SET_ASIDE_CAUSE,
 };
-use crate::remoting::stored;
-use crate::store::{
-    Changed, Completion, Found, Held, Identity, Lsn, MessagePage, PageOrder, TimerId,
-};
+use crate::store::{Changed, Found, Held, Lsn, MessagePage, PageOrder, TimerId};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest wait for a later owner's progress, in leases. The queue's new messages are not
@@ -305,12 +302,7 @@ impl Removal {
                 unknown = context.read_bodies(unknown).await?;
             }
             context.set_aside(&ctx.queue, unknown, SET_ASIDE_CAUSE).await?;
-            let discards = removed.iter().map(|found| {
-                let mut identity = Identity::with_tag(&found.held, stored::tag);
-                identity.set_new_owner(owner);
-                let (_, record) = identity.completion(Completion::Transferred, context.wall_ms());
-                store.discard(found, record)
-            });
+            let discards = removed.iter().map(|found| context.transfer_to(owner, found));
             let outcomes = try_join_all(discards).await?;
             let missed = outcomes.iter().filter(|it| **it == Changed::TooLate).count();
             busy += missed;
