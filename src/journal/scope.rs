@@ -1,6 +1,6 @@
 //! Tells requests and peers which journals this proxy's responses cover.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::outbox::Mode;
@@ -25,44 +25,30 @@ enum QueueScope {
     Unused,
 }
 
-/// The queues of one journal, each as the hash of its broker's name.
-#[derive(Default)]
-struct Shares {
-    queues: SharedJournal,
-    /// Queues of another proxy that this one had taken over before their broker failed.
-    unwritable: BTreeSet<u64>,
+/// Adds a queue to those of its journal.
+fn add_queue(queues: &mut SharedJournal, queue: &Queue, state: QueueScope) {
+    let id = queue.hash();
+    match state {
+        QueueScope::Owned => queues.owned.insert(id),
+        QueueScope::Unused if !queue.is_own() => false,
+        QueueScope::Stored | QueueScope::Unread if !queue.is_own() => queues.stored.insert(id),
+        _ => queues.others.insert(id),
+    };
 }
 
-impl Shares {
-    fn add(&mut self, queue: &Queue, state: QueueScope) {
-        let id = queue.hash();
-        match state {
-            QueueScope::Owned => self.queues.owned.insert(id),
-            QueueScope::Unused if !queue.is_own() => false,
-            QueueScope::Stored | QueueScope::Unread if !queue.is_own() => {
-                self.unwritable.insert(id)
-            }
-            _ => self.queues.others.insert(id),
-        };
+/// With a lease on any queue, the stored ones count as owned too: the lease shows that the journal's
+/// proxy has not returned.
+fn add_journal(scope: &mut JournalScope, journal: String, mut queues: SharedJournal) {
+    if !queues.owned.is_empty() {
+        queues.owned.append(&mut queues.stored);
+    } else if queues.stored.is_empty() {
+        return;
     }
-
-    /// With a lease on any queue, the unwritable ones count as owned too: the lease shows that the
-    /// journal's proxy has not returned.
-    fn add_to(mut self, journal: String, scope: &mut JournalScope) {
-        if self.queues.owned.is_empty() {
-            if !self.unwritable.is_empty() {
-                self.queues.others.extend(&self.unwritable);
-                self.queues.stored = self.unwritable;
-                scope.shared.insert(journal, self.queues);
-            }
-            return;
-        }
-        self.queues.owned.append(&mut self.unwritable);
-        if self.queues.others.is_empty() {
-            scope.owned.insert(journal);
-        } else {
-            scope.shared.insert(journal, self.queues);
-        }
+    queues.others.extend(&queues.stored);
+    if queues.others.is_empty() {
+        scope.owned.insert(journal);
+    } else {
+        scope.shared.insert(journal, queues);
     }
 }
 
@@ -103,7 +89,7 @@ impl Journal {
     pub(super) fn scope(&self, extent: Extent) -> ScopeSnapshot {
         let name = self.context.settings.name.clone();
         let mut scope = JournalScope { name, checks_requests: true, ..JournalScope::default() };
-        let mut journals = BTreeMap::<String, Shares>::new();
+        let mut journals = BTreeMap::<String, SharedJournal>::new();
         // Read the loads before the queues, because a load may add queues.
         let mut searchable = self.queues.loads.searchable(extent);
         let mut checks: Vec<(String, MissCheck)> = Vec::new();
@@ -146,7 +132,7 @@ impl Journal {
             if let Some(check) = miss_check_for(&queue, state, (lease_period, changes)) {
                 checks.push((journal.clone(), check));
             }
-            journals.entry(journal.clone()).or_default().add(&queue, state);
+            add_queue(journals.entry(journal.clone()).or_default(), &queue, state);
             match state {
                 QueueScope::Unread => scope.unread.insert(journal),
                 QueueScope::Changing => scope.changing.insert(journal),
@@ -154,7 +140,7 @@ impl Journal {
                 QueueScope::Owned | QueueScope::Stored | QueueScope::Unused => false,
             };
         }
-        journals.into_iter().for_each(|(journal, shares)| shares.add_to(journal, &mut scope));
+        journals.into_iter().for_each(|(journal, queues)| add_journal(&mut scope, journal, queues));
         ScopeSnapshot { scope, checks }
     }
 
