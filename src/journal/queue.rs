@@ -184,16 +184,20 @@ impl Queue {
         appended
     }
 
-    /// Waits up to `wait` for the record at `lsn`.
-    pub(super) async fn confirm(&self, lsn: u64, wait: Duration) -> Confirmation {
+    /// Waits up to `wait` until the record at `lsn` is replicated.
+    pub(super) async fn confirm(&self, lsn: u64, wait: Duration) -> Result<(), Unavailable> {
         let (sender, receiver) = oneshot::channel();
         let callback = Box::new(move |confirmation| _ = sender.send(confirmation));
         self.outbox.lock().wait_for(lsn, since_boot() + wait, callback);
-        receiver.await.unwrap_or(Confirmation::Missing)
+        match receiver.await.unwrap_or(Confirmation::Missing) {
+            Confirmation::Replicated => Ok(()),
+            Confirmation::Unreplicated(code) => Err(Unavailable(self.explain_code(code))),
+            Confirmation::Missing => Err(Unavailable(self.unavailable())),
+        }
     }
 
     /// Waits up to `wait` for the last record that the store has reported.
-    pub(super) async fn confirm_stored(&self, wait: Duration) -> Confirmation {
+    pub(super) async fn confirm_stored(&self, wait: Duration) -> Result<(), Unavailable> {
         let last = self.outbox.lock().stored_end().saturating_sub(1);
         self.confirm(last, wait).await
     }
@@ -201,14 +205,6 @@ impl Queue {
     /// Whether the broker has responded to the last entry with code 10, 11 or 12.
     pub(super) fn is_slave_behind(&self) -> bool {
         self.outbox.lock().code() != 0
-    }
-
-    pub(super) fn require_replicated(&self, confirmation: Confirmation) -> Result<(), Unavailable> {
-        match confirmation {
-            Confirmation::Replicated => Ok(()),
-            Confirmation::Unreplicated(code) => Err(Unavailable(self.explain_code(code))),
-            Confirmation::Missing => Err(Unavailable(self.unavailable())),
-        }
     }
 
     /// Why a change does not get code 0 now.
@@ -386,8 +382,7 @@ impl Replicator for Queues {
         let confirmation = async move {
             ensure!(!is_forced, "{FORCED}");
             if needs_queue {
-                let stored = queue.confirm_stored(wait).await;
-                queue.require_replicated(stored)?;
+                queue.confirm_stored(wait).await?;
             }
             let is_same_mode = queue.outbox.lock().mode_changes == mode_changes;
             if is_same_mode { Ok(()) } else { Err(anyhow!(queue.unavailable())) }

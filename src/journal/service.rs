@@ -109,8 +109,7 @@ impl Journal {
 
     /// Waits up to `--journal-wait` for a record.
     pub(crate) async fn confirm(&self, lane: &LaneKey, lsn: Lsn) -> Result<(), Unavailable> {
-        let queue = self.queues.of_lane(&lane.broker);
-        queue.require_replicated(queue.confirm(lsn.0, self.context.settings.wait).await)
+        self.queues.of_lane(&lane.broker).confirm(lsn.0, self.context.settings.wait).await
     }
 
     /// Whether the queue has the record, even if the broker has not replicated it.
@@ -172,7 +171,7 @@ impl Journal {
             if queue.outbox.lock().is_empty() {
                 return self.check_importable(broker);
             }
-            queue.require_replicated(queue.confirm_stored(IMPORT_TIMEOUT.get()).await)
+            queue.confirm_stored(IMPORT_TIMEOUT.get()).await
         };
         join_all(brokers.map(flush)).await.into_iter().collect()
     }

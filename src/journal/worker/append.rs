@@ -182,7 +182,7 @@ impl Link {
         let mut deadline = Instant::now() + READ_BACK_TIMEOUT;
         let mut is_at_end = false;
         while cursor.view.next < end || !is_at_end {
-            let page = self.read(&cursor.view).await?.context("the queue has lost entries")?;
+            let page = self.read(cursor.view.next).await?.context("the queue has lost entries")?;
             is_at_end = page.is_last;
             if !page.entries.is_empty() {
                 deadline = Instant::now() + READ_BACK_TIMEOUT;

@@ -191,7 +191,7 @@ impl Link {
         let mut pass = Pass { last: view.last.clone(), ..Pass::default() };
         let own = view.header().filter(|header| self.ctx.is_writer(header));
         let mut owned_until_ms = own.map_or(EpochMs::MIN, |header| header.delivered_until_ms());
-        while let Some(page) = self.read_at(view.next).await? {
+        while let Some(page) = self.read(view.next).await? {
             for entry in page.entries {
                 let observed = view.observe(entry, since_boot());
                 let Some((observed, header)) = observed.zip(view.header()) else { continue };

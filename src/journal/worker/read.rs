@@ -70,22 +70,17 @@ impl QueueTail {
 }
 
 impl Link {
-    /// `None` if the queue no longer has the view's next offset.
-    pub(super) async fn read(&self, view: &QueueView) -> anyhow::Result<Option<EntryPage>> {
-        self.read_at(view.next).await
-    }
-
     /// Like [`Self::read`], with several pulls. A busy owner writes many small entries, and the
     /// copies are faster with few large batches.
-    pub(super) async fn read_ahead(&self, view: &QueueView) -> anyhow::Result<Option<EntryPage>> {
-        let Some(mut page) = self.read(view).await? else { return Ok(None) };
+    async fn read_ahead(&self, view: &QueueView) -> anyhow::Result<Option<EntryPage>> {
+        let Some(mut page) = self.read(view.next).await? else { return Ok(None) };
         while !page.is_last
             && page.bytes < READ_AHEAD_BYTES
             && page.entries.len() < READ_AHEAD_ENTRIES
         {
             let offset = view.next + page.entries.len() as u64;
             // Ignore an error here: the next read reports it.
-            let Ok(Some(next)) = self.read_at(offset).await else { break };
+            let Ok(Some(next)) = self.read(offset).await else { break };
             page.entries.extend(next.entries);
             page.bytes += next.bytes;
             page.is_last = next.is_last;
@@ -93,7 +88,8 @@ impl Link {
         Ok(Some(page))
     }
 
-    pub(super) async fn read_at(&self, next: u64) -> anyhow::Result<Option<EntryPage>> {
+    /// `None` if the queue no longer has the offset `next`.
+    pub(super) async fn read(&self, next: u64) -> anyhow::Result<Option<EntryPage>> {
         self.report_facts();
         let deadline = Instant::now() + INDEX_LAG;
         loop {

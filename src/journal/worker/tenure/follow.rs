@@ -221,7 +221,7 @@ impl Handback {
         let mut bytes = 0;
         loop {
             ensure!(!link.ctx.is_done(), "the proxy is stopping");
-            let page = link.read(&cursor.view).await?.context("the queue has lost entries")?;
+            let page = link.read(cursor.view.next).await?.context("the queue has lost entries")?;
             for entry in page.entries {
                 link.ctx.note_entry(cursor, &entry, cursor.view.next);
                 if let Entry::Valid(valid) = &entry {

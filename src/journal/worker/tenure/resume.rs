@@ -77,7 +77,7 @@ impl Tenure {
         cursor.is_verified = true;
         let mut first_sequence = None;
         while !link.ctx.is_done() {
-            let Some(page) = link.read(&cursor.view).await? else {
+            let Some(page) = link.read(cursor.view.next).await? else {
                 cursor.is_verified = false;
                 return Ok(TenureStatus::Kept);
             };
