@@ -34,22 +34,17 @@ struct QueueName {
     broker: String,
 }
 
-/// The queues that were silent in the latest round.
-#[derive(Clone, Default)]
-struct KnownOrphans {
-    of_group: BTreeSet<QueueName>,
-    /// The queues that are not in the roster.
-    others: BTreeSet<QueueName>,
-}
-
 pub(super) struct Orphans {
     roster: Roster,
-    known: Mutex<KnownOrphans>,
+    /// The queues in the roster that were silent in the latest round.
+    of_group: Mutex<BTreeSet<QueueName>>,
+    /// The silent queues that are not in the roster.
+    others: Mutex<BTreeSet<QueueName>>,
 }
 
 impl Orphans {
     pub(super) fn new(roster: Roster) -> Self {
-        Self { roster, known: Mutex::default() }
+        Self { roster, of_group: Mutex::default(), others: Mutex::default() }
     }
 
     /// Adopts or reports the silent journals in the roster. Never returns.
@@ -76,7 +71,7 @@ impl Orphans {
                     orphans.insert(name.clone());
                 }
             }
-            self.known.lock().of_group = orphans;
+            *self.of_group.lock() = orphans;
         }
     }
 
@@ -109,7 +104,7 @@ impl Orphans {
                 // Skip unreadable entries: they belong to another group, which may have retired.
                 silent.retain(|_, tail| matches!(tail, Tail::Open { lease: Some(_), .. }));
                 candidates = silent.into_keys().filter(|it| self.is_outside_roster(it)).collect();
-                self.known.lock().others.clone_from(&candidates);
+                self.others.lock().clone_from(&candidates);
                 if candidates.is_empty() || Instant::now() >= next_discovery {
                     break;
                 }
@@ -177,7 +172,8 @@ impl Orphans {
 
     /// One row for each orphan that has not been adopted or dropped since it was found.
     pub(super) fn describe(&self) -> Vec<JournalQueue> {
-        let KnownOrphans { of_group, others } = self.known.lock().clone();
+        let of_group = self.of_group.lock().clone();
+        let others = self.others.lock().clone();
         let overrides = self.roster.context.parts.overrides.snapshot();
         let is_listed = |it: &&QueueName| overrides.listed_owner(&it.journal, &it.broker).is_some();
         let of_group = of_group.iter().filter(is_listed).map(|it| self.describe_orphan(it, true));

@@ -48,14 +48,6 @@ struct PeerResponses {
     silent: Option<String>,
 }
 
-impl PeerResponses {
-    /// Keeps the earlier rows of the peers that have stopped responding.
-    fn add_earlier(&mut self, mut earlier: Self) {
-        earlier.queues.retain(|old| self.queues.iter().all(|row| row.name != old.name));
-        self.queues.extend(earlier.queues);
-    }
-}
-
 pub(super) struct Readiness {
     roster: Roster,
     /// Set once every queue of this proxy's name has been recovered, or cannot be for now.
@@ -117,7 +109,7 @@ impl Readiness {
     }
 
     fn record_survey(&self, survey: PeerSurvey) {
-        let PeerSurvey { queues, silent, stopped, .. } = survey;
+        let PeerSurvey { mut queues, silent, stopped, .. } = survey;
         let waits_for_peers = self.roster.context.settings.waits_for_peers;
         let is_followed = |row: &&JournalQueue| {
             has_messages(row)
@@ -131,12 +123,13 @@ impl Readiness {
         // The first proxy of an installation finds its peers stopped.
         let awaited_stopped = stopped.first().filter(|_| waits_for_peers);
         let silent = silent.first().or(awaited_stopped).cloned();
-        let mut current = PeerResponses { queues, silent };
         let mut responses = self.peer_responses.lock();
-        if let Some(earlier) = responses.take().filter(|_| !is_complete) {
-            current.add_earlier(earlier);
+        if let Some(mut earlier) = responses.take().filter(|_| !is_complete) {
+            // Keep the rows of the peers that have stopped responding.
+            earlier.queues.retain(|old| queues.iter().all(|row| row.name != old.name));
+            queues.extend(earlier.queues);
         }
-        *responses = Some(current);
+        *responses = Some(PeerResponses { queues, silent });
     }
 
     /// `Some` while a peer may have messages that this new directory lacks. A silent peer counts,
@@ -156,15 +149,11 @@ impl Readiness {
         }
         let is_reachable = context.parts.cluster.master(&queue.broker).is_some()
             || context.possible_location(queue).is_some();
-        let (is_unread, is_rejected, awaits_backfill) = {
-            let state = queue.state.read();
-            let is_rejected = state.problem.is_some() && !state.broker.is_outage;
-            (
-                state.standby().is_none_or(|it| it.caught_up_at.is_none()),
-                is_rejected,
-                state.last_entry.lacks_backfill && !state.is_unused,
-            )
-        };
+        let state = queue.state.read();
+        let is_unread = state.standby().is_none_or(|it| it.caught_up_at.is_none());
+        let is_rejected = state.problem.is_some() && !state.broker.is_outage;
+        let awaits_backfill = state.last_entry.lacks_backfill && !state.is_unused;
+        drop(state);
         let is_followed = !queue.is_own() && !context.is_absent(queue);
         if is_followed && self.may_lack_entries(queue) {
             Some(CopiesWait::MissingEntries)
