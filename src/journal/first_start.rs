@@ -14,7 +14,7 @@ use super::service::Journal;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
-use crate::store::{Lsn, Store};
+use crate::store::Store;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -75,30 +75,24 @@ impl FirstStart {
 
     /// Saves the position once the store knows it, and the readiness once the journal has started.
     pub(super) async fn save(self, store: Store, journal: Arc<Journal>) {
-        let log_end = match self.log_end {
-            Some(log_end) => log_end,
-            None => self.save_position(&store).await,
+        let started_ms = self.started_ms;
+        let log_end = loop {
+            match self.log_end.or_else(|| store.recovered_end().map(|end| end.0)) {
+                Some(log_end) => break log_end,
+                None => sleep(POLL_INTERVAL).await,
+            }
         };
+        let contents = |has_been_ready| Contents { log_end, started_ms, has_been_ready };
+        if self.log_end.is_none() {
+            warn_on_error(self.file.save(contents(false)).await);
+        }
         if self.has_been_ready {
             return;
         }
         while !journal.readiness.has_started() {
             sleep(POLL_INTERVAL).await;
         }
-        let contents = Contents { log_end, started_ms: self.started_ms, has_been_ready: true };
-        warn_on_error(self.file.save(contents).await);
-    }
-
-    async fn save_position(&self, store: &Store) -> u64 {
-        loop {
-            if let Some(Lsn(log_end)) = store.recovered_end() {
-                let started_ms = self.started_ms;
-                let contents = Contents { log_end, started_ms, has_been_ready: false };
-                warn_on_error(self.file.save(contents).await);
-                return log_end;
-            }
-            sleep(POLL_INTERVAL).await;
-        }
+        warn_on_error(self.file.save(contents(true)).await);
     }
 }
 
