@@ -131,22 +131,25 @@ impl Standby {
                 continue;
             }
             self.has_failed_append &= !watch.is_alive && (link.ctx.queue.is_own() || !is_unused);
-            self.report(&link.ctx, cursor, &watch, obstacle.clone());
+            if let Some(cause) = &obstacle {
+                link.ctx.set_obstacle(cause.clone());
+            } else if !self.has_failed_append {
+                // A successful read does not clear the report of a failed append.
+                let conflict = self.name_conflict(&link.ctx, cursor, watch.is_alive);
+                link.ctx.set_problem(conflict.or(watch.refusal.clone()));
+            }
             let is_running = link.ctx.journal.parts.stopping.stage() == Stage::Running;
-            if obstacle.is_none() && is_running {
-                if may_claim {
-                    match self.claim(link, cursor, missed).await? {
-                        None => continue,
-                        takeover => return Ok(takeover),
-                    }
-                } else if is_owned_by_standby(&link.ctx, &cursor.view)
-                    && started >= watch.next_request
-                {
-                    watch.next_request = started + link.ctx.journal.settings.lease;
-                    watch.refusal = self.explain_no_handback(link, &cursor.view).await?;
-                    if watch.refusal.is_none() {
-                        link.request_handback(&cursor.view).await?;
-                    }
+            let wants_handback = obstacle.is_none() && is_owned_by_standby(&link.ctx, &cursor.view);
+            if is_running && may_claim {
+                match self.claim(link, cursor, missed).await? {
+                    None => continue,
+                    takeover => return Ok(takeover),
+                }
+            } else if is_running && wants_handback && started >= watch.next_request {
+                watch.next_request = started + link.ctx.journal.settings.lease;
+                watch.refusal = self.explain_no_handback(link, &cursor.view).await?;
+                if watch.refusal.is_none() {
+                    link.request_handback(&cursor.view).await?;
                 }
             }
             sleep(POLL_INTERVAL).await;
@@ -188,32 +191,10 @@ impl Standby {
         self.replay.as_ref().is_some_and(Replay::is_complete)
     }
 
-    /// A successful read does not clear the report of a failed append.
-    fn report(
-        &self,
-        ctx: &QueueContext,
-        cursor: &Cursor,
-        watch: &OwnerWatch,
-        obstacle: Option<String>,
-    ) {
-        match obstacle {
-            Some(cause) => ctx.set_obstacle(cause),
-            None if self.has_failed_append => {}
-            None => {
-                ctx.set_problem(self.name_conflict(ctx, cursor, watch).or(watch.refusal.clone()))
-            }
-        }
-    }
-
-    fn name_conflict(
-        &self,
-        ctx: &QueueContext,
-        cursor: &Cursor,
-        watch: &OwnerWatch,
-    ) -> Option<String> {
+    fn name_conflict(&self, ctx: &QueueContext, cursor: &Cursor, is_alive: bool) -> Option<String> {
         let name = &ctx.journal.settings.name;
         let has_same_name = cursor.view.header().is_some_and(|it| ctx.is_writer(it));
-        let is_conflict = watch.is_alive && has_same_name && !self.may_claim(ctx, cursor);
+        let is_conflict = is_alive && has_same_name && !self.may_claim(ctx, cursor);
         ctx.queue.state.update(|it| it.has_name_conflict = is_conflict);
         is_conflict.then(|| {
             format!(
@@ -293,8 +274,7 @@ impl Standby {
     fn may_claim(&self, ctx: &QueueContext, cursor: &Cursor) -> bool {
         let is_own = ctx.queue.is_own();
         let is_abandoned = cursor.view.is_abandoned(ctx.journal.settings.lease, since_boot());
-        let is_complete = self.is_complete();
-        if cursor.view.unreadable.is_some() || !is_complete {
+        if cursor.view.unreadable.is_some() || !self.is_complete() {
             return is_abandoned && self.may_claim_incomplete(ctx, &cursor.view);
         }
         match cursor.view.header() {
@@ -317,9 +297,8 @@ impl Standby {
     ) -> anyhow::Result<Option<String>> {
         let Some(header) = view.header() else { return Ok(None) };
         let (min, _) = link.connection.bounds().await?;
-        let is_complete = self.is_complete();
         let owner = &header.writer;
-        Ok((!is_complete || header.base.offset < min).then(|| {
+        Ok((!self.is_complete() || header.base.offset < min).then(|| {
             format!(
                 "the broker has deleted entries, so {owner} keeps the journal until it has \
                  compacted it; its status says if that is paused"
