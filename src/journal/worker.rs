@@ -171,11 +171,11 @@ impl Worker {
             }
             let is_unused = max == 0 && self.cursor.view.last.is_none();
             if is_unused {
-                self.ctx.report_unused(is_unused, started);
+                self.ctx.report_unused(true, started);
+                self.ctx.queue.state.update(|it| it.history.has_been_read = true);
             } else {
                 self.ctx.queue.state.update(|it| it.is_unused = false);
             }
-            self.ctx.queue.state.update(|it| it.history.has_been_read |= is_unused);
             if self.ctx.queue.is_own() || !is_unused {
                 link.connection.create_topic().await?;
                 tracing::info!(broker = self.ctx.queue.broker, topic, "topic created");

@@ -209,12 +209,8 @@ impl Link {
         let mut header = EntryHeader { kind: EntryKind::HandbackRequest, ..last.clone() };
         self.ctx.queue.state.update(|it| it.handover_since = Some(since_boot()));
         self.ctx.stamp(view, &mut header, &[]);
-        let body = self.codec.seal(
-            ANY_OFFSET,
-            (&header, &[]),
-            &self.ctx.owners_key(view),
-            &mut *self.ctx.rng.lock(),
-        );
+        let key = self.ctx.owners_key(view);
+        let body = self.codec.seal(ANY_OFFSET, (&header, &[]), &key, &mut *self.ctx.rng.lock());
         self.connection.append(body.context("cannot encrypt an entry")?, false).await.map(drop)
     }
 

@@ -72,10 +72,8 @@ impl Link {
             ensure!(is_unknown, "the broker has no master, and {other} does not have its journal");
             return Ok(false);
         }
-        self.ctx
-            .queue
-            .state
-            .update(|it| it.broker.ruled_out.retain(|other| other.broker != location.broker));
+        let state = &self.ctx.queue.state;
+        state.update(|it| it.broker.ruled_out.retain(|other| other.broker != location.broker));
         if is_unknown {
             self.ctx.clear_warnings_of(&location.broker);
         }

@@ -329,10 +329,10 @@ impl Standby {
                 ctx.queue.state.update(|it| it.follow(header));
                 ctx.queue.diagnostics.lock().follow(header);
             }
-            None => ctx
-                .queue
-                .state
-                .update(|it| (it.last_entry.replay_bytes, it.last_entry.owner) = (0, None)),
+            None => ctx.queue.state.update(|it| {
+                it.last_entry.replay_bytes = 0;
+                it.last_entry.owner = None;
+            }),
         }
     }
 
@@ -368,11 +368,7 @@ pub(super) async fn open_copies(
         None => None,
     };
     // A proxy with an account does not trust the copies of an unencrypted journal.
-    Ok(saved.filter(|saved| {
-        let key_ids = saved.position.last.key_ids();
-        let keys = &ctx.journal.keys;
-        key_ids
-            .into_iter()
-            .all(|id| keys.get(id).is_some() && (id != PLAINTEXT || !keys.has_account()))
-    }))
+    let keys = &ctx.journal.keys;
+    let is_trusted = |id| keys.get(id).is_some() && (id != PLAINTEXT || !keys.has_account());
+    Ok(saved.filter(|saved| saved.position.last.key_ids().into_iter().all(is_trusted)))
 }

@@ -33,11 +33,12 @@ impl Standby {
         cursor: &mut Cursor,
         missed: &mut MissedChanges,
     ) -> anyhow::Result<Option<Takeover>> {
-        self.set_old_copies_aside(&link.ctx).await?;
+        let ctx = &*link.ctx;
+        self.set_old_copies_aside(ctx).await?;
         missed.apply(link).await?;
         let copied_until = cursor.view.last.clone();
         let previous = cursor.view.header().cloned();
-        let lease = link.ctx.journal.settings.lease;
+        let lease = ctx.journal.settings.lease;
         let may_have_lease = |it: &EntryHeader| {
             it.kind == EntryKind::Data && cursor.unfinished_claim != Some(it.owner)
         };
@@ -46,33 +47,28 @@ impl Standby {
         assert!(is_free, "leases do not overlap");
         let has_gap = cursor.view.unreadable.is_some()
             || self.replay.iter().any(|it| it.gap.is_some() || it.is_refilling);
-        let is_forced = link.ctx.queue.commands.skips_unreadable.load(Ordering::Acquire);
+        let is_forced = ctx.queue.commands.skips_unreadable.load(Ordering::Acquire);
         assert!(is_forced || !has_gap, "missing entries block a takeover");
         let is_complete = !has_gap && self.is_complete();
-        let owner = link.ctx.rng.lock().random();
-        let coverage = Coverage::starting_at(link.ctx.queue.outbox.lock().stored_end());
+        let owner = ctx.rng.lock().random();
+        let coverage = Coverage::starting_at(ctx.queue.outbox.lock().stored_end());
         let mut header = match &previous {
             Some(previous) => previous.claimed_by(owner, coverage),
-            None => EntryHeader {
-                lineage: link.ctx.rng.lock().random(),
-                owner,
-                coverage,
-                ..Default::default()
-            },
+            None => {
+                let lineage = ctx.rng.lock().random();
+                EntryHeader { lineage, owner, coverage, ..Default::default() }
+            }
         };
         header.is_refilling = false;
         let starts_anew = previous.as_ref().is_none_or(|it| it.kind == EntryKind::Retire);
         if starts_anew {
             // Record the loss first, because the new base hides it from the next claim.
-            let was_reset = previous.is_none() && link.ctx.is_listed_on_this_broker();
-            if has_gap || was_reset || !(is_complete || link.ctx.has_ended()) {
-                link.ctx.record_loss().await?;
+            let was_reset = previous.is_none() && ctx.is_listed_on_this_broker();
+            if has_gap || was_reset || !(is_complete || ctx.has_ended()) {
+                ctx.record_loss().await?;
             }
-            link.ctx.start_generation(
-                &cursor.view,
-                &mut header,
-                &link.ctx.owners_key(&cursor.view),
-            );
+            let key = ctx.owners_key(&cursor.view);
+            ctx.start_generation(&cursor.view, &mut header, &key);
         }
         if !is_complete {
             // A former owner may have the only copy of a message, and must not just remove it.
@@ -82,9 +78,9 @@ impl Standby {
         self.has_failed_append = appended.is_err();
         let Some(claim) = appended? else { return Ok(None) };
         if !is_complete && !starts_anew {
-            link.ctx.record_loss().await?;
+            ctx.record_loss().await?;
         }
-        self.keep_last_holds(&link.ctx, previous.as_ref());
+        self.keep_last_holds(ctx, previous.as_ref());
         Ok(Some(Takeover { claim, previous: copied_until, has_gap, is_complete }))
     }
 

@@ -388,7 +388,12 @@ pub(super) async fn own(
     // A forced takeover ends with its refill, or here if it needs none.
     link.ctx.queue.commands.skips_unreadable.fetch_and(tenure.state.needs_reset, Ordering::AcqRel);
     record_missing_cancels(&link.ctx, &cursor.view).await?;
-    probe_if_forced(link, cursor, tenure).await?;
+    // A forced redirect applies until the broker accepts an entry. Otherwise a broker that serves
+    // only reads would suspend deliveries and cancels during every attempt to write.
+    let is_forced = link.ctx.journal.parts.overrides.current().is_forced(&link.ctx.queue.broker);
+    if is_forced && tenure.state.is_loaded && link.ctx.queue.mode() == Mode::Forced {
+        tenure.announce_refill(link, cursor).await?;
+    }
     link.ctx.queue.outbox.lock().set_mode(Mode::Journaled);
     link.ctx.queue.diagnostics.lock().rewrite_problem = None;
     let rewriter = Rewriter::resume(tenure.rewrite_progress);
@@ -402,19 +407,4 @@ pub(super) async fn own(
     link.ctx.queue.outbox.lock().revoke_lease();
     link.ctx.set_role(Role::Waiting);
     Ok(session.mode_after_retire.map_or(TenureStatus::Kept, |_| TenureStatus::Ended))
-}
-
-/// A forced redirect applies until the broker accepts an entry. Otherwise a broker that serves
-/// only reads would suspend deliveries and cancels during every attempt to write.
-async fn probe_if_forced(
-    link: &Link,
-    cursor: &mut Cursor,
-    tenure: &mut Tenure,
-) -> anyhow::Result<()> {
-    let is_forced = link.ctx.journal.parts.overrides.current().is_forced(&link.ctx.queue.broker);
-    let is_loaded = tenure.state.is_loaded;
-    if is_forced && is_loaded && link.ctx.queue.mode() == Mode::Forced {
-        tenure.announce_refill(link, cursor).await?;
-    }
-    Ok(())
 }

@@ -70,20 +70,21 @@ impl Tenure {
         cursor: &mut Cursor,
         missed: &mut MissedChanges,
     ) -> anyhow::Result<TenureStatus> {
+        let ctx = &*link.ctx;
         let was_interrupted = self.load.is_none() && !self.state.is_loaded;
         if was_interrupted || !(cursor.is_verified || self.relocate(link, cursor).await?) {
             return self.give_up(link, cursor, missed).await;
         }
         cursor.is_verified = true;
         let mut first_sequence = None;
-        while !link.ctx.is_done() {
+        while !ctx.is_done() {
             let Some(page) = link.read(cursor.view.next).await? else {
                 cursor.is_verified = false;
                 return Ok(TenureStatus::Kept);
             };
             let step = self.apply_own_entries(link, cursor, page.entries).await?;
             if !matches!(step, NextStep::Resume) {
-                link.ctx.queue.state.update_tenure(|it| it.resumes_after = None);
+                ctx.queue.state.update_tenure(|it| it.resumes_after = None);
             }
             match step {
                 NextStep::Resume if page.is_last => {}
@@ -92,35 +93,30 @@ impl Tenure {
                 NextStep::GiveUp => return self.give_up(link, cursor, missed).await,
             }
             if let Some(why) =
-                cursor.view.unreadable.filter(|_| !link.ctx.may_skip_unreadable(&cursor.view))
+                cursor.view.unreadable.filter(|_| !ctx.may_skip_unreadable(&cursor.view))
             {
-                self.skip_or_fail(&link.ctx, &link.ctx.explain(why))?;
+                self.skip_or_fail(ctx, &ctx.explain(why))?;
             }
-            if let Some(cause) = link.ctx.explain_successor(self.successor).await {
-                self.skip_or_fail(&link.ctx, &cause)?;
+            if let Some(cause) = ctx.explain_successor(self.successor).await {
+                self.skip_or_fail(ctx, &cause)?;
             }
             if self.successor.is_some() && self.state.is_loaded {
-                self.set_outdated_messages_aside(&link.ctx, &cursor.view, false).await?;
+                self.set_outdated_messages_aside(ctx, &cursor.view, false).await?;
             }
-            if !awaits_handbacks(&link.ctx, &cursor.view)
-                && self.may_resume(&link.ctx, &cursor.view)
-            {
-                if self.may_have_delivered_since_start(&link.ctx, &cursor.view) {
+            if !awaits_handbacks(ctx, &cursor.view) && self.may_resume(ctx, &cursor.view) {
+                if self.may_have_delivered_since_start(ctx, &cursor.view) {
                     return self.give_up(link, cursor, missed).await;
                 }
                 self.successor = None;
                 if self.load.is_none() && self.next_standby.take().is_some() {
-                    link.ctx.release_copies();
+                    ctx.release_copies();
                 }
                 missed.end();
                 return own(link, cursor, self).await;
             }
             let sequence = cursor.view.header().map(|it| it.sequence);
-            self.explain_wait(
-                &link.ctx,
-                &cursor.view,
-                *first_sequence.get_or_insert(sequence) != sequence,
-            );
+            let is_copy = *first_sequence.get_or_insert(sequence) != sequence;
+            self.explain_wait(ctx, &cursor.view, is_copy);
             sleep(POLL_INTERVAL).await;
         }
         Ok(TenureStatus::Kept)
