@@ -117,11 +117,11 @@ impl ChangedCopies {
 
     /// Moves the messages that are due by this time. The load marks them as possibly sent.
     pub(super) async fn move_due(&mut self, until_ms: EpochMs) -> anyhow::Result<()> {
-        let context = Arc::clone(&self.context);
+        let end_ms = until_ms.saturating_add(1);
         let mut after = None;
         loop {
-            let list = || context.store().list_due(&self.queue.lane_broker, after, until_ms);
-            let page = retry(list).await?;
+            let scan = || self.queue.page(PageOrder::Due(after)).due_before(end_ms);
+            let page = retry(|| self.context.store().scan(scan().with_bodies(true))).await?;
             ensure!(page.losses.is_empty(), "some messages cannot be read");
             let due = page.messages.into_iter().map(|(lsn, held)| Found { lsn, held });
             let mut due: Vec<_> = due.collect();
@@ -144,8 +144,7 @@ impl ChangedCopies {
         let end = self.queue.outbox.lock().stored_end();
         let mut from = Some(self.unjournaled_from);
         while let Some(start) = from {
-            let list = || store.list(&self.queue.lane_broker, PageOrder::Lsn(start..end), false);
-            let page = retry(list).await?;
+            let page = retry(|| store.scan(self.queue.page(PageOrder::Lsn(start..end)))).await?;
             ensure!(page.losses.is_empty(), "some messages cannot be read");
             for (_, Held { id, hold }) in page.messages {
                 ensure!(id.0 >= self.unjournaled_from, "a reschedule was not journaled");

@@ -20,7 +20,7 @@ use super::owner_state::{OwnerState, Urgency};
 use crate::clock::EpochMs;
 use crate::store::{
     BrokerTotals, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError, LookupError,
-    Lsn, MessageKey, MessagePage, Outcome, PageOrder, Place, TimerId,
+    Lsn, MessageKey, MessagePage, Outcome, Scan, TimerId,
 };
 
 pub(super) struct Host {
@@ -71,19 +71,7 @@ pub(super) trait JournalStore: Send + Sync {
     /// The message is queued when this returns. `None` if the store has closed.
     fn submit(&self, hold: Hold) -> BoxFuture<'_, Option<Outcome>>;
     /// A page of one queue's pending messages. Fails if a deliverable message may be missing.
-    fn list(
-        &self,
-        lane_broker: &str,
-        order: PageOrder,
-        with_bodies: bool,
-    ) -> LookupFuture<'_, MessagePage>;
-    /// Like [`Self::list`] with bodies, for the messages that are due by this time.
-    fn list_due(
-        &self,
-        lane_broker: &str,
-        after: Option<Place>,
-        until_ms: EpochMs,
-    ) -> LookupFuture<'_, MessagePage>;
+    fn scan(&self, scan: Scan) -> LookupFuture<'_, MessagePage>;
     /// Fails if the store has set any messages aside.
     fn check_none_set_aside(&self) -> Result<(), LookupError>;
     fn find_with_body(&self, id: TimerId) -> LookupFuture<'_, Option<Held>>;

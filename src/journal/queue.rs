@@ -30,8 +30,8 @@ use crate::overrides::{Listing, Overrides};
 use crate::store::KeyChange;
 use crate::store::{
     BrokerTotals, CancelFallback, CancelRecord, ChangeConfirmation, DueHistogram, Filter, Held,
-    HistoryRecord, LaneKey, LookupHashes, MessageKey, PageCheck, Replicated, ReplicatedCallback,
-    Replicator, StoredRecord, UnreplicatedCancels,
+    HistoryRecord, LaneKey, LookupHashes, MessageKey, PageCheck, PageOrder, Replicated,
+    ReplicatedCallback, Replicator, Scan, StoredRecord, UnreplicatedCancels,
 };
 use crate::sync::Mutex;
 
@@ -161,6 +161,11 @@ impl Queue {
     pub(super) fn latest_copies(&self) -> Option<Arc<Copies>> {
         let saved = || Some(Arc::clone(&self.saved_copies.lock().as_ref()?.copies));
         self.copies.load_full().or_else(saved)
+    }
+
+    /// Selects a page of the queue's messages in the store, without their bodies.
+    pub(super) fn page(&self, order: PageOrder) -> Scan {
+        Scan::of_broker(self.lane_broker.clone(), order)
     }
 
     pub(super) fn mode(&self) -> Mode {

@@ -10,7 +10,7 @@ use super::host::{CancelFilter, JournalStore, LookupFuture, MessageFilter, Store
 use crate::clock::EpochMs;
 use crate::store::{
     BrokerTotals, BulkQuery, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError,
-    LookupError, Lsn, MessageKey, MessagePage, Outcome, PageOrder, Place, Scan, Store, TimerId,
+    LookupError, Lsn, MessageKey, MessagePage, Outcome, Scan, Store, TimerId,
 };
 
 const ALL_TIMES: std::ops::Range<EpochMs> = EpochMs::MIN..EpochMs::MAX;
@@ -42,24 +42,8 @@ impl JournalStore for StoreAdapter {
         self.0.submit_async(hold).boxed()
     }
 
-    fn list(
-        &self,
-        lane_broker: &str,
-        order: PageOrder,
-        with_bodies: bool,
-    ) -> LookupFuture<'_, MessagePage> {
-        let scan = Scan::of_broker(lane_broker.to_owned(), order).with_bodies(with_bodies);
+    fn scan(&self, scan: Scan) -> LookupFuture<'_, MessagePage> {
         Box::pin(async move { self.0.scan(scan).await?.check_completions() })
-    }
-
-    fn list_due(
-        &self,
-        lane_broker: &str,
-        after: Option<Place>,
-        until_ms: EpochMs,
-    ) -> LookupFuture<'_, MessagePage> {
-        let scan = Scan::of_broker(lane_broker.to_owned(), PageOrder::Due(after));
-        self.0.scan(scan.due_before(until_ms.saturating_add(1)).with_bodies(true)).boxed()
     }
 
     fn check_none_set_aside(&self) -> Result<(), LookupError> {

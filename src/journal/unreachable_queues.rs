@@ -174,8 +174,7 @@ async fn list_last_holds(context: &JournalContext, queue: &Queue) -> anyhow::Res
     let mut names = BTreeSet::new();
     let mut next = Some(from.lsn);
     while let Some(start) = next {
-        let order = PageOrder::Lsn(start..u64::MAX);
-        let page = store.list(&queue.lane_broker, order, false).await?;
+        let page = store.scan(queue.page(PageOrder::Lsn(start..u64::MAX))).await?;
         names.extend(page.messages.iter().flat_map(|(_, held)| LookupHashes::of_message(held)));
         ensure!(names.len() <= MAX_NAMES, "there are more than {MAX_NAMES} ids and keys");
         next = page.next.map(|(_, lsn)| lsn.0 + 1);

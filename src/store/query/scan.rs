@@ -61,10 +61,10 @@ impl Filter {
 /// A request for one page of pending messages.
 #[derive(Debug, Clone)]
 pub(crate) struct Scan {
-    filter: Filter,
+    pub(crate) filter: Filter,
     /// The value of [`LaneKey::broker`], which names a journal queue.
-    broker: Option<String>,
-    order: PageOrder,
+    pub(crate) broker: Option<String>,
+    pub(crate) order: PageOrder,
     /// Records at or after this position are skipped.
     before: Lsn,
     limit: usize,

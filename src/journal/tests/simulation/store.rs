@@ -16,7 +16,7 @@ use crate::journal::host::{CancelFilter, JournalStore, LookupFuture, MessageFilt
 use crate::store::{
     BrokerTotals, CancelCause, CancelFallback, CancelRecord, Changed, Completion, Found, Held,
     HistoryRecord, Hold, HoldCallback, HoldError, Identity, LookupError, LookupHashes, Lsn,
-    MessageKey, MessagePage, Outcome, PageOrder, Place, Replicated, Replicator, StoredRecord,
+    MessageKey, MessagePage, Outcome, PageOrder, Replicated, Replicator, Scan, StoredRecord,
     TimerId,
 };
 use crate::sync::Mutex;
@@ -254,27 +254,14 @@ impl JournalStore for MemoryStore {
         Box::pin(async { receiver.await.ok() })
     }
 
-    fn list(&self, lane_broker: &str, order: PageOrder, _: bool) -> LookupFuture<'_, MessagePage> {
-        let lane_broker = lane_broker.to_owned();
+    fn scan(&self, Scan { filter, broker, order, .. }: Scan) -> LookupFuture<'_, MessagePage> {
+        let lane_broker = broker.unwrap();
         Box::pin(async move {
-            let page = self.write(move |store| store.page(&lane_broker, &order)).await;
+            let mut page = self.write(move |store| store.page(&lane_broker, &order)).await;
             // The messages may change while they are read.
             self.disk.sync().await;
-            Ok(page)
-        })
-    }
-
-    fn list_due(
-        &self,
-        lane_broker: &str,
-        after: Option<Place>,
-        until_ms: EpochMs,
-    ) -> LookupFuture<'_, MessagePage> {
-        let page = self.list(lane_broker, PageOrder::Due(after), true);
-        Box::pin(async move {
-            let mut page = page.await?;
-            page.messages.retain(|(_, held)| held.hold.due_ms <= until_ms);
-            page.next.take_if(|(due_ms, _)| *due_ms > until_ms);
+            page.messages.retain(|(_, held)| held.hold.due_ms < filter.due_ms.end);
+            page.next.take_if(|(due_ms, _)| *due_ms >= filter.due_ms.end);
             Ok(page)
         })
     }

@@ -212,7 +212,7 @@ impl Tenure {
         ctx.queue.outbox.lock().set_mode(Mode::Journaled);
         self.stop_load().await;
         let store = ctx.journal.store();
-        let first = store.list(&ctx.queue.lane_broker, PageOrder::Due(None), false).await?;
+        let first = store.scan(ctx.queue.page(PageOrder::Due(None))).await?;
         if first.messages.is_empty() && first.next.is_none() {
             return Ok(());
         }
@@ -283,9 +283,8 @@ impl Removal {
         store.sync().await?;
         counts.kept = 0;
         loop {
-            let order = PageOrder::Due(after);
-            let page = store.list(&ctx.queue.lane_broker, order, knowledge.needs_bodies());
-            let MessagePage { messages, next, .. } = page.await?;
+            let scan = ctx.queue.page(PageOrder::Due(after)).with_bodies(knowledge.needs_bodies());
+            let MessagePage { messages, next, .. } = store.scan(scan).await?;
             let mut removed = Vec::new();
             let mut unknown = Vec::new();
             for (lsn, held) in messages {

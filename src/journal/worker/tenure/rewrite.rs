@@ -301,7 +301,7 @@ async fn list(
     if keeps_base {
         store.check_none_set_aside()?;
     }
-    let page = store.list(&link.ctx.queue.lane_broker, order, true).await?;
+    let page = store.scan(link.ctx.queue.page(order).with_bodies(true)).await?;
     if let Some(loss) = page.losses.first() {
         // Only a compaction drops the journal's copies of the unreadable messages.
         ensure!(
