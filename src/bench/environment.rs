@@ -43,10 +43,8 @@ pub(super) struct BenchContext {
 /// A system under test that accepts delayed sends.
 #[derive(Debug, Clone)]
 pub(super) enum Subject {
-    /// A proxy binary, run in front of the stub broker.
-    Build(PathBuf),
-    /// Like `Build`, for this binary with `--storm-batches off`.
-    Unbatched,
+    /// A proxy binary with its flags, run in front of the stub broker.
+    Build(PathBuf, &'static [&'static str]),
     /// An existing cluster.
     Target(Target),
 }
@@ -56,15 +54,12 @@ pub(super) struct Testbed {
     pub(super) ledger: Arc<TimingLedger>,
     pub(super) broker: SocketAddr,
     /// The process whose CPU time and memory are measured.
-    process: Option<u32>,
-    sink: ArrivalSink,
+    pub(super) process: Option<u32>,
+    /// The proxy in front of the stub broker, which runs as long as this testbed exists.
+    pub(super) proxy: Option<ProxyProcess>,
+    /// The topics on a target. Empty for the stub broker, which records arrivals itself.
+    topics: Vec<TempTopic>,
     start_cpu_us: Option<f64>,
-}
-
-enum ArrivalSink {
-    /// A proxy in front of the stub broker, which records arrivals itself.
-    Stub(#[expect(dead_code, reason = "keeps the proxy running until dropped")] ProxyProcess),
-    Cluster(Vec<TempTopic>),
 }
 
 impl BenchContext {
@@ -79,7 +74,7 @@ impl BenchContext {
     pub(super) fn subjects(&self) -> Vec<(String, Subject)> {
         let targets = self.options.targets.iter().cloned();
         let targets = targets.map(|target| (target.name.clone(), Subject::Target(target)));
-        let builds = self.builds().into_iter().map(|(name, binary)| (name, Subject::Build(binary)));
+        let builds = self.builds().into_iter().map(|(name, it)| (name, Subject::Build(it, &[])));
         targets.chain(builds).collect()
     }
 
@@ -116,22 +111,15 @@ impl BenchContext {
         subject: &Subject,
         messages: usize,
     ) -> anyhow::Result<Testbed> {
-        let start = |binary: &Path, flags: &[&str]| {
-            let proxy = self.start_proxy(binary, dir, flags)?;
-            Ok(self.stub_testbed(proxy, Arc::new(TimingLedger::new(messages))))
-        };
+        let ledger = Arc::new(TimingLedger::new(messages));
         match subject {
-            Subject::Build(binary) => start(binary, &[]),
-            Subject::Unbatched => start(&self.binary, &["--storm-batches", "off"]),
+            Subject::Build(binary, flags) => {
+                Ok(self.stub_testbed(self.start_proxy(binary, dir, flags)?, ledger))
+            }
             Subject::Target(target) => {
                 let topic = self.create_topic(target)?;
-                Ok(Testbed {
-                    ledger: Arc::new(TimingLedger::new(messages)),
-                    broker: topic.broker,
-                    process: target.process,
-                    sink: ArrivalSink::Cluster(vec![topic]),
-                    start_cpu_us: None,
-                })
+                let testbed = Testbed::at(topic.broker, target.process);
+                Ok(Testbed { ledger, topics: vec![topic], ..testbed })
             }
         }
     }
@@ -142,12 +130,9 @@ impl BenchContext {
         testbed: &mut Testbed,
         subject: &Subject,
     ) -> anyhow::Result<String> {
-        let (Subject::Target(target), ArrivalSink::Cluster(topics)) = (subject, &mut testbed.sink)
-        else {
-            return Ok("other".to_owned());
-        };
+        let Subject::Target(target) = subject else { return Ok("other".to_owned()) };
         let topic = self.create_topic(target)?;
-        topics.push(topic.clone());
+        testbed.topics.push(topic.clone());
         Ok(topic.name)
     }
 
@@ -190,13 +175,8 @@ impl BenchContext {
     /// Sets up a testbed around a proxy that is already running.
     pub(super) fn stub_testbed(&self, proxy: ProxyProcess, ledger: Arc<TimingLedger>) -> Testbed {
         self.stub.set_ledger(&ledger);
-        Testbed {
-            ledger,
-            broker: proxy.broker,
-            process: Some(proxy.process.id),
-            sink: ArrivalSink::Stub(proxy),
-            start_cpu_us: None,
-        }
+        let testbed = Testbed::at(proxy.broker, Some(proxy.process.id));
+        Testbed { ledger, proxy: Some(proxy), ..testbed }
     }
 }
 
@@ -208,14 +188,20 @@ fn topic_name() -> String {
 }
 
 impl Testbed {
+    /// A testbed with an empty ledger, for an address that is already served.
+    pub(super) fn at(broker: SocketAddr, process: Option<u32>) -> Self {
+        let ledger = Arc::default();
+        Self { ledger, broker, process, proxy: None, topics: Vec::new(), start_cpu_us: None }
+    }
+
+    pub(super) fn topic(&self) -> &str {
+        self.topics.first().map_or(TOPIC, |topic| topic.name.as_str())
+    }
+
     /// A workload of delayed messages for this testbed.
     pub(super) fn workload(&self, body: usize) -> Workload<'_> {
-        let topic = match &self.sink {
-            ArrivalSink::Stub(_) => TOPIC,
-            ArrivalSink::Cluster(topics) => &topics[0].name,
-        };
         let ledger = Arc::clone(&self.ledger);
-        Workload { ledger, ..Workload::delayed(self.broker, topic, body, 0) }
+        Workload { ledger, ..Workload::delayed(self.broker, self.topic(), body, 0) }
     }
 
     /// Sends through `proxy`, which must be in front of this testbed's cluster, and measures it.
@@ -242,26 +228,23 @@ impl Testbed {
         let (mut arrived, mut last_arrival) = (0, Duration::ZERO);
         let has_missing = |arrived| {
             arrived < self.ledger.accepted_count()
-                || matches!(self.sink, ArrivalSink::Stub(_)) && self.ledger.missing_count() > 0
+                || self.topics.is_empty() && self.ledger.missing_count() > 0
         };
         while has_missing(arrived) && clock.monotonic() < last_arrival + idle_timeout {
             let memory = self.process.and_then(memory_mib);
             peak_mib = peak_mib.into_iter().chain(memory).reduce(f64::max);
-            let (now, pause) = match &self.sink {
-                ArrivalSink::Stub(_) => (self.ledger.arrived_count(), Duration::from_millis(20)),
-                ArrivalSink::Cluster(topics) => {
-                    let counts = topics.iter().map(TempTopic::message_count);
-                    (counts.sum::<anyhow::Result<_>>()?, Duration::from_millis(200))
-                }
+            let (now, pause) = if self.topics.is_empty() {
+                (self.ledger.arrived_count(), Duration::from_millis(20))
+            } else {
+                let counts = self.topics.iter().map(TempTopic::message_count);
+                (counts.sum::<anyhow::Result<usize>>()?, Duration::from_millis(200))
             };
             if now > arrived {
                 (arrived, last_arrival) = (now, clock.monotonic());
             }
             thread::sleep(pause);
         }
-        if let ArrivalSink::Cluster(topics) = &self.sink {
-            topics.iter().try_for_each(|topic| topic.read_arrivals(&self.ledger))?;
-        }
+        self.topics.iter().try_for_each(|topic| topic.read_arrivals(&self.ledger))?;
         Ok(peak_mib)
     }
 }

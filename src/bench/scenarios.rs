@@ -16,7 +16,6 @@ mod pending;
 mod reclaim;
 mod relay;
 mod steady_load;
-mod tls;
 mod transactions;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -136,11 +135,7 @@ pub(super) fn measure(scenario: Scenario, bench: &BenchContext) -> anyhow::Resul
         Scenario::Part(Part::Steady) => steady_load::measure(bench),
         Scenario::Part(Part::Storm) => burst::measure(bench),
         Scenario::Part(Part::Pending) => pending::measure(bench),
-        Scenario::Part(Part::Relay) => {
-            let mut cases = relay::measure(bench)?;
-            cases.extend(tls::measure(bench)?);
-            Ok(cases)
-        }
+        Scenario::Part(Part::Relay) => relay::measure(bench),
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) fn measure(bench: &BenchContext) -> impl Iterator<Item = anyhow::Resu
             (format!("{PROXY}, alone"), false),
             (format!("{PROXY}, batches of {BATCH_SIZE}"), true),
         ];
-        let mut testbed = bench.testbed(&Subject::Build(bench.binary.clone()), 0)?;
+        let mut testbed = bench.testbed(&Subject::Build(bench.binary.clone(), &[]), 0)?;
         let slice = |batches: &mut bool| match batches {
             true => run_slice(bench, &mut testbed, shape),
             false => hold::measure_rate(bench, &mut testbed, shape, Traffic::Uniform),

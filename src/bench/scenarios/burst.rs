@@ -31,7 +31,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
 fn run_near_slice(bench: &BenchContext, subject: &Subject) -> anyhow::Result<Sample> {
     let testbed = bench.testbed(subject, bench.options.messages)?;
     let per_s = match subject {
-        Subject::Build(_) | Subject::Unbatched => ACCEPTED_PER_S,
+        Subject::Build(..) => ACCEPTED_PER_S,
         Subject::Target(_) => TARGET_ACCEPTED_PER_S,
     };
     let due_ms = due_after_sending(bench.options.messages, per_s);

@@ -25,9 +25,9 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     bench.scratch.fresh_dir(DATA_DIR)?;
     let mut deployments = Vec::new();
     for (name, subject) in bench.subjects() {
-        let alone = Deployment::start(bench, &subject, &format!("{DATA_DIR}/{name}"))?;
-        deployments.push((name.clone(), alone));
-        if let Subject::Build(binary) = subject {
+        let alone = bench.testbed_in(&format!("{DATA_DIR}/{name}"), &subject, 0)?;
+        deployments.push((name.clone(), Deployment::new(bench, vec![alone])));
+        if let Subject::Build(binary, _) = subject {
             let pair = Deployment::start_pair(bench, &binary, &format!("{DATA_DIR}/{name} pair"))?;
             deployments.push((format!("{name} with a peer"), pair));
         }

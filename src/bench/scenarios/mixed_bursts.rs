@@ -43,7 +43,8 @@ fn compare(bench: &BenchContext, kinds: &[Kind], runs: usize) -> anyhow::Result<
     let messages = format!("{} messages", format_count(bench.options.messages));
     for &(case, traffic, latency) in kinds {
         let mut subjects = bench.subjects();
-        subjects.push((format!("{PROXY}, batches off"), Subject::Unbatched));
+        let unbatched = Subject::Build(bench.binary.clone(), &["--storm-batches", "off"]);
+        subjects.push((format!("{PROXY}, batches off"), unbatched));
         // Only the stub can be made distant. If there are targets, they take the other cases.
         let on_targets = latency.is_zero() && !bench.options.targets.is_empty();
         subjects.retain(|(_, subject)| matches!(subject, Subject::Target(_)) == on_targets);

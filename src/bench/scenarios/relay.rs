@@ -3,11 +3,14 @@
 //!
 //! Targets get the same workload. One target may be a proxy in front of another target.
 
-use std::net::SocketAddr;
+use std::fs;
 use std::sync::Arc;
 
+use anyhow::Context;
+use rcgen::{CertifiedKey, generate_simple_self_signed};
+
 use super::{alternate, transactions};
-use crate::bench::environment::{BenchContext, TOPIC};
+use crate::bench::environment::{BenchContext, PROXY, Subject, Testbed};
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
 use crate::bench::process::{IDLE_WINDOW, cpu_us_when_idle, start_copy_relay};
@@ -16,57 +19,59 @@ use crate::bench::sample::Sample;
 
 const SHAPES: [Shape; 2] = [Shape::ONE_AT_A_TIME, Shape { connections: 4, window: 16 }];
 
-/// A network path to a broker.
-pub(super) struct RelayPath {
-    broker: SocketAddr,
-    topic: String,
-    /// The process to measure: the relay, or a target's broker.
-    process: Option<u32>,
-    encrypted: bool,
-}
-
-impl RelayPath {
-    /// A path to the stub broker.
-    pub(super) fn new(broker: SocketAddr, process: Option<u32>, encrypted: bool) -> Self {
-        Self { broker, topic: TOPIC.to_owned(), process, encrypted }
-    }
-}
-
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
+    let mut cases = measure_plaintext(bench)?;
+    cases.extend(measure_tls(bench)?);
+    Ok(cases)
+}
+
+fn measure_plaintext(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let (scratch, stub) = (&bench.scratch, bench.stub.address);
-    // Arrival times are not needed here.
-    bench.stub.set_ledger(&Arc::default());
-    let path = |broker, process| RelayPath::new(broker, process, false);
     let (relay_process, copy) = start_copy_relay(scratch, &bench.binary, stub, &[])?;
     let mut to_stub = vec![
-        ("straight".to_owned(), path(stub, None)),
-        ("bare copy".to_owned(), path(copy, Some(relay_process.id))),
+        ("straight".to_owned(), Testbed::at(stub, None)),
+        ("bare copy".to_owned(), Testbed::at(copy, Some(relay_process.id))),
     ];
-    let mut proxies = Vec::new();
-    for (name, binary) in bench.builds() {
-        let proxy = bench.start_proxy(&binary, &name, &[])?;
-        to_stub.push((name, path(proxy.broker, Some(proxy.process.id))));
-        proxies.push(proxy);
-    }
-    let mut cases = compare(bench, "to a stub", &to_stub)?;
-    let builds = bench.builds().into_iter().zip(&proxies);
-    cases.push(transactions::measure(bench, builds.map(|((name, _), it)| (name, it.broker)))?);
     let mut to_targets = Vec::new();
-    for target in &bench.options.targets {
-        let topic = bench.create_topic(target)?;
-        let path = RelayPath { topic: topic.name, ..path(topic.broker, target.process) };
-        to_targets.push((target.name.clone(), path));
+    for (name, subject) in bench.subjects() {
+        let paths = if let Subject::Target(_) = subject { &mut to_targets } else { &mut to_stub };
+        paths.push((name.clone(), bench.testbed_in(&name, &subject, 0)?));
     }
+    let mut cases = compare(bench, "to a stub", &to_stub, false)?;
+    let builds = to_stub.iter().filter(|(_, it)| it.proxy.is_some());
+    cases.push(transactions::measure(bench, builds.map(|(name, it)| (name.clone(), it.broker)))?);
     if !to_targets.is_empty() {
-        cases.extend(compare(bench, "to targets", &to_targets)?);
+        cases.extend(compare(bench, "to targets", &to_targets, false)?);
     }
     Ok(cases)
 }
 
-pub(super) fn compare(
+/// TLS clients and a plaintext broker, compared with a copy-only TLS relay.
+fn measure_tls(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
+    let (scratch, stub) = (&bench.scratch, bench.stub.address);
+    let dir = scratch.fresh_dir("certificate")?;
+    let dir = dir.to_str().context("--data-dir is not valid UTF-8")?;
+    let (cert_file, key_file) = (format!("{dir}/cert.pem"), format!("{dir}/key.pem"));
+    let CertifiedKey { cert, key_pair } = generate_simple_self_signed(["localhost".to_owned()])?;
+    fs::write(&cert_file, cert.pem())?;
+    fs::write(&key_file, key_pair.serialize_pem())?;
+
+    let (relay, copy) = start_copy_relay(scratch, &bench.binary, stub, &[&cert_file, &key_file])?;
+    // Permissive, because the benchmark looks up the broker address in plaintext.
+    let flags = ["--tls", "permissive", "--tls-cert", &cert_file, "--tls-key", &key_file];
+    let proxy = bench.start_proxy(&bench.binary, "encrypted", &flags)?;
+    let paths = [
+        ("bare copy".to_owned(), Testbed::at(copy, Some(relay.id))),
+        (PROXY.to_owned(), bench.stub_testbed(proxy, Arc::default())),
+    ];
+    compare(bench, "encrypted, to a stub", &paths, true)
+}
+
+fn compare(
     bench: &BenchContext,
     to: &str,
-    paths: &[(String, RelayPath)],
+    paths: &[(String, Testbed)],
+    encrypted: bool,
 ) -> anyhow::Result<Vec<Case>> {
     let shapes = bench.options.shapes.clone().unwrap_or_else(|| SHAPES.to_vec());
     let cases = shapes.into_iter().map(|shape| {
@@ -75,7 +80,7 @@ pub(super) fn compare(
         let case = format!("{shape} in flight, {to}");
         let mut subjects: Vec<_> = paths.iter().map(|(name, path)| (name.clone(), path)).collect();
         alternate(bench, case, bench.options.pairs(), &mut subjects, |path| {
-            let sample = run_slice(bench, path, shape)?;
+            let sample = run_slice(bench, path, shape, encrypted)?;
             if std::ptr::eq(&paths[0].1, *path) {
                 direct = sample.get("answer_p50_us");
                 return Ok(sample);
@@ -87,9 +92,14 @@ pub(super) fn compare(
     cases.collect()
 }
 
-fn run_slice(bench: &BenchContext, path: &RelayPath, shape: Shape) -> anyhow::Result<Sample> {
+fn run_slice(
+    bench: &BenchContext,
+    path: &Testbed,
+    shape: Shape,
+    encrypted: bool,
+) -> anyhow::Result<Sample> {
     let load = bench.workload(path.broker, bench.options.max_slice_messages());
-    let load = Workload { topic: &path.topic, delayed: false, encrypted: path.encrypted, ..load };
+    let load = Workload { topic: path.topic(), delayed: false, encrypted, ..load };
     let cpu = || path.process.and_then(|id| cpu_us_when_idle(id, IDLE_WINDOW));
     let before = cpu();
     let per_s = load.run_for(bench.options.short_slice(), shape, |_| 0)?;

@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
 
 use super::http_cancels::{cancel_all, cancel_path};
-use crate::bench::environment::{BenchContext, Subject, TOPIC};
+use crate::bench::environment::{BenchContext, Testbed};
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
@@ -27,13 +28,8 @@ const TARGET_SPREAD_MS: EpochMs = 48 * HOUR_MS;
 
 pub(super) struct Deployment<'a> {
     bench: &'a BenchContext,
-    /// Empty for a target. The first one gets the requests.
-    proxies: Vec<ProxyProcess>,
-    /// The endpoints that share the messages equally.
-    brokers: Vec<SocketAddr>,
-    /// The processes whose CPU time counts.
-    processes: Vec<u32>,
-    topic: String,
+    /// They share the messages equally. The first one gets the requests.
+    testbeds: Vec<Testbed>,
     start_ms: EpochMs,
     /// Messages sent, which is also the number of the next one.
     sent: usize,
@@ -65,27 +61,6 @@ const RECENT: Figures =
 const REPLACES: Figures = Figures { per_s: "replaces_per_s", cpu_us: "cpu_us_per_replace" };
 
 impl<'a> Deployment<'a> {
-    pub(super) fn start(
-        bench: &'a BenchContext,
-        subject: &Subject,
-        dir: &str,
-    ) -> anyhow::Result<Self> {
-        let binary = match subject {
-            Subject::Build(binary) => binary,
-            Subject::Unbatched => &bench.binary,
-            Subject::Target(target) => {
-                let topic = bench.create_topic(target)?;
-                return Ok(Self {
-                    brokers: vec![topic.broker],
-                    processes: target.process.into_iter().collect(),
-                    topic: topic.name,
-                    ..Self::of(bench, Vec::new())
-                });
-            }
-        };
-        Ok(Self::of(bench, vec![bench.start_proxy(binary, dir, &[])?]))
-    }
-
     pub(super) fn start_pair(
         bench: &'a BenchContext,
         binary: &Path,
@@ -94,16 +69,13 @@ impl<'a> Deployment<'a> {
         let peer = bench.start_proxy(binary, &format!("{dir} peer"), &[])?;
         let flags = ["--peers", &peer.admin.to_string()];
         let first = bench.start_proxy(binary, &format!("{dir} first"), &flags)?;
-        Ok(Self::of(bench, vec![first, peer]))
+        Ok(Self::new(bench, [first, peer].map(|it| bench.stub_testbed(it, Arc::default())).into()))
     }
 
-    fn of(bench: &'a BenchContext, proxies: Vec<ProxyProcess>) -> Self {
+    pub(super) fn new(bench: &'a BenchContext, testbeds: Vec<Testbed>) -> Self {
         Self {
             bench,
-            brokers: proxies.iter().map(|proxy| proxy.broker).collect(),
-            processes: proxies.iter().map(|proxy| proxy.process.id).collect(),
-            proxies,
-            topic: TOPIC.to_owned(),
+            testbeds,
             start_ms: SystemClock::new().wall_ms(),
             sent: 0,
             cancelled: 0,
@@ -116,16 +88,21 @@ impl<'a> Deployment<'a> {
     }
 
     pub(super) fn is_one_proxy(&self) -> bool {
-        self.proxies.len() == 1
+        self.proxies().count() == 1
+    }
+
+    /// Empty for a target.
+    fn proxies(&self) -> impl Iterator<Item = &ProxyProcess> {
+        self.testbeds.iter().filter_map(|it| it.proxy.as_ref())
     }
 
     /// Sends messages until `pending` are pending.
     pub(super) fn fill(&mut self, pending: usize) -> anyhow::Result<()> {
         let first = self.sent;
-        let share = pending.saturating_sub(self.pending()) / self.brokers.len();
-        for broker in self.brokers.clone() {
+        let share = pending.saturating_sub(self.pending()) / self.testbeds.len();
+        for broker in Vec::from_iter(self.testbeds.iter().map(|it| it.broker)) {
             for done in (0..share).step_by(FILL_ROUND) {
-                self.proxies.iter().try_for_each(|proxy| proxy.await_slot_files(FILL_ROUND))?;
+                self.proxies().try_for_each(|proxy| proxy.await_slot_files(FILL_ROUND))?;
                 let count = FILL_ROUND.min(share - done);
                 self.hold(broker, Traffic::Keyed, Shape::FILL, count, Duration::MAX)?;
             }
@@ -136,7 +113,7 @@ impl<'a> Deployment<'a> {
     }
 
     pub(super) fn await_background_work(&self) -> anyhow::Result<()> {
-        for proxy in &self.proxies {
+        for proxy in self.proxies() {
             proxy.await_slot_files(0)?;
             proxy.await_key_index()?;
         }
@@ -147,20 +124,14 @@ impl<'a> Deployment<'a> {
     /// Measures each kind of request for one slice, and checks what remains pending.
     pub(super) fn run_slice(&mut self) -> anyhow::Result<Sample> {
         let options = &self.bench.options;
-        let admin = self.proxies.first().map(|proxy| proxy.admin);
+        let admin = self.proxies().next().map(|proxy| proxy.admin);
         // There are two kinds of cancels, and there may be half as many pairs again.
         let share = self.selection.count / options.pairs() / 3;
-        let broker = self.brokers[0];
+        let broker = self.testbeds[0].broker;
         let first_new = self.sent;
-        let hold = |it: &mut Self, traffic| {
-            it.hold(
-                broker,
-                traffic,
-                Shape::APPLICATION,
-                options.max_slice_messages(),
-                options.short_slice(),
-            )
-        };
+        let (most, time) = (options.max_slice_messages(), options.short_slice());
+        let hold =
+            |it: &mut Self, traffic| it.hold(broker, traffic, Shape::APPLICATION, most, time);
         let mut sample = self.timed(Sample::default(), &HOLDS, |it| hold(it, Traffic::Keyed))?;
         let recent = Selection { first: first_new, count: self.sent - first_new };
         if let Some(admin) = admin {
@@ -177,7 +148,7 @@ impl<'a> Deployment<'a> {
             return Ok(sample.counted("refused", std::mem::take(&mut self.rejected)));
         }
         // Another build may not have names.
-        if self.proxies[0].metric("names_replaced_total").is_ok() {
+        if self.proxies().all(|proxy| proxy.metric("names_replaced_total").is_ok()) {
             let named = Traffic::Named { names: NAMES };
             if !self.has_names {
                 self.hold(broker, named, Shape::APPLICATION, NAMES, Duration::MAX)?;
@@ -185,7 +156,7 @@ impl<'a> Deployment<'a> {
             }
             sample = self.timed(sample, &REPLACES, |it| hold(it, named))?;
         }
-        let counts = self.proxies.iter().map(|proxy| proxy.metric("store_pending"));
+        let counts = self.proxies().map(|proxy| proxy.metric("store_pending"));
         let pending = counts.sum::<anyhow::Result<f64>>()? as usize;
         let expected = self.pending();
         let refused = std::mem::take(&mut self.rejected);
@@ -219,18 +190,17 @@ impl<'a> Deployment<'a> {
     }
 
     fn cpu_us(&self, read: fn(u32) -> Option<f64>) -> Option<f64> {
-        let total: Option<f64> = self.processes.iter().map(|id| read(*id)).sum();
-        total.filter(|_| !self.processes.is_empty())
+        self.testbeds.iter().map(|it| it.process.and_then(read)).sum()
     }
 
     fn due_ms(&self, number: usize) -> EpochMs {
         let delay = far_delay(number);
-        let is_target = self.proxies.is_empty();
+        let is_target = self.testbeds[0].proxy.is_none();
         self.start_ms + if is_target { HOUR_MS + delay % TARGET_SPREAD_MS } else { delay }
     }
 
     fn workload(&self, broker: SocketAddr, most: usize) -> Workload<'_> {
-        Workload { topic: &self.topic, ..self.bench.workload(broker, most) }
+        Workload { topic: self.testbeds[0].topic(), ..self.bench.workload(broker, most) }
     }
 
     fn hold(
@@ -275,7 +245,7 @@ impl<'a> Deployment<'a> {
         let clock = SystemClock::new();
         let paths = numbers
             .take_while(|_| clock.monotonic() < self.bench.options.short_slice())
-            .map(|number| cancel_path(&self.topic, &key_of(number)));
+            .map(|number| cancel_path(self.testbeds[0].topic(), &key_of(number)));
         let cancelled = cancel_all(admin, paths, Shape::APPLICATION.window)?.len();
         self.cancelled += cancelled;
         Ok(cancelled)
@@ -285,7 +255,7 @@ impl<'a> Deployment<'a> {
     fn check_accepted(&mut self, ledger: &TimingLedger, kind: &str) -> anyhow::Result<()> {
         let rejected = ledger.rejected_count();
         ensure!(
-            rejected == 0 || self.proxies.is_empty(),
+            rejected == 0 || self.testbeds[0].proxy.is_none(),
             "the proxy rejected {rejected} {kind} sends; check for a busy or full disk"
         );
         ensure!(

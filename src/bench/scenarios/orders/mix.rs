@@ -52,8 +52,7 @@ pub(super) fn measure(bench: &BenchContext, mix: Mix) -> anyhow::Result<Vec<Case
     subjects.retain(|(name, _)| name != BYPASS);
     let run = |subject: &mut Subject| match subject {
         Subject::Target(target) => run_target(bench, mix, target),
-        Subject::Build(binary) => run_build(bench, mix, binary),
-        Subject::Unbatched => unreachable!("it is not among the subjects"),
+        Subject::Build(binary, _) => run_build(bench, mix, binary),
     };
     Ok(vec![alternate(bench, case, 1, &mut subjects, run)?])
 }
