@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, ensure};
 
 pub(super) use self::send_templates::{SendTemplates, java_request};
 use super::blocking_client::BlockingConn;
@@ -124,16 +124,14 @@ impl<'a> Workload<'a> {
                 return Ok(());
             }
             conn.write(&batch)?;
-            in_flight -=
-                self.read_responses(&mut conn)?.context("the broker closed a connection")?;
+            in_flight -= self.read_responses(&mut conn)?;
         }
     }
 
-    /// Reads once, records the responses and returns their count, or `None` at end of stream.
-    fn read_responses(&self, conn: &mut BlockingConn) -> anyhow::Result<Option<usize>> {
-        if !conn.fill().context("no response from the broker")? {
-            return Ok(None);
-        }
+    /// Reads once, records the responses and returns their count.
+    fn read_responses(&self, conn: &mut BlockingConn) -> anyhow::Result<usize> {
+        let is_open = conn.fill().context("no response from the broker")?;
+        ensure!(is_open, "the broker closed a connection");
         let now = self.ledger.now();
         let mut count = 0;
         while let Some(frame) = conn.next_frame()? {
@@ -144,7 +142,7 @@ impl<'a> Workload<'a> {
             self.ledger.record_response(id, code as i32, now);
             count += 1;
         }
-        Ok(Some(count))
+        Ok(count)
     }
 
     /// Sends all messages of the ledger at `rate` per second, each due after `delay` ms. Returns
@@ -155,9 +153,18 @@ impl<'a> Workload<'a> {
         rate: usize,
         mut delay: impl FnMut() -> EpochMs,
     ) -> anyhow::Result<Vec<i64>> {
-        let mut wakeup_latencies = Vec::new();
+        let mut template = SendTemplates::new(self)?;
+        let mut wakeup_latencies = Vec::with_capacity(self.ledger.len());
         self.run_open_loop(std::iter::repeat_n(self.broker, connections), |conns| {
-            wakeup_latencies = self.send_at_rate(conns, rate, &mut delay)?;
+            let clock = SystemClock::new();
+            for id in 0..self.ledger.len() {
+                let at = Duration::from_secs_f64(id as f64 / rate as f64);
+                thread::sleep(at.saturating_sub(clock.monotonic()));
+                wakeup_latencies.push(clock.monotonic().saturating_sub(at).as_nanos() as i64);
+                let due = clock.wall_ms() + delay();
+                self.ledger.record_send(id, due, self.ledger.now());
+                conns[id % connections].write(template.render(id, due))?;
+            }
             Ok(wakeup_latencies.len())
         })?;
         Ok(wakeup_latencies)
@@ -173,50 +180,20 @@ impl<'a> Workload<'a> {
         let readers: Vec<_> =
             conns.iter().map(BlockingConn::clone_reader).collect::<Result<_, _>>()?;
         let stopped = AtomicBool::new(false);
+        let read = &|mut conn: BlockingConn| loop {
+            if let Err(error) = self.read_responses(&mut conn) {
+                return if stopped.load(Ordering::Acquire) { Ok(()) } else { Err(error) };
+            }
+        };
         thread::scope(|scope| {
-            let readers = readers.into_iter().map(|mut conn| {
-                let stopped = &stopped;
-                scope.spawn(move || {
-                    loop {
-                        match self.read_responses(&mut conn) {
-                            Ok(Some(_)) => {}
-                            _ if stopped.load(Ordering::Acquire) => return Ok(()),
-                            Ok(None) => bail!("the broker closed a connection"),
-                            Err(error) => return Err(error),
-                        }
-                    }
-                })
-            });
-            let readers: Vec<_> = readers.collect();
+            let readers = readers.into_iter().map(|conn| move || read(conn));
+            let reading = scope.spawn(move || run_parallel(readers));
             let sent = send(&mut conns).map(|requests| self.await_responses(requests));
             stopped.store(true, Ordering::Release);
             conns.iter().for_each(BlockingConn::shutdown);
-            readers.into_iter().try_for_each(join_thread)?;
+            reading.join().map_err(|_| anyhow!("a load generator thread panicked"))??;
             sent
         })
-    }
-
-    fn send_at_rate(
-        &self,
-        conns: &mut [BlockingConn],
-        rate: usize,
-        delay: &mut impl FnMut() -> EpochMs,
-    ) -> anyhow::Result<Vec<i64>> {
-        let mut template = SendTemplates::new(self)?;
-        let clock = SystemClock::new();
-        let mut wakeup_latencies = Vec::with_capacity(self.ledger.len());
-        let connections = conns.len();
-        for id in 0..self.ledger.len() {
-            let at = Duration::from_secs_f64(id as f64 / rate as f64);
-            thread::sleep(at.saturating_sub(clock.monotonic()));
-            wakeup_latencies.push(clock.monotonic().saturating_sub(at).as_nanos() as i64);
-            let due = clock.wall_ms() + delay();
-            self.ledger.record_send(id, due, self.ledger.now());
-            if let Some(conn) = conns.get_mut(id % connections) {
-                conn.write(template.render(id, due))?;
-            }
-        }
-        Ok(wakeup_latencies)
     }
 
     /// Waits up to 5 s for the remaining responses.
@@ -227,10 +204,6 @@ impl<'a> Workload<'a> {
             thread::sleep(Duration::from_millis(5));
         }
     }
-}
-
-fn join_thread(thread: thread::ScopedJoinHandle<'_, anyhow::Result<()>>) -> anyhow::Result<()> {
-    thread.join().map_err(|_| anyhow!("a load generator thread panicked"))?
 }
 
 /// The message number of the first generated unique key in `text`.
