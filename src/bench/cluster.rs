@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 
 use super::blocking_client::{self, BlockingConn};
 use super::ledger::TimingLedger;
@@ -50,23 +50,13 @@ impl TempTopic {
             ("order", "false"),
         ];
         BlockingConn::open(topic.broker)?.request_ok(UPDATE_AND_CREATE_TOPIC, &ext)?;
-        topic.await_route()?;
+        // Brokers register topics with name servers asynchronously.
+        let (mut conn, name) = (BlockingConn::open(topic.namesrv)?, topic.name.as_str());
+        wait_for(&format!("the route of the new topic {name}"), Duration::from_secs(40), || {
+            let route = conn.request(request::GET_ROUTEINFO_BY_TOPIC, &[("topic", name)])?;
+            Ok(route.header.code == response::SUCCESS)
+        })?;
         Ok(topic)
-    }
-
-    /// Waits for the route: brokers register topics with name servers asynchronously.
-    fn await_route(&self) -> anyhow::Result<()> {
-        let mut conn = BlockingConn::open(self.namesrv)?;
-        let clock = SystemClock::new();
-        while clock.monotonic() < Duration::from_secs(40) {
-            let response =
-                conn.request(request::GET_ROUTEINFO_BY_TOPIC, &[("topic", &self.name)])?;
-            if response.header.code == response::SUCCESS {
-                return Ok(());
-            }
-            thread::sleep(Duration::from_millis(50));
-        }
-        bail!("the name server has no route for the new topic {} after 40 s", self.name)
     }
 
     /// The number of messages in the topic.
@@ -127,19 +117,28 @@ impl TempTopic {
     }
 }
 
+/// Polls the cluster until `is_reached`.
+pub(super) fn wait_for(
+    what: &str,
+    timeout: Duration,
+    mut is_reached: impl FnMut() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    let clock = SystemClock::new();
+    while !is_reached()? {
+        ensure!(clock.monotonic() < timeout, "timed out after {timeout:?} waiting for {what}");
+        thread::sleep(Duration::from_millis(50));
+    }
+    Ok(())
+}
+
 /// Deletes topics of one cluster after the broker has indexed all their messages. Deleting earlier
 /// crashes a 4.x broker, which unmaps a topic's files while another thread writes them.
 pub(super) fn delete(topics: &[TempTopic], last: &TempTopic) -> anyhow::Result<()> {
     // Messages are indexed in store order across all topics, so one sent to `last` is a barrier.
     let load = Workload { delayed: false, ..Workload::delayed(last.broker, &last.name, 8, 1) };
     load.run_closed_loop(Shape::ONE_AT_A_TIME, |_| Some(0))?;
-    let clock = SystemClock::new();
-    while last.message_count()? == 0 {
-        if clock.monotonic() > Duration::from_secs(60) {
-            bail!("the broker did not index a message within 60 s");
-        }
-        thread::sleep(Duration::from_millis(50));
-    }
+    let is_indexed = || Ok(last.message_count()? > 0);
+    wait_for("the broker to index a message", Duration::from_secs(60), is_indexed)?;
     let (mut broker, mut namesrv) =
         (BlockingConn::open(last.broker)?, BlockingConn::open(last.namesrv)?);
     for topic in topics.iter().chain([last]) {

@@ -10,6 +10,7 @@ use super::POLL_INTERVAL;
 use crate::api::journal::{JournalQueue, Journals, Replication, Role};
 use crate::bench::admin_client::AdminConn;
 use crate::bench::blocking_client::{BlockingConn, find_master};
+use crate::bench::cluster::wait_for;
 use crate::bench::environment::{BenchContext, Subject, Testbed};
 use crate::bench::load_generator::Workload;
 use crate::bench::options::{Options, Shape, Target};
@@ -68,21 +69,15 @@ impl<'a> ReplicatedCluster<'a> {
     /// Waits until the master accepts a send: a slave connects a few seconds after it registers.
     pub(super) fn connect(bench: &'a BenchContext) -> anyhow::Result<Self> {
         let cluster = Self { bench, target: check_target(&bench.options)? };
-        let (testbed, clock) = (cluster.testbed(1)?, SystemClock::new());
+        let (testbed, name) = (cluster.testbed(1)?, &cluster.target.name);
         let load = Workload { delayed: false, ..testbed.workload(bench.options.body) };
-        loop {
+        let what =
+            format!("the master of {name} to confirm a send; check that its slave is connected");
+        wait_for(&what, REPLICATION_TIMEOUT, || {
             load.run_closed_loop(Shape::ONE_AT_A_TIME, |_| Some(0))?;
-            if testbed.ledger.accepted_count() > 0 {
-                return Ok(cluster);
-            }
-            ensure!(
-                clock.monotonic() < REPLICATION_TIMEOUT,
-                "the master of {} confirmed no send within {REPLICATION_TIMEOUT:?}; check that its \
-                 slave is connected",
-                cluster.target.name
-            );
-            thread::sleep(Duration::from_millis(200));
-        }
+            Ok(testbed.ledger.accepted_count() > 0)
+        })?;
+        Ok(cluster)
     }
 
     /// A new topic, with a ledger for `messages` messages.
