@@ -1,5 +1,7 @@
 //! The send request of each kind of client, encoded once and patched per message.
 
+use std::ops::Range;
+
 use anyhow::Context;
 use bytes::Bytes;
 
@@ -46,6 +48,9 @@ pub(in crate::bench) struct SendTemplates {
     traffic: Traffic,
     templates: Vec<SendTemplate>,
     other_topic: Option<SendTemplate>,
+    clock: SystemClock,
+    clock_offset_ms: i64,
+    first_number: usize,
 }
 
 impl SendTemplates {
@@ -66,10 +71,13 @@ impl SendTemplates {
             traffic: load.traffic,
             templates: templates.collect::<Result<_, _>>()?,
             other_topic: other_topic.transpose()?,
+            clock: SystemClock::new(),
+            clock_offset_ms: load.clock_offset.as_millis() as i64,
+            first_number: load.first_number,
         })
     }
 
-    /// Returns the frame for message `id`.
+    /// Returns the frame for message `id`, which is also written to the start of the body.
     pub(in crate::bench) fn render(&mut self, id: usize, due_ms: EpochMs) -> &[u8] {
         let index = xxhash_rust::xxh3::xxh3_64(&id.to_le_bytes()) as usize % self.templates.len();
         let other_topic = self.other_topic.as_mut().filter(|_| is_for_other_topic(id));
@@ -78,30 +86,46 @@ impl SendTemplates {
             Traffic::Orders { topics } => (id % topics, id / topics % QUEUES),
             _ => (0, id % QUEUES),
         };
-        other_topic.unwrap_or(&mut self.templates[index]).render(id, topic, queue, due_ms)
+        let number = self.first_number + id;
+        let (number, name) = match self.traffic {
+            Traffic::Cancels(selection) => (selection.get(number), 0),
+            Traffic::OrderCancels { orders } => (number - orders, 0),
+            Traffic::Named { names } | Traffic::NamedCancels { names } => {
+                (number, Selection { first: 0, count: names }.get(number))
+            }
+            _ => (number, 0),
+        };
+        let template = other_topic.unwrap_or(&mut self.templates[index]);
+        for (digits, value) in [
+            (&template.opaque, FIRST_OPAQUE + id),
+            (&template.number, number),
+            (&template.queue, queue),
+            (&template.topic, topic),
+            (&template.key, number),
+            (&template.name, name),
+            (&template.due, (due_ms + self.clock_offset_ms) as usize),
+            (&template.born, (self.clock.wall_ms() + self.clock_offset_ms) as usize),
+        ] {
+            write_digits(&mut template.frame[digits.clone()], value);
+        }
+        template.frame[template.body_at..][..8].copy_from_slice(&(id as u64).to_be_bytes());
+        &template.frame
     }
 }
 
-/// An encoded send request, and the offsets of the fields that are overwritten per message.
+/// An encoded send request, and the digits that are overwritten per message. A range is empty if
+/// this kind of request lacks the placeholder.
 struct SendTemplate {
     frame: Vec<u8>,
-    opaque_at: usize,
-    number_at: usize,
-    queue_at: usize,
-    /// The digits of the topic, if there are several.
-    topic_at: Option<usize>,
-    /// The digits of the key, if each message has its own.
-    key_at: Option<usize>,
-    /// The digits of the name, and all names.
-    name_at: Option<(usize, Selection)>,
-    traffic: Traffic,
-    /// `None` for messages without a due time.
-    due_at: Option<usize>,
-    born_at: usize,
+    opaque: Range<usize>,
+    number: Range<usize>,
+    queue: Range<usize>,
+    topic: Range<usize>,
+    key: Range<usize>,
+    name: Range<usize>,
+    due: Range<usize>,
+    born: Range<usize>,
     body_at: usize,
-    clock: SystemClock,
-    clock_offset_ms: i64,
-    first_number: usize,
 }
 
 impl SendTemplate {
@@ -109,71 +133,26 @@ impl SendTemplate {
         let mut command = request(load, variant);
         command.header.opaque = FIRST_OPAQUE as i32;
         let frame = command.encode().to_vec();
-        let find = |needle: &str| memchr::memmem::find(&frame, needle.as_bytes());
-        let after = |needle: &str| {
-            let at = find(needle).context("the send template lacks a placeholder")?;
-            anyhow::Ok(at + needle.len())
+        let find = |prefix: &str, placeholder: &str| {
+            let needle = format!("{prefix}{placeholder}");
+            let at = memchr::memmem::find(&frame, needle.as_bytes())?;
+            Some(at + prefix.len()..at + needle.len())
         };
-        let is_order = matches!(variant, Variant::Order { .. });
-        let has_own_key = is_order || matches!(variant, Variant::Keyed | Variant::Compressed);
-        let name_at = match load.traffic {
-            Traffic::Named { names } | Traffic::NamedCancels { names } => {
-                Some((after(NAME_PREFIX)?, Selection { first: 0, count: names }))
-            }
-            _ => None,
-        };
+        let queue_key = format!("\"{}\":\"", SendField::QueueId.key(command.header.code));
+        let missing = "the send template lacks a placeholder";
         Ok(Self {
-            name_at,
-            opaque_at: after("\"opaque\":")?,
-            number_at: after(UNIQUE_KEY_PREFIX)?,
-            queue_at: after(&format!("\"{}\":\"", SendField::QueueId.key(command.header.code)))?,
-            topic_at: is_order.then(|| after(&format!(":\"{}", load.topic))).transpose()?,
-            key_at: has_own_key.then(|| after("order-")).transpose()?,
-            traffic: load.traffic,
-            due_at: has_due_time(load).then(|| after("TIMER_DELIVER_MS\\u0001")).transpose()?,
-            born_at: after(BORN_PLACEHOLDER)? - BORN_PLACEHOLDER.len(),
-            clock: SystemClock::new(),
+            opaque: find("\"opaque\":", &FIRST_OPAQUE.to_string()).context(missing)?,
+            number: find(UNIQUE_KEY_PREFIX, NUMBER_PLACEHOLDER).context(missing)?,
+            queue: find(&queue_key, "0").context(missing)?,
+            topic: find(&format!(":\"{}", load.topic), TOPIC_PLACEHOLDER).unwrap_or_default(),
+            key: find("order-", NUMBER_PLACEHOLDER).unwrap_or_default(),
+            name: find(NAME_PREFIX, NUMBER_PLACEHOLDER).unwrap_or_default(),
+            due: find("TIMER_DELIVER_MS\\u0001", DUE_PLACEHOLDER).unwrap_or_default(),
+            born: find("", BORN_PLACEHOLDER).context(missing)?,
             body_at: frame.len() - command.body.len(),
-            clock_offset_ms: load.clock_offset.as_millis() as i64,
-            first_number: load.first_number,
             frame,
         })
     }
-
-    /// The id is also written to the start of the body.
-    fn render(&mut self, id: usize, topic: usize, queue: usize, due_ms: EpochMs) -> &[u8] {
-        let frame = &mut self.frame;
-        write_digits(&mut frame[self.opaque_at..][..10], FIRST_OPAQUE + id);
-        let number = self.first_number + id;
-        let number = match self.traffic {
-            Traffic::Cancels(selection) => selection.get(number),
-            Traffic::OrderCancels { orders } => number - orders,
-            _ => number,
-        };
-        write_digits(&mut frame[self.number_at..][..NUMBER_PLACEHOLDER.len()], number);
-        write_digits(&mut frame[self.queue_at..][..1], queue);
-        if let Some(topic_at) = self.topic_at {
-            write_digits(&mut frame[topic_at..][..TOPIC_PLACEHOLDER.len()], topic);
-        }
-        if let Some(key_at) = self.key_at {
-            write_digits(&mut frame[key_at..][..NUMBER_PLACEHOLDER.len()], number);
-        }
-        if let Some((name_at, names)) = self.name_at {
-            write_digits(&mut frame[name_at..][..NUMBER_PLACEHOLDER.len()], names.get(number));
-        }
-        if let Some(due_at) = self.due_at {
-            let due_ms = (due_ms + self.clock_offset_ms) as usize;
-            write_digits(&mut frame[due_at..][..DUE_PLACEHOLDER.len()], due_ms);
-        }
-        let born_ms = (self.clock.wall_ms() + self.clock_offset_ms) as usize;
-        write_digits(&mut frame[self.born_at..][..BORN_PLACEHOLDER.len()], born_ms);
-        frame[self.body_at..][..8].copy_from_slice(&(id as u64).to_be_bytes());
-        frame
-    }
-}
-
-fn has_due_time(load: &Workload<'_>) -> bool {
-    load.delayed && load.traffic != Traffic::DelayLevel
 }
 
 fn properties(load: &Workload<'_>, variant: Variant) -> String {
@@ -201,7 +180,7 @@ fn properties(load: &Workload<'_>, variant: Variant) -> String {
     if let Traffic::Named { .. } | Traffic::NamedCancels { .. } = load.traffic {
         properties.push_str(&format!("\u{2}SCHEDULE_NAME\u{1}{NAME_PREFIX}{NUMBER_PLACEHOLDER}"));
     }
-    if has_due_time(load) {
+    if load.delayed && load.traffic != Traffic::DelayLevel {
         // Supported by this proxy and by brokers since 5.0.
         properties.push_str(&format!("\u{2}TIMER_DELIVER_MS\u{1}{DUE_PLACEHOLDER}"));
     } else if load.delayed {
