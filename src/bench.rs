@@ -39,7 +39,7 @@ use std::sync::Arc;
 use std::thread;
 
 use anyhow::Context;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
@@ -56,7 +56,9 @@ use stub_broker::StubBroker;
 
 /// Runs `scenarios` and prints the results. The exit code is 1 if a message was early or lost.
 pub(crate) fn run_all(options: Options, scenarios: Vec<Scenario>) -> anyhow::Result<ExitCode> {
-    scenarios.iter().try_for_each(|it| it.check(&options))?;
+    if scenarios.contains(&Scenario::Journal) {
+        scenarios::check_target(&options)?;
+    }
     let messages = scenarios.iter().map(|it| it.peak_messages(&options)).max().unwrap_or(0);
     let scratch =
         Arc::new(BenchResources::new(&options.data_dir, options.required_disk_bytes(messages))?);
@@ -89,9 +91,6 @@ fn measure(
     scratch: Arc<BenchResources>,
     progress: Progress,
 ) -> anyhow::Result<ExitCode> {
-    let machine = machine::describe(&options.data_dir);
-    let notes = environment_warnings(&options, &scratch);
-    notes.iter().for_each(|note| note!("note: {note}"));
     let bench = BenchContext {
         options,
         scratch,
@@ -100,18 +99,16 @@ fn measure(
         binary: std::env::current_exe()?,
         topics: crate::sync::Mutex::default(),
     };
-    let outcome = run_scenarios(&bench, scenarios, &machine, &notes);
+    let outcome = run_scenarios(&bench, scenarios);
     bench.delete_topics();
     outcome
 }
 
 /// Runs the selected scenarios, prints their results and returns the exit code.
-fn run_scenarios(
-    bench: &BenchContext,
-    scenarios: &[Scenario],
-    machine: &Value,
-    notes: &[String],
-) -> anyhow::Result<ExitCode> {
+fn run_scenarios(bench: &BenchContext, scenarios: &[Scenario]) -> anyhow::Result<ExitCode> {
+    let machine = machine::describe(&bench.options.data_dir);
+    let notes = environment_warnings(&bench.options, &bench.scratch);
+    notes.iter().for_each(|note| note!("note: {note}"));
     let json = bench.options.json;
     // With --json, stdout is reserved for the report and the tables go to stderr.
     let show = |text: &str| match json {
@@ -119,7 +116,7 @@ fn run_scenarios(
         true => io::stderr().write_all(text.as_bytes()).or(Ok(())),
         false => io::stdout().write_all(text.as_bytes()),
     };
-    show(&format!("{}\n", machine::summary_line(machine)))?;
+    show(&format!("{}\n", machine::summary_line(&machine)))?;
     let (mut parts, mut verdicts, mut all_cases) = (Map::new(), Vec::new(), Vec::new());
     for part in scenarios {
         bench.progress.begin(part.name());

@@ -21,6 +21,7 @@ mod transactions;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+pub(super) use self::journal::check_target;
 use super::environment::BenchContext;
 use super::machine::{STOLEN, cpu_share};
 use super::options::{Mix, MixVariant, Options, Part};
@@ -84,14 +85,6 @@ impl Scenario {
             Self::Journal => "hold rate, standby lag and takeover with --journal; needs a --target",
             Self::Names => "replaces by name beside the hold rate, with many names and with one",
             Self::Sustained => "hold rate over --messages sends without a pause",
-        }
-    }
-
-    /// Fails if the options lack something that it needs.
-    pub(super) fn check(self, options: &Options) -> anyhow::Result<()> {
-        match self {
-            Self::Journal => journal::check_target(options).map(drop),
-            _ => Ok(()),
         }
     }
 

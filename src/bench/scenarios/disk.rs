@@ -34,22 +34,13 @@ const RECORD_OVERHEAD_BYTES: usize = 72 + HEADER_BYTES + 73;
 const HEADER_BYTES: usize = 280;
 
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
-    let mut subjects = [
-        (
-            "write and fdatasync".to_owned(),
-            measure_raw_disk as fn(&Path, usize, usize, Duration) -> anyhow::Result<f64>,
-        ),
-        ("store".to_owned(), measure_store as _),
-    ];
+    let (body, slice) = (bench.options.body, bench.options.short_slice());
+    let mut subjects = [("write and fdatasync".to_owned(), false), ("store".to_owned(), true)];
     let cases = BATCH_SIZES.into_iter().map(|batch| {
         let case = format!("{} messages at a time", format_count(batch));
-        alternate(bench, case, bench.options.pairs(), &mut subjects, |subject| {
-            let per_s = subject(
-                &bench.scratch.fresh_dir("disk")?,
-                batch,
-                bench.options.body,
-                bench.options.short_slice(),
-            )?;
+        alternate(bench, case, bench.options.pairs(), &mut subjects, |uses_store| {
+            let write = if *uses_store { measure_store } else { measure_raw_disk };
+            let per_s = write(&bench.scratch.fresh_dir("disk")?, batch, body, slice)?;
             Ok(Sample::default().measured("messages_per_s", per_s))
         })
     });

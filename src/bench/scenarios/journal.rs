@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::ensure;
 
 use self::replicated_cluster::ReplicatedCluster;
-pub(super) use self::replicated_cluster::check_target;
+pub(in crate::bench) use self::replicated_cluster::check_target;
 use super::{alternate, hold, repeat_during};
 use crate::api::journal::Role;
 use crate::bench::environment::{BenchContext, DATA_DIR, PROXY};

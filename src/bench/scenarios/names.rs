@@ -1,11 +1,11 @@
 //! Replaces by name, in rounds, to show costs that grow with the messages that a name has had.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use super::alternate;
 use super::reclaim::{MIB, await_size, bytes_in, capacity_formula};
-use crate::bench::environment::{BenchContext, DATA_DIR};
+use crate::bench::environment::{BenchContext, DATA_DIR, PROXY};
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
 use crate::bench::process::{ProxyProcess, cpu_us, memory_mib};
@@ -49,18 +49,15 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
         ),
     ];
     // Another build may not have names.
-    let mut builds = bench.builds().split_off(usize::from(bench.options.against.is_some()));
-    let cases = cases.into_iter().map(|(case, plan)| {
-        let slice = |binary: &mut PathBuf| run_slice(bench, binary, plan);
-        alternate(bench, case, 1, &mut builds, slice)
-    });
-    cases.collect()
+    let mut proxy = [(PROXY.to_owned(), ())];
+    let measure = |(case, plan)| alternate(bench, case, 1, &mut proxy, |()| run_slice(bench, plan));
+    cases.into_iter().map(measure).collect()
 }
 
-fn run_slice(bench: &BenchContext, binary: &Path, plan: Plan) -> anyhow::Result<Sample> {
-    let plain_per_s = Sender::start(bench, binary)?.send(Traffic::Keyed, bench.options.messages)?;
+fn run_slice(bench: &BenchContext, plan: Plan) -> anyhow::Result<Sample> {
+    let plain_per_s = Sender::start(bench)?.send(Traffic::Keyed, bench.options.messages)?;
     let data = bench.scratch.dir(DATA_DIR);
-    let mut sender = Sender::start(bench, binary)?;
+    let mut sender = Sender::start(bench)?;
     let process = sender.proxy.process.id;
     let traffic = Traffic::Named { names: plan.names };
     sender.send(traffic, plan.names)?;
@@ -114,8 +111,8 @@ fn harmonic_mean(rates: &[f64]) -> f64 {
 }
 
 impl<'a> Sender<'a> {
-    fn start(bench: &'a BenchContext, binary: &Path) -> anyhow::Result<Self> {
-        let proxy = bench.start_proxy(binary, DATA_DIR, &[])?;
+    fn start(bench: &'a BenchContext) -> anyhow::Result<Self> {
+        let proxy = bench.start_proxy(&bench.binary, DATA_DIR, &[])?;
         proxy.await_key_index()?;
         Ok(Self { bench, proxy, sent: 0, rejected: 0 })
     }
