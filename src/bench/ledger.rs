@@ -130,10 +130,7 @@ impl TimingLedger {
     /// The number of accepted messages that have not arrived. This is not accepted minus arrived: a
     /// send that was not confirmed in time may still arrive.
     pub(super) fn missing_count(&self) -> usize {
-        let missing = self.rows.iter().filter(|row| {
-            row.responded.load(Ordering::Acquire) > 0 && row.arrived.load(Ordering::Acquire) == 0
-        });
-        missing.count()
+        (0..self.len()).filter(|id| self.is_missing(*id, EpochMs::MAX)).count()
     }
 
     /// The latency of each accepted send, from its write to its response.

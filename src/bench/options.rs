@@ -76,7 +76,8 @@ impl Options {
     }
 
     /// Estimates the peak disk usage: preallocated segments, plus each message in both the timerlog
-    /// and a slot file.
+    /// and a slot file. It is the formula of docs/guide/capacity.md, without `--min-free` and the
+    /// history.
     pub(super) fn required_disk_bytes(&self, messages: usize) -> u64 {
         (512 << 20) + 2 * messages as u64 * (self.body as u64 + 512)
     }

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
-use crate::remoting::message_id;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{Send, SendField};
 use crate::sync::Mutex;
@@ -22,8 +21,7 @@ pub(super) struct HalfMessageStore {
 impl HalfMessageStore {
     /// Handles a half message send, a lookup or a commit. Returns `None` for other requests.
     pub(super) fn handle(&self, command: &Command) -> Option<Command> {
-        let offset =
-            |key| std::str::from_utf8(command.header.ext.get(key)?).ok()?.parse::<u64>().ok();
+        let offset = |key| command.number::<u64>(key).ok();
         let mut messages = self.messages.lock();
         let mut reply = command.reply(response::SUCCESS, None);
         match command.header.code {
@@ -38,17 +36,11 @@ impl HalfMessageStore {
             request::SEND_MESSAGE | request::SEND_MESSAGE_V2 => {
                 let offset = self.next_offset.fetch_add(1, Ordering::Relaxed);
                 messages.insert(offset, half_message(command, offset)?);
-                let id = message_id::encode(Ipv4Addr::LOCALHOST.into(), 1, offset);
                 // Use the plain offset, so that the id is not mistaken for a held message's.
-                let id = [&id[..16], format!("{offset:016X}").as_bytes()].concat();
-                let fields = [
-                    ("msgId", id),
-                    ("queueOffset", offset.to_string().into_bytes()),
-                    ("queueId", b"0".to_vec()),
-                ];
-                for (key, value) in fields {
-                    reply.header.ext.set(key.into(), value.into());
-                }
+                let id = format!("7F00000100000001{offset:016X}");
+                reply.header.ext.set("msgId".into(), id.into());
+                reply.header.ext.set("queueOffset".into(), offset.to_string().into());
+                reply.header.ext.set("queueId".into(), "0".into());
             }
             _ => return None,
         }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::alternate;
-use super::reclaim::{MIB, await_size, bytes_in, capacity_formula};
+use super::reclaim::{MIB, await_size, bytes_in};
 use crate::bench::environment::{BenchContext, DATA_DIR, PROXY};
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
@@ -77,7 +77,7 @@ fn run_slice(bench: &BenchContext, plan: Plan) -> anyhow::Result<Sample> {
     // The history and the cancel records have their own retention.
     let history = bytes_in(&data.join("history"));
     let cancels = cancel_file_bytes(&data);
-    let formula = capacity_formula(plan.names, bench.options.body);
+    let formula = bench.options.required_disk_bytes(plan.names);
     let (_, bytes) = await_size(&data, formula + history + cancels);
     let pending = sender.proxy.metric("store_pending")? as usize;
     Ok(Sample::default()

@@ -36,7 +36,7 @@ fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
     load.run_closed_loop(Shape::FILL, due)?;
     proxy.await_slot_files(0)?;
     proxy.await_key_index()?;
-    let formula = capacity_formula(messages.div_ceil(20), bench.options.body);
+    let formula = bench.options.required_disk_bytes(messages.div_ceil(20));
     let sample = Sample::default().measured("before_mib", bytes_in(&data) as f64 / MIB);
     let sample = with_background_sends(&proxy, messages, 8, |sends| {
         let start = sends.now();
@@ -57,11 +57,6 @@ fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
             .measured("answer_while_compacting_p99_ms", p99(compacting)))
     })?;
     Ok(sample.counted("messages", load.ledger.accepted_count()))
-}
-
-/// The formula of docs/guide/capacity.md, without `--min-free` and the history.
-pub(super) fn capacity_formula(pending: usize, body_bytes: usize) -> u64 {
-    ((512 << 20) + 2 * pending * (body_bytes + 512)) as u64
 }
 
 /// Waits until the directory has at most `limit` bytes. Returns how long that took, and its size.

@@ -82,20 +82,14 @@ fn run_transaction(
     half.header.set_field(SendField::SysFlag, PREPARED_FLAG);
     let stored = conn.call(&half)?;
     ensure!(stored.header.code == 0, "a half message was rejected: {stored:?}");
-    let text = |key| -> anyhow::Result<&str> {
-        Ok(std::str::from_utf8(stored.header.ext.get(key).context("incomplete send response")?)?)
-    };
-    let log_offset =
-        message_id::offset(text("msgId")?).context("msgId has no commit log offset")?.to_string();
-    let committed = conn.request_ok(
-        request::END_TRANSACTION,
-        &[
-            ("producerGroup", GROUP),
-            ("tranStateTableOffset", text("queueOffset")?),
-            ("commitLogOffset", &log_offset),
-            ("commitOrRollback", "8"),
-            ("msgId", &key),
-        ],
-    );
-    committed.map(drop)
+    let message_id: String = stored.number("msgId")?;
+    let log_offset = message_id::offset(&message_id).context("msgId has no commit log offset")?;
+    let fields = [
+        ("producerGroup", GROUP),
+        ("tranStateTableOffset", &stored.number::<String>("queueOffset")?),
+        ("commitLogOffset", &log_offset.to_string()),
+        ("commitOrRollback", "8"),
+        ("msgId", &key),
+    ];
+    conn.request_ok(request::END_TRANSACTION, &fields).map(drop)
 }
