@@ -29,7 +29,8 @@ pub(crate) async fn run_proxy(
     clock_offset: Duration,
 ) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    app::run(settings, Arc::new(OffsetClock::new(clock_offset))).await
+    let offset_ms = i64::try_from(clock_offset.as_millis()).unwrap_or(i64::MAX);
+    app::run(settings, Arc::new(Shifted { offset_ms, inner: SystemClock::new() })).await
 }
 
 /// Runs the copy-only relay. Terminates TLS if `identity` is given.
@@ -59,46 +60,32 @@ pub(crate) async fn run_copy_relay(
     }
 }
 
-/// The system clock with a fixed offset added to the wall time.
-struct OffsetClock {
+/// A clock or its alarm, with a fixed offset added to the wall time.
+struct Shifted<T> {
     offset_ms: i64,
-    clock: SystemClock,
+    inner: T,
 }
 
-impl OffsetClock {
-    fn new(clock_offset: Duration) -> Self {
-        Self {
-            offset_ms: i64::try_from(clock_offset.as_millis()).unwrap_or(i64::MAX),
-            clock: SystemClock::new(),
-        }
-    }
-}
-
-impl Clock for OffsetClock {
+impl Clock for Shifted<SystemClock> {
     fn wall_ms(&self) -> EpochMs {
-        self.clock.wall_ms().saturating_add(self.offset_ms)
+        self.inner.wall_ms().saturating_add(self.offset_ms)
     }
 
     fn monotonic(&self) -> Duration {
-        self.clock.monotonic()
+        self.inner.monotonic()
     }
 
     fn alarm(&self) -> std::io::Result<Arc<dyn Alarm>> {
-        Ok(Arc::new(OffsetAlarm { offset_ms: self.offset_ms, alarm: self.clock.alarm()? }))
+        Ok(Arc::new(Shifted { offset_ms: self.offset_ms, inner: self.inner.alarm()? }))
     }
 }
 
-struct OffsetAlarm {
-    offset_ms: i64,
-    alarm: Arc<dyn Alarm>,
-}
-
-impl Alarm for OffsetAlarm {
+impl Alarm for Shifted<Arc<dyn Alarm>> {
     fn wait(&self, until: Option<EpochMs>) {
-        self.alarm.wait(until.map(|until| until.saturating_sub(self.offset_ms)));
+        self.inner.wait(until.map(|until| until.saturating_sub(self.offset_ms)));
     }
 
     fn ring(&self) {
-        self.alarm.ring();
+        self.inner.ring();
     }
 }
