@@ -214,12 +214,11 @@ impl FromStr for Target {
     fn from_str(text: &str) -> Result<Self, Invalid> {
         let (name, rest) = text.split_once('=').unwrap_or((text, text));
         let (address, process) = match rest.split_once('@') {
-            Some((address, pid)) => (address, Some(pid.parse().ok())),
-            None => (rest, None),
+            Some((address, pid)) => (address, pid.parse().map(Some)),
+            None => (rest, Ok(None)),
         };
-        let process = process.map_or(Some(None), |pid| pid.map(Some));
         match (address.parse(), process) {
-            (Ok(namesrv), Some(process)) if !name.is_empty() => {
+            (Ok(namesrv), Ok(process)) if !name.is_empty() => {
                 Ok(Self { name: name.to_owned(), namesrv, process })
             }
             _ => Err(Invalid(

@@ -139,15 +139,11 @@ pub(super) fn format_number(value: f64) -> String {
         size if size >= 1.0 => 2,
         _ => 3,
     };
-    let digits = format!("{value:.decimals$}");
-    let whole = digits.find('.').unwrap_or(digits.len());
-    let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        let left = whole.saturating_sub(at);
-        if at > 0 && left > 0 && left.is_multiple_of(3) && !text.ends_with('-') {
-            text.push(',');
-        }
-        text.push(digit);
+    let mut text = format!("{value:.decimals$}");
+    let first_digit = usize::from(text.starts_with('-'));
+    let whole = text.find('.').unwrap_or(text.len());
+    for at in (first_digit + 1..=whole).rev().step_by(3).skip(1) {
+        text.insert(at, ',');
     }
     text
 }
