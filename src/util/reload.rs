@@ -1,8 +1,6 @@
 //! A value loaded from files and reloaded when they change: certificates, accounts, tokens.
 
 use std::fmt;
-use std::fs::File;
-use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
@@ -152,11 +150,7 @@ impl FileStates {
 impl Fingerprint {
     fn of(path: &Path) -> Option<Self> {
         let metadata = path.metadata().ok()?;
-        let hash = || {
-            let mut bytes = Vec::new();
-            File::open(path).ok()?.take(MAX_HASHED_BYTES).read_to_end(&mut bytes).ok()?;
-            Some(xxh3_64(&bytes))
-        };
+        let hash = || read_limited(path, MAX_HASHED_BYTES).ok().map(|bytes| xxh3_64(&bytes));
         // Reading a pipe would take its content away from the loader.
         let content = metadata.is_file().then(hash).flatten();
         Some(Self { modified: metadata.modified().ok(), len: metadata.len(), content })
