@@ -21,9 +21,9 @@ pub struct LogLimiter(Mutex<HashMap<&'static str, KindState>>);
 /// The name in release 0.1.0.
 pub use LogLimiter as Quiet;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct KindState {
-    logged_at: Duration,
+    quiet_until: Duration,
     suppressed: u64,
 }
 
@@ -32,16 +32,12 @@ impl LogLimiter {
     /// suppressed since the last one. `now` is monotonic time.
     pub fn may_log(&self, kind: &'static str, now: Duration) -> Option<u64> {
         let mut kinds = self.0.lock();
-        let Some(state) = kinds.get_mut(kind) else {
-            let fresh = KindState { logged_at: now, suppressed: 0 };
-            kinds.insert(kind, fresh);
-            return Some(0);
-        };
-        if now.saturating_sub(state.logged_at) < MIN_INTERVAL {
+        let state = kinds.entry(kind).or_default();
+        if now < state.quiet_until {
             state.suppressed += 1;
             return None;
         }
-        state.logged_at = now;
+        state.quiet_until = now.saturating_add(MIN_INTERVAL);
         Some(std::mem::take(&mut state.suppressed))
     }
 }
