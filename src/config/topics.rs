@@ -13,7 +13,7 @@ const MAX_ENTRIES: usize = 256;
 const MAX_TOPIC_LEN: usize = 255;
 
 /// A topic name with optional wildcards.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Pattern {
     text: String,
     glob: WildMatch,
@@ -35,12 +35,6 @@ impl Pattern {
     /// Whether the entire topic name matches.
     pub fn matches(&self, topic: &[u8]) -> bool {
         self.glob.matches(&String::from_utf8_lossy(topic))
-    }
-}
-
-impl PartialEq for Pattern {
-    fn eq(&self, other: &Self) -> bool {
-        self.text == other.text
     }
 }
 
