@@ -31,7 +31,6 @@ use self::credentials::AppCredentials;
 use self::descriptor_monitor::{DescriptorMonitor, raise_open_file_limit};
 use self::descriptor_plan::MAX_CLIENTS;
 use self::discovery::{name_servers, open_brokers};
-use self::disk_monitor::DiskMonitor;
 use self::services::SharedServices;
 use self::shutdown::FinalSteps;
 pub(crate) use self::signals::Signals;
@@ -240,7 +239,7 @@ impl App {
             took = ?report.took,
             "timerlog recovered"
         );
-        let AppContext { settings, store, readiness, brokers, .. } = &*self.context;
+        let AppContext { store, readiness, brokers, .. } = &*self.context;
         readiness.set(Latch::Recovered);
         let counted = store.clone();
         self.tasks.spawn_boxed(async move {
@@ -254,20 +253,18 @@ impl App {
             let cluster = brokers.cluster.clone();
             self.tasks.spawn_boxed(async move { cluster.refresh().map(Ok).await });
         }
-        let (store, readiness) = (store.clone(), readiness.clone());
-        let on_failure = settings.config.on_store_failure;
-        let mut disk_monitor = DiskMonitor::new(Arc::clone(&self.context));
-        disk_monitor.check().await;
+        let context = Arc::clone(&self.context);
+        let is_low = context.check_disk(false).await;
         self.tasks.spawn_boxed(async move {
             tokio::select! {
-                () = store.failed() => {}
-                () = disk_monitor.watch() => {}
+                () = context.store.failed() => {}
+                () = context.watch_disk(is_low) => {}
             }
-            readiness.clear(Latch::StoreHealthy);
-            match on_failure {
+            context.readiness.clear(Latch::StoreHealthy);
+            match context.settings.config.on_store_failure {
                 OnStoreFailure::Serve => std::future::pending().await,
                 OnStoreFailure::Exit => {
-                    let why = store.poisoned().unwrap_or_default();
+                    let why = context.store.poisoned().unwrap_or_default();
                     anyhow::bail!("the store failed, and --on-store-failure is exit: {why}")
                 }
             }
