@@ -25,7 +25,7 @@ const DELETE_TOPIC_IN_BROKER: i32 = 215;
 pub(super) struct TempTopic {
     pub(super) name: String,
     pub(super) broker: SocketAddr,
-    namesrv: SocketAddr,
+    pub(super) namesrv: SocketAddr,
 }
 
 impl TempTopic {

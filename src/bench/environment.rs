@@ -36,8 +36,8 @@ pub(super) struct BenchContext {
     pub(super) stub: Arc<StubBroker>,
     /// The path of the current executable.
     pub(super) binary: PathBuf,
-    /// The topics created so far, each with the name of its target.
-    pub(super) topics: Mutex<Vec<(String, TempTopic)>>,
+    /// The topics created so far.
+    pub(super) topics: Mutex<Vec<TempTopic>>,
 }
 
 /// A system under test that accepts delayed sends.
@@ -139,8 +139,7 @@ impl BenchContext {
     /// Creates a topic that is deleted at the end of the benchmark.
     pub(super) fn create_topic(&self, target: &Target) -> anyhow::Result<TempTopic> {
         let topic = TempTopic::create(target, topic_name())?;
-        let mut topics = self.topics.lock();
-        topics.push((target.name.clone(), topic.clone()));
+        self.topics.lock().push(topic.clone());
         Ok(topic)
     }
 
@@ -148,16 +147,16 @@ impl BenchContext {
     pub(super) fn reserve_journal(&self, target: &Target) -> anyhow::Result<String> {
         let name = topic_name();
         let topic = TempTopic::named(target, journal::topic_of(&name))?;
-        self.topics.lock().push((target.name.clone(), topic));
+        self.topics.lock().push(topic);
         Ok(name)
     }
 
     /// Deletes the topics created on targets. Their messages remain in the brokers' files.
     pub(super) fn delete_topics(&self) {
-        let topics = std::mem::take(&mut *self.topics.lock());
+        let mut topics = std::mem::take(&mut *self.topics.lock());
         for target in &self.options.targets {
-            let created = topics.iter().filter(|(name, _)| *name == target.name);
-            let created: Vec<_> = created.map(|(_, topic)| topic.clone()).collect();
+            let created: Vec<_> =
+                topics.extract_if(.., |it| it.namesrv == target.namesrv).collect();
             if created.is_empty() {
                 continue;
             }
