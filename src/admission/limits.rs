@@ -68,7 +68,7 @@ impl Admission {
         grant: Option<Grant>,
     ) -> Result<(), Rejection> {
         let probed = ProbedSize { body: size.body, properties: size.properties };
-        match state.sizes.check(super::topic_of(send), probed, config, grant).await {
+        match state.probe_size(super::topic_of(send), probed, config, grant).await {
             SizeVerdict::TooLarge => {
                 Err(self
                     .illegal(&format!("it rejects a body of {} bytes{RESTART_NOTE}", size.body)))

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::broker_config::{BrokerConfig, DelayLevels};
 use super::cluster::Cluster;
@@ -22,7 +23,6 @@ use super::new_topics::NewTopics;
 use super::pool::Pool;
 use super::reachability::Reachability;
 use super::signature_probe::VerifiedSenders;
-use super::size_probe::SizeProbe;
 use super::topic_probe::{TopicCache, TopicProber};
 use crate::config::format_levels;
 use crate::disk::Disk;
@@ -48,15 +48,27 @@ pub(crate) struct BrokerRegistry {
 
 /// The state of one master, which its slaves share.
 pub(crate) struct BrokerMetadata {
+    pub(super) name: String,
     pub(crate) config: ConfigCache,
     pub(crate) topics: Arc<TopicCache>,
     pub(crate) senders: VerifiedSenders,
     pub(crate) cluster: Cluster,
     pub(crate) pool: Pool,
-    pub(crate) sizes: SizeProbe,
+    pub(super) largest_probe: Mutex<StoredProbe>,
+    /// One size probe at a time, since its result may apply to the messages that wait.
+    pub(super) size_probe_turn: Semaphore,
     pub(super) reachability: Mutex<Reachability>,
     /// Whether a client has connected to its port since the start.
     pub(crate) has_clients: AtomicBool,
+}
+
+/// The largest size probe that a broker has stored.
+#[derive(Default)]
+pub(super) struct StoredProbe {
+    /// [`BrokerConfig::data_version`] at that time. A restart changes it too.
+    pub(super) data_version: Option<Bytes>,
+    pub(super) body: usize,
+    pub(super) total: usize,
 }
 
 /// What the status needs to know about a master.
@@ -109,6 +121,7 @@ impl BrokerRegistry {
             let key = (broker.cluster.clone(), broker.name.clone());
             let last_known = self.without_acl.borrow().contains(&key).then(Arc::default);
             Arc::new(BrokerMetadata {
+                name: broker.name.clone(),
                 config: ConfigCache::new(last_known),
                 topics: Arc::new(TopicCache::with_prober(TopicProber {
                     broker: broker.name.clone(),
@@ -123,7 +136,8 @@ impl BrokerRegistry {
                 pool: pool.clone(),
                 reachability: Mutex::default(),
                 has_clients: AtomicBool::new(false),
-                sizes: SizeProbe::new(&broker.name, cluster, pool),
+                largest_probe: Mutex::default(),
+                size_probe_turn: Semaphore::new(1),
             })
         };
         let mut all = self.by_master.lock();

@@ -6,13 +6,11 @@
 //! rolled back transaction: the broker writes it to the commit log, but to no queue or index.
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::broker_config::{BrokerAclMode, BrokerConfig};
+use super::broker_metadata::{BrokerMetadata, StoredProbe};
 use super::capabilities::Capability;
-use super::cluster::Cluster;
-use super::pool::Pool;
 use crate::acl::{Grant, is_denial};
 use crate::remoting::code::request::SEND_MESSAGE_V2;
 use crate::remoting::code::response::{
@@ -21,7 +19,6 @@ use crate::remoting::code::response::{
 };
 use crate::remoting::command::Command;
 use crate::remoting::send::{ROLLED_BACK, is_too_large};
-use crate::sync::Mutex;
 use crate::util::slowdown::RequestTimeout;
 
 /// Clients time out after 3 s.
@@ -48,36 +45,8 @@ pub(crate) enum SizeVerdict {
     NotProbed,
 }
 
-/// The largest probe that a broker has stored.
-#[derive(Default)]
-struct StoredProbe {
-    /// [`BrokerConfig::data_version`] at that time. A restart changes it too.
-    data_version: Option<Bytes>,
-    body: usize,
-    total: usize,
-}
-
-pub(crate) struct SizeProbe {
-    broker: String,
-    cluster: Cluster,
-    pool: Pool,
-    largest: Mutex<StoredProbe>,
-    /// One probe at a time, since its result may apply to the messages that wait.
-    turn: Semaphore,
-}
-
-impl SizeProbe {
-    pub(super) fn new(broker: &str, cluster: &Cluster, pool: &Pool) -> Self {
-        Self {
-            broker: broker.to_owned(),
-            cluster: cluster.clone(),
-            pool: pool.clone(),
-            largest: Mutex::default(),
-            turn: Semaphore::new(1),
-        }
-    }
-
-    pub(crate) async fn check(
+impl BrokerMetadata {
+    pub(crate) async fn probe_size(
         &self,
         topic: &Bytes,
         size: ProbedSize,
@@ -90,20 +59,24 @@ impl SizeProbe {
             return SizeVerdict::NotProbed;
         }
         let is_known_to_fit = || {
-            let it = self.largest.lock();
+            let it = self.largest_probe.lock();
             it.data_version == config.data_version && size.body <= it.body && total <= it.total
         };
         if is_known_to_fit() {
             return SizeVerdict::Fits;
         }
         let probe = async {
-            let _turn = self.turn.acquire().await.ok()?;
+            let _turn = self.size_probe_turn.acquire().await.ok()?;
             if is_known_to_fit() {
                 return Some(SizeVerdict::Fits);
             }
-            let verdict = self.send(probe_request(topic, size), grant).await?;
+            // Not the pooled connection, because a broker closes it on a frame that is too large.
+            let client = self.pool.own(&self.cluster.master(&self.name)?).await.ok()?;
+            let request = client.sign(probe_request(topic, size), grant);
+            let response = client.call(request, PROBE_TIMEOUT.get()).await.ok()?;
+            let verdict = classify(response.header.code, &response.remark());
             if verdict == SizeVerdict::Fits {
-                self.record(config, size.body, total);
+                self.record_stored_probe(config, size.body, total);
             }
             Some(verdict)
         };
@@ -112,20 +85,13 @@ impl SizeProbe {
     }
 
     /// A broker limits either the body or the total, so the maximum of each is valid.
-    fn record(&self, config: &BrokerConfig, body: usize, total: usize) {
-        let mut largest = self.largest.lock();
+    fn record_stored_probe(&self, config: &BrokerConfig, body: usize, total: usize) {
+        let mut largest = self.largest_probe.lock();
         if largest.data_version != config.data_version {
             *largest = StoredProbe { data_version: config.data_version.clone(), body, total };
         }
         largest.body = largest.body.max(body);
         largest.total = largest.total.max(total);
-    }
-
-    /// Uses a connection of its own, because a broker closes it on a frame that is too large.
-    async fn send(&self, request: Command, grant: Option<Grant>) -> Option<SizeVerdict> {
-        let client = self.pool.own(&self.cluster.master(&self.broker)?).await.ok()?;
-        let response = client.call(client.sign(request, grant), PROBE_TIMEOUT.get()).await.ok()?;
-        Some(classify(response.header.code, &response.remark()))
     }
 }
 
