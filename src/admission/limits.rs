@@ -54,8 +54,14 @@ impl Admission {
         };
         let refreshed = Box::pin(state.config.refreshed(max_age)).await;
         let config = Arc::clone(refreshed.value().unwrap_or(config));
-        self.check_reported_limit(size, &config)?;
-        Ok(config)
+        let Some(limit) = exceeded_limit(size, &config) else { return Ok(config) };
+        let note = if config.size_limit_needs_probe() { RESTART_NOTE } else { "" };
+        let remark = format!(
+            "a message with a body of {} bytes is too large for broker {}: its maxMessageSize is \
+             {limit}{note}",
+            size.body, self.broker.name
+        );
+        Err(Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark))
     }
 
     /// Asks a broker whose reported limit may not be the one in effect. The topic must exist.
@@ -81,21 +87,6 @@ impl Admission {
             }
             SizeVerdict::Fits | SizeVerdict::NoResponse | SizeVerdict::NotProbed => Ok(()),
         }
-    }
-
-    fn check_reported_limit(
-        &self,
-        size: StoredSize,
-        config: &BrokerConfig,
-    ) -> Result<(), Rejection> {
-        let Some(limit) = exceeded_limit(size, config) else { return Ok(()) };
-        let note = if config.size_limit_needs_probe() { RESTART_NOTE } else { "" };
-        let remark = format!(
-            "a message with a body of {} bytes is too large for broker {}: its maxMessageSize is \
-             {limit}{note}",
-            size.body, self.broker.name
-        );
-        Err(Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark))
     }
 
     fn illegal(&self, problem: &str) -> Rejection {
