@@ -165,16 +165,13 @@ impl BrokerConfig {
                 .and_then(|levels| parse_delay_levels(std::str::from_utf8(levels).ok()?).ok())
                 .filter(|levels| !levels.is_empty())
                 .map_or(DelayLevels::Unavailable, DelayLevels::Table),
-            has_pending_levels: false,
             acl,
             has_acl_v2,
-            account: AccountStatus::NotNeeded,
             store: Some(StoreSettings::parse(text)),
             timers: BrokerTimers::parse(text),
             kind: BrokerKind { version, commit_log },
             name: text.value("brokerName").map(|name| String::from_utf8_lossy(name).into_owned()),
-            data_version: None,
-            fingerprint: Fingerprint::default(),
+            ..Self::default()
         }
     }
 

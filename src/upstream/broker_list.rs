@@ -28,10 +28,9 @@ pub(super) fn cluster_request() -> Request {
 }
 
 pub(super) fn parse_brokers(response: UpstreamResponse) -> Result<Addresses, String> {
-    let Command { header, body, .. } = response.into_command();
-    if header.code != SUCCESS {
-        let remark = header.remark.unwrap_or_default();
-        return Err(format!("code {}: {}", header.code, String::from_utf8_lossy(&remark)));
+    let response = response.into_command();
+    if response.header.code != SUCCESS {
+        return Err(format!("code {}: {}", response.header.code, response.remark()));
     }
-    broker_addresses(&body).map_err(|err| err.to_string())
+    broker_addresses(&response.body).map_err(|err| err.to_string())
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::remoting::frame::{Frame, PREFIX_LEN, Prefix, SerializeType};
+use crate::remoting::frame::{Frame, Prefix, SerializeType};
 use crate::remoting::json::{JsonError, Reader};
 
 /// Position of the opaque in a binary header, after code, language and version.
@@ -36,12 +36,7 @@ pub fn readdressed(frame: &Frame, opaque: i32, body: Option<&[u8]>) -> Option<By
         header_len: before.len() + written.len() + after.len(),
         body_len: body.len(),
     };
-    let mut out = Vec::with_capacity(PREFIX_LEN + prefix.header_len + body.len());
-    out.extend_from_slice(&prefix.to_bytes()?);
-    for part in [before, written, after, body] {
-        out.extend_from_slice(part);
-    }
-    Some(Bytes::from(out))
+    Some([&prefix.to_bytes()?[..], before, written, after, body].concat().into())
 }
 
 /// Finds the opaque's digits. If the key is duplicated, the last one wins, as in the decoder.

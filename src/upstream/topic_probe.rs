@@ -195,19 +195,14 @@ fn has_no_write_queues(route: &[u8]) -> bool {
 /// changed fields invalidate the sender's signature.
 fn probe_request(send: &Bytes) -> Option<Command> {
     let mut header = stored::decode(send).ok()?;
-    let changes = match is_retry_topic(Send::of(&header)?.topic()) {
+    if is_retry_topic(Send::of(&header)?.topic()) {
         // The broker checks the group after the queue, and the properties' length after that.
-        true => vec![
-            (SendField::SysFlag, ROLLED_BACK.to_owned()),
-            (SendField::Properties, format!("RTP_PROBE\u{1}{}\u{2}", "x".repeat(1 << 15))),
-        ],
-        false => vec![
-            (SendField::QueueId, INVALID_QUEUE_ID.to_owned()),
-            (SendField::Properties, String::new()),
-        ],
-    };
-    for (field, value) in changes {
-        header.ext.set(field.key(header.code).into(), value.into());
+        let oversized = format!("RTP_PROBE\u{1}{}\u{2}", "x".repeat(1 << 15));
+        header.set_field(SendField::SysFlag, ROLLED_BACK);
+        header.set_field(SendField::Properties, oversized);
+    } else {
+        header.set_field(SendField::QueueId, INVALID_QUEUE_ID);
+        header.set_field(SendField::Properties, "");
     }
     // Since 5.1.0, an empty body causes an exception before the topic is checked.
     Some(Command { serialize: SerializeType::Json, header, body: Bytes::from_static(b"?") })
