@@ -15,13 +15,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite, split};
 use tokio::sync::{OnceCell, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use self::shared_state::ConnectionState;
-use self::writer::OutgoingFrame;
+use self::shared_state::{ConnectionState, OutgoingFrame};
 use super::UpstreamError;
 use super::broker_config::{BrokerConfig, unsigned_request};
 use super::connect_options::ConnectOptions;
@@ -184,8 +184,13 @@ impl Client {
         queue: mpsc::Receiver<OutgoingFrame>,
         state: &Arc<ConnectionState>,
     ) {
-        spawn_boxed(writer::run(write, queue, Arc::clone(state)));
-        spawn_boxed(reader::run(read, outgoing.clone().downgrade(), Arc::clone(state)));
+        let writer = writer::run(write, queue, Arc::clone(state)).map(|written| match written {
+            Ok(()) => "no longer used".to_owned(),
+            Err(err) => format!("cannot write: {err}"),
+        });
+        let reader = reader::run(read, outgoing.downgrade(), Arc::clone(state));
+        spawn_boxed(Arc::clone(state).close_after(writer));
+        spawn_boxed(Arc::clone(state).close_after(reader));
     }
 
     /// Sends a request with a new opaque and waits for the response. A response that arrives after

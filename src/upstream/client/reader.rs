@@ -1,14 +1,13 @@
 //! The reader task of a connection: decodes frames and completes pending requests.
 
-use std::io;
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
-use super::shared_state::ConnectionState;
-use super::writer::OutgoingFrame;
+use super::shared_state::{ConnectionState, OutgoingFrame};
 use crate::remoting::code::response::REQUEST_CODE_NOT_SUPPORTED;
 use crate::remoting::command::Command;
 use crate::remoting::frame::{Frame, Prefix};
@@ -17,24 +16,11 @@ use crate::remoting::header::{FLAG_ONEWAY, FLAG_RESPONSE, Header};
 /// Minimum free buffer space for a read.
 const MIN_READ_BYTES: usize = 64 * 1024;
 
-/// Reads until the connection closes, and records the reason.
+/// Reads until the connection fails, and returns the reason.
 pub(super) async fn run(
-    socket: impl AsyncRead + Unpin,
+    mut socket: impl AsyncRead + Unpin,
     outgoing: mpsc::WeakSender<OutgoingFrame>,
     state: Arc<ConnectionState>,
-) {
-    let why = tokio::select! {
-        biased;
-        () = state.closed.cancelled() => return,
-        why = read(socket, &outgoing, &state) => why,
-    };
-    state.close(&why);
-}
-
-async fn read(
-    mut socket: impl AsyncRead + Unpin,
-    outgoing: &mpsc::WeakSender<OutgoingFrame>,
-    state: &ConnectionState,
 ) -> String {
     let mut buffer = BytesMut::new();
     let mut responses = Vec::new();
@@ -44,9 +30,10 @@ async fn read(
             Ok(0) if buffer.is_empty() => return "the peer disconnected".to_owned(),
             Ok(0) => return "the peer disconnected in the middle of a frame".to_owned(),
             Ok(_) => state.mark_received(),
-            Err(err) => return describe_error(&err),
+            Err(err) if err.kind() == ErrorKind::ConnectionReset => return "reset by peer".into(),
+            Err(err) => return err.to_string(),
         }
-        let read = take_frames(&mut buffer, &mut responses, outgoing);
+        let read = take_frames(&mut buffer, &mut responses, &outgoing);
         state.deliver(&mut responses);
         if let Err(why) = read {
             return why;
@@ -90,11 +77,4 @@ fn reject_request(frame: &Frame, header: Header, outgoing: &mpsc::WeakSender<Out
     let bytes = request.reply(REQUEST_CODE_NOT_SUPPORTED, Some(remark)).encode();
     // If the queue is full, drop the reply in favor of the proxy's own requests.
     drop(outgoing.try_send(OutgoingFrame { bytes, opaque: None }));
-}
-
-fn describe_error(err: &io::Error) -> String {
-    match err.kind() {
-        io::ErrorKind::ConnectionReset => "reset by peer".to_owned(),
-        _ => err.to_string(),
-    }
 }

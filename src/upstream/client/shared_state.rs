@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -45,6 +46,14 @@ struct PendingRequests {
 struct PendingRequest {
     reply: oneshot::Sender<UpstreamResponse>,
     written: Option<Instant>,
+}
+
+/// A frame to write.
+#[derive(Debug)]
+pub(super) struct OutgoingFrame {
+    pub(super) bytes: Bytes,
+    /// The key in the pending table; `None` if no response is expected.
+    pub(super) opaque: Option<i32>,
 }
 
 // === impl ConnectionState ===
@@ -90,14 +99,10 @@ impl ConnectionState {
         self.table.lock().waiting.remove(&opaque);
     }
 
-    /// Keeps the items that have no opaque or whose caller is still waiting.
-    pub(super) fn retain_pending<T>(
-        &self,
-        items: &mut Vec<T>,
-        opaque_of: impl Fn(&T) -> Option<i32>,
-    ) {
+    /// Keeps the frames that have no opaque or whose caller is still waiting.
+    pub(super) fn retain_pending(&self, frames: &mut Vec<OutgoingFrame>) {
         let table = self.table.lock();
-        items.retain(|item| opaque_of(item).is_none_or(|o| table.waiting.contains_key(&o)));
+        frames.retain(|frame| frame.opaque.is_none_or(|o| table.waiting.contains_key(&o)));
     }
 
     /// Records that these requests were written to the socket.
@@ -148,6 +153,15 @@ impl ConnectionState {
         self.closed.cancel();
         // This wakes the callers, which must find the connection closed.
         drop(waiting);
+    }
+
+    /// Runs the reader or the writer while the connection is open. Its result is the close reason.
+    pub(super) async fn close_after(self: Arc<Self>, task: impl Future<Output = String>) {
+        tokio::select! {
+            biased;
+            () = self.closed.cancelled() => {}
+            why = task => self.close(&why),
+        }
     }
 
     /// Closes the connection once nothing has been received for [`RETIRED_IDLE_TIMEOUT`].
