@@ -273,7 +273,7 @@ impl NameServers {
                     // Only servers tried earlier count as timed out. Later ones had less time.
                     let earlier = order.iter().take_while(|tried| tried.id != server.id);
                     for silent in earlier.filter(|tried| !failed.contains(&tried.id)) {
-                        silent.on_failure("request timed out");
+                        silent.set_failure(Some("request timed out".to_owned()));
                     }
                     self.use_server(&server);
                     return Ok((server, response));

@@ -42,39 +42,21 @@ impl NameServer {
     }
 
     pub(super) fn record_result(&self, failure: Option<&UpstreamError>) {
-        match failure {
-            Some(err) => self.on_failure(&err.to_string()),
-            None => self.on_response(),
-        }
+        self.set_failure(failure.map(ToString::to_string));
     }
 
-    pub(super) fn on_failure(&self, why: &str) {
+    /// `None` means that the server has responded. Only changes are logged, at a limited rate.
+    pub(super) fn set_failure(&self, failure: Option<String>) {
         let mut health = self.health.lock();
-        health.failure = Some(why.to_owned());
-        if health.should_log(true) {
-            tracing::warn!(name_server = self.address, why, "name server is down");
+        let has_changed = health.logged_down != failure.is_some();
+        if has_changed && health.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            health.logged = Some(Instant::now());
+            health.logged_down = failure.is_some();
+            match failure.as_deref() {
+                Some(why) => tracing::warn!(name_server = self.address, why, "name server is down"),
+                None => tracing::info!(name_server = self.address, "name server recovered"),
+            }
         }
-    }
-
-    fn on_response(&self) {
-        let mut health = self.health.lock();
-        health.failure = None;
-        if health.should_log(false) {
-            tracing::info!(name_server = self.address, "name server recovered");
-        }
-    }
-}
-
-impl ServerHealth {
-    /// Whether to log this state. Only changes are logged, at a limited rate.
-    fn should_log(&mut self, down: bool) -> bool {
-        let now = Instant::now();
-        let should_log = self.logged_down != down
-            && self.logged.is_none_or(|at| now.saturating_duration_since(at) >= LOG_INTERVAL);
-        if should_log {
-            self.logged = Some(now);
-            self.logged_down = down;
-        }
-        should_log
+        health.failure = failure;
     }
 }
