@@ -8,7 +8,6 @@
 mod files;
 mod merge;
 mod poller;
-mod standby_polling;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

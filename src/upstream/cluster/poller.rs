@@ -1,15 +1,15 @@
 //! Polls the name servers, updates the broker table and the cluster binding, and saves both.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::files::{BrokerTableFile, ClusterFiles};
 use super::merge::{NameServerViews, has_replica};
-use super::standby_polling::{StandbyPoller, StandbyResponse};
 use super::{Addresses, Cluster, ClusterSettings, HasMessages, cluster_request, parse_brokers};
 use crate::remoting::route::BrokerId;
 use crate::upstream::cluster_binding::{ClusterBinding, ClusterIdentity};
@@ -38,7 +38,10 @@ pub(super) struct ClusterPoller {
     nameservers: NameServers,
     settings: ClusterSettings,
     views: NameServerViews,
-    standbys: StandbyPoller,
+    /// Each returns the name server's id, the time of the request, and the brokers.
+    standby_requests: JoinSet<(usize, Instant, Option<Addresses>)>,
+    /// The standbys with a request in flight.
+    busy_standbys: HashSet<usize>,
     /// When each broker first went missing from the responses.
     missing: HashMap<BrokerId, Instant>,
     nameservers_down: bool,
@@ -61,7 +64,8 @@ impl ClusterPoller {
             nameservers,
             settings,
             views: NameServerViews::default(),
-            standbys: StandbyPoller::default(),
+            standby_requests: JoinSet::new(),
+            busy_standbys: HashSet::new(),
             missing: HashMap::new(),
             nameservers_down: false,
             files,
@@ -80,7 +84,8 @@ impl ClusterPoller {
             tokio::select! {
                 _ = tick.tick() => {}
                 Ok(()) = list.changed() => {}
-                Some(StandbyResponse { server, requested, brokers }) = self.standbys.next() => {
+                Some(Ok((server, requested, brokers))) = self.standby_requests.join_next() => {
+                    self.busy_standbys.remove(&server);
                     if let Some(brokers) = brokers.filter(|_| self.nameservers.is_listed(server)) {
                         self.views.record(server, requested, brokers);
                         self.update_table();
@@ -126,7 +131,7 @@ impl ClusterPoller {
                 self.views.set_current(server.id, requested, self.settings.gone_after);
                 self.views.record(server.id, requested, brokers);
                 self.update_table();
-                self.standbys.poll(&self.nameservers, server.id);
+                self.poll_standbys(server.id);
                 self.save().await;
             }
             Err(why) if !std::mem::replace(&mut self.nameservers_down, true) => {
@@ -134,6 +139,19 @@ impl ClusterPoller {
                 tracing::error!(%why, "no name server responds ({all}); using cached brokers");
             }
             Err(_) => {}
+        }
+    }
+
+    /// Polls the other name servers in the background, so that a silent one causes no delay.
+    fn poll_standbys(&mut self, current: usize) {
+        for server in self.nameservers.servers() {
+            if server.id != current && self.busy_standbys.insert(server.id) {
+                let nameservers = self.nameservers.clone();
+                self.standby_requests.spawn(async move {
+                    let requested = Instant::now();
+                    (server.id, requested, nameservers.brokers_at(&server.address).await)
+                });
+            }
         }
     }
 
