@@ -120,11 +120,8 @@ impl Cluster {
     /// Creates a table without polling. Only [`Cluster::learn`] and [`Cluster::forget`] change it.
     pub fn fixed(table: Addresses) -> Self {
         let state = PublishedState::new(table, ClusterBinding::default());
-        Self::with_task(Arc::clone(&state), |mut refresh_rx| async move {
+        Self::with_task(Arc::clone(&state), |_| async move {
             state.reachable.send_replace(true);
-            while let Some(done) = refresh_rx.recv().await {
-                let _ignored = done.send(());
-            }
         })
     }
 
@@ -250,7 +247,7 @@ impl Cluster {
     pub async fn refresh(&self) {
         let (done, waiting) = oneshot::channel();
         if self.refresh_tx.send(done).await.is_ok() {
-            // An error means that the task has stopped, so the table stays unchanged.
+            // The poller drops the sender after the poll, or when it stops.
             drop(waiting.await);
         }
     }

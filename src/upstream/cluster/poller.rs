@@ -102,9 +102,8 @@ impl ClusterPoller {
                 }
             }
             self.poll().await;
-            for done in waiting.drain(..) {
-                let _ignored = done.send(());
-            }
+            // Dropping the senders wakes the callers.
+            waiting.clear();
         }
     }
 
