@@ -20,7 +20,7 @@ use arc_swap::ArcSwap;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::AbortOnDropHandle;
 
 use self::file_format::EndpointsFile;
 pub use self::port_lease::{InUse, Lease};
@@ -133,7 +133,7 @@ pub struct Endpoints {
     advertise: String,
     cluster: Cluster,
     requests: mpsc::Sender<OpenRequest>,
-    _task: Arc<DropGuard>,
+    _task: Arc<AbortOnDropHandle<()>>,
 }
 
 #[derive(Debug, Clone)]
@@ -200,9 +200,8 @@ impl Endpoints {
             cluster: cluster.watch(),
             created,
         };
-        let stop = CancellationToken::new();
-        spawn_boxed(stop.clone().run_until_cancelled_owned(task.run(receiver)));
-        Self { bound, advertise, cluster, requests, _task: Arc::new(stop.drop_guard()) }
+        let task = AbortOnDropHandle::new(spawn_boxed(task.run(receiver)));
+        Self { bound, advertise, cluster, requests, _task: Arc::new(task) }
     }
 
     /// Waits until the ports of all `brokers` are bound and persisted.
@@ -297,20 +296,14 @@ impl EndpointTask {
             tokio::select! {
                 biased;
                 _ = sweep.tick() => self.sweep().await,
-                changed = self.cluster.changed() => match changed {
-                    Ok(()) => self.sync_with_cluster().await,
-                    Err(_) => return,
-                },
-                request = requests.recv() => match request {
-                    Some(OpenRequest { brokers, done }) => {
-                        // Free expired pairs first, since the new brokers may need them.
-                        self.sweep().await;
-                        let outcome = self.open_all(&brokers).await;
-                        // The caller may have stopped waiting.
-                        drop(done.send(outcome));
-                    }
-                    None => return,
-                },
+                Ok(()) = self.cluster.changed() => self.sync_with_cluster().await,
+                Some(OpenRequest { brokers, done }) = requests.recv() => {
+                    // Free expired pairs first, since the new brokers may need them.
+                    self.sweep().await;
+                    let outcome = self.open_all(&brokers).await;
+                    // The caller may have stopped waiting.
+                    drop(done.send(outcome));
+                }
             }
         }
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::AbortOnDropHandle;
 
 use self::file_format::{RoutesFile, into_table};
 use self::lru_cache::RouteTable;
@@ -45,7 +45,7 @@ impl RouteSettings {
 #[derive(Clone)]
 pub struct LastRoutes {
     shared: Arc<Inner>,
-    _writer: Arc<DropGuard>,
+    _writer: Arc<AbortOnDropHandle<()>>,
 }
 
 struct Inner {
@@ -98,10 +98,9 @@ impl LastRoutes {
         let state = Mutex::new(State { table, ..State::default() });
         let (changed, writing) = (Notify::new(), Semaphore::new(1));
         let shared = Arc::new(Inner { state, changed, file, writing, clock, metrics });
-        let stop = CancellationToken::new();
         let writer = Arc::clone(&shared).save_changes(write_after);
-        spawn_boxed(stop.clone().run_until_cancelled_owned(writer));
-        Self { shared, _writer: Arc::new(stop.drop_guard()) }
+        let writer = AbortOnDropHandle::new(spawn_boxed(writer));
+        Self { shared, _writer: Arc::new(writer) }
     }
 
     /// Caches a route from a name server. `standard` means that the client expects standard JSON,

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::AbortOnDropHandle;
 
 use self::files::ClusterFiles;
 pub(crate) use self::merge::replica_ids;
@@ -77,7 +77,7 @@ pub struct Cluster {
     reachable: watch::Receiver<bool>,
     binding: watch::Receiver<ClusterBinding>,
     refresh_tx: mpsc::Sender<oneshot::Sender<()>>,
-    _task: Arc<DropGuard>,
+    _task: Arc<AbortOnDropHandle<()>>,
 }
 
 impl Cluster {
@@ -130,10 +130,9 @@ impl Cluster {
         task: impl FnOnce(mpsc::Receiver<oneshot::Sender<()>>) -> F,
     ) -> Self {
         let (refresh_tx, refresh_rx) = mpsc::channel(16);
-        let stop = CancellationToken::new();
         let (reachable, binding) = (state.reachable.subscribe(), state.binding.subscribe());
-        spawn_boxed(stop.clone().run_until_cancelled_owned(task(refresh_rx)));
-        Self { state, reachable, binding, refresh_tx, _task: Arc::new(stop.drop_guard()) }
+        let task = AbortOnDropHandle::new(spawn_boxed(task(refresh_rx)));
+        Self { state, reachable, binding, refresh_tx, _task: Arc::new(task) }
     }
 
     pub(crate) fn known_brokers(&self) -> &Arc<KnownBrokers> {

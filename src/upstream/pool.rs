@@ -12,7 +12,7 @@ use futures_util::future::{BoxFuture, FutureExt, WeakShared};
 use rand::Rng;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::UpstreamError;
 use super::client::Client;
@@ -128,7 +128,7 @@ impl Dialer {
 struct PoolEntry {
     state: watch::Receiver<ConnectState>,
     connect_now: Arc<Notify>,
-    _task: DropGuard,
+    _task: AbortOnDropHandle<()>,
 }
 
 /// The result of the latest connect attempt; `None` until the first has finished.
@@ -251,7 +251,6 @@ impl Pool {
         }
         let (sender, state) = watch::channel(None);
         let connect_now = Arc::new(Notify::new());
-        let stop = CancellationToken::new();
         let connector = Connector {
             address: address.to_owned(),
             dialer: Arc::clone(&self.shared.dialer),
@@ -259,10 +258,9 @@ impl Pool {
             connect_now: Arc::clone(&connect_now),
             reachable: None,
         };
-        spawn_boxed(stop.clone().run_until_cancelled_owned(connector.run()));
+        let _task = AbortOnDropHandle::new(spawn_boxed(connector.run()));
         let handles = (state.clone(), Arc::clone(&connect_now));
-        let entry = PoolEntry { state, connect_now, _task: stop.drop_guard() };
-        entries.insert(address.to_owned(), entry);
+        entries.insert(address.to_owned(), PoolEntry { state, connect_now, _task });
         handles
     }
 }
