@@ -8,6 +8,7 @@ mod lru_cache;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -54,6 +55,8 @@ struct Inner {
     file: StateFile<RoutesFile>,
     /// Keeps the writes in order.
     writing: Semaphore,
+    /// Cached responses served during the current outage; 0 if there is no outage.
+    served: AtomicU64,
     clock: Arc<dyn Clock>,
     metrics: Metrics,
 }
@@ -64,8 +67,6 @@ struct State {
     /// Whether there are unsaved changes.
     dirty: bool,
     has_write_failed: bool,
-    /// Cached responses served during the current outage; `None` if there is no outage.
-    outage: Option<u64>,
 }
 
 impl LastRoutes {
@@ -97,7 +98,8 @@ impl LastRoutes {
         tracing::debug!(routes = table.len(), "loaded cached routes");
         let state = Mutex::new(State { table, ..State::default() });
         let (changed, writing) = (Notify::new(), Semaphore::new(1));
-        let shared = Arc::new(Inner { state, changed, file, writing, clock, metrics });
+        let served = AtomicU64::new(0);
+        let shared = Arc::new(Inner { state, changed, file, writing, served, clock, metrics });
         let writer = Arc::clone(&shared).save_changes(write_after);
         let writer = AbortOnDropHandle::new(spawn_boxed(writer));
         Self { shared, _writer: Arc::new(writer) }
@@ -141,19 +143,13 @@ impl LastRoutes {
 
     /// Whether routes are currently served from the cache.
     pub fn is_outage(&self) -> bool {
-        self.shared.state.lock().outage.is_some()
+        self.shared.served.load(Ordering::Relaxed) > 0
     }
 
     /// Records that a response was served from the cache, which starts an outage.
     pub fn served(&self) {
         self.shared.metrics.namesrv_last_known.inc();
-        let began = {
-            let mut state = self.shared.state.lock();
-            let began = state.outage.is_none();
-            *state.outage.get_or_insert(0) += 1;
-            began
-        };
-        if began {
+        if self.shared.served.fetch_add(1, Ordering::Relaxed) == 0 {
             tracing::error!(
                 "name servers are unreachable or have no registered brokers; serving cached \
                  routes"
@@ -163,8 +159,8 @@ impl LastRoutes {
 
     /// Records that a name server has responded, which ends an outage.
     pub fn answered(&self) {
-        let ended = self.shared.state.lock().outage.take();
-        if let Some(served) = ended {
+        let served = self.shared.served.swap(0, Ordering::Relaxed);
+        if served > 0 {
             tracing::info!(served, "name servers have recovered; no longer serving cached routes");
         }
     }

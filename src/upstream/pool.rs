@@ -256,7 +256,6 @@ impl Pool {
             dialer: Arc::clone(&self.shared.dialer),
             state: sender,
             connect_now: Arc::clone(&connect_now),
-            reachable: None,
         };
         let _task = AbortOnDropHandle::new(spawn_boxed(connector.run()));
         let handles = (state.clone(), Arc::clone(&connect_now));
@@ -281,12 +280,10 @@ struct Connector {
     dialer: Arc<Dialer>,
     state: watch::Sender<ConnectState>,
     connect_now: Arc<Notify>,
-    /// The state that was last logged.
-    reachable: Option<bool>,
 }
 
 impl Connector {
-    async fn run(mut self) {
+    async fn run(self) {
         let (first, max) = self.dialer.settings.pauses;
         let mut backoff = Backoff::new(first, max);
         loop {
@@ -338,13 +335,12 @@ impl Connector {
         }
     }
 
-    fn log(&mut self, failure: Option<&UpstreamError>) {
-        let before = self.reachable.replace(failure.is_none());
-        match (before, failure) {
-            (None | Some(true), Some(err)) => {
-                tracing::warn!(%err, "upstream server is unreachable")
-            }
-            (Some(false), None) => {
+    /// Logs a change from the published state.
+    fn log(&self, failure: Option<&UpstreamError>) {
+        let had_failed = matches!(*self.state.borrow(), Some(Err(_)));
+        match failure {
+            Some(err) if !had_failed => tracing::warn!(%err, "upstream server is unreachable"),
+            None if had_failed => {
                 tracing::info!(address = self.address, "upstream server is reachable again")
             }
             _ => {}
