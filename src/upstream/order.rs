@@ -3,7 +3,7 @@
 //!
 //! [`crate::session`] reads it from a watch channel, so sends never wait for a poll.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,7 +94,8 @@ fn watch_from(
                 sender.send_replace(Arc::clone(&topics));
             }
             has_file |= !topics.is_empty();
-            if has_file && let Err(err) = file.save(OrderTopicsFile::from_topics(&topics)).await {
+            let topics = topics.iter().map(|it| String::from_utf8_lossy(it).into_owned()).collect();
+            if has_file && let Err(err) = file.save(OrderTopicsFile { topics }).await {
                 // Retried after the next poll. Until then, a restart loads an outdated set.
                 let file = file.path().display();
                 tracing::error!(%file, %err, "cannot save the ordered topics");
@@ -120,14 +121,5 @@ async fn fetch(nameservers: &NameServers) -> Result<OrderTopics, String> {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct OrderTopicsFile {
-    topics: Vec<String>,
-}
-
-impl OrderTopicsFile {
-    fn from_topics(topics: &OrderTopics) -> Self {
-        let text = |topic: &Bytes| String::from_utf8_lossy(topic).into_owned();
-        let mut topics: Vec<_> = topics.iter().map(text).collect();
-        topics.sort_unstable();
-        Self { topics }
-    }
+    topics: BTreeSet<String>,
 }
