@@ -1,8 +1,7 @@
 //! Divides the open file limit between the store, the proxy's own connections, the admin port and
 //! the clients. `docs/guide/capacity.md` states the same formula.
 
-use crate::net::connection_gate::ClientPort;
-use crate::net::descriptor_budget::Shares;
+use crate::net::descriptor_budget::{ClientPort, Shares};
 use crate::store::max_open_slot_files;
 
 pub(super) const MAX_CLIENTS: u64 = 10_000;

@@ -10,6 +10,23 @@ use tokio_util::sync::CancellationToken;
 
 use crate::sync::Mutex;
 
+/// The kind of port that a client connects to.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum ClientPort {
+    NameServer,
+    Broker,
+}
+
+impl ClientPort {
+    /// The file descriptors per connection. A broker port also needs an upstream connection.
+    pub(crate) const fn cost(self) -> u64 {
+        match self {
+            Self::NameServer => 1,
+            Self::Broker => 2,
+        }
+    }
+}
+
 /// How the descriptors are divided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Shares {
@@ -44,17 +61,19 @@ struct State {
     shares: Shares,
     /// Includes the connections that were told to close and are still open.
     used: u64,
+    /// The open connections, indexed by [`ClientPort`].
+    open: [usize; 2],
     next_number: u64,
     /// The cost of each connection that was not told to close, oldest first.
     revocable: BTreeMap<u64, (u64, CancellationToken)>,
 }
 
-/// The descriptors of one connection, returned on drop.
+/// The descriptors of one connection, returned on drop. Keep it until the sockets are closed.
 #[derive(Debug)]
 pub(crate) struct DescriptorPermit {
     budget: DescriptorBudget,
     number: u64,
-    cost: u64,
+    port: ClientPort,
     revoked: CancellationToken,
 }
 
@@ -82,36 +101,39 @@ impl DescriptorBudget {
         self.0.lock().shares.admin_connections
     }
 
-    pub(super) fn name_server_connections(&self) -> usize {
-        self.0.lock().shares.name_server_connections
-    }
-
-    /// Takes `cost` descriptors from the clients' share. `None` if it has fewer left.
-    pub(super) fn take(&self, cost: u64) -> Option<DescriptorPermit> {
+    /// Takes a connection's descriptors from the clients' share. `None` if it has fewer left, or if
+    /// this kind of port has reached its limit.
+    pub(super) fn take(&self, port: ClientPort, limit: usize) -> Option<DescriptorPermit> {
         let mut state = self.0.lock();
-        if state.used + cost > state.shares.clients {
+        let limit = match port {
+            ClientPort::NameServer => limit.min(state.shares.name_server_connections),
+            ClientPort::Broker => limit,
+        };
+        if state.open[port as usize] >= limit || state.used + port.cost() > state.shares.clients {
             return None;
         }
         let number = state.next_number;
         let revoked = CancellationToken::new();
-        state.used += cost;
+        state.used += port.cost();
+        state.open[port as usize] += 1;
         state.next_number += 1;
-        state.revocable.insert(number, (cost, revoked.clone()));
-        Some(DescriptorPermit { budget: self.clone(), number, cost, revoked })
+        state.revocable.insert(number, (port.cost(), revoked.clone()));
+        Some(DescriptorPermit { budget: self.clone(), number, port, revoked })
     }
 }
 
 impl DescriptorPermit {
     /// Is cancelled when the connection must close, because the proxy needs its descriptors.
-    pub(super) fn revoked(&self) -> &CancellationToken {
-        &self.revoked
+    pub(crate) fn revoked(&self) -> CancellationToken {
+        self.revoked.clone()
     }
 }
 
 impl Drop for DescriptorPermit {
     fn drop(&mut self) {
         let mut state = self.budget.0.lock();
-        state.used -= self.cost;
+        state.used -= self.port.cost();
+        state.open[self.port as usize] -= 1;
         state.revocable.remove(&self.number);
     }
 }
@@ -128,26 +150,42 @@ mod tests {
     fn connections_of_any_cost_share_one_budget() {
         let budget = DescriptorBudget::default();
         budget.set_shares(shares(4, 4));
-        let first = budget.take(2).unwrap();
-        let _second = budget.take(1).unwrap();
-        assert!(budget.take(2).is_none());
-        let _third = budget.take(1).unwrap();
-        assert!(budget.take(1).is_none());
+        let first = budget.take(ClientPort::Broker, usize::MAX).unwrap();
+        let _second = budget.take(ClientPort::NameServer, usize::MAX).unwrap();
+        assert!(budget.take(ClientPort::Broker, usize::MAX).is_none());
+        let _third = budget.take(ClientPort::NameServer, usize::MAX).unwrap();
+        assert!(budget.take(ClientPort::NameServer, usize::MAX).is_none());
         drop(first);
-        assert!(budget.take(2).is_some());
+        assert!(budget.take(ClientPort::Broker, usize::MAX).is_some());
+    }
+
+    #[test]
+    fn each_kind_of_port_has_its_own_limit() {
+        let budget = DescriptorBudget::default();
+        budget.set_shares(Shares { name_server_connections: 1, ..Shares::default() });
+        let _name_server = budget.take(ClientPort::NameServer, 2).unwrap();
+        assert!(budget.take(ClientPort::NameServer, 2).is_none());
+        let broker = budget.take(ClientPort::Broker, 1).unwrap();
+        assert!(budget.take(ClientPort::Broker, 1).is_none());
+        drop(broker);
+        assert!(budget.take(ClientPort::Broker, 1).is_some());
     }
 
     #[test]
     fn a_smaller_share_closes_the_newest_connections_once() {
         let budget = DescriptorBudget::default();
-        let mut permits: Vec<_> = (0..4).map(|_| budget.take(2).unwrap()).collect();
+        let mut permits: Vec<_> =
+            (0..4).map(|_| budget.take(ClientPort::Broker, usize::MAX).unwrap()).collect();
         assert_eq!(budget.set_shares(shares(2, 8)), 0);
         assert_eq!(budget.set_shares(shares(2, 5)), 2);
         assert_eq!(budget.set_shares(shares(5, 5)), 0);
         let revoked: Vec<_> = permits.iter().map(|it| it.revoked().is_cancelled()).collect();
         assert_eq!(revoked, [false, false, true, true]);
-        assert!(budget.take(1).is_none(), "closing connections still have their descriptors");
+        assert!(
+            budget.take(ClientPort::NameServer, usize::MAX).is_none(),
+            "closing connections still have their descriptors"
+        );
         permits.truncate(2);
-        assert!(budget.take(1).is_some());
+        assert!(budget.take(ClientPort::NameServer, usize::MAX).is_some());
     }
 }
