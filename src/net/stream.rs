@@ -18,24 +18,11 @@ use tokio_util::either::Either;
 #[derive(Debug)]
 pub(crate) enum MaybeTlsStream {
     Plain(TcpStream),
-    Tls(Box<PeekableTlsStream>),
+    Tls(Box<TlsStream<TcpStream>>, ReadAhead),
 }
 
 /// A plaintext or TLS stream without read-ahead.
 pub(crate) type Stream = Either<TcpStream, TlsStream<TcpStream>>;
-
-#[derive(Debug)]
-pub(crate) struct PeekableTlsStream {
-    stream: TlsStream<TcpStream>,
-    ahead: ReadAhead,
-}
-
-impl PeekableTlsStream {
-    /// Call this before any read, or the read-ahead byte is lost.
-    pub(crate) fn into_inner(self) -> TlsStream<TcpStream> {
-        self.stream
-    }
-}
 
 /// The result of reading ahead: a byte, EOF or an error.
 type ReadAhead = Option<io::Result<Option<u8>>>;
@@ -48,7 +35,7 @@ impl From<TcpStream> for MaybeTlsStream {
 
 impl From<TlsStream<TcpStream>> for MaybeTlsStream {
     fn from(stream: TlsStream<TcpStream>) -> Self {
-        Self::Tls(Box::new(PeekableTlsStream { stream, ahead: None }))
+        Self::Tls(Box::new(stream), None)
     }
 }
 
@@ -57,7 +44,7 @@ impl MaybeTlsStream {
     pub(crate) fn socket(&self) -> &TcpStream {
         match self {
             Self::Plain(socket) => socket,
-            Self::Tls(encrypted) => encrypted.stream.get_ref().0,
+            Self::Tls(stream, _) => stream.get_ref().0,
         }
     }
 
@@ -65,7 +52,7 @@ impl MaybeTlsStream {
     pub(crate) fn into_stream(self) -> Stream {
         match self {
             Self::Plain(socket) => Either::Left(socket),
-            Self::Tls(encrypted) => Either::Right(encrypted.into_inner()),
+            Self::Tls(stream, _) => Either::Right(*stream),
         }
     }
 
@@ -76,9 +63,8 @@ impl MaybeTlsStream {
                 let (read, write) = socket.split();
                 (ReadSide::Plain(read), WriteSide::Plain(write))
             }
-            Self::Tls(encrypted) => {
-                let PeekableTlsStream { stream, ahead } = &mut **encrypted;
-                let (read, write) = split(stream);
+            Self::Tls(stream, ahead) => {
+                let (read, write) = split(&mut **stream);
                 (ReadSide::Tls(read, ahead), WriteSide::Tls(write))
             }
         }
@@ -94,11 +80,9 @@ impl MaybeTlsStream {
         self.readable().await;
         match self {
             Self::Plain(socket) => Ok(socket.peek(&mut [0]).await? > 0),
-            Self::Tls(encrypted) => match &encrypted.ahead {
-                Some(Ok(byte)) => Ok(byte.is_some()),
-                Some(Err(err)) => Err(err.kind().into()),
-                None => Ok(false),
-            },
+            Self::Tls(_, Some(Ok(byte))) => Ok(byte.is_some()),
+            Self::Tls(_, Some(Err(err))) => Err(err.kind().into()),
+            Self::Tls(_, None) => Ok(false),
         }
     }
 
@@ -119,7 +103,7 @@ impl MaybeTlsStream {
     pub(crate) async fn shutdown(&mut self) -> io::Result<()> {
         match self {
             Self::Plain(socket) => socket.shutdown().await,
-            Self::Tls(encrypted) => encrypted.stream.shutdown().await,
+            Self::Tls(stream, _) => stream.shutdown().await,
         }
     }
 }

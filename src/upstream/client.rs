@@ -159,8 +159,8 @@ impl Client {
             MaybeTlsStream::Plain(socket) => {
                 Self::spawn_tasks(socket.into_split(), &outgoing, queue, &state)
             }
-            MaybeTlsStream::Tls(stream) => {
-                Self::spawn_tasks(split(stream.into_inner()), &outgoing, queue, &state)
+            MaybeTlsStream::Tls(stream, _) => {
+                Self::spawn_tasks(split(*stream), &outgoing, queue, &state)
             }
         }
         let shared = Arc::new(Inner {
