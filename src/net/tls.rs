@@ -63,7 +63,10 @@ impl Tls {
         let upstream = UpstreamConnector::read(settings)?.map(Arc::new);
         let cert_paths = settings.own.iter().chain(&settings.to_brokers);
         let cert_paths = cert_paths.map(|identity| identity.cert.clone()).collect();
-        let acceptor = |mode, ca| ClientAcceptor::read(mode, settings.own.as_ref(), ca);
+        let acceptor = |mode: ClientTls, ca: Option<PathBuf>| {
+            let identity = settings.own.clone().filter(|_| mode != ClientTls::Off);
+            identity.map(|it| ClientAcceptor::read(mode, it, ca)).transpose()
+        };
         let peers = settings.admin_ca.clone().map(UpstreamConnector::for_peers).transpose()?;
         Ok(Self {
             clients: acceptor(settings.clients, settings.client_ca.clone())?,
@@ -83,11 +86,8 @@ impl Tls {
 
     /// The earliest expiry of this proxy's certificates, in Unix seconds.
     fn expires_at(&self) -> Option<i64> {
-        self.cert_paths
-            .iter()
-            .filter_map(|path| pem_files::expiry(path))
-            .map(|end| end.timestamp())
-            .min()
+        let periods = self.cert_paths.iter().filter_map(|path| pem_files::validity(path));
+        periods.map(|valid| valid.not_after.timestamp()).min()
     }
 
     /// Reloads changed files forever, keeping the previous configuration if one is invalid. Logs
@@ -96,11 +96,9 @@ impl Tls {
         let mut last_warned: Option<Instant> = None;
         let mut poll = reload::PollTimer::default();
         loop {
-            let (tls, is_warning_due) = (
-                self.clone(),
-                last_warned
-                    .is_none_or(|last_warned| last_warned.elapsed() > EXPIRY_WARNING_INTERVAL),
-            );
+            let tls = self.clone();
+            let is_warning_due =
+                last_warned.is_none_or(|at| at.elapsed() > EXPIRY_WARNING_INTERVAL);
             let expires_at = metrics.tls_expires_at.clone();
             let check = move || {
                 let should_warn = tls.reload() || is_warning_due;
@@ -180,27 +178,19 @@ impl AcceptError {
 
 impl ClientAcceptor {
     /// With `ca`, clients must present a certificate issued by one of its CAs.
-    fn read(
-        mode: ClientTls,
-        identity: Option<&Identity>,
-        ca: Option<PathBuf>,
-    ) -> Result<Option<Arc<Self>>, Invalid> {
-        let Some(identity) = identity.filter(|_| mode != ClientTls::Off).cloned() else {
-            return Ok(None);
-        };
-        let paths: Vec<_> = identity.files().chain(ca.clone()).collect();
+    fn read(mode: ClientTls, own: Identity, ca: Option<PathBuf>) -> Result<Arc<Self>, Invalid> {
+        let paths: Vec<_> = own.files().chain(ca.clone()).collect();
         let config = Reloadable::read(
             "--tls-cert",
             move || paths.clone(),
-            move || server_config(&identity, ca.as_ref()).map(Arc::new),
+            move || server_config(&own, ca.as_ref()).map(Arc::new),
         )?;
-        Ok(Some(Arc::new(Self { config, is_required: mode == ClientTls::Required })))
+        Ok(Arc::new(Self { config, is_required: mode == ClientTls::Required }))
     }
 
     /// An acceptor that rejects plaintext clients.
     pub(crate) fn tls_only(identity: Identity) -> Result<Arc<Self>, Invalid> {
-        let acceptor = Self::read(ClientTls::Required, Some(&identity), None)?;
-        acceptor.ok_or_else(|| Invalid("no server certificate is configured".to_owned()))
+        Self::read(ClientTls::Required, identity, None)
     }
 
     /// Detects TLS from the client's first byte, and performs the handshake if needed.

@@ -10,7 +10,6 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use x509_parser::certificate::Validity;
 use x509_parser::parse_x509_certificate;
-use x509_parser::time::ASN1Time;
 
 use crate::clock::EpochMs;
 use crate::config::Invalid;
@@ -58,12 +57,7 @@ fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Invali
     }
 }
 
-/// When a certificate expires.
-pub(super) fn expiry(path: &Path) -> Option<ASN1Time> {
-    validity(path).map(|valid| valid.not_after)
-}
-
-fn validity(path: &Path) -> Option<Validity> {
+pub(super) fn validity(path: &Path) -> Option<Validity> {
     let leaf = load_certificates(path).ok()?.into_iter().next()?;
     let (_, leaf) = parse_x509_certificate(&leaf).ok()?;
     Some(leaf.validity().clone())
