@@ -42,14 +42,8 @@ impl From<JsonError> for RouteError {
 
 /// Every broker address in a 105 or 106 body.
 pub fn broker_addresses(body: &[u8]) -> Result<BTreeMap<BrokerId, String>, RouteError> {
-    let mut addresses = BTreeMap::new();
-    for_each_address(body, &mut |token| {
-        if let AddressToken::Broker(broker, address) = token {
-            addresses.insert(broker, utf8(&address)?);
-        }
-        Ok(())
-    })?;
-    Ok(addresses)
+    let brokers = find_addresses(body)?.brokers;
+    brokers.into_iter().map(|(broker, address)| Ok((broker, utf8(&address)?))).collect()
 }
 
 /// Replaces every broker address with the proxy endpoint from `mapper`: the values of `brokerAddrs`
@@ -59,20 +53,14 @@ pub fn broker_addresses(body: &[u8]) -> Result<BTreeMap<BrokerId, String>, Route
 /// brokers in this body first, since it may be older than the mapper's table. An unknown address is
 /// an error, so a real address never reaches a client.
 pub fn rewrite(body: &[u8], mapper: &dyn AddressMapper) -> Result<Vec<u8>, RouteError> {
-    let (mut replacements, mut others) = (Vec::new(), Vec::new());
-    let mut in_body = BTreeMap::new();
-    for_each_address(body, &mut |token| {
-        match token {
-            AddressToken::Broker(broker, address) => {
-                let real = utf8(&address)?;
-                let replacement = mapper.by_id(&broker).ok_or_else(|| no_endpoint(&real))?;
-                replacements.push((address.span(), json_string(&replacement)));
-                in_body.insert(real, replacement);
-            }
-            AddressToken::Address(address) => others.push(address),
-        }
-        Ok(())
-    })?;
+    let BodyAddresses { brokers, others } = find_addresses(body)?;
+    let (mut replacements, mut in_body) = (Vec::new(), BTreeMap::new());
+    for (broker, address) in brokers {
+        let real = utf8(&address)?;
+        let replacement = mapper.by_id(&broker).ok_or_else(|| no_endpoint(&real))?;
+        replacements.push((address.span(), json_string(&replacement)));
+        in_body.insert(real, replacement);
+    }
     for address in others {
         let real = utf8(&address)?;
         let known = in_body.get(&real).cloned().or_else(|| mapper.by_address(&real));
@@ -259,33 +247,32 @@ pub fn kv_keys(body: &[u8]) -> Result<HashSet<Bytes>, RouteError> {
 
 // === locating addresses ===
 
-/// An address and its position in a body.
-enum AddressToken<'a> {
-    /// A value of `brokerAddrs`.
-    Broker(BrokerId, Text<'a>),
-    /// `brokerAddr`, or a key of `filterServerTable`.
-    Address(Text<'a>),
+/// The addresses in a body, with their positions.
+struct BodyAddresses<'a> {
+    /// The values of `brokerAddrs`.
+    brokers: Vec<(BrokerId, Text<'a>)>,
+    /// `brokerAddr`, and the keys of `filterServerTable`.
+    others: Vec<Text<'a>>,
 }
 
-/// Calls `visit` for every address of a 105, 106 or 304 body.
-fn for_each_address<'a>(
-    body: &'a [u8],
-    visit: &mut dyn FnMut(AddressToken<'a>) -> Result<(), RouteError>,
-) -> Result<(), RouteError> {
+/// Finds every address of a 105, 106 or 304 body.
+fn find_addresses(body: &[u8]) -> Result<BodyAddresses<'_>, RouteError> {
+    let (mut brokers, mut others) = (Vec::new(), Vec::new());
     for_each_member(body, &mut |reader, key| match key {
-        b"brokerDatas" => for_each_value(reader, &mut |reader| visit_broker(reader, visit)),
-        b"brokerAddrTable" => for_each_field(reader, &mut |reader, _| visit_broker(reader, visit)),
+        b"brokerDatas" => for_each_value(reader, &mut |it| read_replicas(it, &mut brokers)),
+        b"brokerAddrTable" => for_each_field(reader, &mut |it, _| read_replicas(it, &mut brokers)),
         b"filterServerTable" if reader.null() => Ok(()),
         b"filterServerTable" => reader.object(|reader, broker| {
-            visit(AddressToken::Address(broker))?;
+            others.push(broker);
             Ok(reader.skip()?)
         }),
-        b"brokerAddr" => match reader.text()? {
-            Some(address) => visit(AddressToken::Address(address)),
-            None => Ok(()),
-        },
+        b"brokerAddr" => {
+            others.extend(reader.text()?);
+            Ok(())
+        }
         _ => Ok(reader.skip()?),
-    })
+    })?;
+    Ok(BodyAddresses { brokers, others })
 }
 
 /// One `{"brokerAddrs":{id:"host:port"},"brokerName":..,"cluster":..}`.
@@ -324,10 +311,10 @@ fn parse_id(id: &Text<'_>) -> Result<i64, RouteError> {
     utf8(id)?.parse().map_err(|_| RouteError("broker id is not an integer".to_owned()))
 }
 
-/// Calls `visit` for every address of the next broker.
-fn visit_broker<'a>(
+/// Adds every address of the next broker to `found`.
+fn read_replicas<'a>(
     reader: &mut Reader<'a>,
-    visit: &mut dyn FnMut(AddressToken<'a>) -> Result<(), RouteError>,
+    found: &mut Vec<(BrokerId, Text<'a>)>,
 ) -> Result<(), RouteError> {
     let BrokerData { name, cluster, replicas, .. } = broker_data(reader)?;
     let mut addresses = Vec::new();
@@ -337,8 +324,7 @@ fn visit_broker<'a>(
     }
     let name = name.ok_or_else(|| RouteError("broker entry has no brokerName".to_owned()))?;
     for (id, address) in addresses {
-        let broker = BrokerId { cluster: cluster.clone(), name: name.clone(), id };
-        visit(AddressToken::Broker(broker, address))?;
+        found.push((BrokerId { cluster: cluster.clone(), name: name.clone(), id }, address));
     }
     Ok(())
 }
