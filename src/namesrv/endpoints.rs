@@ -10,7 +10,6 @@ mod port_lease;
 mod ports;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -363,7 +362,7 @@ impl EndpointTask {
         }
         if let Err(err) = self.save().await {
             for (_, pair) in pairs {
-                self.ports.release(pair);
+                self.ports.mark_free(pair.port);
             }
             self.assigned = self.saved.clone();
             return Err(err);
@@ -446,10 +445,6 @@ impl EndpointTask {
         self.published.store(Arc::new(bound));
         Ok(())
     }
-}
-
-fn is_port_unavailable(err: &io::Error) -> bool {
-    matches!(err.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied)
 }
 
 #[cfg(test)]

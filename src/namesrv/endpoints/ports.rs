@@ -5,12 +5,12 @@
 //! so no assignment leaves an unusable gap.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 
 use tokio::net::{TcpListener, TcpSocket};
 
-use super::{EndpointError, EndpointListener, is_port_unavailable};
+use super::{EndpointError, EndpointListener};
 use crate::config::BrokerPorts;
 use crate::config::broker_map::{BrokerMap, VIP};
 use crate::remoting::route::BrokerId;
@@ -86,11 +86,6 @@ impl PortAllocator {
         })
     }
 
-    /// Closes a pair that was never published.
-    pub(super) fn release(&mut self, pair: PortPair) {
-        self.mark_free(pair.port);
-    }
-
     /// Makes a pair available again. Its listeners are closed, or about to be.
     pub(super) fn mark_free(&mut self, port: u16) {
         self.bound.remove(&port);
@@ -142,9 +137,11 @@ impl PortAllocator {
 
     fn listen(&self, port: u16) -> Option<TcpListener> {
         let address = SocketAddr::new(self.ip, port);
-        match listen(address) {
+        match bind(address).and_then(|socket| socket.listen(LISTEN_BACKLOG)) {
             Ok(listener) => Some(listener),
-            Err(err) if is_port_unavailable(&err) => {
+            Err(err)
+                if matches!(err.kind(), ErrorKind::AddrInUse | ErrorKind::PermissionDenied) =>
+            {
                 tracing::debug!(%address, %err, "port is unavailable");
                 None
             }
@@ -154,10 +151,6 @@ impl PortAllocator {
             }
         }
     }
-}
-
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    bind(address)?.listen(LISTEN_BACKLOG)
 }
 
 /// Reserves a port without listening on it, so connections to it are refused.
