@@ -204,14 +204,10 @@ impl RequestContext {
             SendContents::Batch { held, cancels } => (held, cancels),
             SendContents::Single { due_ms, kind, expire_ms } => {
                 let hold = record(request, due_ms, Some(kind), expire_ms);
-                let Reservation { budget: spent, permit } = reservation;
                 let callback =
-                    self.responses.hold_callback(pending.with_recall_handle(&hold), permit, spent);
-                return shared.hold(
-                    &broker.cluster,
-                    hold,
-                    shared.after_journal(&broker.name, callback),
-                );
+                    self.responses.hold_callback(pending.with_recall_handle(&hold), reservation);
+                let callback = shared.after_journal(&broker.name, callback);
+                return shared.hold(&broker.cluster, hold, callback);
             }
         };
         let record = |it: &BatchMember| record(&it.send, it.due_ms, it.kind, it.schedule.expire_ms);
@@ -231,8 +227,7 @@ impl RequestContext {
         if let Some(requests) = shared.requests.as_ref().filter(|_| is_mixed) {
             return self.hold_mixed_batch(requests, holds, recalls, pending, reservation);
         }
-        let Reservation { budget: spent, permit } = reservation;
-        let callbacks = self.responses.batch_callbacks(pending, permit, spent, holds.len());
+        let callbacks = self.responses.batch_callbacks(pending, reservation, holds.len());
         let callbacks = callbacks.into_iter().map(|it| shared.after_journal(&broker.name, it));
         shared.hold_all(&broker.cluster, holds.into_iter().zip(callbacks).collect());
     }

@@ -94,35 +94,28 @@ impl ResponseQueue {
     pub(super) fn hold_callback(
         self: &Arc<Self>,
         pending: PendingResponse,
-        permit: ResponsePermit,
-        budget: BudgetPermit,
+        reservation: Reservation,
     ) -> HoldCallback {
-        let mut responder = HoldResponder {
-            queue: Arc::clone(self),
-            unsent: Some((pending, permit)),
-            _budget: budget,
-        };
-        Box::new(move |outcome| responder.complete(outcome))
+        let content =
+            ResponseContent::Held { pending, outcome: Outcome::Refused(HoldError::Closed) };
+        let mut responder =
+            Responder { queue: Arc::clone(self), unsent: Some((content, reservation)) };
+        Box::new(move |outcome| responder.set_outcome(0, outcome))
     }
 
     /// Like [`Self::hold_callback`], for a batch of `count` holds with a single response.
     pub(super) fn batch_callbacks(
         self: &Arc<Self>,
         pending: PendingResponse,
-        permit: ResponsePermit,
-        budget: BudgetPermit,
+        reservation: Reservation,
         count: usize,
     ) -> Vec<HoldCallback> {
         let outcomes = vec![Outcome::Refused(HoldError::Closed); count];
-        let responder = Arc::new(BatchResponder {
-            queue: Arc::clone(self),
-            unsent: Some((pending, permit)),
-            outcomes: Mutex::new(outcomes),
-            _budget: budget,
-        });
+        let unsent = Some((ResponseContent::BatchHeld { pending, outcomes }, reservation));
+        let responder = Arc::new(Mutex::new(Responder { queue: Arc::clone(self), unsent }));
         let callback = |at: usize| -> HoldCallback {
             let responder = Arc::clone(&responder);
-            Box::new(move |outcome| responder.outcomes.lock()[at] = outcome)
+            Box::new(move |outcome| responder.lock().set_outcome(at, outcome))
         };
         (0..count).map(callback).collect()
     }
@@ -164,39 +157,26 @@ impl ResponseQueue {
     }
 }
 
-struct HoldResponder {
+/// Collects the outcomes of a request's holds, and queues its response when dropped.
+struct Responder {
     queue: Arc<ResponseQueue>,
-    unsent: Option<(PendingResponse, ResponsePermit)>,
-    _budget: BudgetPermit,
+    unsent: Option<(ResponseContent, Reservation)>,
 }
 
-impl HoldResponder {
-    fn complete(&mut self, outcome: Outcome) {
-        if let Some((pending, permit)) = self.unsent.take() {
-            self.queue.push(ResponseContent::Held { pending, outcome }, permit);
+impl Responder {
+    fn set_outcome(&mut self, at: usize, result: Outcome) {
+        match &mut self.unsent {
+            Some((ResponseContent::Held { outcome, .. }, _)) => *outcome = result,
+            Some((ResponseContent::BatchHeld { outcomes, .. }, _)) => outcomes[at] = result,
+            Some((ResponseContent::Frame { .. }, _)) | None => {}
         }
     }
 }
 
-/// Collects a batch's outcomes, and queues its response when the last callback is dropped.
-struct BatchResponder {
-    queue: Arc<ResponseQueue>,
-    unsent: Option<(PendingResponse, ResponsePermit)>,
-    outcomes: Mutex<Vec<Outcome>>,
-    _budget: BudgetPermit,
-}
-
-impl Drop for BatchResponder {
+impl Drop for Responder {
     fn drop(&mut self) {
-        let outcomes = std::mem::take(self.outcomes.get_mut());
-        if let Some((pending, permit)) = self.unsent.take() {
-            self.queue.push(ResponseContent::BatchHeld { pending, outcomes }, permit);
+        if let Some((content, reservation)) = self.unsent.take() {
+            self.queue.push(content, reservation.permit);
         }
-    }
-}
-
-impl Drop for HoldResponder {
-    fn drop(&mut self) {
-        self.complete(Outcome::Refused(HoldError::Closed));
     }
 }
