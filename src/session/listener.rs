@@ -9,16 +9,12 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use super::broker_port::BrokerPort;
 use super::{BrokerEndpoint, SessionShared, relay};
-use crate::clock::since_boot;
-use crate::metrics::Why;
 use crate::namesrv::endpoints::{EndpointListener, NewEndpoint};
 use crate::net::accept;
 use crate::net::reset::ClientStream;
-use crate::net::tls::AcceptError;
 use crate::shutdown::Stage;
 
 const REOPEN_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -93,42 +89,6 @@ async fn accept(listener: &TcpListener, port: &Arc<BrokerPort>, shared: &Arc<Ses
     }
 }
 
-pub(super) async fn serve_client(
-    client: ClientStream,
-    peer: SocketAddr,
-    port: Arc<BrokerPort>,
-    shared: Arc<SessionShared>,
-    revoked: CancellationToken,
-) {
-    let accepted_at = since_boot();
-    let mut stopping = shared.stopping.clone();
-    let (client, peer) = tokio::select! {
-        biased;
-        // Boxed, or this future would use memory for the whole connection.
-        negotiated = Box::pin(client.negotiate(&shared.handshake, peer)) => match negotiated {
-            Ok(negotiated) => negotiated,
-            Err(why) => return report_rejection(peer, &port, &shared, &why),
-        },
-        () = stopping.reached(Stage::Draining) => return,
-        () = revoked.cancelled() => return,
-    };
-    relay::serve(client, peer, accepted_at, port, shared, revoked).await;
-}
-
-fn report_rejection(
-    peer: SocketAddr,
-    port: &BrokerPort,
-    shared: &SessionShared,
-    why: &AcceptError,
-) {
-    let Some(kind) = why.kind() else { return };
-    shared.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
-    if let Some(unlogged) = shared.may_log(kind) {
-        let broker = &port.broker.name;
-        tracing::warn!(%peer, %broker, %why, unlogged, "client rejected during the handshake");
-    }
-}
-
 fn admit(
     client: ClientStream,
     peer: SocketAddr,
@@ -141,7 +101,7 @@ fn admit(
     let in_use = port.lease.connected();
     let fence = shared.fence_token();
     let session =
-        serve_client(client, peer, Arc::clone(port), Arc::clone(shared), permit.revoked());
+        relay::serve(client, peer, Arc::clone(port), Arc::clone(shared), permit.revoked());
     let open = shared.metrics.session_open.clone();
     shared.tasks.spawn(async move {
         fence.guard(session).await;

@@ -9,7 +9,6 @@
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::task::unconstrained;
 use tokio::time::timeout;
@@ -22,9 +21,11 @@ use super::connection::{CLOSE_GRACE, CloseReason, Session};
 use super::failover::keep_registered;
 use super::inbound::Inbound;
 use super::outbound::Outbound;
+use crate::clock::since_boot;
 use crate::metrics::Why;
 use crate::net::reset::ClientStream;
 use crate::net::stream::MaybeTlsStream;
+use crate::net::tls::AcceptError;
 use crate::shutdown::Stage;
 use crate::task::spawn_boxed;
 
@@ -33,13 +34,24 @@ const MAX_DISCARD_BYTES: usize = 1024 * 1024;
 
 /// Serves an accepted connection until it closes.
 pub(super) async fn serve(
-    mut client: ClientStream,
+    client: ClientStream,
     peer: SocketAddr,
-    accepted_at: Duration,
     port: Arc<BrokerPort>,
     shared: Arc<SessionShared>,
     revoked: CancellationToken,
 ) {
+    let accepted_at = since_boot();
+    let mut stopping = shared.stopping.clone();
+    let (mut client, peer) = tokio::select! {
+        biased;
+        // Boxed, or this future would use memory for the whole connection.
+        negotiated = Box::pin(client.negotiate(&shared.handshake, peer)) => match negotiated {
+            Ok(negotiated) => negotiated,
+            Err(why) => return report_rejection(peer, &port, &shared, &why),
+        },
+        () = stopping.reached(Stage::Draining) => return,
+        () = revoked.cancelled() => return,
+    };
     let Ok(local) = client.socket().local_addr() else {
         return;
     };
@@ -207,6 +219,20 @@ async fn close(broker: &mut MaybeTlsStream) {
             Ok(n) if n > 0 => unread += n,
             _ => return,
         }
+    }
+}
+
+fn report_rejection(
+    peer: SocketAddr,
+    port: &BrokerPort,
+    shared: &SessionShared,
+    why: &AcceptError,
+) {
+    let Some(kind) = why.kind() else { return };
+    shared.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
+    if let Some(unlogged) = shared.may_log(kind) {
+        let broker = &port.broker.name;
+        tracing::warn!(%peer, %broker, %why, unlogged, "client rejected during the handshake");
     }
 }
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::metrics::count;
 use crate::net::reset::ClientStream;
 use crate::session::broker_port::BrokerPort;
-use crate::session::listener;
+use crate::session::relay::serve;
 
 #[tokio::test]
 async fn invalid_bytes_close_only_their_own_connection() {
@@ -113,8 +113,7 @@ async fn an_idle_session_is_small() {
     let peer = client.peer_addr().unwrap();
     let port = Arc::new(BrokerPort::new(harness.endpoint.clone()));
     let shared = Arc::clone(&harness.shared);
-    let session =
-        listener::serve_client(ClientStream::new(client), peer, port, shared, Default::default());
+    let session = serve(ClientStream::new(client), peer, port, shared, Default::default());
     let size = size_of_val(&session);
     assert!(size <= 4096, "{size} bytes for each idle client");
 }
