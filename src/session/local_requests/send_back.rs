@@ -13,7 +13,6 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::{ClientRequest, LocalRequests};
-use crate::acl::Signer;
 use crate::admission::{Admission, AdmissionAction, HoldScope, Rejection, topic_of};
 use crate::api::status::ConditionCode;
 use crate::intercept::hold::signed_record;
@@ -26,21 +25,12 @@ use crate::remoting::code::request::VIEW_MESSAGE_BY_ID;
 use crate::remoting::code::response::{MESSAGE_ILLEGAL, SUCCESS};
 use crate::remoting::command::Command;
 use crate::remoting::send::RETRY_PREFIX;
-use crate::store::{HoldCallback, Mark, Outcome};
+use crate::store::{Hold, HoldCallback, Outcome};
 use crate::util::budget::BudgetPermit;
 use crate::util::slowdown::RequestTimeout;
 
 /// Leaves time to relay the request. The Go client waits for 3 s.
 const ADMISSION_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(1);
-
-/// A retry that may be held.
-struct AdmittedRetry {
-    send: Command,
-    signer: Signer,
-    delay_ms: i64,
-    marks: Vec<Mark<'static>>,
-    _budget: BudgetPermit,
-}
 
 impl LocalRequests {
     /// `None` unless the request is a send-back to which `--retry-delays` applies.
@@ -54,7 +44,7 @@ impl ClientRequest {
         let admitted = timeout(ADMISSION_TIMEOUT.get(), self.admit_retry(&send_back)).await;
         let timed_out = |_| Err(Rejection::unavailable("the broker or the journal is slow"));
         let held = match admitted.unwrap_or_else(timed_out) {
-            Ok(Some(retry)) => self.hold_retry(retry).await,
+            Ok(Some((hold, _budget))) => self.hold_retry(hold).await,
             Ok(None) => return self.forward().await,
             Err(rejection) => Err(rejection),
         };
@@ -83,8 +73,12 @@ impl ClientRequest {
     }
 
     /// `None` if the retries are used up, so that the broker must write the dead letter.
-    async fn admit_retry(&self, send_back: &SendBack) -> Result<Option<AdmittedRetry>, Rejection> {
-        let Some(schedule) = self.shared.parts.retry_delays.of(send_back.group.as_bytes()) else {
+    async fn admit_retry(
+        &self,
+        send_back: &SendBack,
+    ) -> Result<Option<(Hold, BudgetPermit)>, Rejection> {
+        let (parts, Admission { broker, client, .. }) = (&self.shared.parts, &*self.admission);
+        let Some(schedule) = parts.retry_delays.of(send_back.group.as_bytes()) else {
             return Ok(None);
         };
         let illegal = |why, remark: &str| Rejection::new(MESSAGE_ILLEGAL, why, remark);
@@ -96,7 +90,7 @@ impl ClientRequest {
         if message.reconsume_times >= max_retries {
             return Ok(None);
         }
-        let _budget = self.shared.parts.budget.take(message.body.len()).await;
+        let budget = parts.budget.take(message.body.len()).await;
         drop(fetching);
         let (send, admission) = (send_back.retry_of(&message), &self.admission);
         if admission.scope(original_topic(&message)) != HoldScope::Held
@@ -104,19 +98,24 @@ impl ClientRequest {
         {
             return Err(illegal(why::LEFT_ALONE, "the topic is not held"));
         }
-        let size = validate::check(&send, &admission.broker.cluster);
+        let size = validate::check(&send, &broker.cluster);
         let size = size.map_err(|fault| illegal(why::ILLEGAL, &fault.to_string()))?;
         let action = AdmissionAction::Retry { send: &send, size };
         let signer = admission.admit(&self.command, action).await?.signer;
         self.shared.check_quota(topic_of(&send))?;
-        if let Some(journal) = &self.shared.parts.journal {
-            journal.await_lease(&admission.broker.name).await.ok();
+        if let Some(journal) = &parts.journal {
+            journal.await_lease(&broker.name).await.ok();
             journal
-                .check_writable(&admission.broker.name)
+                .check_writable(&broker.name)
                 .map_err(|err| Rejection::unavailable(err.to_string()))?;
         }
-        let delay_ms = schedule.delay_ms(message.reconsume_times);
-        Ok(Some(AdmittedRetry { send, signer, delay_ms, marks: retry_marks(&message), _budget }))
+        let ordered = is_ordered(&send, &parts.policy.ordered_topics, &parts.order_topics.borrow());
+        let now_ms = parts.clock.wall_ms();
+        let due_ms = now_ms.saturating_add(schedule.delay_ms(message.reconsume_times));
+        let mut hold =
+            signed_record(&send, signer, &broker.name, due_ms, now_ms, client.clone(), ordered);
+        retry_marks(&message).iter().for_each(|mark| hold.add_mark(mark));
+        Ok(Some((hold, budget)))
     }
 
     async fn fetch_failed_message(&self, offset: i64) -> Result<BrokerMessage, Rejection> {
@@ -133,18 +132,11 @@ impl ClientRequest {
     }
 
     /// After an error the retry may be held anyway, and is then duplicated.
-    async fn hold_retry(&self, retry: AdmittedRetry) -> Result<(), Rejection> {
-        let (parts, Admission { broker, client, .. }) = (&self.shared.parts, &*self.admission);
+    async fn hold_retry(&self, hold: Hold) -> Result<(), Rejection> {
+        let (parts, broker) = (&self.shared.parts, &self.admission.broker);
         if let Some(cause) = parts.bound.borrow().refusal(&broker.cluster) {
             return Err(Rejection::unavailable(cause));
         }
-        let AdmittedRetry { send, signer, delay_ms, marks, _budget } = retry;
-        let ordered = is_ordered(&send, &parts.policy.ordered_topics, &parts.order_topics.borrow());
-        let now_ms = parts.clock.wall_ms();
-        let due_ms = now_ms.saturating_add(delay_ms);
-        let mut hold =
-            signed_record(&send, signer, &broker.name, due_ms, now_ms, client.clone(), ordered);
-        marks.iter().for_each(|mark| hold.add_mark(mark));
         let (sender, outcome) = oneshot::channel();
         let mut callback: HoldCallback = Box::new(|outcome| drop(sender.send(outcome)));
         if let Some(journal) = &parts.journal {
