@@ -219,9 +219,7 @@ impl RequestContext {
         }
         // This client takes code 11 for a failure, and each retry would be held as a new message.
         if send.header.is_resent_as_new_message() && !send.is_oneway() {
-            journal
-                .check_replicating(broker)
-                .map_err(|err| Rejection::unavailable(err.to_string()))?;
+            journal.check_replicating(broker).map_err(Rejection::unavailable)?;
         }
         Ok(())
     }

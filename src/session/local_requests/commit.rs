@@ -302,15 +302,12 @@ impl LocalRequests {
         if commit.needs_rollback {
             // The half message is the only replicated copy until the journal has the record.
             if let (Some(journal), Some(record)) = (&self.parts.journal, &commit.unreplicated) {
-                journal
-                    .confirm_pending(record)
-                    .await
-                    .map_err(|err| CommitError::Retry(err.to_string()))?;
+                journal.confirm_pending(record).await.map_err(CommitError::retry)?;
             }
             commit.unreplicated = None;
             if let Some(name) = stamped_name(&half) {
                 let finish = self.parts.names.finish_commit(name, commit.named);
-                Box::pin(finish).await.map_err(|err| CommitError::Retry(err.to_string()))?;
+                Box::pin(finish).await.map_err(CommitError::retry)?;
             }
             broker.roll_back().await?;
         } else {
@@ -386,9 +383,7 @@ impl HoldAttempt<'_> {
         if let Some(journal) = &self.parts.journal
             && open_since.is_none_or(|since| since.elapsed() < JOURNAL_TIMEOUT)
         {
-            journal
-                .check_not_recovering(&admission.broker.name)
-                .map_err(|err| CommitError::Retry(err.to_string()))?;
+            journal.check_not_recovering(&admission.broker.name).map_err(CommitError::retry)?;
         }
         let needs_proxy = has_expired || !message.schedule.is_empty();
         let signer = match admitted {
@@ -451,7 +446,7 @@ impl HoldAttempt<'_> {
         let (outcome, named) = match name.clone() {
             Some(name) => {
                 let held = Box::pin(parts.names.hold_committed(name, hold, !may_be_repeated));
-                match held.await.map_err(|err| CommitError::Retry(err.to_string()))? {
+                match held.await.map_err(CommitError::retry)? {
                     None => return Ok(Ok(Holding { record: None, named: NamedCommit::Void })),
                     Some((outcome, named)) => (Some(outcome), named),
                 }

@@ -105,9 +105,7 @@ impl ClientRequest {
         self.shared.check_quota(topic_of(&send))?;
         if let Some(journal) = &parts.journal {
             journal.await_lease(&broker.name).await.ok();
-            journal
-                .check_writable(&broker.name)
-                .map_err(|err| Rejection::unavailable(err.to_string()))?;
+            journal.check_writable(&broker.name).map_err(Rejection::unavailable)?;
         }
         let ordered = is_ordered(&send, &parts.policy.ordered_topics, &parts.order_topics.borrow());
         let now_ms = parts.clock.wall_ms();

@@ -62,7 +62,7 @@ impl HoldAttempt<'_> {
         if let Some(journal) = self.parts.journal.as_ref().filter(|_| may_be_repeated) {
             let found =
                 journal.has_transaction(broker, real_topic(self.half), &self.marks.searched);
-            if found.await.map_err(|err| CommitError::Retry(err.to_string()))? {
+            if found.await.map_err(CommitError::retry)? {
                 return Ok(Some(Holding::default()));
             }
         }
