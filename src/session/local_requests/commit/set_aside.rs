@@ -2,7 +2,6 @@
 //! It may have been cancelled, so only an operator can send it.
 
 use std::fmt::Display;
-use std::fs::DirEntry;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -81,17 +80,10 @@ impl SetAsideCommits {
     /// After an error, the gauge keeps its value.
     async fn count(&self) {
         let dir = self.dir.clone();
-        let count = move || match access::read_dir(&dir) {
-            // `send --from` renames the files that it has sent.
-            Ok(entries) => {
-                let is_unsent =
-                    |it: &DirEntry| it.path().extension().is_some_and(|it| it == "jsonl");
-                i64::try_from(entries.flatten().filter(is_unsent).count()).ok()
-            }
-            Err(err) => (err.kind() == io::ErrorKind::NotFound).then_some(0),
-        };
-        if let Ok(Some(files)) = spawn_blocking(count).await {
-            self.files.set(files);
+        // `send --from` renames the files that it has sent.
+        let list = move || access::list(&dir, |name| name.ends_with(".jsonl").then_some(()));
+        if let Ok(Ok(unsent)) = spawn_blocking(list).await.map(access::if_exists) {
+            self.files.set(unsent.unwrap_or_default().len().try_into().unwrap_or(i64::MAX));
         }
     }
 }
