@@ -14,6 +14,7 @@ pub(crate) mod attempt_bound;
 mod batch_support;
 mod batching;
 mod body_budget;
+mod broker_context;
 mod broker_state;
 mod broker_table;
 mod broker_worker;

@@ -53,11 +53,6 @@ impl BatchSupport {
         Self { enabled, target: None, rejected: None }
     }
 
-    /// Whether batching is enabled. If so, the broker's configuration is needed for every send.
-    pub(super) fn is_enabled(&self) -> bool {
-        self.enabled
-    }
-
     /// Records the connected broker's configuration, and returns the broker if it supports batches.
     pub(super) fn update(
         &mut self,

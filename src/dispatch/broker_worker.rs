@@ -19,24 +19,21 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::batch_support::{BatchSupport, BatchTarget};
 use super::batching::unsign;
 use super::body_budget::BudgetShare;
+use super::broker_context::BrokerContext;
 use super::broker_table::BrokerIndex;
 use super::event::{DispatchError, DispatchEvent};
-use super::isolated_send::{IsolatedResult, IsolatedSend, ping};
+use super::isolated_send::{IsolatedResult, ping};
 use super::master_watch::MasterWatch;
 use super::send_attempt::{SendJob, SendOutcome, depends_on_version, prepare_send};
-use super::send_checks::{CheckResults, SendChecks};
+use super::send_checks::CheckResults;
 use super::send_round::{RequestResult, SendRound};
 use super::source::Source;
-use crate::clock::Clock;
-use crate::metrics::ByWhy;
 use crate::remoting::command::Command;
-use crate::shutdown::{Stage, Stopping};
+use crate::shutdown::Stage;
 use crate::store::{Due, Held, ReadError};
 use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::broker_metadata::BrokersWithoutAcl;
 use crate::upstream::client::Client;
-use crate::upstream::cluster::Cluster;
-use crate::upstream::pool::Pool;
 use crate::util::slowdown::RequestTimeout;
 
 /// Messages per disk read. Kept small because the first message waits for the whole read.
@@ -50,18 +47,11 @@ const PIPELINE_BELOW_REQUESTS: usize = 128;
 const PIPELINE_BELOW_LATENCY: RequestTimeout = RequestTimeout::from_millis(100);
 
 pub(super) struct BrokerWorker<S> {
-    pub(super) broker: String,
+    pub(super) context: Arc<BrokerContext<S>>,
     pub(super) index: BrokerIndex,
-    pub(super) source: S,
-    pub(super) cluster: Cluster,
-    pub(super) pool: Pool,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) retries: ByWhy,
     pub(super) budget: BudgetShare,
     pub(super) batch_support: BatchSupport,
     pub(super) without_acl: Option<BrokersWithoutAcl>,
-    pub(super) checks: Option<Arc<SendChecks>>,
-    pub(super) stopping: Stopping,
     pub(super) events: UnboundedSender<DispatchEvent>,
 }
 
@@ -87,7 +77,7 @@ impl JobQueues {
 
 struct LoadedJobs {
     client: Client,
-    /// See [`BrokerWorker::needs_config`].
+    /// See [`BrokerContext::needs_config`].
     config: Option<Arc<BrokerConfig>>,
     held: Vec<(Due, Result<Held, ReadError>)>,
     checked: CheckResults,
@@ -99,7 +89,7 @@ impl<S: Source> BrokerWorker<S> {
         mut self,
         mut jobs: UnboundedReceiver<Vec<SendJob>>,
     ) -> Result<(), DispatchError> {
-        let mut stopping = self.stopping.clone();
+        let mut stopping = self.context.stopping.clone();
         let mut waiting = JobQueues::default();
         let mut loading = Vec::new();
         let mut load: Option<LoadTask> = None;
@@ -122,7 +112,7 @@ impl<S: Source> BrokerWorker<S> {
             tokio::select! {
                 _ = stall_check.tick(), if in_flight => {
                     if !std::mem::take(&mut progressed) {
-                        self.cluster.request_refresh();
+                        self.context.cluster.request_refresh();
                     }
                 }
                 started = jobs.recv() => match started {
@@ -168,7 +158,7 @@ impl<S: Source> BrokerWorker<S> {
 
     /// Dequeues the next jobs to read, within the memory budget.
     fn next_jobs(&mut self, queued: &mut VecDeque<SendJob>) -> Vec<SendJob> {
-        if self.stopping.stage() >= Stage::Draining {
+        if self.context.stopping.stage() >= Stage::Draining {
             self.notify_all(queued, &SendOutcome::NotStarted);
         }
         let mut jobs: Vec<SendJob> = Vec::new();
@@ -194,22 +184,12 @@ impl<S: Source> BrokerWorker<S> {
         &mut self,
         suspects: &mut VecDeque<SendJob>,
     ) -> Option<Task<Result<IsolatedResult, DispatchError>>> {
-        if self.stopping.stage() >= Stage::Draining {
+        if self.context.stopping.stage() >= Stage::Draining {
             self.notify_all(suspects, &SendOutcome::NotStarted);
         }
         let job = self.next_within_budget(suspects)?;
-        let isolated = IsolatedSend {
-            source: self.source.clone(),
-            pool: self.pool.clone(),
-            master: MasterWatch::lookup(&self.cluster, &self.broker),
-            needs_config: self.needs_config(),
-            batch_target: self.batch_support.current(self.clock.monotonic()),
-            clock: Arc::clone(&self.clock),
-            retries: self.retries.clone(),
-            checks: self.checks.clone(),
-            stopping: self.stopping.clone(),
-        };
-        Some(Box::pin(isolated.run(job)))
+        let target = self.batch_support.current(self.context.clock.monotonic());
+        Some(Box::pin(Arc::clone(&self.context).send_isolated(job, target)))
     }
 
     /// Dequeues the first job if its memory can be reserved.
@@ -221,16 +201,13 @@ impl<S: Source> BrokerWorker<S> {
     /// Connects to the current master, and reads the bodies only if that succeeds.
     fn load(&self, jobs: &[SendJob]) -> LoadTask {
         let dues = jobs.iter().map(|job| job.attempt.due).collect();
-        let (source, pool) = (self.source.clone(), self.pool.clone());
-        let master = MasterWatch::lookup(&self.cluster, &self.broker);
-        let needs_config = self.needs_config();
-        let checks = self.checks.clone();
         let permits: Vec<_> = jobs.iter().map(|job| Some(job.permit.as_ref()?.permit())).collect();
-        let clock = Arc::clone(&self.clock);
+        let context = Arc::clone(&self.context);
         Box::pin(async move {
-            let master = master?;
+            let BrokerContext { broker, source, cluster, pool, clock, checks, .. } = &*context;
+            let master = MasterWatch::lookup(cluster, broker)?;
             let client = master.prepare(pool.client(&master.address)).await?;
-            let config = match needs_config {
+            let config = match context.needs_config {
                 true => Some(master.identify(&client).await?),
                 false => None,
             };
@@ -243,14 +220,9 @@ impl<S: Source> BrokerWorker<S> {
             }
             // Check expiry last. If a later step failed, the retry would save the expired messages
             // again.
-            let checked = CheckResults::of(checks.as_deref(), &held, &permits, &*clock).await;
+            let checked = CheckResults::of(checks.as_deref(), &held, &permits, &**clock).await;
             Ok(LoadedJobs { client, config, held, checked })
         })
-    }
-
-    /// False only for a library user's dispatcher that sends no batches.
-    fn needs_config(&self) -> bool {
-        self.batch_support.is_enabled() || self.without_acl.is_some()
     }
 
     /// Groups loaded messages into rounds. Jobs that cannot be sent are reported immediately.
@@ -303,26 +275,27 @@ impl<S: Source> BrokerWorker<S> {
 
     /// Describes the connected broker, if it supports batches.
     fn batch_target(&mut self, config: &BrokerConfig) -> Option<Arc<BatchTarget>> {
-        let (cluster, address) = (&self.cluster, self.cluster.master(&self.broker)?);
-        let name = || Some(cluster.broker_at(&address)?.cluster);
-        self.batch_support.update(config, name, self.clock.monotonic())
+        let address = self.context.cluster.master(&self.context.broker)?;
+        let name = || Some(self.context.cluster.broker_at(&address)?.cluster);
+        self.batch_support.update(config, name, self.context.clock.monotonic())
     }
 
     fn lacks_acl(&self, target: &BatchTarget) -> bool {
-        let is_this =
-            |(cluster, name): &(String, String)| *cluster == target.cluster && *name == self.broker;
+        let is_this = |(cluster, name): &(String, String)| {
+            *cluster == target.cluster && *name == self.context.broker
+        };
         self.without_acl.as_ref().is_some_and(|brokers| brokers.borrow().iter().any(is_this))
     }
 
     fn record_batch_rejection(&mut self, rejected_by: Option<Arc<BatchTarget>>) {
         if let Some(target) = rejected_by {
-            self.batch_support.on_batch_rejected(&target, self.clock.monotonic());
+            self.batch_support.on_batch_rejected(&target, self.context.clock.monotonic());
         }
     }
 
     /// Sends the next request of a round.
     fn send_next(&self, round: SendRound) -> impl Future<Output = RequestResult> + use<S> {
-        round.send_next(Arc::clone(&self.clock), self.retries.clone())
+        round.send_next(Arc::clone(&self.context.clock), self.context.retries.clone())
     }
 
     /// Reports the finished jobs. Returns the rest of their round, in parts that run concurrently.
@@ -332,7 +305,8 @@ impl<S: Source> BrokerWorker<S> {
         if batch_accepted {
             self.batch_support.on_batch_accepted();
         }
-        let can_continue = outcome.lane_can_continue() && self.stopping.stage() < Stage::Draining;
+        let can_continue =
+            outcome.lane_can_continue() && self.context.stopping.stage() < Stage::Draining;
         jobs.into_iter().for_each(|job| self.report(job, outcome.clone()));
         if !can_continue || rest.is_done() {
             rest.into_jobs().for_each(|job| self.report(job, SendOutcome::NotStarted));
@@ -340,7 +314,7 @@ impl<S: Source> BrokerWorker<S> {
         }
         let has_capacity = in_flight < PIPELINE_BELOW_REQUESTS
             && matches!(outcome, SendOutcome::Judged { latency, .. } if latency < PIPELINE_BELOW_LATENCY.get());
-        if has_capacity && rest.may_pipeline(self.clock.wall_ms()) {
+        if has_capacity && rest.may_pipeline(self.context.clock.wall_ms()) {
             return rest.split().collect();
         }
         vec![rest]

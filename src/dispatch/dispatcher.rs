@@ -32,6 +32,7 @@ pub use super::admin_handle::{Controls, ParkedMessage};
 use super::admin_handle::{DispatchCommand, admin_channel};
 use super::batch_support::BatchSupport;
 use super::body_budget::BodyBudget;
+use super::broker_context::BrokerContext;
 use super::broker_state::DispatchBroker;
 use super::broker_table::{BrokerIndex, BrokerTable};
 use super::broker_worker::BrokerWorker;
@@ -327,19 +328,24 @@ impl<S: Source> Dispatcher<S> {
         }
         self.brokers.add(|index| {
             let (jobs, incoming) = mpsc::unbounded_channel();
-            let worker = BrokerWorker {
+            let sends_batches = self.parts.pace.batches_after.is_some();
+            let context = Arc::new(BrokerContext {
                 broker: name.to_owned(),
-                index,
                 source: self.parts.source.clone(),
                 cluster: self.parts.cluster.clone(),
                 pool: self.parts.pool.clone(),
                 clock: Arc::clone(&self.parts.clock),
                 retries: self.parts.metrics.dispatch_retries.clone(),
-                budget: self.body_budget.share(),
-                batch_support: BatchSupport::new(self.parts.pace.batches_after.is_some()),
-                without_acl: self.without_acl.clone(),
                 checks: self.checks.clone(),
                 stopping: self.parts.stopping.clone(),
+                needs_config: sends_batches || self.without_acl.is_some(),
+            });
+            let worker = BrokerWorker {
+                context,
+                index,
+                budget: self.body_budget.share(),
+                batch_support: BatchSupport::new(sends_batches),
+                without_acl: self.without_acl.clone(),
                 events: self.events_tx.clone(),
             };
             self.tasks.spawn_boxed(worker.run(incoming));

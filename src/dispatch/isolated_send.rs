@@ -10,35 +10,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::batch_support::BatchTarget;
+use super::broker_context::BrokerContext;
 use super::event::DispatchError;
 use super::master_watch::MasterWatch;
 use super::send_attempt::{SILENCE_TIMEOUT, SendJob, SendOutcome, prepare_send};
-use super::send_checks::{CheckResults, SendChecks};
+use super::send_checks::CheckResults;
 use super::send_round::SendRound;
 use super::source::Source;
-use crate::clock::Clock;
-use crate::metrics::ByWhy;
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
-use crate::shutdown::{Stage, Stopping};
+use crate::shutdown::Stage;
 use crate::upstream::UpstreamError;
 use crate::upstream::client::Client;
 use crate::upstream::pool::Pool;
-
-/// The dependencies for sending one suspect.
-pub(super) struct IsolatedSend<S> {
-    pub(super) source: S,
-    pub(super) pool: Pool,
-    /// The broker's master, or the outcome to report if it has none.
-    pub(super) master: Result<MasterWatch, SendOutcome>,
-    pub(super) needs_config: bool,
-    /// Set if the broker supports batches.
-    pub(super) batch_target: Option<Arc<BatchTarget>>,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) retries: ByWhy,
-    pub(super) checks: Option<Arc<SendChecks>>,
-    pub(super) stopping: Stopping,
-}
 
 pub(super) struct IsolatedResult {
     pub(super) job: SendJob,
@@ -47,9 +31,15 @@ pub(super) struct IsolatedResult {
     pub(super) batch_rejected_by: Option<Arc<BatchTarget>>,
 }
 
-impl<S: Source> IsolatedSend<S> {
-    /// Sends the suspect and returns the job with its outcome.
-    pub(super) async fn run(mut self, mut job: SendJob) -> Result<IsolatedResult, DispatchError> {
+impl<S: Source> BrokerContext<S> {
+    /// Sends the suspect and returns the job with its outcome. `target` is set if the broker
+    /// supports batches.
+    pub(super) async fn send_isolated(
+        self: Arc<Self>,
+        mut job: SendJob,
+        mut target: Option<Arc<BatchTarget>>,
+    ) -> Result<IsolatedResult, DispatchError> {
+        let master = MasterWatch::lookup(&self.cluster, &self.broker);
         let mut held = self.source.read(vec![job.attempt.due]).await;
         let permits = [job.permit.as_ref().map(|guard| guard.permit())];
         let mut checked =
@@ -60,7 +50,7 @@ impl<S: Source> IsolatedSend<S> {
         let (_, held) = held.pop().ok_or(DispatchError::StoreGone)?;
         let mut disconnected_by = None;
         let (outcome, batch_rejected_by) = loop {
-            let (master, client) = match self.connect().await {
+            let (master, client) = match self.connect(master.clone(), &mut target).await {
                 Ok(connected) => connected,
                 Err(outcome) => break (outcome, None),
             };
@@ -68,8 +58,7 @@ impl<S: Source> IsolatedSend<S> {
                 Ok(send) => send,
                 Err(outcome) => break (outcome, None),
             };
-            let round =
-                SendRound::new(vec![(job, send)], client.clone(), self.batch_target.clone());
+            let round = SendRound::new(vec![(job, send)], client.clone(), target.clone());
             let sending = round.send_next(Arc::clone(&self.clock), self.retries.clone());
             let result = master.send(&client, sending).await;
             let (mut jobs, outcome) = (result.jobs, result.outcome);
@@ -81,8 +70,8 @@ impl<S: Source> IsolatedSend<S> {
                 SendOutcome::Disconnected { .. } if master.is_replaced() => {
                     break (master.replaced_outcome(), None);
                 }
-                SendOutcome::Disconnected { .. } if self.batch_target.is_some() => {
-                    disconnected_by = self.batch_target.take()
+                SendOutcome::Disconnected { .. } if target.is_some() => {
+                    disconnected_by = target.take()
                 }
                 outcome => {
                     let disconnected_by = disconnected_by.filter(|_| outcome.lane_can_continue());
@@ -93,16 +82,20 @@ impl<S: Source> IsolatedSend<S> {
         Ok(IsolatedResult { job, outcome, batch_rejected_by })
     }
 
-    async fn connect(&mut self) -> Result<(MasterWatch, Client), SendOutcome> {
-        let master = self.master.clone()?;
+    async fn connect(
+        &self,
+        master: Result<MasterWatch, SendOutcome>,
+        target: &mut Option<Arc<BatchTarget>>,
+    ) -> Result<(MasterWatch, Client), SendOutcome> {
+        let (master, mut stopping) = (master?, self.stopping.clone());
         let checked = tokio::select! {
             checked = master.prepare(connect_and_ping(&self.pool, &master.address)) => checked,
-            () = self.stopping.reached(Stage::Draining) => return Err(SendOutcome::NotStarted),
+            () = stopping.reached(Stage::Draining) => return Err(SendOutcome::NotStarted),
         };
         let client = checked?;
         if self.needs_config {
             let config = master.identify(&client).await?;
-            self.batch_target.take_if(|target| !target.applies_to(&config));
+            target.take_if(|target| !target.applies_to(&config));
         }
         Ok((master, client))
     }
