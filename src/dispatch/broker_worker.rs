@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::Either;
+use futures_util::future::{Either, OptionFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::time::{MissedTickBehavior, interval};
@@ -119,7 +119,7 @@ impl<S: Source> BrokerWorker<S> {
                     Some(started) => waiting.extend(started),
                     None => return Ok(()),
                 },
-                loaded = await_task(&mut load), if load.is_some() => {
+                Some(loaded) = OptionFuture::from(load.as_mut()) => {
                     load = None;
                     if let Err(outcome) = &loaded {
                         // Fail the queued jobs too, so that they cannot overtake these.
@@ -134,7 +134,7 @@ impl<S: Source> BrokerWorker<S> {
                     let rest = self.on_request_done(result, requests.len()).into_iter();
                     requests.extend(rest.map(|round| Either::Right(self.send_next(round))));
                 }
-                isolated_result = await_task(&mut isolated), if isolated.is_some() => {
+                Some(isolated_result) = OptionFuture::from(isolated.as_mut()) => {
                     isolated = None;
                     let IsolatedResult { job, outcome, batch_rejected_by } = isolated_result?;
                     self.record_batch_rejection(batch_rejected_by);
@@ -342,11 +342,4 @@ impl<S: Source> BrokerWorker<S> {
 /// Whether two adjacent jobs were started together.
 fn same_round((next, last): (&SendJob, &SendJob)) -> bool {
     next.attempt.together && last.attempt.together && next.attempt.due.lane == last.attempt.due.lane
-}
-
-async fn await_task<T>(task: &mut Option<Task<T>>) -> T {
-    match task {
-        Some(task) => task.await,
-        None => pending().await,
-    }
 }

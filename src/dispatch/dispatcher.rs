@@ -206,16 +206,12 @@ impl<S: Source> Dispatcher<S> {
     /// Delivers until [`Stage::Draining`], then waits briefly for outstanding responses. A panic in
     /// any dispatch task is returned as an error.
     pub async fn run(self) -> Result<(), DispatchError> {
-        match AbortOnDropHandle::new(spawn_boxed(self.event_loop())).await {
-            Ok(outcome) => outcome,
-            Err(err) => Err(panic_error(err)),
-        }
+        AbortOnDropHandle::new(spawn_boxed(self.event_loop())).await.map_err(panic_error)?
     }
 
     async fn event_loop(mut self) -> Result<(), DispatchError> {
         let mut stopping = self.parts.stopping.clone();
         let mut cluster = self.parts.cluster.watch();
-        let mut cluster_open = true;
         loop {
             let next = self.wakeups.earliest().into_iter().chain(self.redrive_at).min();
             let remaining = next.map(|at| at.saturating_sub(self.parts.clock.monotonic()));
@@ -230,10 +226,7 @@ impl<S: Source> Dispatcher<S> {
                 () = sleep, if remaining.is_some() => self.on_wakeup(),
                 Some(ended) = self.tasks.join_next() => ended.map_err(panic_error)??,
                 Some(command) = self.commands.recv() => self.on_command(command),
-                changed = cluster.changed(), if cluster_open => {
-                    cluster_open = changed.is_ok();
-                    self.on_cluster_change();
-                }
+                Ok(()) = cluster.changed() => self.on_cluster_change(),
                 () = stopping.reached(Stage::Draining) => break,
             }
         }
