@@ -115,14 +115,10 @@ pub(super) enum SendOutcome {
     /// The request was sent and its result classified.
     Judged {
         judgement: Judgement,
-        /// The broker may have stored the message despite the failure.
-        maybe_stored: bool,
         /// When the request was written to the socket, since the Unix epoch.
         sent_at: Duration,
         /// Time from the write to the result.
         latency: Duration,
-        /// Where the broker stored the request's first message.
-        position: Option<QueuePosition>,
     },
     /// The broker closed a working connection that carried only this message.
     Disconnected { error: String },
@@ -143,11 +139,6 @@ pub(super) enum SendOutcome {
 }
 
 impl SendOutcome {
-    /// Whether the broker may have stored the message without confirming it.
-    pub(super) fn is_maybe_stored(&self) -> bool {
-        matches!(self, Self::Disconnected { .. } | Self::Judged { maybe_stored: true, .. })
-    }
-
     /// Whether the broker's ACL denied the request.
     pub(super) fn is_denied(&self) -> bool {
         matches!(self, Self::Judged { judgement: Judgement::RetrySlowly { code, words }, .. }
@@ -200,7 +191,7 @@ pub(super) type Classifier = fn(&Result<Command, UpstreamError>) -> Judgement;
 /// requests are written in the order they are first polled.
 pub(super) async fn deliver(
     client: &Client,
-    jobs: &[SendJob],
+    jobs: &mut [SendJob],
     request: Command,
     judge: Classifier,
     clock: &dyn Clock,
@@ -219,17 +210,23 @@ pub(super) async fn deliver(
     }
     let enqueued = Instant::now();
     let outcome = send_and_wait(client, request).await;
+    let written = outcome.as_ref().map_or(enqueued, |response| response.written);
+    let outcome = outcome.map(UpstreamResponse::into_command);
+    if is_maybe_stored(&outcome) {
+        jobs.iter_mut().for_each(|job| job.maybe_stored = true);
+    }
+    if let Some((queue, first)) = outcome.as_ref().ok().and_then(parse_position) {
+        for (job, offset) in jobs.iter_mut().zip(first..) {
+            job.stored_at = Some((queue, offset));
+        }
+    }
     if let Err(err @ UpstreamError::Closed { .. }) = &outcome
         && jobs.iter().any(|job| job.isolated)
     {
         return SendOutcome::Disconnected { error: err.to_string() };
     }
-    let written = outcome.as_ref().map_or(enqueued, |response| response.written);
-    let outcome = outcome.map(UpstreamResponse::into_command);
     SendOutcome::Judged {
-        position: outcome.as_ref().ok().and_then(parse_position),
         judgement: judge(&outcome),
-        maybe_stored: is_maybe_stored(&outcome),
         sent_at: since_epoch(wall_ms) + written.saturating_duration_since(enqueued),
         latency: written.elapsed(),
     }

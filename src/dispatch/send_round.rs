@@ -148,9 +148,9 @@ impl SendRound {
         let mut batch_accepted = false;
         self.combine_if_slow(clock.wall_ms());
         while let Some(mut group) = self.groups.pop_front() {
-            outcome = self.send(&group, &*clock).await;
+            outcome = self.send(&mut group, &*clock).await;
             if outcome.is_denied() && group.use_fallback() {
-                outcome = self.send(&group, &*clock).await;
+                outcome = self.send(&mut group, &*clock).await;
             }
             if outcome.is_topic_missing()
                 && let [job] = &mut group.jobs[..]
@@ -159,13 +159,7 @@ impl SendRound {
             {
                 // The topic was lost with the broker's store, not deleted.
                 job.may_create_topic = true;
-                outcome = self.send(&group, &*clock).await;
-            }
-            group.jobs.iter_mut().for_each(|job| job.maybe_stored |= outcome.is_maybe_stored());
-            if let SendOutcome::Judged { position: Some((queue, first)), .. } = outcome {
-                for (job, offset) in group.jobs.iter_mut().zip(first..) {
-                    job.stored_at = Some((queue, offset));
-                }
+                outcome = self.send(&mut group, &*clock).await;
             }
             if let SendOutcome::Judged { judgement: Judgement::Apart, .. } = outcome {
                 self.combine = None;
@@ -193,7 +187,7 @@ impl SendRound {
         RequestResult { jobs, outcome, rest: self, batch_rejected_by, batch_accepted }
     }
 
-    async fn send(&self, group: &SendGroup, clock: &dyn Clock) -> SendOutcome {
+    async fn send(&self, group: &mut SendGroup, clock: &dyn Clock) -> SendOutcome {
         let judge: Classifier = match (group.is_batch(), group.jobs.len()) {
             (false, _) => judge,
             (true, 1) => judge_batch_of_one,
@@ -206,13 +200,11 @@ impl SendRound {
             forbid_topic_creation(&mut request.header);
         }
         match request.map(|request| self.client.sign(request, group.grant())) {
-            Some(request) => deliver(&self.client, &group.jobs, request, judge, clock).await,
+            Some(request) => deliver(&self.client, &mut group.jobs, request, judge, clock).await,
             None => SendOutcome::Judged {
                 judgement: Judgement::Apart,
-                maybe_stored: false,
                 sent_at: Duration::ZERO,
                 latency: Duration::ZERO,
-                position: None,
             },
         }
     }
