@@ -421,11 +421,8 @@ impl App {
         self.tasks.spawn_boxed(checker.map(Ok));
         self.tasks.spawn_boxed(context.store.clone().maintain_series_index().map(Ok));
         let dispatcher = dispatcher
-            .with_checks(Arc::new(SendChecks { expirer: expiry, series }))
-            .with_parked_lanes(parked_lanes)
-            .with_gates(context.services.overrides.current(), gate, permits)
-            .with_attempt_bound(Arc::clone(attempts))
-            .with_broker_registry(&context.brokers);
+            .with_services(SendChecks { expirer: expiry, series }, parked_lanes, &context.brokers)
+            .with_gates(context.services.overrides.current(), gate, permits, Arc::clone(attempts));
         self.drain_tasks.spawn_boxed(async move {
             // Refresh first: if the directory was copied, the saved brokers may belong to another
             // cluster. They are still used if no name server responds.

@@ -48,10 +48,6 @@ struct TokenBucket {
 }
 
 impl DeliveryGates {
-    pub(super) fn new(overrides: Overrides) -> Self {
-        Self { overrides, ..Self::default() }
-    }
-
     pub(super) fn set_overrides(&mut self, overrides: Overrides) {
         (self.overrides, self.buckets) = (overrides, HashMap::new());
     }
@@ -132,11 +128,12 @@ mod tests {
             reason: "stock-taking".to_owned(),
             by: "ann".to_owned(),
         };
-        DeliveryGates::new(Overrides {
+        let overrides = Overrides {
             paused: BTreeMap::from([("waits".to_owned(), pause)]),
             rates: BTreeMap::from([("slow".to_owned(), 100), ("crawls".to_owned(), 2)]),
             ..Overrides::default()
-        })
+        };
+        DeliveryGates { overrides, ..DeliveryGates::default() }
     }
 
     #[test]

@@ -195,9 +195,16 @@ impl<S: Source> Dispatcher<S> {
         (dispatcher, controls)
     }
 
-    /// Lets deliveries use what admission has learned: which brokers have no ACL, so that signed
-    /// messages can be batched, and which topics may not exist yet.
-    pub(crate) fn with_broker_registry(mut self, brokers: &BrokerRegistry) -> Self {
+    /// Adds expiry, series and the record of parked lanes. `brokers` tells which brokers have no
+    /// ACL, so that signed messages can be batched, and which topics may not exist yet.
+    pub(crate) fn with_services(
+        mut self,
+        checks: SendChecks,
+        parked_lanes: ParkedLanes,
+        brokers: &BrokerRegistry,
+    ) -> Self {
+        self.checks = Some(Arc::new(checks));
+        self.parked_lanes = Some(parked_lanes);
         self.without_acl = Some(brokers.without_acl());
         self.new_topics = Some(brokers.new_topics.clone());
         self

@@ -10,9 +10,7 @@ use super::results::TOPIC_REJECTIONS;
 use crate::dispatch::admin_handle::{BrokerRejection, DispatchCommand, Overview, ParkedMessage};
 use crate::dispatch::attempt_bound::{AttemptBound, AttemptGate};
 use crate::dispatch::broker_table::BrokerIndex;
-use crate::dispatch::delivery_gates::DeliveryGates;
 use crate::dispatch::lane::DeliveryStatus;
-use crate::dispatch::parked_lanes::ParkedLanes;
 use crate::dispatch::permit::PermitSource;
 use crate::dispatch::source::Source;
 use crate::dispatch::startup_gate::StartupGate;
@@ -155,25 +153,17 @@ impl<S: Source> Dispatcher<S> {
     }
 
     /// Installs the persisted overrides, the startup gate and the leases before deliveries begin.
+    /// The wall time of delivery attempts is recorded in `bound`.
     pub(crate) fn with_gates(
         mut self,
         overrides: Overrides,
         startup: StartupGate,
         permits: Option<PermitSource>,
+        bound: Arc<AttemptBound>,
     ) -> Self {
-        self.gates = DeliveryGates::new(overrides);
+        self.gates.set_overrides(overrides);
         (self.gates.startup, self.gates.permits) = (startup, permits);
-        self
-    }
-
-    /// Records the wall time of delivery attempts in `bound`. Call this after [`Self::with_gates`].
-    pub(crate) fn with_attempt_bound(mut self, bound: Arc<AttemptBound>) -> Self {
         self.gates.attempts = Some(AttemptGate::new(bound));
-        self
-    }
-
-    pub(crate) fn with_parked_lanes(mut self, parked_lanes: ParkedLanes) -> Self {
-        self.parked_lanes = Some(parked_lanes);
         self
     }
 

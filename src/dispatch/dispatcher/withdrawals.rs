@@ -1,14 +1,12 @@
 //! Returns messages to the store, to spill them to disk, to prevent their delivery, or after
 //! they have expired.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::Dispatcher;
 use crate::api::series::RunOutcome;
 use crate::dispatch::lane::Attempt;
 use crate::dispatch::send_attempt::SendJob;
-use crate::dispatch::send_checks::SendChecks;
 use crate::dispatch::source::Source;
 use crate::store::{Due, Held, Lsn, SpillRequest, Withdrawal, Withdrawn};
 
@@ -67,10 +65,6 @@ impl<S: Source> Dispatcher<S> {
         for withdrawal in self.in_flight.finish(lsn) {
             self.withdraw(withdrawal);
         }
-    }
-
-    pub(crate) fn with_checks(self, checks: Arc<SendChecks>) -> Self {
-        Self { checks: Some(checks), ..self }
     }
 
     /// Returns false unless the job is a series with a further occurrence.
