@@ -25,7 +25,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::admin_commands::DeliveryCounts;
 use self::in_flight::InFlight;
-use self::lane_state::{JobOptions, LaneState, QueueChoice};
+use self::lane_state::{LaneState, QueueChoice};
 use self::route_lookup::RouteCache;
 use self::wake_queue::WakeQueue;
 pub use super::admin_handle::{Controls, ParkedMessage};
@@ -426,11 +426,9 @@ impl<S: Source> Dispatcher<S> {
             let (attempts, may_have_more) = state.start(slots, limit, &self.suspects, now, wall);
             self.gates.consume(&state.key.topic, attempts.len());
             attempts.iter().for_each(|attempt| self.in_flight.start(attempt.due));
-            // Many lanes with a few messages each are a burst too.
-            let in_burst = broker.in_flight >= ROUND_BUDGET;
-            let may_create_topic = state.may_create_topic(self.new_topics.as_ref(), &broker.name);
-            let options = JobOptions { queue, in_burst, may_create_topic };
-            broker.start(state.jobs(attempts, options, &self.suspects));
+            let jobs =
+                state.jobs(attempts, queue, broker, self.new_topics.as_ref(), &self.suspects);
+            broker.start(jobs);
             if may_have_more {
                 state.is_ready = true;
                 broker.ready.push_back(id);

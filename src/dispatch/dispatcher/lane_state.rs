@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::ROUND_BUDGET;
 use crate::clock::EpochMs;
+use crate::dispatch::broker_state::DispatchBroker;
 use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::lane::{Attempt, Lane};
 use crate::dispatch::permit::DeliveryPermit;
@@ -37,16 +39,6 @@ pub(super) enum QueueChoice {
     AwaitingRoute,
     /// The original queue id modulo the current queue count.
     Remapped(i32),
-}
-
-/// Options shared by all jobs that a lane starts together.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct JobOptions {
-    /// Replaces the queue that the producer chose.
-    pub(super) queue: Option<i32>,
-    /// Whether the broker has a backlog.
-    pub(super) in_burst: bool,
-    pub(super) may_create_topic: bool,
 }
 
 /// An ongoing series of rejections in a lane.
@@ -133,13 +125,18 @@ impl LaneState {
     pub(super) fn jobs(
         &self,
         attempts: Vec<Attempt>,
-        options: JobOptions,
+        queue: Option<i32>,
+        broker: &DispatchBroker,
+        new_topics: Option<&NewTopics>,
         suspects: &PoisonSuspects,
     ) -> Vec<SendJob> {
-        let JobOptions { queue, in_burst, may_create_topic } = options;
+        let (home, is_redirected) = (self.key.broker_name(), self.routing.is_redirected);
+        let may_create_topic = new_topics
+            .is_none_or(|it| it.may_create(&self.key.topic, home, &broker.name, is_redirected));
         let last = attempts.last().map(|attempt| attempt.due.lsn);
         let job = |mut attempt: Attempt| {
-            attempt.in_burst |= in_burst;
+            // Many lanes with a few messages each are a burst too.
+            attempt.in_burst |= broker.in_flight >= ROUND_BUDGET;
             let isolated = suspects.contains(attempt.due.lsn);
             // A round counts as one request until its last message finishes. Suspects do not
             // count, because they use a separate connection.
@@ -152,13 +149,6 @@ impl LaneState {
             }
         };
         attempts.into_iter().map(job).collect()
-    }
-
-    /// Whether a delivery to `broker` may create the topic there.
-    pub(super) fn may_create_topic(&self, new_topics: Option<&NewTopics>, broker: &str) -> bool {
-        let home = self.key.broker_name();
-        let is_redirected = self.routing.is_redirected;
-        new_topics.is_none_or(|it| it.may_create(&self.key.topic, home, broker, is_redirected))
     }
 
     /// Returns the queue that replaces the producer's choice, if any, or `Err` while blocked.
