@@ -42,6 +42,7 @@ pub(super) enum QueueChoice {
 }
 
 /// An ongoing series of rejections in a lane.
+#[derive(Default)]
 pub(super) struct RejectionStreak {
     pub(super) since: Duration,
     pub(super) count: u64,
@@ -50,12 +51,6 @@ pub(super) struct RejectionStreak {
     pub(super) remark: String,
     /// Index of the broker that sent the remark.
     pub(super) broker: BrokerIndex,
-}
-
-impl RejectionStreak {
-    pub(super) fn starting_at(since: Duration, broker: BrokerIndex) -> Self {
-        Self { since, count: 0, parked: false, remark: String::new(), broker }
-    }
 }
 
 /// A lane's failover state.
@@ -169,14 +164,6 @@ impl LaneState {
 pub(super) struct LaneBlocked;
 
 impl LaneRouting {
-    pub(super) fn new(
-        home: BrokerIndex,
-        after: Option<Duration>,
-        failing_since: Option<Duration>,
-    ) -> Self {
-        Self { home, after, failing_since, ..Self::default() }
-    }
-
     /// How long the home broker has been failing.
     pub(super) fn failing_for(&self, now: Duration) -> Option<Duration> {
         let since = self.failing_since.filter(|_| !self.on_trial)?;
@@ -220,9 +207,13 @@ mod tests {
         Some(FailoverTarget { broker: broker.to_owned(), queue: None, failed: false })
     }
 
+    fn routing_with(failing_since: Option<Duration>) -> LaneRouting {
+        LaneRouting { home: HOME, after: Some(60 * S), failing_since, ..LaneRouting::default() }
+    }
+
     #[test]
     fn home_is_failing_from_first_failure_until_response() {
-        let mut routing = LaneRouting::new(HOME, Some(60 * S), None);
+        let mut routing = routing_with(None);
         assert_eq!(routing.failing_for(S), None);
         routing.on_failure(HOME, HOME, S);
         routing.on_failure(HOME, HOME, 5 * S);
@@ -237,7 +228,7 @@ mod tests {
 
     #[test]
     fn failed_trial_keeps_original_failure_time() {
-        let mut routing = LaneRouting::new(HOME, Some(60 * S), Some(S));
+        let mut routing = routing_with(Some(S));
         routing.on_trial = true;
         assert_eq!(routing.failing_for(99 * S), None);
         routing.on_failure(HOME, HOME, 99 * S);
@@ -250,7 +241,7 @@ mod tests {
 
     #[test]
     fn late_failures_of_previous_target_are_ignored() {
-        let mut routing = LaneRouting::new(HOME, Some(60 * S), Some(S));
+        let mut routing = routing_with(Some(S));
         routing.target = target("b");
         routing.on_failure(B, B, 2 * S);
         assert!(routing.target.as_ref().is_some_and(|target| target.failed));

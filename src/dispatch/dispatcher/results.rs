@@ -278,7 +278,8 @@ impl<S: Source> Dispatcher<S> {
         let Some(state) = self.lanes.get_mut(&attempt.due.lane) else {
             return;
         };
-        let streak = state.rejections.get_or_insert_with(|| RejectionStreak::starting_at(now, by));
+        let streak =
+            state.rejections.get_or_insert(RejectionStreak { since: now, ..Default::default() });
         streak.count += 1;
         remark.clone_into(&mut streak.remark);
         streak.broker = by;

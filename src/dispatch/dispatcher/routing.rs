@@ -31,8 +31,8 @@ impl<S: Source> Dispatcher<S> {
     /// closed, unless the broker has recovered since.
     pub(super) fn initial_routing(&mut self, key: &LaneKey, home: BrokerIndex) -> LaneRouting {
         let after = self.parts.failover.after.of(&key.topic).filter(|_| !key.ordered);
-        let failing = self.brokers[home].failing.remove(key);
-        LaneRouting::new(home, after, failing.filter(|_| after.is_some()))
+        let failing_since = self.brokers[home].failing.remove(key).filter(|_| after.is_some());
+        LaneRouting { home, after, failing_since, ..LaneRouting::default() }
     }
 
     /// Reevaluates which broker receives the lane's messages.
@@ -452,11 +452,9 @@ mod tests {
         const S: Duration = Duration::from_secs(1);
         let routing = |after: u32, since: u32| LaneRouting {
             fresh_until: 40 * S,
-            ..LaneRouting::new(
-                BrokerIndex::for_test(0),
-                (after > 0).then(|| after * S),
-                (since > 0).then(|| since * S),
-            )
+            after: (after > 0).then(|| after * S),
+            failing_since: (since > 0).then(|| since * S),
+            ..LaneRouting::default()
         };
         for (routing, expected) in [
             (routing(0, 0), None),
