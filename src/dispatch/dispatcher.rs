@@ -474,13 +474,6 @@ impl<S: Source> Dispatcher<S> {
             self.close_lane(id);
         }
     }
-
-    fn close_lane(&mut self, id: LaneId) {
-        if let Some(state) = self.lanes.remove(&id) {
-            self.wakeups.set(id, None);
-            self.on_lane_closed(id, &state);
-        }
-    }
 }
 
 fn panic_error(err: JoinError) -> DispatchError {

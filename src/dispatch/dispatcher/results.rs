@@ -130,10 +130,7 @@ impl<S: Source> Dispatcher<S> {
             self.on_lane_response(id, broker);
         }
         match judgement {
-            Judgement::Stored { lesser } => {
-                self.on_stored(broker, job, lesser, lateness, now);
-                self.on_broker_response(broker, now);
-            }
+            Judgement::Stored { lesser } => self.on_stored(broker, job, lesser, lateness, now),
             Judgement::RetryLane { why, busy, words } => {
                 if why == "closed" {
                     self.suspects.on_disconnect(job.attempt.due.lsn);
@@ -145,17 +142,11 @@ impl<S: Source> Dispatcher<S> {
                         self.with_lane(id, |state| state.lane.go_singly(now));
                     }
                 }
-                self.on_failure(broker, job.attempt, (why, busy), &words, now);
+                return self.on_failure(broker, job.attempt, (why, busy), &words, now);
             }
-            Judgement::OtherQueue => {
-                self.on_invalid_queue(broker, job, now);
-                self.on_broker_response(broker, now);
-            }
+            Judgement::OtherQueue => self.on_invalid_queue(broker, job, now),
             // Normally the worker splits rejected batches itself.
-            Judgement::Apart => {
-                self.with_lane(id, |state| state.lane.apart(job.attempt, now));
-                self.on_broker_response(broker, now);
-            }
+            Judgement::Apart => self.with_lane(id, |state| state.lane.apart(job.attempt, now)),
             Judgement::RetrySlowly { code, words } => {
                 if code == response::TOPIC_NOT_EXIST {
                     self.on_topic_missing(id, broker);
@@ -171,9 +162,9 @@ impl<S: Source> Dispatcher<S> {
                 } else {
                     self.on_rejection(broker, job.attempt, Parked::Refused(code), &words, now);
                 }
-                self.on_broker_response(broker, now);
             }
         }
+        self.on_broker_response(broker, now);
     }
 
     fn on_stored(
@@ -338,9 +329,7 @@ impl<S: Source> Dispatcher<S> {
             self.routes.request_refresh(&topic);
             return self.on_failure(broker, job.attempt, ("queue", false), "queue not found", now);
         }
-        if job.queue.is_some()
-            && state.queue == job.queue.map_or(QueueChoice::Original, QueueChoice::Remapped)
-        {
+        if job.queue.map(QueueChoice::Remapped) == Some(state.queue) {
             state.queue = QueueChoice::Original;
             let remark = "queue not found, even after refreshing the route";
             let cause = Parked::Refused(response::SYSTEM_ERROR);

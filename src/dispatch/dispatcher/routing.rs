@@ -138,8 +138,10 @@ impl<S: Source> Dispatcher<S> {
         }
     }
 
-    /// Cleans up after a closed lane, and saves its failure time if it had failed over.
-    pub(super) fn on_lane_closed(&mut self, id: LaneId, state: &LaneState) {
+    /// Removes an empty lane, and saves its failure time if it had failed over.
+    pub(super) fn close_lane(&mut self, id: LaneId) {
+        let Some(state) = self.lanes.remove(&id) else { return };
+        self.wakeups.set(id, None);
         self.routes.remove_lane(&state.key.topic, id);
         if state.routing.unwritable {
             self.parts.metrics.dispatch_unwritable.dec();
