@@ -9,12 +9,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// Each broker may use this much even beyond the budget, to keep its connection busy.
 const MIN_SHARE_BYTES: usize = 1 << 20;
 
-/// The budget of all brokers; clones share it.
-#[derive(Debug, Clone)]
-pub(super) struct BodyBudget(Arc<Inner>);
-
+/// The budget of all brokers.
 #[derive(Debug)]
-struct Inner {
+pub(super) struct BodyBudget {
     limit: usize,
     used: AtomicUsize,
     /// Number of brokers with a reservation.
@@ -22,20 +19,20 @@ struct Inner {
 }
 
 impl BodyBudget {
-    pub(super) fn new(limit: usize) -> Self {
-        Self(Arc::new(Inner { limit, used: AtomicUsize::new(0), active: AtomicUsize::new(0) }))
+    pub(super) fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self { limit, used: AtomicUsize::new(0), active: AtomicUsize::new(0) })
     }
 
     /// Creates an empty share for a broker.
-    pub(super) fn share(&self) -> BudgetShare {
-        BudgetShare { budget: self.clone(), used: 0 }
+    pub(super) fn share(self: &Arc<Self>) -> BudgetShare {
+        BudgetShare { budget: Arc::clone(self), used: 0 }
     }
 }
 
 /// One broker's part of the budget.
 #[derive(Debug)]
 pub(super) struct BudgetShare {
-    budget: BodyBudget,
+    budget: Arc<BodyBudget>,
     used: usize,
 }
 
@@ -43,19 +40,18 @@ impl BudgetShare {
     /// Reserves `bytes` if they fit. A broker without a reservation always gets one message, so
     /// after a failure its own responses free the capacity and it cannot wait forever.
     pub(super) fn try_reserve(&mut self, bytes: usize) -> bool {
-        let shared = &self.budget.0;
         let new_used = self.used.saturating_add(bytes);
         // Leave one share free for the next broker.
-        let fair_share = shared.limit / (shared.active.load(Ordering::Relaxed) + 1);
-        let total = shared.used.load(Ordering::Relaxed).saturating_add(bytes);
+        let fair_share = self.budget.limit / (self.budget.active.load(Ordering::Relaxed) + 1);
+        let total = self.budget.used.load(Ordering::Relaxed).saturating_add(bytes);
         let fits = self.used == 0
             || new_used <= MIN_SHARE_BYTES
-            || (new_used <= fair_share && total <= shared.limit);
+            || (new_used <= fair_share && total <= self.budget.limit);
         if fits {
             if self.used == 0 && bytes > 0 {
-                shared.active.fetch_add(1, Ordering::Relaxed);
+                self.budget.active.fetch_add(1, Ordering::Relaxed);
             }
-            shared.used.fetch_add(bytes, Ordering::Relaxed);
+            self.budget.used.fetch_add(bytes, Ordering::Relaxed);
             self.used = new_used;
         }
         fits
@@ -63,11 +59,10 @@ impl BudgetShare {
 
     pub(super) fn release(&mut self, bytes: usize) {
         let bytes = bytes.min(self.used);
-        let shared = &self.budget.0;
-        shared.used.fetch_sub(bytes, Ordering::Relaxed);
+        self.budget.used.fetch_sub(bytes, Ordering::Relaxed);
         self.used -= bytes;
         if self.used == 0 && bytes > 0 {
-            shared.active.fetch_sub(1, Ordering::Relaxed);
+            self.budget.active.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
@@ -98,8 +93,8 @@ mod tests {
         a.release(6 * MIB);
         assert!(c.try_reserve(MIB));
         drop((a, b, c, d));
-        assert_eq!(budget.0.used.load(Ordering::Relaxed), 0);
-        assert_eq!(budget.0.active.load(Ordering::Relaxed), 0);
+        assert_eq!(budget.used.load(Ordering::Relaxed), 0);
+        assert_eq!(budget.active.load(Ordering::Relaxed), 0);
     }
 
     #[test]

@@ -123,7 +123,7 @@ pub struct Dispatcher<S> {
     events: UnboundedReceiver<DispatchEvent>,
     events_tx: UnboundedSender<DispatchEvent>,
     tasks: JoinSet<Result<(), DispatchError>>,
-    body_budget: BodyBudget,
+    body_budget: Arc<BodyBudget>,
     without_acl: Option<BrokersWithoutAcl>,
     /// `None`: every delivery may create its topic.
     new_topics: Option<NewTopics>,
