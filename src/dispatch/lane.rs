@@ -539,17 +539,17 @@ impl Lane {
         rejected.chain(self.waiting.front().map(|due| due.due_ms)).min()
     }
 
-    /// Visits every message that is not in flight.
-    pub(super) fn for_each_status(&self, visit: &mut dyn FnMut(Lsn, DeliveryStatus)) {
-        self.waiting.iter().for_each(|due| visit(due.lsn, DeliveryStatus::default()));
-        for ((_, due), RejectionHistory { count, cause, .. }) in &self.rejected {
-            let (rejections, cause) = (*count, *cause);
-            visit(due.lsn, DeliveryStatus { rejections, cause, ..DeliveryStatus::default() });
-        }
-        for (due, why) in &self.parked {
-            let cause = Some(*why);
-            visit(due.lsn, DeliveryStatus { cause, is_parked: true, ..DeliveryStatus::default() });
-        }
+    /// The status of every message that is not in flight.
+    pub(super) fn statuses(&self) -> impl Iterator<Item = (Lsn, DeliveryStatus)> {
+        let waiting = self.waiting.iter().map(|due| (due.lsn, DeliveryStatus::default()));
+        let rejected = self.rejected.iter().map(|((_, due), it)| {
+            let RejectionHistory { count: rejections, cause, .. } = *it;
+            (due.lsn, DeliveryStatus { rejections, cause, ..Default::default() })
+        });
+        let parked = self.parked.iter().map(|(due, why)| {
+            (due.lsn, DeliveryStatus { cause: Some(*why), is_parked: true, ..Default::default() })
+        });
+        waiting.chain(rejected).chain(parked)
     }
 
     /// Whether a newly due message would have to wait for others.

@@ -138,14 +138,8 @@ impl<S: Source> Dispatcher<S> {
 
     fn delivery_statuses(&self, messages: &[Lsn]) -> BTreeMap<Lsn, DeliveryStatus> {
         let wanted: BTreeSet<_> = messages.iter().copied().collect();
-        let mut found = BTreeMap::new();
-        for state in self.lanes.values() {
-            state.lane.for_each_status(&mut |lsn, status| {
-                if wanted.contains(&lsn) {
-                    found.insert(lsn, status);
-                }
-            });
-        }
+        let statuses = self.lanes.values().flat_map(|state| state.lane.statuses());
+        let mut found: BTreeMap<_, _> = statuses.filter(|(lsn, _)| wanted.contains(lsn)).collect();
         for lsn in wanted.into_iter().filter(|lsn| self.in_flight.contains(*lsn)) {
             found.insert(lsn, DeliveryStatus { in_flight: true, ..DeliveryStatus::default() });
         }
