@@ -4,7 +4,6 @@
 //! Runs as one task, started by [`crate::app`]. It never waits for I/O, so no lane blocks another.
 
 mod admin_commands;
-mod in_flight;
 mod lane_state;
 mod results;
 mod route_lookup;
@@ -24,7 +23,6 @@ use tokio::task::{JoinError, JoinSet};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::admin_commands::DeliveryCounts;
-use self::in_flight::InFlight;
 use self::lane_state::{LaneState, QueueChoice};
 use self::route_lookup::RouteCache;
 use self::wake_queue::WakeQueue;
@@ -48,7 +46,7 @@ use crate::clock::Clock;
 use crate::config::failover::FailoverAfter;
 use crate::metrics::Metrics;
 use crate::shutdown::{Stage, Stopping};
-use crate::store::{Due, LaneId, Lsn, Notice, OrderGate};
+use crate::store::{Due, LaneId, Lsn, Notice, OrderGate, Withdrawal};
 use crate::task::{JoinSetExt, spawn_boxed};
 use crate::upstream::broker_metadata::{BrokerRegistry, BrokersWithoutAcl};
 use crate::upstream::cluster::Cluster;
@@ -134,7 +132,8 @@ pub struct Dispatcher<S> {
     /// The messages that a broker may have stored without confirming them. They are never spilled,
     /// so `--near-memory` limits their number.
     unconfirmed: HashSet<Lsn>,
-    in_flight: InFlight,
+    /// The messages that broker workers own, each with the withdrawals that wait for it.
+    in_flight: HashMap<Lsn, (Due, Vec<Withdrawal>)>,
     routes: RouteCache,
     /// Brokers to dispatch to because their lanes changed without a worker event.
     changed_brokers: BTreeSet<BrokerIndex>,
@@ -178,7 +177,7 @@ impl<S: Source> Dispatcher<S> {
             checks: None,
             suspects: PoisonSuspects::default(),
             unconfirmed: HashSet::new(),
-            in_flight: InFlight::default(),
+            in_flight: HashMap::new(),
             changed_brokers: BTreeSet::new(),
             unresponsive: BTreeSet::new(),
             order_gate: OrderGate::default(),
@@ -244,7 +243,7 @@ impl<S: Source> Dispatcher<S> {
     async fn drain(mut self) -> Result<(), DispatchError> {
         self.draining = true;
         let deadline = self.parts.clock.monotonic() + DRAIN_TIMEOUT;
-        while self.in_flight.len() > 0 {
+        while !self.in_flight.is_empty() {
             let remaining = deadline.saturating_sub(self.parts.clock.monotonic());
             let Ok(event) = tokio::time::timeout(remaining, self.events.recv()).await else {
                 tracing::warn!(
@@ -425,7 +424,9 @@ impl<S: Source> Dispatcher<S> {
             let limit = limit.min(ROUND_BUDGET.saturating_sub(broker.in_flight).max(MIN_ROUND));
             let (attempts, may_have_more) = state.start(slots, limit, &self.suspects, now, wall);
             self.gates.consume(&state.key.topic, attempts.len());
-            attempts.iter().for_each(|attempt| self.in_flight.start(attempt.due));
+            for attempt in &attempts {
+                self.in_flight.entry(attempt.due.lsn).or_insert((attempt.due, Vec::new()));
+            }
             let jobs =
                 state.jobs(attempts, queue, broker, self.new_topics.as_ref(), &self.suspects);
             broker.start(jobs);

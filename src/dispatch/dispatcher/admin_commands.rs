@@ -55,7 +55,9 @@ impl<S: Source> Dispatcher<S> {
             DispatchCommand::DeliveryStatuses(messages, reply) => {
                 drop(reply.send(self.delivery_statuses(&messages)))
             }
-            DispatchCommand::InFlight(reply) => drop(reply.send(self.in_flight.messages())),
+            DispatchCommand::InFlight(reply) => {
+                drop(reply.send(self.in_flight.values().map(|(due, _)| *due).collect()))
+            }
             DispatchCommand::SetOverrides(overrides, reply) => {
                 self.set_overrides(*overrides);
                 let _ignored = reply.send(());
@@ -140,7 +142,7 @@ impl<S: Source> Dispatcher<S> {
         let wanted: BTreeSet<_> = messages.iter().copied().collect();
         let statuses = self.lanes.values().flat_map(|state| state.lane.statuses());
         let mut found: BTreeMap<_, _> = statuses.filter(|(lsn, _)| wanted.contains(lsn)).collect();
-        for lsn in wanted.into_iter().filter(|lsn| self.in_flight.contains(*lsn)) {
+        for lsn in wanted.into_iter().filter(|lsn| self.in_flight.contains_key(lsn)) {
             found.insert(lsn, DeliveryStatus { in_flight: true, ..DeliveryStatus::default() });
         }
         found

@@ -33,14 +33,16 @@ impl<S: Source> Dispatcher<S> {
     pub(super) fn withdraw(&mut self, withdrawal: Withdrawal) {
         let lsn = withdrawal.place.1;
         if withdrawal.is_probe() {
-            let is_pending = self.in_flight.contains(lsn)
+            let is_pending = self.in_flight.contains_key(&lsn)
                 || self.lanes.values().any(|state| state.lane.contains(withdrawal.place));
-            let may_be_sent = self.in_flight.contains(lsn) || self.unconfirmed.contains(&lsn);
+            let may_be_sent = self.in_flight.contains_key(&lsn) || self.unconfirmed.contains(&lsn);
             let is_parked = || self.lanes.values().any(|state| state.lane.is_parked(lsn));
             let is_excluded = withdrawal.requires_unsent && (may_be_sent || is_parked());
             return withdrawal.reply_to_probe(is_pending && !is_excluded);
         }
-        let Some(withdrawal) = self.in_flight.defer(withdrawal) else { return };
+        if let Some((_, deferred)) = self.in_flight.get_mut(&lsn) {
+            return deferred.push(withdrawal);
+        }
         let mut lanes = self.lanes.iter_mut();
         let found =
             lanes.find_map(|(id, state)| Some((*id, state.lane.withdraw(withdrawal.place)?)));
@@ -62,7 +64,8 @@ impl<S: Source> Dispatcher<S> {
 
     /// Marks an attempt as finished and runs the deferred withdrawals.
     pub(super) fn finish_attempt(&mut self, lsn: Lsn) {
-        for withdrawal in self.in_flight.finish(lsn) {
+        let Some((_, deferred)) = self.in_flight.remove(&lsn) else { return };
+        for withdrawal in deferred {
             self.withdraw(withdrawal);
         }
     }
