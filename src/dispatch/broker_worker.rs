@@ -22,9 +22,10 @@ use super::body_budget::BudgetShare;
 use super::broker_context::BrokerContext;
 use super::broker_table::BrokerIndex;
 use super::event::{DispatchError, DispatchEvent};
+use super::forward::depends_on_version;
 use super::isolated_send::{IsolatedResult, ping};
 use super::master_watch::MasterWatch;
-use super::send_attempt::{SendJob, SendOutcome, depends_on_version, prepare_send};
+use super::send_attempt::{SendJob, SendOutcome, prepare_send};
 use super::send_checks::CheckResults;
 use super::send_round::{RequestResult, SendRound};
 use super::source::Source;
@@ -212,7 +213,9 @@ impl<S: Source> BrokerWorker<S> {
                 false => None,
             };
             let held = source.read(dues).await;
-            if client.release().is_none() && held.iter().any(|(_, held)| depends_on_version(held)) {
+            if client.release().is_none()
+                && held.iter().flat_map(|it| &it.1).any(depends_on_version)
+            {
                 master.prepare(ping(&client)).await?;
             }
             if master.is_replaced() {

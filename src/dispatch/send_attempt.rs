@@ -159,11 +159,6 @@ impl SendOutcome {
     }
 }
 
-/// Whether the request for this message differs between 4.x and 5.x brokers.
-pub(super) fn depends_on_version(held: &Result<Held, ReadError>) -> bool {
-    held.as_ref().is_ok_and(forward::depends_on_version)
-}
-
 /// Builds the batchable send for a broker of `version`, and sets the job's identity and
 /// credentials.
 pub(super) fn prepare_send(
@@ -171,15 +166,11 @@ pub(super) fn prepare_send(
     job: &mut SendJob,
     version: Option<i32>,
 ) -> Result<Command, SendOutcome> {
-    job.identity = held.as_ref().ok().map(|held| Identity::with_tag(held, stored::tag));
-    job.topic_seen_ms = held.as_ref().map_or(EpochMs::MAX, forward::topic_seen_ms);
-    let request = match held {
-        Ok(held) => {
-            forward::batchable_send(held, job.queue, version).map_err(|err| err.to_string())
-        }
-        Err(err) => Err(err.to_string()),
-    };
-    let (send, credentials) = request.map_err(|error| SendOutcome::Unreadable { error })?;
+    let held = held.as_ref().map_err(|err| SendOutcome::Unreadable { error: err.to_string() })?;
+    job.identity = Some(Identity::with_tag(held, stored::tag));
+    job.topic_seen_ms = forward::topic_seen_ms(held);
+    let (send, credentials) = forward::batchable_send(held, job.queue, version)
+        .map_err(|err| SendOutcome::Unreadable { error: err.to_string() })?;
     job.credentials = credentials;
     Ok(send)
 }
