@@ -148,13 +148,10 @@ pub(crate) fn check_name(name: &[u8]) -> anyhow::Result<&str> {
 }
 
 fn parse_mode(mode: &[u8]) -> anyhow::Result<NameMode> {
-    match mode {
-        b"replace" => Ok(NameMode::Replace),
-        b"keep" => Ok(NameMode::Keep),
-        b"cancel" => Ok(NameMode::Cancel),
-        b"repeat" => Ok(NameMode::Repeat),
-        _ => bail!("SCHEDULE_MODE={} is not replace, keep, cancel or repeat", Excerpt(mode)),
-    }
+    let modes = [NameMode::Replace, NameMode::Keep, NameMode::Cancel, NameMode::Repeat];
+    modes.into_iter().find(|it| it.as_str().as_bytes() == mode).with_context(|| {
+        format!("SCHEDULE_MODE={} is not replace, keep, cancel or repeat", Excerpt(mode))
+    })
 }
 
 fn parse_expiry(value: &[u8]) -> anyhow::Result<u64> {
