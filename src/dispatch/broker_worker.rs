@@ -167,7 +167,7 @@ impl<S: Source> BrokerWorker<S> {
             jobs.last().zip(queued.front()).is_some_and(same_round)
         };
         while (jobs.len() < READ_CHUNK_MESSAGES || same_round(&jobs, queued))
-            && let Some(job) = self.next_within_budget(queued)
+            && let Some(job) = queued.pop_front_if(|job| self.budget.try_reserve(job.bytes()))
         {
             jobs.push(job);
         }
@@ -188,15 +188,9 @@ impl<S: Source> BrokerWorker<S> {
         if self.context.stopping.stage() >= Stage::Draining {
             self.notify_all(suspects, &SendOutcome::NotStarted);
         }
-        let job = self.next_within_budget(suspects)?;
+        let job = suspects.pop_front_if(|job| self.budget.try_reserve(job.bytes()))?;
         let target = self.batch_support.current(self.context.clock.monotonic());
         Some(Box::pin(Arc::clone(&self.context).send_isolated(job, target)))
-    }
-
-    /// Dequeues the first job if its memory can be reserved.
-    fn next_within_budget(&mut self, queued: &mut VecDeque<SendJob>) -> Option<SendJob> {
-        let bytes = queued.front()?.bytes();
-        if self.budget.try_reserve(bytes) { queued.pop_front() } else { None }
     }
 
     /// Connects to the current master, and reads the bodies only if that succeeds.

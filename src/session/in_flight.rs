@@ -70,10 +70,6 @@ impl InFlightRequests {
 }
 
 fn remove_expired(requests: &mut VecDeque<InFlightRequest>, now_ms: u64) {
-    while requests
-        .front()
-        .is_some_and(|oldest| now_ms.saturating_sub(oldest.relayed_ms) >= CLIENT_TIMEOUT_MS)
-    {
-        requests.pop_front();
-    }
+    let age_ms = |it: &InFlightRequest| now_ms.saturating_sub(it.relayed_ms);
+    while requests.pop_front_if(|oldest| age_ms(oldest) >= CLIENT_TIMEOUT_MS).is_some() {}
 }
