@@ -318,7 +318,7 @@ impl App {
         let offset = context.settings.external.as_ref().and_then(|it| it.local_offset(config));
         let endpoints =
             Endpoints::try_start(disk.clone(), settings, offset, cluster.clone(), created)?;
-        if let Some(consumers) = &self.sessions.consumers {
+        if let Some(consumers) = &self.sessions.extras.consumers {
             consumers.endpoints.get_or_init(|| endpoints.clone());
             self.tasks.spawn_boxed(Arc::clone(consumers).resolve_hosts().map(Ok));
         }

@@ -55,6 +55,7 @@ use crate::config::Policy;
 use crate::config::adoption::Adoption;
 use crate::intercept::client_problems::ClientProblems;
 use crate::intercept::observe_mode::ObservationRecorder;
+use crate::intercept::order::is_ordered;
 use crate::journal::Journal;
 use crate::metrics::health::FailedSend;
 use crate::metrics::{Metrics, Why, why};
@@ -64,6 +65,7 @@ use crate::net::descriptor_budget::{ClientPort, DescriptorBudget};
 use crate::net::fence::{Fence, FenceToken};
 use crate::net::handshake::Handshake;
 use crate::net::tls::UpstreamConnector;
+use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
 use crate::session::local_requests::LocalRequests;
 use crate::shutdown::Stopping;
@@ -124,18 +126,8 @@ impl Holder for Store {
 
 /// State shared by all sessions.
 pub struct SessionShared {
-    clock: Arc<dyn Clock>,
-    policy: Policy,
-    order_topics: watch::Receiver<Arc<OrderTopics>>,
-    bound: watch::Receiver<ClusterBinding>,
-    holder: Arc<dyn Holder>,
-    budget: Budget,
-    metrics: Metrics,
-    stopping: Stopping,
-    /// `None`: messages are held without any check against their brokers.
-    brokers: Option<Arc<BrokerRegistry>>,
-    /// `None`: commits, recalls and queries are relayed to the broker.
-    requests: Option<Arc<LocalRequests>>,
+    parts: SessionParts,
+    pub(crate) extras: SessionExtras,
     gate: ConnectionGate,
     /// Only counts the listeners, which also belong to `tasks`.
     listeners: TaskTracker,
@@ -147,26 +139,20 @@ pub struct SessionShared {
     closed_brokers: watch::Sender<BTreeSet<String>>,
     last_failed_send: watch::Sender<Option<FailedSend>>,
     pub(crate) problems: Arc<ClientProblems>,
-    pub(crate) consumers: Option<Arc<ConsumerShared>>,
-    handshake: Handshake,
-    upstream_tls: Option<Arc<UpstreamConnector>>,
-    acl: Acl,
-    adoption: Arc<Adoption>,
-    /// Whether each broker's level table replaces that of `policy`.
-    uses_broker_levels: bool,
-    observed: ObservationRecorder,
-    journal: Option<Arc<Journal>>,
 }
 
 /// Further dependencies. Adding fields to the public [`SessionParts`] would break its users.
 #[derive(Default)]
 pub(crate) struct SessionExtras {
+    /// `None`: messages are held without any check against their brokers.
     pub(crate) brokers: Option<Arc<BrokerRegistry>>,
+    /// `None`: commits, recalls and queries are relayed to the broker.
     pub(crate) requests: Option<Arc<LocalRequests>>,
     pub(crate) handshake: Handshake,
     pub(crate) upstream_tls: Option<Arc<UpstreamConnector>>,
     pub(crate) acl: Acl,
-    pub(crate) adoption: Adoption,
+    pub(crate) adoption: Arc<Adoption>,
+    /// Whether each broker's level table replaces that of the policy.
     pub(crate) uses_broker_levels: bool,
     pub(crate) observed: ObservationRecorder,
     pub(crate) journal: Option<Arc<Journal>>,
@@ -201,21 +187,11 @@ impl SessionShared {
         let gate = ConnectionGate::new(
             ClientPort::Broker,
             parts.max_connections,
-            extras.descriptors,
+            extras.descriptors.clone(),
             &parts.metrics,
             Arc::clone(&parts.clock),
         );
         Arc::new(Self {
-            brokers: extras.brokers,
-            requests: extras.requests,
-            clock: parts.clock,
-            policy: parts.policy,
-            order_topics: parts.ordered,
-            bound: parts.bound,
-            holder: parts.holder,
-            budget: parts.budget,
-            metrics: parts.metrics,
-            stopping: parts.stopping,
             gate,
             listeners: TaskTracker::new(),
             tasks: TaskTracker::new(),
@@ -224,14 +200,8 @@ impl SessionShared {
             closed_brokers: watch::Sender::default(),
             last_failed_send: watch::Sender::default(),
             problems: extras.consumers.as_ref().map(|it| it.problems.clone()).unwrap_or_default(),
-            consumers: extras.consumers,
-            handshake: extras.handshake,
-            upstream_tls: extras.upstream_tls,
-            acl: extras.acl,
-            adoption: Arc::new(extras.adoption),
-            uses_broker_levels: extras.uses_broker_levels,
-            observed: extras.observed,
-            journal: extras.journal,
+            parts,
+            extras,
         })
     }
 
@@ -240,19 +210,24 @@ impl SessionShared {
         self.closed_brokers.subscribe()
     }
 
+    fn is_ordered(&self, send: &Command) -> bool {
+        is_ordered(send, &self.parts.policy.ordered_topics, &self.parts.ordered.borrow())
+    }
+
     fn count_accepted(&self, outcomes: &[Outcome]) {
         let is_stored =
             |it: &&Outcome| matches!(it, Outcome::Held(_) | Outcome::Unreplicated { .. });
-        self.metrics.intercept_accepted.inc_by(outcomes.iter().filter(is_stored).count() as u64);
+        let stored = outcomes.iter().filter(is_stored).count();
+        self.parts.metrics.intercept_accepted.inc_by(stored as u64);
     }
 
     /// The admission pipeline for the requests of `client` to `broker`.
     pub(crate) fn admission(&self, broker: BrokerId, client: String) -> Admission {
         Admission {
-            acl: self.acl.clone(),
-            adoption: Arc::clone(&self.adoption),
-            uses_broker_levels: self.uses_broker_levels,
-            state: self.brokers.as_ref().map(|brokers| brokers.get(&broker)),
+            acl: self.extras.acl.clone(),
+            adoption: Arc::clone(&self.extras.adoption),
+            uses_broker_levels: self.extras.uses_broker_levels,
+            state: self.extras.brokers.as_ref().map(|brokers| brokers.get(&broker)),
             broker,
             client,
             private: PrivateConnection::default(),
@@ -279,12 +254,13 @@ impl SessionShared {
 
     /// Without a journal, returns a token that is never fenced.
     fn fence_token(&self) -> FenceToken {
-        self.journal.as_ref().map_or_else(|| Fence::default().token(), |it| it.fence().token())
+        let journal = self.extras.journal.as_ref();
+        journal.map_or_else(|| Fence::default().token(), |it| it.fence().token())
     }
 
     /// Makes the outcome of a hold for this broker wait for the journal, if there is one.
     fn after_journal(&self, broker: &str, callback: HoldCallback) -> HoldCallback {
-        match &self.journal {
+        match &self.extras.journal {
             Some(journal) => journal.confirm_hold(broker, callback),
             None => callback,
         }
@@ -292,29 +268,30 @@ impl SessionShared {
 
     /// Holds a message, unless the data directory is bound to another cluster.
     fn hold(&self, cluster: &str, hold: Hold, callback: HoldCallback) {
-        let mismatch = self.bound.borrow().refusal(cluster);
+        let mismatch = self.parts.bound.borrow().refusal(cluster);
         match mismatch {
             Some(why) => callback(Outcome::Refused(HoldError::OtherCluster(why))),
-            None => self.holder.submit(hold, callback),
+            None => self.parts.holder.submit(hold, callback),
         }
     }
 
     /// Like [`Self::hold`], for a batch.
     fn hold_all(&self, cluster: &str, holds: Vec<(Hold, HoldCallback)>) {
-        let mismatch = self.bound.borrow().refusal(cluster);
+        let mismatch = self.parts.bound.borrow().refusal(cluster);
         match mismatch {
             Some(why) => holds.into_iter().for_each(|(_, callback)| {
                 callback(Outcome::Refused(HoldError::OtherCluster(why.clone())))
             }),
             None if holds.is_empty() => {}
-            None => self.holder.submit_all(holds),
+            None => self.parts.holder.submit_all(holds),
         }
     }
 
     /// The error with which any hold for this cluster would currently be rejected.
     fn hold_error(&self, cluster: &str) -> Option<HoldError> {
-        let cluster_mismatch = self.bound.borrow().refusal(cluster).map(HoldError::OtherCluster);
-        cluster_mismatch.or_else(|| self.holder.refusal())
+        let cluster_mismatch =
+            self.parts.bound.borrow().refusal(cluster).map(HoldError::OtherCluster);
+        cluster_mismatch.or_else(|| self.parts.holder.refusal())
     }
 
     /// Waits for all listeners and sessions to finish. Call it once shutdown has reached
@@ -326,7 +303,7 @@ impl SessionShared {
 
     /// Rate-limits log lines that a peer can trigger, to one per second for each kind.
     fn may_log(&self, kind: &'static str) -> Option<u64> {
-        self.log.may_log(kind, self.clock.monotonic())
+        self.log.may_log(kind, self.parts.clock.monotonic())
     }
 
     pub(crate) fn last_failed_send(&self) -> watch::Receiver<Option<FailedSend>> {
@@ -346,7 +323,7 @@ impl SessionShared {
             HoldError::OtherCluster(_) => why::OTHER_CLUSTER,
             HoldError::TooLong { .. } | HoldError::TooLarge { .. } => why::ILLEGAL,
         };
-        self.metrics.store_failed_sends.get_or_create(&Why { why }).inc();
+        self.parts.metrics.store_failed_sends.get_or_create(&Why { why }).inc();
         // Illegal sends are the producer's fault, and unavailability is normal during a restart.
         if !matches!(why, why::ILLEGAL | why::UNAVAILABLE) {
             self.record_failed_send(why, error.to_string());

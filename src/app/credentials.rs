@@ -70,7 +70,7 @@ impl AppContext {
             },
             upstream_tls: self.credentials.tls.upstream.clone(),
             acl: self.credentials.acl.clone(),
-            adoption: self.settings.adoption.clone(),
+            adoption: Arc::new(self.settings.adoption.clone()),
             uses_broker_levels: self.settings.own_levels().is_none(),
             observed: self.observed.clone(),
             journal: self.journal.clone(),

@@ -23,7 +23,7 @@ const RESPONSE_BYTES: usize = 384;
 
 impl RequestContext {
     pub(super) fn cancel(self: &Arc<Self>, request: Command, reservation: Reservation) {
-        let (recall, requests) = match (target_of(&request), self.shared.requests.clone()) {
+        let (recall, requests) = match (target_of(&request), self.shared.extras.requests.clone()) {
             (Ok(recall), Some(requests)) => (recall, requests),
             (Ok(_), None) => return self.respond((None, None), reservation.permit),
             (Err(cause), _) => {

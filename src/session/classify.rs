@@ -11,7 +11,6 @@ use crate::intercept::decide::{
 };
 use crate::intercept::hold::lane;
 use crate::intercept::mistakes::{report_early_date, report_misspellings};
-use crate::intercept::order::is_ordered;
 use crate::intercept::schedule::Schedule;
 use crate::intercept::send_back::SendBack;
 use crate::intercept::validate;
@@ -70,7 +69,9 @@ impl RequestContext {
     ) -> Result<RequestClass, Rejection> {
         let (broker, send) = (&self.port.broker, Send::of(&request.header));
         let scope = self.admission.scope(topic_of(request));
-        if let Some(requests) = self.shared.requests.as_ref().filter(|_| !request.is_response()) {
+        if let Some(requests) = &self.shared.extras.requests
+            && !request.is_response()
+        {
             let is_cancel = match &send {
                 Some(send) => {
                     always_relay_reason(send, broker.id == 0).is_none()
@@ -117,8 +118,8 @@ impl RequestContext {
         if scope != HoldScope::Skipped {
             report_misspellings(send, &self.admission.client, &self.shared.problems);
         }
-        let known_policy = self.admission.policy(&self.shared.policy);
-        let policy = known_policy.as_deref().unwrap_or(&self.shared.policy);
+        let known_policy = self.admission.policy(&self.shared.parts.policy);
+        let policy = known_policy.as_deref().unwrap_or(&self.shared.parts.policy);
         let decision = decide(send, arrival, self.port.broker.id == 0, policy);
         if known_policy.is_err()
             && scope == HoldScope::Held
@@ -187,7 +188,7 @@ impl RequestContext {
         let view = Send::of(&send.header).filter(|_| scope != HoldScope::Held && !is_half(send))?;
         let may_have_names = may_have_schedule(view.properties().bytes())
             || (view.is_batch() && may_have_schedule(&send.body));
-        if !may_have_names || !self.shared.requests.as_ref()?.names().may_have_messages() {
+        if !may_have_names || !self.shared.extras.requests.as_ref()?.names().may_have_messages() {
             return None;
         }
         let messages = self.validate_messages(send, arrival, due_ms, kind, policy).ok()?;
@@ -196,7 +197,7 @@ impl RequestContext {
     }
 
     pub(super) fn count_relayed(&self, why: &'static str) {
-        self.shared.metrics.intercept_relayed.get_or_create(&Why { why }).inc();
+        self.shared.parts.metrics.intercept_relayed.get_or_create(&Why { why }).inc();
     }
 
     /// Returns the messages if they became due in flight and a change overtook them. They are then
@@ -229,10 +230,9 @@ impl RequestContext {
         let Decision::Hold { due_ms, kind } = hold_behind_backlog(send, arrival, policy)? else {
             return None;
         };
-        let ordered =
-            is_ordered(send, &shared.policy.ordered_topics, &shared.order_topics.borrow());
-        let has_backlog = shared.bound.borrow().refusal(&broker.cluster).is_none()
-            && shared.holder.is_leaving(&lane(send, &broker.name, ordered), arrival);
+        let ordered = shared.is_ordered(send);
+        let has_backlog = shared.parts.bound.borrow().refusal(&broker.cluster).is_none()
+            && shared.parts.holder.is_leaving(&lane(send, &broker.name, ordered), arrival);
         has_backlog.then(|| self.validate_messages(send, arrival, due_ms, kind, policy).ok())?
     }
 
@@ -247,6 +247,6 @@ impl RequestContext {
             decision = Decision::Refuse { code: MESSAGE_ILLEGAL, remark, why: why::ILLEGAL };
         }
         let client = &self.admission.client;
-        self.shared.observed.record(client, topic_of(send), &decision, is_half, arrival);
+        self.shared.extras.observed.record(client, topic_of(send), &decision, is_half, arrival);
     }
 }

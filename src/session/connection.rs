@@ -13,7 +13,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::SessionShared;
 use super::broker_port::BrokerPort;
 use super::consumer::Consumer;
 use super::context::RequestContext;
@@ -22,6 +21,7 @@ use super::frame_tracker::RawHeader;
 use super::in_flight::InFlightRequests;
 use super::producer_clock::ProducerClock;
 use super::response_queue::ResponseQueue;
+use super::{SessionExtras, SessionShared};
 use crate::remoting::code::{request, response};
 use crate::remoting::header::Header;
 use crate::remoting::header_peek::HeaderPeek;
@@ -101,9 +101,10 @@ impl Session {
             fence: shared.fence_token(),
             producer_clock: Mutex::new(ProducerClock::new(accepted_at)),
         });
+        let SessionExtras { requests, consumers, .. } = &shared.extras;
         Self {
-            failover: shared.requests.as_ref().and_then(|it| it.failover()).map(Box::new),
-            consumer: shared.consumers.as_ref().and_then(|it| Consumer::new(it, peer, local)),
+            failover: requests.as_ref().and_then(|it| it.failover()).map(Box::new),
+            consumer: consumers.as_ref().and_then(|it| Consumer::new(it, peer, local)),
             shared,
             port,
             client,
@@ -124,7 +125,7 @@ impl Session {
 
     /// Called at the first frame, because a health check only connects.
     pub(super) fn record_client(&self) {
-        if let Some(brokers) = &self.shared.brokers {
+        if let Some(brokers) = &self.shared.extras.brokers {
             brokers.get(&self.port.broker).has_clients.store(true, Ordering::Relaxed);
         }
     }
@@ -133,7 +134,7 @@ impl Session {
     pub(super) fn track_relayed(&self, peek: Option<HeaderPeek>, header: &[u8]) {
         if let Some(peek) = peek {
             let is_half = request::SENDS.contains(&peek.code) && scan::may_be_half(header);
-            let requests = self.shared.requests.as_ref().filter(|_| is_half);
+            let requests = self.shared.extras.requests.as_ref().filter(|_| is_half);
             let key =
                 requests.and_then(|it| Some(it.relayed_halves.hash(scan::unique_key(header)?)));
             self.track_request(peek, key);
@@ -142,7 +143,7 @@ impl Session {
 
     /// Caches the broker's response to a relayed half message, so its commit can be relayed too.
     pub(super) fn cache_relayed_half(&self, key: KeyHash, head: RawHeader<'_>) {
-        let Some(requests) = &self.shared.requests else { return };
+        let Some(requests) = &self.shared.extras.requests else { return };
         let Ok(header) = Header::decode(head.serialize, head.bytes) else { return };
         let id = header.ext.get("msgId").and_then(|id| std::str::from_utf8(id).ok());
         if header.code == response::SUCCESS
@@ -200,7 +201,7 @@ impl Session {
         address: &str,
         revoked: &CancellationToken,
     ) -> CloseReason {
-        let mut stopping = self.shared.stopping.clone();
+        let mut stopping = self.shared.parts.stopping.clone();
         let should_move =
             self.failover.as_ref().map(|it| Box::pin(it.consumer_should_move(stopping.clone())));
         let has_moved = |now: &Option<String>| now.as_deref() != Some(address);
@@ -218,7 +219,7 @@ impl Session {
     /// timeout.
     pub(super) async fn grace_expired(&self) {
         self.halted().await;
-        match self.shared.stopping.stage() {
+        match self.shared.parts.stopping.stage() {
             Stage::Draining | Stage::Cut => pending().await,
             _ => sleep(CLOSE_GRACE).await,
         }

@@ -49,7 +49,7 @@ impl RequestContext {
 
     /// Runs a task that a graceful shutdown waits for.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut stopping = self.shared.stopping.clone();
+        let mut stopping = self.shared.parts.stopping.clone();
         let cut = async move { stopping.reached(Stage::Cut).await };
         // An async block would store `task` twice, which doubles the allocation.
         self.shared.tasks.spawn(stream::once(task).take_until(cut).collect::<()>());
@@ -63,7 +63,7 @@ impl RequestContext {
         reservation: Reservation,
     ) {
         let Rejection { code, why, remark } = rejection;
-        let metrics = &self.shared.metrics;
+        let metrics = &self.shared.parts.metrics;
         let (counter, message) = match request.is_oneway() {
             _ if crate::session::local_requests::CODES.contains(&request.header.code) => {
                 (None, "request rejected")

@@ -126,7 +126,7 @@ impl RequestContext {
             result = Err(rejection);
         }
         if let (Ok(Some(_)), Intent::Prepare { named, stamp, .. }) = (&result, &mut intent)
-            && let Some((requests, send)) = self.shared.requests.as_ref().zip(named.take())
+            && let Some((requests, send)) = self.shared.extras.requests.as_ref().zip(named.take())
         {
             match Box::pin(requests.names().stamp_half_message(*send)).await {
                 Ok(issued) => *stamp = Some(issued),
@@ -147,7 +147,7 @@ impl RequestContext {
         self.admission.admit(send, AdmissionAction::ReadLevels).await?;
         let is_single =
             SendView::of(&send.header).is_some_and(|it| !it.is_batch()) && !is_half(send);
-        match self.admission.policy(&self.shared.policy) {
+        match self.admission.policy(&self.shared.parts.policy) {
             Ok(_) => self.classify(send, arrival),
             // Rejecting a one-way send would lose it, so let the broker apply its own table.
             Err(_) if send.is_oneway() && is_single => {
@@ -182,7 +182,7 @@ impl RequestContext {
             Intent::Read => AdmissionAction::Read,
             Intent::Cancel => {
                 if self.admission.scope(topic_of(request)) != HoldScope::Held
-                    && let Some(requests) = &self.shared.requests
+                    && let Some(requests) = &self.shared.extras.requests
                     && !Box::pin(requests.holds_target(request))
                         .await
                         .map_err(Rejection::unavailable)?
@@ -210,7 +210,7 @@ impl RequestContext {
     /// Waits briefly for a lease. Without one, the send is held with code 11, except in the two
     /// cases below, which reject it.
     async fn await_journal(&self, send: &Command) -> Result<(), Rejection> {
-        let Some(journal) = &self.shared.journal else { return Ok(()) };
+        let Some(journal) = &self.shared.extras.journal else { return Ok(()) };
         let broker = &self.port.broker.name;
         if journal.await_lease(broker).await.is_err() && journal.is_cut_off_while_peer_serves() {
             let remark =
@@ -227,7 +227,7 @@ impl RequestContext {
     /// Rejects a half message that could not be held if it were committed now.
     fn check_store(&self) -> Result<(), Rejection> {
         let index_failed =
-            self.shared.requests.as_ref().is_some_and(|it| it.store().key_index_failed());
+            self.shared.extras.requests.as_ref().is_some_and(|it| it.store().key_index_failed());
         let remark = match self.shared.hold_error(&self.port.broker.cluster) {
             Some(err) => err.to_string(),
             None if index_failed => "delayed transactions are unavailable while the proxy rebuilds its key index; retry later".to_owned(),
@@ -266,7 +266,7 @@ impl RequestContext {
                     ConfigState::Current(config) => config.kind.has(Capability::IgnoresTimers),
                     ConfigState::LastKnown(_) | ConfigState::Unknown => false,
                 };
-                self.shared.requests.iter().for_each(|it| it.note_delayed_half(&request));
+                self.shared.extras.requests.iter().for_each(|it| it.note_delayed_half(&request));
                 let mut half = rewrite_half(&request, kind, due_ms, ignores_timers, stamp);
                 if let (Some(account), Some(grant)) = (&self.admission.acl.account, signer.grant())
                 {
@@ -297,7 +297,7 @@ impl RequestContext {
 
     /// Hands the command back while the broker has no address, which also ends the session.
     fn client_request(&self, command: Command) -> Result<ClientRequest, Box<Command>> {
-        let known = self.shared.requests.clone().zip(self.port.target.borrow().clone());
+        let known = self.shared.extras.requests.clone().zip(self.port.target.borrow().clone());
         let Some((shared, address)) = known else { return Err(command.into()) };
         let admission = Arc::clone(&self.admission);
         let store_host = SocketAddr::new(self.host, self.port.port);
@@ -328,7 +328,7 @@ impl RequestContext {
     /// P21: rejects a request for a topic at its quota, unless it cancels a message or has a name that
     /// may be pending. Rejecting a heartbeat would deliver the timeout that it replaces.
     async fn check_quota(&self, request: &Command, intent: &Intent) -> Result<(), Rejection> {
-        let Some(requests) = &self.shared.requests else { return Ok(()) };
+        let Some(requests) = &self.shared.extras.requests else { return Ok(()) };
         let topic = topic_of(request);
         let Err(rejection) = requests.check_quota(topic) else { return Ok(()) };
         let namings: Vec<Naming> = match intent {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::SessionShared;
+use super::SessionParts;
 use super::context::RequestContext;
 use super::local_requests::recall::cancel_target;
 use super::named_send::NamedRequest;
@@ -15,7 +15,6 @@ use crate::config::Policy;
 use crate::intercept::batch::{BatchMember, split_batch};
 use crate::intercept::delay::level_above_table;
 use crate::intercept::hold::signed_record;
-use crate::intercept::order::is_ordered;
 use crate::intercept::schedule::{NameMode, Naming, Schedule};
 use crate::intercept::series::into_series;
 use crate::intercept::validate::{self, StoredSize};
@@ -163,7 +162,7 @@ impl RequestContext {
             return Ok(None);
         }
         let topic = std::str::from_utf8(topic_of(send)).ok();
-        let Some((requests, topic)) = self.shared.requests.as_ref().zip(topic) else {
+        let Some((requests, topic)) = self.shared.extras.requests.as_ref().zip(topic) else {
             let remark = "SCHEDULE_NAME needs a topic in UTF-8, and a proxy that has a store";
             return Err(Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark));
         };
@@ -182,8 +181,7 @@ impl RequestContext {
             if let Some(kind) = kind {
                 self.count_held(send, kind);
             }
-            let ordered =
-                is_ordered(send, &shared.policy.ordered_topics, &shared.order_topics.borrow());
+            let ordered = shared.is_ordered(send);
             let client = self.admission.client.clone();
             let mut hold = signed_record(
                 send,
@@ -213,7 +211,7 @@ impl RequestContext {
         let record = |it: &BatchMember| record(&it.send, it.due_ms, it.kind, it.schedule.expire_ms);
         let (positions, recalls): (_, Vec<_>) = cancels.into_iter().unzip();
         let mut pending = pending.with_placeholders(positions);
-        if let Some((requests, send)) = shared.requests.as_ref().zip(messages.named) {
+        if let Some((requests, send)) = shared.extras.requests.as_ref().zip(messages.named) {
             let members: Vec<_> = held.iter().map(|it| to_member(it, record)).collect();
             let is_single = Send::of(&request.header).is_some_and(|view| !view.is_batch());
             if let Some(hold) = members.first().and_then(Member::hold).filter(|_| is_single) {
@@ -224,7 +222,7 @@ impl RequestContext {
         }
         let is_mixed = !recalls.is_empty() || held.iter().any(|member| member.kind.is_none());
         let holds: Vec<_> = held.iter().map(record).collect();
-        if let Some(requests) = shared.requests.as_ref().filter(|_| is_mixed) {
+        if let Some(requests) = shared.extras.requests.as_ref().filter(|_| is_mixed) {
             return self.hold_mixed_batch(requests, holds, recalls, pending, reservation);
         }
         let callbacks = self.responses.batch_callbacks(pending, reservation, holds.len());
@@ -233,13 +231,13 @@ impl RequestContext {
     }
 
     fn count_held(&self, send: &Command, kind: &'static str) {
-        let SessionShared { policy, metrics, level_warnings, clock, .. } = &*self.shared;
+        let SessionParts { policy, metrics, clock, .. } = &self.shared.parts;
         metrics.intercept_held.get_or_create(&Why { why: kind }).inc();
         let Some(view) = Send::of(&send.header).filter(|_| kind == name::DELAY) else { return };
         let Ok(policy) = self.admission.policy(policy) else { return };
         let Some(level) = level_above_table(view.properties(), &policy) else { return };
         metrics.intercept_level_above_table.inc();
-        if level_warnings.may_log(view.topic(), clock.monotonic()) {
+        if self.shared.level_warnings.may_log(view.topic(), clock.monotonic()) {
             tracing::warn!(
                 client = self.admission.client,
                 topic = %view.topic().escape_ascii(),

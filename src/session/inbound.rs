@@ -179,7 +179,7 @@ impl<'a> Inbound<'a> {
                 Ok(InboundStep::Decode(prefix)) => {
                     let len = prefix.frame_len();
                     let arrival =
-                        *arrival.get_or_insert_with(|| self.session.shared.clock.wall_ms());
+                        *arrival.get_or_insert_with(|| self.session.shared.parts.clock.wall_ms());
                     let reservation = self.reserve_or_flush(len, chunk, &mut relayed).await?;
                     let frame_bytes = BytesMut::from(rest.get(..len).unwrap_or_default());
                     match self.handle_frame(frame_bytes, arrival, reservation) {
@@ -300,7 +300,7 @@ impl<'a> Inbound<'a> {
         };
         bytes.reserve(len - bytes.len());
         self.read_up_to(&mut bytes, len, deadline).await?;
-        let arrival = self.session.shared.clock.wall_ms();
+        let arrival = self.session.shared.parts.clock.wall_ms();
         if candidate == DelayCandidate::Body && !body_has_delay(&bytes, header_end, len) {
             let header = bytes.get(PREFIX_LEN..header_end).unwrap_or_default();
             self.session.track_relayed(peek, header);
@@ -441,7 +441,7 @@ fn stub_request(peek: HeaderPeek, serialize: SerializeType) -> Command {
 /// Takes the permit first, so that a client that does not read its responses holds no budget.
 async fn reserve(session: &Session, len: usize) -> Reservation {
     let permit = session.responses.permit().await;
-    let budget = session.shared.budget.take(len).await;
+    let budget = session.shared.parts.budget.take(len).await;
     Reservation { budget, permit }
 }
 

@@ -59,7 +59,7 @@ impl RequestContext {
         messages: &mut ValidatedMessages,
         time: SendTime,
     ) -> Result<(), Rejection> {
-        let Some(requests) = &self.shared.requests else { return Ok(()) };
+        let Some(requests) = &self.shared.extras.requests else { return Ok(()) };
         let timers = requests.timers();
         let overtaken = || Rejection::unavailable(format!("{OVERTAKEN}{NOTHING_STORED}"));
         let names: Vec<_> =

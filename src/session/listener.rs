@@ -41,7 +41,7 @@ pub fn spawn(listener: TcpListener, endpoint: BrokerEndpoint, shared: Arc<Sessio
     tasks.spawn(async move {
         let _counted = shared.listeners.token();
         let port = Arc::new(BrokerPort::new(endpoint));
-        let mut stopping = shared.stopping.clone();
+        let mut stopping = shared.parts.stopping.clone();
         tokio::select! {
             biased;
             () = stopping.reached(Stage::Draining) => {}
@@ -96,13 +96,13 @@ fn admit(
     shared: &Arc<SessionShared>,
 ) {
     let Some(permit) = shared.gate.admit(peer) else { return };
-    shared.metrics.session_opened.inc();
-    shared.metrics.session_open.inc();
+    shared.parts.metrics.session_opened.inc();
+    shared.parts.metrics.session_open.inc();
     let in_use = port.lease.connected();
     let fence = shared.fence_token();
     let session =
         relay::serve(client, peer, Arc::clone(port), Arc::clone(shared), permit.revoked());
-    let open = shared.metrics.session_open.clone();
+    let open = shared.parts.metrics.session_open.clone();
     shared.tasks.spawn(async move {
         fence.guard(session).await;
         open.dec();

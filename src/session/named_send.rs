@@ -80,7 +80,7 @@ impl RequestContext {
                     .responses
                     .push(ResponseContent::BatchHeld { pending, outcomes }, permit);
             }
-            this.shared.metrics.intercept_accepted.inc_by(applied.submitted as u64);
+            this.shared.parts.metrics.intercept_accepted.inc_by(applied.submitted as u64);
             let mut response = response_to(pending, &applied);
             let stored = StoredBatch { deliveries, recalls, deadline };
             this.confirm_batch(requests, stored, &mut response).await;
@@ -96,7 +96,7 @@ impl RequestContext {
         request: &Command,
         namings: Vec<&Naming>,
     ) -> Result<bool, Rejection> {
-        let Some(requests) = &self.shared.requests else { return Ok(false) };
+        let Some(requests) = &self.shared.extras.requests else { return Ok(false) };
         let topic = text(topic_of(request));
         let of = |name: &String| TopicAndName { topic: topic.clone(), name: name.clone() };
         let names = namings.iter().map(|it| of(&it.name)).collect();

@@ -152,7 +152,7 @@ impl<'a> Outbound<'a> {
             && let Some(Outcome::Refused(err)) = outcomes.first()
         {
             let why = "not held";
-            let dropped = &self.session.shared.metrics.intercept_dropped;
+            let dropped = &self.session.shared.parts.metrics.intercept_dropped;
             dropped.get_or_create(&Why { why }).inc();
             if let Some(unlogged) = self.session.shared.may_log(why) {
                 let client = &self.session.client;

@@ -41,11 +41,11 @@ pub(super) async fn serve(
     revoked: CancellationToken,
 ) {
     let accepted_at = since_boot();
-    let mut stopping = shared.stopping.clone();
+    let mut stopping = shared.parts.stopping.clone();
     let (mut client, peer) = tokio::select! {
         biased;
         // Boxed, or this future would use memory for the whole connection.
-        negotiated = Box::pin(client.negotiate(&shared.handshake, peer)) => match negotiated {
+        result = Box::pin(client.negotiate(&shared.extras.handshake, peer)) => match result {
             Ok(negotiated) => negotiated,
             Err(why) => return report_rejection(peer, &port, &shared, &why),
         },
@@ -122,7 +122,7 @@ async fn connect_and_relay(
         CloseReason::Client(Some(_)) => drop(broker.socket().set_zero_linger()),
         CloseReason::Broker(Some(_)) => {}
         CloseReason::ConsumerMoved => {
-            spawn_boxed(keep_registered(broker, session.shared.stopping.clone()));
+            spawn_boxed(keep_registered(broker, session.shared.parts.stopping.clone()));
         }
         _ => close(&mut broker).await,
     }
@@ -130,9 +130,9 @@ async fn connect_and_relay(
 }
 
 async fn connect_and_identify(session: &Session, address: &str) -> anyhow::Result<MaybeTlsStream> {
-    let (vip, tls) = (session.port.vip, session.shared.upstream_tls.as_deref());
+    let (vip, tls) = (session.port.vip, session.shared.extras.upstream_tls.as_deref());
     let stream = connect(address, address, vip, tls).await?;
-    let Some(brokers) = &session.shared.brokers else { return Ok(stream) };
+    let Some(brokers) = &session.shared.extras.brokers else { return Ok(stream) };
     let reached = stream.socket().peer_addr()?.ip();
     match brokers.pool.identify(address).await? {
         verified if verified.ip() == reached => Ok(stream),
@@ -148,7 +148,7 @@ async fn relay(
     broker: &mut MaybeTlsStream,
     mut interrupted: Pin<&mut impl Future<Output = CloseReason>>,
 ) -> CloseReason {
-    let mut stopping = session.shared.stopping.clone();
+    let mut stopping = session.shared.parts.stopping.clone();
     let (client_read, client_write) = client.split();
     let (broker_read, broker_write) = broker.split();
     let mut inbound = pin!(Inbound::new(session, client_read, broker_write).run());
@@ -229,7 +229,7 @@ fn report_rejection(
     why: &AcceptError,
 ) {
     let Some(kind) = why.kind() else { return };
-    shared.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
+    shared.parts.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
     if let Some(unlogged) = shared.may_log(kind) {
         let broker = &port.broker.name;
         tracing::warn!(%peer, %broker, %why, unlogged, "client rejected during the handshake");
@@ -241,7 +241,7 @@ fn report_close(session: &Session, reason: &CloseReason) {
     let broker = session.port.broker.name.as_str();
     match reason {
         CloseReason::Rejected { label: why, detail } => {
-            let rejected = &session.shared.metrics.session_rejected;
+            let rejected = &session.shared.parts.metrics.session_rejected;
             rejected.get_or_create(&Why { why }).inc();
             if let Some(unlogged) = session.shared.may_log(why) {
                 tracing::warn!(client, broker, detail, unlogged, "connection closed: {why}");
