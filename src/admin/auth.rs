@@ -29,7 +29,9 @@ use crate::api::access::AuditEntry;
 use crate::api::header;
 use crate::api::problem::Problem;
 use crate::net::fence::FenceToken;
+use crate::peers::SHORT_TIMEOUT;
 use crate::util::background::run_compute_heavy;
+use crate::util::slowdown::RequestTimeout;
 use crate::util::text_file;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,8 +39,8 @@ const TOPICS_SUFFIX: &str = " topics=";
 /// A body of this size can name thousands of messages.
 const LARGE_BODY_BYTES: usize = 64 * 1024;
 
-/// Who may call a route, and how its requests are logged.
-#[derive(Debug, Clone, Copy)]
+/// Who may call a route, and how its requests are run and logged.
+#[derive(Clone, Copy)]
 pub(super) struct RoutePolicy {
     pub(super) limits: BodyLimits,
     pub(super) allows_applications: bool,
@@ -46,6 +48,9 @@ pub(super) struct RoutePolicy {
     pub(super) audit_kind: AuditKind,
     /// Whether a fence aborts a running request, which could otherwise affect later messages.
     pub(super) is_fenced: bool,
+    /// How long the route waits for a peer that is alive.
+    pub(super) peer_timeout: RequestTimeout,
+    pub(super) has_query: bool,
 }
 
 impl RoutePolicy {
@@ -54,6 +59,8 @@ impl RoutePolicy {
         allows_applications: false,
         audit_kind: AuditKind::Operators,
         is_fenced: false,
+        peer_timeout: SHORT_TIMEOUT,
+        has_query: false,
     };
 }
 
@@ -147,6 +154,7 @@ pub(super) async fn authorize(
     parts.extensions.insert(Principal(Arc::clone(&principal)));
     let is_application = matches!(permission, Permission::Application(_));
     parts.extensions.insert(permission);
+    parts.extensions.insert(route);
     let Some(audited) = limits.audited_bytes.filter(|_| is_change(&parts.method)) else {
         return next.run(Request::from_parts(parts, body)).await;
     };

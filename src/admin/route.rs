@@ -1,9 +1,7 @@
 //! One entry of the route table: its handler, its limits and its OpenAPI description.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::Extension;
 use axum::extract::DefaultBodyLimit;
 use axum::handler::Handler;
 use axum::middleware::from_fn_with_state;
@@ -20,10 +18,8 @@ use utoipa::{IntoParams, PartialSchema, ToSchema};
 use super::audit_log::AuditKind;
 use super::auth::{AuthState, BodyLimits, RoutePolicy, authorize};
 use super::handlers::AdminServices;
-use super::handlers::extract::PeerTimeout;
 use crate::api::Merged;
 use crate::api::problem::{PROBLEM_JSON, Problem};
-use crate::peers::SHORT_TIMEOUT;
 use crate::util::slowdown::RequestTimeout;
 
 const JSON: &str = "application/json";
@@ -36,7 +32,6 @@ pub(super) struct Route {
     pub(super) description: String,
     method: HttpMethod,
     handler: MethodRouter<Arc<AdminServices>>,
-    peer_timeout: Duration,
     policy: RoutePolicy,
     /// Whether the route needs no authorization.
     is_public: bool,
@@ -83,7 +78,6 @@ impl Route {
             description: format!("{method_name}: "),
             method,
             handler,
-            peer_timeout: SHORT_TIMEOUT.get(),
             policy: RoutePolicy::DEFAULT,
             is_public: false,
             operation,
@@ -107,8 +101,9 @@ impl Route {
         self
     }
 
-    pub(super) fn slow(self) -> Self {
-        Self { peer_timeout: LONG_TIMEOUT.get(), ..self }
+    pub(super) fn slow(mut self) -> Self {
+        self.policy.peer_timeout = LONG_TIMEOUT;
+        self
     }
 
     pub(super) fn limits(mut self, limits: BodyLimits) -> Self {
@@ -138,6 +133,7 @@ impl Route {
     }
 
     pub(super) fn query<T: IntoParams>(mut self) -> Self {
+        self.policy.has_query = true;
         self.operation.parameters.get_or_insert_default().extend(T::into_params(|| None));
         self
     }
@@ -221,11 +217,7 @@ impl Route {
             return self.handler;
         }
         let auth_layer = from_fn_with_state((auth.clone(), self.policy), authorize);
-        self.handler.route_layer((
-            auth_layer,
-            Extension(PeerTimeout(self.peer_timeout)),
-            DefaultBodyLimit::max(self.policy.limits.max_bytes),
-        ))
+        self.handler.route_layer((auth_layer, DefaultBodyLimit::max(self.policy.limits.max_bytes)))
     }
 }
 

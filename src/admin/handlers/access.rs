@@ -8,16 +8,14 @@ use super::{Api, Reply};
 use crate::admin::audit_log::AuditKind;
 use crate::admin::auth::Principal;
 use crate::admin::tokens::Permission;
-use crate::api::NoQuery;
 use crate::api::access::{Access, AuditLog, AuditQuery};
 use crate::api::problem::Problem;
 
 pub(crate) async fn access(
     Extension(Principal(who)): Extension<Principal>,
     Extension(permission): Extension<Permission>,
-    call: ApiCall,
+    _: ApiCall,
 ) -> Result<Json<Access>, Problem> {
-    call.query::<NoQuery>()?;
     let topics = match &permission {
         Permission::Application(topics) => topics.to_vec(),
         Permission::Read | Permission::Full => Vec::new(),

@@ -5,7 +5,6 @@ use axum::extract::State;
 use axum::{Extension, Json};
 
 use super::Api;
-use super::changes::check_is_from_peer;
 use super::extract::{ApiCall, bounded, parse_body};
 use crate::admin::audit_log::AuditKind;
 use crate::admin::auth::{AUDITED_BYTES, AuditedSteps};
@@ -20,7 +19,7 @@ pub(crate) async fn run_steps(
     call: ApiCall,
     body: Bytes,
 ) -> Result<(Extension<AuditedSteps>, Json<StepResults>), Problem> {
-    check_is_from_peer(&call)?;
+    call.check_is_from_peer()?;
     let CancelSteps { steps } = parse_body(&body, r#"{"steps": []}"#)?;
     bounded("steps", steps.len(), 0..=MAX_CANCEL_STEPS)?;
     steps.iter().try_for_each(|it| match &it.step {

@@ -18,7 +18,7 @@ use crate::api::copies::ChangeCopies;
 use crate::api::messages::{MatchedBy, Messages};
 use crate::api::problem::Problem;
 use crate::api::recall::RecallStep;
-use crate::api::{Merged, NoQuery, header, path};
+use crate::api::{Merged, header, path};
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::Millis;
 use crate::timers::{
@@ -38,7 +38,6 @@ pub(crate) async fn cancel_one(
     Path(name): Path<String>,
     call: ApiCall,
 ) -> Reply<Changed> {
-    call.query::<NoQuery>()?;
     change_by_id(&api, &name, Operation::Cancel, call).await
 }
 
@@ -48,7 +47,6 @@ pub(crate) async fn reschedule_one(
     mut call: ApiCall,
     body: Bytes,
 ) -> Reply<Changed> {
-    call.query::<NoQuery>()?;
     let operation = new_due_time(&api, &body, &mut call)?;
     Ok(with_due_time(change_by_id(&api, &name, operation, call).await?, operation))
 }
@@ -378,7 +376,7 @@ pub(crate) async fn recall(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Json<Recalled>, Problem> {
-    check_is_from_peer(&call)?;
+    call.check_is_from_peer()?;
     let recall: Recall = parse_body(&body, r#"{"topic": "Orders", "key": "7F00000100002A"}"#)?;
     let step = headers.get(header::RECALL_STEP).map(|value| {
         RecallStep::decode(value.as_bytes()).ok_or_else(|| {
@@ -397,7 +395,7 @@ pub(crate) async fn change_copies(
     call: ApiCall,
     body: Bytes,
 ) -> Result<Json<BulkResults>, Problem> {
-    check_is_from_peer(&call)?;
+    call.check_is_from_peer()?;
     let request: ChangeCopies = parse_body(&body, r#"{"of": []}"#)?;
     bounded("of", request.of.len(), 0..=MAX_MESSAGES)?;
     // A copy has the topic of its original.
@@ -409,13 +407,4 @@ pub(crate) async fn change_copies(
         check_max_delay(&api, due_ms.saturating_sub(api.timers.now_ms()))?;
     }
     Ok(Json(api.timers.change_copies(&request).await?))
-}
-
-pub(super) fn check_is_from_peer(call: &ApiCall) -> Result<(), Problem> {
-    if !call.is_forwarded() {
-        let detail = "this endpoint is for other proxies; use DELETE /api/v1/timers/{id} to \
-             cancel a message on any proxy";
-        return Err(Problem::forbidden(detail));
-    }
-    call.query::<NoQuery>().map(drop)
 }

@@ -7,7 +7,6 @@ use axum::extract::State;
 use bytes::Bytes;
 
 use super::Api;
-use super::changes::check_is_from_peer;
 use super::extract::{ApiCall, parse_body};
 use crate::api::compat::{
     CancelledKeys, CancelledKeysQuery, FileCheck, KeptFiles, MAX_KEY_HASHES, MissedRequest,
@@ -64,6 +63,6 @@ pub(crate) async fn cancelled_keys(
 
 /// A starting peer asks for the withdrawals that are being retried.
 pub(crate) async fn open_steps(call: ApiCall) -> Result<Json<NameSteps>, Problem> {
-    check_is_from_peer(&call)?;
+    call.check_is_from_peer()?;
     Ok(Json(NameSteps::default()))
 }

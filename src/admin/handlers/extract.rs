@@ -1,9 +1,7 @@
 //! Parses requests strictly: a misspelled or empty filter must never mean "all".
 
-use std::convert::Infallible;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Json;
 use axum::extract::FromRequestParts;
@@ -12,12 +10,12 @@ use axum::http::{StatusCode, Uri};
 use serde::de::DeserializeOwned;
 
 use super::{AdminServices, Reply};
-use crate::admin::auth::token_for_peers;
+use crate::admin::auth::{RoutePolicy, token_for_peers};
 use crate::admin::tokens::Permission;
 use crate::api::client::Request;
 use crate::api::messages::parse_cursor;
 use crate::api::problem::Problem;
-use crate::api::{Merge, header, path};
+use crate::api::{Merge, NoQuery, header, path};
 use crate::clock::EpochMs;
 use crate::config::times::parse_time;
 use crate::net::fence::FenceToken;
@@ -25,10 +23,6 @@ use crate::peers::{Extent, FanOut, Responses, SHORT_TIMEOUT};
 use crate::store::{Lsn, Place};
 use crate::timers::TopicScope;
 use crate::util::text_file;
-
-/// How long a route waits for a peer that is alive.
-#[derive(Clone, Copy)]
-pub(crate) struct PeerTimeout(pub(crate) Duration);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Caller {
@@ -38,7 +32,8 @@ pub(super) enum Caller {
     LegacyPeer,
 }
 
-/// An incoming request, with the context needed to forward it to the peers.
+/// An incoming request, with the context needed to forward it to the peers. Extracting it fails if
+/// the request has a query and its route declares none.
 #[derive(Clone)]
 pub(crate) struct ApiCall {
     pub(super) caller: Caller,
@@ -52,12 +47,16 @@ pub(crate) struct ApiCall {
 }
 
 impl FromRequestParts<Arc<AdminServices>> for ApiCall {
-    type Rejection = Infallible;
+    type Rejection = Problem;
 
     async fn from_request_parts(
         parts: &mut Parts,
         api: &Arc<AdminServices>,
-    ) -> Result<Self, Infallible> {
+    ) -> Result<Self, Problem> {
+        let route = parts.extensions.get::<RoutePolicy>().copied();
+        if route.is_some_and(|it| !it.has_query) {
+            parse_query::<NoQuery>(parts.uri.query().unwrap_or_default())?;
+        }
         let caller = match parts.headers.get(header::PEER) {
             None => Caller::User,
             Some(version) if version == "1" => Caller::LegacyPeer,
@@ -69,7 +68,7 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
             Some(Permission::Application(topics)) => TopicScope::Only(Arc::clone(topics)),
             None => TopicScope::Only(Arc::default()),
         };
-        let timeout = parts.extensions.get().map_or(SHORT_TIMEOUT.get(), |PeerTimeout(it)| *it);
+        let timeout = route.map_or(SHORT_TIMEOUT, |it| it.peer_timeout).get();
         let peers = FanOut::new(&api.peers, token.clone(), timeout);
         let peers = if caller == Caller::User { peers } else { peers.local_only() };
         let is_for_messages = parts.uri.path().starts_with(path::TIMERS);
@@ -86,6 +85,15 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
 impl ApiCall {
     pub(super) fn is_forwarded(&self) -> bool {
         self.caller != Caller::User
+    }
+
+    pub(super) fn check_is_from_peer(&self) -> Result<(), Problem> {
+        if self.is_forwarded() {
+            return Ok(());
+        }
+        let why = "this endpoint is for other proxies; use DELETE /api/v1/timers/{id} to \
+                   cancel a message on any proxy";
+        Err(Problem::forbidden(why))
     }
 
     pub(super) fn check_topic(&self, topic: &str) -> Result<(), Problem> {

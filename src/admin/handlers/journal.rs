@@ -5,7 +5,6 @@ use axum::extract::State;
 
 use super::extract::ApiCall;
 use super::{AdminServices, Api, Reply};
-use crate::api::NoQuery;
 use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::problem::Problem;
 use crate::journal::Journal;
@@ -14,7 +13,6 @@ use crate::task::spawn_boxed;
 type CommandReply = Result<Json<Journals>, Problem>;
 
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Reply<Journals> {
-    call.query::<NoQuery>()?;
     call.run_on_all(async { Ok(Journals { journals: api.status.journals() }) }).await
 }
 

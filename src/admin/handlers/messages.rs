@@ -6,9 +6,9 @@ use axum::response::{IntoResponse, Response};
 
 use super::extract::{ApiCall, absolute_time, bounded, parse_after, time_range};
 use super::{AdminServices, Api, Reply};
+use crate::api::Merged;
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, NameQuery, StateFilter};
 use crate::api::problem::Problem;
-use crate::api::{Merged, NoQuery};
 use crate::intercept::schedule::check_name;
 use crate::peers::Extent;
 use crate::store::{Filter, Mark};
@@ -181,7 +181,6 @@ fn add_losses_to_problems(page: &mut Merged<Messages>) {
 }
 
 pub(crate) async fn parked(State(api): Api, mut call: ApiCall) -> Reply<Messages> {
-    call.query::<NoQuery>()?;
     call.peers = call.peers.for_messages(Extent::Overview);
     let local = || async {
         let page = api

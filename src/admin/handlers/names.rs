@@ -5,7 +5,6 @@ use axum::body::Bytes;
 use axum::extract::State;
 
 use super::Api;
-use super::changes::check_is_from_peer;
 use super::extract::{ApiCall, bounded, parse_body};
 use crate::api::names::{MAX_STEPS, NameResults, NameSteps};
 use crate::api::problem::Problem;
@@ -16,7 +15,7 @@ pub(crate) async fn run_steps(
     call: ApiCall,
     body: Bytes,
 ) -> Result<Json<NameResults>, Problem> {
-    check_is_from_peer(&call)?;
+    call.check_is_from_peer()?;
     let NameSteps { steps, latest_half } = parse_body(&body, r#"{"steps": []}"#)?;
     bounded("steps", steps.len(), 0..=MAX_STEPS)?;
     for step in &steps {

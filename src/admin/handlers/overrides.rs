@@ -8,7 +8,6 @@ use axum::{Extension, Json};
 use super::extract::{ApiCall, parse_body};
 use super::{AdminServices, Api, Reply};
 use crate::admin::auth::Principal;
-use crate::api::NoQuery;
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, RateRequest, RateSet, RedirectQuery,
     RedirectSet, Redriven, Resumed, TopicQuery, UndoRedirectQuery,
@@ -308,17 +307,15 @@ pub(crate) async fn redrive(State(api): Api, call: ApiCall) -> Reply<Redriven> {
     .await
 }
 
-pub(crate) async fn list(State(api): Api, call: ApiCall) -> Result<Json<Overrides>, Problem> {
-    call.query::<NoQuery>()?;
+pub(crate) async fn list(State(api): Api, _: ApiCall) -> Result<Json<Overrides>, Problem> {
     Ok(Json(api.status.overrides.current()))
 }
 
 pub(crate) async fn merge(
     State(api): Api,
-    call: ApiCall,
+    _: ApiCall,
     body: Bytes,
 ) -> Result<Json<Overrides>, Problem> {
-    call.query::<NoQuery>()?;
     let other = parse_body(&body, "the response to GET")?;
     api.status.overrides.merge(&[other]).await.map_err(save_error)?;
     Ok(Json(api.status.overrides.current()))

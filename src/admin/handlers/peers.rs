@@ -15,12 +15,11 @@ use crate::api::peers::{
 };
 use crate::api::problem::Problem;
 use crate::api::status::Status;
-use crate::api::{NoQuery, header, path};
+use crate::api::{header, path};
 use crate::config::parse_advertise;
 use crate::overrides::Membership;
 
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<PeerList>, Problem> {
-    call.query::<NoQuery>()?;
     let mut peers = Vec::new();
     for (address, response) in call.peers.send(|_| Request::get(path::STATUS)).await {
         let health = response.json::<Status>().ok().map(ProxyHealth::from);

@@ -9,7 +9,6 @@ use axum::http::StatusCode;
 use super::extract::{ApiCall, bounded};
 use super::{Api, Reply};
 use crate::admin::status::forecast::{DAY_MS, bars, default_bars};
-use crate::api::NoQuery;
 use crate::api::activity::Activity;
 use crate::api::problem::Problem;
 use crate::api::status::{
@@ -21,7 +20,6 @@ use crate::config::units::parse_duration;
 const DEFAULT_LATENESS: &str = "1m";
 
 pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
-    call.query::<NoQuery>()?;
     let all = call.gather_from_owners(async { Ok(api.status.status().await?) }).await;
     let excluded: Vec<_> =
         all.unanswered.iter().chain(all.errors.iter().map(|(proxy, _)| proxy)).cloned().collect();
@@ -31,7 +29,6 @@ pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
 }
 
 pub(crate) async fn topics(State(api): Api, call: ApiCall) -> Reply<Topics> {
-    call.query::<NoQuery>()?;
     let all = call.gather_from_owners(async { Ok(api.status.topics().await?) }).await;
     let names = |topics: &Topics, has: fn(&&Topic) -> bool| -> HashSet<_> {
         topics.topics.iter().filter(has).map(|it| it.topic.clone()).collect()
@@ -55,7 +52,6 @@ pub(crate) async fn topics(State(api): Api, call: ApiCall) -> Reply<Topics> {
 }
 
 pub(crate) async fn brokers(State(api): Api, call: ApiCall) -> Reply<Brokers> {
-    call.query::<NoQuery>()?;
     call.run_on_owners(async { Ok(api.status.brokers().await?) }).await
 }
 
@@ -85,7 +81,6 @@ pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Foreca
 }
 
 pub(crate) async fn activity(State(api): Api, mut call: ApiCall) -> Reply<Activity> {
-    call.query::<NoQuery>()?;
     let local = api.status.activity.lock().snapshot();
     call.run_on_all(async { Ok(local) }).await
 }
@@ -105,8 +100,7 @@ pub(crate) async fn late(
     ))
 }
 
-pub(crate) async fn config(State(api): Api, call: ApiCall) -> Result<Json<Config>, Problem> {
-    call.query::<NoQuery>()?;
+pub(crate) async fn config(State(api): Api, _: ApiCall) -> Result<Json<Config>, Problem> {
     let settings = &api.status.settings;
     let flags = settings.flags().into_iter();
     let uses_broker_levels = settings.own_levels().is_none();
@@ -117,7 +111,6 @@ pub(crate) async fn config(State(api): Api, call: ApiCall) -> Result<Json<Config
 }
 
 pub(crate) async fn observed(State(api): Api, mut call: ApiCall) -> Reply<Observations> {
-    call.query::<NoQuery>()?;
     let not_observing = || {
         Problem::conflict(
             "this proxy holds messages; observations are recorded only with --mode observe",

@@ -11,12 +11,12 @@ use axum::response::{IntoResponse, Response};
 
 use super::Api;
 use super::extract::{ApiCall, bounded, invalid_cursor, parse_after, parse_body, time_range};
+use crate::api::header;
 use crate::api::problem::Problem;
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
     ImportChecked, ImportQuery, ResolveQuery,
 };
-use crate::api::{NoQuery, header};
 use crate::config::is_address;
 use crate::config::times::stamp;
 use crate::peers::Extent;
@@ -137,11 +137,7 @@ pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evac
     Ok(Json(api.evacuation.page(to, page, is_stopping).await?))
 }
 
-pub(crate) async fn handoff(
-    State(api): Api,
-    call: ApiCall,
-) -> Result<Json<HandoffStatus>, Problem> {
-    call.query::<NoQuery>()?;
+pub(crate) async fn handoff(State(api): Api, _: ApiCall) -> Result<Json<HandoffStatus>, Problem> {
     Ok(Json(api.timers.in_doubt.load().as_ref().map_or_else(HandoffStatus::default, |doubt| {
         HandoffStatus {
             in_doubt: doubt.ids.len(),
