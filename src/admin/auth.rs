@@ -131,8 +131,8 @@ pub(crate) struct AuthState {
 }
 
 /// The authenticated caller: the name of a token, or `loopback`.
-#[derive(Debug, Clone)]
-pub(crate) struct Principal(pub(super) Arc<str>);
+#[derive(Debug, Clone, Default)]
+pub(super) struct Principal(pub(super) Arc<str>);
 
 /// A response extension: the entries to log instead of the request.
 #[derive(Clone)]

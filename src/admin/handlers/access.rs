@@ -6,21 +6,23 @@ use axum::{Extension, Json};
 use super::extract::{ApiCall, bounded};
 use super::{Api, Reply};
 use crate::admin::audit_log::AuditKind;
-use crate::admin::auth::Principal;
 use crate::admin::tokens::Permission;
 use crate::api::access::{Access, AuditLog, AuditQuery};
 use crate::api::problem::Problem;
 
 pub(crate) async fn access(
-    Extension(Principal(who)): Extension<Principal>,
     Extension(permission): Extension<Permission>,
-    _: ApiCall,
+    call: ApiCall,
 ) -> Result<Json<Access>, Problem> {
     let topics = match &permission {
         Permission::Application(topics) => topics.to_vec(),
         Permission::Read | Permission::Full => Vec::new(),
     };
-    Ok(Json(Access { who: who.to_string(), read_only: permission == Permission::Read, topics }))
+    Ok(Json(Access {
+        who: call.principal.to_string(),
+        read_only: permission == Permission::Read,
+        topics,
+    }))
 }
 
 pub(crate) async fn audit_log(State(api): Api, mut call: ApiCall) -> Reply<AuditLog> {

@@ -10,7 +10,7 @@ use axum::http::{StatusCode, Uri};
 use serde::de::DeserializeOwned;
 
 use super::{AdminServices, Reply};
-use crate::admin::auth::{RoutePolicy, token_for_peers};
+use crate::admin::auth::{Principal, RoutePolicy, token_for_peers};
 use crate::admin::tokens::Permission;
 use crate::api::client::Request;
 use crate::api::messages::parse_cursor;
@@ -37,6 +37,8 @@ pub(super) enum Caller {
 #[derive(Clone)]
 pub(crate) struct ApiCall {
     pub(super) caller: Caller,
+    /// Empty on a public route.
+    pub(super) principal: Arc<str>,
     pub(super) token: Option<String>,
     pub(super) fence: Option<FenceToken>,
     pub(super) scope: TopicScope,
@@ -78,7 +80,8 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
             parts.uri.path_and_query().map_or("/", |it| it.as_str()),
         );
         let fence = parts.extensions.get().cloned();
-        Ok(Self { caller, token, fence, scope, peers, request, uri: parts.uri.clone() })
+        let Principal(principal) = parts.extensions.get::<Principal>().cloned().unwrap_or_default();
+        Ok(Self { caller, principal, token, fence, scope, peers, request, uri: parts.uri.clone() })
     }
 }
 

@@ -1,13 +1,12 @@
 //! Pauses, rate limits, quotas, redirects and redrives.
 
+use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::{Extension, Json};
 
 use super::extract::{ApiCall, parse_body};
 use super::{AdminServices, Api, Reply};
-use crate::admin::auth::Principal;
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, QuotaRequest, RateRequest, RateSet, RedirectQuery,
     RedirectSet, Redriven, Resumed, TopicQuery, UndoRedirectQuery,
@@ -120,12 +119,7 @@ pub(super) fn parse_pause_end(text: &str, now_ms: EpochMs) -> Result<EpochMs, Pr
     Ok(until_ms)
 }
 
-pub(crate) async fn pause(
-    State(api): Api,
-    Extension(Principal(by)): Extension<Principal>,
-    mut call: ApiCall,
-    body: Bytes,
-) -> Reply<PauseSet> {
+pub(crate) async fn pause(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<PauseSet> {
     let (topic, now_ms) = (topic_of(&call)?, api.timers.now_ms());
     let PauseRequest { until, reason } =
         parse_body(&body, r#"{"for": "2h", "reason": "maintenance"}"#)?;
@@ -135,7 +129,7 @@ pub(crate) async fn pause(
         .request
         .json(&PauseRequest { until: Some(until_ms.to_string()), reason: reason.clone() });
     let local = async {
-        let pause = Pause { since_ms: now_ms, until_ms, reason, by: by.to_string() };
+        let pause = Pause { since_ms: now_ms, until_ms, reason, by: call.principal.to_string() };
         set(&api, &topic, Override::Pause(Some(pause))).await?;
         Ok(PauseSet {
             topic: topic.clone(),

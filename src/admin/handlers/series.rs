@@ -1,13 +1,11 @@
 //! Pauses, skips and resumes one series.
 
-use axum::Extension;
 use axum::body::Bytes;
 use axum::extract::State;
 
 use super::extract::{ApiCall, parse_body};
 use super::overrides::{MAX_NAME_BYTES, check_length, parse_pause_end, set};
 use super::{Api, Reply};
-use crate::admin::auth::Principal;
 use crate::api::names::{NameResult, TopicAndName};
 use crate::api::problem::Problem;
 use crate::api::series::{
@@ -30,7 +28,6 @@ fn series_of(call: &ApiCall) -> Result<TopicAndName, Problem> {
 
 pub(crate) async fn pause(
     State(api): Api,
-    Extension(Principal(by)): Extension<Principal>,
     mut call: ApiCall,
     body: Bytes,
 ) -> Reply<SeriesPauseSet> {
@@ -50,7 +47,8 @@ pub(crate) async fn pause(
             "a peer's release would ignore the pause; upgrade every proxy",
         ));
     }
-    let ending_at = |until_ms| Pause { since_ms: now_ms, until_ms, reason, by: by.to_string() };
+    let ending_at =
+        |until_ms| Pause { since_ms: now_ms, until_ms, reason, by: call.principal.to_string() };
     let pause = match until.as_deref() {
         None => ending_at(EpochMs::MAX),
         Some(UNTIL_NEXT) => {
