@@ -33,7 +33,6 @@ use axum::{Json, Router};
 use prometheus_client::encoding::text::encode;
 use tokio::net::TcpListener;
 
-use self::auth::AuthState;
 pub use self::compat::Pages;
 use self::handlers::AdminServices;
 use self::handlers::extract::extent_of;
@@ -99,7 +98,7 @@ pub struct ServerOptions {
     /// The effective configuration, by flag.
     pub flags: Vec<(&'static str, String)>,
     /// The admin API and its authorization.
-    pub(crate) api: Option<(Arc<AdminServices>, AuthState)>,
+    pub(crate) api: Option<Arc<AdminServices>>,
     pub(crate) handshake: Handshake,
     /// Limits the number of connections.
     pub(crate) descriptors: DescriptorBudget,
@@ -119,7 +118,7 @@ pub async fn serve(
     mut stopping: Stopping,
 ) {
     let options: ServerOptions = options.into();
-    let journal = options.api.as_ref().and_then(|(api, _)| api.status.journal.as_ref());
+    let journal = options.api.as_ref().and_then(|api| api.status.journal.as_ref());
     let fence = journal.map(|journal| journal.fence().clone()).unwrap_or_default();
     let server = AdminListener::new(options);
     tokio::select! {
@@ -156,9 +155,9 @@ fn router(options: ServerOptions) -> Router {
     };
     let router = router.route("/", get(root)).with_state(options);
     let router = router.merge(console::router());
-    let Some((services, auth)) = api else { return router };
+    let Some(services) = api else { return router };
     let identify = from_fn_with_state(Arc::clone(&services.peers), identify);
-    router.merge(routes::router(services, &auth)).layer(identify)
+    router.merge(routes::router(services)).layer(identify)
 }
 
 /// Adds the headers by which peers recognize this proxy.
@@ -193,7 +192,7 @@ async fn live(Extract(state): Extract<State>) -> Response {
 
 async fn ready(Extract(ServerOptions { state, api, .. }): Extract<ServerOptions>) -> Response {
     let body = match api {
-        Some((services, _)) => services.status.ready(),
+        Some(services) => services.status.ready(),
         None => basic_ready(&state.readiness, &state.stopping, &state.metrics),
     };
     (health_status(body.ready), Json(body)).into_response()

@@ -55,12 +55,6 @@ struct AuditFiles {
     buffer: Mutex<Vec<u8>>,
 }
 
-impl std::fmt::Debug for AuditLogger {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("AuditLogger").field("path", &self.operators.path).finish_non_exhaustive()
-    }
-}
-
 impl AuditLogger {
     pub(crate) fn in_dir(data_dir: &Path, clock: Arc<dyn Clock>) -> Self {
         let files = |kind: AuditKind| {

@@ -124,7 +124,7 @@ impl AccessPolicy {
 }
 
 /// The state of the authorization middleware.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct AuthState {
     pub(crate) access: AccessPolicy,
     pub(crate) audit: AuditLogger,

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 
-use super::audit_log::AuditLogger;
+use super::auth::AuthState;
 use super::status::StatusService;
 use crate::api::Merged;
 use crate::api::problem::Problem;
@@ -46,7 +46,7 @@ pub(crate) struct AdminServices {
     pub(crate) saved_files: Arc<SavedFiles>,
     pub(crate) status: Arc<StatusService>,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) audit: AuditLogger,
+    pub(crate) auth: AuthState,
 }
 
 impl std::fmt::Debug for AdminServices {

@@ -9,7 +9,7 @@ use axum::routing::any;
 use axum::{Json, Router};
 use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 
-use super::auth::{AuthState, BodyLimits, RoutePolicy, authorize};
+use super::auth::{BodyLimits, RoutePolicy, authorize};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
     AdminServices, access, bulk_cancel, cancel_steps, changes, compat, journal, messages, names,
@@ -361,7 +361,8 @@ fn journal_routes() -> Vec<Route> {
     ]
 }
 
-pub(super) fn router(services: Arc<AdminServices>, auth: &AuthState) -> Router {
+pub(super) fn router(services: Arc<AdminServices>) -> Router {
+    let auth = &services.auth;
     let unknown = |uri: Uri| async move {
         Problem::not_found(format!("no such endpoint: {}; GET / lists all endpoints", uri.path()))
     };

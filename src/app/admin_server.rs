@@ -83,6 +83,7 @@ impl App {
         if peers.is_enabled() {
             self.spawn_peer_synchronization(guard.clone());
         }
+        let access = AccessPolicy::new(self.admin, context.credentials.tokens.clone());
         let audit = AuditLogger::in_dir(&settings.config.data_dir, Arc::clone(&context.clock));
         let saved_files = self.start_saved_files();
         let cancels = Arc::clone(self.requests.cancels());
@@ -95,7 +96,7 @@ impl App {
             saved_files,
             status,
             peers,
-            audit,
+            auth: AuthState { access, audit },
         })
     }
 
@@ -197,11 +198,7 @@ impl App {
         admin_state.flags = settings.flags();
         admin_state.handshake = context.handshake(&context.credentials.tls.admin);
         admin_state.descriptors = context.descriptors.clone();
-        let gate = AuthState {
-            access: AccessPolicy::new(self.admin, tokens.clone()),
-            audit: services.audit.clone(),
-        };
-        admin_state.api = Some((Arc::new(services), gate));
+        admin_state.api = Some(Arc::new(services));
         self.tasks
             .spawn_boxed(admin::serve(listener, admin_state, context.stopping.clone()).map(Ok));
         if let Some(tokens) = tokens {

@@ -38,7 +38,7 @@ pub(crate) async fn audit_log(State(api): Api, mut call: ApiCall) -> Reply<Audit
     let limit = bounded("limit", query.limit.unwrap_or(50), 1..=1_000)?;
     let failed = |err| Problem::internal(format!("cannot read {}: {err}", kind.file_name()));
     call.run_on_all(async {
-        Ok(AuditLog { changes: api.audit.recent(kind, limit).await.map_err(failed)? })
+        Ok(AuditLog { changes: api.auth.audit.recent(kind, limit).await.map_err(failed)? })
     })
     .await
 }
