@@ -170,7 +170,7 @@ impl StatusService {
         let mut closed = self.closed_brokers.borrow().clone();
         // Ignore a broker that has left the cluster, unless no broker remains.
         closed.retain(|name| masters.is_empty() || masters.contains_key(name));
-        let mut status = diagnosis::status(&topics, overview, &masters, self.timers.now_ms());
+        let mut status = diagnosis::status(&topics, overview, self.timers.now_ms());
         if !self.cluster.bound().borrow().is_foreign() {
             let overrides = self.overrides.current();
             let clusters = self.cluster.master_clusters();

@@ -107,12 +107,7 @@ pub(super) fn brokers(
 }
 
 /// The part of the status that follows from the backlog.
-pub(super) fn status(
-    topics: &[Topic],
-    overview: &Overview,
-    masters: &BTreeMap<String, String>,
-    now_ms: EpochMs,
-) -> Status {
+pub(super) fn status(topics: &[Topic], overview: &Overview, now_ms: EpochMs) -> Status {
     let late = || topics.iter().filter(|it| it.paused.is_none() && it.oldest_ms.is_some());
     Status {
         overdue: topics.iter().map(|it| it.overdue).sum(),
@@ -121,7 +116,7 @@ pub(super) fn status(
         parked: topics.iter().map(|it| it.parked).sum(),
         oldest_ms: late().filter_map(|it| it.oldest_ms).min(),
         at_ms: now_ms,
-        causes: causes(topics, overview, masters),
+        causes: causes(topics, overview),
         ..Status::default()
     }
 }
@@ -139,13 +134,9 @@ pub(super) fn waiting_reason(causes: &[Cause], topic: &str, broker: &str) -> Opt
     })
 }
 
-pub(super) fn causes(
-    topics: &[Topic],
-    overview: &Overview,
-    masters: &BTreeMap<String, String>,
-) -> Vec<Cause> {
+pub(super) fn causes(topics: &[Topic], overview: &Overview) -> Vec<Cause> {
     let mut causes = lease_causes(overview);
-    causes.extend(broker_causes(overview, masters));
+    causes.extend(broker_causes(overview));
     for ((topic, broker), backlog) in &overview.backlogs {
         let topic = text(topic);
         let cause = |kind, messages, why| Cause {
@@ -187,21 +178,15 @@ pub(super) fn causes(
     causes
 }
 
-fn broker_causes(overview: &Overview, masters: &BTreeMap<String, String>) -> Vec<Cause> {
+/// [`super::missing_brokers::add_commands`] adds their remedies.
+fn broker_causes(overview: &Overview) -> Vec<Cause> {
     let cause = |name: &String| {
         let failure = overview.brokers.get(name)?.as_ref()?;
         let backlogs = overview.backlogs.iter().filter(|((_, original), backlog)| {
             backlog.failover_to.as_ref().unwrap_or(original) == name
         });
-        let remedy =
-            masters.keys().find(|other| *other != name).map(|to| redirect_remedy(name, to));
         let waiting = waiting_for(name, backlogs.map(|it| it.1))?;
-        Some(Cause {
-            kind: CauseKind::BrokerFailing,
-            why: failure.error.clone(),
-            remedy,
-            ..waiting
-        })
+        Some(Cause { kind: CauseKind::BrokerFailing, why: failure.error.clone(), ..waiting })
     };
     let with_lease = overview.brokers.keys().filter(|it| !overview.without_lease.contains_key(*it));
     with_lease.filter_map(cause).collect()
@@ -271,6 +256,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::admin::status::missing_brokers::add_commands;
     use crate::dispatch::admin_handle::BrokerOutage;
     use crate::overrides::Pause;
 
@@ -303,13 +289,6 @@ mod tests {
         }
     }
 
-    fn masters() -> BTreeMap<String, String> {
-        BTreeMap::from([
-            ("a".to_owned(), "10.0.0.1:10911".to_owned()),
-            ("b".to_owned(), "10.0.0.2:10911".to_owned()),
-        ])
-    }
-
     #[test]
     fn the_summary_names_counts_and_the_main_cause() {
         let healthy = Status { pending: 1, ..Status::default() };
@@ -327,7 +306,9 @@ mod tests {
         assert!(starting.contains("not counted yet") && !starting.contains("lost"), "{starting}");
         let states =
             topics(&[], &overview(), &Overrides::default(), &DeliveryRates::default(), NOW);
-        let degraded = status(&states, &overview(), &masters(), NOW);
+        let mut degraded = status(&states, &overview(), NOW);
+        let clusters = BTreeMap::from(["a", "b"].map(|it| (it.to_owned(), "main".to_owned())));
+        add_commands(&mut degraded.causes, &clusters, &Overrides::default(), &Default::default());
         assert_eq!(
             degraded.summary(&[]),
             "deliveries to broker b fail; 12,400 messages are late, the oldest by 9m; 3 are \
@@ -381,7 +362,7 @@ mod tests {
         };
         overview.backlogs.insert((Bytes::from_static(b"y"), "a".to_owned()), failed_over);
         let states = topics(&[], &overview, &overrides, &DeliveryRates::default(), NOW);
-        let causes = causes(&states, &overview, &masters());
+        let causes = causes(&states, &overview);
         for (topic, broker, expected) in [
             ("orders", "b", Some("b: connection refused")),
             ("x", "a", Some("a: rejects messages: the topic[x] not exist")),
@@ -402,7 +383,7 @@ mod tests {
         let mut overview = overview();
         let rejection = overview.backlogs.values_mut().find_map(|it| it.last_rejection.as_mut());
         rejection.unwrap().remark = format!("AclException: {UNSIGNED_REMARK}");
-        let why = waiting_reason(&causes(&[], &overview, &masters()), "x", "a").unwrap();
+        let why = waiting_reason(&causes(&[], &overview), "x", "a").unwrap();
         assert!(why.contains("--access-key KEY --secret-key-file FILE`"), "{why}");
     }
 
@@ -412,7 +393,7 @@ mod tests {
         overview.brokers.clear();
         overview.backlogs.values_mut().for_each(|backlog| backlog.unwritable = backlog.parked == 0);
         let states = topics(&[], &overview, &Overrides::default(), &DeliveryRates::default(), NOW);
-        let summary = status(&states, &overview, &masters(), NOW).summary(&[]);
+        let summary = status(&states, &overview, NOW).summary(&[]);
         let why = "topic orders is not writable on broker b;";
         assert!(summary.contains(why), "{summary}");
     }
@@ -431,7 +412,7 @@ mod tests {
         };
         let states = topics(&[], &overview(), &overrides, &DeliveryRates::default(), NOW);
         assert_eq!(states.last().unwrap().topic, "orders");
-        let status = status(&states, &Overview::default(), &masters(), NOW);
+        let status = status(&states, &Overview::default(), NOW);
         let summary = status.summary(&[]);
         assert!(
             summary.contains("none is late; 3 are parked; 12,400 are overdue in paused topics"),

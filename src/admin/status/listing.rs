@@ -200,7 +200,7 @@ impl StatusService {
             }
         }
         let Ok(overview) = self.overview().await else { return };
-        let causes = causes(&self.topic_rows(&[], &overview), &overview, &self.cluster.masters());
+        let causes = causes(&self.topic_rows(&[], &overview), &overview);
         let mut reasons = HashMap::new();
         for message in overdue.into_values().filter(|it| it.state != MessageState::InFlight) {
             let Some(lane) = message.topic.clone().zip(message.broker.clone()) else { continue };
