@@ -6,7 +6,6 @@ use axum::response::{IntoResponse, Response};
 
 use super::extract::{ApiCall, absolute_time, bounded, parse_after, time_range};
 use super::{AdminServices, Api, Reply};
-use crate::api::Merged;
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, NameQuery, StateFilter};
 use crate::api::problem::Problem;
 use crate::intercept::schedule::check_name;
@@ -75,7 +74,10 @@ async fn read_on_all<F: Future<Output = Result<Messages, Problem>>>(
         let local = local();
         async move { call.run_on_all(local).await }
     };
-    call.across_handover(api, |found| !found.is_partial(), attempt).await
+    let Json(mut found) = call.across_handover(api, |it| !it.is_partial(), attempt).await?;
+    // Clients that do not know `lost` recognize a partial result by its `problems`.
+    found.problems.extend(found.body.lost.iter().cloned());
+    Ok(Json(found))
 }
 
 async fn find(
@@ -166,18 +168,12 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
     );
     let local = || async { Ok(api.status.list(query.state, filter.clone(), after, limit).await?) };
     let mut page = read_on_all(&api, call, local).await?;
-    add_losses_to_problems(&mut page);
     // Encoding thousands of messages would block the threads that relay traffic.
     let respond = move || {
         page.body.paginate(limit, query.state.is_some_and(StateFilter::is_completed));
         page.into_response()
     };
     run_in_background(respond).await.map_err(Problem::internal)
-}
-
-/// Clients that do not know `lost` recognize a partial result by its `problems`.
-fn add_losses_to_problems(page: &mut Merged<Messages>) {
-    page.problems.extend(page.body.lost.iter().cloned());
 }
 
 pub(crate) async fn parked(State(api): Api, mut call: ApiCall) -> Reply<Messages> {
@@ -190,7 +186,6 @@ pub(crate) async fn parked(State(api): Api, mut call: ApiCall) -> Reply<Messages
         Ok(Messages { count: Some(api.status.controls()?.parked().await.len()), ..page })
     };
     let Json(mut page) = read_on_all(&api, call, local).await?;
-    add_losses_to_problems(&mut page);
     page.body.paginate(DEFAULT_PAGE_SIZE, false);
     Ok(Json(page))
 }
