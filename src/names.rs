@@ -16,9 +16,11 @@ mod stamp_bound;
 mod table;
 mod transactions;
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
 use anyhow::anyhow;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use self::open_halves::OpenHalves;
@@ -26,7 +28,6 @@ use self::rounds::{MAX_CONCURRENT_ROUNDS, ROUND_STEPS, RoundQueue};
 pub(crate) use self::send::{Applied, Member, NamedSend, NotApplied};
 use self::send::{SUBMIT_TIMEOUT, TIMED_OUT};
 pub(crate) use self::series::series_checker;
-use self::stamp_bound::StampBound;
 use self::table::{NameGuard, NameTable};
 pub(crate) use self::transactions::NamedCommit;
 use crate::api::names::{NameAction, NameResult, NameSearch, NameStep, Stamp, TopicAndName};
@@ -49,7 +50,9 @@ pub(crate) struct NameService {
     table: Arc<NameTable>,
     open_halves: OpenHalves,
     pub(crate) recent_runs: Arc<RecentRuns>,
-    stamp_bound: StampBound,
+    /// The number of the journal's claims when the [`stamp_bound`] was last inherited.
+    bound_inherited_at: AtomicU64,
+    saving_bound: Semaphore,
     /// For the steps of sends that write nothing.
     send_rounds: RoundQueue,
     /// For withdrawals that wait for a sync or a journal.
@@ -71,7 +74,6 @@ impl NameService {
     ) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             this: this.clone(),
-            stamp_bound: StampBound::new(Arc::clone(&overrides), journal.clone()),
             timers,
             peers,
             overrides,
@@ -81,6 +83,8 @@ impl NameService {
             table: Arc::default(),
             open_halves: OpenHalves::new(),
             recent_runs: Arc::default(),
+            bound_inherited_at: u64::MAX.into(),
+            saving_bound: Semaphore::new(1),
             send_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
             write_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
             due_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
@@ -99,7 +103,7 @@ impl NameService {
 
     /// What running requests and earlier half messages contribute to the search for a name.
     fn find_running(&self, of: &TopicAndName) -> NameResult {
-        self.stamp_bound.inherit(self.timers.now_ms(), |time| self.table.raise_latest_half(time));
+        self.inherit_bound();
         self.table.find(of)
     }
 

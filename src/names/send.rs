@@ -355,9 +355,7 @@ impl NameService {
         let stamp = self.table.stamp(send.arrival_ms, store, |it| it.next(name, after));
         let stamp = stamp.context(NO_STAMP_LEFT)?;
         self.expect_commit(&name.of, stamp);
-        timeout_at(deadline, self.stamp_bound.cover(stamp))
-            .await
-            .map_err(|_| anyhow!(TIMED_OUT))??;
+        timeout_at(deadline, self.cover_stamp(stamp)).await.map_err(|_| anyhow!(TIMED_OUT))??;
         self.announce_latest_half(&name.of, deadline).await;
         Ok(stamp)
     }

@@ -3,45 +3,30 @@
 //! Only the broker has that stamp, and the clock that it came from may have been ahead. So a bound
 //! is saved with the overrides, which also reach the peers and the journal.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use anyhow::anyhow;
-use tokio::sync::Semaphore;
 
+use super::NameService;
 use crate::api::names::Stamp;
 use crate::clock::EpochMs;
-use crate::dispatch::override_store::OverrideStore;
-use crate::journal::Journal;
 
 /// How far the bound is ahead of the saved stamp. Stamps within it need no write.
 const LEAD_US: u64 = 10_000_000;
 
-pub(super) struct StampBound {
-    overrides: Arc<OverrideStore>,
-    journal: Option<Arc<Journal>>,
-    /// The number of the journal's claims when the bound was last inherited.
-    inherited_at: AtomicU64,
-    saving: Semaphore,
-}
-
-impl StampBound {
-    pub(super) fn new(overrides: Arc<OverrideStore>, journal: Option<Arc<Journal>>) -> Self {
-        Self { overrides, journal, inherited_at: u64::MAX.into(), saving: Semaphore::new(1) }
-    }
-
+impl NameService {
     /// Call it before the half message goes to the broker.
-    pub(super) async fn cover(&self, stamp: Stamp) -> anyhow::Result<()> {
+    pub(super) async fn cover_stamp(&self, stamp: Stamp) -> anyhow::Result<()> {
         // The semaphore is never closed.
-        let _turn = self.saving.acquire().await;
+        let _turn = self.saving_bound.acquire().await;
         if stamp.time <= self.overrides.snapshot().half_stamp_bound {
             return Ok(());
         }
-        self.save(stamp.time).await
+        self.save_bound(stamp.time).await
     }
 
     /// Saves `time`, unless a later stamp is saved. Zero means that there was no half message.
-    pub(super) async fn save(&self, time: u64) -> anyhow::Result<()> {
+    pub(super) async fn save_bound(&self, time: u64) -> anyhow::Result<()> {
         let bound = time.saturating_add(LEAD_US);
         if time == 0 || bound <= self.overrides.snapshot().half_stamp_bound {
             return Ok(());
@@ -54,16 +39,17 @@ impl StampBound {
         Ok(())
     }
 
-    /// Gives `raise` the time that new stamps must exceed, once after the start and after each
+    /// Raises the time that new stamps must exceed, once after the start and after each
     /// takeover. That is the bound only if the saved stamp is in the future. Otherwise stamps must
     /// follow the clock, which orders them while a peer is silent.
-    pub(super) fn inherit(&self, now_ms: EpochMs, raise: impl FnOnce(u64)) {
+    pub(super) fn inherit_bound(&self) {
         let claims = self.journal.as_ref().map_or(0, |journal| journal.claims());
-        if self.inherited_at.load(Ordering::Acquire) != claims {
+        if self.bound_inherited_at.load(Ordering::Acquire) != claims {
             let bound = self.overrides.snapshot().half_stamp_bound;
             let saved = bound.saturating_sub(LEAD_US);
-            raise(if is_in_future(saved, now_ms) { bound } else { saved });
-            self.inherited_at.store(claims, Ordering::Release);
+            let time = if is_in_future(saved, self.timers.now_ms()) { bound } else { saved };
+            self.table.raise_latest_half(time);
+            self.bound_inherited_at.store(claims, Ordering::Release);
         }
     }
 }

@@ -105,7 +105,7 @@ impl NameService {
 
     /// Call it after the last request, so that the next process knows the exact stamp.
     pub(crate) async fn save_latest_half(&self) {
-        if let Err(cause) = self.stamp_bound.save(self.table.latest_half()).await {
+        if let Err(cause) = self.save_bound(self.table.latest_half()).await {
             tracing::warn!(%cause, "cannot save the latest stamp of a half message");
         }
     }
