@@ -16,9 +16,7 @@ pub(super) struct OpenHalves(Mutex<LruCache<u64, Stamp>>);
 
 impl OpenHalves {
     pub(super) fn new() -> Self {
-        let mut stamps = LruCache::unbounded();
-        stamps.resize(MAX_NAMES);
-        Self(Mutex::new(stamps))
+        Self(Mutex::new(LruCache::sparse(MAX_NAMES)))
     }
 
     pub(super) fn insert(&self, of: &TopicAndName, stamp: Stamp) {

@@ -107,13 +107,12 @@ impl NameService {
         let older: Vec<_> = older
             .map(|(peer, _)| format!("{peer} runs a release that does not support named messages"))
             .collect();
-        let (NameResults { mut results, supports_series, supports_pauses }, mut missing) =
-            match responses.merge() {
-                Ok(Merged { body, unanswered, problems }) => {
-                    (body, Merged { body: (), unanswered, problems })
-                }
-                Err(problem) => return vec![NameResult::undecided(problem); steps.steps.len()],
-            };
+        let mut missing = Merged::complete(());
+        let NameResults { mut results, supports_series, supports_pauses } = match responses.merge()
+        {
+            Ok(merged) => missing.add_missing(merged),
+            Err(problem) => return vec![NameResult::undecided(problem); steps.steps.len()],
+        };
         self.table.raise_latest_half(results.iter().map(|it| it.latest_half).max().unwrap_or(0));
         for result in &mut results {
             result.lacks_series_support = !supports_series || !older.is_empty();
