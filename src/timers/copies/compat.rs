@@ -19,7 +19,7 @@ use crate::clock::EpochMs;
 use crate::config::times::parse_time;
 use crate::remoting::message_id;
 use crate::remoting::properties::Properties;
-use crate::timers::{MAX_UNCONFIRMED, TimerError};
+use crate::timers::TimerError;
 
 const NO_UNIQUE_KEY: &str = "its unique key is not known, so a peer of an earlier release cannot \
     be checked for copies; repeat the request with the unique key";
@@ -28,7 +28,7 @@ const OUT_OF_TIME: &str = "a peer of an earlier release could not be checked for
 
 impl CopyRound<'_> {
     /// Looks up the message to fill in `result.send`, which older peers do not report.
-    pub(super) async fn identify_at_older_peer(&mut self, name: &str, result: &mut MessageResult) {
+    pub(crate) async fn identify_at_older_peer(&mut self, name: &str, result: &mut MessageResult) {
         let Some(id) = message_id::decode(name).filter(|_| self.peers.has_peers()) else { return };
         if Instant::now() >= self.deadline {
             return result.set_unconfirmed(OUT_OF_TIME);
@@ -104,19 +104,6 @@ impl CopyRound<'_> {
             return vec![MessageResult { id: id.to_owned(), why, ..MessageResult::default() }];
         }
         results
-    }
-
-    /// Looks up the messages of `results` that come from peers of earlier releases.
-    pub(in crate::timers) async fn identify_at_older_peers(
-        mut self,
-        results: Vec<MessageResult>,
-    ) -> Vec<SendIdentity> {
-        let mut sends = Vec::new();
-        for mut result in results.into_iter().take(MAX_UNCONFIRMED) {
-            self.identify_at_older_peer(&result.id.clone(), &mut result).await;
-            sends.extend(result.send.map(|it| *it));
-        }
-        sends
     }
 }
 

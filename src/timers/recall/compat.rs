@@ -6,7 +6,7 @@ use crate::api::changes::{MessageResult, Recalled};
 use crate::api::copies::SendIdentity;
 use crate::api::recall::{CandidateState, Fit, RecallCandidate};
 use crate::peers::FanOut;
-use crate::timers::{CopyRound, Operation};
+use crate::timers::{CopyRound, MAX_UNCONFIRMED, Operation};
 
 pub(super) const AMBIGUOUS_WITH_OLDER_PEER: &str = "messages with different content have this \
     unique key and due time, and a peer of an earlier release may have cancelled its own; look \
@@ -19,14 +19,17 @@ impl RecallRequest<'_> {
         peers: &mut FanOut,
         results: Vec<MessageResult>,
     ) -> Vec<RecallCandidate> {
-        let round = CopyRound::new(self.service, peers, Operation::Inspect);
-        let sends = round.identify_at_older_peers(results).await;
-        let candidates = sends.into_iter().map(|send| RecallCandidate {
-            fit: fit_of(self.recall, &send),
-            state: CandidateState::Pending,
-            send: SendIdentity { unique_key: None, ..send },
-        });
-        candidates.filter(|it| it.fit >= Fit::CurrentDue).collect()
+        let mut round = CopyRound::new(self.service, peers, Operation::Inspect);
+        let mut candidates = Vec::new();
+        for mut result in results.into_iter().take(MAX_UNCONFIRMED) {
+            round.identify_at_older_peer(&result.id.clone(), &mut result).await;
+            let Some(send) = result.send else { continue };
+            let fit = fit_of(self.recall, &send);
+            let send = SendIdentity { unique_key: None, ..*send };
+            candidates.push(RecallCandidate { fit, state: CandidateState::Pending, send });
+        }
+        candidates.retain(|it| it.fit >= Fit::CurrentDue);
+        candidates
     }
 
     /// An older peer does not recognize a copy with the same delay and another due time.
