@@ -170,7 +170,7 @@ fn parse_value<'a>(
 ) -> RequestedDelay<'a> {
     let bad = |fault| RequestedDelay::Bad { kind, value, fault };
     if kind == Kind::Level {
-        return parse_level(value, arrival_ms, policy);
+        return parse_level(value, arrival_ms, &policy.delay_levels_ms);
     }
     let number = match java_number::parse_long(value) {
         Ok(number) => number,
@@ -199,14 +199,18 @@ fn parse_value<'a>(
     }
 }
 
-fn parse_level<'a>(value: &'a [u8], arrival_ms: EpochMs, policy: &Policy) -> RequestedDelay<'a> {
+/// `table` has the delay of each level in ms.
+pub(crate) fn parse_level<'a>(
+    value: &'a [u8],
+    arrival_ms: EpochMs,
+    table: &[i64],
+) -> RequestedDelay<'a> {
     let Some(level) = java_number::parse_int(value) else {
         return RequestedDelay::BadLevel(value);
     };
     if level <= 0 {
         return RequestedDelay::Nothing;
     }
-    let table = &policy.delay_levels_ms;
     let index = usize::try_from(level).unwrap_or(usize::MAX) - 1;
     match table.get(index).or(table.last()) {
         None => RequestedDelay::BrokerLevel,

@@ -24,10 +24,8 @@ use crate::api::problem::Problem;
 use crate::api::recall::{CandidateState, Fit, RecallCandidate, RecallStep};
 use crate::api::{Merged, header, path};
 use crate::clock::EpochMs;
-use crate::config::Policy;
-use crate::intercept::delay::RequestedDelay;
+use crate::intercept::delay::{RequestedDelay, parse_level};
 use crate::peers::FanOut;
-use crate::remoting::properties::{Properties, name};
 use crate::store::{HistoryQuery, HistoryRecord, Hold, KeyQuery, LookupError};
 
 const AMBIGUOUS: &str = "nothing was cancelled, because messages with different content have this \
@@ -245,9 +243,7 @@ impl<'a> RecallRequest<'a> {
     /// The due time that a message with this level got. `None` if the table is not known.
     fn due_by_level(&self, hold: &Hold, level: &str) -> Option<EpochMs> {
         let delay_levels_ms = (self.service.settings.delay_levels)(hold.lane.broker_name())?;
-        let policy = Policy { delay_levels_ms, ..Policy::default() };
-        let properties = Properties::new(&[]).with_entries(&[(name::DELAY, level)]);
-        match RequestedDelay::of(Properties::new(&properties), hold.accepted_ms, &policy) {
+        match parse_level(level.as_bytes(), hold.accepted_ms, &delay_levels_ms) {
             RequestedDelay::Later { due_ms, .. } => Some(due_ms),
             _ => None,
         }
