@@ -140,12 +140,10 @@ fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
     if lines.is_empty() {
         return Ok(());
     }
-    let open = || OpenOptions::new().append(true).create(true).mode(0o600).open(path);
-    let mut file = open()?;
+    let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
     if file.metadata()?.len() + lines.len() as u64 > MAX_FILE_BYTES {
         std::fs::copy(path, rotated_path(path))?;
         file.set_len(0)?;
-        file = open()?;
     }
     file.write_all(lines)
 }
