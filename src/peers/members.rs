@@ -48,8 +48,6 @@ struct State {
     /// Processes that have left. Their last responses must not add them again.
     #[serde(skip)]
     stopped_processes: VecDeque<String>,
-    #[serde(skip)]
-    is_unsaved: bool,
 }
 
 pub(crate) struct PeerMembers {
@@ -97,7 +95,6 @@ impl PeerMembers {
         let fits = known.is_some() || state.peers.len() < MAX_MEMBERS;
         if known != Some(&member) && fits && !state.stopped_processes.contains(process) {
             state.peers.insert(store.to_owned(), member);
-            state.is_unsaved = true;
         }
     }
 
@@ -116,18 +113,16 @@ impl PeerMembers {
         for list in [&mut state.removed_stores, &mut state.stopped_processes] {
             list.drain(..list.len().saturating_sub(MAX_MEMBERS));
         }
-        state.is_unsaved |= !removed.is_empty();
         removed
     }
 
     /// Writes the file if anything has changed.
     pub(crate) async fn save(&self) -> io::Result<()> {
         let _permit = self.writer.acquire().await;
-        let snapshot = Some(self.state.lock().clone()).filter(|state| state.is_unsaved);
-        let Some(snapshot) = snapshot else { return Ok(()) };
-        self.file.save(snapshot.clone()).await?;
-        let mut state = self.state.lock();
-        state.is_unsaved = state.peers != snapshot.peers;
+        if self.has_ever_had_peers() {
+            let snapshot = self.state.lock().clone();
+            self.file.save(snapshot).await?;
+        }
         Ok(())
     }
 }
