@@ -33,7 +33,6 @@ mod target;
 use std::io;
 
 pub(crate) use self::cancel_records::send_to_any_peer as send_cancels_to_peer;
-pub(crate) use self::destination::TopicCreation;
 pub(crate) use self::evacuator::{Evacuator, EvacuatorHandle};
 pub(crate) use self::export::export;
 pub(crate) use self::export_cursor::ExportCursor;

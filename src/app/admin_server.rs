@@ -24,7 +24,7 @@ use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
 use crate::namesrv::endpoints::Endpoints;
 use crate::setup::SetupMonitor;
 use crate::task::JoinSetExt;
-use crate::transfer::{Evacuator, Importer, Reassigner, SavedFiles, TopicCreation};
+use crate::transfer::{Evacuator, Importer, Reassigner, SavedFiles};
 
 impl App {
     fn spawn_services(
@@ -67,12 +67,9 @@ impl App {
         let importer = Arc::new(Importer::new(
             Arc::clone(&names),
             files,
-            context.brokers.cluster.clone(),
+            Arc::clone(&context.brokers),
             Arc::clone(&shared.overrides),
-            TopicCreation {
-                new_topics: context.brokers.new_topics.clone(),
-                peers: Arc::clone(&peers),
-            },
+            Arc::clone(&peers),
             context.journal.clone(),
             is_observe_mode,
         ));

@@ -1,14 +1,11 @@
 //! Chooses the broker that an imported message is held for, and lets it create the topic there.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use crate::acl::Signer;
 use crate::overrides::{Overrides, default_target, suggest_redirect};
-use crate::peers::Peers;
 use crate::remoting::send::SIGNATURE;
 use crate::store::Hold;
-use crate::upstream::new_topics::NewTopics;
 
 /// The number of brokers that an error lists.
 const MAX_LISTED: usize = 8;
@@ -50,26 +47,12 @@ impl Destinations {
     }
 }
 
-/// Decides whether the delivery of an imported message may create its topic.
-pub(crate) struct TopicCreation {
-    pub(crate) new_topics: NewTopics,
-    pub(crate) peers: Arc<Peers>,
-}
-
-impl TopicCreation {
-    /// Returns a function to call for each message that is held from this source.
-    ///
-    /// A peer creates a topic when it accepts a message, so a topic that is missing now was
-    /// deleted. The exception is a message signed by its sender, for which the peer cannot create
-    /// the topic.
-    pub(super) fn for_source(&self, source_store: Option<u64>) -> impl Fn(&Hold) {
-        let is_from_peer = source_store.is_some_and(|store| self.peers.has_store(store));
-        move |hold| {
-            if !is_from_peer || is_signed_by_sender(hold) {
-                self.new_topics.insert(hold.lane.broker_name(), &hold.lane.topic);
-            }
-        }
-    }
+/// Whether the delivery of an imported message may create its topic.
+///
+/// A peer creates a topic when it accepts a message, so a topic that is missing now was deleted.
+/// The exception is a message signed by its sender, for which the peer cannot create the topic.
+pub(super) fn may_create_topic(hold: &Hold, is_from_peer: bool) -> bool {
+    !is_from_peer || is_signed_by_sender(hold)
 }
 
 fn is_signed_by_sender(hold: &Hold) -> bool {

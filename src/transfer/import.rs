@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::TransferError;
 use super::cancel_records;
 use super::dedup::{self, DuplicateMatch};
-use super::destination::{Destinations, TopicCreation};
+use super::destination::{Destinations, may_create_topic};
 use super::handoff_files::{HandoffFiles, HandoffReceipt};
 use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
@@ -22,12 +22,13 @@ use crate::api::transfer::{ImportOutcome, ImportResult};
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
 use crate::names::NameService;
+use crate::peers::Peers;
 use crate::remoting::message_id;
 use crate::store::{CancelRecord, Filter, HoldError, LookupError, Origin, Outcome};
 use crate::task::spawn_boxed;
 use crate::timers::export_format::{self, ImportedMessage};
 use crate::timers::{Operation, TimerService, TimerState, text};
-use crate::upstream::cluster::Cluster;
+use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::util::background::run_in_background;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -40,9 +41,9 @@ pub(crate) struct Importer {
     timers: Arc<TimerService>,
     names: Arc<NameService>,
     files: Arc<HandoffFiles>,
-    cluster: Cluster,
+    brokers: Arc<BrokerRegistry>,
     overrides: Arc<OverrideStore>,
-    topic_creation: TopicCreation,
+    peers: Arc<Peers>,
     journal: Option<Arc<Journal>>,
     /// Whether the proxy runs with `--mode observe`.
     observe_mode: bool,
@@ -59,9 +60,9 @@ impl Importer {
     pub(crate) fn new(
         names: Arc<NameService>,
         files: Arc<HandoffFiles>,
-        cluster: Cluster,
+        brokers: Arc<BrokerRegistry>,
         overrides: Arc<OverrideStore>,
-        topic_creation: TopicCreation,
+        peers: Arc<Peers>,
         journal: Option<Arc<Journal>>,
         observe_mode: bool,
     ) -> Self {
@@ -69,9 +70,9 @@ impl Importer {
             timers: Arc::clone(names.timers()),
             names,
             files,
-            cluster,
+            brokers,
             overrides,
-            topic_creation,
+            peers,
             journal,
             observe_mode,
             permit: Semaphore::new(1),
@@ -132,7 +133,7 @@ impl Importer {
                 "this proxy runs with --mode observe and cannot hold messages",
             ));
         }
-        if self.cluster.bound().borrow().is_foreign() {
+        if self.brokers.cluster.bound().borrow().is_foreign() {
             return Err(TransferError::Conflict(
                 "this proxy's data directory belongs to another cluster; check its --namesrv",
             ));
@@ -198,7 +199,7 @@ impl Importer {
     }
 
     async fn add_cancels(&self, mut records: Vec<CancelRecord>) -> Result<(), TransferError> {
-        let brokers: Vec<_> = self.cluster.master_clusters().into_keys().collect();
+        let brokers: Vec<_> = self.brokers.cluster.master_clusters().into_keys().collect();
         CancelRecord::assign_to_brokers(&mut records, &brokers);
         self.timers.store.add_cancels(records.clone()).await?;
         if let Some(journal) = &self.journal {
@@ -213,7 +214,7 @@ impl Importer {
     /// Assigns the messages of missing brokers to the targets of their redirects.
     fn redirect(&self, lines: &mut [ImportLine]) -> Destinations {
         let destinations = Destinations {
-            masters: self.cluster.master_clusters(),
+            masters: self.brokers.cluster.master_clusters(),
             overrides: self.overrides.current(),
         };
         for (_, ImportedMessage { hold, .. }) in lines {
@@ -342,7 +343,7 @@ impl Importer {
             }
         }
         // Skip this for a peer's messages, which every replace in the group has already covered.
-        if !source.store().is_some_and(|store| self.topic_creation.peers.has_store(store)) {
+        if !source.is_peer(&self.peers) {
             let holds = lines.iter().map(|(_, it)| &it.hold);
             known_outcome::add_replaced(&self.names, holds, &mut known, source, ignores_peers)
                 .await?;
@@ -360,7 +361,7 @@ impl Importer {
     ) -> Result<(), TransferError> {
         self.files.record_activity().await?;
         let mut submitted = Vec::new();
-        let allow_topic_creation = self.topic_creation.for_source(source.store());
+        let is_from_peer = source.is_peer(&self.peers);
         for ((position, ImportedMessage { hold, .. }), Known { outcome, matches }) in
             lines.into_iter().zip(known)
         {
@@ -372,7 +373,9 @@ impl Importer {
             } else if let Some(cause) = destinations.rejection(&hold.lane.broker) {
                 results[position].outcome = ImportOutcome::Refused(cause);
             } else {
-                allow_topic_creation(&hold);
+                if may_create_topic(&hold, is_from_peer) {
+                    self.brokers.new_topics.insert(hold.lane.broker_name(), &hold.lane.topic);
+                }
                 let original_id = hold.original_id();
                 submitted.push((position, original_id, self.timers.store.submit_async(hold)));
             }
@@ -392,7 +395,7 @@ impl Importer {
             }
         }
         // The source drops its copy on this response, so `--flush async` is not enough.
-        if self.sync().await.is_ok() && self.topic_creation.new_topics.wait_saved().await {
+        if self.sync().await.is_ok() && self.brokers.new_topics.wait_saved().await {
             for (position, id) in written {
                 results[position].outcome = ImportOutcome::Held(message_id::short(id.0));
             }

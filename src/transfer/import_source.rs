@@ -1,5 +1,7 @@
 //! The kinds of import.
 
+use crate::peers::Peers;
+
 /// Where imported messages come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ImportSource {
@@ -16,12 +18,8 @@ pub(crate) enum ImportSource {
 }
 
 impl ImportSource {
-    /// The id of the source's data directory, if it has sent one.
-    pub(super) fn store(self) -> Option<u64> {
-        match self {
-            Self::Handoff { store, .. } => Some(store),
-            Self::File { .. } | Self::LegacyHandoff => None,
-        }
+    pub(super) fn is_peer(self, peers: &Peers) -> bool {
+        matches!(self, Self::Handoff { store, .. } if peers.has_store(store))
     }
 
     pub(super) fn is_file(self) -> bool {
