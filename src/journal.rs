@@ -59,6 +59,7 @@ mod worker;
 pub(crate) use self::broker_facts::{BrokerFacts, disk_usage, master_config};
 pub(crate) use self::connection::topic_of;
 pub(crate) use self::context::JournalParts;
+pub(crate) use self::queue::Unavailable;
 pub(crate) use self::reassignments::Reassignment;
 pub(crate) use self::service::Journal;
 pub(crate) use self::setup::JournalSetup;

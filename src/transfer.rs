@@ -43,6 +43,7 @@ pub(crate) use self::peer_check::{PeerCheck, check as check_import};
 pub(crate) use self::reassigner::Reassigner;
 pub(crate) use self::saved_files::SavedFiles;
 pub(crate) use self::target::EvacuationTarget;
+use crate::journal::Unavailable;
 use crate::store::{HoldError, LookupError};
 
 #[derive(Debug, thiserror::Error)]
@@ -60,9 +61,12 @@ pub(crate) enum TransferError {
     Conflict(&'static str),
     /// The request has had no effect.
     #[error("{0}")]
-    JournalUnavailable(anyhow::Error),
+    JournalUnavailable(Unavailable),
+    /// A journal allows no change of its messages at the moment.
+    #[error("{0}")]
+    ChangeRefused(anyhow::Error),
     #[error("undecided: {0}")]
-    NotJournaled(anyhow::Error),
+    NotJournaled(Unavailable),
     /// The request has had no effect.
     #[error(
         "a peer may hold these messages, or have cancelled them: {0}. Retry when it responds and \
@@ -82,8 +86,6 @@ pub(crate) enum TransferError {
          without being tracked, for example across a restart; start it again"
     )]
     ExpiredCursor,
-    #[error("the messages that could not be read stay here: {0}")]
-    PartialEvacuation(String),
     #[error("cannot transfer to {to}, so the messages stay here: {cause}")]
     Rejected { to: String, cause: String },
     #[error("the messages are transferred, but not the cancel records; evacuate again: {0}")]

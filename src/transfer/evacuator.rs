@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use futures_util::future::join_all;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::mpsc;
@@ -241,7 +241,7 @@ impl Evacuator {
         self.losses.extend(std::mem::take(&mut page.losses));
         for (_, held) in &page.messages {
             let change = self.timers.store.begin_change(held);
-            change.map(drop).map_err(TransferError::JournalUnavailable)?;
+            change.map(drop).map_err(TransferError::ChangeRefused)?;
         }
         let recorded = name_target::record(&page, (to, target), &self.overrides, &self.peers).await;
         recorded.map_err(|err| rejection(to, &err))?;
@@ -382,7 +382,8 @@ impl Evacuator {
         let clear = async {
             handoff.wait_for_completions(store).await?;
             store.flush_history().await;
-            self.files.write_outgoing(self.sequence, None).await.map_err(TransferError::Disk)
+            self.files.write_outgoing(self.sequence, None).await.map_err(TransferError::Disk)?;
+            anyhow::Ok(())
         };
         if let Err(err) = clear.await {
             let kept = ImportOutcome::Refused("the target did not accept it".to_owned());
@@ -453,7 +454,7 @@ impl Evacuator {
         Ok(HandoffResolved { moved, kept: count - moved, forced })
     }
 
-    async fn finish(&mut self, limit: Duration) -> Result<(), TransferError> {
+    async fn finish(&mut self, limit: Duration) -> anyhow::Result<()> {
         const MAX_FINAL_PASSES: u32 = 10;
         let Some(to) = self.final_target.take() else { return Ok(()) };
         let started = Instant::now();
@@ -470,14 +471,10 @@ impl Evacuator {
                 break;
             }
         }
-        if !self.losses.is_empty() {
-            return Err(TransferError::PartialEvacuation(self.losses.to_string()));
-        }
-        if self.timers.store.pending_with_unloaded() > 0 {
-            return Err(TransferError::Conflict(
-                "the grace period was too short, or the target rejected some messages",
-            ));
-        }
+        let losses = &self.losses;
+        ensure!(losses.is_empty(), "the messages that could not be read stay here: {losses}");
+        let is_empty = self.timers.store.pending_with_unloaded() == 0;
+        ensure!(is_empty, "the grace period was too short, or the target rejected some messages");
         tracing::info!(transferred = self.unreported.moved, to = to.name, "evacuation complete");
         Ok(())
     }

@@ -156,10 +156,7 @@ impl Importer {
             let destinations = self.redirect(&mut lines);
             let brokers = self.journaled_brokers(&lines, &destinations)?;
             if let Some(journal) = self.journal.as_ref().filter(|_| !lines.is_empty()) {
-                journal
-                    .await_recovery()
-                    .await
-                    .map_err(|err| TransferError::JournalUnavailable(err.into()))?;
+                journal.await_recovery().await.map_err(TransferError::JournalUnavailable)?;
             }
             if lacks_cancels {
                 self.add_cancels(vec![self.missing_cancels()]).await?;
@@ -176,10 +173,7 @@ impl Importer {
             }
             if let Some(journal) = &self.journal {
                 let brokers = brokers.iter().map(String::as_str);
-                journal
-                    .flush(brokers)
-                    .await
-                    .map_err(|err| TransferError::NotJournaled(err.into()))?;
+                journal.flush(brokers).await.map_err(TransferError::NotJournaled)?;
             }
             Ok(results)
         };
@@ -203,10 +197,7 @@ impl Importer {
         CancelRecord::assign_to_brokers(&mut records, &brokers);
         self.timers.store.add_cancels(records.clone()).await?;
         if let Some(journal) = &self.journal {
-            journal
-                .add_cancels(&brokers, &records)
-                .await
-                .map_err(|err| TransferError::NotJournaled(err.into()))?;
+            journal.add_cancels(&brokers, &records).await.map_err(TransferError::NotJournaled)?;
         }
         Ok(())
     }
@@ -236,9 +227,7 @@ impl Importer {
         let brokers: Vec<_> =
             destinations.masters.keys().filter(|it| named.contains(it)).cloned().collect();
         for broker in &brokers {
-            journal
-                .check_importable(broker)
-                .map_err(|err| TransferError::JournalUnavailable(err.into()))?;
+            journal.check_importable(broker).map_err(TransferError::JournalUnavailable)?;
         }
         Ok(brokers)
     }

@@ -156,15 +156,11 @@ impl Reassigner {
             let missing = records.iter().filter(|it| !known.contains(&(it.key, it.floor_time())));
             let missing: Vec<_> = missing.map(|record| record.for_broker(target)).collect();
             for batch in missing.chunks(BATCH_MESSAGES) {
-                let append = async || {
-                    let added = self.journal.add_cancels(&[target.to_owned()], batch).await;
-                    added.map_err(anyhow::Error::new)
-                };
                 // Append to the journal first, because the next pass skips records that are in the
                 // store. Append again afterwards, in case a compaction started in between.
-                append().await?;
+                self.journal.add_cancels(&[target.to_owned()], batch).await?;
                 store.add_cancels(batch.to_vec()).await?;
-                append().await?;
+                self.journal.add_cancels(&[target.to_owned()], batch).await?;
             }
         }
         Ok(())

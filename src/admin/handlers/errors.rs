@@ -44,16 +44,14 @@ impl From<TransferError> for Problem {
             | TransferError::NotJournaled(_)
             | TransferError::ReceiptsUnchecked(_)
             | TransferError::PeersUnchecked(_) => StatusCode::SERVICE_UNAVAILABLE,
-            TransferError::PartialExport(_) | TransferError::PartialEvacuation(_) => {
-                StatusCode::INTERNAL_SERVER_ERROR
-            }
+            TransferError::PartialExport(_) => StatusCode::INTERNAL_SERVER_ERROR,
             TransferError::ExpiredCursor => StatusCode::GONE,
             TransferError::Disk(_) | TransferError::FileNotSaved(_) => {
                 StatusCode::INSUFFICIENT_STORAGE
             }
-            TransferError::Conflict(_) | TransferError::JournalUnavailable(_) => {
-                StatusCode::CONFLICT
-            }
+            TransferError::Conflict(_)
+            | TransferError::JournalUnavailable(_)
+            | TransferError::ChangeRefused(_) => StatusCode::CONFLICT,
             TransferError::Rejected { .. } | TransferError::CancelsNotCopied(_) => {
                 StatusCode::BAD_GATEWAY
             }

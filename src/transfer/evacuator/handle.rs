@@ -9,7 +9,7 @@ use crate::store::{HoldError, Place};
 use crate::transfer::TransferError;
 use crate::transfer::target::EvacuationTarget;
 
-type Reply<T> = oneshot::Sender<Result<T, TransferError>>;
+type Reply<T, E = TransferError> = oneshot::Sender<Result<T, E>>;
 
 pub(super) enum EvacuatorCommand {
     Page {
@@ -19,7 +19,7 @@ pub(super) enum EvacuatorCommand {
         reply: Reply<Evacuated>,
     },
     Resolve(Owner, Reply<HandoffResolved>),
-    Finish(Duration, Reply<()>),
+    Finish(Duration, Reply<(), anyhow::Error>),
 }
 
 /// The handle of the [`super::Evacuator`]. A started command completes even if the caller gives up.
@@ -50,10 +50,10 @@ impl EvacuatorHandle {
         }
     }
 
-    async fn call<T>(
+    async fn call<T, E: From<HoldError>>(
         &self,
-        command: impl FnOnce(Reply<T>) -> EvacuatorCommand,
-    ) -> Result<T, TransferError> {
+        command: impl FnOnce(Reply<T, E>) -> EvacuatorCommand,
+    ) -> Result<T, E> {
         let (reply, result) = oneshot::channel();
         self.0.send(command(reply)).await.map_err(|_| HoldError::Closed)?;
         result.await.map_err(|_| HoldError::Closed)?

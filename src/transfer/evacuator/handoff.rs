@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use anyhow::ensure;
 use tokio::time::{Instant, sleep};
 
 use crate::api::changes::Transferred;
 use crate::api::transfer::ImportOutcome;
 use crate::store::{Store, TimerId, WithdrawnMessage};
-use crate::transfer::TransferError;
 use crate::transfer::handoff_files::Intent;
 use crate::transfer::target::EvacuationTarget;
 
@@ -26,16 +26,13 @@ pub(super) struct Handoff {
 
 impl Handoff {
     /// Waits until the transferred messages are completed here, which may wait for a journal.
-    pub(super) async fn wait_for_completions(&self, store: &Store) -> Result<(), TransferError> {
+    pub(super) async fn wait_for_completions(&self, store: &Store) -> anyhow::Result<()> {
         let kept: HashSet<_> = self.messages.iter().map(|it| it.held().id).collect();
         let deadline = Instant::now() + COMPLETION_TIMEOUT;
         store.sync().await?;
         for id in self.intent.ids.iter().copied().map(TimerId).filter(|id| !kept.contains(id)) {
             while store.is_withdrawn(id) {
-                if Instant::now() >= deadline {
-                    let cause = "the journal has not recorded the transfer";
-                    return Err(TransferError::NotJournaled(anyhow::anyhow!(cause)));
-                }
+                ensure!(Instant::now() < deadline, "the journal has not recorded the transfer");
                 sleep(COMPLETION_POLL_INTERVAL).await;
             }
         }
