@@ -25,10 +25,4 @@ impl ImportSource {
     pub(super) fn is_file(self) -> bool {
         matches!(self, Self::File { .. })
     }
-
-    /// Whether to hold a message that was transferred from here or may have been cancelled. That is
-    /// safe in a handoff, because its source owns the message.
-    pub(super) fn may_hold_again(self) -> bool {
-        matches!(self, Self::Handoff { .. } | Self::File { again: true })
-    }
 }

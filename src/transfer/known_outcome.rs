@@ -8,10 +8,8 @@ use crate::api::names::TopicAndName;
 use crate::api::transfer::ImportOutcome;
 use crate::names::NameService;
 use crate::remoting::message_id;
-use crate::store::Hold;
-use crate::store::{HistoryGap, LookupError};
-use crate::timers::text;
-use crate::timers::{TimerService, TimerState};
+use crate::store::{HistoryGap, Hold, LookupError};
+use crate::timers::{TimerService, TimerState, text};
 
 /// What this proxy knows about one message.
 pub(super) struct Known {
@@ -147,12 +145,13 @@ fn transferred(to: &str, source: ImportSource) -> Option<(Rank, ImportOutcome)> 
 /// The outcome for a message that has completed here in an unknown way.
 fn ended(source: ImportSource) -> Option<(Rank, ImportOutcome)> {
     let outcome = match source {
-        _ if source.may_hold_again() => return None,
+        // Holding it again is safe in a handoff, because its source owns the message.
+        ImportSource::Handoff { .. } | ImportSource::File { again: true } => return None,
         // "Known" would make the source drop what may be the last copy.
         ImportSource::LegacyHandoff => ImportOutcome::Refused(
             "this proxy held it before; upgrade the source and evacuate again".to_owned(),
         ),
-        _ => ImportOutcome::Known(None),
+        ImportSource::File { again: false } => ImportOutcome::Known(None),
     };
     Some((Rank::Ended, outcome))
 }
