@@ -61,14 +61,12 @@ fn stem_of(name: &str) -> Option<&str> {
 fn list(root: &Path) -> io::Result<BTreeSet<SavedFile>> {
     let mut files = BTreeSet::new();
     for kind in KINDS {
-        let Some(entries) = access::if_exists(access::read_dir(&root.join(dir_of(kind))))? else {
-            continue;
-        };
-        for entry in entries {
-            let name = entry?.file_name().to_string_lossy().into_owned();
+        let parse = |name: &str| {
             let is_unsent = name.ends_with(EXTENSION) || name.ends_with(REST_EXTENSION);
-            files.extend(is_unsent.then_some(SavedFile { kind, name }));
-        }
+            is_unsent.then(|| SavedFile { kind, name: name.to_owned() })
+        };
+        let found = access::if_exists(access::list(&root.join(dir_of(kind)), parse))?;
+        files.extend(found.unwrap_or_default());
     }
     Ok(files)
 }

@@ -39,17 +39,13 @@ impl SavedFiles {
     /// Returns the number of peers whose copies remain. May block.
     pub(super) fn adopt_copies_of_former_peers(&self) -> io::Result<usize> {
         let _guard = self.is_closed.lock();
-        let Some(stores) = access::if_exists(access::read_dir(&self.data_dir.join(COPIES_DIR)))?
-        else {
-            return Ok(0);
-        };
+        let dir = self.data_dir.join(COPIES_DIR);
+        let parse = |name: &str| Some((u64::from_str_radix(name, 16).ok()?, dir.join(name)));
         let mut remaining = 0;
-        for store in stores {
-            let store = store?;
-            match u64::from_str_radix(&store.file_name().to_string_lossy(), 16) {
-                Ok(id) if self.peers.has_store(id) => remaining += 1,
-                Ok(_) => self.adopt_all(&store.path())?,
-                Err(_) => {}
+        for (store, root) in access::if_exists(access::list(&dir, parse))?.unwrap_or_default() {
+            match self.peers.has_store(store) {
+                true => remaining += 1,
+                false => self.adopt_all(&root)?,
             }
         }
         Ok(remaining)
