@@ -105,16 +105,13 @@ impl SavedFiles {
     fn add(&self, kind: SavedKind, stem: &str, contents: &[u8]) -> io::Result<PathBuf> {
         let hash = format!("-{:016x}", xxh3_64(contents));
         let stem = stem.strip_suffix(&hash).unwrap_or(stem);
-        self.write(&self.data_dir.join(dir_of(kind)), &format!("{stem}{hash}{EXTENSION}"), contents)
-    }
-
-    fn write(&self, dir: &Path, name: &str, contents: &[u8]) -> io::Result<PathBuf> {
+        let dir = self.data_dir.join(dir_of(kind));
         let disk = self.store.disk();
-        std::fs::create_dir_all(dir)?;
+        std::fs::create_dir_all(&dir)?;
         for parent in dir.ancestors().skip(1).take_while(|it| it.starts_with(&self.data_dir)) {
             disk.sync_dir(parent)?;
         }
-        let path = dir.join(name);
+        let path = dir.join(format!("{stem}{hash}{EXTENSION}"));
         disk.replace(&path, contents)?;
         Ok(path)
     }

@@ -12,7 +12,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use crate::api::client::{AdminClient, ClientError, ProxyCheck, Request, Response, WrongServer};
 use crate::api::overrides::{PauseRequest, RateRequest, RedirectQuery, TopicQuery};
 use crate::api::status::{Broker, Brokers, Topics};
-use crate::api::transfer::{ImportResult, SavedFile, SavedFileQuery};
+use crate::api::transfer::{ImportResult, SavedFile};
 use crate::api::{header, path};
 use crate::clock::{Clock, SystemClock};
 use crate::config::times::stamp;
@@ -158,13 +158,8 @@ impl TargetClient {
         }
     }
 
-    pub(super) async fn import_file(
-        &self,
-        file: SavedFile,
-        contents: Vec<u8>,
-    ) -> anyhow::Result<()> {
-        let query = SavedFileQuery { kind: file.kind, name: file.name };
-        let request = Request::new(Method::POST, path::IMPORT_FILE).query(&query).body(contents);
+    pub(super) async fn import_file(&self, file: &SavedFile, body: Vec<u8>) -> anyhow::Result<()> {
+        let request = Request::new(Method::POST, path::IMPORT_FILE).query(file).body(body);
         self.send(request).await?.bytes()?;
         Ok(())
     }

@@ -58,7 +58,7 @@ impl SavedFiles {
         let path = path_of(&self.data_dir, file);
         let source = path.clone();
         let contents = spawn_blocking(move || access::read(&source)).await??;
-        target.import_file(file.clone(), contents).await.context("the peer may have it too")?;
+        target.import_file(file, contents).await.context("the peer may have it too")?;
         tracing::warn!(file = %path.display(), peer = %target.address(), "moved saved messages");
         let this = Arc::clone(self);
         Ok(spawn_blocking(move || this.remove(&path)).await??)
