@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use hyper::StatusCode;
-
 use super::compat::is_from_earlier_release;
 use crate::api::problem::{Preview, Problem};
 use crate::api::{Merge, Merged};
@@ -31,7 +29,7 @@ impl<T: Merge> Responses<T> {
             Ok(body) => self.bodies.push((proxy, body)),
             Err(problem) if is_from_earlier_release(&problem) => {
                 let detail = format!("runs a release without this request ({problem})");
-                self.errors.push((proxy, Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)));
+                self.errors.push((proxy, Problem::unavailable(detail)));
             }
             Err(problem) => self.errors.push((proxy, problem)),
         }
@@ -67,60 +65,48 @@ impl<T: Merge> Responses<T> {
         let mut bodies = std::mem::take(&mut self.bodies).into_iter().map(|(_, body)| body);
         let Some(mut body) = bodies.next() else { return Err(self.into_problem()) };
         bodies.for_each(|other| body.merge(other));
-        let problems = describe_failures(&self.errors);
+        let failures = self.errors.iter().filter(|(_, problem)| !problem.is_not_found());
+        let problems = failures.map(|(proxy, problem)| format!("{proxy}: {problem}")).collect();
         Ok(Merged { body, unanswered: self.unanswered, problems })
     }
 
     /// The most informative error.
     pub(crate) fn into_problem(self) -> Problem {
-        most_informative(self.errors, &self.unanswered, self.unsearched)
-    }
-}
-
-/// Describes each error other than "not found".
-fn describe_failures(errors: &[(String, Problem)]) -> Vec<String> {
-    let failures = errors.iter().filter(|(_, problem)| !problem.is_not_found());
-    failures.map(|(proxy, problem)| format!("{proxy}: {problem}")).collect()
-}
-
-fn most_informative(
-    errors: Vec<(String, Problem)>,
-    unanswered: &[String],
-    unsearched: Option<String>,
-) -> Problem {
-    let (previews, others): (Vec<_>, Vec<_>) =
-        errors.into_iter().partition(|(_, it)| it.is_preview());
-    let preview = previews.into_iter().map(|(_, it)| *it.preview).reduce(Preview::and);
-    let other = others.into_iter().min_by_key(|(_, problem)| problem.is_not_found());
-    let mut problem = match (other, preview) {
-        (Some((proxy, mut problem)), _) if !problem.is_not_found() => {
-            if proxy != LOCAL {
-                problem.detail = format!("{proxy}: {problem}");
+        let Self { errors, unanswered, unsearched, .. } = self;
+        let (previews, others): (Vec<_>, Vec<_>) =
+            errors.into_iter().partition(|(_, it)| it.is_preview());
+        let preview = previews.into_iter().map(|(_, it)| *it.preview).reduce(Preview::and);
+        let other = others.into_iter().min_by_key(|(_, problem)| problem.is_not_found());
+        let mut problem = match (other, preview) {
+            (Some((proxy, mut problem)), _) if !problem.is_not_found() => {
+                if proxy != LOCAL {
+                    problem.detail = format!("{proxy}: {problem}");
+                }
+                problem
             }
-            problem
-        }
-        (_, Some(preview)) => preview.into(),
-        (Some((_, not_found)), None) if unanswered.is_empty() => match unsearched {
-            Some(cause) => {
-                Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("undecided: {cause}"))
+            (_, Some(preview)) => preview.into(),
+            (Some((_, not_found)), None) if unanswered.is_empty() => match unsearched {
+                Some(cause) => Problem::unavailable(format!("undecided: {cause}")),
+                None => not_found,
+            },
+            _ => {
+                let detail = "undecided: not found at the proxies that responded";
+                let mut problem = Problem::unavailable(detail);
+                problem.unanswered = unanswered.clone();
+                problem
             }
-            None => not_found,
-        },
-        _ => {
-            let detail = "undecided: not found at the proxies that responded";
-            let mut problem = Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail);
-            problem.unanswered = unanswered.to_vec();
-            problem
+        };
+        if !unanswered.is_empty() {
+            problem.detail += &format!("; no response from {}", unanswered.join(", "));
         }
-    };
-    if !unanswered.is_empty() {
-        problem.detail += &format!("; no response from {}", unanswered.join(", "));
+        problem
     }
-    problem
 }
 
 #[cfg(test)]
 mod tests {
+    use hyper::StatusCode;
+
     use super::*;
     use crate::api::overrides::Redriven;
 
