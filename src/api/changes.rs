@@ -66,14 +66,6 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    const ALL: [Self; 5] = [
-        Self::Cancelled,
-        Self::Rescheduled,
-        Self::Delivered,
-        Self::MaybeDelivered,
-        Self::Undecided,
-    ];
-
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Cancelled => "never",
@@ -579,7 +571,7 @@ mod tests {
         let newer =
             br#"{"by": "id", "messages": [{"id": "a", "outcome": "novel", "x": 1}], "y": 1}"#;
         assert_eq!(Changed::decode(newer).unwrap().results.worst().unwrap().outcome, Undecided);
-        for outcome in Outcome::ALL {
+        for outcome in [Cancelled, Outcome::Rescheduled, Delivered, MaybeDelivered, Undecided] {
             assert_eq!(serde_json::to_value(outcome).unwrap(), outcome.as_str());
         }
     }

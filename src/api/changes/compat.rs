@@ -27,7 +27,7 @@ fn name_result(line: &str) -> LineResult {
     if word == "unknown" {
         return LineResult::default();
     }
-    let outcome = Outcome::ALL.into_iter().find(|it| it.as_str() == word).unwrap_or_default();
+    let outcome = serde_json::from_value::<Outcome>(word.into()).unwrap_or_default();
     LineResult { results: Results::without_id(outcome, None), many: word == "many" }
 }
 
