@@ -173,6 +173,13 @@ impl Transferred {
     pub(crate) fn store(&self) -> Option<&str> {
         self.to.rsplit_once(" (store ")?.1.strip_suffix(')')
     }
+
+    /// The result if no proxy can report on the message any more.
+    fn maybe_delivered(&self, why: String) -> MessageResult {
+        let (id, accepted_ms) = (self.id.clone(), self.accepted_ms);
+        let outcome = Outcome::MaybeDelivered;
+        MessageResult { id, outcome, why: Some(why), accepted_ms, ..MessageResult::default() }
+    }
 }
 
 impl Results {
@@ -271,13 +278,8 @@ impl Results {
     /// Resolves messages whose owner has left permanently. Requires results from all proxies.
     pub(crate) fn settle_departed(&mut self, has_left: impl Fn(&str) -> bool) {
         for it in self.transferred.iter().filter(|it| it.store().is_some_and(&has_left)) {
-            self.messages.push(MessageResult {
-                id: it.id.clone(),
-                outcome: Outcome::MaybeDelivered,
-                why: Some(format!("no proxy holds it, and its last owner has left: {}", it.to)),
-                accepted_ms: it.accepted_ms,
-                ..MessageResult::default()
-            });
+            let why = format!("no proxy holds it, and its last owner has left: {}", it.to);
+            self.messages.push(it.maybe_delivered(why));
         }
         self.match_transfers();
     }
@@ -291,14 +293,7 @@ impl Results {
                 "it has completed since {} took it over, but no history records its outcome",
                 it.to
             );
-            self.messages.push(MessageResult {
-                id: it.id,
-                outcome: Outcome::MaybeDelivered,
-                why: Some(why),
-                accepted_ms: it.accepted_ms,
-                forgotten: true,
-                ..MessageResult::default()
-            });
+            self.messages.push(MessageResult { forgotten: true, ..it.maybe_delivered(why) });
         }
     }
 }
