@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use self::encoding::Decoded;
+use self::encoding::OnDisk;
 use super::{Disk, access, dir_of};
 use crate::sync::Mutex;
 use crate::task::spawn_blocking;
@@ -205,7 +205,7 @@ pub(crate) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 struct Checked<T> {
-    decoded: Decoded<T>,
+    decoded: OnDisk<T>,
     /// Whether the version file has the same generation.
     has_version: bool,
 }

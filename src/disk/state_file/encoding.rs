@@ -15,19 +15,14 @@ const CHECKSUM_KEY: &[u8] = b"\"crc32\"";
 const PLACEHOLDER: &str = "00000000";
 
 #[derive(Serialize, Deserialize)]
-struct OnDisk<T> {
+pub(super) struct OnDisk<T> {
     format: u32,
     crc32: Option<String>,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    generation: u64,
-    #[serde(flatten)]
-    value: T,
-}
-
-pub(super) struct Decoded<T> {
-    pub(super) value: T,
     /// Counts the saves of a required file. Zero in other files.
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub(super) generation: u64,
+    #[serde(flatten)]
+    pub(super) value: T,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -35,16 +30,16 @@ fn is_zero(number: &u64) -> bool {
 }
 
 /// Returns the reason if the text is invalid.
-pub(super) fn decode<T: DeserializeOwned>(text: &[u8]) -> Result<Decoded<T>, String> {
+pub(super) fn decode<T: DeserializeOwned>(text: &[u8]) -> Result<OnDisk<T>, String> {
     let file: OnDisk<T> =
         serde_json::from_slice(text).map_err(|err| format!("corrupt file: {err}"))?;
     if file.format != FORMAT {
         return Err(format!("unknown format {}", file.format));
     }
-    if file.crc32.is_some_and(|crc32| crc32 != checksum(text)) {
+    if file.crc32.as_ref().is_some_and(|crc32| *crc32 != checksum(text)) {
         return Err("corrupt file: wrong checksum (after an edit, delete the crc32 field)".into());
     }
-    Ok(Decoded { value: file.value, generation: file.generation })
+    Ok(file)
 }
 
 pub(super) fn to_text(value: &impl Serialize, generation: u64) -> io::Result<Vec<u8>> {
