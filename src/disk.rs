@@ -313,11 +313,9 @@ fn dir_of(path: &Path) -> &Path {
 fn write_zeros(file: &File, offset: u64, len: u64) -> io::Result<()> {
     static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
     let end = offset + len;
-    let mut offset = offset;
-    while offset < end {
+    for offset in (offset..end).step_by(ZEROS.len()) {
         let chunk_len = usize::try_from(end - offset).unwrap_or(usize::MAX).min(ZEROS.len());
         file.write_all_at(&ZEROS[..chunk_len], offset)?;
-        offset += chunk_len as u64;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@
 
 use std::cell::RefCell;
 use std::fs::{File, OpenOptions, ReadDir};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
@@ -71,11 +71,7 @@ pub(crate) fn list<T>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> io::Resu
 }
 
 pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
-    access(path, || {
-        let mut bytes = Vec::new();
-        File::open(path)?.read_to_end(&mut bytes)?;
-        Ok(bytes)
-    })
+    access(path, || std::fs::read(path))
 }
 
 /// Fills `buffer` with the bytes at `offset`.
