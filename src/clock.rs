@@ -138,31 +138,26 @@ impl SystemAlarm {
         Ok(Self { timer, wakeup })
     }
 
-    /// Sets the deadline. Returns false if the clock was stepped since the last call.
-    fn arm(&self, until: Option<EpochMs>) -> std::io::Result<bool> {
+    /// Sets the deadline. Fails with `CANCELED` if the clock was stepped since the last call.
+    fn arm(&self, until: Option<EpochMs>) -> Result<Itimerspec, Errno> {
         // Zero would disarm the timer, which also disables clock step notifications.
         let at = until.unwrap_or(i64::MAX / 2_000_000).max(1);
         let value =
             Timespec { tv_sec: at.div_euclid(1000), tv_nsec: at.rem_euclid(1000) * 1_000_000 };
         let interval = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let armed = timerfd_settime(
+        timerfd_settime(
             &self.timer,
             TimerfdTimerFlags::ABSTIME | TimerfdTimerFlags::CANCEL_ON_SET,
             &Itimerspec { it_interval: interval, it_value: value },
-        );
-        match armed {
-            Ok(_) => Ok(true),
-            Err(Errno::CANCELED) => Ok(false),
-            Err(err) => Err(err.into()),
-        }
+        )
     }
 }
 
 impl Alarm for SystemAlarm {
     fn wait(&self, until: Option<EpochMs>) {
         match self.arm(until) {
-            Ok(true) => {}
-            Ok(false) => return,
+            Ok(_) => {}
+            Err(Errno::CANCELED) => return,
             Err(err) => {
                 tracing::error!(%err, "timerfd_settime failed; waiting 1 ms instead");
                 std::thread::sleep(Duration::from_millis(1));
