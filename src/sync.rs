@@ -1,12 +1,12 @@
-//! The `parking_lot` locks, made unwind safe like those of the standard library.
+//! The `parking_lot` locks. The mutex is made unwind safe like that of the standard library.
 //!
 //! They do not poison: a panic in the store or in dispatch ends the process anyway. Released public
-//! types contain locks, and must stay usable inside `catch_unwind`.
+//! types contain mutexes, and must stay usable inside `catch_unwind`.
 
 use std::ops::{Deref, DerefMut};
 use std::panic::AssertUnwindSafe;
 
-pub(crate) use parking_lot::{Condvar, MutexGuard};
+pub(crate) use parking_lot::{Condvar, MutexGuard, RwLock};
 
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(AssertUnwindSafe<parking_lot::Mutex<T>>);
@@ -28,22 +28,5 @@ impl<T> Deref for Mutex<T> {
 impl<T> DerefMut for Mutex<T> {
     fn deref_mut(&mut self) -> &mut Self::Target {
         &mut self.0
-    }
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct RwLock<T>(AssertUnwindSafe<parking_lot::RwLock<T>>);
-
-impl<T> RwLock<T> {
-    pub(crate) const fn new(value: T) -> Self {
-        Self(AssertUnwindSafe(parking_lot::RwLock::new(value)))
-    }
-}
-
-impl<T> Deref for RwLock<T> {
-    type Target = parking_lot::RwLock<T>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.0
     }
 }
