@@ -74,22 +74,19 @@ impl Text {
         value.into_iter().for_each(|value| self.field(name, value));
     }
 
-    /// An aligned table with headings. Columns without any value are left out.
+    /// An aligned table of `(heading, value)` cells. Columns without any value are left out.
     pub(super) fn table<T, const N: usize>(
         &mut self,
-        headings: [&str; N],
         items: &[T],
-        cells: impl Fn(&T) -> [Option<String>; N],
+        cells: impl Fn(&T) -> [(&'static str, Option<String>); N],
     ) {
-        if items.is_empty() {
-            return self.line("none");
-        }
-        let printable = |cell: Option<String>| {
+        let Some(first) = items.first() else { return self.line("none") };
+        let printable = |(_, cell): (&str, Option<String>)| {
             cell.filter(|it| !it.is_empty()).map(|it| truncated(&it, MAX_CELL_COLUMNS))
         };
         let mut rows: Vec<_> = items.iter().map(|item| cells(item).map(printable)).collect();
         let used: Vec<_> = (0..N).filter(|at| rows.iter().any(|row| row[*at].is_some())).collect();
-        rows.insert(0, headings.map(|heading| Some(heading.to_owned())));
+        rows.insert(0, cells(first).map(|(heading, _)| Some(heading.to_owned())));
         let widths: [usize; N] = std::array::from_fn(|at| {
             rows.iter().flat_map(|row| &row[at]).map(|it| it.width()).max().unwrap_or(0)
         });

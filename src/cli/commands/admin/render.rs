@@ -132,41 +132,25 @@ impl Render for Messages {
         if let (Some(_), [one]) = (self.by, &self.messages[..]) {
             return one.render(text);
         }
-        let headings = [
-            "ID",
-            "STATE",
-            "COMPLETED",
-            "DUE",
-            "TOPIC",
-            "TAG",
-            "KEYS",
-            "NAME",
-            "REPEAT",
-            "PAUSED",
-            "REGISTERED",
-            "LAST RUN",
-            "RETRY",
-            "REASON",
-            "PROXY",
-        ];
-        text.table(headings, &self.messages, |message| {
+        text.table(&self.messages, |message| {
             let it = message.clone();
+            let series = message.series.as_ref();
             [
-                Some(it.id),
-                state(message),
-                it.ended.map(Text::date),
-                it.due.map(Text::date),
-                it.topic,
-                it.tag.map(|tag| truncated(&tag, MAX_KEY_COLUMNS)),
-                it.keys.map(|keys| truncated(&keys, MAX_KEY_COLUMNS)),
-                it.name.map(|name| truncated(&name, MAX_KEY_COLUMNS)),
-                it.series.as_ref().map(rule),
-                it.series.as_ref().and_then(|it| it.paused.as_ref()).map(series_pause),
-                it.series.as_ref().and(it.accepted).map(Text::date),
-                it.series.as_ref().and_then(|it| it.runs.first()).map(|it| run(&it.run)),
-                it.retry.and_then(cell),
-                it.why,
-                it.proxy,
+                ("ID", Some(it.id)),
+                ("STATE", state(message)),
+                ("COMPLETED", it.ended.map(Text::date)),
+                ("DUE", it.due.map(Text::date)),
+                ("TOPIC", it.topic),
+                ("TAG", it.tag.map(|tag| truncated(&tag, MAX_KEY_COLUMNS))),
+                ("KEYS", it.keys.map(|keys| truncated(&keys, MAX_KEY_COLUMNS))),
+                ("NAME", it.name.map(|name| truncated(&name, MAX_KEY_COLUMNS))),
+                ("REPEAT", series.map(rule)),
+                ("PAUSED", series.and_then(|it| it.paused.as_ref()).map(series_pause)),
+                ("REGISTERED", series.and(it.accepted).map(Text::date)),
+                ("LAST RUN", series.and_then(|it| it.runs.first()).map(|it| run(&it.run))),
+                ("RETRY", it.retry.and_then(cell)),
+                ("REASON", it.why),
+                ("PROXY", it.proxy),
             ]
         });
         text.optional("count", self.count);
@@ -193,15 +177,14 @@ impl Render for Messages {
 
 impl Render for Changed {
     fn render(&self, text: &mut Text) {
-        let headings = ["ID", "OUTCOME", "AT", "REASON", "PROXY", "COPIES"];
-        text.table(headings, &self.results.messages, |it| {
+        text.table(&self.results.messages, |it| {
             [
-                cell(&it.id),
-                cell(it.outcome.as_str()),
-                it.at.as_ref().map(Text::date),
-                it.why.clone(),
-                it.proxy.clone(),
-                Some(it.copies.join(" ")).filter(|ids| !ids.is_empty()),
+                ("ID", cell(&it.id)),
+                ("OUTCOME", cell(it.outcome.as_str())),
+                ("AT", it.at.as_ref().map(Text::date)),
+                ("REASON", it.why.clone()),
+                ("PROXY", it.proxy.clone()),
+                ("COPIES", Some(it.copies.join(" ")).filter(|ids| !ids.is_empty())),
             ]
         });
         text.optional("due", self.due.as_ref().map(Text::date));

@@ -22,36 +22,23 @@ impl Render for Journals {
 }
 
 pub(super) fn render_queues(queues: &[JournalQueue], text: &mut Text) {
-    let headings = [
-        "JOURNAL",
-        "BROKER",
-        "AT",
-        "ROLE",
-        "OWNER",
-        "REPLICATION",
-        "LAG",
-        "MESSAGES",
-        "UNPROTECTED",
-        "COPIES",
-        "REPLAY",
-        "COMPACTION/DAY",
-    ];
-    text.table(headings, queues, |it| {
+    text.table(queues, |it| {
         let has_messages = it.role.is_owner() || it.messages > 0;
         let note = if it.compacting { " (running)" } else { "" };
+        let compaction = approximate_size(it.compaction_bytes_per_day) + note;
         [
-            Some(it.journal.clone()),
-            Some(it.broker.clone()),
-            Some(it.name.clone()),
-            json_name(it.role),
-            it.owner.clone(),
-            it.replication.and_then(json_name),
-            it.lag_ms.map(|ms| Millis(ms.into()).to_string()),
-            has_messages.then(|| it.messages.to_string()),
-            has_messages.then(|| it.unprotected.to_string()),
-            (it.copies > 0).then(|| it.copies.to_string()),
-            it.owner.as_ref().map(|_| approximate_size(it.replay_bytes)),
-            has_messages.then(|| approximate_size(it.compaction_bytes_per_day) + note),
+            ("JOURNAL", Some(it.journal.clone())),
+            ("BROKER", Some(it.broker.clone())),
+            ("AT", Some(it.name.clone())),
+            ("ROLE", json_name(it.role)),
+            ("OWNER", it.owner.clone()),
+            ("REPLICATION", it.replication.and_then(json_name)),
+            ("LAG", it.lag_ms.map(|ms| Millis(ms.into()).to_string())),
+            ("MESSAGES", has_messages.then(|| it.messages.to_string())),
+            ("UNPROTECTED", has_messages.then(|| it.unprotected.to_string())),
+            ("COPIES", (it.copies > 0).then(|| it.copies.to_string())),
+            ("REPLAY", it.owner.as_ref().map(|_| approximate_size(it.replay_bytes))),
+            ("COMPACTION/DAY", has_messages.then_some(compaction)),
         ]
     });
 }
