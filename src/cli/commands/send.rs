@@ -14,7 +14,7 @@ use clap::Args;
 
 use self::producer::Producer;
 use crate::cli::text::escaped;
-use crate::cli::value_parsers::{delay, duration_within, schedule_name};
+use crate::cli::value_parsers::{delay, duration_within, one_of, schedule_name};
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::DEFAULT_LISTEN;
 use crate::config::times::parse_time;
@@ -25,6 +25,8 @@ use crate::remoting::send::SendField;
 use crate::timers::export_format::ExportRecord;
 
 const DEFAULT_BODY: &str = "test message";
+/// The values of `--mode`. A series is requested with `--repeat`.
+const MODES: [NameMode; 3] = [NameMode::Replace, NameMode::Keep, NameMode::Cancel];
 
 /// The flags of `send`.
 #[derive(Debug, Args)]
@@ -62,7 +64,7 @@ pub(crate) struct SendArgs {
     name: Option<String>,
 
     /// What to do with the pending message of --name [default: replace].
-    #[arg(long, requires = "name")]
+    #[arg(long, requires = "name", value_parser = one_of(MODES.map(|it| (it.as_str(), it))))]
     mode: Option<NameMode>,
 
     /// Repeat the message at this interval (30s) or by this cron expression ('0 9 * * MON-FRI').
@@ -199,15 +201,5 @@ impl SendArgs {
         let properties = properties.into_iter().filter_map(|(name, value)| Some((name, value?)));
         record.set_properties(properties)?;
         Ok(record)
-    }
-}
-
-impl clap::ValueEnum for NameMode {
-    fn value_variants<'a>() -> &'a [Self] {
-        &[Self::Replace, Self::Keep, Self::Cancel]
-    }
-
-    fn to_possible_value(&self) -> Option<clap::builder::PossibleValue> {
-        Some(self.as_str().into())
     }
 }
