@@ -16,8 +16,6 @@ use std::fmt::Display;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use self::data_dir::Contents;
-use self::running_proxy::RunningProxy;
 pub(crate) use self::service_user::become_service_user;
 use crate::acl::{AccessRight, Acl, Grant};
 use crate::app::App;
@@ -141,23 +139,7 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     journal::check_journal(checker, &cluster.masters()).await;
     retries::check_patterns(checker, &cluster.name_servers).await;
 
-    let contents = report.require("--data-dir", data_dir::read(&config.data_dir));
-    let running = match contents {
-        Some(Contents::InUse { store_id }) => {
-            Some(RunningProxy::find(report, settings, store_id).await)
-        }
-        _ => None,
-    };
-    if let Some(contents) = contents.filter(|it| !matches!(it, Contents::New)) {
-        let has_messages =
-            data_dir::check_contents(report, &config.data_dir, contents, running.as_ref());
-        let bound = data_dir::check_binding(checker, &cluster.name_servers, has_messages).await;
-        if let Some((name_servers, cluster)) = bound.filter(|_| has_messages) {
-            journal::check_first_start(checker, &name_servers, cluster).await;
-        }
-    } else if config.adopt_store {
-        report.warn("--adopt-store", data_dir::NOTHING_TO_ADOPT);
-    }
+    let running = data_dir::check(checker, &cluster.name_servers).await;
     let own_process = running.as_ref().and_then(|proxy| proxy.stats.as_ref()?.process.clone());
     let network = PeerNetwork {
         tls: tls.peers.clone(),

@@ -5,27 +5,51 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::running_proxy::RunningProxy;
-use super::{CheckReport, Checker};
+use super::{CheckReport, Checker, journal};
 use crate::app::App;
 use crate::disk::state_file::survey::{Consequence, find_damaged};
 use crate::disk::{Disk, DiskOp, Fault};
 use crate::store::{Depth, DirectoryState, InspectReport, OpenError, survey_unlocked};
 use crate::upstream::cluster::{Cluster, ClusterSettings};
-use crate::upstream::nameservers::NameServers;
 use crate::util::text::plural;
 
 const SUBJECT: &str = "--data-dir";
-pub(super) const NOTHING_TO_ADOPT: &str =
+const NOTHING_TO_ADOPT: &str =
     "has no effect, because --data-dir has no other cluster's messages; remove it";
 
-pub(super) enum Contents {
+enum Contents {
     New,
     Stopped(Box<Result<InspectReport, OpenError>>),
     InUse { store_id: u64 },
 }
 
+/// Returns the proxy that uses the directory.
+pub(super) async fn check(checker: &Checker<'_>, name_servers: &[String]) -> Option<RunningProxy> {
+    let Checker { report, settings, .. } = checker;
+    let data_dir = &settings.config.data_dir;
+    match report.require(SUBJECT, read(data_dir)).unwrap_or(Contents::New) {
+        Contents::New if settings.config.adopt_store => {
+            report.warn("--adopt-store", NOTHING_TO_ADOPT)
+        }
+        Contents::New => {}
+        Contents::Stopped(found) => {
+            let found = report.require(SUBJECT, *found).inspect(|it| report_damage(report, it));
+            let has_messages = found.is_none_or(|it| !it.pending.is_empty());
+            check_binding(checker, name_servers, has_messages).await;
+        }
+        Contents::InUse { store_id } => {
+            let running = RunningProxy::find(report, settings, store_id).await;
+            check_state_files(report, data_dir);
+            let has_messages = running.stats.as_ref().is_none_or(|it| it.pending > 0);
+            check_binding(checker, name_servers, has_messages).await;
+            return Some(running);
+        }
+    }
+    None
+}
+
 /// Holds no lock while it reads, so that a proxy can start.
-pub(super) fn read(dir: &Path) -> anyhow::Result<Contents> {
+fn read(dir: &Path) -> anyhow::Result<Contents> {
     match App::probe_data_dir(dir)? {
         DirectoryState::New => return Ok(Contents::New),
         DirectoryState::InUse { store_id } => return Ok(Contents::InUse { store_id }),
@@ -39,29 +63,14 @@ pub(super) fn read(dir: &Path) -> anyhow::Result<Contents> {
     })
 }
 
-/// Returns whether the directory may have pending messages.
-pub(super) fn check_contents(
-    report: &CheckReport,
-    dir: &Path,
-    contents: Contents,
-    running: Option<&RunningProxy>,
-) -> bool {
-    let Contents::Stopped(found) = contents else {
-        check_state_files(report, dir);
-        return running.and_then(|it| it.stats.as_ref()).is_none_or(|stats| stats.pending > 0);
-    };
-    let Some(found) = report.require(SUBJECT, *found) else {
-        return true;
-    };
-    if let Some(first) = found.damaged.first() {
-        let count = plural(found.damaged.len(), "problem");
-        let detail = format!("{}: {}; `inspect` lists {count}", first.file.display(), first.why);
-        match found.refused {
-            true => report.fail(SUBJECT, detail),
-            false => report.warn(SUBJECT, detail),
-        }
+fn report_damage(report: &CheckReport, found: &InspectReport) {
+    let Some(first) = found.damaged.first() else { return };
+    let count = plural(found.damaged.len(), "problem");
+    let detail = format!("{}: {}; `inspect` lists {count}", first.file.display(), first.why);
+    match found.refused {
+        true => report.fail(SUBJECT, detail),
+        false => report.warn(SUBJECT, detail),
     }
-    !found.pending.is_empty()
 }
 
 /// These are replaced atomically, so they can be read while the proxy runs.
@@ -86,16 +95,11 @@ impl Fault for ReadOnly {
 }
 
 /// Identifies the cluster as `serve` does, without saving the result.
-pub(super) async fn check_binding(
-    checker: &Checker<'_>,
-    name_servers: &[String],
-    has_messages: bool,
-) -> Option<(NameServers, Cluster)> {
+async fn check_binding(checker: &Checker<'_>, name_servers: &[String], has_messages: bool) {
     let Checker { report, settings, signed, .. } = checker;
     const UNKNOWN: &str = "its cluster is not checked, because no name server lists a broker";
     if name_servers.is_empty() {
-        report.warn(SUBJECT, UNKNOWN);
-        return None;
+        return report.warn(SUBJECT, UNKNOWN);
     }
     let name_servers = checker.name_servers(name_servers);
     let cluster = Cluster::start_with_store(
@@ -108,7 +112,7 @@ pub(super) async fn check_binding(
         async { !has_messages },
     )
     .await;
-    let cluster = report.require(SUBJECT, cluster)?;
+    let Some(cluster) = report.require(SUBJECT, cluster) else { return };
     cluster.refresh().await;
     let binding = cluster.bound().borrow().clone();
     let is_known = *cluster.answered().borrow() && !cluster.is_blank();
@@ -125,5 +129,7 @@ pub(super) async fn check_binding(
         None if settings.config.adopt_store => report.warn("--adopt-store", NOTHING_TO_ADOPT),
         None => report.pass(SUBJECT, "it belongs to this cluster"),
     }
-    Some((name_servers, cluster))
+    if has_messages {
+        journal::check_first_start(checker, &name_servers, cluster).await;
+    }
 }
