@@ -59,13 +59,12 @@ impl CheckReport {
     }
 
     fn add(&self, findings: &[Finding]) {
-        for finding in findings {
-            let print = match finding.verdict {
-                Verdict::Passed => Self::pass,
-                Verdict::Note | Verdict::Warning => Self::warn,
-                Verdict::Failed => Self::fail,
-            };
-            print(self, &finding.subject, &finding.detail);
+        for Finding { verdict, subject, detail, .. } in findings {
+            match verdict {
+                Verdict::Passed => self.pass(subject, detail),
+                Verdict::Note | Verdict::Warning => self.warn(subject, detail),
+                Verdict::Failed => self.fail(subject, detail),
+            }
         }
     }
 

@@ -76,12 +76,8 @@ async fn name_servers(report: &CheckReport, config: &Config) -> Vec<String> {
     };
     let subject = format!("address server {url}");
     let own = OwnAddress { listen: config.listen, advertise: config.advertise.clone() };
-    let result = address_server::fetch(&url, Some(&own)).await;
-    match &result {
-        Ok(addresses) => report.pass(&subject, addresses.join(";")),
-        Err(err) => report.fail(&subject, format!("{err:#}")),
-    }
-    result.unwrap_or_default()
+    let addresses = report.require(&subject, address_server::fetch(&url, Some(&own)).await);
+    addresses.inspect(|it| report.pass(&subject, it.join(";"))).unwrap_or_default()
 }
 
 /// Returns the address of each broker registered with a name server.

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -126,8 +126,10 @@ pub(super) async fn check_advertised_address(
 }
 
 pub(super) fn check_disk(report: &CheckReport, config: &Config) {
-    let measured = measure_disk(&config.data_dir, config.min_free);
-    let Some((dir, free, sync)) = report.require("disk", measured) else { return };
+    // The directory is created at the first start.
+    let dir = config.data_dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
+    let measured = measure_disk(dir, config.min_free).with_context(|| dir.display().to_string());
+    let Some((free, sync)) = report.require("disk", measured) else { return };
     let subject = format!("disk of {}", dir.display());
     let free_text = approximate_size(free);
     if free < config.min_free {
@@ -135,7 +137,7 @@ pub(super) fn check_disk(report: &CheckReport, config: &Config) {
             &subject,
             format!("{free_text} free, but --min-free is {}", Bytes(config.min_free)),
         );
-    } else if FilesystemType::of(&dir).is_ok_and(|kind| kind != FilesystemType::Persistent) {
+    } else if FilesystemType::of(dir).is_ok_and(|kind| kind != FilesystemType::Persistent) {
         report.warn(&subject, "the storage is not persistent; use a disk or a volume");
     } else if sync > SLOW_SYNC {
         report.warn(
@@ -147,19 +149,13 @@ pub(super) fn check_disk(report: &CheckReport, config: &Config) {
     }
 }
 
-/// Returns `dir` or its nearest existing ancestor, its free bytes and its mean sync latency.
-fn measure_disk(dir: &Path, min_free: u64) -> anyhow::Result<(PathBuf, u64, Duration)> {
-    let existing = dir.ancestors().find(|dir| dir.as_os_str().is_empty() || dir.exists());
-    let existing = match existing {
-        Some(existing) if !existing.as_os_str().is_empty() => existing,
-        _ => Path::new("."),
-    };
-    let dir_name = || format!("{}", existing.display());
-    let free = Disk::default().free(existing).with_context(dir_name)?;
+/// Returns the free bytes and the mean sync latency.
+fn measure_disk(dir: &Path, min_free: u64) -> anyhow::Result<(u64, Duration)> {
+    let free = Disk::default().free(dir)?;
     if free < min_free {
-        return Ok((existing.to_path_buf(), free, Duration::ZERO));
+        return Ok((free, Duration::ZERO));
     }
-    let path = existing.join(".rocketmq-timer-proxy-check");
+    let path = dir.join(".rocketmq-timer-proxy-check");
     let clock = SystemClock::new();
     let timed = || {
         let mut file = std::fs::File::create(&path)?;
@@ -173,5 +169,5 @@ fn measure_disk(dir: &Path, min_free: u64) -> anyhow::Result<(PathBuf, u64, Dura
     let latency = timed();
     // The file may not have been created.
     let _removed = std::fs::remove_file(&path);
-    Ok((existing.to_path_buf(), free, latency.with_context(dir_name)?))
+    Ok((free, latency?))
 }
