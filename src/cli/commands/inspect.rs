@@ -4,14 +4,14 @@
 //! the directory and detects corruption.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write, stdout};
+use std::io::{Write, stdout};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::cli::text::{Text, escaped};
+use crate::cli::text::Text;
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::times::utc;
 use crate::store::{Damaged, Depth, InspectReport, Pending, survey};
@@ -21,13 +21,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Prints a summary of a data directory, including any corruption that it encounters.
 pub fn inspect(dir: &Path) -> anyhow::Result<ExitCode> {
     let report = survey(dir, Depth::Index, &mut progress())?;
-    print(|out| {
-        write_segments(&report, out)?;
-        write_slots(&report, out)?;
-        write_levels(&report, out)?;
-        write_pending(&report, out)?;
-        write_regions("corrupt", &report.damaged, out)
-    })?;
+    let out = &mut Text::default();
+    write_segments(&report, out);
+    write_slots(&report, out);
+    write_levels(&report, out);
+    write_pending(&report, out);
+    write_regions("corrupt", &report.damaged, out);
+    stdout().write_all(out.0.as_bytes()).context("cannot write to stdout")?;
     Ok(verdict(&report))
 }
 
@@ -35,11 +35,11 @@ pub fn inspect(dir: &Path) -> anyhow::Result<ExitCode> {
 pub fn verify(dir: &Path) -> anyhow::Result<ExitCode> {
     let mut report = survey(dir, Depth::Records, &mut progress())?;
     report.damaged.extend(lost_cluster(dir, &report));
-    print(|out| {
-        write_pending(&report, out)?;
-        write_regions("note", &report.notes, out)?;
-        write_regions("corrupt", &report.damaged, out)
-    })?;
+    let out = &mut Text::default();
+    write_pending(&report, out);
+    write_regions("note", &report.notes, out);
+    write_regions("corrupt", &report.damaged, out);
+    stdout().write_all(out.0.as_bytes()).context("cannot write to stdout")?;
     let code = verdict(&report);
     if report.damaged.is_empty() {
         let held: u64 = report.segments.iter().map(|segment| segment.held).sum();
@@ -63,11 +63,6 @@ fn lost_cluster(dir: &Path, report: &InspectReport) -> Option<Damaged> {
     let is_lost = !has_record && exists("attempts.json") && !report.pending.is_empty();
     let why = "the file is missing; restore it, or start once with --adopt-store".to_owned();
     is_lost.then(|| Damaged { file: dir.join("cluster.json"), offset: 0, bytes: 0, why })
-}
-
-fn print(report: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> anyhow::Result<()> {
-    let mut out = io::BufWriter::new(stdout().lock());
-    report(&mut out).and_then(|()| out.flush()).context("cannot write to stdout")
 }
 
 fn verdict(report: &InspectReport) -> ExitCode {
@@ -98,84 +93,83 @@ fn progress() -> impl FnMut(usize, usize) {
     }
 }
 
-fn write_segments(report: &InspectReport, out: &mut dyn Write) -> io::Result<()> {
-    let line = |out: &mut dyn Write, cells: [&str; 5]| {
+fn write_segments(report: &InspectReport, out: &mut Text) {
+    let line = |out: &mut Text, cells: [&str; 5]| {
         let [file, size, held, pending, ended] = cells;
-        writeln!(out, "{file:<20} {size:>10} {held:>10} {pending:>10} {ended:>10}")
+        out.line(format!("{file:<20} {size:>10} {held:>10} {pending:>10} {ended:>10}"))
     };
-    line(out, ["segment", "MiB", "held", "pending", "ended"])?;
+    line(out, ["segment", "MiB", "held", "pending", "ended"]);
     for segment in &report.segments {
         let file = segment.file.file_name().unwrap_or_default().to_string_lossy();
         let counts = [segment.held, segment.pending, segment.ended].map(|count| count.to_string());
         let [held, pending, ended] = &counts;
-        line(out, [&file, &mib(segment.bytes), held, pending, ended])?;
+        line(out, [&file, &mib(segment.bytes), held, pending, ended]);
     }
-    writeln!(out)
+    out.line("");
 }
 
-fn write_slots(report: &InspectReport, out: &mut dyn Write) -> io::Result<()> {
+fn write_slots(report: &InspectReport, out: &mut Text) {
     if report.slots.is_empty() {
-        return Ok(());
+        return;
     }
     let width = Text::time(0).len();
-    let line = |out: &mut dyn Write, cells: [&str; 6]| {
+    let line = |out: &mut Text, cells: [&str; 6]| {
         let [file, level, from, size, held, pending] = cells;
-        writeln!(out, "{file:<20} {level:<7} {from:<width$} {size:>10} {held:>10} {pending:>10}")
+        out.line(format!(
+            "{file:<20} {level:<7} {from:<width$} {size:>10} {held:>10} {pending:>10}"
+        ))
     };
-    line(out, ["slot file", "level", "from", "MiB", "held", "pending"])?;
+    line(out, ["slot file", "level", "from", "MiB", "held", "pending"]);
     for slot in &report.slots {
         let file = slot.file.file_name().unwrap_or_default().to_string_lossy();
         let [held, pending] = [slot.held, slot.pending].map(|count| count.to_string());
         let (level, from, size) = (slot.level.to_string(), time(slot.start_ms), mib(slot.bytes));
-        line(out, [&file, &level, &from, &size, &held, &pending])?;
+        line(out, [&file, &level, &from, &size, &held, &pending]);
     }
-    writeln!(out)
+    out.line("");
 }
 
-fn write_levels(report: &InspectReport, out: &mut dyn Write) -> io::Result<()> {
-    writeln!(out, "{:>10} {:>10}  level", "pending", "MiB")?;
+fn write_levels(report: &InspectReport, out: &mut Text) {
+    out.line(format!("{:>10} {:>10}  level", "pending", "MiB"));
     for (level, all) in &report.levels {
-        writeln!(out, "{:>10} {:>10}  {level}", all.count, mib(all.bytes))?;
+        out.line(format!("{:>10} {:>10}  {level}", all.count, mib(all.bytes)));
     }
-    writeln!(out)
+    out.line("");
 }
 
 /// Prints pending messages by topic and broker; one row per queue would be too many.
-fn write_pending(report: &InspectReport, out: &mut dyn Write) -> io::Result<()> {
+fn write_pending(report: &InspectReport, out: &mut Text) {
     let mut topics = BTreeMap::<(String, &str), Pending>::new();
     for (lane, pending) in &report.pending {
         let key = (lane.topic.escape_ascii().to_string(), lane.broker_name());
         topics.entry(key).and_modify(|all| *all = all.and(*pending)).or_insert(*pending);
     }
     let width = Text::time(0).len();
-    let line = |out: &mut dyn Write, cells: [&str; 6]| {
+    let line = |out: &mut Text, cells: [&str; 6]| {
         let [count, size, first, last, topic, broker] = cells;
         let line =
             format!("{count:>10} {size:>10}  {first:<width$}  {last:<width$}  {topic} {broker}");
-        writeln!(out, "{}", line.trim_end())
+        out.line(line.trim_end());
     };
-    line(out, ["pending", "MiB", "first due", "last due", "topic", "broker"])?;
-    let row = |out: &mut dyn Write, all: &Pending, topic: &str, broker: &str| {
+    line(out, ["pending", "MiB", "first due", "last due", "topic", "broker"]);
+    let row = |out: &mut Text, all: &Pending, topic: &str, broker: &str| {
         let (count, size) = (all.count.to_string(), mib(all.bytes));
         line(out, [&count, &size, &time(all.first_ms), &time(all.last_ms), topic, broker])
     };
     for ((topic, broker), all) in &topics {
-        row(out, all, topic, &escaped(broker))?;
+        row(out, all, topic, broker);
     }
     match topics.values().copied().reduce(Pending::and) {
         Some(all) => row(out, &all, "all", ""),
-        None => writeln!(out, "{:>10}", 0),
+        None => out.line(format!("{:>10}", 0)),
     }
 }
 
-fn write_regions(kind: &str, regions: &[Damaged], out: &mut dyn Write) -> io::Result<()> {
+fn write_regions(kind: &str, regions: &[Damaged], out: &mut Text) {
     for Damaged { file, offset, bytes, why } in regions {
-        match bytes {
-            0 => writeln!(out, "{kind}: {}: {why}", file.display())?,
-            _ => writeln!(out, "{kind}: {} offset {offset}, {bytes} bytes: {why}", file.display())?,
-        }
+        let place = if *bytes > 0 { format!(" offset {offset}, {bytes} bytes") } else { "".into() };
+        out.line(format!("{kind}: {}{place}: {why}", file.display()));
     }
-    Ok(())
 }
 
 fn time(at_ms: EpochMs) -> String {
@@ -236,13 +230,13 @@ mod tests {
             notes: Vec::new(),
             refused: false,
         };
-        let mut out = Vec::new();
-        write_segments(&report, &mut out).unwrap();
-        write_slots(&report, &mut out).unwrap();
-        write_levels(&report, &mut out).unwrap();
-        write_pending(&report, &mut out).unwrap();
-        write_regions("corrupt", &report.damaged, &mut out).unwrap();
-        insta::assert_snapshot!(String::from_utf8(out).unwrap(), @r"
+        let mut out = Text::default();
+        write_segments(&report, &mut out);
+        write_slots(&report, &mut out);
+        write_levels(&report, &mut out);
+        write_pending(&report, &mut out);
+        write_regions("corrupt", &report.damaged, &mut out);
+        insta::assert_snapshot!(out.0, @r"
         segment                     MiB       held    pending      ended
         000000000007.log            1.5          5          4          1
 
