@@ -4,7 +4,6 @@
 //! It pulls messages without joining a consumer group, so nothing on the cluster changes.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -77,27 +76,16 @@ pub(crate) struct AuditArgs {
     secret_key_file: Option<PathBuf>,
 }
 
-/// The most recent of a client's messages.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Example {
-    stored_ms: EpochMs,
-    description: String,
-}
-
-/// One client's messages that were delivered early.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct EarlyMessages {
+/// One client's messages that have bypassed the proxy.
+#[derive(Debug, Default)]
+struct Bypasses {
     messages: usize,
+    /// How early the earliest one was.
     by_ms: i64,
-    last: Example,
-}
-
-/// One client's messages that still have their name, which a proxy would have removed.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct NamedMessages {
-    messages: usize,
     cancels: usize,
-    last: Example,
+    last_ms: EpochMs,
+    /// Describes the most recent one.
+    last: String,
 }
 
 #[derive(Debug, Default)]
@@ -105,29 +93,25 @@ struct AuditFindings {
     read: usize,
     /// The number of messages with a delay property.
     delayed: usize,
-    early: BTreeMap<IpAddr, EarlyMessages>,
-    named: BTreeMap<IpAddr, NamedMessages>,
+    early: BTreeMap<IpAddr, Bypasses>,
+    /// Messages that still have their name, which a proxy would have removed.
+    named: BTreeMap<IpAddr, Bypasses>,
 }
 
-impl Example {
-    /// Describes the message by its unique key and by the property `shown`.
-    fn update(&mut self, message: &BrokerMessage, label: &str, shown: &str) {
-        if self.stored_ms > message.stored_ms {
+impl Bypasses {
+    /// Counts the message, and describes it by its unique key and by the property `shown`.
+    fn add(&mut self, message: &BrokerMessage, label: &str, shown: &str) {
+        self.messages += 1;
+        if self.last_ms > message.stored_ms {
             return;
         }
         let property = |name| {
             let text = message.properties().get(name).unwrap_or_default();
             String::from_utf8_lossy(text).escape_debug().to_string()
         };
-        self.stored_ms = message.stored_ms;
-        self.description =
-            format!("{} with {label} {:?}", property(name::UNIQ_KEY), property(shown));
-    }
-}
-
-impl fmt::Display for Example {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "last at {}: {}", Text::time(self.stored_ms), self.description)
+        let (at, key) = (Text::time(message.stored_ms), property(name::UNIQ_KEY));
+        self.last_ms = message.stored_ms;
+        self.last = format!("last at {at}: {key} with {label} {:?}", property(shown));
     }
 }
 
@@ -144,9 +128,8 @@ impl AuditFindings {
             return;
         }
         let named = self.named.entry(message.born_host.ip()).or_default();
-        named.messages += 1;
         named.cancels += usize::from(mode == Some(NameMode::Cancel.as_str().as_bytes()));
-        named.last.update(message, "name", name::SCHEDULE_NAME);
+        named.add(message, "name", name::SCHEDULE_NAME);
     }
 
     fn check_delay(&mut self, message: &BrokerMessage, policy: &Policy) {
@@ -161,9 +144,8 @@ impl AuditFindings {
             return;
         }
         let early = self.early.entry(message.born_host.ip()).or_default();
-        early.messages += 1;
         early.by_ms = early.by_ms.max(by_ms);
-        early.last.update(message, "keys", name::KEYS);
+        early.add(message, "keys", name::KEYS);
     }
 }
 
@@ -213,11 +195,11 @@ fn print_report(findings: &AuditFindings, options: &AuditArgs) -> ExitCode {
         options.topic,
         Millis::from(options.since)
     );
-    for (client, EarlyMessages { messages, by_ms, last }) in &findings.early {
+    for (client, Bypasses { messages, by_ms, last, .. }) in &findings.early {
         let by = Millis(i128::from(*by_ms));
         say!("{client}  {messages} early, by up to {by}  {last}");
     }
-    for (client, NamedMessages { messages, cancels, last }) in &findings.named {
+    for (client, Bypasses { messages, cancels, last, .. }) in &findings.named {
         let cancels = plural(*cancels, "cancel");
         say!("{client}  {messages} with a name that no proxy applied, including {cancels}  {last}");
     }
