@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::{Buf, Bytes};
 use clap::Args;
 
@@ -170,8 +170,7 @@ pub(crate) async fn audit(options: &AuditArgs) -> anyhow::Result<ExitCode> {
             continue;
         }
         let client =
-            Client::connect_with(&address, REQUEST_TIMEOUT, &metrics, &connect_options).await;
-        let client = client?;
+            Client::connect_with(&address, REQUEST_TIMEOUT, &metrics, &connect_options).await?;
         let delay_levels_ms = match &client.broker_config(REQUEST_TIMEOUT).await?.levels {
             DelayLevels::Table(levels) => levels.clone(),
             // Messages with a level are then skipped. The broker delays them even without a proxy.
@@ -233,9 +232,8 @@ impl QueueReader<'_> {
         let (queue, from) = (queue.to_string(), from_ms.to_string());
         let queue_fields = [("topic", self.topic), ("queueId", &queue)];
         let by_time = [&queue_fields[..], &[("timestamp", &from)]].concat();
-        let mut position =
-            self.offset(request::SEARCH_OFFSET_BY_TIMESTAMP, &by_time, "offset").await?;
-        let end = self.offset(request::GET_MAX_OFFSET, &queue_fields, "offset").await?;
+        let mut position = self.offset(request::SEARCH_OFFSET_BY_TIMESTAMP, &by_time).await?;
+        let end = self.offset(request::GET_MAX_OFFSET, &queue_fields).await?;
         let (begin, mut last_report) = (position, clock.monotonic());
         while position < end {
             let offset = position.to_string();
@@ -261,16 +259,11 @@ impl QueueReader<'_> {
         Ok(())
     }
 
-    async fn offset(&self, code: i32, ext: &[(&str, &str)], name: &str) -> anyhow::Result<i64> {
+    async fn offset(&self, code: i32, ext: &[(&str, &str)]) -> anyhow::Result<i64> {
         let response = self.request(code, ext).await?;
-        if response.header.code != response::SUCCESS {
-            bail!(
-                "the offset query failed with code {}: {}",
-                response.header.code,
-                response.remark()
-            );
-        }
-        response.number(name)
+        let (code, remark) = (response.header.code, response.remark());
+        ensure!(code == response::SUCCESS, "the offset query failed with code {code}: {remark}");
+        response.number("offset")
     }
 
     async fn request(&self, code: i32, ext: &[(&str, &str)]) -> anyhow::Result<Command> {
