@@ -2,7 +2,7 @@
 //! returns its exit code.
 
 use std::io::{IsTerminal, stderr};
-use std::process::ExitCode;
+use std::process::{ExitCode, Termination};
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -50,16 +50,14 @@ fn parse_and_run() -> anyhow::Result<ExitCode> {
         }),
         Command::Inspect(args) => inspect::inspect(&args.dir),
         Command::Verify(args) => inspect::verify(&args.dir),
-        Command::Admin(args) => {
-            run_to_code(admin::run(&invocation.admin_options()?, &args.into_command()))
-        }
-        Command::Transfer(args) => run_to_code(transfer::run(&invocation.admin_options()?, args)),
-        Command::Send(args) => run_to_code(send::send(&args)),
-        Command::Audit(args) => run_to_code(audit::audit(&args)),
+        Command::Admin(args) => run(admin::run(&invocation.admin_options()?, &args.into_command())),
+        Command::Transfer(args) => run(transfer::run(&invocation.admin_options()?, args)),
+        Command::Send(args) => run(send::send(&args)),
+        Command::Audit(args) => run(audit::audit(&args)),
         Command::Check(args) => {
             let settings = invocation.settings(*args)?;
             check::become_service_user(sources)?;
-            run_to_code(check::check(&settings, sources))
+            run(check::check(&settings, sources))
         }
         Command::Bench(args) => {
             let (options, scenarios) = args.into_plan();
@@ -78,11 +76,7 @@ fn parse_and_run() -> anyhow::Result<ExitCode> {
 }
 
 /// Runs a future on a multi-threaded runtime.
-fn run(future: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
-    run_to_code(async { future.await.map(|()| ExitCode::SUCCESS) })
-}
-
-fn run_to_code(future: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
+fn run(future: impl Future<Output = anyhow::Result<impl Termination>>) -> anyhow::Result<ExitCode> {
     // At least two workers, so that one slow task cannot stall relaying.
     let workers = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
     tokio::runtime::Builder::new_multi_thread()
@@ -92,6 +86,7 @@ fn run_to_code(future: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow
         .build()
         .context("cannot start the runtime")?
         .block_on(future)
+        .map(Termination::report)
 }
 
 fn init_logging(action: &Command, sources: &Sources) -> anyhow::Result<()> {
