@@ -60,27 +60,19 @@ impl TransferProgress {
         Self { clock: SystemClock::new(), last_report: Duration::ZERO, done: 0 }
     }
 
-    fn add(&mut self, messages: usize, verb: &str) {
+    /// If messages are known to remain, it also prints the estimated completion time.
+    fn add(&mut self, messages: usize, verb: &str, remaining: Option<u64>) {
         self.done += messages;
         let now = self.clock.monotonic();
         if now - self.last_report > PROGRESS_INTERVAL {
             self.last_report = now;
-            note!("{} {verb}, {:.0} per second", self.done, self.rate());
-        }
-    }
-
-    fn rate(&self) -> f64 {
-        self.done as f64 / self.clock.monotonic().as_secs_f64()
-    }
-
-    /// Like [`Self::add`], but also prints the estimated completion time.
-    fn add_with_estimate(&mut self, messages: usize, verb: &str, remaining: u64) {
-        let last_report = self.last_report;
-        self.add(messages, verb);
-        if self.last_report > last_report && remaining > 0 {
-            let seconds = remaining as f64 / self.rate().max(1.0);
-            let done_ms = self.clock.wall_ms() + (seconds * 1e3) as i64;
-            note!("{remaining} remaining, estimated completion at {}", Text::time(done_ms));
+            let rate = self.done as f64 / now.as_secs_f64();
+            note!("{} {verb}, {rate:.0} per second", self.done);
+            if let Some(remaining @ 1..) = remaining {
+                let seconds = remaining as f64 / rate.max(1.0);
+                let done_ms = self.clock.wall_ms() + (seconds * 1e3) as i64;
+                note!("{remaining} remaining, estimated completion at {}", Text::time(done_ms));
+            }
         }
     }
 }
@@ -150,7 +142,7 @@ async fn export(proxy: &AdminOptions, query: ExportQuery) -> anyhow::Result<Exit
             Err(err) => break Err(err),
         };
         out.write_all(&lines).context("cannot write to stdout")?;
-        progress.add(memchr::memchr_iter(b'\n', &lines).count(), "exported");
+        progress.add(memchr::memchr_iter(b'\n', &lines).count(), "exported", None);
     };
     let trailer = ExportTrailer { messages: progress.done, complete: result.is_ok() };
     writeln!(out, "{}", serde_json::to_string(&trailer)?).context("cannot write to stdout")?;
@@ -210,7 +202,7 @@ async fn import(
                 )
             })?;
             counts.record(&numbers, results);
-            progress.add(numbers.len(), "processed");
+            progress.add(numbers.len(), "processed", None);
         }
     }
     let ImportCounts { held, known, skipped, rejected } = counts;
@@ -344,7 +336,7 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
             *rejected.entry(escaped(&rejection.why)).or_default() += 1;
         }
         moved += page.moved;
-        progress.add_with_estimate(page.moved, "transferred", page.pending);
+        progress.add(page.moved, "transferred", Some(page.pending));
         // Stop if the target rejects a whole page, for example because its disk is full.
         let all_rejected = page.moved == 0 && !refused.is_empty();
         let has_failed = !rejected.is_empty() || !losses.is_empty();

@@ -158,7 +158,7 @@ impl Migration<'_> {
                     return Err(err.context(format!("{id} stays, but may have been sent")));
                 }
             }
-            self.progress.add(1, "read");
+            self.progress.add(1, "read", None);
         }
         Ok(())
     }
