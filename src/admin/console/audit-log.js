@@ -58,14 +58,7 @@ function changeTable(changes, showsRequests) {
 /** @param {Record<string, string>} query @returns {View} */
 export function auditView(query) {
   const kind = query.by === "applications" ? "applications" : "operators";
-  const by = select(
-    "by",
-    [
-      ["operators", t("Operators")],
-      ["applications", t("Applications")],
-    ],
-    kind,
-  );
+  const by = select("by", { operators: t("Operators"), applications: t("Applications") }, kind);
   const raw = input("raw", "true", { type: "checkbox" });
   const controls = toolbar(html("label", { class: "check" }, raw, t("Show HTTP requests")), field(t("Changes by"), by));
   const panel = new Panel({

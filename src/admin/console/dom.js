@@ -43,11 +43,10 @@ export function button(label, attributes, onClick) {
   return element;
 }
 
-/** @param {string} name @param {[value: string, label: string][]} options @param {string} value */
-export function select(name, options, value) {
-  const option = (/** @type {[string, string]} */ [own, label]) =>
-    html("option", { value: own, selected: own === value }, label);
-  return html("select", { name }, ...options.map(option));
+/** @param {string} name @param {Record<string, string>} labels By value. @param {string} value */
+export function select(name, labels, value) {
+  const options = Object.keys(labels).map((it) => html("option", { value: it, selected: it === value }, labels[it]));
+  return html("select", { name }, ...options);
 }
 
 /** @param {string} name @param {string} value @param {Attributes} [attributes] */

@@ -38,7 +38,7 @@ const main = document.getElementById("main");
 /** @type {View["refresh"]} */
 let refresh = () => {};
 
-/** @param {string} name @param {string} label @param {[string, string][]} options @param {string} value @param {(value: string) => void} save */
+/** @param {string} name @param {string} label @param {Record<string, string>} options @param {string} value @param {(value: string) => void} save */
 function setting(name, label, options, value, save) {
   const element = select(name, options, value);
   element.setAttribute("aria-label", label);
@@ -53,17 +53,6 @@ function setting(name, label, options, value, save) {
 function renderHeader(current) {
   const link = (/** @type {Page} */ page) =>
     html("a", { href: href(page.name), "aria-current": page === current ? "page" : undefined }, t(page.label));
-  /** @type {[string, string][][]} */
-  const [zones = [], languages = []] = [
-    [
-      ["", t("Local time")],
-      ["UTC", "UTC"],
-    ],
-    [
-      ["en", "English"],
-      ["zh-CN", "简体中文"],
-    ],
-  ];
   document.documentElement.lang = language();
   document.title = `${t(current.label)} · Timer proxy`;
   header?.replaceChildren(
@@ -71,8 +60,8 @@ function renderHeader(current) {
     html("nav", {}, ...PAGES.map(link)),
     toolbar(
       access?.readOnly && badge("warning", t("Read-only")),
-      setting("zone", t("Time zone"), zones, isUtc() ? "UTC" : "", setZone),
-      setting("language", "Language / 语言", languages, language(), setLanguage),
+      setting("zone", t("Time zone"), { "": t("Local time"), UTC: "UTC" }, isUtc() ? "UTC" : "", setZone),
+      setting("language", "Language / 语言", { en: "English", "zh-CN": "简体中文" }, language(), setLanguage),
       hasToken() && button(t("Sign out"), { "data-action": "sign-out", title: access?.who }, signOut),
     ),
   );

@@ -56,8 +56,8 @@ function filterForm(filter) {
   const topic = input("topic", filter.topic, { list: "topic-names" });
   const topicNames = html("datalist", { id: "topic-names" });
   const listed = Object.entries(STATES).filter(([name]) => !UNLISTED_STATES.includes(name));
-  const states = listed.map(([name, [, label]]) => /** @type {[string, string]} */ ([name, t(label)]));
-  const state = select("state", [["", t("Any held")], ...states], filter.state);
+  const states = Object.fromEntries(listed.map(([name, [, label]]) => [name, t(label)]));
+  const state = select("state", { "": t("Any held"), ...states }, filter.state);
   const [from, to] = [timeInput("from", filter.from), timeInput("to", filter.to)];
   const [fromLabel, toLabel] = [html("span"), html("span")];
   const updateLabels = () => {
@@ -106,11 +106,7 @@ export function pager(filter, { next }) {
   const earlier = Array.isArray(history.state) ? history.state : [];
   const go = (/** @type {string} */ after, /** @type {string[]} */ before) =>
     navigate(hrefOf({ ...filter, after }), before);
-  const size = select(
-    "size",
-    SIZES.map((it) => [it, it]),
-    filter.size,
-  );
+  const size = select("size", Object.fromEntries(SIZES.map((it) => [it, it])), filter.size);
   size.addEventListener("change", () => navigate(hrefOf({ ...filter, size: size.value, after: "" })));
   const back = filter.after && earlier.length === 0 ? t("First page") : t("Previous");
   return html(

@@ -110,11 +110,7 @@ async function openRedirect(from) {
   const [{ brokers }, { journals }] = loaded;
   const others = brokers.filter((it) => it.broker !== from && it.address);
   if (others.length === 0) return openDialog({ title, content: [dim(t("No other broker has a master."))] });
-  const to = select(
-    "to",
-    others.map((it) => [it.broker, it.broker]),
-    "",
-  );
+  const to = select("to", Object.fromEntries(others.map((it) => [it.broker, it.broker])), "");
   const lacksLease = journals.some((it) => it.broker === from && it.role === "waiting");
   const force = input("force", "true", { type: "checkbox" });
   const forceText = t("Deliver without a journal lease. A standby may then deliver the same messages again.");

@@ -133,11 +133,7 @@ function forecastChart({ bars, fastestPerSecond }, width) {
 /** @param {Record<string, string>} query @returns {View} */
 export function overviewView(query) {
   const initial = RANGES.some((it) => it.name === query.range) ? query.range : undefined;
-  const range = select(
-    "range",
-    RANGES.map((it) => [it.name, t(it.label)]),
-    initial ?? "day",
-  );
+  const range = select("range", Object.fromEntries(RANGES.map((it) => [it.name, t(it.label)])), initial ?? "day");
   /** @type {Panel<Responses["activity"]>} */
   const activity = new Panel({
     id: "activity",
