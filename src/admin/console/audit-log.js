@@ -8,7 +8,7 @@ import { auditSentence, parseRequest } from "./audit-sentences.js";
 import { badge, dim, field, html, input, select, table, toolbar } from "./dom.js";
 import { formatProxy, formatTime } from "./format.js";
 import { t } from "./i18n.js";
-import { Panel, viewOf } from "./panel.js";
+import { Panel } from "./panel.js";
 import { href, navigate } from "./route.js";
 import { shorten } from "./text.js";
 
@@ -70,5 +70,5 @@ export function auditView(query) {
   });
   by.addEventListener("change", () => navigate(href("audit", { by: by.value })));
   raw.addEventListener("change", () => panel.redraw());
-  return viewOf([panel]);
+  return [panel];
 }

@@ -10,7 +10,7 @@ import { badge, dim, html, prose, table } from "./dom.js";
 import { formatDuration, formatNumber, formatProxy, formatTime } from "./format.js";
 import { conditionTexts, t } from "./i18n.js";
 import { redirectButton, removeRedirectButton } from "./overrides.js";
-import { Panel, viewOf } from "./panel.js";
+import { Panel } from "./panel.js";
 
 /** @type {Record<Journal["role"], [Tone, Text]>} */
 const ROLES = {
@@ -129,7 +129,7 @@ const withStatus = (request) => Promise.all([request, getStatus()]).then(([data,
 
 /** @returns {View} */
 export function clusterView() {
-  return viewOf([
+  return [
     new Panel({
       id: "brokers",
       heading: [html("h2", {}, t("Brokers"))],
@@ -153,5 +153,5 @@ export function clusterView() {
       load: () => get("journal"),
       render: ({ journals }) => renderJournals(journals),
     }),
-  ]);
+  ];
 }

@@ -35,8 +35,11 @@ const PAGES = [
 
 const header = document.getElementById("header");
 const main = document.getElementById("main");
-/** @type {View["refresh"]} */
-let refresh = () => {};
+/** @type {View} */
+let panels = [];
+
+/** @param {boolean} isPeriodic */
+const refresh = (isPeriodic) => panels.forEach((it) => it.refresh(isPeriodic));
 
 /** @param {string} name @param {string} label @param {Record<string, string>} options @param {string} value @param {(value: string) => void} save */
 function setting(name, label, options, value, save) {
@@ -93,10 +96,8 @@ function show() {
   }
   // A dialog belongs to the view that opened it.
   document.querySelectorAll("dialog").forEach((it) => it.close());
-  const status = statusPanel(page !== OVERVIEW);
-  const view = page.create(query);
-  main?.replaceChildren(status.element, ...view.nodes);
-  refresh = (isPeriodic) => [status, view].forEach((it) => it.refresh(isPeriodic));
+  panels = [statusPanel(page !== OVERVIEW), ...page.create(query)];
+  main?.replaceChildren(...panels.map((it) => it.element));
   refresh(false);
   restoreFocus(place);
 }

@@ -236,6 +236,8 @@ export function messagesView(query) {
     id: "messages",
     heading: [filterForm(filter)],
     partialText: "Without the messages that are known only to {proxies}.",
+    // Rows must not move while an operator selects them.
+    isStatic: true,
     load: () => loadPage(filter),
     render: (page) => [
       listsAllParked && (page.messages.length > 0 || Boolean(page.lost)) && parkedToolbar(topic),
@@ -249,6 +251,5 @@ export function messagesView(query) {
     ],
   });
   if (id) showDetail(filter, id);
-  // Rows must not move while an operator selects them.
-  return { nodes: [panel.element], refresh: (isPeriodic) => void (isPeriodic || panel.refresh()) };
+  return [panel];
 }

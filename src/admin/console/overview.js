@@ -9,7 +9,7 @@ import { dim, field, html, select } from "./dom.js";
 import { DAY, HOUR, MINUTE, SECOND, formatCompact, formatDuration, formatNumber, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { overridesPanel } from "./overrides.js";
-import { Panel, viewOf } from "./panel.js";
+import { Panel } from "./panel.js";
 import { href } from "./route.js";
 
 /** @type {{name: string, label: Text, step: string, count: number}[]} */
@@ -159,5 +159,5 @@ export function overviewView(query) {
   new ResizeObserver(() => requestAnimationFrame(() => [activity, forecast].forEach((it) => it.redraw()))).observe(
     activity.element,
   );
-  return viewOf([overridesPanel(), activity, forecast]);
+  return [overridesPanel(), activity, forecast];
 }

@@ -1,6 +1,6 @@
 // A section that shows one request's data, or that it is loading, partial, outdated or failed.
 
-/** @import {Merged, View} from "./types.js" */
+/** @import {Merged} from "./types.js" */
 /** @import {Child} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
@@ -22,7 +22,7 @@ export const combineMissing = (...responses) => ({
 });
 
 /** Not a banner, because the status has one for the cause. @param {Merged} response @param {Text} text */
-function partialNote(response, text) {
+function partialNote(response, text = "Without the data of {proxies}.") {
   const proxies = missingProxies(response);
   return proxies && html("p", { class: "partial" }, t(text, { proxies }));
 }
@@ -32,9 +32,7 @@ const lossNotices = ({ lost = [] }) => lost.map((loss) => notice("bad", t("Incom
 
 /** @template {Merged} Data */
 export class Panel {
-  #load;
-  #render;
-  #partialText;
+  #options;
   #notices = html("div", { class: "notices", "aria-live": "polite" });
   #body = html("div", { class: "body" });
   /** @type {{data: Data, atMs: number} | null} */
@@ -43,11 +41,17 @@ export class Panel {
   #requests = 0;
   #isLoading = false;
 
-  /** @param {{id: string, heading?: Child[], partialText?: Text, load: () => Promise<Data>, render: (data: Data) => Child[]}} options */
-  constructor({ id, heading = [], partialText = "Without the data of {proxies}.", load, render }) {
-    this.#partialText = partialText;
-    this.#load = load;
-    this.#render = render;
+  /**
+   * @param {object} options
+   * @param {string} options.id
+   * @param {Child[]} [options.heading]
+   * @param {Text} [options.partialText]
+   * @param {boolean} [options.isStatic] It ignores the periodic refresh.
+   * @param {() => Promise<Data>} options.load
+   * @param {(data: Data) => Child[]} options.render
+   */
+  constructor({ id, heading = [], ...options }) {
+    this.#options = options;
     const head = heading.length > 0 && html("div", { class: "heading" }, ...heading);
     this.element = html("section", { id, tabindex: -1 }, head, this.#notices, this.#body);
   }
@@ -60,16 +64,16 @@ export class Panel {
 
   /** @param {boolean} [isPeriodic] Skips the request while another is in flight. */
   async refresh(isPeriodic = false) {
-    if (isPeriodic && this.#isLoading) return;
+    if (isPeriodic && (this.#isLoading || this.#options.isStatic)) return;
     const request = ++this.#requests;
     this.#isLoading = true;
     if (!this.#shown && !isPeriodic) this.#show("loading", [], [dim(t("Loading…"))]);
     try {
-      const data = await this.#load();
+      const data = await this.#options.load();
       if (request !== this.#requests) return;
       this.#shown = { data, atMs: Date.now() };
-      const notices = [partialNote(data, this.#partialText), ...lossNotices(data)];
-      this.#show(notices.some(Boolean) ? "partial" : "ready", notices, this.#render(data));
+      const notices = [partialNote(data, this.#options.partialText), ...lossNotices(data)];
+      this.#show(notices.some(Boolean) ? "partial" : "ready", notices, this.#options.render(data));
     } catch (error) {
       if (request === this.#requests) this.#showError(error);
     } finally {
@@ -79,7 +83,7 @@ export class Panel {
 
   /** Renders the same data again. */
   redraw() {
-    if (this.#shown) replaceContent(this.#body, this.#render(this.#shown.data));
+    if (this.#shown) replaceContent(this.#body, this.#options.render(this.#shown.data));
   }
 
   /** @param {unknown} error */
@@ -87,7 +91,7 @@ export class Panel {
     const age = this.#shown && t("The data below is from {time}.", { time: formatTime(this.#shown.atMs) });
     const retry = button(t("Retry"), { "data-action": "retry" }, () => this.refresh());
     const failure = notice("bad", html("span", {}, errorText(error)), age && html("span", {}, age), retry);
-    const notices = [failure, error instanceof ApiError && partialNote(error.missing, this.#partialText)];
+    const notices = [failure, error instanceof ApiError && partialNote(error.missing, this.#options.partialText)];
     this.#show(this.#shown ? "outdated" : "failed", notices, this.#shown ? null : []);
   }
 
@@ -108,9 +112,3 @@ function replaceContent(parent, children) {
   if (left) parent.querySelector(".table")?.scrollTo({ left });
   restoreFocus(place);
 }
-
-/** A view that consists of these panels. @param {(Pick<View, "refresh"> & {element: Node})[]} panels @returns {View} */
-export const viewOf = (panels) => ({
-  nodes: panels.map((it) => it.element),
-  refresh: (isPeriodic) => panels.forEach((it) => it.refresh(isPeriodic)),
-});

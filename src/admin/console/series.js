@@ -124,12 +124,13 @@ export function seriesView({ key = "", topic = "", size = "50", after = "" }) {
   const panel = new Panel({
     id: "series",
     heading: [form],
+    // A registration moves its row, which must not happen under the pointer.
+    isStatic: true,
     load: () => loadPage(filter),
     render: (page) => [
       page.messages.length > 0 ? table(columns(), page.messages, (it) => it.id) : dim(t("No series matches.")),
       (page.next || after) && pager(filter, page),
     ],
   });
-  // A registration moves its row, which must not happen under the pointer.
-  return { nodes: [panel.element], refresh: (isPeriodic) => void (isPeriodic || panel.refresh()) };
+  return [panel];
 }

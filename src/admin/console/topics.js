@@ -8,7 +8,7 @@ import { badge, dim, field, html, input, table, toolbar } from "./dom.js";
 import { formatDuration, formatNumber, formatTime } from "./format.js";
 import { t } from "./i18n.js";
 import { limitButton, overridesPanel, pauseButton, redriveButton, resumeButton } from "./overrides.js";
-import { Panel, viewOf } from "./panel.js";
+import { Panel } from "./panel.js";
 import { href, messagesLink } from "./route.js";
 
 const MAX_ROWS = 100;
@@ -72,5 +72,5 @@ export function topicsView(query) {
     history.replaceState(null, "", href("topics", { name: name.value }));
     topics.redraw();
   });
-  return viewOf([overridesPanel(), topics]);
+  return [overridesPanel(), topics];
 }

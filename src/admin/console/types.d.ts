@@ -197,8 +197,10 @@ export interface Responses {
 }
 
 /** One page of the console. */
-export interface View {
-  nodes: Node[];
+export type View = Section[];
+
+export interface Section {
+  element: Node;
   /** `isPeriodic`: the operator has changed nothing. */
   refresh(isPeriodic: boolean): void;
 }
