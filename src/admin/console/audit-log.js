@@ -39,21 +39,17 @@ function rawRequest({ request, body = "", status }) {
   return html("div", { class: "dim" }, html("code", {}, `${text} → ${status}`));
 }
 
-/** @param {AuditEntry[]} changes @param {boolean} showsRequests */
-function changeTable(changes, showsRequests) {
-  /** @type {Column<AuditEntry>[]} */
-  const columns = [
-    { label: t("Time"), kind: "time", cell: (it) => formatTime(it.at) },
-    {
-      label: t("Request"),
-      kind: "text",
-      cell: (it) => html("div", {}, auditSentence(it), showsRequests && rawRequest(it)),
-    },
-    { label: t("Response"), cell: result },
-  ];
-  if (changes.some((it) => it.proxy)) columns.push({ label: t("Proxy"), cell: (it) => formatProxy(it.proxy) });
-  return table(columns, changes, (it) => it.at);
-}
+/** @param {boolean} showsRequests @returns {Column<AuditEntry>[]} */
+const columns = (showsRequests) => [
+  { label: t("Time"), kind: "time", cell: (it) => formatTime(it.at) },
+  {
+    label: t("Request"),
+    kind: "text",
+    cell: (it) => html("div", {}, auditSentence(it), showsRequests && rawRequest(it)),
+  },
+  { label: t("Response"), cell: result },
+  { label: t("Proxy"), isOptional: true, cell: (it) => formatProxy(it.proxy) },
+];
 
 /** @param {Record<string, string>} query @returns {View} */
 export function auditView(query) {
@@ -66,7 +62,9 @@ export function auditView(query) {
     heading: [html("h2", {}, t("Audit log")), controls],
     partialText: "Without the changes that were made at {proxies}.",
     load: () => loadAuditLog(kind, ENTRIES),
-    render: ({ changes }) => [changes.length ? changeTable(changes, raw.checked) : dim(t("No changes yet."))],
+    render: ({ changes }) => [
+      changes.length ? table(columns(raw.checked), changes, (it) => it.at) : dim(t("No changes yet.")),
+    ],
   });
   by.addEventListener("change", () => navigate(href("audit", { by: by.value })));
   raw.addEventListener("change", () => panel.redraw());

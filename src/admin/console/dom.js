@@ -89,8 +89,9 @@ export function prose(text) {
 
 /**
  * A cell of the kind `text` wraps. A string in a cell without a kind is a name.
+ * An optional column is left out if all its cells are empty.
  * @template Row
- * @typedef {{label: string, heading?: Node, kind?: "text" | "number" | "time" | "select" | "actions", cell: (row: Row) => Child}} Column
+ * @typedef {{label: string, isOptional?: boolean, kind?: "text" | "number" | "time" | "select" | "actions", cell: (row: Row) => Child}} Column
  */
 
 /** @template Row @param {Column<Row>} column @param {Row} row */
@@ -102,11 +103,12 @@ function tableCell({ kind, label, cell }, row) {
 
 /**
  * A table that becomes a list of cards on a narrow screen.
- * @template Row @param {Column<Row>[]} columns @param {Row[]} rows
+ * @template Row @param {Column<Row>[]} allColumns @param {Row[]} rows
  * @param {(row: Row) => string} [keyOf] Lets the focus stay in a row.
  */
-export function table(columns, rows, keyOf) {
-  const headings = columns.map((it) => html("th", { class: it.kind, scope: "col" }, it.heading ?? it.label));
+export function table(allColumns, rows, keyOf) {
+  const columns = allColumns.filter((it) => !it.isOptional || rows.some(it.cell));
+  const headings = columns.map((it) => html("th", { class: it.kind, scope: "col" }, it.label));
   const cells = (/** @type {Row} */ row) => columns.map((it) => tableCell(it, row));
   const body = html("tbody", {}, ...rows.map((row) => html("tr", { "data-key": keyOf?.(row) }, ...cells(row))));
   return html("div", { class: "table" }, html("table", {}, html("thead", {}, html("tr", {}, ...headings)), body));

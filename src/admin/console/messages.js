@@ -144,24 +144,18 @@ function columns(filter, messages) {
     const isFirst = messages.find((it) => it.why === message.why) === message;
     return waitingReason(message.why, isFirst);
   };
-  /** @type {Column<Message>[]} */
-  const optional = [
-    { label: t("Completed"), kind: "time", cell: (it) => formatTime(it.ended) },
-    { label: t("Reason"), kind: "text", cell: reason },
-    { label: t("Repeats"), cell: ruleText },
-    { label: t("Tag"), cell: (it) => it.tag },
-    { label: t("Broker"), cell: (it) => it.broker },
-    { label: t("Proxy"), cell: (it) => formatProxy(it.proxy) },
-  ];
-  /** @type {Column<Message>} */
-  const name = { label: t("Name"), cell: (it) => it.name };
   return [
     { label: t("Key or id"), cell: detailLink },
-    ...(messages.some(name.cell) ? [name] : []),
+    { label: t("Name"), isOptional: true, cell: (it) => it.name },
     { label: t("Topic"), cell: (it) => it.topic },
     { label: t("State"), cell: stateBadge },
     { label: t("Due"), kind: "time", cell: (it) => formatTime(it.dueMs) },
-    ...optional.filter((column) => messages.some(column.cell)),
+    { label: t("Completed"), kind: "time", isOptional: true, cell: (it) => formatTime(it.ended) },
+    { label: t("Reason"), kind: "text", isOptional: true, cell: reason },
+    { label: t("Repeats"), isOptional: true, cell: ruleText },
+    { label: t("Tag"), isOptional: true, cell: (it) => it.tag },
+    { label: t("Broker"), isOptional: true, cell: (it) => it.broker },
+    { label: t("Proxy"), isOptional: true, cell: (it) => formatProxy(it.proxy) },
   ];
 }
 
