@@ -7,6 +7,12 @@ export const SECOND = 1_000;
 export const MINUTE = 60 * SECOND;
 export const HOUR = 60 * MINUTE;
 export const DAY = 24 * HOUR;
+export const UNITS = /** @type {const} */ ([
+  { text: "{n} s", size: SECOND },
+  { text: "{n} min", size: MINUTE },
+  { text: "{n} h", size: HOUR },
+  { text: "{n} d", size: DAY },
+]);
 
 export const isUtc = () => localStorage.getItem(SETTING) === "UTC";
 
@@ -41,17 +47,10 @@ export const formatTime = (at) => formatExactTime(at).slice(0, -4);
 export function formatDuration(ms) {
   if (ms < SECOND) return t("{n} ms", { n: formatNumber(ms) });
   if (ms < MINUTE) return t("{n} s", { n: formatNumber(ms < 10 * SECOND ? ms / SECOND : Math.floor(ms / SECOND)) });
-  const parts = /** @type {const} */ ([
-    ["{n} d", Math.floor(ms / DAY)],
-    ["{n} h", Math.floor((ms % DAY) / HOUR)],
-    ["{n} min", Math.floor((ms % HOUR) / MINUTE)],
-    ["{n} s", Math.floor((ms % MINUTE) / SECOND)],
-  ]);
-  const first = parts.findIndex(([, n]) => n > 0);
-  return parts
-    .slice(first, first + 2)
-    .flatMap(([unit, n]) => (n > 0 ? [t(unit, { n })] : []))
-    .join(" ");
+  const [large = UNITS[1], small = UNITS[0]] = UNITS.filter((it) => it.size <= ms).reverse();
+  const whole = t(large.text, { n: Math.floor(ms / large.size) });
+  const rest = Math.floor((ms % large.size) / small.size);
+  return rest > 0 ? `${whole} ${t(small.text, { n: rest })}` : whole;
 }
 
 /** @param {number} atMs */

@@ -6,7 +6,7 @@
 import { get } from "./api.js";
 import { barChart, lineChart } from "./chart.js";
 import { dim, field, html, select } from "./dom.js";
-import { DAY, HOUR, MINUTE, SECOND, formatCompact, formatDuration, formatNumber, formatTime } from "./format.js";
+import { HOUR, SECOND, UNITS, formatCompact, formatDuration, formatNumber, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { overridesPanel } from "./overrides.js";
 import { Panel } from "./panel.js";
@@ -23,6 +23,12 @@ const SIDE_BY_SIDE_PX = 800;
 
 /** The width inside a section. @param {HTMLElement} section */
 const innerWidth = (section) => Math.max(240, section.querySelector(".body")?.clientWidth ?? 0);
+
+/** In the largest unit that divides it. @param {number} ms */
+function formatTick(ms) {
+  const { text, size } = UNITS.filter((it) => ms % it.size === 0).at(-1) ?? UNITS[0];
+  return ms < SECOND ? formatDuration(ms) : t(text, { n: ms / size });
+}
 
 /** @param {Responses["activity"]} activity @param {number} fullWidth */
 function activityCharts({ stepMs, intervals }, fullWidth) {
@@ -61,23 +67,12 @@ function activityCharts({ stepMs, intervals }, fullWidth) {
     ],
     formatDuration,
   );
-  const units = [SECOND, MINUTE, HOUR, DAY];
-  const format = (/** @type {number} */ ms) => {
-    const unit = units.filter((it) => ms % it === 0).at(-1);
-    if (unit === DAY) return t("{n} d", { n: ms / DAY });
-    if (unit === HOUR) return t("{n} h", { n: ms / HOUR });
-    return unit === MINUTE
-      ? t("{n} min", { n: ms / MINUTE })
-      : ms < SECOND
-        ? formatDuration(ms)
-        : t("{n} s", { n: ms / SECOND });
-  };
   return [
     html(
       "div",
       { class: isSplit ? "side-by-side" : undefined },
       lineChart({ ...rates, label: t("Messages per second"), format: formatCompact }),
-      lineChart({ ...lateness, label: t("Lateness"), format, units }),
+      lineChart({ ...lateness, label: t("Lateness"), format: formatTick, units: UNITS.map(({ size }) => size) }),
     ),
   ];
 }
