@@ -72,28 +72,25 @@ impl AdminCommand {
     }
 
     /// People read `+15m` as "later than now planned", but it counts from now.
-    async fn check_postponement(
-        &self,
-        proxy: &AdminOptions,
-    ) -> anyhow::Result<Result<(), Problem>> {
-        let Some((lookup, delay)) = self.postponement.as_deref() else { return Ok(Ok(())) };
+    async fn check_postponement(&self, proxy: &AdminOptions) -> anyhow::Result<Option<Problem>> {
+        let Some((lookup, delay)) = self.postponement.as_deref() else { return Ok(None) };
         let due_ms = parse_time(delay, SystemClock::new().wall_ms())?;
         let found = lookup.send(proxy).await?.json::<Messages>().unwrap_or_default();
         let later = found.messages.iter().find(|it| it.ended.is_none() && it.due_ms > Some(due_ms));
-        Ok(later.and_then(|it| it.due.as_ref()).map_or(Ok(()), |due| {
+        Ok(later.and_then(|it| it.due.as_ref()).map(|due| {
             let plain = delay.trim_start_matches('+');
             let cause = format!(
                 "{delay} counts from now, so it would move a message that is due at {} earlier; \
                  give a date, or write {plain} if that is intended",
                 Text::date(due)
             );
-            Err(Problem::of("--due", cause))
+            Problem::of("--due", cause)
         }))
     }
 }
 
 pub(crate) async fn run(proxy: &AdminOptions, command: &AdminCommand) -> anyhow::Result<ExitCode> {
-    if let Err(problem) = command.check_postponement(proxy).await? {
+    if let Some(problem) = command.check_postponement(proxy).await? {
         return Ok(ExitCode::from(report(problem, false) as u8));
     }
     let response = command.send(proxy).await?;
