@@ -128,22 +128,16 @@ fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<HighestStamps> {
     let mut checker = TrailerChecker::default();
     while let Some((number, line)) = lines.next_line()? {
         let entry = parse(number, line, now_ms)?;
-        if let ExportEntry::Backup(record) | ExportEntry::Export(record) = &entry {
-            newest.add(record, now_ms);
-        }
         match entry {
-            ExportEntry::Backup(_) => checker.add_message(|| true),
-            ExportEntry::Export(_) => checker.add_message(|| false),
+            ExportEntry::Backup(ref record) | ExportEntry::Export(ref record) => {
+                newest.add(record, now_ms);
+                checker.add_message(|| matches!(entry, ExportEntry::Backup(_)));
+            }
             ExportEntry::Trailer { messages, complete } => {
-                let count = checker.messages();
-                if let Err(defect) =
-                    checker.add_trailer(number, ExportTrailer { messages, complete })
-                {
-                    bail!(
-                        "the file is incomplete: {defect}; to send it anyway, change that line to {}",
-                        trailer(count)
-                    );
-                }
+                let line = trailer(checker.messages());
+                let remedy = format!("to send it anyway, change that line to {line}");
+                let checked = checker.add_trailer(number, ExportTrailer { messages, complete });
+                checked.map_err(|defect| anyhow!("the file is incomplete: {defect}; {remedy}"))?;
             }
         }
     }
