@@ -1,5 +1,6 @@
 // Builds elements. Strings always become text nodes or attribute values, never markup.
 
+import { t } from "./i18n.js";
 import { escapeInvisible, shorten } from "./text.js";
 
 /** Enough for a UUID with a short prefix. */
@@ -70,6 +71,17 @@ export const dim = (...children) => html("p", { class: "dim" }, ...children);
 
 /** @param {Child[]} children */
 export const toolbar = (...children) => html("div", { class: "toolbar" }, ...children);
+
+/** @param {Child[]} fields @param {() => void} onSearch @param {Child} [otherButton] */
+export function searchForm(fields, onSearch, otherButton) {
+  const search = html("button", { class: "primary", "data-action": "search" }, t("Search"));
+  const form = html("form", { id: "filter", role: "search" }, ...fields, toolbar(search, otherButton));
+  form.addEventListener("submit", (event) => {
+    event.preventDefault();
+    onSearch();
+  });
+  return form;
+}
 
 /** A key, topic or other name. Its tooltip has more of a long one. @param {string} name */
 export function shortName(name) {

@@ -6,7 +6,7 @@
 
 import { access, get } from "./api.js";
 import { errorText } from "./dialog.js";
-import { button, dim, field, html, input, select, shortName, table, toolbar } from "./dom.js";
+import { button, dim, field, html, input, searchForm, select, shortName, table } from "./dom.js";
 import { formatEditableTime, formatProxy, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { actionButtons } from "./message-actions.js";
@@ -65,32 +65,23 @@ function filterForm(filter) {
     toLabel.textContent = isCompleted(state.value) ? t("Completed before") : t("Due before");
     state.options[0]?.replaceChildren(key.value.trim() ? t("Any") : t("Any held"));
   };
-  const form = html(
-    "form",
-    { id: "filter", role: "search" },
+  const fields = [
     field(t("Key, name or id"), key),
     field(t("Topic"), topic),
     field(t("State"), state),
     html("label", { class: "field" }, fromLabel, from),
     html("label", { class: "field" }, toLabel, to),
-    toolbar(
-      html("button", { class: "primary", "data-action": "search" }, t("Search")),
-      button(t("Clear"), { "data-action": "clear" }, () => navigate(href("messages"))),
-    ),
     topicNames,
-  );
+  ];
+  const search = () => {
+    const names = { key: key.value.trim().split(" ")[0] ?? "", topic: topic.value.trim() };
+    const range = { from: readTime(from), to: readTime(to) };
+    if (form.reportValidity()) navigate(hrefOf({ ...filter, ...names, ...range, state: state.value, after: "" }));
+  };
+  const clear = button(t("Clear"), { "data-action": "clear" }, () => navigate(href("messages")));
+  const form = searchForm(fields, search, clear);
   updateLabels();
   form.addEventListener("input", updateLabels);
-  form.addEventListener("submit", (event) => {
-    event.preventDefault();
-    const fields = {
-      key: key.value.trim().split(" ")[0] ?? "",
-      topic: topic.value.trim(),
-      from: readTime(from),
-      to: readTime(to),
-    };
-    if (form.reportValidity()) navigate(hrefOf({ ...filter, ...fields, state: state.value, after: "" }));
-  });
   const suggest = async () => {
     // Without suggestions, the field still works.
     const { topics } = await get("topics").catch(() => ({ topics: [] }));

@@ -6,7 +6,7 @@
 
 import { changeButton, queryString } from "./api.js";
 import { openDialog } from "./dialog.js";
-import { badge, dim, field, html, input, table, toolbar } from "./dom.js";
+import { badge, dim, field, html, input, searchForm, table, toolbar } from "./dom.js";
 import { formatDuration, formatPrincipal, formatTime } from "./format.js";
 import { t } from "./i18n.js";
 import { runNowButton } from "./message-actions.js";
@@ -109,21 +109,10 @@ const columns = () => [
 export function seriesView({ key = "", topic = "", size = "50", after = "" }) {
   const filter = { key, topic, size, after, state: "series", from: "", to: "" };
   const [name, topicName] = [input("key", key, { type: "search" }), input("topic", topic)];
-  const search = toolbar(html("button", { class: "primary", "data-action": "search" }, t("Search")));
-  const form = html(
-    "form",
-    { id: "filter", role: "search" },
-    field(t("Name"), name),
-    field(t("Topic"), topicName),
-    search,
-  );
-  form.addEventListener("submit", (event) => {
-    event.preventDefault();
-    navigate(href("series", { key: name.value.trim(), topic: topicName.value.trim() }));
-  });
+  const search = () => navigate(href("series", { key: name.value.trim(), topic: topicName.value.trim() }));
   const panel = new Panel({
     id: "series",
-    heading: [form],
+    heading: [searchForm([field(t("Name"), name), field(t("Topic"), topicName)], search)],
     // A registration moves its row, which must not happen under the pointer.
     isStatic: true,
     load: () => loadPage(filter),
