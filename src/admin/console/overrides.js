@@ -35,27 +35,24 @@ const confirmButton = (label, action, title, text, method, path) =>
     openDialog({ title, content: [dim(text)], submitLabel: label, submit: () => apply(method, path) }),
   );
 
-/** @param {string} topic */
-const topicInput = (topic) => input("topic", topic, { required: true, readonly: topic !== "", pattern: ".*\\S.*" });
+/** @param {string} topic @param {{title: string, note: string, fields: Node[], submitLabel: string, path: string, body: () => unknown}} form */
+function openTopicDialog(topic, { title, note, fields, submitLabel, path, body }) {
+  const name = input("topic", topic, { required: true, readonly: topic !== "", pattern: ".*\\S.*" });
+  const submit = () => apply("PUT", path + queryString({ topic: name.value.trim() }), body());
+  return openDialog({ title, content: [dim(note), field(t("Topic"), name), ...fields], submitLabel, submit });
+}
 
 /** @param {string} topic Empty lets the operator name one. */
 export function pauseButton(topic) {
   return changeButton(topic ? t("Pause") : t("Pause a topic"), "pause", () => {
-    const [name, until, reason] = [topicInput(topic), input("until", "1h", { required: true }), input("reason", "")];
-    return openDialog({
+    const [until, reason] = [input("until", "1h", { required: true }), input("reason", "")];
+    return openTopicDialog(topic, {
       title: t("Pause delivery"),
-      content: [
-        dim(t("New messages are still accepted. Delivery resumes by itself at the end of the pause.")),
-        field(t("Topic"), name),
-        field(t("Duration or end time"), until),
-        field(t("Reason"), reason),
-      ],
+      note: t("New messages are still accepted. Delivery resumes by itself at the end of the pause."),
+      fields: [field(t("Duration or end time"), until), field(t("Reason"), reason)],
       submitLabel: t("Pause"),
-      submit: () =>
-        apply("PUT", `pauses${queryString({ topic: name.value.trim() })}`, {
-          for: parseTime(until.value).forApi,
-          reason: reason.value,
-        }),
+      path: "pauses",
+      body: () => ({ for: parseTime(until.value).forApi, reason: reason.value }),
     });
   });
 }
@@ -70,18 +67,14 @@ export function resumeButton(topic) {
 /** @param {string} topic Empty lets the operator name one. @param {number | null} limit */
 export function limitButton(topic, limit) {
   return changeButton(limit ? t("Change limit") : topic ? t("Limit") : t("Limit a topic"), "limit", () => {
-    const name = topicInput(topic);
     const rate = input("rate", String(limit ?? 100), { type: "number", min: 1, max: MAX_RATE, required: true });
-    return openDialog({
+    return openTopicDialog(topic, {
       title: t("Limit the delivery rate"),
-      content: [
-        dim(t("The limit applies to each proxy until you remove it. Messages beyond it are late.")),
-        field(t("Topic"), name),
-        field(t("Messages per second"), rate),
-      ],
+      note: t("The limit applies to each proxy until you remove it. Messages beyond it are late."),
+      fields: [field(t("Messages per second"), rate)],
       submitLabel: t("Limit"),
-      submit: () =>
-        apply("PUT", `rates${queryString({ topic: name.value.trim() })}`, { perSecond: rate.valueAsNumber }),
+      path: "rates",
+      body: () => ({ perSecond: rate.valueAsNumber }),
     });
   });
 }
