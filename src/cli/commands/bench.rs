@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::builder::{PossibleValue, PossibleValuesParser, RangedU64ValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 
 use crate::bench::{Mix, MixVariant, Options, Part, Scenario, Shape, Target};
@@ -173,12 +173,8 @@ fn scenario() -> impl TypedValueParser<Value = Scenario> {
 }
 
 /// Parses an integer within `bounds`.
-fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> Result<usize, Invalid> + Clone {
-    move |text| {
-        let read = text.parse().ok().filter(|count| bounds.contains(count));
-        let (min, max) = (bounds.start(), bounds.end());
-        read.ok_or_else(|| Invalid(format!("expected an integer from {min} to {max}")))
-    }
+fn count(bounds: RangeInclusive<u64>) -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(bounds)
 }
 
 /// Internal: the child processes of `bench`.
