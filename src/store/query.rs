@@ -8,7 +8,6 @@ pub(super) mod bulk_lookup;
 pub(super) mod history;
 pub(super) mod key_index;
 pub(super) mod key_progress;
-mod log_key_index;
 mod log_lookup;
 pub(super) mod open_files;
 pub(super) mod page;
@@ -28,11 +27,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use self::history::{History, HistoryMatches, HistoryQuery};
 use self::key_index::{KeyIndex, NotReady};
 use self::key_progress::ProgressCache;
-use self::log_key_index::{ActiveKeyIndex, SealedIndexCache};
 use self::page::{BATCHED_PAGE_RECORDS, LookupJob, PAGE_RECORDS, PageRequest};
 use super::error::HoldError;
 use super::far::FarOwnership;
 use super::key_hash::{key_hash, split_keys, unique_key_hash};
+use super::log::segment_keys::ActiveKeyIndex;
 use super::lookup_hashes::LookupHashes;
 use super::marks::Mark;
 use super::message::{Held, Lsn, TimerId};
@@ -216,7 +215,6 @@ pub(super) struct Finder {
     files: RecordFiles,
     queue: Arc<CommitQueue>,
     active_index: Arc<ActiveKeyIndex>,
-    sealed_indexes: Arc<SealedIndexCache>,
     pub(super) key_index: Arc<KeyIndex>,
     far: Weak<FarOwnership>,
     pub(super) withdrawn: Arc<WithdrawnSet>,
@@ -244,7 +242,6 @@ impl Finder {
             files,
             queue,
             active_index: Arc::default(),
-            sealed_indexes: Arc::default(),
             key_index: Arc::default(),
             far,
             withdrawn: Arc::default(),
