@@ -271,15 +271,14 @@ impl Finder {
         id: TimerId,
     ) -> Result<Option<(Lsn, Held)>, LookupError> {
         // Try the timerlog first, which does not need the key index.
-        let in_log =
-            self.run_batched(move |finder| finder.find_in_log(id, OnCorrupt::Fail)).await?;
+        let in_log = self.run_batched(move |finder| finder.find_in_log(id)).await?;
         if in_log.is_some() {
             return Ok(in_log);
         }
         self.key_index.wait_caught_up().await?;
         let find = move |finder: &Self| match finder.find_in_slots(id)? {
             // It may have been rescheduled into the timerlog meanwhile.
-            None => finder.find_in_log(id, OnCorrupt::Fail),
+            None => finder.find_in_log(id),
             found => Ok(found),
         };
         self.run_batched(find).await

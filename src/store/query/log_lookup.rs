@@ -29,17 +29,14 @@ pub(super) struct LogCandidates {
 
 impl Finder {
     /// Returns the latest timerlog record of a message. Its id is the LSN of its first record.
-    pub(super) fn find_in_log(
-        &self,
-        id: TimerId,
-        on_corrupt: OnCorrupt,
-    ) -> Result<Option<(Lsn, Held)>, LookupError> {
+    pub(super) fn find_in_log(&self, id: TimerId) -> Result<Option<(Lsn, Held)>, LookupError> {
         let first = self.log_position(Lsn(id.0));
         let is_rescheduled = |segment: &Segment| segment.rescheduled.load(Ordering::Acquire);
         let later =
             self.log_candidates(&|_| vec![id.0].into(), Lsn(0), usize::MAX, is_rescheduled)?;
         for record in later.records.iter().rev().chain(&first) {
-            if let Some(held) = self.read_in_log(record, on_corrupt)?.filter(|held| held.id == id) {
+            let held = self.read_in_log(record, OnCorrupt::Fail)?;
+            if let Some(held) = held.filter(|held| held.id == id) {
                 return Ok(Some((record.lsn, held)));
             }
         }
@@ -61,48 +58,38 @@ impl Finder {
         limit: usize,
         include: impl Fn(&Segment) -> bool,
     ) -> Result<LogCandidates, LookupError> {
-        loop {
-            let oldest = self.files.segments.oldest();
-            let found = self.search_segments(hashes, from, limit, &include)?;
-            // A message of a removed segment may have been rescheduled since the search began.
-            if self.files.segments.oldest() == oldest {
-                return Ok(found);
-            }
-        }
-    }
-
-    fn search_segments<'a>(
-        &self,
-        hashes: &dyn Fn(&[Bytes]) -> Cow<'a, [u64]>,
-        from: Lsn,
-        limit: usize,
-        include: impl Fn(&Segment) -> bool,
-    ) -> Result<LogCandidates, LookupError> {
         let format = &self.files.dir.format;
         let (first_seq, first_offset) = format.locate(from);
         let start = |seq| if seq == first_seq { first_offset } else { 0 };
-        // Search the active segment first, so that a concurrent rollover hides no message.
-        let mut active = self.active_index.find(&self.files.segments, hashes, start, limit);
-        let mut records = Vec::new();
-        let numbers = self.files.segments.numbers().into_iter();
-        for seq in numbers.filter(|seq| (first_seq..=active.seq).contains(seq)) {
-            let Some(segment) = self.files.segments.get(seq).filter(|it| include(it)) else {
-                continue;
-            };
-            let offsets = if seq == active.seq {
-                std::mem::take(&mut active.offsets)
-            } else {
-                let index = self.sealed_index(&segment).map_err(|err| lookup_io_error(&err))?;
-                index.find(&hashes(&index.topics), start(seq), limit)
-            };
-            records.extend(offsets.into_iter().take(limit - records.len()).map(|offset| {
-                LogPosition { segment: Arc::clone(&segment), lsn: format.lsn(seq, offset.into()) }
-            }));
-            if records.len() == limit {
-                break;
+        loop {
+            let oldest = self.files.segments.oldest();
+            // Search the active segment first, so that a concurrent rollover hides no message.
+            let mut active = self.active_index.find(&self.files.segments, hashes, start, limit);
+            let mut records = Vec::new();
+            let numbers = self.files.segments.numbers().into_iter();
+            for seq in numbers.filter(|seq| (first_seq..=active.seq).contains(seq)) {
+                let Some(segment) = self.files.segments.get(seq).filter(|it| include(it)) else {
+                    continue;
+                };
+                let offsets = if seq == active.seq {
+                    std::mem::take(&mut active.offsets)
+                } else {
+                    let index = self.sealed_index(&segment).map_err(|err| lookup_io_error(&err))?;
+                    index.find(&hashes(&index.topics), start(seq), limit)
+                };
+                for offset in offsets.into_iter().take(limit - records.len()) {
+                    let lsn = format.lsn(seq, offset.into());
+                    records.push(LogPosition { segment: Arc::clone(&segment), lsn });
+                }
+                if records.len() == limit {
+                    break;
+                }
+            }
+            // A message of a removed segment may have been rescheduled since the search began.
+            if self.files.segments.oldest() == oldest {
+                return Ok(LogCandidates { records, end: format.lsn(active.seq, active.end) });
             }
         }
-        Ok(LogCandidates { records, end: format.lsn(active.seq, active.end) })
     }
 
     /// Reads the message whose record starts at a position, if there is one.

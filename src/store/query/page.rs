@@ -173,7 +173,7 @@ impl Finder {
         }
         let request = &search.request;
         if let Some(id) = request.query.id.filter(|_| request.from == Lsn(0))
-            && self.find_in_log(id, OnCorrupt::Fail)?.is_some()
+            && self.find_in_log(id)?.is_some()
         {
             let page = self.read_candidates(&search, Vec::new())?;
             if page.is_last {
