@@ -63,6 +63,8 @@ pub struct NotReady;
 pub(crate) struct KeyIndex {
     state: Mutex<State>,
     changed: Condvar,
+    /// Held by the indexer while it may have the database open.
+    running: Mutex<()>,
     progress: watch::Sender<Progress>,
     /// Set once the index has caught up after startup or a rebuild.
     database: RwLock<Option<Arc<KeyDatabase>>>,
@@ -79,8 +81,6 @@ struct State {
     /// Whether the store had slot files at the start. Without them, lookups need no index.
     is_needed_at_start: bool,
     stopped: bool,
-    /// Whether the indexer may have the database open.
-    is_open: bool,
     /// A database error encountered by a lookup.
     error: Option<io::Error>,
 }
@@ -134,29 +134,12 @@ impl KeyIndex {
     /// Stops the indexer and waits until the database is closed. RocksDB aborts if the process
     /// exits during background work.
     pub(crate) fn stop(&self) {
-        let mut state = self.state.lock();
-        state.stopped = true;
+        self.state.lock().stopped = true;
         self.changed.notify_all();
-        while state.is_open {
-            self.changed.wait(&mut state);
-        }
+        drop(self.running.lock());
     }
 
     // === called by the indexer ===
-
-    /// Returns the checkpoint to start from; `None` once stopped. The far levels have published one
-    /// by now. The caller must call [`KeyIndex::mark_closed`] when done.
-    fn start(&self) -> Option<Arc<Checkpoint>> {
-        let mut state = self.state.lock();
-        state.is_open = !state.stopped;
-        state.latest.clone().filter(|_| state.is_open)
-    }
-
-    /// Signals that the database is closed.
-    fn mark_closed(&self) {
-        self.state.lock().is_open = false;
-        self.changed.notify_all();
-    }
 
     /// Waits up to `limit` for a checkpoint after `generation`, an error or a stop. Returns `false`
     /// on a timeout.
@@ -176,9 +159,9 @@ impl KeyIndex {
         }
     }
 
-    /// Waits out a backoff and returns the checkpoint to rebuild from; `None` once stopped. The
+    /// Waits out a backoff and returns the checkpoint to start from; `None` once stopped. A
     /// failed database must have been unpublished, so that no lookup reports its errors any more.
-    fn wait_to_rebuild(&self, backoff: Duration) -> Option<Arc<Checkpoint>> {
+    fn wait_to_open(&self, backoff: Duration) -> Option<Arc<Checkpoint>> {
         let mut state = self.state.lock();
         self.changed.wait_while_for(&mut state, |state| !state.stopped, backoff);
         state.error = None;

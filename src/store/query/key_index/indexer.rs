@@ -66,7 +66,9 @@ impl KeyIndexer {
         let mut next_log = Duration::ZERO;
         let mut log_recovery = false;
         let mut source = Source::Disk;
-        let mut next = self.key_index.start();
+        let _running = self.key_index.running.lock();
+        // The far levels have published a checkpoint by now.
+        let mut next = self.key_index.wait_to_open(Duration::ZERO);
         while let Some(first) = next {
             let started = clock.monotonic();
             let fits_memory = first.messages() <= MAX_MESSAGES_IN_MEMORY;
@@ -75,7 +77,7 @@ impl KeyIndexer {
             let Err(err) = outcome else {
                 // The indexer was stopped, or an in-memory index can move back to the disk.
                 source = Source::Disk;
-                next = self.key_index.wait_to_rebuild(Duration::ZERO);
+                next = self.key_index.wait_to_open(Duration::ZERO);
                 continue;
             };
             let failure = Failure::of(&err);
@@ -88,7 +90,7 @@ impl KeyIndexer {
                 }
             };
             if source == Source::Memory && failure == Failure::Full {
-                next = self.key_index.wait_to_rebuild(Duration::ZERO);
+                next = self.key_index.wait_to_open(Duration::ZERO);
                 if next.is_some() {
                     tracing::warn!(%err, "the disk is full; the key index moves to memory");
                 }
@@ -112,9 +114,8 @@ impl KeyIndexer {
                      data directory's free space, permissions and disk, and the open file limit"
                 );
             }
-            next = self.key_index.wait_to_rebuild(backoff.next());
+            next = self.key_index.wait_to_open(backoff.next());
         }
-        self.key_index.mark_closed();
     }
 
     fn open_and_index(
