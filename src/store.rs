@@ -58,6 +58,7 @@ mod series_list;
 mod set_aside;
 mod thread;
 mod topic_counts;
+mod totals;
 mod withdrawn;
 mod writer;
 
@@ -101,7 +102,6 @@ pub use self::query::history::{End, Ending, Identity};
 pub use self::query::key_index::NotReady;
 pub(crate) use self::query::open_files::{max_open_slot_files, open_file_limit};
 pub use self::query::scan::Filter;
-pub(crate) use self::query::scan::totals::BrokerTotals;
 pub(crate) use self::query::scan::{MessagePage, PageOrder, Scan};
 pub(crate) use self::query::{KeyQuery, LookupError};
 pub use self::recovery::Recovery;
@@ -110,6 +110,7 @@ pub(crate) use self::replication::{
     StoredRecord, UnreplicatedCancels,
 };
 pub(crate) use self::topic_counts::{DueHistogram, TopicCount, TopicCounter};
+pub(crate) use self::totals::BrokerTotals;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::{far::fuzz as fuzz_slots, log::fuzz as fuzz_log};
 

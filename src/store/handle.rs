@@ -1,6 +1,6 @@
 //! [`Store`], the handle through which other modules hold, look up and complete messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -21,7 +21,7 @@ use super::hold_outcome::{HoldCallback, Outcome};
 use super::log::record;
 use super::lookup_hashes::LookupHashes;
 use super::loss::Loss;
-use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Pending, Place, TimerId};
+use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Place, TimerId};
 use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
 use super::query::bulk_lookup::BulkQuery;
@@ -328,26 +328,8 @@ impl Store {
 
     /// Reads a page of pending messages. Consistency and cost are as for [`Store::list`].
     pub(crate) async fn scan(&self, scan: Scan) -> Result<MessagePage, LookupError> {
-        self.shared.finder.scan(scan, self.set_aside_losses()?).await
-    }
-
-    /// Returns each lane's pending count and its earliest and latest due time. Consistency and cost
-    /// are as for [`Store::list`].
-    ///
-    /// # Errors
-    ///
-    /// Same as [`Store::list`].
-    pub async fn pending_by_lane(
-        &self,
-        filter: &Filter,
-    ) -> Result<BTreeMap<LaneKey, Pending>, NotReady> {
-        Ok(self.shared.finder.pending_by_lane(filter.clone()).await?)
-    }
-
-    /// Initializes [`Store::due_histogram`] after recovery by scanning all pending messages, which
-    /// takes up to 0.4 s per million. Requires a runtime.
-    pub(crate) async fn init_due_histogram(&self) -> Result<(), LookupError> {
-        self.shared.finder.init_due_histogram(Arc::clone(&self.shared.counts)).await
+        let set_aside = self.set_aside_losses()?;
+        self.shared.finder.run_scan(move |finder| finder.read_page(&scan, &set_aside)).await
     }
 
     /// Calls `read` with the pending counts by topic and due time, including the messages that a

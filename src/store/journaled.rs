@@ -1,6 +1,6 @@
 //! The store operations that only a journal needs.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +19,6 @@ use super::message::{Held, LaneKey, Lsn, Place, TimerId};
 use super::message_key::MessageKey;
 use super::query::history::{HistoryQuery, HistoryRecord, Identity};
 use super::query::scan::Filter;
-use super::query::scan::totals::BrokerTotals;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback};
 use super::removal::REMINDER_RETENTION_MS;
@@ -129,14 +128,6 @@ impl Store {
         // `pending` also has the page that is being stored, which still counts as unloaded.
         let stored = self.shared.counts.by_topic.read(DueHistogram::total);
         unloaded.total() + stored.unwrap_or_else(|| self.pending())
-    }
-
-    /// Counts the pending messages by their lane's broker, and those for which `select` is true.
-    pub(crate) async fn totals_by_broker(
-        &self,
-        select: impl Fn(&str, Lsn) -> bool + Send + 'static,
-    ) -> Result<BTreeMap<String, BrokerTotals>, LookupError> {
-        self.shared.finder.totals_by_broker(select).await
     }
 
     /// Completes a message without telling the journal. The request is queued when this returns.

@@ -80,7 +80,20 @@ impl Store {
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
         self.load_matches(|| query.lookup_hashes()).await;
-        Ok(self.without_stale(self.shared.finder.lookup(query, limit).await?))
+        let mut found = BTreeMap::new();
+        let mut request = PageRequest::first(query.clone(), limit.clamp(1, BATCHED_PAGE_RECORDS));
+        loop {
+            let page = self.shared.finder.read_page_of(request).await?;
+            page.found.into_iter().for_each(|record| insert_latest(&mut found, record));
+            if page.is_last || found.len() >= limit {
+                break;
+            }
+            request =
+                PageRequest { from: page.next, ..PageRequest::first(query.clone(), PAGE_RECORDS) };
+        }
+        let mut found = found.into_values().take(limit).collect();
+        query.prefer_id(&mut found);
+        Ok(self.without_stale(found))
     }
 
     /// Returns one result per query, which must have a topic and no id. The history is consulted

@@ -27,7 +27,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use self::history::{History, HistoryMatches, HistoryQuery};
 use self::key_index::{KeyIndex, NotReady};
 use self::key_progress::ProgressCache;
-use self::page::{BATCHED_PAGE_RECORDS, LookupJob, PAGE_RECORDS, PageRequest};
+use self::page::LookupJob;
 use super::error::HoldError;
 use super::far::FarOwnership;
 use super::key_hash::{key_hash, split_keys, unique_key_hash};
@@ -282,28 +282,6 @@ impl Finder {
             found => Ok(found),
         };
         self.run_batched(find).await
-    }
-
-    /// Returns the first `limit` messages that match, whether or not they are pending.
-    pub(super) async fn lookup(
-        &self,
-        query: &KeyQuery,
-        limit: usize,
-    ) -> Result<Vec<Found>, LookupError> {
-        let mut found = BTreeMap::new();
-        let mut request = PageRequest::first(query.clone(), limit.clamp(1, BATCHED_PAGE_RECORDS));
-        loop {
-            let page = self.read_page_of(request).await?;
-            page.found.into_iter().for_each(|record| insert_latest(&mut found, record));
-            if page.is_last || found.len() >= limit {
-                break;
-            }
-            request =
-                PageRequest { from: page.next, ..PageRequest::first(query.clone(), PAGE_RECORDS) };
-        }
-        let mut found = found.into_values().take(limit).collect();
-        query.prefer_id(&mut found);
-        Ok(found)
     }
 
     /// See [`super::Store::search_history`].

@@ -2,7 +2,6 @@
 //! is kept in memory.
 
 mod snapshot;
-pub(crate) mod totals;
 
 use std::collections::BinaryHeap;
 use std::io;
@@ -244,16 +243,12 @@ impl PendingVisitor for PageCollector<'_> {
 }
 
 impl Finder {
-    /// See [`crate::store::Store::scan`]. `set_aside` are the losses of all due times.
-    pub(crate) async fn scan(
+    /// Call it within [`Self::run_scan`]. `set_aside` are the losses of all due times.
+    pub(crate) fn read_page(
         &self,
-        scan: Scan,
-        set_aside: Vec<Loss>,
+        scan: &Scan,
+        set_aside: &[Loss],
     ) -> Result<MessagePage, LookupError> {
-        self.run_scan(move |finder| finder.read_page(&scan, &set_aside)).await
-    }
-
-    fn read_page(&self, scan: &Scan, set_aside: &[Loss]) -> Result<MessagePage, LookupError> {
         if scan.is_lowest_priority {
             minimize_thread_priority();
         }

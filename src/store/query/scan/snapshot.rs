@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Filter;
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
 use crate::store::far::{Checkpoint, FileState, PendingReader, SlotEntry};
@@ -52,10 +53,30 @@ pub(super) trait PendingVisitor {
     }
 }
 
+/// Passes the entries before `end`, and possibly later ones, to a function.
+struct EntryVisitor<F> {
+    end: Place,
+    visit: F,
+}
+
+impl<F: FnMut(&LaneKey, &SlotEntry)> PendingVisitor for EntryVisitor<F> {
+    fn end(&self) -> Place {
+        self.end
+    }
+
+    fn visit(&mut self, _file: u32, lanes: &[LaneKey], pending: &[SlotEntry]) {
+        for entry in pending {
+            if let Some(lane) = lanes.get(entry.lane as usize) {
+                (self.visit)(lane, entry);
+            }
+        }
+    }
+}
+
 impl Finder {
     /// Runs a scan on a dedicated low-priority thread. Scans can take seconds and run one at a
     /// time.
-    pub(super) async fn run_scan<T: Send + 'static>(
+    pub(in crate::store) async fn run_scan<T: Send + 'static>(
         &self,
         scan: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
     ) -> Result<T, LookupError> {
@@ -67,6 +88,21 @@ impl Finder {
             scan(&finder)
         };
         run_in_background(scan).await.unwrap_or_else(|err| Err(lookup_io_error(&err)))
+    }
+
+    /// Adds up pending messages, which include at least those that match `filter`.
+    pub(in crate::store) fn sum<T: Default>(
+        &self,
+        purpose: SnapshotPurpose,
+        filter: &Filter,
+        add: impl Fn(&mut T, &LaneKey, &SlotEntry),
+    ) -> Result<T, LookupError> {
+        self.scan_with_retry(purpose, &|cut| {
+            let mut sum = T::default();
+            let visit = |lane: &LaneKey, entry: &SlotEntry| add(&mut sum, lane, entry);
+            self.scan_pending(cut, filter.start(), &mut EntryVisitor { end: filter.end(), visit })?;
+            Ok(sum)
+        })
     }
 
     /// Runs `scan` on a snapshot of the timerlog. Retries if a file is removed meanwhile, because

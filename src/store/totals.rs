@@ -1,0 +1,75 @@
+//! Counts pending messages by topic, lane or journal queue.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::far::SlotEntry;
+use super::handle::Store;
+use super::message::{LaneKey, Lsn, Pending};
+use super::query::key_index::NotReady;
+use super::query::scan::Filter;
+use super::query::{Finder, LookupError};
+use super::queues::to_writer::SnapshotPurpose;
+use super::topic_counts::DueHistogram;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct BrokerTotals {
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    pub(crate) selected: u64,
+}
+
+impl Store {
+    /// Initializes [`Store::due_histogram`] after recovery by scanning all pending messages, which
+    /// takes up to 0.4 s per million. Requires a runtime.
+    pub(crate) async fn init_due_histogram(&self) -> Result<(), LookupError> {
+        let counts = Arc::clone(&self.shared.counts);
+        let add = |histogram: &mut DueHistogram, lane: &LaneKey, entry: &SlotEntry| {
+            histogram.add(&lane.topic, entry.due_ms, 1);
+        };
+        let count = move |finder: &Finder| {
+            let histogram = finder.sum(SnapshotPurpose::TopicCounts, &Filter::default(), add)?;
+            counts.by_topic.add_baseline(&histogram);
+            Ok(())
+        };
+        self.shared.finder.run_scan(count).await
+    }
+
+    /// Returns each lane's pending count and its earliest and latest due time. Consistency and cost
+    /// are as for [`Store::list`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Store::list`].
+    pub async fn pending_by_lane(
+        &self,
+        filter: &Filter,
+    ) -> Result<BTreeMap<LaneKey, Pending>, NotReady> {
+        let (filter, range) = (filter.clone(), filter.clone());
+        let add = move |all: &mut BTreeMap<_, _>, lane: &LaneKey, entry: &SlotEntry| {
+            if filter.matches(entry.due_ms, lane) {
+                Pending::one(entry.due_ms, entry.len).add_to(all, lane);
+            }
+        };
+        let count = move |finder: &Finder| finder.sum(SnapshotPurpose::Query, &range, add);
+        Ok(self.shared.finder.run_scan(count).await?)
+    }
+
+    /// Counts the pending messages by their lane's broker, and those for which `select` is true.
+    pub(crate) async fn totals_by_broker(
+        &self,
+        select: impl Fn(&str, Lsn) -> bool + Send + 'static,
+    ) -> Result<BTreeMap<String, BrokerTotals>, LookupError> {
+        let add = move |all: &mut BTreeMap<String, _>, lane: &LaneKey, entry: &SlotEntry| {
+            let totals: &mut BrokerTotals = match all.get_mut(&lane.broker) {
+                Some(totals) => totals,
+                None => all.entry(lane.broker.clone()).or_default(),
+            };
+            totals.messages += 1;
+            totals.bytes += u64::from(entry.len);
+            totals.selected += u64::from(select(&lane.broker, entry.lsn));
+        };
+        let count = |finder: &Finder| finder.sum(SnapshotPurpose::Query, &Filter::default(), add);
+        self.shared.finder.run_scan(count).await
+    }
+}
