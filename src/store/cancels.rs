@@ -301,10 +301,9 @@ impl Store {
             let mut blocks =
                 searches.map(|it| finder.key_index.locate_cancels(&it)).unwrap_or_default();
             blocks.skips_transient = !wants_transient;
-            let files = finder.files();
             let horizon = checkpoint
                 .cancels
-                .scan(&files.dir, &recent, due_ms.clone(), &blocks, &mut collect)
+                .scan(&finder.files.dir, &recent, due_ms.clone(), &blocks, &mut collect)
                 .map_err(|err| lookup_io_error(&err))?;
             Ok((page, horizon))
         };
@@ -332,7 +331,7 @@ impl Store {
 
     /// Whether this store may have issued the id.
     pub(crate) fn has_issued(&self, id: TimerId) -> bool {
-        self.shared.finder.files().dir.format.ids_before(self.log_end()).contains(&id)
+        self.shared.finder.files.dir.format.ids_before(self.log_end()).contains(&id)
     }
 }
 

@@ -26,7 +26,7 @@ impl Store {
     /// The gap marker for the ids that an earlier release issued in this store, if there are any.
     pub(super) fn own_unrecorded_marker(&self) -> Result<Option<CancelRecord>, LookupError> {
         let end = self.shared.finder.key_index.latest()?.cancels.recorded_from;
-        let ids = self.shared.finder.files().dir.format.ids_before(end);
+        let ids = self.shared.finder.files.dir.format.ids_before(end);
         Ok((!ids.is_empty()).then(|| CancelRecord::unrecorded_ids(ids.end)))
     }
 
@@ -47,7 +47,7 @@ impl Store {
         wanted: Vec<Tombstone>,
     ) -> Result<HashSet<Tombstone>, LookupError> {
         let find = move |finder: &Finder| {
-            find_tombstones(&finder.files().dir.far, &wanted).map_err(|err| lookup_io_error(&err))
+            find_tombstones(&finder.files.dir.far, &wanted).map_err(|err| lookup_io_error(&err))
         };
         self.shared.finder.run_cancel_scan(find).await
     }

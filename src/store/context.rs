@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::counts::PendingCounts;
 use super::data_dir::DataDir;
+use super::free_space::FreeSpace;
 use super::log::segments::Segments;
 use super::near::lane_ids::LaneIds;
 use super::near::relocated::Relocations;
@@ -27,6 +28,7 @@ pub(crate) struct StoreContext {
     pub(super) timer: Arc<WheelHandle>,
     pub(super) lanes: Arc<LaneIds>,
     pub(super) counts: Arc<PendingCounts>,
+    pub(super) space: Arc<FreeSpace>,
     pub(super) segments: Arc<Segments>,
     pub(super) relocations: Arc<Relocations>,
 }

@@ -8,9 +8,7 @@ use std::time::Duration;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::error::HoldError;
-use super::options::Options;
 use crate::disk::Disk;
-use crate::metrics::Metrics;
 use crate::sync::Mutex;
 
 /// Minimum interval between checks, which run only on demand. At most a few segments can fill up in
@@ -40,10 +38,6 @@ struct LastCheck {
 }
 
 impl FreeSpace {
-    pub(super) fn from_options(options: &Options, disk: Disk, metrics: &Metrics) -> Self {
-        Self::new(disk, options.dir.clone(), options.min_free, metrics.store_free_bytes.clone())
-    }
-
     /// `min_free` is the threshold in bytes; 0 disables it.
     pub(super) fn new(disk: Disk, dir: PathBuf, min_free: u64, gauge: Gauge) -> Self {
         Self { disk, dir, min_free, gauge, last: Mutex::default(), blocks_advances: false.into() }

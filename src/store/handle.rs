@@ -221,7 +221,7 @@ impl Store {
 
     /// The file operations of the data directory, with the store's fault injection hook.
     pub(crate) fn disk(&self) -> &Disk {
-        &self.shared.finder.files().dir.disk
+        &self.shared.finder.files.dir.disk
     }
 
     /// Writes the history that is still in memory, so that it survives a crash of the process.
@@ -232,12 +232,12 @@ impl Store {
 
     /// The random id that identifies this data directory.
     pub(crate) fn store_id(&self) -> u64 {
-        self.shared.finder.files().dir.format.store_id
+        self.shared.finder.files.dir.format.store_id
     }
 
     /// Whether this store's timer ids are unique across stores. False if its log starts at 0.
     pub(crate) fn has_unique_ids(&self) -> bool {
-        self.shared.finder.files().dir.format.first.0 > 0
+        self.shared.finder.files.dir.format.first.0 > 0
     }
 
     /// Returns the reason why holds are currently rejected, if any.
@@ -439,7 +439,7 @@ impl Store {
         query: HistoryQuery,
         limit: usize,
     ) -> Result<HistoryMatches, LookupError> {
-        self.shared.finder.query_history(&self.shared.history, query, limit).await
+        self.shared.finder.query_history(query, limit).await
     }
 
     /// Resolves the lane id of a pending message.
@@ -567,7 +567,7 @@ impl Store {
         let recovered_end = *self.shared.at_start.log_end.get().ok_or(LookupError::NotReady)?;
         // Reject a cursor from another directory, or from a part of the log that was lost in a
         // crash.
-        let recovered = self.shared.finder.files().dir.format.ids_before(recovered_end);
+        let recovered = self.shared.finder.files.dir.format.ids_before(recovered_end);
         let is_in_log = (recovered.start..=recovered.end).contains(&TimerId(export.start.0));
         if !is_in_log && !self.exports().has_issued(export.id) {
             return Ok(None);

@@ -29,7 +29,7 @@ use super::options::{NEAR_BYTES, Options};
 use super::progress_files::{OUTDATED_FAR, ProgressFiles};
 use super::query::Finder;
 use super::query::history::{self, History, HistoryWriter};
-use super::query::key_index::{self, KeyIndex, KeyIndexer};
+use super::query::key_index::{self, KeyIndexer};
 use super::queues::to_far::FarInbox;
 use super::queues::to_loader::LoaderInbox;
 use super::queues::to_wheel::WheelHandle;
@@ -49,11 +49,8 @@ const LONG_OVERDUE_MS: i64 = 3_600_000;
 /// Everything the writer thread needs to recover the store and start the other threads.
 struct Engine {
     ctx: Arc<StoreContext>,
-    source: RecordFiles,
-    keys: Arc<KeyIndex>,
+    finder: Finder,
     far: Arc<FarOwnership>,
-    history: Arc<History>,
-    space: Arc<FreeSpace>,
     due: UnboundedSender<Notice>,
     replicator: Option<Arc<dyn Replicator>>,
     at_start: Arc<StateAtStart>,
@@ -109,7 +106,10 @@ fn new_context(
     metrics: &Metrics,
 ) -> io::Result<StoreContext> {
     let counts = Arc::new(PendingCounts::new(options.near_memory / NEAR_BYTES, metrics));
+    let gauge = metrics.store_free_bytes.clone();
+    let space = FreeSpace::new(dir.disk.clone(), options.dir.clone(), options.min_free, gauge);
     Ok(StoreContext {
+        space: Arc::new(space),
         dir: Arc::new(dir),
         metrics: metrics.clone(),
         queue: Arc::new(CommitQueue::new(Arc::clone(&clock), options.stall, Arc::clone(&counts))),
@@ -141,10 +141,10 @@ fn start_engine(
         corrupt_count: metrics.store_damaged.clone(),
     };
     let far = Arc::new(FarOwnership::new(Arc::clone(&ctx)));
-    let finder = Finder::new(source.clone(), Arc::clone(&ctx.queue), Arc::downgrade(&far));
     let clock = Arc::clone(&ctx.clock);
     let damaged = metrics.store_damaged.clone();
     let history = History::new(&options.dir, dir.format.store_id, clock, options.history, damaged);
+    let finder = Finder::new(source, Arc::clone(&ctx.queue), Arc::downgrade(&far), history);
     let shared = Arc::new(Inner {
         far: Arc::downgrade(&far),
         withdrawn: Arc::clone(&finder.withdrawn),
@@ -152,11 +152,11 @@ fn start_engine(
         timer: Arc::clone(&ctx.timer),
         lanes: Arc::clone(&ctx.lanes),
         counts: Arc::clone(&ctx.counts),
-        reader: Reader::start(&source)?,
-        finder,
-        history: Arc::new(history),
+        reader: Reader::start(&finder.files)?,
+        history: Arc::clone(&finder.history),
+        finder: finder.clone(),
         max_record_bytes: dir.format.largest_record(),
-        space: Arc::new(FreeSpace::from_options(options, dir.disk.clone(), metrics)),
+        space: Arc::clone(&ctx.space),
         closed: ended_rx,
         delivery_waiters: Arc::default(),
         replicator: replicator.clone(),
@@ -165,11 +165,8 @@ fn start_engine(
     let engine = Engine {
         progress: Arc::new(ProgressFiles::new(&options.dir, dir.format, &dir.disk)),
         ctx,
-        source,
-        keys: Arc::clone(&shared.finder.key_index),
+        finder,
         far,
-        history: Arc::clone(&shared.history),
-        space: Arc::clone(&shared.space),
         due,
         replicator,
         at_start: Arc::clone(&shared.at_start),
@@ -206,9 +203,9 @@ impl Engine {
                 writer.run();
                 self.ctx.inbox.stop();
                 self.ctx.loader.stop();
-                self.keys.stop();
+                self.finder.key_index.stop();
                 drop(stop_scrub);
-                self.history.stop();
+                self.finder.history.stop();
                 // A panic in any of them would have aborted the process.
                 threads.into_iter().for_each(|thread| drop(thread.join()));
                 self.record_shutdown();
@@ -318,7 +315,6 @@ impl Engine {
             last_batch: 0,
             last_sync: Duration::ZERO,
             rejected: 0,
-            space: Arc::clone(&self.space),
             replicator: self.replicator.clone(),
         };
         writer.begin();
@@ -329,7 +325,7 @@ impl Engine {
             (Arc::clone(&self.ctx.timer), Arc::clone(&self.ctx.clock), self.due.clone());
         // Queue one prefetch behind the running one; any more would be too late to help.
         let (prefetch_tx, prefetch_rx) = sync_channel(1);
-        let source = self.source.clone();
+        let source = self.finder.files.clone();
         spawn("store-ahead", move || source.read_ahead(&prefetch_rx))?;
         spawn("store-wheel", move || timer.run(&*clock, &due, &prefetch_tx))?;
         let mut threads = vec![spawn("store-far", move || far.run())?];
@@ -349,7 +345,7 @@ impl Engine {
 
     /// Starts the threads of the key index, the scrub and the history.
     fn start_background(&self, scrub_stopped: Receiver<()>) -> io::Result<Vec<JoinHandle<()>>> {
-        let Self { ctx, keys, history, .. } = self;
+        let Self { ctx, finder: Finder { key_index: keys, history, .. }, .. } = self;
         let dir = key_index::dir_of(&ctx.options.dir);
         let indexer = KeyIndexer { dir, ctx: Arc::clone(ctx), key_index: Arc::clone(keys) };
         let mut threads = vec![spawn("store-keys", move || indexer.run())?];
@@ -375,7 +371,7 @@ impl Engine {
     }
 
     fn open_far(&self, recovered: RecoveredFar, boundaries: Boundaries) -> io::Result<Far> {
-        let keys = Arc::clone(&self.keys);
+        let keys = Arc::clone(&self.finder.key_index);
         let progress = Arc::clone(&self.progress);
         let queue = Arc::clone(&self.ctx.queue);
         let on_checkpoint = move |checkpoint: &far::Checkpoint, release| {

@@ -1,7 +1,6 @@
 //! Finds the pending messages of a key, even if many completed messages have the same key.
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -108,8 +107,7 @@ impl Store {
             self.shared.finder.key_index.wait_caught_up().await?;
         }
         self.load_matches(|| LookupHashes::new([], queries.iter().map(|it| &it.key[..]))).await;
-        let history = Arc::clone(&self.shared.history);
-        let find = move |it: &Finder| Ok(it.find_sole_matches(queries, &history, history_until_ms));
+        let find = move |it: &Finder| Ok(it.find_sole_matches(queries, history_until_ms));
         let mut found = self.shared.finder.run_lookup(find).await?;
         let is_stale = |it: &&mut _| matches!(it, SoleMatch::One(it) if !self.is_current(&it.held));
         found.iter_mut().filter(is_stale).for_each(|it| *it = SoleMatch::Unknown);

@@ -212,10 +212,11 @@ fn corrupt_record(path: &Path) -> io::Error {
 /// one at a time.
 #[derive(Clone)]
 pub(super) struct Finder {
-    files: RecordFiles,
+    pub(super) files: RecordFiles,
     queue: Arc<CommitQueue>,
     active_index: Arc<ActiveKeyIndex>,
     pub(super) key_index: Arc<KeyIndex>,
+    pub(super) history: Arc<History>,
     far: Weak<FarOwnership>,
     pub(super) withdrawn: Arc<WithdrawnSet>,
     key_progress: Arc<ProgressCache>,
@@ -236,6 +237,7 @@ impl Finder {
         files: RecordFiles,
         queue: Arc<CommitQueue>,
         far: Weak<FarOwnership>,
+        history: History,
     ) -> Self {
         let semaphore = |count| Arc::new(Semaphore::new(count));
         Self {
@@ -243,6 +245,7 @@ impl Finder {
             queue,
             active_index: Arc::default(),
             key_index: Arc::default(),
+            history: Arc::new(history),
             far,
             withdrawn: Arc::default(),
             key_progress: Arc::new(ProgressCache::new(KEY_PROGRESS_BYTES)),
@@ -287,7 +290,6 @@ impl Finder {
     /// See [`super::Store::search_history`].
     pub(super) async fn query_history(
         &self,
-        history: &Arc<History>,
         query: HistoryQuery,
         limit: usize,
     ) -> Result<HistoryMatches, LookupError> {
@@ -297,15 +299,15 @@ impl Finder {
             if hashes.is_some() { &self.history_permits } else { &self.history_scan_permits };
         // Most queries match nothing, and need not wait for those that read files.
         if let Some(hashes) = hashes {
-            let history = Arc::clone(history);
-            let check =
-                move |_: &Self| history.may_contain(&hashes).map_err(|err| lookup_io_error(&err));
+            let check = move |it: &Self| {
+                it.history.may_contain(&hashes).map_err(|err| lookup_io_error(&err))
+            };
             if !self.run_batched(check).await? {
                 return Ok(HistoryMatches::default());
             }
         }
-        let history = Arc::clone(history);
-        let find = move |_: &Self| history.find(&query, limit).map_err(|err| lookup_io_error(&err));
+        let find =
+            move |it: &Self| it.history.find(&query, limit).map_err(|err| lookup_io_error(&err));
         Box::pin(self.run_with_permit(permits, find)).await
     }
 
@@ -358,10 +360,6 @@ impl Finder {
         query: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
     ) -> Result<T, LookupError> {
         self.run_with_permit(&self.cancel_scan_permits, query).await
-    }
-
-    pub(super) fn files(&self) -> &RecordFiles {
-        &self.files
     }
 
     async fn run_with_permit<T: Send + 'static>(

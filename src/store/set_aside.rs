@@ -13,7 +13,7 @@ impl Store {
     /// One loss per slot file, with its cause and remedies. Fails until the recovery has ended.
     pub(crate) fn set_aside_losses(&self) -> Result<Vec<Loss>, LookupError> {
         let checkpoint = self.shared.finder.key_index.latest()?;
-        let dir = &self.shared.finder.files().dir;
+        let dir = &self.shared.finder.files.dir;
         let losses = checkpoint.set_aside.iter().map(|state| Loss {
             kind: LossKind::SetAside,
             due_ms: state.slot.start_ms..state.slot.end_ms(),

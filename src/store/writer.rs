@@ -12,7 +12,6 @@ use self::completions::UnwrittenCompletion;
 use super::context::StoreContext;
 use super::error::HoldError;
 use super::far::FarOwnership;
-use super::free_space::FreeSpace;
 use super::hold_outcome::Outcome;
 use super::level::{Boundaries, Level, UncopiedMessage};
 use super::lock_and_format::SeriesFormat;
@@ -57,7 +56,6 @@ pub(super) struct Writer {
     pub(super) last_batch: usize,
     /// How long the last sync took.
     pub(super) last_sync: Duration,
-    pub(super) space: Arc<FreeSpace>,
     /// Number of holds rejected since disk space ran low.
     pub(super) rejected: u64,
     pub(super) replicator: Option<Arc<dyn Replicator>>,
@@ -79,13 +77,13 @@ impl Writer {
             self.poison(&err);
         }
         self.ctx.metrics.store_segments.set(self.ctx.segments.len() as i64);
-        self.space.check(self.ctx.clock.monotonic());
+        self.ctx.space.check(self.ctx.clock.monotonic());
     }
 
     /// Runs until the queue closes; the log is synced when it returns.
     pub(super) fn run(mut self) {
         loop {
-            let lacks_space = !self.completions.is_empty() || self.space.blocks_advances();
+            let lacks_space = !self.completions.is_empty() || self.ctx.space.blocks_advances();
             let retry_in = lacks_space.then_some(RETRY_INTERVAL);
             let idle_limit = self.sync_in().into_iter().chain(retry_in).min();
             let work = self.ctx.queue.take(idle_limit, self.linger());
@@ -117,8 +115,8 @@ impl Writer {
     }
 
     fn round(&mut self, work: WriterWork, closing: bool) -> io::Result<()> {
-        self.space.check(self.ctx.clock.monotonic());
-        self.ctx.counts.set_disk_full(self.rejected > 0 || self.space.rejection().is_some());
+        self.ctx.space.check(self.ctx.clock.monotonic());
+        self.ctx.counts.set_disk_full(self.rejected > 0 || self.ctx.space.rejection().is_some());
         let idle = work.holds == 0 && work.completions.is_empty() && work.cancels.is_empty();
         self.queue_completions(work.completions, work.cancels);
         if let requests @ 1.. = work.holds + work.on_durable.len() {
@@ -231,7 +229,7 @@ impl Writer {
 
     /// Returns the rejection for new holds if there is not enough disk space.
     fn check_space(&mut self) -> io::Result<Option<HoldError>> {
-        match self.space.rejection() {
+        match self.ctx.space.rejection() {
             None => reject_if_temporary(self.log.ensure_spare()),
             low => Ok(low),
         }

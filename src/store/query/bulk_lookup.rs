@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::history::History;
 use super::page::{Attempt, PageRequest};
 use super::{Finder, Found, KeyQuery, LookupError, OnCorrupt, insert_latest};
 use crate::clock::EpochMs;
@@ -161,7 +160,6 @@ impl Finder {
     pub(in crate::store) fn find_sole_matches(
         &self,
         queries: Vec<KeyQuery>,
-        history: &History,
         history_until_ms: EpochMs,
     ) -> Vec<SoleMatch> {
         let hashes: Vec<_> = queries.iter().map(|it| it.hashes).collect();
@@ -181,7 +179,7 @@ impl Finder {
                 let copies = record.iter().map(|it| unique_key_hash(&it.held.hold.unique_key));
                 let mut hashes = Vec::from_iter(copies.chain(hashes));
                 hashes.dedup();
-                if history.may_contain(&hashes).unwrap_or(true) {
+                if self.history.may_contain(&hashes).unwrap_or(true) {
                     return SoleMatch::Unknown;
                 }
             }

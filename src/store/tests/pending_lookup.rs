@@ -92,8 +92,8 @@ fn read_and_skipped(delay_ms: i64, now_ms: EpochMs, leaves_log: bool) -> (usize,
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = StoreFixture::open(options(dir.path()));
     let ids = Vec::from_iter((0..20).map(|_| fixture.hold(hold(NOW + delay_ms, b"x")).unwrap()));
-    let first_segment = fixture.store.shared.finder.files().segments.numbers()[0];
-    while leaves_log && fixture.store.shared.finder.files().segments.get(first_segment).is_some() {
+    let first_segment = fixture.store.shared.finder.files.segments.numbers()[0];
+    while leaves_log && fixture.store.shared.finder.files.segments.get(first_segment).is_some() {
         fixture.hold(Hold { keys: Bytes::new(), ..hold(NOW + 9 * DAY, &[0; 9_000]) }).unwrap();
         fixture.flush_to_slots(0);
     }

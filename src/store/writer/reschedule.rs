@@ -17,9 +17,9 @@ use crate::store::replication::StoredRecord;
 impl Writer {
     /// Reschedules withdrawn messages, and replies to each request once it is durable.
     pub(super) fn reschedule(&mut self, requests: Vec<QueuedReschedule>) -> io::Result<()> {
-        if self.space.blocks_advances() {
+        if self.ctx.space.blocks_advances() {
             let rejection = reject_if_temporary(self.log.ensure_next_segment())?;
-            self.space.set_blocks_advances(rejection.is_some());
+            self.ctx.space.set_blocks_advances(rejection.is_some());
         }
         let mut added = Vec::new();
         for mut request in requests {
@@ -29,7 +29,7 @@ impl Writer {
                 Ok(lsn) => added.push((request, level, lsn)),
                 Err(full) => {
                     if request.is_advance {
-                        self.space.set_blocks_advances(true);
+                        self.ctx.space.set_blocks_advances(true);
                     }
                     self.restore_schedule(request.due);
                     (request.on_durable)(Err(full));
