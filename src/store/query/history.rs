@@ -155,6 +155,13 @@ impl HistoryQuery {
         self.filter.is_some() || self.ids.contains(&id) || keys.chunks(8).any(has)
     }
 
+    /// Applies the conditions that need the decoded record.
+    fn accepts(&self, record: &HistoryRecord) -> bool {
+        let times = self.due_ms.as_ref().zip(record.details.as_ref());
+        times.is_none_or(|(range, details)| range.contains(&details.due_ms))
+            && self.filter.as_ref().is_none_or(|filter| filter.matches(record))
+    }
+
     /// Returns the hashes to test Bloom filters with.
     pub(in crate::store) fn hashes(&self) -> Vec<u64> {
         self.ids.iter().map(|id| bloom::hash_id(*id)).chain(self.keys.iter().copied()).collect()
@@ -164,38 +171,6 @@ impl HistoryQuery {
     pub(super) fn few_hashes(&self) -> Option<Vec<u64>> {
         let is_small = self.filter.is_none() && self.ids.len() + self.keys.len() <= FEW_HASHES;
         is_small.then(|| self.hashes())
-    }
-}
-
-/// Collects the `limit` most recent matches.
-struct MatchCollector<'a> {
-    query: &'a HistoryQuery,
-    limit: usize,
-    /// Earlier records have expired, even if their file still exists.
-    oldest_ms: EpochMs,
-    /// Ordered by completion time.
-    records: BTreeMap<(EpochMs, TimerId), HistoryRecord>,
-}
-
-impl MatchCollector<'_> {
-    fn add(&mut self, record: HistoryRecord) {
-        let HistoryQuery { filter, due_ms, .. } = self.query;
-        let times = due_ms.as_ref().zip(record.details.as_ref());
-        let has_due_time = times.is_none_or(|(range, details)| range.contains(&details.due_ms));
-        let is_retained = record.ending.at_ms >= self.oldest_ms;
-        if is_retained
-            && has_due_time
-            && filter.as_ref().is_none_or(|filter| filter.matches(&record))
-        {
-            self.records.insert((record.ending.at_ms, record.ending.id), record);
-            if self.records.len() > self.limit {
-                self.records.pop_first();
-            }
-        }
-    }
-
-    fn into_newest_first(self) -> Vec<HistoryRecord> {
-        self.records.into_values().rev().collect()
     }
 }
 
@@ -401,21 +376,30 @@ impl History {
         });
         drop(buffer);
         let oldest_ms = self.oldest_ms().max(query.ended_from_ms.unwrap_or(EpochMs::MIN));
-        let mut found = MatchCollector { query, limit, oldest_ms, records: BTreeMap::new() };
+        let mut found = BTreeMap::new();
+        let add = |found: &mut BTreeMap<(EpochMs, TimerId), _>, record: HistoryRecord| {
+            // Earlier records have expired, even if their file still exists.
+            if record.ending.at_ms >= oldest_ms && query.accepts(&record) {
+                found.insert((record.ending.at_ms, record.ending.id), record);
+                if found.len() > limit {
+                    found.pop_first();
+                }
+            }
+        };
         for (base_ms, block) in in_memory {
-            record::read(&block, base_ms, &has, &mut |record| found.add(record));
+            record::read(&block, base_ms, &has, &mut |record| add(&mut found, record));
         }
         let hashes = query.hashes();
         let mut gaps = Vec::new();
         for &number in self.filters.numbers()?.iter().rev() {
-            if found.records.len() >= limit {
+            if found.len() >= limit {
                 break;
             }
             if query.filter.is_none() && !self.filters.may_contain(number, &hashes) {
                 continue;
             }
             let (until_ms, read_error) =
-                match self.files.read(number, &has, &mut |it| found.add(it)) {
+                match self.files.read(number, &has, &mut |it| add(&mut found, it)) {
                     Ok(scan) if scan.damage.is_empty() => continue,
                     Ok(scan) => (scan.seal.map_or(EpochMs::MAX, |seal| seal.until_ms), None),
                     Err(err) if is_temporary(&err) => return Err(err),
@@ -428,10 +412,10 @@ impl History {
         }
         if let Some(replaced) = self.replaced.as_ref().filter(|_| !query.skips_replaced) {
             // Its gaps are ignored, because any of its records may have been evicted anyway.
-            replaced.find(query, limit)?.records.into_iter().for_each(|it| found.add(it));
+            replaced.find(query, limit)?.records.into_iter().for_each(|it| add(&mut found, it));
         }
         let gap = gaps.into_iter().max_by_key(|gap| (gap.read_error.is_some(), gap.until_ms));
-        Ok(HistoryMatches { records: found.into_newest_first(), gap })
+        Ok(HistoryMatches { records: found.into_values().rev().collect(), gap })
     }
 
     /// The size of each file, by the number that [`History::scrub`] takes.
