@@ -491,8 +491,7 @@ impl Store {
 
     /// Waits until a write or sync fails, after which holds are rejected until a restart.
     pub async fn failed(&self) {
-        // The sender lives as long as this handle.
-        drop(self.shared.queue.failed().wait_for(|failed| *failed).await);
+        self.shared.queue.failure.wait().await;
     }
 
     /// Number of lanes with pending messages.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::SetOnce;
 
 use super::commit_pace::CommitPace;
 use super::holds::{HoldQueue, HoldWaiter, PendingCallbacks, QueuedHold, SubmittedHold};
@@ -112,8 +112,6 @@ enum QueuePhase {
 
 struct State {
     phase: QueuePhase,
-    /// The write or sync error. Never cleared.
-    poisoned: Option<String>,
     holds: HoldQueue,
     /// The queued work. `take_all` fills in its `holds` and `closed` fields.
     work: WriterWork,
@@ -164,7 +162,8 @@ pub(crate) struct CommitQueue {
     state: Mutex<State>,
     work: Condvar,
     watchdog: Condvar,
-    failed: watch::Sender<bool>,
+    /// The write or sync error. It is set under the lock, so no hold is queued after it.
+    pub(crate) failure: SetOnce<String>,
     stall: Duration,
     clock: Arc<dyn Clock>,
     pub(crate) exports: ExportTracker,
@@ -176,7 +175,6 @@ impl CommitQueue {
     pub(crate) fn new(clock: Arc<dyn Clock>, stall: Duration, counts: Arc<PendingCounts>) -> Self {
         let state = State {
             phase: QueuePhase::Recovering,
-            poisoned: None,
             holds: HoldQueue::new(counts),
             work: WriterWork::default(),
             first_completion_at: Duration::ZERO,
@@ -188,12 +186,12 @@ impl CommitQueue {
             watchdog_idle: false,
         };
         let (work, watchdog) = (Condvar::new(), Condvar::new());
-        let failed = watch::Sender::new(false);
+        let failure = SetOnce::new();
         let exports = ExportTracker::new(Arc::clone(&clock));
         let state = Mutex::new(state);
         let reschedules = RescheduleWatchers::default();
         let series = Mutex::default();
-        Self { state, work, watchdog, failed, stall, clock, exports, reschedules, series }
+        Self { state, work, watchdog, failure, stall, clock, exports, reschedules, series }
     }
 
     /// Wakes the writer if it sleeps. Unlocks first, because the writer needs the lock right away.
@@ -210,7 +208,7 @@ impl CommitQueue {
     /// Queues a group of holds.
     pub(crate) fn push(&self, group: impl ExactSizeIterator<Item = SubmittedHold>) {
         let mut state = self.state.lock();
-        let rejection = match (state.phase, &state.poisoned) {
+        let rejection = match (state.phase, self.failure.get()) {
             (_, Some(why)) => HoldError::Poisoned(why.clone()),
             (QueuePhase::Closing, None) => HoldError::Closed,
             _ if state.pace.expected_wait(since_boot()) >= self.stall.max(HOLD_TIMEOUT.get()) => {
@@ -285,7 +283,7 @@ impl CommitQueue {
     /// Fails if a cancel or reschedule cannot be persisted now.
     pub(crate) fn check_writable(&self) -> Result<(), HoldError> {
         let state = self.state.lock();
-        match &state.poisoned {
+        match self.failure.get() {
             Some(why) => Err(HoldError::Poisoned(why.clone())),
             None if state.phase == QueuePhase::Recovering => Err(HoldError::Recovering),
             None => Ok(()),
@@ -357,7 +355,7 @@ impl CommitQueue {
 
     /// Returns the write or sync failure that made the store stop accepting holds, if any.
     pub(crate) fn poisoned(&self) -> Option<String> {
-        self.state.lock().poisoned.clone()
+        self.failure.get().cloned()
     }
 
     /// Notes that a change has timed out, if the disk has taken most of `timeout`.
@@ -374,11 +372,6 @@ impl CommitQueue {
 
     pub(crate) fn is_closing(&self) -> bool {
         self.state.lock().phase == QueuePhase::Closing
-    }
-
-    /// Becomes true when the disk fails.
-    pub(crate) fn failed(&self) -> watch::Receiver<bool> {
-        self.failed.subscribe()
     }
 
     // === Called by the writer ===
@@ -462,8 +455,8 @@ impl CommitQueue {
     /// Rejects all queued and future holds. In-flight holds must already have been finished.
     pub(crate) fn poison(&self, why: &str) {
         let mut state = self.state.lock();
-        state.poisoned = Some(why.to_owned());
-        self.failed.send_replace(true);
+        // The first error is the cause of any other.
+        drop(self.failure.set(why.to_owned()));
         let callbacks = state.holds.reject(usize::MAX, &HoldError::Poisoned(why.to_owned()));
         drop(state);
         callbacks.run();
