@@ -56,6 +56,7 @@ impl PendingCallbacks {
 }
 
 /// The queued and in-flight holds.
+#[derive(Default)]
 pub(crate) struct HoldQueue {
     queue: VecDeque<QueuedHold>,
     /// Holds being written, in order. The waiter is `None` after a timeout.
@@ -70,13 +71,7 @@ pub(crate) struct HoldQueue {
 
 impl HoldQueue {
     pub(crate) fn new(counts: Arc<PendingCounts>) -> Self {
-        Self {
-            queue: VecDeque::new(),
-            in_flight: VecDeque::new(),
-            taken_keys: Vec::new(),
-            reserves_memory: false,
-            counts,
-        }
+        Self { counts, ..Self::default() }
     }
 
     /// Number of queued holds, excluding those in flight.

@@ -103,13 +103,15 @@ pub(crate) enum SnapshotPurpose {
     TopicCounts,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum QueuePhase {
+    #[default]
     Recovering,
     Open,
     Closing,
 }
 
+#[derive(Default)]
 struct State {
     phase: QueuePhase,
     holds: HoldQueue,
@@ -173,22 +175,10 @@ pub(crate) struct CommitQueue {
 
 impl CommitQueue {
     pub(crate) fn new(clock: Arc<dyn Clock>, stall: Duration, counts: Arc<PendingCounts>) -> Self {
-        let state = State {
-            phase: QueuePhase::Recovering,
-            holds: HoldQueue::new(counts),
-            work: WriterWork::default(),
-            first_completion_at: Duration::ZERO,
-            announced: AnnouncedCancels::default(),
-            writer_sleeps: None,
-            last_take_at: Duration::ZERO,
-            pace: CommitPace::default(),
-            change_timed_out_at: None,
-            watchdog_idle: false,
-        };
+        let state = Mutex::new(State { holds: HoldQueue::new(counts), ..State::default() });
         let (work, watchdog) = (Condvar::new(), Condvar::new());
         let failure = SetOnce::new();
         let exports = ExportTracker::new(Arc::clone(&clock));
-        let state = Mutex::new(state);
         let reschedules = RescheduleWatchers::default();
         let series = Mutex::default();
         Self { state, work, watchdog, failure, stall, clock, exports, reschedules, series }
