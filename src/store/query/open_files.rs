@@ -65,11 +65,7 @@ impl OpenSlotFiles {
     /// Closes all files but these.
     pub(super) fn set_current(&self, current: HashSet<u32>) {
         let mut state = self.0.lock();
-        let open = state.open.iter().map(|(number, _)| *number);
-        let obsolete: Vec<_> = open.filter(|number| !current.contains(number)).collect();
-        for number in obsolete {
-            state.open.pop(&number);
-        }
+        state.open.retain(|number, _| current.contains(number));
         state.open.resize(capacity());
         state.current = current;
     }
