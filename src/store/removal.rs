@@ -198,24 +198,6 @@ impl Removal {
         write(&self.queue, records, due, Box::new(on_durable));
     }
 
-    fn complete_unconfirmed(
-        &mut self,
-        due: Due,
-        completion: Completion,
-        broker: &str,
-        done: DurableCallback,
-    ) {
-        let maybe_sent = completion == Completion::MaybeDelivered;
-        let mut records = self.records(CancelCause::Unconfirmed { maybe_sent });
-        if let Some(last) = records.last() {
-            let reminder =
-                last.with_extended_retention(self.history.now_ms(), REMINDER_RETENTION_MS);
-            self.set_reminder(reminder, broker.to_owned());
-            records.push(reminder);
-        }
-        write(&self.queue, records, Some(due), done);
-    }
-
     fn set_reminder(&mut self, reminder: CancelRecord, broker: String) {
         let guard =
             self.withdrawn.insert_unconfirmed(self.identity.id(), broker, self.identity.hashes());
@@ -283,10 +265,17 @@ impl WaitingCancel {
     }
 
     fn complete_unconfirmed(&mut self, broker: &str) {
-        if let Some((due, done)) = self.request.take() {
-            let done = Box::new(move |outcome| done(outcome, None));
-            self.removal.complete_unconfirmed(due, self.completion, broker, done);
+        let Some((due, done)) = self.request.take() else { return };
+        let removal = &mut self.removal;
+        let maybe_sent = self.completion == Completion::MaybeDelivered;
+        let mut records = removal.records(CancelCause::Unconfirmed { maybe_sent });
+        if let Some(last) = records.last() {
+            let reminder =
+                last.with_extended_retention(removal.history.now_ms(), REMINDER_RETENTION_MS);
+            removal.set_reminder(reminder, broker.to_owned());
+            records.push(reminder);
         }
+        write(&removal.queue, records, Some(due), Box::new(move |outcome| done(outcome, None)));
     }
 
     fn finish(self, replicated: Replicated) {
