@@ -137,9 +137,7 @@ impl Store {
     fn check_rewrite(&self, hold: &Hold) -> Result<(), HoldError> {
         let mut marked = hold.clone();
         marked.set_maybe_sent();
-        let len = record::hold_len(&marked)? + RESCHEDULE_TRAILER_LEN;
-        let limit = self.shared.max_record_bytes;
-        if len <= limit { Ok(()) } else { Err(HoldError::TooLarge { len, limit }) }
+        self.check_size(record::hold_len(&marked)? + RESCHEDULE_TRAILER_LEN).map(drop)
     }
 
     /// Reschedules a series that is leaving the dispatcher. Writes no history entry and no floor,

@@ -96,12 +96,8 @@ impl Drop for Inner {
 impl Store {
     /// Queues a message for the next commit. Calls `callback` with the outcome after the sync.
     pub fn submit(&self, hold: Hold, callback: HoldCallback) {
-        let limit = self.shared.max_record_bytes;
-        match record::hold_len(&hold) {
-            Ok(len) if len <= limit => {
-                self.shared.queue.push(std::iter::once((hold, len, callback)))
-            }
-            Ok(len) => callback(Outcome::Refused(HoldError::TooLarge { len, limit })),
+        match record::hold_len(&hold).and_then(|len| self.check_size(len)) {
+            Ok(len) => self.shared.queue.push(std::iter::once((hold, len, callback))),
             Err(rejection) => callback(Outcome::Refused(rejection)),
         }
     }
@@ -116,22 +112,22 @@ impl Store {
 
     /// Like [`Store::submit`] for a group of messages: all are committed together, or none.
     pub(crate) fn submit_all(&self, holds: Vec<(Hold, HoldCallback)>) {
-        let limit = self.shared.max_record_bytes;
         let lens: Result<Vec<_>, _> =
             holds.iter().map(|(hold, _)| record::hold_len(hold)).collect();
-        let rejection = match lens {
+        let holds = holds.into_iter();
+        match lens.and_then(|lens| self.check_size(lens.iter().sum()).map(|_| lens)) {
             Ok(lens) => {
-                let len = lens.iter().sum();
-                if len <= limit {
-                    let entries = holds.into_iter().zip(lens);
-                    let entries = entries.map(|((hold, callback), len)| (hold, len, callback));
-                    return self.shared.queue.push(entries);
-                }
-                HoldError::TooLarge { len, limit }
+                let entries = holds.zip(lens).map(|((hold, callback), len)| (hold, len, callback));
+                self.shared.queue.push(entries);
             }
-            Err(rejection) => rejection,
-        };
-        holds.into_iter().for_each(|(_, callback)| callback(Outcome::Refused(rejection.clone())));
+            Err(why) => holds.for_each(|(_, callback)| callback(Outcome::Refused(why.clone()))),
+        }
+    }
+
+    /// Returns `len` if records of that total size fit one segment.
+    pub(super) fn check_size(&self, len: u64) -> Result<u64, HoldError> {
+        let limit = self.shared.max_record_bytes;
+        if len <= limit { Ok(len) } else { Err(HoldError::TooLarge { len, limit }) }
     }
 
     /// Reads records in file order on the reader threads. Results are in the order of `due`.
