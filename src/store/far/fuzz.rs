@@ -42,10 +42,10 @@ pub(crate) fn file(input: &[u8]) -> bool {
         let (end, corruptions) = file.check_block(offset, len);
         assert!(end > offset);
         is_intact &= corruptions.is_empty();
-        let read = file.read_block(offset, len, &|_| true).records.into_iter();
+        let header = file.read_block_header(offset, len);
+        let read = header.entries.iter().map(|it| (it.lsn, file.read(it.offset(), it.len.into())));
         let read = read.filter_map(|(lsn, record)| Some((lsn, record.ok()?)));
         records += read.filter(|(lsn, record)| codec.check(record, *lsn).is_ok()).count() as u64;
-        let header = file.read_block_header(offset, len);
         let mut locations: Vec<_> = header.entries.iter().map(|it| (it.offset(), it.lsn)).collect();
         locations.sort_unstable();
         file.records_at(&locations, len, &mut |_, _| {});

@@ -14,7 +14,7 @@ pub(super) const BLOCK_FIXED_LEN: usize = 40;
 /// A decoded block header.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in super::super) struct BlockHeader {
-    pub(super) entries: Vec<SlotEntry>,
+    pub(in super::super) entries: Vec<SlotEntry>,
     /// The key hashes of all entries, in entry order.
     pub(super) key_hashes: Vec<u64>,
     pub(in super::super) lanes: LaneTable,

@@ -63,15 +63,6 @@ pub(in super::super) struct SlotFile {
     pub(super) file: File,
 }
 
-/// The result of [`SlotFile::read_block`].
-pub(in super::super) struct BlockRecords {
-    /// The records, with unverified checksums.
-    pub(in super::super) records: Vec<(Lsn, io::Result<Bytes>)>,
-    pub(in super::super) end: u64,
-    /// Set if the block's table was salvaged, and may lack records.
-    pub(in super::super) header_error: Option<io::Error>,
-}
-
 // === impl SlotFile ===
 
 impl SlotFile {
@@ -214,30 +205,24 @@ impl SlotFile {
         (header.end, [corruptions, header.corruptions].concat())
     }
 
-    /// Reads the `wanted` records of the block at `offset` (0 means the first).
-    pub(in super::super) fn read_block(
+    /// Reads the header of the block at `offset` (0 means the first), salvaging it if corrupt.
+    pub(in super::super) fn read_block_header(&self, offset: u64, len: u64) -> BlockHeader {
+        self.read_or_salvage(offset, len).0
+    }
+
+    /// Like [`Self::read_block_header`]. Also returns why the header had to be salvaged, in which
+    /// case it may lack records.
+    pub(in super::super) fn read_or_salvage(
         &self,
         offset: u64,
         len: u64,
-        wanted: &dyn Fn(Lsn) -> bool,
-    ) -> BlockRecords {
+    ) -> (BlockHeader, Option<io::Error>) {
         let offset = offset.max(HEADER_LEN);
         let intact = self.try_block_header(offset, len);
-        let (header, header_error) =
-            match intact.and_then(|header| header.ok_or(io::ErrorKind::InvalidData.into())) {
-                Ok(header) => (header, None),
-                Err(err) => (self.salvage(offset, len), Some(err)),
-            };
-        let entries = header.entries.iter().filter(|entry| wanted(entry.lsn));
-        let records = entries.map(|it| (it.lsn, self.read(it.offset(), it.len.into()))).collect();
-        BlockRecords { records, end: header.end, header_error }
-    }
-
-    /// Reads the header of the block at `offset` (0 means the first), salvaging it if corrupt.
-    pub(in super::super) fn read_block_header(&self, offset: u64, len: u64) -> BlockHeader {
-        let offset = offset.max(HEADER_LEN);
-        let intact = self.try_block_header(offset, len).ok().flatten();
-        intact.unwrap_or_else(|| self.salvage(offset, len))
+        match intact.and_then(|header| header.ok_or(io::ErrorKind::InvalidData.into())) {
+            Ok(header) => (header, None),
+            Err(err) => (self.salvage(offset, len), Some(err)),
+        }
     }
 
     /// Reads the block header at `offset` in a file of `len` bytes. Returns `None` if invalid.

@@ -150,10 +150,12 @@ impl Finder {
         let mut failure = None;
         let mut offset = 0;
         while offset < state.len && !remaining.is_empty() {
-            let block = file.read_block(offset, state.len, &|lsn| remaining.contains(&lsn));
-            offset = block.end;
-            failure = failure.or(block.header_error);
-            for (lsn, record) in block.records {
+            let (mut header, header_error) = file.read_or_salvage(offset, state.len);
+            offset = header.end;
+            failure = failure.or(header_error);
+            header.entries.retain(|entry| remaining.contains(&entry.lsn));
+            for entry in header.entries {
+                let (lsn, record) = (entry.lsn, file.read(entry.offset(), entry.len.into()));
                 let held = record
                     .and_then(|record| file.codec.decode(&record, lsn).ok_or(InvalidData.into()));
                 match held {
