@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use crate::disk::Disk;
 use crate::disk::access::if_exists;
 use crate::store::error::OpenError;
-use crate::store::message::Hold;
 use crate::util::random::new_rng;
 
 /// The format that this release writes. Format 3 means that a journal may exist, and 4 adds cancel
@@ -198,31 +197,13 @@ pub(crate) fn read_or_create(
     Ok(format)
 }
 
-/// Raises the directory's format before its first series is written.
-pub(crate) struct SeriesFormat {
-    path: PathBuf,
-    format: Format,
-    disk: Disk,
-    is_written: bool,
+/// Whether the directory's format allows series.
+pub(crate) fn allows_series(dir: &Path) -> bool {
+    matches!(read_with_version(dir), Ok(Some((_, SERIES_VERSION))))
 }
 
-impl SeriesFormat {
-    pub(crate) fn new(dir: &Path, format: Format, disk: Disk) -> Self {
-        let path = dir.join("FORMAT");
-        let is_written = matches!(read_with_version(dir), Ok(Some((_, SERIES_VERSION))));
-        Self { path, format, disk, is_written }
-    }
-
-    pub(crate) fn prepare_for<'a>(
-        &mut self,
-        mut holds: impl Iterator<Item = &'a Hold>,
-    ) -> std::io::Result<()> {
-        if !self.is_written && holds.any(Hold::is_series) {
-            raise(&self.path, self.format, SERIES_VERSION, &self.disk)?;
-            self.is_written = true;
-        }
-        Ok(())
-    }
+pub(crate) fn raise_for_series(dir: &Path, format: Format, disk: &Disk) -> std::io::Result<()> {
+    raise(&dir.join("FORMAT"), format, SERIES_VERSION, disk)
 }
 
 fn raise(path: &Path, format: Format, version: u64, disk: &Disk) -> std::io::Result<()> {

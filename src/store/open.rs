@@ -300,11 +300,7 @@ impl Engine {
         let mut writer = Writer {
             ctx: Arc::clone(&self.ctx),
             far: Arc::clone(&self.far),
-            series_format: lock_and_format::SeriesFormat::new(
-                &self.ctx.options.dir,
-                *format,
-                disk.clone(),
-            ),
+            allows_series: lock_and_format::allows_series(&self.ctx.options.dir),
             boundaries,
             uncopied: Vec::new(),
             far_completions: Vec::new(),

@@ -14,7 +14,7 @@ use super::error::HoldError;
 use super::far::FarOwnership;
 use super::hold_outcome::Outcome;
 use super::level::{Boundaries, Level, UncopiedMessage};
-use super::lock_and_format::SeriesFormat;
+use super::lock_and_format::raise_for_series;
 use super::log::timerlog::{Timerlog, record_len};
 use super::message::{Due, Hold, Home, Lsn, TimerId};
 use super::queues::holds::QueuedHold;
@@ -41,7 +41,8 @@ pub(super) struct Writer {
     pub(super) ctx: Arc<StoreContext>,
     pub(super) far: Arc<FarOwnership>,
     pub(super) log: Timerlog,
-    pub(super) series_format: SeriesFormat,
+    /// Whether the directory's format has been raised for series.
+    pub(super) allows_series: bool,
     pub(super) boundaries: Boundaries,
     /// Far messages and completions to pass to the far thread after the next sync.
     pub(super) uncopied: Vec<UncopiedMessage>,
@@ -207,7 +208,7 @@ impl Writer {
             };
             // The count is approximate: holds may have timed out, and groups are taken whole.
             waiting = waiting.saturating_sub(holds.len());
-            if let Err(err) = self.series_format.prepare_for(holds.iter().map(|it| &it.hold)) {
+            if let Err(err) = self.prepare_format(&holds) {
                 self.reject_taken(
                     holds,
                     &HoldError::NoSpace(format!("cannot write FORMAT: {err}")),
@@ -223,6 +224,15 @@ impl Writer {
                 self.reject(waiting, &full);
                 return Ok(());
             }
+        }
+        Ok(())
+    }
+
+    /// Raises the directory's format before its first series is written.
+    fn prepare_format(&mut self, holds: &[QueuedHold]) -> io::Result<()> {
+        if !self.allows_series && holds.iter().any(|it| it.hold.is_series()) {
+            raise_for_series(&self.ctx.options.dir, self.ctx.dir.format, &self.ctx.dir.disk)?;
+            self.allows_series = true;
         }
         Ok(())
     }
