@@ -9,8 +9,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use prometheus_client::metrics::counter::Counter;
-
 use super::cancel_files::{CancelFiles, TRANSIENT_FILE_BYTES};
 use super::checkpoint::{Checkpoint, FileState, unreferenced_files};
 use super::loss_markers;
@@ -35,7 +33,6 @@ const MAX_BUDGET_BYTES: u64 = 32 * TRANSIENT_FILE_BYTES;
 /// The slot files as of the last checkpoint.
 pub(super) struct Catalog {
     dir: Arc<DataDir>,
-    damage_count: Counter,
     files: BTreeMap<u32, FileState>,
     sealed: BTreeMap<u32, Arc<SealedSlot>>,
     pub(super) ownership: Arc<FarOwnership>,
@@ -82,10 +79,8 @@ impl Catalog {
     pub(super) fn open(ownership: Arc<FarOwnership>, checkpoint: Checkpoint) -> io::Result<Self> {
         let files: BTreeMap<_, _> =
             checkpoint.files.iter().map(|state| (state.number, *state)).collect();
-        let ctx = &ownership.ctx;
         let mut catalog = Self {
-            dir: Arc::clone(&ctx.dir),
-            damage_count: ctx.metrics.store_damaged.clone(),
+            dir: Arc::clone(&ownership.ctx.dir),
             files,
             sealed: BTreeMap::new(),
             ownership,
@@ -214,7 +209,7 @@ impl Catalog {
     }
 
     pub(super) fn report_corruption(&self, path: &Path, corruption: Corruption) {
-        self.damage_count.inc();
+        self.ownership.ctx.metrics.store_damaged.inc();
         corruption.log(path, ACTION_SKIPPED);
     }
 
