@@ -343,9 +343,11 @@ impl<S: Source> Dispatcher<S> {
             }
         }
         self.end_backoffs(None);
+        self.dispatch_all();
     }
 
-    /// Immediately retries the lanes in backoff, for one broker or for all.
+    /// Makes the lanes in backoff ready, for one broker or for all. It starts no delivery, because
+    /// the caller may have requeued a message whose attempt is not marked as finished yet.
     pub(super) fn end_backoffs(&mut self, broker: Option<BrokerIndex>) {
         let now = self.parts.clock.monotonic();
         let mut paused = Vec::new();
@@ -358,7 +360,6 @@ impl<S: Source> Dispatcher<S> {
         for id in paused {
             self.mark_ready(id);
         }
-        self.dispatch_all();
     }
 
     /// Lets a few lanes in backoff retry early after each response from the broker. If it has
