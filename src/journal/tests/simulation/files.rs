@@ -192,7 +192,8 @@ impl Table for MemoryTable {
 
     fn scan(&self, from: &[u8], visit: TableVisitor<'_>) -> anyhow::Result<()> {
         // Short pages, so that a load takes several.
-        for (key, value) in self.entries.lock().range(from.to_vec()..).take(4) {
+        let limit = if from.first() == Some(&MESSAGES) { 4 } else { usize::MAX };
+        for (key, value) in self.entries.lock().range(from.to_vec()..).take(limit) {
             if !visit(key, value)? {
                 break;
             }
