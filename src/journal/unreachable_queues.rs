@@ -73,7 +73,7 @@ impl UnreachableQueue {
 
 impl Queues {
     /// A list of last holds is valid while this proxy has the lease on the queue that contained it.
-    /// The stopped proxy resumes no queue until it gets that one back; see `worker/resume.rs`.
+    /// The stopped proxy resumes no queue until it gets that one back; see `tenure/resume.rs`.
     pub(super) fn unreachable(&self) -> Vec<UnreachableQueue> {
         let mut unreachable = Vec::<UnreachableQueue>::new();
         for taken_over in self.taken_over() {

@@ -420,7 +420,7 @@ impl InFlight {
         self.answer_in_turn(max_wait).await
     }
 
-    /// Like `InFlight::response`, but any data from the peer restarts the timeout, up to `max_wait`
+    /// Like `InFlight::answer`, but any data from the peer restarts the timeout, up to `max_wait`
     /// in total. A responsive peer has this request queued, and a retry would execute it twice.
     pub async fn answer_in_turn(
         self,
