@@ -19,16 +19,24 @@ pub(super) async fn run(
     state: Arc<ConnectionState>,
 ) -> io::Result<()> {
     let mut batch = Vec::with_capacity(MAX_FRAMES_PER_WRITE);
+    let mut opaques = Vec::with_capacity(MAX_FRAMES_PER_WRITE);
     let mut socket = BufWriter::with_capacity(BUFFER_BYTES, socket);
     while queue.recv_many(&mut batch, MAX_FRAMES_PER_WRITE).await > 0 {
         // Skip requests whose callers have stopped waiting.
         state.retain_pending(&mut batch);
-        for frame in &batch {
-            socket.write_all(&frame.bytes).await?;
+        let mut frames = batch.drain(..).peekable();
+        let mut unflushed = 0;
+        while let Some(OutgoingFrame { bytes, opaque }) = frames.next() {
+            socket.write_all(&bytes).await?;
+            opaques.extend(opaque);
+            unflushed += bytes.len();
+            // A later frame may block for long. Flow control needs each request's own write time.
+            if frames.peek().is_none_or(|next| unflushed + next.bytes.len() > BUFFER_BYTES) {
+                socket.flush().await?;
+                state.mark_written(opaques.drain(..));
+                unflushed = 0;
+            }
         }
-        socket.flush().await?;
-        state.mark_written(batch.iter().filter_map(|frame| frame.opaque));
-        batch.clear();
     }
     Ok(())
 }
