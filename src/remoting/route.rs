@@ -138,9 +138,10 @@ pub(crate) fn with_replicas(
     let quote = if ids_are_quoted(body)? == Some(true) { "\"" } else { "" };
     let mut replacements = Vec::new();
     for BrokerData { name, cluster, replicas_span, .. } in broker_datas(body)? {
+        let Some(name) = name else { continue };
+        let replica = |id| BrokerId { cluster: cluster.clone(), name: name.clone(), id };
         let entries: Vec<_> = current
-            .iter()
-            .filter(|(it, _)| it.cluster == cluster && Some(&it.name) == name.as_ref())
+            .range(replica(i64::MIN)..=replica(i64::MAX))
             .map(|(it, address)| format!("{quote}{}{quote}:{}", it.id, json_string(address)))
             .collect();
         if let Some(span) = replicas_span.filter(|_| !entries.is_empty()) {
@@ -317,13 +318,10 @@ fn read_replicas<'a>(
     found: &mut Vec<(BrokerId, Text<'a>)>,
 ) -> Result<(), RouteError> {
     let BrokerData { name, cluster, replicas, .. } = broker_data(reader)?;
-    let mut addresses = Vec::new();
+    let name = name.ok_or_else(|| RouteError("broker entry has no brokerName".to_owned()))?;
     for (id, address) in replicas {
         let address = address.ok_or_else(|| RouteError("broker address is null".to_owned()))?;
-        addresses.push((parse_id(&id)?, address));
-    }
-    let name = name.ok_or_else(|| RouteError("broker entry has no brokerName".to_owned()))?;
-    for (id, address) in addresses {
+        let id = parse_id(&id)?;
         found.push((BrokerId { cluster: cluster.clone(), name: name.clone(), id }, address));
     }
     Ok(())
