@@ -130,8 +130,10 @@ impl Responder {
         };
         match response {
             Ok(response) if self.is_from_empty_server(command, &response) => {
-                let relayed = FacadeResponse { should_disconnect: true, ..relay(&response)? };
-                Ok(self.cached_response(command).await?.unwrap_or(relayed))
+                match self.cached_response(command).await? {
+                    Some(cached) => Ok(cached),
+                    None => Ok(FacadeResponse { should_disconnect: true, ..relay(&response)? }),
+                }
             }
             Ok(response) => {
                 self.parts.routes.answered();
