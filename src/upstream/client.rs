@@ -159,6 +159,7 @@ impl Client {
             MaybeTlsStream::Plain(socket) => {
                 Self::spawn_tasks(socket.into_split(), &outgoing, queue, &state)
             }
+            // Nothing has been read yet, so there is no read-ahead byte.
             MaybeTlsStream::Tls(stream, _) => {
                 Self::spawn_tasks(split(*stream), &outgoing, queue, &state)
             }

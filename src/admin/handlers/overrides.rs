@@ -301,13 +301,13 @@ pub(crate) async fn redrive(State(api): Api, call: ApiCall) -> Reply<Redriven> {
     .await
 }
 
-pub(crate) async fn list(State(api): Api, _: ApiCall) -> Result<Json<Overrides>, Problem> {
+pub(crate) async fn list(State(api): Api, _no_query: ApiCall) -> Result<Json<Overrides>, Problem> {
     Ok(Json(api.status.overrides.current()))
 }
 
 pub(crate) async fn merge(
     State(api): Api,
-    _: ApiCall,
+    _no_query: ApiCall,
     body: Bytes,
 ) -> Result<Json<Overrides>, Problem> {
     let other = parse_body(&body, "the response to GET")?;

@@ -100,7 +100,7 @@ pub(crate) async fn late(
     ))
 }
 
-pub(crate) async fn config(State(api): Api, _: ApiCall) -> Result<Json<Config>, Problem> {
+pub(crate) async fn config(State(api): Api, _no_query: ApiCall) -> Result<Json<Config>, Problem> {
     let settings = &api.status.settings;
     let flags = settings.flags().into_iter();
     let uses_broker_levels = settings.own_levels().is_none();

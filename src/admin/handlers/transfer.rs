@@ -137,7 +137,10 @@ pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evac
     Ok(Json(api.evacuation.page(to, page, is_stopping).await?))
 }
 
-pub(crate) async fn handoff(State(api): Api, _: ApiCall) -> Result<Json<HandoffStatus>, Problem> {
+pub(crate) async fn handoff(
+    State(api): Api,
+    _no_query: ApiCall,
+) -> Result<Json<HandoffStatus>, Problem> {
     Ok(Json(api.timers.in_doubt.load().as_ref().map_or_else(HandoffStatus::default, |doubt| {
         HandoffStatus {
             in_doubt: doubt.ids.len(),

@@ -235,7 +235,7 @@ fn store_modules_import_only_lower_layers() {
     for (module, others) in graph(&sources("src")) {
         let Some((rank, name)) = room(&module) else { continue };
         if rank.is_none() {
-            complaints.push(format!("store::{name} is missing from STORE_LAYERS"));
+            complaints.push(format!("store::{name} is missing from STORE"));
         }
         for (other, its_name) in others.iter().filter_map(room) {
             if other > rank {
