@@ -147,7 +147,10 @@ impl SendTemplate {
             topic: find(&format!(":\"{}", load.topic), TOPIC_PLACEHOLDER).unwrap_or_default(),
             key: find("order-", NUMBER_PLACEHOLDER).unwrap_or_default(),
             name: find(NAME_PREFIX, NUMBER_PLACEHOLDER).unwrap_or_default(),
-            due: find("TIMER_DELIVER_MS\\u0001", DUE_PLACEHOLDER).unwrap_or_default(),
+            due: match find("TIMER_DELIVER_MS", "") {
+                Some(_) => find("TIMER_DELIVER_MS\\u0001", DUE_PLACEHOLDER).context(missing)?,
+                None => 0..0,
+            },
             born: find("", BORN_PLACEHOLDER).context(missing)?,
             body_at: frame.len() - command.body.len(),
             frame,
