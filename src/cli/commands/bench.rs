@@ -40,8 +40,8 @@ pub(crate) struct BenchArgs {
     #[arg(value_name = "PART", value_parser = scenario())]
     parts: Vec<Scenario>,
 
-    /// Name server of a test cluster to compare in the hold, steady, storm, mixed and relay
-    /// scenarios; repeatable. NAME labels its column, and PID is the local process whose CPU time
+    /// Name server of a test cluster to compare, in the scenarios that a stock broker can
+    /// run; repeatable. NAME labels its column, and PID is the local process whose CPU time
     /// is measured. Delays use TIMER_DELIVER_MS, which needs a 5.x broker or a proxy. Topics named
     /// rocketmq-timer-proxy-bench-... are created on its first broker and deleted afterwards.
     /// Lateness is computed from the broker's store time. The journal scenario needs exactly one
