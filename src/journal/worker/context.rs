@@ -16,7 +16,8 @@ use crate::journal::view::QueueView;
 use crate::metrics::journal::QueueMetrics;
 use crate::sync::Mutex;
 
-/// What every phase may use, with or without a connection. It has no state of a phase.
+/// What every phase may use, with or without a connection.
+/// The state that it reaches is shared with requests, and has its own locks.
 pub(super) struct QueueContext {
     pub(super) journal: Arc<JournalContext>,
     pub(super) queue: Arc<Queue>,

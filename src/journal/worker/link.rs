@@ -1,4 +1,4 @@
-//! A worker's connection to its queue. Code that does not get it cannot reach the broker.
+//! A worker's connection to its queue. Every read and append of the worker needs it.
 
 use std::sync::Arc;
 

@@ -42,17 +42,13 @@ impl SharedState {
             update(standby);
         }
     }
-
-    pub(super) fn update_tenure(&self, update: impl FnOnce(&mut TenureState)) {
-        self.update(|it| update(it.tenure_mut()));
-    }
 }
 
 #[derive(Debug, Clone, Default)]
 pub(in crate::journal) struct QueueState {
     /// Not part of the phase: it keeps its value until the next phase has made progress.
     pub role: Role,
-    phase: PhaseState,
+    pub(super) phase: PhaseState,
     pub problem: Option<Problem>,
     /// The topic does not exist or was retired, so no other proxy has its messages.
     pub is_unused: bool,
@@ -67,7 +63,7 @@ pub(in crate::journal) struct QueueState {
 
 /// The start and the end of a tenure each reset these fields.
 #[derive(Debug, Clone, Copy)]
-enum PhaseState {
+pub(super) enum PhaseState {
     Standby(StandbyState),
     Tenure(TenureState),
 }
@@ -206,23 +202,6 @@ impl QueueState {
     /// Whether this proxy is a standby, and has no sign that the owner has stopped.
     pub(in crate::journal) fn may_have_running_owner(&self) -> bool {
         self.standby().is_some_and(|it| !it.is_abandoned)
-    }
-
-    pub(super) fn tenure_mut(&mut self) -> &mut TenureState {
-        match &mut self.phase {
-            PhaseState::Tenure(tenure) => tenure,
-            PhaseState::Standby(_) => panic!("the worker has a tenure that its state lacks"),
-        }
-    }
-
-    pub(super) fn begin_tenure(&mut self) {
-        self.phase = PhaseState::Tenure(TenureState::default());
-        self.is_unused = false;
-        self.has_name_conflict = false;
-    }
-
-    pub(super) fn end_tenure(&mut self) {
-        self.phase = PhaseState::default();
     }
 
     /// Call it with the last valid header.

@@ -21,6 +21,7 @@ use self::load::Load;
 use self::rewrite::RewriteProgress;
 use super::roster::Successor;
 use super::standby::Standby;
+use super::state::{PhaseState, QueueState, SharedState, TenureState};
 use crate::journal::header::{Base, EntryHeader};
 use crate::journal::owner_state::OwnerState;
 use crate::journal::view::{LastEntry, QueueView};
@@ -116,5 +117,32 @@ impl Tenure {
 
     fn is_own_entry(&self, header: &EntryHeader) -> bool {
         self.state.writer_of(header).is_some()
+    }
+}
+
+// These are private to this module, so that a standby cannot change a tenure's published state.
+
+impl SharedState {
+    fn update_tenure(&self, update: impl FnOnce(&mut TenureState)) {
+        self.update(|it| update(it.tenure_mut()));
+    }
+}
+
+impl QueueState {
+    fn tenure_mut(&mut self) -> &mut TenureState {
+        match &mut self.phase {
+            PhaseState::Tenure(tenure) => tenure,
+            PhaseState::Standby(_) => panic!("the worker has a tenure that its state lacks"),
+        }
+    }
+
+    fn begin_tenure(&mut self) {
+        self.phase = PhaseState::Tenure(TenureState::default());
+        self.is_unused = false;
+        self.has_name_conflict = false;
+    }
+
+    fn end_tenure(&mut self) {
+        self.phase = PhaseState::default();
     }
 }

@@ -129,7 +129,7 @@ fn log_claim(ctx: &QueueContext, messages: u64, previous: Option<&EntryHeader>, 
             broker,
             messages,
             "the journal is incomplete, so messages may be missing; if the former owner's data \
-                 directory exists, start a proxy on it"
+             directory exists, start a proxy on it"
         );
     }
 }
