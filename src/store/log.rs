@@ -11,7 +11,6 @@ pub(super) mod scan;
 pub(super) mod segment;
 pub(super) mod segment_allocator;
 pub(super) mod segment_index;
-pub(super) mod segment_keys;
 pub(super) mod segments;
 pub(super) mod start_marker;
 pub(super) mod tail;

@@ -8,6 +8,7 @@ pub(super) mod bulk_lookup;
 pub(super) mod history;
 pub(super) mod key_index;
 pub(super) mod key_progress;
+mod log_key_index;
 mod log_lookup;
 pub(super) mod open_files;
 pub(super) mod page;
@@ -27,11 +28,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use self::history::{History, HistoryMatches, HistoryQuery};
 use self::key_index::{KeyIndex, NotReady};
 use self::key_progress::ProgressCache;
+use self::log_key_index::{ActiveKeyIndex, SealedIndexCache};
 use self::page::LookupJob;
 use super::error::HoldError;
 use super::far::FarOwnership;
 use super::key_hash::{key_hash, split_keys, unique_key_hash};
-use super::log::segment_keys::ActiveKeyIndex;
 use super::lookup_hashes::LookupHashes;
 use super::marks::Mark;
 use super::message::{Held, Lsn, TimerId};
@@ -215,6 +216,7 @@ pub(super) struct Finder {
     pub(super) files: RecordFiles,
     queue: Arc<CommitQueue>,
     active_index: Arc<ActiveKeyIndex>,
+    sealed_indexes: Arc<SealedIndexCache>,
     pub(super) key_index: Arc<KeyIndex>,
     pub(super) history: Arc<History>,
     far: Weak<FarOwnership>,
@@ -244,6 +246,7 @@ impl Finder {
             files,
             queue,
             active_index: Arc::default(),
+            sealed_indexes: Arc::default(),
             key_index: Arc::default(),
             history: Arc::new(history),
             far,

@@ -17,12 +17,10 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use fixedbitset::FixedBitSet;
 
-use super::segment_keys::SealedKeyIndex;
 use crate::clock::EpochMs;
 use crate::disk::{access, temporary};
 use crate::store::data_dir::DataDir;
@@ -95,14 +93,11 @@ pub(crate) struct Segment {
     pub(crate) rescheduled: AtomicBool,
     /// The records that a lookup need not read. Takes about 128 KiB for a segment of 64 MiB.
     completed: Mutex<FixedBitSet>,
-    /// Built by the first lookup after the segment is sealed.
-    pub(crate) key_index: Mutex<Option<Arc<SealedKeyIndex>>>,
 }
 
 impl Segment {
     fn new(seq: SegmentSeq, path: PathBuf, file: File) -> Self {
-        let (rescheduled, completed, key_index) = Default::default();
-        Self { seq, path, file, rescheduled, completed, key_index }
+        Self { seq, path, file, rescheduled: AtomicBool::new(false), completed: Mutex::default() }
     }
 
     /// Creates segment `seq`: reserves its blocks, then syncs the header and the directory.

@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
+use super::log_key_index::SealedKeyIndex;
 use super::{Finder, LookupError, OnCorrupt, corrupt_record, lookup_io_error};
 use crate::store::encoding::u32_at;
 use crate::store::log::record::{HEADER_LEN, RecordCodec};
 use crate::store::log::scan::contents_of;
 use crate::store::log::segment::Segment;
-use crate::store::log::segment_keys::SealedKeyIndex;
 use crate::store::message::{Held, Lsn, TimerId};
 
 /// A position that stays readable even if its segment is removed.
@@ -139,15 +139,15 @@ impl Finder {
 
     /// Returns the key hashes of a sealed segment.
     fn sealed_index(&self, segment: &Segment) -> io::Result<Arc<SealedKeyIndex>> {
-        // Concurrent lookups wait for one build, which may read the whole segment.
-        let mut cached = segment.key_index.lock();
-        if let Some(index) = &*cached {
-            return Ok(Arc::clone(index));
-        }
-        let contents = match self.files.segments.unindexed(segment.seq) {
-            Some(contents) => contents,
-            None => Arc::new(contents_of(&self.files.dir, segment, None)?),
+        let files = &self.files;
+        let build = || {
+            let contents = match files.segments.unindexed(segment.seq) {
+                Some(contents) => contents,
+                None => Arc::new(contents_of(&files.dir, segment, None)?),
+            };
+            Ok(SealedKeyIndex::of(&contents))
         };
-        Ok(Arc::clone(cached.insert(Arc::new(SealedKeyIndex::of(&contents)))))
+        let exists = |seq| files.segments.get(seq).is_some();
+        self.sealed_indexes.get_or_build(segment.seq, build, exists)
     }
 }

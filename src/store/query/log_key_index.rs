@@ -2,12 +2,14 @@
 //! because most stores are never queried.
 
 use std::collections::{BTreeSet, HashMap};
+use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::segment::SegmentSeq;
-use super::segment_index::SegmentContents;
-use super::segments::Segments;
+use crate::store::log::segment::SegmentSeq;
+use crate::store::log::segment_index::SegmentContents;
+use crate::store::log::segments::Segments;
 use crate::sync::{Mutex, MutexGuard};
 
 /// Messages of the active segment indexed per lock acquisition, which blocks the writer.
@@ -93,6 +95,42 @@ fn merge_sorted(lists: impl Iterator<Item = impl Iterator<Item = u32>>, limit: u
 
 fn contains(sorted: &[u32], offset: u64) -> bool {
     u32::try_from(offset).is_ok_and(|offset| sorted.binary_search(&offset).is_ok())
+}
+
+/// Caches the indexes of the sealed segments that have been searched.
+#[derive(Debug, Default)]
+pub(crate) struct SealedIndexCache {
+    indexes: Mutex<HashMap<SegmentSeq, Arc<SealedKeyIndex>>>,
+    /// Serializes builds. Concurrent lookups need the same index, and a build may read a whole
+    /// segment.
+    building: Mutex<()>,
+}
+
+impl SealedIndexCache {
+    fn get(&self, seq: SegmentSeq) -> Option<Arc<SealedKeyIndex>> {
+        self.indexes.lock().get(&seq).cloned()
+    }
+
+    /// After a build, evicts the indexes of removed segments.
+    pub(crate) fn get_or_build(
+        &self,
+        seq: SegmentSeq,
+        build: impl FnOnce() -> io::Result<SealedKeyIndex>,
+        exists: impl Fn(SegmentSeq) -> bool,
+    ) -> io::Result<Arc<SealedKeyIndex>> {
+        if let Some(index) = self.get(seq) {
+            return Ok(index);
+        }
+        let _building = self.building.lock();
+        if let Some(index) = self.get(seq) {
+            return Ok(index);
+        }
+        let index = Arc::new(build()?);
+        let mut indexes = self.indexes.lock();
+        indexes.retain(|seq, _| exists(*seq));
+        indexes.insert(seq, Arc::clone(&index));
+        Ok(index)
+    }
 }
 
 fn topics(contents: &SegmentContents, from: usize) -> Vec<Bytes> {
