@@ -18,6 +18,7 @@ mod cleanup;
 mod cluster;
 mod compat;
 mod environment;
+mod http_cancels;
 mod ledger;
 mod load_generator;
 mod machine;

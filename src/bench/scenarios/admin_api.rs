@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
-use super::cancel::cancel_all;
 use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
+use crate::bench::http_cancels::cancel_all;
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::{Workload, unique_key};
 use crate::bench::options::Shape;

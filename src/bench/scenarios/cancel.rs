@@ -1,11 +1,9 @@
 //! Cancel rates beside the hold rate, with many pending messages and 32 requests in flight.
 
 mod deployment;
-mod http_cancels;
 mod reused_key;
 
 use self::deployment::Deployment;
-pub(super) use self::http_cancels::{cancel_all, cancel_path, check_cancelled};
 use super::alternate;
 use crate::bench::environment::{BenchContext, DATA_DIR, Subject};
 use crate::bench::options::Options;

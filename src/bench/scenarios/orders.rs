@@ -9,8 +9,8 @@ mod schedule;
 use std::path::{Path, PathBuf};
 
 use super::alternate;
-use super::cancel::{cancel_all, cancel_path};
 use crate::bench::environment::{BenchContext, DATA_DIR};
+use crate::bench::http_cancels::{cancel_all, cancel_path};
 use crate::bench::ledger::SortedTimes;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::{Mix, Shape};

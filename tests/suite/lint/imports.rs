@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 50] = [
+const STORE: [&str; 51] = [
     "error",
     "message",
     "marks",
@@ -48,6 +48,7 @@ const STORE: [&str; 50] = [
     "check",
     "completion_waiters",
     "handle",
+    "totals",
     "removal",
     "cancel_reschedule",
     "cancels",

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
-use super::http_cancels::{cancel_all, cancel_path};
 use crate::bench::environment::{BenchContext, Testbed};
+use crate::bench::http_cancels::{cancel_all, cancel_path};
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;

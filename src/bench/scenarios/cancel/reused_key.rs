@@ -2,9 +2,9 @@
 
 use anyhow::ensure;
 
-use super::http_cancels::{cancel_path, check_cancelled};
 use crate::bench::admin_client::AdminConn;
 use crate::bench::environment::{BenchContext, DATA_DIR, PROXY, TOPIC};
+use crate::bench::http_cancels::{cancel_path, check_cancelled};
 use crate::bench::ledger::SortedTimes;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;

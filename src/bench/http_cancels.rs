@@ -16,7 +16,7 @@ use crate::clock::{Clock, SystemClock};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Cancels the one pending message at each path. Returns the latencies in nanoseconds.
-pub(in crate::bench) fn cancel_all(
+pub(super) fn cancel_all(
     admin: SocketAddr,
     paths: impl Iterator<Item = String>,
     in_flight: usize,
@@ -57,12 +57,12 @@ async fn cancel(
 
 const INCOMPLETE: &str = "\"complete\":false";
 
-pub(in crate::bench) fn cancel_path(topic: &str, key: &str) -> String {
+pub(super) fn cancel_path(topic: &str, key: &str) -> String {
     format!("{}?topic={topic}&key={key}", path::TIMERS)
 }
 
 /// Fails unless the response reports exactly one message, which will never be delivered.
-pub(in crate::bench) fn check_cancelled(response: &str) -> anyhow::Result<()> {
+pub(super) fn check_cancelled(response: &str) -> anyhow::Result<()> {
     ensure!(response.contains("\"complete\":true"), "the cancel is incomplete: {response:.500}");
     check_outcome(response)
 }
