@@ -380,10 +380,12 @@ fn a_search_reads_only_the_blocks_that_the_index_names() {
         let index = &fixture.store.shared.finder.key_index;
         index.locate_cancels(&[]).indexed.values().sum::<u64>() > 9_999 * 56
     };
-    wait_until("the index", || {
-        fixture.clock.advance(ROUND_INTERVAL / 10);
-        is_indexed(&fixture)
-    });
+    // The index leaves a small remainder unindexed, so it must get all records at once.
+    fixture.flush_to_slots(0);
+    fixture.close();
+    fs::remove_dir_all(dir.path().join("keys")).unwrap();
+    fixture = StoreFixture::open(options(dir.path()));
+    wait_until("the index", || is_indexed(&fixture));
     block_on(fixture.store.add_cancels(vec![record(10_000)])).unwrap();
     fixture.close();
 
