@@ -64,11 +64,15 @@ impl Peers {
         if !self.is_enabled() || self.own_state.load().host.parse::<IpAddr>().is_ok() {
             return;
         }
-        // A peer may have returned since the last round.
+        // A peer may have returned since the last round. One that has not responded may be at an
+        // address that this proxy does not know yet.
         let (deadline, earlier) = (since_boot() + NAME_CACHE_TIME, self.states());
-        let is_settled =
-            |it: Arc<PeerStates>| !Arc::ptr_eq(&it, &earlier) && it.moved_hosts.is_empty();
-        tracing::info!("serving for up to {NAME_CACHE_TIME:?}, if a peer has a new address");
+        let is_settled = |it: Arc<PeerStates>| {
+            !Arc::ptr_eq(&it, &earlier) && it.is_complete && it.moved_hosts.is_empty()
+        };
+        tracing::info!(
+            "serving for up to {NAME_CACHE_TIME:?}, while a peer is missing or has a new address"
+        );
         while !is_settled(self.states()) && since_boot() < deadline {
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
@@ -151,4 +155,29 @@ impl Peers {
 /// `host` may have a port.
 fn is_loopback(host: &str) -> bool {
     ["127.", "[::1]", "localhost"].iter().any(|prefix| host.starts_with(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stop_waits_while_a_peer_is_missing_or_has_moved() {
+        let dir = tempfile::tempdir().unwrap();
+        let (names, admin) = (vec!["pod:9878".to_owned()], ([127, 0, 0, 1], 0).into());
+        let (disk, network) = Default::default();
+        let peers =
+            Peers::new(names, admin, &disk, dir.path(), 1, network, Box::new(|| None)).unwrap();
+        let mut stop = std::pin::pin!(peers.await_name_caches());
+        let mut ends_after_round = async |is_complete, moved_hosts| {
+            peers.states.store(Arc::new(PeerStates { is_complete, moved_hosts, ..<_>::default() }));
+            timeout(Duration::from_secs(2), &mut stop).await.is_ok()
+        };
+        assert!(!ends_after_round(true, vec![]).await, "this round has preceded the stop");
+        assert!(!ends_after_round(false, vec![]).await);
+        assert!(!ends_after_round(true, vec!["pod".to_owned()]).await);
+        assert!(ends_after_round(true, vec![]).await);
+    }
 }
