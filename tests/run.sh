@@ -46,10 +46,10 @@ Before a release:
   examples*    10 min  So do the commands and code blocks of the other pages. Takes a binary.
   kubernetes*  10 min  The Helm chart and the image survive an upgrade and a lost volume, and serve clients
                        behind NAT. Takes a binary.
-  vm*          20 min  In a QEMU guest, power cuts lose nothing, and Docker and a kubelet run the image. Takes a binary.
+  vm*          30 min  In a QEMU guest, power cuts lose nothing, and Docker and a kubelet run the image. Takes a binary.
   portable*            The release runs without libraries, with the system calls of Linux 3.10. Takes a
                        tarball, or builds one.
-  aarch64      20 min  The package for ARM delivers under qemu-user, also from a directory of x86-64. Takes a tarball.
+  aarch64      30 min  The package for ARM delivers under qemu-user, also from a directory of x86-64. Takes a tarball.
   openapi       1 min  A Java client that is generated from the OpenAPI document can cancel a message.
 TEXT
 }
