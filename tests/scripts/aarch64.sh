@@ -56,6 +56,7 @@ serve "$native"
 for delay in 10m 5h 300d; do
     "$native" send --namesrv "$LISTEN" --topic Orders --delay "$delay" --keys "order-$delay"
 done
+await compgen -G "$WORK/data/far/*.slot"
 stop_process "$!"
 "$WORK/arm" verify "$WORK/data"
 serve "$WORK/arm"
