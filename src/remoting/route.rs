@@ -318,10 +318,13 @@ fn read_replicas<'a>(
     found: &mut Vec<(BrokerId, Text<'a>)>,
 ) -> Result<(), RouteError> {
     let BrokerData { name, cluster, replicas, .. } = broker_data(reader)?;
-    let name = name.ok_or_else(|| RouteError("broker entry has no brokerName".to_owned()))?;
+    let mut addresses = Vec::new();
     for (id, address) in replicas {
         let address = address.ok_or_else(|| RouteError("broker address is null".to_owned()))?;
-        let id = parse_id(&id)?;
+        addresses.push((parse_id(&id)?, address));
+    }
+    let name = name.ok_or_else(|| RouteError("broker entry has no brokerName".to_owned()))?;
+    for (id, address) in addresses {
         found.push((BrokerId { cluster: cluster.clone(), name: name.clone(), id }, address));
     }
     Ok(())
