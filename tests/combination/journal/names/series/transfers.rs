@@ -114,3 +114,32 @@ fn a_series_is_reassigned_although_it_is_always_due_soon() {
         other.read_topic(TOPIC).iter().any(|it| due_of(it) > after_next_ms)
     });
 }
+
+#[test]
+fn status_names_a_series_that_is_held_twice_and_a_registration_replaces_both() {
+    let mut run = Stepped::new(Test::new(Setup::default()));
+    run.test.start(A);
+    run.test.start(B);
+    run.register(A, NAME);
+    // The proxies are not peers yet, so the import cannot know that the series is still running.
+    let exported = run.test.group.members[A].endpoint.export(TOPIC);
+    assert_eq!(run.test.group.members[B].endpoint.import(&exported), ["held"]);
+    for side in [A, B] {
+        run.test.group.stop(side);
+    }
+    run.test.start_peers();
+    run.test.sender = NamedSender::new(&run.test.group);
+
+    run.set_hour(1);
+    await_condition("the condition", || {
+        let status = run.test.group.api(A, "GET", "status", "").body;
+        status.contains("series-duplicated") && status.contains(NAME)
+    });
+    assert_eq!(run.delivered_hours(NAME), [1, 1]);
+
+    run.register(A, NAME);
+    run.await_due(2);
+    run.deliver(2);
+    assert_eq!(run.delivered_hours(NAME), [1, 1, 2]);
+    assert_eq!(run.test.metric(A, "store_pending") + run.test.metric(B, "store_pending"), 1);
+}
