@@ -61,12 +61,14 @@ impl Peers {
 
     /// Waits until this proxy's clients could switch to any peer.
     pub(crate) async fn await_name_caches(&self) {
-        if !self.is_enabled() || self.own_state.load().host.parse::<IpAddr>().is_ok() {
+        let (deadline, earlier) = (since_boot() + NAME_CACHE_TIME, self.states());
+        let has_name = |it: &PeerState| it.host.parse::<IpAddr>().is_err();
+        let uses_names = has_name(&self.own_state.load()) || earlier.responses.iter().any(has_name);
+        if !self.is_enabled() || !uses_names {
             return;
         }
         // A peer may have returned since the last round. One that has not responded may be at an
         // address that this proxy does not know yet.
-        let (deadline, earlier) = (since_boot() + NAME_CACHE_TIME, self.states());
         let is_settled = |it: Arc<PeerStates>| {
             !Arc::ptr_eq(&it, &earlier) && it.is_complete && it.moved_hosts.is_empty()
         };
