@@ -120,7 +120,7 @@ impl Tenure {
     }
 }
 
-// These are private to this module, so that a standby cannot change a tenure's published state.
+// These are private to this module, because only a tenure may change its published state.
 
 impl SharedState {
     fn update_tenure(&self, update: impl FnOnce(&mut TenureState)) {
