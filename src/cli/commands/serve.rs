@@ -212,7 +212,8 @@ pub(crate) struct ServeArgs {
     lame_duck: Duration,
 
     /// After --lame-duck, how long to wait for in-flight requests before closing connections, up to
-    /// 1h. The supervisor's stop timeout must cover both periods.
+    /// 1h. The supervisor's stop timeout must cover both periods, and 65s more if the proxies
+    /// advertise host names.
     #[arg(
         long,
         value_name = "DURATION",

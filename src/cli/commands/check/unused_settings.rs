@@ -10,7 +10,7 @@ use crate::cli::stray_environment;
 use crate::config::Settings;
 use crate::config::adoption::Mode;
 
-/// `TimeoutStopSec` of the packaged unit.
+/// `TimeoutStopSec` of the packaged unit, less the 65 s for which a stop may wait for a peer.
 const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
 const JOURNAL_FLAGS: [&str; 6] = [
     "wait-for-peers",
@@ -60,7 +60,7 @@ pub(super) fn check_combinations(report: &CheckReport, settings: &Settings, sour
         let limit = UNIT_STOP_TIMEOUT.as_secs();
         report.warn(
             "--lame-duck and --grace",
-            format!("systemd kills the proxy after {limit} s, unless you raise TimeoutStopSec"),
+            format!("the systemd unit allows {limit} s for them, unless you raise TimeoutStopSec"),
         );
     }
     check_topics(report, settings);
