@@ -139,6 +139,8 @@ pub(crate) enum Encryption {
 pub(crate) struct PeerStates {
     pub(crate) responses: Vec<PeerState>,
     pub(crate) moved_hosts: Vec<String>,
+    /// A peer has advertised a host name, in this round or an earlier one.
+    pub(crate) has_host_names: bool,
     /// Whether every peer has responded.
     pub(crate) is_complete: bool,
     /// False until the first round has ended.

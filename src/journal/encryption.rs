@@ -70,7 +70,7 @@ mod tests {
             responses,
             is_complete: !peers.is_empty(),
             is_known: true,
-            moved_hosts: Vec::new(),
+            ..PeerStates::default()
         });
         this.state()
     }

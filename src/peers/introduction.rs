@@ -49,6 +49,7 @@ impl Peers {
         hosts.retain(|(host, _)| *host != introduction.host);
         self.states.store(Arc::new(PeerStates {
             moved_hosts: moves.update(&hosts, since_boot()),
+            has_host_names: moves.has_seen_names(),
             responses: states.into_iter().map(|(state, _)| state).collect(),
             is_complete: fan_out.unanswered().is_empty(),
             is_known: true,
@@ -62,9 +63,8 @@ impl Peers {
     /// Waits until this proxy's clients could switch to any peer.
     pub(crate) async fn await_name_caches(&self) {
         let (deadline, earlier) = (since_boot() + NAME_CACHE_TIME, self.states());
-        let has_name = |it: &PeerState| it.host.parse::<IpAddr>().is_err();
-        let uses_names = has_name(&self.own_state.load()) || earlier.responses.iter().any(has_name);
-        if !self.is_enabled() || !uses_names {
+        let has_own_name = self.own_state.load().host.parse::<IpAddr>().is_err();
+        if !self.is_enabled() || !(has_own_name || earlier.has_host_names) {
             return;
         }
         // A peer may have returned since the last round. One that has not responded may be at an
@@ -165,13 +165,30 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn a_stop_waits_while_a_peer_is_missing_or_has_moved() {
-        let dir = tempfile::tempdir().unwrap();
+    fn peers_of(host: &str, dir: &tempfile::TempDir) -> Peers {
         let (names, admin) = (vec!["pod:9878".to_owned()], ([127, 0, 0, 1], 0).into());
         let (disk, network) = Default::default();
         let peers =
             Peers::new(names, admin, &disk, dir.path(), 1, network, Box::new(|| None)).unwrap();
+        peers.own_state.store(Arc::new(PeerState { host: host.to_owned(), ..<_>::default() }));
+        peers
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_proxy_with_an_ip_address_waits_only_for_a_peer_with_a_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let peers = peers_of("192.0.2.1", &dir);
+        for has_host_names in [false, true] {
+            peers.states.store(Arc::new(PeerStates { has_host_names, ..<_>::default() }));
+            let waits = timeout(Duration::from_secs(2), peers.await_name_caches()).await.is_err();
+            assert_eq!(waits, has_host_names);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stop_waits_while_a_peer_is_missing_or_has_moved() {
+        let dir = tempfile::tempdir().unwrap();
+        let peers = peers_of("other-pod", &dir);
         let mut stop = std::pin::pin!(peers.await_name_caches());
         let mut ends_after_round = async |is_complete, moved_hosts| {
             peers.states.store(Arc::new(PeerStates { is_complete, moved_hosts, ..<_>::default() }));

@@ -40,6 +40,10 @@ impl MoveDetector {
         }
         self.0.iter().filter(|it| now < it.1.cached_until).map(|it| it.0.clone()).collect()
     }
+
+    pub(super) fn has_seen_names(&self) -> bool {
+        !self.0.is_empty()
+    }
 }
 
 #[cfg(test)]
@@ -56,5 +60,15 @@ mod tests {
         assert_eq!(moved("10.0.0.2:9878", 10), ["pod"]);
         assert_eq!(moved("10.0.0.2:9878", 74), ["pod"]);
         assert!(moved("10.0.0.2:9878", 75).is_empty());
+    }
+
+    #[test]
+    fn a_name_is_remembered_while_its_peer_is_missing() {
+        let mut detector = MoveDetector::default();
+        detector.update(&[("192.0.2.1", "192.0.2.1:9878")], Duration::ZERO);
+        assert!(!detector.has_seen_names());
+        detector.update(&[("pod", "10.0.0.1:9878")], Duration::ZERO);
+        detector.update(&[], Duration::ZERO);
+        assert!(detector.has_seen_names());
     }
 }
