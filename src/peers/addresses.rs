@@ -98,6 +98,10 @@ impl PeerAddresses {
         processes.drain(..processes.len().saturating_sub(MAX_PROCESSES));
     }
 
+    pub(super) fn has_responded(&self, address: SocketAddr, process: &String) -> bool {
+        self.responders.get(&address).is_some_and(|it| it.processes.contains(process))
+    }
+
     pub(super) fn set_store(&self, address: SocketAddr, store: Option<String>) {
         self.responders.entry(address).and_modify(|it| it.store = store);
     }

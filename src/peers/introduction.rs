@@ -106,9 +106,18 @@ impl Peers {
     ) -> Result<(), WrongServer> {
         let Introduction { store, process, host, .. } = introduction;
         let known = || self.members.all().remove(&store);
-        let is_reached = || known().is_some_and(|it| !self.is_suspect(it.address));
+        // A peer can restart at a new address before any request has failed at the old one.
+        let may_have_left = |it: &Member| {
+            it.address != address && !self.addresses.has_responded(it.address, &process)
+        };
+        let is_reached =
+            || known().is_some_and(|it| !self.is_suspect(it.address) && !may_have_left(&it));
         if !self.is_enabled() || store == self.store || is_reached() {
             return Ok(());
+        }
+        if let Some(member) = known().filter(may_have_left) {
+            // The old address may be silent, and a suspect gets the shorter ping.
+            self.suspects.entry(member.address).or_default();
         }
         let name = known().map_or_else(|| format!("{host}:{}", address.port()), |it| it.name);
         let ((name, live), ()) =
@@ -161,9 +170,11 @@ fn is_loopback(host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::timeout;
+    use tokio::net::TcpListener;
+    use tokio::time::{Instant, timeout};
 
     use super::*;
+    use crate::api::status::Live;
 
     fn peers_of(host: &str, dir: &tempfile::TempDir) -> Peers {
         let (names, admin) = (vec!["pod:9878".to_owned()], ([127, 0, 0, 1], 0).into());
@@ -172,6 +183,52 @@ mod tests {
             Peers::new(names, admin, &disk, dir.path(), 1, network, Box::new(|| None)).unwrap();
         peers.own_state.store(Arc::new(PeerState { host: host.to_owned(), ..<_>::default() }));
         peers
+    }
+
+    async fn start_peer(store: &'static str, process: &'static str) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let headers = [(header::STORE, store), (header::PROCESS, process)];
+        let respond = async move || (headers, axum::Json(Live::default()));
+        let router = axum::Router::new().fallback(respond);
+        tokio::spawn(axum::serve(listener, router).into_future());
+        address
+    }
+
+    /// The addresses that requests go to, after the peer at `old` has introduced itself from `new`.
+    async fn candidates_after_restart(old: SocketAddr, new: SocketAddr) -> Vec<SocketAddr> {
+        let dir = tempfile::tempdir().unwrap();
+        let peers = Arc::new(Peers { names: vec![old.to_string()], ..peers_of("pod", &dir) });
+        let (store, stopped) = ("b".to_owned(), "stopped".to_owned());
+        let member = Member { address: old, name: old.to_string(), journal: None };
+        // Without brokers to compare, only a member is trusted.
+        peers.members.insert("c", &"other".to_owned(), member.clone());
+        peers.members.insert(&store, &stopped, member);
+        peers.addresses.record(old, &stopped, Instant::now());
+        peers.addresses.set_store(old, Some(store.clone()));
+        let (process, host) = ("restarted".to_owned(), "other-pod".to_owned());
+        let introduction = Introduction { store, process, admin: new.to_string(), host };
+        peers.accept_introduction(introduction, new).await.unwrap();
+        peers.candidates().await.0.iter().map(|it| it.client.address).collect()
+    }
+
+    #[tokio::test]
+    async fn a_restarted_peer_is_used_at_its_new_address_before_a_request_fails() {
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let new = start_peer("b", "restarted").await;
+        assert_eq!(candidates_after_restart(silent.local_addr().unwrap(), new).await, [new]);
+    }
+
+    #[tokio::test]
+    async fn a_restarted_peer_with_two_addresses_keeps_the_configured_one() {
+        let (old, new) = (start_peer("b", "restarted").await, start_peer("b", "restarted").await);
+        assert_eq!(candidates_after_restart(old, new).await, [old]);
+    }
+
+    #[tokio::test]
+    async fn a_restarted_peer_is_found_when_another_proxy_has_its_old_address() {
+        let (old, new) = (start_peer("c", "other").await, start_peer("b", "restarted").await);
+        assert_eq!(candidates_after_restart(old, new).await, [old, new]);
     }
 
     #[tokio::test(start_paused = true)]
