@@ -61,7 +61,7 @@ main() {
     if [[ -n $ONLY ]]; then
         cp "$SCRATCH/$ONLY.json" "$OUT"
     else
-        local chart=${OUT%.md}.svg reports=("$SCRATCH"/{orders,sustained,hold,journal,steady,storm,mixed,relay,cancel,pending,names}.json)
+        local chart=${OUT%.md}.svg reports=("$SCRATCH"/{orders,sustained,hold,journal,storm,mixed,relay,cancel,pending,names}.json)
         jq --slurp --raw-output --arg chart "${chart##*/}" --from-file "$ROOT/benches/report.jq" "${reports[@]}" >"$OUT"
         jq --slurp --raw-output --from-file "$ROOT/benches/chart.jq" "${reports[@]}" >"$chart"
     fi
@@ -76,6 +76,7 @@ measure_unreplicated() {
     start_all
     warm_up --target "$NEW_NAME=$NEW_AT" --target "$SYNC_NAME=$SYNC_AT" --target "$OLD_NAME=$OLD_AT"
     measure hold hold "${HOLD[@]}" --target "$SYNC_NAME=$SYNC_AT" --target "$NEW_NAME=$NEW_AT"
+    # This warms up the deliveries. The report does not use it.
     measure steady steady "${STEADY[@]}" --target "$NEW_NAME=$NEW_AT" --target "$BOTH_NAME=$BOTH_AT"
     measure storm storm "${STORM[@]}" --target "$NEW_NAME=$NEW_AT" --target "$BOTH_NAME=$BOTH_AT"
     measure mixed mixed "${MIXED[@]}" --target "$BOTH_NAME=$BOTH_AT" --target "$UNBATCHED_NAME=$UNBATCHED_AT"
@@ -131,8 +132,8 @@ parse_options() {
     NAMES=(--messages 3000)
     WARM=(--slice 7s)
     HOLD=("${pairs[@]}" --shapes '4x64,1x32,1x1')
-    # A turn must outlast the 15 s that a round of the far thread may wait.
-    SUSTAINED=(--runs 7 --messages 1000000)
+    # With nine pairs, the interval tolerates one outlier.
+    SUSTAINED=(--runs 9 --messages 1000000)
     STEADY=(--runs 2 --slice 3s)
     # A burst takes seconds, so it gets seven pairs, or one run if it has no ratio.
     STORM=(--runs 1 --slice 2s --messages 50000)
@@ -252,6 +253,8 @@ warm_up() {
 # measure NAME ARGUMENTS...: to NAME.json, which is also kept with the logs; tables and progress are shown.
 measure() {
     say "After $(seconds_since "$BEGAN_MS") s: bench ${*:2}"
+    # Otherwise the disk would still be writing or discarding the data of the last scenario.
+    sync --file-system "$SCRATCH"
     bench "${@:2}" --json >"$SCRATCH/$1.json"
     cp "$SCRATCH/$1.json" "$CACHE/logs/bench-$1.json"
     jq --exit-status 'all(.bars[:2][]; .met)' "$SCRATCH/$1.json" >/dev/null || fail "a proxy delivered a message early or not at all"

@@ -35,6 +35,7 @@ measure_mix() {
     [[ $* != *--duration* ]] || duration=()
     measure mix orders --mix "$2" --rate "$3" --body 512B "${duration[@]}" "${@:4}"
     jq --arg setup "$1" '.parts.orders[].setup = $setup' "$SCRATCH/mix.json" >>"$SCRATCH/mixes.json"
+    cp "$SCRATCH/mixes.json" "$CACHE/logs/bench-mixes.json"
 }
 
 # measure_warm_mix SETUP RATE TARGET [ARGUMENT...]: after the broker's JVM has compiled the code for this load.

@@ -29,13 +29,14 @@ def interval: if . then "\(.[0] | significant) to \(.[1] | significant)" else "â
 def ratios:
     "| Comparison | Ratio | 95% interval | Pairs | Control |", "|---|---|---|---|---|",
     (.[] | select(.pairs)
-        | "| \(.what) | \(.seen | significant) | \(.interval | interval) | \(.pairs) | \(.control.interval | interval) |"),
+        | "| \(.what | sub("^hold rate"; "peak hold rate")) | \(.seen | significant) | \(.interval | interval) | \(.pairs) | \(.control.interval | interval) |"),
     "";
 
 def orders:
     def times($name): [.[$name + ("_p50", "_p99", "_p999", "_most") + "_ms"].median | if . >= 10 then round else places(1) end | short] | join(" / ");
     "## Steady order timeouts", "",
     "Named orders of 512 bytes arrive at a fixed rate. Nine in ten are cancelled after 2 to 40 s, and the others are delivered.",
+    "A row has a stub broker unless it names a stock one, and starts empty unless it names pending messages.",
     "Times are in milliseconds: p50 / p99 / p99.9 / maximum.", "",
     "| Setup | Load | Refused | Holds | Cancels | Control | p99 lateness; of a direct send |", "|---|---|---|---|---|---|---|",
     (.[] | "| \(.setup) | \(.case | sub(" orders a second"; "/s")) | " + (.figures
@@ -44,10 +45,11 @@ def orders:
     "- The control is one hold without a name for every four orders, on the same connections. It is due in 30 minutes.",
     "- Of the cancelled orders, 20% are due in 4 minutes, 70% in 30 minutes and 10% within a year. In a wide mix, half are due in 4 minutes and half within a year.",
     "- In a run of over 4 minutes, one order in twenty is slow. It is cancelled after seven eighths of its timeout, or delivered after 4 minutes.",
+    "- Cancels that would fall after the end of a run are not sent. So a run of 60 s cancels only six orders in ten.",
     "- A latency counts from the time for which the request was scheduled. Each row is one run.",
     "- With the stub broker, the proxy's clock is set so that a checkpoint falls into the middle of the run.",
     "- Slow disks are modelled by `benches/slow_disk.c`, which delays syncs but not reads. They have 3,000 IOPS and 100 MB/s. The hard disk has 150 IOPS and 8 ms per sync.",
-    "- The stock broker gets cancels by unique key, and delays of up to two days. It responds before it syncs, and delivers up to a second early.", "";
+    "- Stock 5.5.0 gets cancels by unique key, and delays of up to two days. It responds before it syncs, and delivers up to a second early.", "";
 
 def other_results:
     def figure($scenario; $subject; $name): [.[$scenario][] | select(.subject == $subject)][0].figures[$name].median | short;
@@ -114,26 +116,26 @@ def journal:
       | table("In flight"; "accepted_per_s")),
   "Seconds until the last message of a burst is stored by the broker:", "",
   ($parts.mixed | table("Burst"; "last_after_s")),
-  ($parts.cancel // empty | cancel),
-  ($parts.names // empty | names),
-  ($parts.journal // empty | journal),
+  ($parts.cancel | cancel),
+  ($parts.names | names),
+  ($parts.journal | journal),
   ($parts | other_results),
   "## Where the proxy is behind", "",
-  ($bars | map(select(.target and .verdict == "missed") | .why // empty) | distinct | "- \(.[])"),
+  ($bars | map(select((.what | contains("hold rate")) and .interval and .interval[1] < 1) | .why // empty) | distinct | "- \(.[])"),
   "- At the peak rate, a cancel is slower than at a stock 5.5.0, which neither looks the message up nor syncs before it responds.",
   "- Plain sends are slower than on a direct connection, because they take one more hop.", "",
   "## Method", "",
-  "`benches/compare.sh` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`.", "",
+  "`benches/compare.sh --long` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`.", "",
   "- Machine: \(.machine.cpu), \(.machine.cores) cores, \(.machine.memory_mib / 1024 | round) GiB, Linux \(.machine.kernel). Brokers, proxy and load generator share it, over loopback.",
-  "- \"proxy\" is the static binary of the packages, version \(.version), with `--flush sync` and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
-  "- \"stock 5.3.3\" has default settings and acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers are warmed up first.",
-  "- Subjects take turns, and each round reverses their order. A turn lasts 250 ms, or one burst. The next one begins when the subject is idle, or after 2 s. So rates are peak rates, and periodic work can fall into another subject's turn.",
+  "- \"proxy\" is the static binary of the packages, version \(.version), with `--flush sync`, no scrubbing and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
+  "- \"stock 5.3.3\" has the default flush mode, so it acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers have a heap of 2 GiB and commit log files of 64 MiB, and are warmed up first.",
+  "- Subjects take turns, and each round reverses their order. A turn lasts 250 ms, or one burst. The next one begins when the subject is idle, or after 2 s. So these rates are peak rates, and periodic work can fall into another subject's turn.",
   "- A ratio is the median of the rounds' ratios, and its interval comes from the sign test. A pair is discarded if its steal times differ by over five points, unless fewer than six would remain.",
   "- The control compares two consecutive turns of one subject. Thirty pairs grow to at most 45 until its interval includes 1 and is within 10% of it.",
   "- An interval covers the noise within one run. A ratio can also shift with the host's load between runs.",
-  "- The sustained rate is no peak rate: its long turns include the background work done meanwhile. Each turn has a new proxy.",
-  "- Bursts and sustained turns take seconds, so they get only seven pairs.",
+  "- A sustained turn is long, so its rate includes the background work done meanwhile. Each turn has a new proxy, and its messages share one due time.",
+  "- Bursts and sustained turns take seconds, so they get only seven and nine pairs.",
   "- Bursts without a ratio, pending messages, names and takeovers are measured once. Bodies have 1 KiB unless stated.",
   "- A direct send has no delay and bypasses the proxy, during the same run. Its lateness is that of the machine and the broker.",
-  "- An early or missing message fails the run. Lateness at a stock broker comes from its store time, in whole milliseconds.",
+  "- Where messages are delivered, the run fails if the proxy delivers one early or not at all. Lateness at a stock broker comes from its store time, in whole milliseconds.",
   (.notes[] | "- Note: \(.)")
