@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all, ready};
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::task::{unconstrained, yield_now};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -203,7 +203,12 @@ impl TimerService {
         };
         let confirmation = match change {
             Ok(confirmation) => confirmation,
-            Err(cause) => return ready(Ok(rejected(cause))).boxed(),
+            // A record outlives its message, and the broker of its journal queue may be gone.
+            Err(cause) => {
+                let state =
+                    move |is_pending| if is_pending { rejected(cause) } else { TimerState::Ended };
+                return self.store.is_pending(record).map_ok(state).err_into().boxed();
+            }
         };
         let maybe_sent = self.maybe_sent_before_start(record.lsn, &record.held.hold);
         let state = |success| {

@@ -9,7 +9,7 @@ use crate::journal::{A, B, TOPIC};
 use crate::model::Model;
 use crate::raw_http;
 use crate::runner::TIMEOUT;
-use crate::scenario::{Fault, Setup};
+use crate::scenario::{Fault, HOUR, Setup};
 use crate::wire::request::SEND;
 use crate::wire::response::BUSY;
 
@@ -216,4 +216,23 @@ fn a_removed_broker_does_not_block_a_later_takeover() {
         assert_eq!(test.producer.cancel(B, By::UniqueKey, message), "never");
     }
     test.await_not_found(B);
+}
+
+#[test]
+fn a_removed_broker_does_not_block_the_reschedule_of_its_former_messages() {
+    for history in ["--history=0s", "--history=1h"] {
+        let mut test = Test::quick();
+        test.group.flags(A).push(history.into());
+        let other = test.start_with_two_brokers();
+        test.producer.broker = Some("broker-b".into());
+        let message = test.hold();
+        test.force_redirect("broker-b", "broker-a");
+        let log = || test.group.process(A).log();
+        poll_until(TIMEOUT, log, || log().contains("dropped the empty journal").then_some(()));
+        test.broker.remove_other_broker();
+        other.crash();
+        test.group.stop(A);
+        test.start_owner();
+        assert_eq!(test.producer.reschedule(A, message, HOUR), "moved", "{history}");
+    }
 }
