@@ -167,7 +167,7 @@ fn synchronous_brokers_and_their_proxies_are_restarted() {
     let roles = ["brokerRole=SYNC_MASTER", "brokerId=1\nbrokerRole=SLAVE"];
     let nodes = [BROKER_A, BROKER_B].map(|name| roles.map(|role| servers.add(name, role)));
     servers.start(nodes.as_flattened());
-    restart_replicated(servers, "sync", &nodes[0]);
+    restart_replicated(servers, ["sync", "sync"], &nodes[0]);
 }
 
 #[test]
@@ -217,15 +217,17 @@ fn dledger_brokers_and_their_proxies_are_restarted() {
         (0..size).map(add).collect::<Vec<_>>()
     });
     servers.start(&nodes.concat());
-    restart_replicated(servers, "dledger", &nodes[0]);
+    // A group of one has no replica.
+    restart_replicated(servers, ["dledger", "none"], &nodes[0]);
 }
 
-fn restart_replicated(servers: Servers, replication: &str, replicas: &[NodeId]) {
+fn restart_replicated(servers: Servers, [replication, of_b]: [&str; 2], replicas: &[NodeId]) {
     // A master waits 5 s for a slave, so a short lease would cause takeovers.
     let mut site = Site::with_lease(servers, DEFAULT_LEASE);
-    site.expected_conditions.clear();
+    site.expected_conditions.retain(|_| of_b == "none");
     site.start_pair();
     assert_eq!(site.queue(A, A, BROKER_A)["replication"], replication);
+    assert_eq!(site.queue(A, A, BROKER_B)["replication"], of_b);
     site.event(&format!("rolling restarts of the proxies, {replication}"), |site| {
         site.roll(Disk::Kept);
         site.roll(Disk::Empty);
