@@ -63,7 +63,7 @@ pub(crate) const SHORT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_4
 /// While a request is in flight, the peer is pinged, to tell a slow request from a frozen process.
 const PING_INTERVAL: Duration = Duration::from_millis(100);
 const PING_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_100);
-/// The ping timeout for an address in [`Peers::suspects`].
+/// The ping timeout for a peer whose last request failed, or that may have left its address.
 const SUSPECT_PING_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(400);
 
 /// The current token for requests that the proxy makes on its own.
@@ -79,8 +79,7 @@ pub(crate) struct Peers {
     pub(crate) members: Arc<PeerMembers>,
     pub(crate) verifier: Arc<PeerVerifier>,
     addresses: PeerAddresses,
-    /// The addresses whose last request has failed, or that a restarted peer may have left. The
-    /// value says whether the wrong server responds there.
+    /// The addresses whose last request has failed, and whether the wrong server responds there.
     suspects: DashMap<SocketAddr, Option<WrongServer>>,
     /// Why each peer gave no valid response in the last synchronization.
     failures: Mutex<BTreeMap<String, String>>,

@@ -12,7 +12,7 @@ use super::compat::{OutdatedPeers, update_outdated};
 use super::members::Member;
 use super::moves::{MoveDetector, NAME_CACHE_TIME};
 use super::resolution::Resolution;
-use super::{PING_TIMEOUT, Peers};
+use super::{Candidate, PING_TIMEOUT, Peers, SUSPECT_PING_TIMEOUT};
 use crate::api::client::{ClientError, Request, Response, WrongServer};
 use crate::api::peers::{Introduction, PeerState, PeerStates};
 use crate::api::{header, path};
@@ -106,22 +106,17 @@ impl Peers {
     ) -> Result<(), WrongServer> {
         let Introduction { store, process, host, .. } = introduction;
         let known = || self.members.all().remove(&store);
+        let is_reached = || known().is_some_and(|it| !self.is_suspect(it.address));
         // A peer can restart at a new address before any request has failed at the old one.
-        let may_have_left = |it: &Member| {
+        let former = known().filter(|it| {
             it.address != address && !self.addresses.has_responded(it.address, &process)
-        };
-        let is_reached =
-            || known().is_some_and(|it| !self.is_suspect(it.address) && !may_have_left(&it));
-        if !self.is_enabled() || store == self.store || is_reached() {
+        });
+        if !self.is_enabled() || store == self.store || (is_reached() && former.is_none()) {
             return Ok(());
         }
-        if let Some(member) = known().filter(may_have_left) {
-            // The old address may be silent, and a suspect gets the shorter ping.
-            self.suspects.entry(member.address).or_default();
-        }
         let name = known().map_or_else(|| format!("{host}:{}", address.port()), |it| it.name);
-        let ((name, live), ()) =
-            tokio::join!(self.ping_new_address(address, name), self.ping_all());
+        let ((name, live), has_left) =
+            tokio::join!(self.ping_new_address(address, name), self.has_left(former, &store));
         if live.as_ref().is_err_and(|err| err.wrong_server() == Some(WrongServer::OtherCluster))
             || self.verifier.is_foreign(&process)
         {
@@ -132,12 +127,28 @@ impl Peers {
             self.verifier.add_unverified(&store, &process);
         }
         // A new peer may hold messages, so it counts even if it cannot be reached.
-        if known().is_none() || (responds_there && !is_reached()) {
+        if known().is_none() || (responds_there && (has_left || !is_reached())) {
             let journal = known().and_then(|it| it.journal);
             self.members.insert(&store, &process, Member { address, name, journal });
             self.ping_all().await;
         }
         Ok(())
+    }
+
+    /// Whether `store` no longer responds at its `former` address. It still does if the peer has two
+    /// addresses, or if the new process runs on a copy of its directory. Then all peers are pinged.
+    async fn has_left(self: &Arc<Self>, former: Option<Member>, store: &String) -> bool {
+        if let Some(Member { address, name, .. }) = former {
+            let client = self.verifier.client(address, &name);
+            let peer = Candidate { client, is_configured: true };
+            let live =
+                self.send(&peer, &Request::get(path::LIVE), SUSPECT_PING_TIMEOUT.get()).await;
+            if live.is_none_or(|it| it.header(header::STORE).as_ref() != Some(store)) {
+                return true;
+            }
+        }
+        self.ping_all().await;
+        false
     }
 
     /// Also returns the name that TLS has verified. A certificate may list only a name in `--peers`,
@@ -199,12 +210,12 @@ mod tests {
     async fn candidates_after_restart(old: SocketAddr, new: SocketAddr) -> Vec<SocketAddr> {
         let dir = tempfile::tempdir().unwrap();
         let peers = Arc::new(Peers { names: vec![old.to_string()], ..peers_of("pod", &dir) });
-        let (store, stopped) = ("b".to_owned(), "stopped".to_owned());
+        let (store, earlier) = ("b".to_owned(), "earlier".to_owned());
         let member = Member { address: old, name: old.to_string(), journal: None };
         // Without brokers to compare, only a member is trusted.
         peers.members.insert("c", &"other".to_owned(), member.clone());
-        peers.members.insert(&store, &stopped, member);
-        peers.addresses.record(old, &stopped, Instant::now());
+        peers.members.insert(&store, &earlier, member);
+        peers.addresses.record(old, &earlier, Instant::now());
         peers.addresses.set_store(old, Some(store.clone()));
         let (process, host) = ("restarted".to_owned(), "other-pod".to_owned());
         let introduction = Introduction { store, process, admin: new.to_string(), host };
@@ -222,6 +233,12 @@ mod tests {
     #[tokio::test]
     async fn a_restarted_peer_with_two_addresses_keeps_the_configured_one() {
         let (old, new) = (start_peer("b", "restarted").await, start_peer("b", "restarted").await);
+        assert_eq!(candidates_after_restart(old, new).await, [old]);
+    }
+
+    #[tokio::test]
+    async fn a_copy_of_its_directory_does_not_displace_a_running_peer() {
+        let (old, new) = (start_peer("b", "earlier").await, start_peer("b", "restarted").await);
         assert_eq!(candidates_after_restart(old, new).await, [old]);
     }
 
