@@ -226,13 +226,16 @@ fn a_removed_broker_does_not_block_the_reschedule_of_its_former_messages() {
         let other = test.start_with_two_brokers();
         test.producer.broker = Some("broker-b".into());
         let message = test.hold();
-        test.force_redirect("broker-b", "broker-a");
+        test.group.api(A, "PUT", "redirects?from=broker-b&to=broker-a&permanent=true", "");
         let log = || test.group.process(A).log();
         poll_until(TIMEOUT, log, || log().contains("dropped the empty journal").then_some(()));
         test.broker.remove_other_broker();
         other.crash();
         test.group.stop(A);
         test.start_owner();
-        assert_eq!(test.producer.reschedule(A, message, HOUR), "moved", "{history}");
+        // Code 0 shows that the target's queue is writable.
+        test.producer.broker = None;
+        test.hold();
+        assert_eq!(test.producer.try_reschedule(A, message, HOUR), "moved", "{history}");
     }
 }
