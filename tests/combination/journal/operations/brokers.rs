@@ -226,12 +226,19 @@ fn restart_replicated(servers: Servers, [replication, of_b]: [&str; 2], replicas
     let mut site = Site::with_lease(servers, DEFAULT_LEASE);
     site.expected_conditions.retain(|_| of_b == "none");
     site.start_pair();
-    assert_eq!(site.queue(A, A, BROKER_A)["replication"], replication);
-    assert_eq!(site.queue(A, A, BROKER_B)["replication"], of_b);
+    // An expected condition names no broker, so each one is checked here.
+    let assert_replication = |site: &Site| {
+        for side in [A, B] {
+            assert_eq!(site.queue(side, side, BROKER_A)["replication"], replication);
+            assert_eq!(site.queue(side, side, BROKER_B)["replication"], of_b);
+        }
+    };
+    assert_replication(&site);
     site.event(&format!("rolling restarts of the proxies, {replication}"), |site| {
         site.roll(Disk::Kept);
         site.roll(Disk::Empty);
     });
+    assert_replication(&site);
     site.event(&format!("rolling restart of a broker's replicas, {replication}"), |site| {
         for node in replicas.iter().rev() {
             site.restart_broker(*node, |_| {});
@@ -240,4 +247,5 @@ fn restart_replicated(servers: Servers, [replication, of_b]: [&str; 2], replicas
         }
         site.restart_both(Disk::Empty);
     });
+    assert_replication(&site);
 }
