@@ -115,8 +115,18 @@ impl Peers {
             return Ok(());
         }
         let name = known().map_or_else(|| format!("{host}:{}", address.port()), |it| it.name);
-        let ((name, live), has_left) =
-            tokio::join!(self.ping_new_address(address, name), self.has_left(former, &store));
+        let check_former = async {
+            let has_moved = match former {
+                Some(former) => !self.responds_at(former, &store).await,
+                None => false,
+            };
+            if !has_moved {
+                self.ping_all().await;
+            }
+            has_moved
+        };
+        let ((name, live), has_moved) =
+            tokio::join!(self.ping_new_address(address, name), check_former);
         if live.as_ref().is_err_and(|err| err.wrong_server() == Some(WrongServer::OtherCluster))
             || self.verifier.is_foreign(&process)
         {
@@ -127,7 +137,7 @@ impl Peers {
             self.verifier.add_unverified(&store, &process);
         }
         // A new peer may hold messages, so it counts even if it cannot be reached.
-        if known().is_none() || (responds_there && (has_left || !is_reached())) {
+        if known().is_none() || (responds_there && (has_moved || !is_reached())) {
             let journal = known().and_then(|it| it.journal);
             self.members.insert(&store, &process, Member { address, name, journal });
             self.ping_all().await;
@@ -135,20 +145,13 @@ impl Peers {
         Ok(())
     }
 
-    /// Whether `store` no longer responds at its `former` address. It still does if the peer has two
-    /// addresses, or if the new process runs on a copy of its directory. Then all peers are pinged.
-    async fn has_left(self: &Arc<Self>, former: Option<Member>, store: &String) -> bool {
-        if let Some(Member { address, name, .. }) = former {
-            let client = self.verifier.client(address, &name);
-            let peer = Candidate { client, is_configured: true };
-            let live =
-                self.send(&peer, &Request::get(path::LIVE), SUSPECT_PING_TIMEOUT.get()).await;
-            if live.is_none_or(|it| it.header(header::STORE).as_ref() != Some(store)) {
-                return true;
-            }
-        }
-        self.ping_all().await;
-        false
+    /// Whether `store` still responds at its `former` address. It does if the peer has two
+    /// addresses, or if the new process runs on a copy of its directory.
+    async fn responds_at(self: &Arc<Self>, former: Member, store: &String) -> bool {
+        let client = self.verifier.client(former.address, &former.name);
+        let peer = Candidate { client, is_configured: true };
+        let live = self.send(&peer, &Request::get(path::LIVE), SUSPECT_PING_TIMEOUT.get()).await;
+        live.is_some_and(|it| it.header(header::STORE).as_ref() == Some(store))
     }
 
     /// Also returns the name that TLS has verified. A certificate may list only a name in `--peers`,
