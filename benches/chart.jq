@@ -10,7 +10,7 @@ map(.bars[] | select(.pairs))
       | "<path d='M\(x) 22V\($height - 8)' stroke='\(if . == 1 then "#555" else "#ddd" end)'/>",
         "<text x='\(x)' y='16' text-anchor='middle'>\(.)</text>"),
   (to_entries[] | (20 * .key + 36) as $y | .value
-      | "<text x='505' y='\($y + 4)' text-anchor='end'>\(.what | sub("^hold rate"; "peak hold rate") | @html)</text>",
+      | "<text x='505' y='\($y + 4)' text-anchor='end'>\(.what | @html)</text>",
         (.interval // empty | "<path d='M\(.[0] | x) \($y)H\(.[1] | x)' stroke='#0969da' stroke-width='2'/>"),
         "<circle cx='\(.seen | x)' cy='\($y)' r='3' fill='#0969da'/>"),
   "</svg>"

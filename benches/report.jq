@@ -29,7 +29,7 @@ def interval: if . then "\(.[0] | significant) to \(.[1] | significant)" else "â
 def ratios:
     "| Comparison | Ratio | 95% interval | Pairs | Control |", "|---|---|---|---|---|",
     (.[] | select(.pairs)
-        | "| \(.what | sub("^hold rate"; "peak hold rate")) | \(.seen | significant) | \(.interval | interval) | \(.pairs) | \(.control.interval | interval) |"),
+        | "| \(.what) | \(.seen | significant) | \(.interval | interval) | \(.pairs) | \(.control.interval | interval) |"),
     "";
 
 def orders:
