@@ -35,7 +35,7 @@ usage() {
 		a quiet machine. Elsewhere each ratio has an interval, and noise only widens it.
 
 		  --quick         small sizes, 8 minutes: to see that it works, not for its figures
-		  --long          also run the order mix for 40 minutes: 110 in total, with 30 GiB of free disk space
+		  --long          also run the order mix for 40 minutes; the whole run then needs 110 minutes and 30 GiB of disk space
 		  --only PART     measure only that part, and write its JSON report to --out, which is then required
 		  --binary FILE   measure this binary instead of building the static one of the packages
 		  --out FILE      another file for the report
