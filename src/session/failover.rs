@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use socket2::SockRef;
 use tokio::io::AsyncReadExt;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::frame_tracker::FrameTracker;
 use crate::net::stream::MaybeTlsStream;
@@ -28,8 +28,10 @@ use crate::sync::Mutex;
 const EMPTY_FRAME: [u8; 4] = [0; 4];
 /// One for each queue of a consumer. Further ones wait for the client's timeout.
 const MAX_LONG_POLLS: usize = 4096;
-/// Time for a consumer to send the polls that follow its last responses.
-const NEXT_POLL_DELAY: Duration = Duration::from_millis(50);
+/// A close reads polls for at least this long. It loses the sends that arrive meanwhile.
+const MIN_POLL_WAIT: Duration = Duration::from_millis(50);
+/// The longest wait for the poll that follows a response. A busy consumer can take over 100 ms.
+const NEXT_POLL_DELAY: Duration = Duration::from_millis(400);
 /// Time for a load balancer to notice that this proxy is stopping.
 const HEALTH_CHECK_DELAY: Duration = Duration::from_secs(5);
 /// Clients send a heartbeat every 30 s.
@@ -41,18 +43,16 @@ pub(super) struct Failover {
     is_java: OnceLock<bool>,
     /// The opaques of the long polls in flight. `None` if the client has never sent one.
     long_polls: Mutex<Option<HashSet<i32>>>,
+    /// For each response that no further poll has followed, until when one is expected.
+    poll_deadlines: Mutex<Vec<Instant>>,
     /// Whether relaying has ended between two frames, so that further ones can be written.
     is_drained: AtomicBool,
 }
 
 impl Failover {
     pub(super) fn new(peers: Arc<Peers>) -> Self {
-        Self {
-            peers,
-            is_java: OnceLock::new(),
-            long_polls: Mutex::new(None),
-            is_drained: false.into(),
-        }
+        let (is_java, long_polls, poll_deadlines, is_drained) = Default::default();
+        Self { peers, is_java, long_polls, poll_deadlines, is_drained }
     }
 
     pub(super) fn record_language(&self, serialize: SerializeType, header: &[u8]) {
@@ -62,6 +62,8 @@ impl Failover {
 
     pub(super) fn on_request(&self, peek: HeaderPeek) {
         if peek.expects_response() && request::LONG_POLLS.contains(&peek.code) {
+            // The latest, so that the deadline for a queue that the consumer has given up expires.
+            self.poll_deadlines.lock().pop();
             let mut polls = self.long_polls.lock();
             let polls = polls.get_or_insert_default();
             if polls.len() < MAX_LONG_POLLS {
@@ -73,8 +75,9 @@ impl Failover {
     pub(super) fn on_response(&self, peek: HeaderPeek) {
         if peek.is_response()
             && let Some(polls) = &mut *self.long_polls.lock()
+            && polls.remove(&peek.opaque)
         {
-            polls.remove(&peek.opaque);
+            self.poll_deadlines.lock().push(Instant::now() + NEXT_POLL_DELAY);
         }
     }
 
@@ -109,12 +112,14 @@ impl Failover {
         self.long_polls.lock().is_some()
     }
 
-    /// Reads requests without relaying them.
+    /// Reads requests without relaying them, until a poll has followed each recent response.
     async fn collect_long_polls(&self, client: &mut MaybeTlsStream) -> io::Result<()> {
-        let (mut tracker, mut buffer) = (FrameTracker::default(), Vec::with_capacity(4096));
-        while client.split().0.read_buf(&mut buffer).await? > 0 {
-            tracker.advance(&buffer, |peek, _| self.on_request(peek));
-            buffer.clear();
+        let (mut tracker, mut bytes) = (FrameTracker::default(), Vec::with_capacity(4096));
+        let min_end = Instant::now() + MIN_POLL_WAIT;
+        let end = || self.poll_deadlines.lock().last().map_or(min_end, |it| min_end.max(*it));
+        while timeout_at(end(), client.split().0.read_buf(&mut bytes)).await.unwrap_or(Ok(0))? > 0 {
+            tracker.advance(&bytes, |peek, _| self.on_request(peek));
+            bytes.clear();
         }
         Ok(())
     }
@@ -150,4 +155,75 @@ impl Failover {
 pub(super) async fn keep_registered(upstream: MaybeTlsStream, mut stopping: Stopping) {
     timeout(NEXT_HEARTBEAT, stopping.reached(Stage::Draining)).await.ok();
     drop(upstream);
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::disk::Disk;
+    use crate::peers::PeerNetwork;
+
+    fn failover() -> Failover {
+        let network = PeerNetwork {
+            tls: None,
+            brokers: Arc::default(),
+            namesrv: vec![],
+            namesrv_options: <_>::default(),
+        };
+        let (admin, dir) = (([127, 0, 0, 1], 0).into(), tempfile::tempdir().unwrap());
+        let scope = Box::new(|| None);
+        let peers = Peers::new(vec![], admin, &Disk::default(), dir.path(), 1, network, scope);
+        Failover::new(peers.unwrap().into())
+    }
+
+    fn poll(opaque: i32) -> Command {
+        let mut poll = Command::request(request::PULL_MESSAGE, &[], Bytes::new());
+        poll.header.opaque = opaque;
+        poll
+    }
+
+    /// Lets the broker respond to a poll.
+    fn complete(failover: &Failover, poll: &Command) {
+        FrameTracker::default().advance(&poll.encode(), |peek, _| failover.on_request(peek));
+        let response = poll.reply(response::SUCCESS, None).encode();
+        FrameTracker::default().advance(&response, |peek, _| failover.on_response(peek));
+    }
+
+    /// Returns how long the end of the requests takes, and the number of rejected polls.
+    async fn close(failover: &Failover, next_poll_after: Duration) -> (Duration, usize) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut server = listener.accept().await.unwrap().0.into();
+        failover.on_drained();
+        let start = Instant::now();
+        let next_poll = async {
+            sleep(next_poll_after).await;
+            client.write_all(&poll(2).encode()).await.unwrap();
+            pending().await
+        };
+        tokio::select! {
+            result = failover.end_requests(&mut server) => result.unwrap(),
+            () = next_poll => {}
+        }
+        let (elapsed, mut frames, mut rejected) = (start.elapsed(), Vec::new(), 0);
+        client.read_to_end(&mut frames).await.unwrap();
+        FrameTracker::default().advance(&frames, |_, _| rejected += 1);
+        (elapsed, rejected)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_close_waits_for_the_poll_that_follows_a_recent_response() {
+        let busy = failover();
+        complete(&busy, &poll(1));
+        assert_eq!(close(&busy, Duration::from_millis(200)).await.1, 1);
+
+        // This consumer has given its queue up.
+        let rebalanced = failover();
+        complete(&rebalanced, &poll(1));
+        sleep(NEXT_POLL_DELAY).await;
+        assert_eq!(close(&rebalanced, Duration::MAX).await, (MIN_POLL_WAIT, 0));
+    }
 }
