@@ -215,7 +215,9 @@ impl QueueContext {
     /// Each entry counts once, although a blocked worker keeps reading it.
     fn count_invalid(&self, offset: u64) {
         let mut diagnostics = self.queue.diagnostics.lock();
-        if diagnostics.invalid_entries > 0 && offset <= diagnostics.last_invalid_offset {
+        let is_counted =
+            diagnostics.invalid_entries > 0 && offset <= diagnostics.last_invalid_offset;
+        if is_counted || offset < diagnostics.first_counted_offset {
             return;
         }
         self.metrics.invalid_entries.inc();
