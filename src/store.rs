@@ -106,8 +106,8 @@ pub(crate) use self::query::scan::{MessagePage, PageOrder, Scan};
 pub(crate) use self::query::{KeyQuery, LookupError};
 pub use self::recovery::Recovery;
 pub(crate) use self::replication::{
-    CancelFallback, ChangeConfirmation, PageCheck, Replicated, ReplicatedCallback, Replicator,
-    StoredRecord, UnreplicatedCancels,
+    CancelFallback, ChangeConfirmation, HistorySearch, PageCheck, Replicated, ReplicatedCallback,
+    Replicator, StoredRecord, UnreplicatedCancels,
 };
 pub(crate) use self::topic_counts::{DueHistogram, TopicCount, TopicCounter};
 pub(crate) use self::totals::BrokerTotals;

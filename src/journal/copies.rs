@@ -5,6 +5,7 @@
 //! 'k' key ─► due time, length of the topic, topic, hash of each lookup key
 //! 'n' hash of a lookup key, key ─► nothing
 //! 'h' ring position ─► a tombstone record    't' hash of a transaction mark ─► acceptance time
+//! 'x' hash of a tombstone's id or key, ring position ─► nothing
 //! 'c' latest due time, key ─► the tombstone record of a cancel; a floor has its time for an id
 //! 'w' hash in the cancel record of a transaction ─► the time until which it is needed
 //! 's' ─► the checkpoint, as JSON             'o' ─► the overrides, as JSON
@@ -13,6 +14,7 @@
 //! The lookup keys of a message are its unique key and its message keys.
 
 mod checkpoint;
+mod history;
 mod index_entry;
 
 use std::collections::btree_map::Entry;
@@ -42,8 +44,6 @@ pub(super) const LOOKUP_KEYS: u8 = b'n';
 const TRANSACTIONS: u8 = b't';
 const WITHDRAWN_TRANSACTIONS: u8 = b'w';
 
-/// The latest tombstones become the history of a new owner.
-const MAX_TOMBSTONES: u64 = 1_000_000;
 /// Brokers stop checking a transaction back after about 15 minutes.
 const TRANSACTION_TTL_MS: i64 = 24 * 3_600_000;
 /// A transaction's short-lived record may overwrite its long-lived one, which lasts this much more.
@@ -151,8 +151,7 @@ impl Copies {
             if let Record::Tombstone(_, tombstone) = record
                 && has_details(tombstone)
             {
-                let position = self.tombstones.fetch_add(1, Ordering::Relaxed) % MAX_TOMBSTONES;
-                batch.put(&numbered(TOMBSTONES, position), encoded);
+                self.put_history(&mut batch, &tombstone.clone().into_foreign(key), encoded)?;
             }
             if let Record::Hold(_, hold) = record {
                 for mark in hold.keys.split(|it| *it == b' ').filter(|it| is_transaction_mark(it)) {

@@ -117,13 +117,14 @@ impl Loader {
         while let Err(err) = self.restore_overrides(&overrides).await {
             self.wait_after(&format!("cannot write steering.json: {err}")).await;
         }
-        let cancelled = self.cancelled_here().await?;
-        let messages = self.load_messages(&cancelled, requests);
+        self.load.is_searchable.store(true, Ordering::Release);
+        let messages = self.load_messages(requests);
+        // These steps take longer the more messages have completed, so they run beside the messages.
         let completions = async {
-            self.load_history().await?;
+            self.apply_cancels().await?;
             self.load_cancels().await?;
             self.load.has_cancels.store(true, Ordering::Release);
-            Ok(())
+            self.load_history().await
         };
         let flush = async {
             if !self.queue.is_own() {
@@ -140,20 +141,15 @@ impl Loader {
         Ok(())
     }
 
-    async fn load_messages(
-        &self,
-        cancelled: &CancelledCopies,
-        mut requests: mpsc::Receiver<LoadRequest>,
-    ) -> anyhow::Result<()> {
+    async fn load_messages(&self, mut requests: mpsc::Receiver<LoadRequest>) -> anyhow::Result<()> {
         // The ordered messages that are in the store before some of their predecessors.
         let mut out_of_order = BTreeSet::new();
         let deferred_until = Instant::now() + self.context.host.deferral.limit;
-        self.apply_cancels(cancelled, &mut out_of_order).await?;
         let (mut page, mut cursor) = self.copies().next_page(vec![MESSAGES]).await?;
         while let Some(last) = page.last().and_then(place_of) {
             let store_page = async {
-                self.serve(None, &mut requests, cancelled, &mut out_of_order).await?;
-                self.store_missing(page, cancelled).await
+                self.serve(None, &mut requests, &mut out_of_order).await?;
+                self.store_missing(page).await
             };
             let (stored, next) = join(store_page, self.copies().next_page(cursor)).await;
             (page, cursor) = stored.and(next)?;
@@ -162,7 +158,7 @@ impl Loader {
             self.keep_order(&out_of_order);
             while self.may_wait(&page, deferred_until) {
                 if let Ok(first) = timeout(POLL_INTERVAL, requests.recv()).await {
-                    self.serve(first, &mut requests, cancelled, &mut out_of_order).await?;
+                    self.serve(first, &mut requests, &mut out_of_order).await?;
                 }
             }
         }
@@ -187,15 +183,15 @@ impl Loader {
     }
 
     /// Completes the copies that this store has cancelled. The next owner would deliver them.
-    async fn apply_cancels(
-        &self,
-        cancelled: &CancelledCopies,
-        out_of_order: &mut BTreeSet<CopyPlace>,
-    ) -> anyhow::Result<()> {
-        let names = LookupHashes::new(cancelled.keys().map(|key| key.id), []);
+    async fn apply_cancels(&self) -> anyhow::Result<()> {
+        let keys = self.copies().run(|copies| copies.keys_if_few(MAX_SEARCHED_CANCELS)).await?;
+        let names = LookupHashes::new(self.cancels_of(keys).await?.keys().map(|it| it.id), []);
         let places = self.copies().run(move |copies| copies.find(&names, usize::MAX)).await?;
-        self.store_early(places, cancelled, out_of_order).await?;
-        self.load.advance_to(LoadStage::CancelsApplied);
+        // If there are too many to store early, the load stores all copies in order. Wait for that.
+        while self.load.request(places.clone()).await.is_err() {
+            sleep(RETRY_INTERVAL).await;
+        }
+        self.load.has_applied_cancels.store(true, Ordering::Release);
         Ok(())
     }
 
@@ -204,7 +200,6 @@ impl Loader {
         &self,
         first: Option<LoadRequest>,
         requests: &mut mpsc::Receiver<LoadRequest>,
-        cancelled: &CancelledCopies,
         out_of_order: &mut BTreeSet<CopyPlace>,
     ) -> anyhow::Result<()> {
         let others = std::iter::from_fn(|| requests.try_recv().ok()).take(MAX_WAITING_LOOKUPS);
@@ -216,7 +211,19 @@ impl Loader {
             self.load.load_all();
             return Ok(());
         }
-        self.store_early(places, cancelled, out_of_order).await
+        let places = Vec::from_iter(places);
+        let mut rest = &places[..];
+        while !rest.is_empty() {
+            let wanted = rest[..rest.len().min(MAX_PAGE_MESSAGES)].to_vec();
+            let page = self.copies().run(move |copies| copies.read(&wanted)).await?;
+            let (stored, later) = rest.split_at(page.len());
+            out_of_order.extend(page.iter().filter(|it| it.is_ordered()).filter_map(place_of));
+            self.keep_order(out_of_order);
+            self.store_missing(page).await?;
+            self.load.progress.lock().add_early(stored);
+            rest = later;
+        }
+        Ok(())
     }
 
     async fn add_predecessors(&self, places: &mut BTreeSet<CopyPlace>) -> anyhow::Result<()> {
@@ -234,27 +241,6 @@ impl Loader {
         Ok(())
     }
 
-    async fn store_early(
-        &self,
-        places: BTreeSet<CopyPlace>,
-        cancelled: &CancelledCopies,
-        out_of_order: &mut BTreeSet<CopyPlace>,
-    ) -> anyhow::Result<()> {
-        let places = Vec::from_iter(places);
-        let mut rest = &places[..];
-        while !rest.is_empty() {
-            let wanted = rest[..rest.len().min(MAX_PAGE_MESSAGES)].to_vec();
-            let page = self.copies().run(move |copies| copies.read(&wanted)).await?;
-            let (stored, later) = rest.split_at(page.len());
-            out_of_order.extend(page.iter().filter(|it| it.is_ordered()).filter_map(place_of));
-            self.keep_order(out_of_order);
-            self.store_missing(page, cancelled).await?;
-            self.load.progress.lock().add_early(stored);
-            rest = later;
-        }
-        Ok(())
-    }
-
     fn keep_order(&self, out_of_order: &BTreeSet<CopyPlace>) {
         let early_ms = out_of_order.first().map(|(due_ms, _)| *due_ms);
         let unloaded_from_ms = self.load.progress.lock().unloaded_from_ms();
@@ -263,15 +249,11 @@ impl Loader {
     }
 
     /// Stores the messages that the store has not got yet, or completes them in the queue.
-    async fn store_missing(
-        &self,
-        mut page: Vec<Record>,
-        cancelled: &CancelledCopies,
-    ) -> anyhow::Result<()> {
-        {
-            let progress = self.load.progress.lock();
-            page.retain(|record| place_of(record).is_some_and(|place| !progress.has(&place)));
-        }
+    async fn store_missing(&self, mut page: Vec<Record>) -> anyhow::Result<()> {
+        page.retain(|it| place_of(it).is_some_and(|place| !self.load.progress.lock().has(&place)));
+        let is_unchecked = !self.load.has_applied_cancels.load(Ordering::Acquire);
+        let unchecked = page.iter().filter_map(place_of).filter(|_| is_unchecked);
+        let cancelled = self.cancels_of(Some(unchecked.map(|(_, key)| key).collect())).await?;
         let mut holds = Vec::with_capacity(page.len());
         let mut tombstones = Vec::new();
         for record in page {
@@ -306,12 +288,13 @@ impl Loader {
             store.flush_history().await;
             (page, cursor) = self.copies().next_page(cursor).await?;
         }
-        self.load.is_searchable.store(true, Ordering::Release);
+        self.load.has_history.store(true, Ordering::Release);
         Ok(())
     }
 
-    async fn cancelled_here(&self) -> anyhow::Result<CancelledCopies> {
-        if self.copies().len() == 0 {
+    /// This store's cancels of these copies, or of all copies.
+    async fn cancels_of(&self, keys: Option<Vec<MessageKey>>) -> anyhow::Result<CancelledCopies> {
+        if keys.as_ref().is_some_and(Vec::is_empty) {
             return Ok(HashMap::new());
         }
         let copies = Arc::clone(self.copies());
@@ -319,7 +302,6 @@ impl Loader {
         let is_copied = move |record: &CancelRecord| {
             record.as_requested_cancel().is_some() && copies.contains(record.key).unwrap_or(true)
         };
-        let keys = self.copies().run(|copies| copies.keys_if_few(MAX_SEARCHED_CANCELS)).await?;
         let mut records = self.context.store().select_cancels(keys, Box::new(is_copied)).await?;
         // Put the latest cancel last: it has the most origins. Unconfirmed records sort first.
         records.sort_unstable_by_key(|record| (record.origins, !record.is_unconfirmed()));

@@ -30,8 +30,8 @@ use crate::overrides::{Listing, Overrides};
 use crate::store::KeyChange;
 use crate::store::{
     BrokerTotals, CancelFallback, CancelRecord, ChangeConfirmation, DueHistogram, Filter, Held,
-    HistoryRecord, LaneKey, LookupHashes, MessageKey, PageCheck, PageOrder, Replicated,
-    ReplicatedCallback, Replicator, Scan, StoredRecord, UnreplicatedCancels,
+    HistoryQuery, HistoryRecord, HistorySearch, LaneKey, LookupHashes, MessageKey, PageCheck,
+    PageOrder, Replicated, ReplicatedCallback, Replicator, Scan, StoredRecord, UnreplicatedCancels,
 };
 use crate::sync::Mutex;
 
@@ -444,6 +444,10 @@ impl Replicator for Queues {
 
     fn load_matches(&self, names: &dyn Fn() -> LookupHashes) -> Option<BoxFuture<'static, ()>> {
         self.loads.load_matches(names)
+    }
+
+    fn find_history(&self, query: &HistoryQuery) -> Option<HistorySearch> {
+        self.loads.find_history(query)
     }
 
     fn find_unreachable(

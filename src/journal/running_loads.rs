@@ -18,7 +18,10 @@ use tokio::time::timeout;
 use super::copies::{Copies, CopyPlace};
 use crate::clock::EpochMs;
 use crate::peers::Extent;
-use crate::store::{DueHistogram, Filter, Hold, LookupHashes, PageCheck, TopicCounter};
+use crate::store::{
+    DueHistogram, Filter, HistoryQuery, HistoryRecord, HistorySearch, Hold, LookupHashes,
+    PageCheck, TopicCounter,
+};
 use crate::sync::Mutex;
 use crate::util::slowdown::RequestTimeout;
 
@@ -32,6 +35,8 @@ const PAGE_WAIT: RequestTimeout = RequestTimeout::from_secs(2);
 const SPARE_MESSAGES: usize = 512;
 /// A bulk request with 100,000 names may find each message by its id and by its key.
 const MAX_MATCHES: usize = 400_000;
+/// A lookup reads at most this many tombstones, plus one per hash.
+const MAX_HISTORY_MATCHES: usize = 10_000;
 /// Each copy that is stored early takes about 50 bytes. At the limit, the load rejects further
 /// requests until it has caught up.
 const MAX_STORED_EARLY: usize = 1_000_000;
@@ -84,8 +89,6 @@ impl LoadProgress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LoadStage {
     Started,
-    /// The queue has a tombstone for each copy that the store has cancelled.
-    CancelsApplied,
     /// The load has reached a copy that is not due soon.
     Paused,
     /// The store has every copy.
@@ -97,8 +100,12 @@ pub(super) struct RunningLoad {
     pub(super) lane_broker: String,
     pub(super) copies: Arc<Copies>,
     pub(super) progress: Mutex<LoadProgress>,
-    /// Set once the store has the queue's overrides and history.
+    /// Set once the store has the queue's overrides.
     pub(super) is_searchable: AtomicBool,
+    /// The queue has a tombstone for each copy that the store has cancelled.
+    pub(super) has_applied_cancels: AtomicBool,
+    /// The store has the history of the queue.
+    pub(super) has_history: AtomicBool,
     /// The store has the cancel records of the queue.
     pub(super) has_cancels: AtomicBool,
     stage: Mutex<LoadStage>,
@@ -129,6 +136,8 @@ impl RunningLoad {
             remaining: copies.len().into(),
             copies,
             progress: Mutex::default(),
+            has_applied_cancels: false.into(),
+            has_history: false.into(),
             has_cancels: false.into(),
             is_searchable: AtomicBool::new(false),
             stage: Mutex::new(LoadStage::Started),
@@ -165,7 +174,7 @@ impl RunningLoad {
     pub(super) fn is_deferred(&self) -> bool {
         self.stage() == LoadStage::Paused
             && !self.wants_all()
-            && self.misses(Extent::Cancels).is_some()
+            && self.has_history.load(Ordering::Acquire)
             && self.misses(Extent::Overview).is_some()
     }
 
@@ -175,19 +184,31 @@ impl RunningLoad {
     }
 
     /// A failure only counts as a miss. The lookup proceeds: the store may have other matches.
-    async fn load_matches(&self, names: Arc<LookupHashes>) {
-        let name_count = names.ids.len().max(names.hashes.len());
+    async fn search<T: Default>(
+        &self,
+        name_count: usize,
+        search: impl Future<Output = anyhow::Result<T>>,
+    ) -> T {
         let wait = LOOKUP_WAIT.get() + Duration::from_millis(name_count as u64);
-        let result = timeout(wait, self.request_matches(names)).await;
-        if let Err(cause) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        timeout(wait, search).await.map_err(anyhow::Error::new).flatten().unwrap_or_else(|cause| {
             tracing::debug!(%cause, "cannot load the standby copies for a lookup");
             self.lookup_misses.fetch_add(1, Ordering::AcqRel);
-        }
+            T::default()
+        })
     }
 
-    async fn request_matches(&self, names: Arc<LookupHashes>) -> anyhow::Result<()> {
-        let places = self.copies.run(move |copies| copies.find(&names, MAX_MATCHES)).await?;
-        self.request(places).await
+    async fn load_matches(&self, names: Arc<LookupHashes>) {
+        let count = names.ids.len().max(names.hashes.len());
+        let places = self.copies.run(move |copies| copies.find(&names, MAX_MATCHES));
+        self.search(count, async { self.request(places.await?).await }).await;
+    }
+
+    /// Without hashes, the query lists the history, for which the index is of no use.
+    async fn find_history(self: Arc<Self>, hashes: Vec<u64>) -> Vec<HistoryRecord> {
+        self.list_misses.fetch_add(hashes.is_empty().into(), Ordering::AcqRel);
+        let count = hashes.len();
+        let find = move |it: &Copies| it.find_history(&hashes, MAX_HISTORY_MATCHES + count);
+        self.search(count, self.copies.run(find)).await
     }
 
     /// Loads the copies for one page. Returns the due time from which matches may be unloaded.
@@ -266,7 +287,7 @@ impl RunningLoad {
     }
 
     /// Returns once the load has stored these copies.
-    async fn request(&self, mut places: BTreeSet<CopyPlace>) -> anyhow::Result<()> {
+    pub(super) async fn request(&self, mut places: BTreeSet<CopyPlace>) -> anyhow::Result<()> {
         self.remove_stored(&mut places);
         if places.is_empty() {
             return Ok(());
@@ -320,6 +341,14 @@ impl RunningLoads {
             join_all(loads.iter().map(|load| load.load_matches(Arc::clone(&names)))).await;
         };
         Some(load_all.boxed())
+    }
+
+    /// See [`crate::store::Replicator::find_history`].
+    pub(super) fn find_history(&self, query: &HistoryQuery) -> Option<HistorySearch> {
+        let mut loads = Vec::clone(&self.0.load());
+        loads.retain(|load| !load.has_history.load(Ordering::Acquire));
+        let searches = Vec::from_iter(loads.into_iter().map(|it| it.find_history(query.hashes())));
+        (!searches.is_empty()).then(|| join_all(searches).map(|found| found.concat()).boxed())
     }
 
     /// See [`crate::store::Replicator::load_page`].
@@ -402,7 +431,8 @@ impl Drop for LoadRegistration {
     fn drop(&mut self) {
         let load = &self.load;
         // Set the flag before unregistering, because later lookups do not see the load.
-        load.is_abandoned.store(load.stage() < LoadStage::Stored, Ordering::Release);
+        let has_all = load.stage() == LoadStage::Stored && load.has_history.load(Ordering::Acquire);
+        load.is_abandoned.store(!has_all, Ordering::Release);
         self.all
             .rcu(|all| all.iter().filter(|it| !Arc::ptr_eq(it, load)).cloned().collect::<Vec<_>>());
     }

@@ -435,6 +435,9 @@ impl Store {
         query: HistoryQuery,
         limit: usize,
     ) -> Result<HistoryMatches, LookupError> {
+        if let Some(unloaded) = self.find_unloaded_history(&query) {
+            unloaded.await.iter().for_each(|record| self.insert_history(record));
+        }
         self.shared.finder.query_history(query, limit).await
     }
 

@@ -22,6 +22,7 @@ use super::query::scan::Filter;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback};
 use super::removal::REMINDER_RETENTION_MS;
+use super::replication::HistorySearch;
 use super::replication::{ChangeConfirmation, PageCheck, UnreplicatedCancels};
 use super::topic_counts::DueHistogram;
 use crate::clock::EpochMs;
@@ -58,6 +59,11 @@ impl Store {
         if let Some(load) = replicator.and_then(|it| it.load_matches(&names)) {
             load.await;
         }
+    }
+
+    /// See [`super::Replicator::find_history`].
+    pub(super) fn find_unloaded_history(&self, query: &HistoryQuery) -> Option<HistorySearch> {
+        self.shared.replicator.as_ref()?.find_history(query)
     }
 
     /// False for a stale copy, which lookups for a user's request must skip.

@@ -10,6 +10,7 @@ use super::handle::Store;
 use super::lookup_hashes::LookupHashes;
 use super::message::Lsn;
 use super::query::bulk_lookup::SoleMatch;
+use super::query::history::HistoryQuery;
 use super::query::key_progress::KeyProgress;
 use super::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
 use super::query::{Finder, Found, KeyQuery, LookupError, insert_latest};
@@ -102,6 +103,10 @@ impl Store {
         queries: Vec<KeyQuery>,
         history_until_ms: EpochMs,
     ) -> Result<Vec<SoleMatch>, LookupError> {
+        // The history's filters are incomplete then. This search is never started.
+        if self.find_unloaded_history(&HistoryQuery::default()).is_some() {
+            return Ok(queries.iter().map(|_| SoleMatch::Unknown).collect());
+        }
         // Fails until recovery has published the first checkpoint.
         if !self.shared.finder.key_index.latest()?.files.is_empty() {
             self.shared.finder.key_index.wait_caught_up().await?;

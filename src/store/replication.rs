@@ -15,10 +15,13 @@ use super::cancel_record::CancelRecord;
 use super::lookup_hashes::LookupHashes;
 use super::message::{Held, Hold, LaneKey, Lsn, TimerId};
 use super::message_key::MessageKey;
-use super::query::history::HistoryRecord;
+use super::query::history::{HistoryQuery, HistoryRecord};
 use super::query::scan::Filter;
 use super::topic_counts::DueHistogram;
 use crate::clock::EpochMs;
+
+/// See [`Replicator::find_history`].
+pub(crate) type HistorySearch = BoxFuture<'static, Vec<HistoryRecord>>;
 
 /// A written HOLD record, or a synced RESCHEDULE record.
 #[derive(Debug, Clone, Copy)]
@@ -121,6 +124,10 @@ pub(crate) trait Replicator: Send + Sync {
     /// Adds the messages with these names to the store, if a takeover has not loaded them yet.
     /// `None` unless a queue is being loaded.
     fn load_matches(&self, names: &dyn Fn() -> LookupHashes) -> Option<BoxFuture<'static, ()>>;
+
+    /// Finds the matches in the history that a takeover has not loaded yet. `None` if there is no
+    /// such history.
+    fn find_history(&self, query: &HistoryQuery) -> Option<HistorySearch>;
 
     /// Finds the ids and key hashes that may match a message in a queue without a running owner.
     /// `None` if this proxy does not respond for any such queue.

@@ -48,6 +48,9 @@ struct Checkpoint {
     position: ReplayPosition,
     messages: u64,
     tombstones: u64,
+    /// Releases up to 0.4.0 do not index the tombstones.
+    #[serde(default)]
+    has_history_index: bool,
     highest_ids: BTreeMap<u64, u64>,
 }
 
@@ -70,6 +73,9 @@ impl Copies {
             highest_ids: Mutex::new(checkpoint.highest_ids),
             position: Mutex::new(OwnerPosition::if_backfilled(&checkpoint.position.last.header)),
         });
+        if !checkpoint.has_history_index {
+            copies.index_history()?;
+        }
         Ok(Some(SavedCopies { copies, position: checkpoint.position, overrides }))
     }
 
@@ -113,6 +119,7 @@ impl Copies {
             position,
             messages,
             tombstones: self.tombstones.load(Ordering::Relaxed),
+            has_history_index: true,
             highest_ids: self.highest_ids.lock().clone(),
         };
         batch.put(CHECKPOINT, &serde_json::to_vec(&checkpoint)?);

@@ -10,11 +10,11 @@ use crate::journal::copies::{
     Copies, MESSAGES, ReplayPosition, ReplayUpdate, SavedCopies, TOMBSTONES, cancels_from,
 };
 use crate::journal::database::Database;
-use crate::journal::host::OnOpenError;
+use crate::journal::host::{OnOpenError, Table, TableBatch};
 use crate::journal::record::put_cancel;
 use crate::journal::view::LastEntry;
 use crate::overrides::Overrides;
-use crate::store::{CancelRecord, LookupHashes};
+use crate::store::{CancelRecord, HistoryQuery, LookupHashes};
 
 pub(super) fn create() -> (TempDir, Copies) {
     let dir = tempfile::tempdir().unwrap();
@@ -238,6 +238,65 @@ fn kept_copies_continue_where_they_were() {
     copies.keep().unwrap();
     drop(copies);
     assert!(reopen(&dir.path().join("db")).is_none());
+}
+
+/// The tombstone of a message whose only key has the hash `number`.
+fn completed(number: u64) -> Record {
+    let record = HistoryRecord { keys: vec![number], ..completion(Completion::Delivered) };
+    Record::Tombstone(key(number), record)
+}
+
+fn find_history(copies: &Copies, query: &HistoryQuery) -> Vec<TimerId> {
+    copies.find_history(&query.hashes(), 10).unwrap().iter().map(|it| it.ending.id).collect()
+}
+
+/// Closes the copies, and opens them after `edit` has changed their checkpoint and table.
+fn reopen_edited(
+    (dir, copies): (&TempDir, Copies),
+    edit: impl FnOnce(&mut serde_json::Value, &Database),
+) -> Arc<Copies> {
+    copies.keep().unwrap();
+    drop(copies);
+    let clock = Arc::new(ManualClock::new(NOW_MS));
+    let table = Database::open(dir.path().join("db"), clock, OnOpenError::Delete).unwrap();
+    let mut checkpoint = serde_json::from_slice(&table.get(b"s").unwrap().unwrap()).unwrap();
+    edit(&mut checkpoint, &table);
+    let mut batch = TableBatch::default();
+    batch.put(b"s", checkpoint.to_string().as_bytes());
+    table.write(batch).unwrap();
+    Copies::reopen(Box::new(table)).unwrap().unwrap().copies
+}
+
+#[test]
+fn a_tombstone_is_found_until_the_ring_replaces_it() {
+    let (dir, copies) = create();
+    apply_at(&copies, &[completed(1), completed(2)], 20, None);
+    let [first, second, third] = [1, 2, 3].map(|number| key(number).foreign_id());
+    assert_eq!(find_history(&copies, &HistoryQuery::new([second], [1, 3])), [first, second]);
+    assert!(copies.find_history(&[1, 2], 1).is_err());
+
+    let copies = reopen_edited((&dir, copies), |it, _| it["tombstones"] = 1_000_000.into());
+    apply(&copies, &[completed(3)]);
+    assert_eq!(find_history(&copies, &HistoryQuery::new([first], [1])), []);
+    assert_eq!(find_history(&copies, &HistoryQuery::new([], [2, 3])), [third, second]);
+}
+
+#[test]
+fn the_tombstones_of_release_0_4_0_are_indexed_when_they_are_opened() {
+    let (dir, copies) = create();
+    apply_at(&copies, &[completed(1), completed(2)], 20, None);
+    let copies = reopen_edited((&dir, copies), |checkpoint, table| {
+        checkpoint.as_object_mut().unwrap().remove("hasHistoryIndex").unwrap();
+        let mut batch = TableBatch::default();
+        let mut delete = |key: &[u8], _: &[u8]| {
+            batch.delete(key);
+            Ok(true)
+        };
+        table.scan(b"x", &mut delete).unwrap();
+        assert!(!batch.changes.is_empty());
+        table.write(batch).unwrap();
+    });
+    assert_eq!(find_history(&copies, &HistoryQuery::new([], [2])), [key(2).foreign_id()]);
 }
 
 #[test]

@@ -163,7 +163,7 @@ impl HistoryQuery {
     }
 
     /// Returns the hashes to test Bloom filters with.
-    pub(in crate::store) fn hashes(&self) -> Vec<u64> {
+    pub(crate) fn hashes(&self) -> Vec<u64> {
         self.ids.iter().map(|id| bloom::hash_id(*id)).chain(self.keys.iter().copied()).collect()
     }
 

@@ -306,6 +306,20 @@ fn every_route_loads_its_matches_from_an_unloaded_queue() {
 }
 
 #[test]
+fn lookups_include_the_history_of_an_unloaded_queue() {
+    let table = Table::new();
+    let (store, message) = (&table.fixture.store, cells(false)[0].message("healthy", DUE));
+    let query = || HistoryQuery::default().or_key(None, &message.unique_key);
+    let identity = Identity::of(&Held { id: TimerId(7), hold: message.clone() });
+    let (_, record) = identity.completion(Completion::Delivered, NOW);
+    table.journal.unloaded_history.lock().push(record.clone());
+    let by_key = KeyQuery::any_key(Some(&message.lane.topic), &message.keys);
+    let sole_matches = block_on(store.find_sole_matches(vec![by_key], EpochMs::MAX)).unwrap();
+    assert!(matches!(sole_matches[..], [SoleMatch::Unknown]));
+    assert_eq!(block_on(store.query_history(query(), 9)).unwrap(), [record]);
+}
+
+#[test]
 fn an_unreachable_queue_stops_the_changes_of_its_keys() {
     let (table, hidden) = (Table::new(), hidden_messages("down", DUE));
     table.journal.unreachable.lock().extend(hidden.iter().flat_map(LookupHashes::hashes_of));

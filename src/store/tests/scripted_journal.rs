@@ -17,6 +17,7 @@ pub(super) struct ScriptedJournal {
     pub(super) blocked: Mutex<Vec<(MessageKey, HistoryRecord, ReplicatedCallback)>>,
     pub(super) unreplicated: Mutex<Vec<UnreplicatedCancels>>,
     pub(super) unreachable: Mutex<HashSet<u64>>,
+    pub(super) unloaded_history: Mutex<Vec<HistoryRecord>>,
     /// Each message with the future that stores it.
     pub(super) unloaded: Mutex<Vec<(Hold, Shared<BoxFuture<'static, ()>>)>>,
 }
@@ -83,6 +84,11 @@ impl Replicator for ScriptedJournal {
         Some(
             self.load(|hold| LookupHashes::hashes_of(hold).any(|it| wanted().hashes.contains(&it))),
         )
+    }
+
+    fn find_history(&self, _: &HistoryQuery) -> Option<HistorySearch> {
+        let records = self.unloaded_history.lock().clone();
+        (!records.is_empty()).then(|| ready(records).boxed())
     }
 
     fn load_page(&self, filter: &Filter, _: usize) -> Option<BoxFuture<'static, PageCheck>> {

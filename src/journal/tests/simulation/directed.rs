@@ -16,7 +16,7 @@ use super::world::{BROKERS, LEASE, Shared, TICK, World};
 use crate::api::journal::{JournalQueue, Replication, Role};
 use crate::journal::tests::hold;
 use crate::peers::Extent;
-use crate::store::{LookupHashes, Replicator};
+use crate::store::{Completion, HistoryQuery, LookupHashes, Replicator};
 
 const A: usize = 0;
 const B: usize = 1;
@@ -177,6 +177,38 @@ fn a_lookup_loads_its_message_first_and_only_once() {
     assert_eq!(status(&world, B).role, Role::Owner);
     assert_eq!(allows_it(&world), (true, true));
     assert_eq!(app.store.waiting(|_| true).len(), 200);
+    assert_nothing_lost(&world);
+}
+
+#[test]
+fn a_lookup_does_not_wait_for_the_history_of_a_queue() {
+    let mut world = pair_with(600);
+    let cancelled = world.process(A).app.store.waiting(|hold| index_of(hold) == 7).remove(0);
+    world.process(A).enter(|app| app.cancel(cancelled));
+    world.run_for(LEASE);
+    let delay = 10 * LEASE;
+    world.shared.state.lock().history_delay = delay;
+    let killed_at = world.now();
+    start_takeover(&mut world);
+    assert!(look_up(&mut world, 599) && is_stored(&world, 599));
+
+    let query = HistoryQuery::default().or_key(None, &hold(7).unique_key);
+    let search = |world: &World| world.process(B).app.journal.queues.find_history(&query);
+    let found = world.process(B).enter(|_| search(&world).unwrap().now_or_never().unwrap());
+    assert_eq!(Vec::from_iter(found.iter().map(|it| it.completion())), [Completion::Cancelled]);
+    assert!(world.now() < killed_at + 3 * LEASE);
+
+    // A list of the history needs all of it.
+    let is_list_complete = world.process(B).enter(|app| {
+        let snapshot = app.journal.scope(Extent::Overview);
+        app.journal.queues.find_history(&HistoryQuery::default()).unwrap().now_or_never().unwrap();
+        snapshot.finish().owned.contains("a")
+    });
+    assert!(!is_list_complete);
+
+    world.run_for(3 * delay);
+    assert_eq!(status(&world, B).role, Role::Owner);
+    assert!(search(&world).is_none());
     assert_nothing_lost(&world);
 }
 

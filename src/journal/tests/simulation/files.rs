@@ -78,6 +78,13 @@ impl MemoryDisk {
         state.now < state.full_until[self.machine]
     }
 
+    pub(super) async fn wait_for_history(&self) {
+        let delay = self.shared.state.lock().history_delay;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+    }
+
     /// Waits as long as a sync takes.
     pub(super) async fn sync(&self) {
         let latency = self.shared.state.lock().disk_latency();

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -12,6 +13,7 @@ use super::files::{Directory, MemoryDisk};
 use super::ledger::index_of;
 use super::world::Defect;
 use crate::clock::EpochMs;
+use crate::journal::copies::MAX_PAGE_MESSAGES;
 use crate::journal::host::{CancelFilter, JournalStore, LookupFuture, MessageFilter, StoreFuture};
 use crate::store::{
     BrokerTotals, CancelCause, CancelFallback, CancelRecord, Changed, Completion, Found, Held,
@@ -360,7 +362,7 @@ impl JournalStore for MemoryStore {
     fn insert_history(&self, _: &HistoryRecord) {}
 
     fn flush_history(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.disk.sync())
+        Box::pin(self.disk.wait_for_history().then(|()| self.disk.sync()))
     }
 
     fn add_cancels(&self, records: Vec<CancelRecord>) -> StoreFuture<'_, ()> {
@@ -377,10 +379,18 @@ impl JournalStore for MemoryStore {
 
     fn select_cancels(
         &self,
-        _: Option<Vec<MessageKey>>,
+        keys: Option<Vec<MessageKey>>,
         select: CancelFilter,
     ) -> LookupFuture<'_, Vec<CancelRecord>> {
-        Box::pin(ready(Ok(self.read(|it| it.cancels.iter().copied().filter(select).collect()))))
+        Box::pin(async move {
+            if keys.as_ref().is_none_or(|keys| keys.len() > MAX_PAGE_MESSAGES) {
+                self.disk.wait_for_history().await;
+            }
+            let mut cancels = self.read(|it| it.cancels.clone());
+            cancels
+                .retain(|it| keys.as_ref().is_none_or(|keys| keys.contains(&it.key)) && select(it));
+            Ok(cancels)
+        })
     }
 
     fn list_cancels<'a>(

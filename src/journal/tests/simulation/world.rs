@@ -71,6 +71,8 @@ pub(super) struct State {
     /// Like `cut_until`, between one machine and one broker.
     pub(super) link_cut_until: BTreeMap<(usize, String), Duration>,
     pub(super) full_until: [Duration; MACHINES],
+    /// The time that a store takes for the work that grows with a queue's history.
+    pub(super) history_delay: Duration,
 }
 
 pub(super) struct Machine {
@@ -103,6 +105,7 @@ impl Shared {
             cut_until: Default::default(),
             link_cut_until: BTreeMap::new(),
             full_until: Default::default(),
+            history_delay: Duration::ZERO,
         };
         Self {
             state: Mutex::new(state),

@@ -50,7 +50,7 @@ impl Load {
 impl Tenure {
     /// Whether the queue has every change that this directory knows of.
     pub(super) fn may_hand_back(&self) -> bool {
-        let is_applied = |it: &Load| it.shared.stage() >= LoadStage::CancelsApplied;
+        let is_applied = |it: &Load| it.shared.has_applied_cancels.load(Ordering::Acquire);
         self.state.is_loaded
             || (!self.state.needs_reset && self.load.as_ref().is_some_and(is_applied))
     }

@@ -16,6 +16,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
+use super::bloom::hash_id;
 use super::labels::EncodedLabels;
 use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
@@ -103,6 +104,12 @@ impl HistoryRecord {
     pub(crate) fn unique_key_hash(&self) -> Option<u64> {
         let ([LATEST_DUE, _, hashes @ ..] | hashes) = &self.keys[..];
         hashes.first().copied().filter(|_| !hashes.len().is_multiple_of(2))
+    }
+
+    /// A query that matches this record has one of these in [`super::HistoryQuery::hashes`].
+    pub(crate) fn hashes(&self) -> impl Iterator<Item = u64> {
+        let ([LATEST_DUE, _, keys @ ..] | keys) = &self.keys[..];
+        keys.iter().copied().filter(|it| *it != ORIGINAL_ID).chain([hash_id(self.ending.id)])
     }
 
     /// The cancel record for a tombstone in the journal queue of `broker`. `None` for version 1.
