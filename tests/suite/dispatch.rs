@@ -233,6 +233,9 @@ async fn backoff_ends_when_broker_recovers() {
     with_timeout("failures", until(|| harness.retries("no_master") == 4)).await;
     // A success in another lane of the broker wakes the lanes in backoff.
     relay.set(Fault::Pass).await;
+    // A delivery would share a connect attempt that has already been refused.
+    let connect = async { while harness.pool.client(&relay.address()).await.is_err() {} };
+    with_timeout("a connection", connect).await;
     harness.make_due(vec![harness.store.hold(&send(9, 0), "a", past())]);
     harness.store.until_completed(41).await;
     // The other broker appears in the cluster.

@@ -27,6 +27,7 @@ pub(super) struct Harness {
     pub(super) store: FakeStore,
     pub(super) due: mpsc::UnboundedSender<Notice>,
     pub(super) cluster: Cluster,
+    pub(super) pool: Pool,
     pub(super) metrics: Metrics,
     pub(super) controls: Controls,
     pub(super) stop: Stop,
@@ -92,7 +93,7 @@ impl Harness {
             source: store.clone(),
             due: incoming,
             cluster: cluster.clone(),
-            pool,
+            pool: pool.clone(),
             nameservers: NameServers::new(
                 &[name_server.address()],
                 NameServerSettings::default(),
@@ -104,7 +105,16 @@ impl Harness {
             pace: config,
             failover,
         });
-        Self { store, due, cluster, metrics, controls, stop, task: tokio::spawn(dispatcher.run()) }
+        Self {
+            store,
+            due,
+            cluster,
+            pool,
+            metrics,
+            controls,
+            stop,
+            task: tokio::spawn(dispatcher.run()),
+        }
     }
 
     pub(super) fn add_broker(&self, name: &str, address: String) {
