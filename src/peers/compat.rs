@@ -15,7 +15,6 @@ use crate::api::client::{AdminClient, Request, Response};
 use crate::api::header;
 use crate::api::journal::JournalScope;
 use crate::api::problem::Problem;
-use crate::metrics::Metrics;
 use crate::net::dns;
 use crate::upstream::broker_list::list_brokers;
 use crate::upstream::client::Client;
@@ -54,7 +53,7 @@ pub(super) async fn brokers_of_older_peer(
         if address.ip().is_loopback() && !peer.address.ip().is_loopback() {
             return None;
         }
-        let client = Client::connect_with(name, limit, &Metrics::new(), &own.namesrv_options).await;
+        let client = Client::connect_with(name, limit, &own.namesrv_options).await;
         Some(list_brokers(&client.ok()?, limit).await.ok()?.into_values().collect())
     };
     timeout(limit, ask).await.ok().flatten().filter(|it| !it.is_empty())

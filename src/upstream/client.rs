@@ -117,17 +117,17 @@ impl Client {
         connect_timeout: Duration,
         metrics: &Metrics,
     ) -> Result<Self, UpstreamError> {
-        Self::connect_with(address, connect_timeout, metrics, &ConnectOptions::default()).await
+        Self::connect_at(address, address, connect_timeout, metrics, &ConnectOptions::default())
+            .await
     }
 
-    /// Like [`Client::connect`], with TLS and credential options.
+    /// Like [`Client::connect`], with TLS and credential options, and without metrics.
     pub(crate) async fn connect_with(
         address: &str,
         connect_timeout: Duration,
-        metrics: &Metrics,
         options: &ConnectOptions,
     ) -> Result<Self, UpstreamError> {
-        Self::connect_at(address, address, connect_timeout, metrics, options).await
+        Self::connect_at(address, address, connect_timeout, &Metrics::new(), options).await
     }
 
     /// Connects to `target`, which is `address` or one of the IP addresses of its host.

@@ -16,7 +16,6 @@ use super::client::Client;
 use super::cluster_binding::ClusterBinding;
 use super::connect_options::ConnectOptions;
 use super::known_brokers::{KnownBroker, KnownBrokers};
-use crate::metrics::Metrics;
 use crate::util::slowdown::RequestTimeout;
 
 /// How long a broker may take to show that it is still running.
@@ -79,8 +78,7 @@ impl NameServerCheck {
         if let Some(client) = known.connection.as_ref().filter(|it| it.is_open()) {
             return client.read_broker_config(limit).await.map(|_| true);
         }
-        let client =
-            Client::connect_with(address, limit, &Metrics::new(), &self.broker_options).await?;
+        let client = Client::connect_with(address, limit, &self.broker_options).await?;
         Ok(client.broker_config(limit).await?.fingerprint.is_same_process(&known.fingerprint))
     }
 }

@@ -100,7 +100,7 @@ impl Checker<'_> {
 }
 
 async fn connect(address: &str, options: &ConnectOptions) -> Result<Client, UpstreamError> {
-    Client::connect_with(address, REQUEST_TIMEOUT, &Metrics::new(), options).await
+    Client::connect_with(address, REQUEST_TIMEOUT, options).await
 }
 
 /// Sends a request without a body. It is signed if the connection has an account.

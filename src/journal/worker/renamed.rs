@@ -75,8 +75,7 @@ impl Link {
         let state = &self.ctx.queue.state;
         state.update(|it| it.broker.ruled_out.retain(|other| other.broker != location.broker));
         if is_unknown {
-            let (_, end) = self.connection.bounds().await?;
-            self.ctx.clear_warnings_of(&location.broker, end);
+            self.ctx.clear_warnings_of(&location.broker);
         }
         Ok(true)
     }
@@ -163,18 +162,15 @@ impl QueueContext {
         location.is_some_and(|it| self.queue.state.read().broker.ruled_out.contains(it))
     }
 
-    /// Restarts the invalid entry counts of the topic's other queues at `end`. They took this
-    /// queue's entries for invalid until it was known, and may not have counted them all yet.
-    fn clear_warnings_of(&self, broker: &str, end: u64) {
-        let mut queues = self.queues.of_journal(&self.queue.journal);
-        queues.retain(|queue| {
-            self.journal.other_location(queue).is_some_and(|it| it.broker == broker)
-        });
-        for queue in queues.into_iter().chain([self.queues.get(&self.queue.journal, broker)]) {
-            let mut diagnostics = queue.diagnostics.lock();
-            diagnostics.invalid_entries = 0;
-            diagnostics.first_counted_offset = end;
+    /// Resets the invalid entry counts of the topic's other queues. They counted this queue's
+    /// entries as invalid until it was known.
+    fn clear_warnings_of(&self, broker: &str) {
+        for queue in self.queues.all().iter().filter(|it| it.journal == self.queue.journal) {
+            if self.journal.other_location(queue).is_some_and(|it| it.broker == broker) {
+                queue.diagnostics.lock().invalid_entries = 0;
+            }
         }
+        self.queues.get(&self.queue.journal, broker).diagnostics.lock().invalid_entries = 0;
     }
 
     pub(super) fn last_move(&self) -> Option<QueueMove> {

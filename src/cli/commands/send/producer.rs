@@ -47,7 +47,6 @@ const STORED_CODES: [i32; 4] = [
 
 pub(crate) struct Producer {
     pub(crate) nameservers: NameServers,
-    metrics: Metrics,
     connect_options: ConnectOptions,
     /// By broker address.
     connections: HashMap<String, Client>,
@@ -90,7 +89,6 @@ impl SendDestination {
 
 impl Producer {
     pub(crate) async fn new(namesrv: &str, options: &ProducerArgs) -> anyhow::Result<Self> {
-        let metrics = Metrics::new();
         let settings = NameServerSettings::default();
         let tls = options.tls.then(UpstreamConnector::unverified).transpose()?.map(Arc::new);
         let (key, file) = (options.access_key.as_deref(), options.secret_key_file.as_deref());
@@ -99,18 +97,16 @@ impl Producer {
         let listed = Vec::from_iter(namesrv.split_terminator(';').map(str::to_owned));
         let namesrv = address_server::resolve(&listed).await?;
         let nameservers =
-            NameServers::with_options(&namesrv, settings, metrics.clone(), connect_options.clone());
+            NameServers::with_options(&namesrv, settings, Metrics::new(), connect_options.clone());
         let connections = HashMap::new();
-        Ok(Self { nameservers, metrics, connect_options, connections, is_for_stock_brokers: false })
+        Ok(Self { nameservers, connect_options, connections, is_for_stock_brokers: false })
     }
 
     async fn connection(&mut self, address: &str) -> Result<Client, UpstreamError> {
         if let Some(client) = self.connections.get(address).filter(|it| it.is_open()) {
             return Ok(client.clone());
         }
-        let client =
-            Client::connect_with(address, REQUEST_TIMEOUT, &self.metrics, &self.connect_options)
-                .await?;
+        let client = Client::connect_with(address, REQUEST_TIMEOUT, &self.connect_options).await?;
         self.connections.insert(address.to_owned(), client.clone());
         Ok(client)
     }
