@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use crate::api::access::AuditEntry as Entry;
 use crate::clock::Clock;
 use crate::config::times::stamp;
+use crate::disk::access::if_exists;
 use crate::sync::Mutex;
 use crate::task::{spawn_blocking, spawn_boxed};
 
@@ -150,10 +151,7 @@ fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
 
 /// Reads the end of a file. The first line may be incomplete.
 fn read_tail(path: &Path) -> io::Result<Vec<u8>> {
-    let mut file = match File::open(path) {
-        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        file => file?,
-    };
+    let Some(mut file) = if_exists(File::open(path))? else { return Ok(Vec::new()) };
     let start = file.metadata()?.len().saturating_sub(TAIL_BYTES);
     file.seek(SeekFrom::Start(start))?;
     let mut text = Vec::new();

@@ -37,7 +37,7 @@ impl TopicSampler {
             let Ok(overview) = overview else { continue };
             let now = Instant::now();
             let current_rate = samples.back().map_or(0.0, |(at, before)| {
-                total(&rates(before, &overview.delivered, now.duration_since(*at)))
+                rates(before, &overview.delivered, now.duration_since(*at)).values().sum()
             });
             samples.push_back((now, overview.delivered.clone()));
             if samples.len() > SAMPLES_PER_MINUTE + 1 {
@@ -133,10 +133,6 @@ fn rates(
     now.iter().filter_map(rate).collect()
 }
 
-fn total(rates: &BTreeMap<Bytes, f64>) -> f64 {
-    rates.values().sum()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -148,7 +144,6 @@ mod tests {
         let now = BTreeMap::from([(topic("a"), 30), (topic("b"), 5), (topic("c"), 5)]);
         let rates = rates(&before, &now, Duration::from_secs(10));
         assert_eq!(rates, BTreeMap::from([(topic("a"), 2.0), (topic("c"), 0.5)]));
-        assert!((total(&rates) - 2.5).abs() < 1e-9);
         assert!(super::rates(&before, &now, Duration::ZERO).is_empty());
     }
 }

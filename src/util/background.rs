@@ -14,17 +14,12 @@ use tokio::task::block_in_place;
 use super::slowdown;
 use crate::clock::since_boot;
 
-/// Nice values range up to 19, the lowest priority.
+/// Below the threads that accept, relay and deliver messages. The lowest priority is 19.
 const LOW_PRIORITY_NICE: i32 = 10;
 /// For work that takes minutes.
 const LOWEST_PRIORITY_NICE: i32 = 15;
 /// On a busy machine each yield lasts a whole scheduling round, so a thread works this long first.
 const MIN_WORK_BETWEEN_YIELDS: Duration = Duration::from_micros(200);
-
-/// Lowers this thread's priority below the threads that accept, relay and deliver messages.
-fn lower_thread_priority() {
-    set_nice(LOW_PRIORITY_NICE);
-}
 
 /// Lowers this thread's priority below that of other background threads.
 pub(crate) fn minimize_thread_priority() {
@@ -58,7 +53,7 @@ pub(crate) fn yield_cpu() {
 static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     Builder::new_current_thread()
         .thread_name("background")
-        .on_thread_start(lower_thread_priority)
+        .on_thread_start(|| set_nice(LOW_PRIORITY_NICE))
         .build()
 });
 

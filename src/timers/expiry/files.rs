@@ -1,7 +1,7 @@
 //! The files in `expired/`. Backup lines are appended to each file for up to a minute.
 
 use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::io::{self};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -43,9 +43,8 @@ impl ExpiredFiles {
 
     /// `send --from` renames a file to `.sent`, and leaves its unsent lines in a `.rest` file.
     fn list(&self) -> io::Result<Vec<PathBuf>> {
-        let entries = match access::read_dir(&self.dir) {
-            Err(err) if err.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?,
+        let Some(entries) = access::if_exists(access::read_dir(&self.dir))? else {
+            return Ok(Vec::new());
         };
         let paths = entries.flatten().map(|entry| entry.path());
         let is_unsent =
