@@ -28,10 +28,10 @@ use crate::sync::Mutex;
 const EMPTY_FRAME: [u8; 4] = [0; 4];
 /// One for each queue of a consumer. Further ones wait for the client's timeout.
 const MAX_LONG_POLLS: usize = 4096;
-/// A close reads polls for at least this long. It loses the sends that arrive meanwhile.
+/// A close reads polls for at least this long. Other requests that arrive meanwhile are lost.
 const MIN_POLL_WAIT: Duration = Duration::from_millis(50);
 /// The longest wait for the poll that follows a response. A busy consumer can take over 100 ms.
-const NEXT_POLL_DELAY: Duration = Duration::from_millis(400);
+const MAX_POLL_WAIT: Duration = Duration::from_millis(400);
 /// Time for a load balancer to notice that this proxy is stopping.
 const HEALTH_CHECK_DELAY: Duration = Duration::from_secs(5);
 /// Clients send a heartbeat every 30 s.
@@ -41,18 +41,37 @@ const NEXT_HEARTBEAT: Duration = Duration::from_secs(35);
 pub(super) struct Failover {
     peers: Arc<Peers>,
     is_java: OnceLock<bool>,
-    /// The opaques of the long polls in flight. `None` if the client has never sent one.
-    long_polls: Mutex<Option<HashSet<i32>>>,
-    /// For each response that no further poll has followed, until when one is expected.
-    poll_deadlines: Mutex<Vec<Instant>>,
+    /// `None` if the client has never sent a long poll.
+    long_polls: Mutex<Option<LongPolls>>,
     /// Whether relaying has ended between two frames, so that further ones can be written.
     is_drained: AtomicBool,
 }
 
+/// The long polls of a consumer.
+#[derive(Default)]
+struct LongPolls {
+    /// The opaques of the polls without a response.
+    in_flight: HashSet<i32>,
+    /// A consumer polls again after each response. This many of those polls have not arrived.
+    expected: usize,
+    /// When to stop expecting them. A consumer that has given a queue up never polls it again.
+    expected_until: Option<Instant>,
+}
+
+impl LongPolls {
+    fn deadline(&self) -> Option<Instant> {
+        self.expected_until.filter(|_| self.expected > 0)
+    }
+}
+
 impl Failover {
     pub(super) fn new(peers: Arc<Peers>) -> Self {
-        let (is_java, long_polls, poll_deadlines, is_drained) = Default::default();
-        Self { peers, is_java, long_polls, poll_deadlines, is_drained }
+        Self {
+            peers,
+            is_java: OnceLock::new(),
+            long_polls: Mutex::new(None),
+            is_drained: false.into(),
+        }
     }
 
     pub(super) fn record_language(&self, serialize: SerializeType, header: &[u8]) {
@@ -62,12 +81,11 @@ impl Failover {
 
     pub(super) fn on_request(&self, peek: HeaderPeek) {
         if peek.expects_response() && request::LONG_POLLS.contains(&peek.code) {
-            // The latest, so that the deadline for a queue that the consumer has given up expires.
-            self.poll_deadlines.lock().pop();
             let mut polls = self.long_polls.lock();
             let polls = polls.get_or_insert_default();
-            if polls.len() < MAX_LONG_POLLS {
-                polls.insert(peek.opaque);
+            polls.expected = polls.expected.saturating_sub(1);
+            if polls.in_flight.len() < MAX_LONG_POLLS {
+                polls.in_flight.insert(peek.opaque);
             }
         }
     }
@@ -75,9 +93,11 @@ impl Failover {
     pub(super) fn on_response(&self, peek: HeaderPeek) {
         if peek.is_response()
             && let Some(polls) = &mut *self.long_polls.lock()
-            && polls.remove(&peek.opaque)
+            && polls.in_flight.remove(&peek.opaque)
         {
-            self.poll_deadlines.lock().push(Instant::now() + NEXT_POLL_DELAY);
+            let now = Instant::now();
+            polls.expected = if polls.deadline() > Some(now) { polls.expected + 1 } else { 1 };
+            polls.expected_until = Some(now + MAX_POLL_WAIT);
         }
     }
 
@@ -100,7 +120,7 @@ impl Failover {
         if !self.is_consumer() {
             return Ok(());
         }
-        timeout(NEXT_POLL_DELAY, self.collect_long_polls(client)).await.unwrap_or(Ok(()))?;
+        timeout(MAX_POLL_WAIT, self.collect_long_polls(client)).await.unwrap_or(Ok(()))?;
         // C++ clients up to 1.2.4 repeat a poll at once. They use a new connection for it only if
         // the close arrives in the same packet as the response.
         SockRef::from(client.socket()).set_tcp_cork(true)?;
@@ -114,14 +134,19 @@ impl Failover {
 
     /// Reads requests without relaying them, until a poll has followed each recent response.
     async fn collect_long_polls(&self, client: &mut MaybeTlsStream) -> io::Result<()> {
-        let (mut tracker, mut bytes) = (FrameTracker::default(), Vec::with_capacity(4096));
-        let min_end = Instant::now() + MIN_POLL_WAIT;
-        let end = || self.poll_deadlines.lock().last().map_or(min_end, |it| min_end.max(*it));
-        while timeout_at(end(), client.split().0.read_buf(&mut bytes)).await.unwrap_or(Ok(0))? > 0 {
-            tracker.advance(&bytes, |peek, _| self.on_request(peek));
-            bytes.clear();
+        let (mut tracker, mut buffer) = (FrameTracker::default(), Vec::with_capacity(4096));
+        let (mut reader, _) = client.split();
+        let min_deadline = Instant::now() + MIN_POLL_WAIT;
+        loop {
+            let expected_until = self.long_polls.lock().as_ref().and_then(LongPolls::deadline);
+            let deadline = expected_until.map_or(min_deadline, |it| it.max(min_deadline));
+            match timeout_at(deadline, reader.read_buf(&mut buffer)).await {
+                Ok(Ok(1..)) => tracker.advance(&buffer, |peek, _| self.on_request(peek)),
+                Ok(Ok(0)) | Err(_) => return Ok(()),
+                Ok(Err(err)) => return Err(err),
+            };
+            buffer.clear();
         }
-        Ok(())
     }
 
     fn reject_long_polls(&self) -> Vec<u8> {
@@ -129,7 +154,7 @@ impl Failover {
         let mut poll = Command::request(0, &[], Bytes::new());
         // C++ clients read no other format.
         poll.serialize = SerializeType::Json;
-        for opaque in self.long_polls.lock().take().unwrap_or_default() {
+        for opaque in self.long_polls.lock().take().unwrap_or_default().in_flight {
             poll.header.opaque = opaque;
             let remark = "the timer proxy closes this connection; repeat the request";
             frames.extend_from_slice(&poll.reply(response::SYSTEM_BUSY, Some(remark)).encode());
@@ -185,11 +210,19 @@ mod tests {
         poll
     }
 
-    /// Lets the broker respond to a poll.
-    fn complete(failover: &Failover, poll: &Command) {
-        FrameTracker::default().advance(&poll.encode(), |peek, _| failover.on_request(peek));
-        let response = poll.reply(response::SUCCESS, None).encode();
+    fn relay_poll(failover: &Failover, opaque: i32) {
+        FrameTracker::default()
+            .advance(&poll(opaque).encode(), |peek, _| failover.on_request(peek));
+    }
+
+    fn relay_response(failover: &Failover, opaque: i32) {
+        let response = poll(opaque).reply(response::SUCCESS, None).encode();
         FrameTracker::default().advance(&response, |peek, _| failover.on_response(peek));
+    }
+
+    fn complete(failover: &Failover, opaque: i32) {
+        relay_poll(failover, opaque);
+        relay_response(failover, opaque);
     }
 
     /// Returns how long the end of the requests takes, and the number of rejected polls.
@@ -201,7 +234,7 @@ mod tests {
         let start = Instant::now();
         let next_poll = async {
             sleep(next_poll_after).await;
-            client.write_all(&poll(2).encode()).await.unwrap();
+            client.write_all(&poll(-1).encode()).await.unwrap();
             pending().await
         };
         tokio::select! {
@@ -217,13 +250,26 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_close_waits_for_the_poll_that_follows_a_recent_response() {
         let busy = failover();
-        complete(&busy, &poll(1));
+        complete(&busy, 1);
         assert_eq!(close(&busy, Duration::from_millis(200)).await.1, 1);
 
         // This consumer has given its queue up.
         let rebalanced = failover();
-        complete(&rebalanced, &poll(1));
-        sleep(NEXT_POLL_DELAY).await;
+        complete(&rebalanced, 1);
+        sleep(MAX_POLL_WAIT).await;
         assert_eq!(close(&rebalanced, Duration::MAX).await, (MIN_POLL_WAIT, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_close_waits_for_a_consumer_that_is_always_one_poll_behind() {
+        let lagging = failover();
+        [0, 1].into_iter().for_each(|opaque| relay_poll(&lagging, opaque));
+        relay_response(&lagging, 0);
+        for opaque in 1..10 {
+            sleep(Duration::from_millis(100)).await;
+            relay_response(&lagging, opaque);
+            relay_poll(&lagging, opaque + 1);
+        }
+        assert_eq!(close(&lagging, Duration::from_millis(100)).await.1, 2);
     }
 }
