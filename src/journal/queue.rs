@@ -117,8 +117,6 @@ pub(super) struct Diagnostics {
     /// The skipped entries since the base.
     pub(super) invalid_entries: u64,
     pub(super) last_invalid_offset: u64,
-    /// Earlier entries may be those of a queue that was unknown when they were read.
-    pub(super) first_counted_offset: u64,
     /// Why compaction or the backfill is paused.
     pub(super) rewrite_problem: Option<String>,
     pub(super) is_compacting: bool,

@@ -194,7 +194,7 @@ impl Link {
             for entry in page.entries {
                 match entry {
                     Entry::Valid(_) | Entry::Unreadable(_) => return Ok(false),
-                    _ => self.ctx.note_entry(cursor, &entry, cursor.view.next),
+                    _ => cursor.note_handback_request(&entry),
                 }
                 cursor.view.observe(entry, since_boot());
             }

@@ -1,5 +1,6 @@
 //! How far a worker has read or written its queue. It outlasts connections and phases.
 
+use crate::journal::entry::Entry;
 use crate::journal::view::QueueView;
 
 #[derive(Default)]
@@ -14,4 +15,12 @@ pub(super) struct Cursor {
     /// The owner id of a claim whose response or ownership file is missing. It had no lease, so
     /// the next claim need not wait.
     pub(super) unfinished_claim: Option<u64>,
+}
+
+impl Cursor {
+    pub(super) fn note_handback_request(&mut self, entry: &Entry) {
+        if let Entry::HandbackRequest(owner) = entry {
+            self.asked_owner = Some(*owner);
+        }
+    }
 }

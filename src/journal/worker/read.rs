@@ -96,11 +96,9 @@ impl Link {
             let pulled = self.connection.pull(next, PULL_COUNT).await?;
             if !pulled.bodies.is_empty() || next == pulled.max {
                 let is_last = next + pulled.bodies.len() as u64 >= pulled.max;
-                let open = |(at, body)| match self.codec.open(at, body, &self.ctx.journal.keys) {
-                    Entry::Invalid if self.is_of_other_queue(at, body) => Entry::Misplaced,
-                    entry => entry,
-                };
-                let entries = (next..).zip(&pulled.bodies).map(open).collect();
+                let entries =
+                    (next..).zip(&pulled.bodies).map(|(at, body)| self.open_entry(at, body));
+                let entries = entries.collect();
                 let bytes = pulled.bodies.iter().map(Bytes::len).sum();
                 return Ok(Some(EntryPage { entries, is_last, queue_end: pulled.max, bytes }));
             } else if next < pulled.min || (next > pulled.max && Instant::now() >= deadline) {
@@ -110,6 +108,34 @@ impl Link {
             }
             sleep(INDEX_POLL_INTERVAL).await;
         }
+    }
+
+    /// Opens an entry, and counts it if it is foreign or unreadable.
+    fn open_entry(&self, offset: u64, body: &Bytes) -> Entry {
+        let entry = self.codec.open(offset, body, &self.ctx.journal.keys);
+        if !matches!(entry, Entry::Invalid | Entry::Unreadable(_)) {
+            return entry;
+        }
+        // Lock before the check. A queue that becomes known meanwhile then clears this count too.
+        let mut diagnostics = self.ctx.queue.diagnostics.lock();
+        if matches!(entry, Entry::Invalid) && self.is_of_other_queue(offset, body) {
+            return Entry::Misplaced;
+        }
+        // Each entry counts once, although a blocked worker keeps reading it.
+        if diagnostics.invalid_entries > 0 && offset <= diagnostics.last_invalid_offset {
+            return entry;
+        }
+        self.ctx.metrics.invalid_entries.inc();
+        diagnostics.last_invalid_offset = offset;
+        diagnostics.invalid_entries += 1;
+        let count = diagnostics.invalid_entries;
+        drop(diagnostics);
+        if count.is_power_of_two() {
+            let topic = self.ctx.queue.topic();
+            let broker = &self.ctx.queue.broker;
+            tracing::warn!(topic, broker, offset, count, "skipping a foreign or unreadable entry");
+        }
+        entry
     }
 
     /// Whether the queue still has the view's last entry. A failover can lose or replace entries.
@@ -198,38 +224,9 @@ impl Link {
 }
 
 impl QueueContext {
-    /// Counts an entry that is skipped, and notes a handback request.
-    pub(super) fn note_entry(&self, cursor: &mut Cursor, entry: &Entry, offset: u64) {
-        match entry {
-            Entry::HandbackRequest(owner) => cursor.asked_owner = Some(*owner),
-            Entry::Invalid | Entry::Unreadable(_) => self.count_invalid(offset),
-            Entry::Valid(_) | Entry::Misplaced => {}
-        }
-    }
-
     /// Whether the queue's proxy has asked the writer of this entry for the queue.
     pub(super) fn is_handback_requested(&self, cursor: &Cursor, header: &EntryHeader) -> bool {
         !self.queue.is_own() && cursor.asked_owner == Some(header.owner)
-    }
-
-    /// Each entry counts once, although a blocked worker keeps reading it.
-    fn count_invalid(&self, offset: u64) {
-        let mut diagnostics = self.queue.diagnostics.lock();
-        let is_counted =
-            diagnostics.invalid_entries > 0 && offset <= diagnostics.last_invalid_offset;
-        if is_counted || offset < diagnostics.first_counted_offset {
-            return;
-        }
-        self.metrics.invalid_entries.inc();
-        diagnostics.last_invalid_offset = offset;
-        diagnostics.invalid_entries += 1;
-        let count = diagnostics.invalid_entries;
-        drop(diagnostics);
-        if count.is_power_of_two() {
-            let topic = self.queue.topic();
-            let broker = &self.queue.broker;
-            tracing::warn!(topic, broker, offset, count, "skipping a foreign or unreadable entry");
-        }
     }
 
     pub(super) fn explain(&self, unreadable: Unreadable) -> String {

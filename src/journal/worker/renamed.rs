@@ -165,7 +165,7 @@ impl QueueContext {
     /// Resets the invalid entry counts of the topic's other queues. They counted this queue's
     /// entries as invalid until it was known.
     fn clear_warnings_of(&self, broker: &str) {
-        for queue in self.queues.all().iter().filter(|it| it.journal == self.queue.journal) {
+        for queue in &self.queues.of_journal(&self.queue.journal) {
             if self.journal.other_location(queue).is_some_and(|it| it.broker == broker) {
                 queue.diagnostics.lock().invalid_entries = 0;
             }

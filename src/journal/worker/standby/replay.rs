@@ -273,9 +273,7 @@ impl Standby {
             None => link.fetch_page(&cursor.view).await,
         };
         let Some(page) = result? else { return Ok(None) };
-        for (offset, entry) in (cursor.view.next..).zip(&page.entries) {
-            link.ctx.note_entry(cursor, entry, offset);
-        }
+        page.entries.iter().for_each(|entry| cursor.note_handback_request(entry));
         let Some(replay) = &mut self.replay else { return Ok(None) };
         let unreadable = replay.gap.and_then(|(_, why)| why).or(cursor.view.unreadable);
         if matches!(unreadable, Some(Unreadable::Key(id)) if link.ctx.journal.keys.get(id).is_some())

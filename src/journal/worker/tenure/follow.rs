@@ -223,7 +223,7 @@ impl Handback {
             ensure!(!link.ctx.is_done(), "the proxy is stopping");
             let page = link.read(cursor.view.next).await?.context("the queue has lost entries")?;
             for entry in page.entries {
-                link.ctx.note_entry(cursor, &entry, cursor.view.next);
+                cursor.note_handback_request(&entry);
                 if let Entry::Valid(valid) = &entry {
                     self.check_successor(&link.ctx, &valid.header)?;
                     changed.owner.clone_from(&valid.header.writer);

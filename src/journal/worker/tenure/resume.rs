@@ -271,7 +271,7 @@ impl Tenure {
                 }
                 is_earlier_process = header.process != link.ctx.journal.process.id;
             }
-            link.ctx.note_entry(cursor, &entry, cursor.view.next);
+            cursor.note_handback_request(&entry);
             let Some(observed) = cursor.view.observe(entry, since_boot()) else { continue };
             if observed.follows_gap {
                 self.state.needs_reset = true;
