@@ -292,17 +292,13 @@ impl Copies {
         condition: impl Fn(&[u8]) -> bool,
     ) -> anyhow::Result<Vec<MessageKey>> {
         let mut keys = Vec::new();
-        let mut next = Some(prefix.to_vec());
-        while let Some(from) = next.take() {
-            self.table.scan(&from, &mut |key, _| {
-                let is_wanted = keys.len() < limit && key.starts_with(prefix) && condition(key);
-                next = is_wanted.then(|| [key, &[0]].concat());
-                if is_wanted {
-                    keys.push(trailing_key(key).context("a copy is corrupt")?);
-                }
-                Ok(is_wanted)
-            })?;
-        }
+        self.table.scan(prefix, &mut |key, _| {
+            let is_wanted = keys.len() < limit && key.starts_with(prefix) && condition(key);
+            if is_wanted {
+                keys.push(trailing_key(key).context("a copy is corrupt")?);
+            }
+            Ok(is_wanted)
+        })?;
         Ok(keys)
     }
 

@@ -198,8 +198,9 @@ impl Table for MemoryTable {
     }
 
     fn scan(&self, from: &[u8], visit: TableVisitor<'_>) -> anyhow::Result<()> {
-        // Short pages, so that a load takes several.
-        let limit = if from.first() == Some(&MESSAGES) { 4 } else { usize::MAX };
+        // Short pages, so that a load takes several. A search by due time reads no page.
+        let is_page = from.first() == Some(&MESSAGES) && from.len() != 1 + size_of::<i64>();
+        let limit = if is_page { 4 } else { usize::MAX };
         for (key, value) in self.entries.lock().range(from.to_vec()..).take(limit) {
             if !visit(key, value)? {
                 break;
