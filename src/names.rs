@@ -41,7 +41,7 @@ use crate::util::log_limit::LogLimiter;
 
 pub(crate) struct NameService {
     this: Weak<Self>,
-    timers: Arc<TimerService>,
+    pub(crate) timers: Arc<TimerService>,
     peers: Arc<Peers>,
     overrides: Arc<OverrideStore>,
     journal: Option<Arc<Journal>>,
@@ -90,10 +90,6 @@ impl NameService {
             due_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
             commit_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
         })
-    }
-
-    pub(crate) fn timers(&self) -> &Arc<TimerService> {
-        &self.timers
     }
 
     /// Whether this proxy's store is the only place where a message can be.

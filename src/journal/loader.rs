@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -21,7 +20,9 @@ use super::copies::{
 };
 use super::queue::Queue;
 use super::record::Record;
-use super::running_loads::{LoadRequest, LoadStage, MAX_WAITING_LOOKUPS, RunningLoad};
+use super::running_loads::{
+    LoadRequest, LoadStage, MAX_WAITING_LOOKUPS, MetadataStage, RunningLoad,
+};
 use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
 use crate::overrides::Overrides;
@@ -117,15 +118,8 @@ impl Loader {
         while let Err(err) = self.restore_overrides(&overrides).await {
             self.wait_after(&format!("cannot write steering.json: {err}")).await;
         }
-        self.load.is_searchable.store(true, Ordering::Release);
+        *self.load.metadata.lock() = MetadataStage::OverridesLoaded;
         let messages = self.load_messages(requests);
-        // These steps take longer the more messages have completed, so they run beside the messages.
-        let completions = async {
-            self.apply_cancels().await?;
-            self.load_cancels().await?;
-            self.load.has_cancels.store(true, Ordering::Release);
-            self.load_history().await
-        };
         let flush = async {
             if !self.queue.is_own() {
                 // The copies have no write-ahead log, and the store may not get them for a while.
@@ -133,11 +127,23 @@ impl Loader {
             }
             Ok(())
         };
-        try_join4(messages, completions, self.load.count_copies(), flush).await?;
+        try_join4(messages, self.load_completions(), self.load.count_copies(), flush).await?;
         self.context.store().sync().await?;
         let Queue { journal, broker, .. } = &*self.queue;
         let messages = self.copies().len();
         tracing::info!(journal, broker, messages, took = ?started.elapsed(), "journal loaded");
+        Ok(())
+    }
+
+    /// Loads what the queue and the store know about completed messages. That can be far more than
+    /// is pending, so it runs beside the load of the messages.
+    async fn load_completions(&self) -> anyhow::Result<()> {
+        self.apply_cancels().await?;
+        *self.load.metadata.lock() = MetadataStage::CancelsApplied;
+        self.load_cancels().await?;
+        *self.load.metadata.lock() = MetadataStage::CancelsLoaded;
+        self.load_history().await?;
+        *self.load.metadata.lock() = MetadataStage::HistoryLoaded;
         Ok(())
     }
 
@@ -191,7 +197,6 @@ impl Loader {
         while self.load.request(places.clone()).await.is_err() {
             sleep(RETRY_INTERVAL).await;
         }
-        self.load.has_applied_cancels.store(true, Ordering::Release);
         Ok(())
     }
 
@@ -211,8 +216,15 @@ impl Loader {
             self.load.load_all();
             return Ok(());
         }
-        let places = Vec::from_iter(places);
-        let mut rest = &places[..];
+        self.store_early(&Vec::from_iter(places), out_of_order).await
+    }
+
+    /// Stores these copies ahead of their turn.
+    async fn store_early(
+        &self,
+        mut rest: &[CopyPlace],
+        out_of_order: &mut BTreeSet<CopyPlace>,
+    ) -> anyhow::Result<()> {
         while !rest.is_empty() {
             let wanted = rest[..rest.len().min(MAX_PAGE_MESSAGES)].to_vec();
             let page = self.copies().run(move |copies| copies.read(&wanted)).await?;
@@ -250,10 +262,15 @@ impl Loader {
 
     /// Stores the messages that the store has not got yet, or completes them in the queue.
     async fn store_missing(&self, mut page: Vec<Record>) -> anyhow::Result<()> {
-        page.retain(|it| place_of(it).is_some_and(|place| !self.load.progress.lock().has(&place)));
-        let is_unchecked = !self.load.has_applied_cancels.load(Ordering::Acquire);
-        let unchecked = page.iter().filter_map(place_of).filter(|_| is_unchecked);
-        let cancelled = self.cancels_of(Some(unchecked.map(|(_, key)| key).collect())).await?;
+        {
+            let progress = self.load.progress.lock();
+            page.retain(|record| place_of(record).is_some_and(|place| !progress.has(&place)));
+        }
+        let mut cancelled = CancelledCopies::new();
+        if !self.load.has_reached(MetadataStage::CancelsApplied) {
+            let keys = page.iter().filter_map(place_of).map(|(_, key)| key);
+            cancelled = self.cancels_of(Some(keys.collect())).await?;
+        }
         let mut holds = Vec::with_capacity(page.len());
         let mut tombstones = Vec::new();
         for record in page {
@@ -273,8 +290,7 @@ impl Loader {
         self.record_tombstones(tombstones).await
     }
 
-    /// Loads the history. Lookups need it to report a completed message, or a delivered copy of a
-    /// pending one.
+    /// Loads the history. Until then, lookups search the copies for it.
     async fn load_history(&self) -> anyhow::Result<()> {
         let store = self.context.store();
         let (mut page, mut cursor) = self.copies().next_page(vec![TOMBSTONES]).await?;
@@ -288,7 +304,6 @@ impl Loader {
             store.flush_history().await;
             (page, cursor) = self.copies().next_page(cursor).await?;
         }
-        self.load.has_history.store(true, Ordering::Release);
         Ok(())
     }
 

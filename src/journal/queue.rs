@@ -444,7 +444,11 @@ impl Replicator for Queues {
         self.loads.load_matches(names)
     }
 
-    fn find_history(&self, query: &HistoryQuery) -> Option<HistorySearch> {
+    fn is_loading_history(&self) -> bool {
+        self.loads.is_loading_history()
+    }
+
+    fn find_history(&self, query: &HistoryQuery) -> HistorySearch {
         self.loads.find_history(query)
     }
 

@@ -35,7 +35,7 @@ const PAGE_WAIT: RequestTimeout = RequestTimeout::from_secs(2);
 const SPARE_MESSAGES: usize = 512;
 /// A bulk request with 100,000 names may find each message by its id and by its key.
 const MAX_MATCHES: usize = 400_000;
-/// A lookup reads at most this many tombstones, plus one per hash.
+/// A lookup is incomplete if it matches more tombstones than this, plus one per hash.
 const MAX_HISTORY_MATCHES: usize = 10_000;
 /// Each copy that is stored early takes about 50 bytes. At the limit, the load rejects further
 /// requests until it has caught up.
@@ -95,19 +95,26 @@ pub(super) enum LoadStage {
     Stored,
 }
 
+/// The progress of a load's overrides, cancels and history, in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum MetadataStage {
+    Started,
+    /// The store has the queue's overrides, so requests can be served.
+    OverridesLoaded,
+    /// The queue has a tombstone for each copy that the store has cancelled.
+    CancelsApplied,
+    /// The store has the cancel records of the queue.
+    CancelsLoaded,
+    /// The store has the history of the queue.
+    HistoryLoaded,
+}
+
 /// The state of one queue's load, shared with requests.
 pub(super) struct RunningLoad {
     pub(super) lane_broker: String,
     pub(super) copies: Arc<Copies>,
     pub(super) progress: Mutex<LoadProgress>,
-    /// Set once the store has the queue's overrides.
-    pub(super) is_searchable: AtomicBool,
-    /// The queue has a tombstone for each copy that the store has cancelled.
-    pub(super) has_applied_cancels: AtomicBool,
-    /// The store has the history of the queue.
-    pub(super) has_history: AtomicBool,
-    /// The store has the cancel records of the queue.
-    pub(super) has_cancels: AtomicBool,
+    pub(super) metadata: Mutex<MetadataStage>,
     stage: Mutex<LoadStage>,
     /// Set when the load must store all copies without deferring any.
     wants_all: AtomicBool,
@@ -136,10 +143,7 @@ impl RunningLoad {
             remaining: copies.len().into(),
             copies,
             progress: Mutex::default(),
-            has_applied_cancels: false.into(),
-            has_history: false.into(),
-            has_cancels: false.into(),
-            is_searchable: AtomicBool::new(false),
+            metadata: Mutex::new(MetadataStage::Started),
             stage: Mutex::new(LoadStage::Started),
             wants_all: AtomicBool::new(false),
             unloaded: TopicCounter::default(),
@@ -161,6 +165,10 @@ impl RunningLoad {
         assert!(previous <= stage, "a load does not go back");
     }
 
+    pub(super) fn has_reached(&self, stage: MetadataStage) -> bool {
+        *self.metadata.lock() >= stage
+    }
+
     /// Makes the load store every copy now.
     pub(super) fn load_all(&self) {
         self.wants_all.store(true, Ordering::Release);
@@ -174,7 +182,7 @@ impl RunningLoad {
     pub(super) fn is_deferred(&self) -> bool {
         self.stage() == LoadStage::Paused
             && !self.wants_all()
-            && self.has_history.load(Ordering::Acquire)
+            && self.has_reached(MetadataStage::HistoryLoaded)
             && self.misses(Extent::Overview).is_some()
     }
 
@@ -203,9 +211,7 @@ impl RunningLoad {
         self.search(count, async { self.request(places.await?).await }).await;
     }
 
-    /// Without hashes, the query lists the history, for which the index is of no use.
-    async fn find_history(self: Arc<Self>, hashes: Vec<u64>) -> Vec<HistoryRecord> {
-        self.list_misses.fetch_add(hashes.is_empty().into(), Ordering::AcqRel);
+    async fn find_history(self: Arc<Self>, hashes: Arc<[u64]>) -> Vec<HistoryRecord> {
         let count = hashes.len();
         let find = move |it: &Copies| it.find_history(&hashes, MAX_HISTORY_MATCHES + count);
         self.search(count, self.copies.run(find)).await
@@ -275,11 +281,11 @@ impl RunningLoad {
     /// How many requests of this kind proceeded before their matches were loaded. `None` if the
     /// load cannot serve such requests yet.
     fn misses(&self, extent: Extent) -> Option<u64> {
-        if !self.is_searchable.load(Ordering::Acquire) {
+        if !self.has_reached(MetadataStage::OverridesLoaded) {
             return None;
         }
         match extent {
-            Extent::Cancels if !self.has_cancels.load(Ordering::Acquire) => None,
+            Extent::Cancels if !self.has_reached(MetadataStage::CancelsLoaded) => None,
             Extent::Names | Extent::Cancels => Some(self.lookup_misses.load(Ordering::Acquire)),
             Extent::Overview => self.unloaded.read(|_| self.list_misses.load(Ordering::Acquire)),
             Extent::AllMessages => None,
@@ -343,12 +349,24 @@ impl RunningLoads {
         Some(load_all.boxed())
     }
 
+    /// See [`crate::store::Replicator::is_loading_history`].
+    pub(super) fn is_loading_history(&self) -> bool {
+        self.0.load().iter().any(|load| !load.has_reached(MetadataStage::HistoryLoaded))
+    }
+
     /// See [`crate::store::Replicator::find_history`].
-    pub(super) fn find_history(&self, query: &HistoryQuery) -> Option<HistorySearch> {
+    pub(super) fn find_history(&self, query: &HistoryQuery) -> HistorySearch {
         let mut loads = Vec::clone(&self.0.load());
-        loads.retain(|load| !load.has_history.load(Ordering::Acquire));
-        let searches = Vec::from_iter(loads.into_iter().map(|it| it.find_history(query.hashes())));
-        (!searches.is_empty()).then(|| join_all(searches).map(|found| found.concat()).boxed())
+        loads.retain(|load| !load.has_reached(MetadataStage::HistoryLoaded));
+        if query.is_list() {
+            // The index cannot serve a list, so the list is incomplete.
+            for load in loads.drain(..) {
+                load.list_misses.fetch_add(1, Ordering::AcqRel);
+            }
+        }
+        let hashes = Arc::from(query.hashes());
+        let searches = loads.into_iter().map(|load| load.find_history(Arc::clone(&hashes)));
+        join_all(searches).map(|found| found.concat()).boxed()
     }
 
     /// See [`crate::store::Replicator::load_page`].
@@ -431,7 +449,8 @@ impl Drop for LoadRegistration {
     fn drop(&mut self) {
         let load = &self.load;
         // Set the flag before unregistering, because later lookups do not see the load.
-        let has_all = load.stage() == LoadStage::Stored && load.has_history.load(Ordering::Acquire);
+        let has_all =
+            load.stage() == LoadStage::Stored && load.has_reached(MetadataStage::HistoryLoaded);
         load.is_abandoned.store(!has_all, Ordering::Release);
         self.all
             .rcu(|all| all.iter().filter(|it| !Arc::ptr_eq(it, load)).cloned().collect::<Vec<_>>());

@@ -432,11 +432,11 @@ impl Store {
     /// matters.
     pub(crate) async fn search_history(
         &self,
-        query: HistoryQuery,
+        mut query: HistoryQuery,
         limit: usize,
     ) -> Result<HistoryMatches, LookupError> {
-        if let Some(unloaded) = self.find_unloaded_history(&query) {
-            unloaded.await.iter().for_each(|record| self.insert_history(record));
+        if let Some(loader) = self.history_loader() {
+            query.unloaded = loader.find_history(&query).await;
         }
         self.shared.finder.query_history(query, limit).await
     }

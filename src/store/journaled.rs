@@ -22,8 +22,7 @@ use super::query::scan::Filter;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback};
 use super::removal::REMINDER_RETENTION_MS;
-use super::replication::HistorySearch;
-use super::replication::{ChangeConfirmation, PageCheck, UnreplicatedCancels};
+use super::replication::{ChangeConfirmation, PageCheck, Replicator, UnreplicatedCancels};
 use super::topic_counts::DueHistogram;
 use crate::clock::EpochMs;
 
@@ -61,9 +60,9 @@ impl Store {
         }
     }
 
-    /// See [`super::Replicator::find_history`].
-    pub(super) fn find_unloaded_history(&self, query: &HistoryQuery) -> Option<HistorySearch> {
-        self.shared.replicator.as_ref()?.find_history(query)
+    /// The replicator, while a takeover has history that the store has not got yet.
+    pub(super) fn history_loader(&self) -> Option<&dyn Replicator> {
+        self.shared.replicator.as_deref().filter(|it| it.is_loading_history())
     }
 
     /// False for a stale copy, which lookups for a user's request must skip.

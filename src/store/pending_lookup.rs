@@ -10,7 +10,6 @@ use super::handle::Store;
 use super::lookup_hashes::LookupHashes;
 use super::message::Lsn;
 use super::query::bulk_lookup::SoleMatch;
-use super::query::history::HistoryQuery;
 use super::query::key_progress::KeyProgress;
 use super::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
 use super::query::{Finder, Found, KeyQuery, LookupError, insert_latest};
@@ -103,8 +102,8 @@ impl Store {
         queries: Vec<KeyQuery>,
         history_until_ms: EpochMs,
     ) -> Result<Vec<SoleMatch>, LookupError> {
-        // The history's filters are incomplete then. This search is never started.
-        if self.find_unloaded_history(&HistoryQuery::default()).is_some() {
+        // The result relies on the history's filters, which lack the records of a takeover.
+        if self.history_loader().is_some() {
             return Ok(queries.iter().map(|_| SoleMatch::Unknown).collect());
         }
         // Fails until recovery has published the first checkpoint.

@@ -125,9 +125,11 @@ pub(crate) trait Replicator: Send + Sync {
     /// `None` unless a queue is being loaded.
     fn load_matches(&self, names: &dyn Fn() -> LookupHashes) -> Option<BoxFuture<'static, ()>>;
 
-    /// Finds the matches in the history that a takeover has not loaded yet. `None` if there is no
-    /// such history.
-    fn find_history(&self, query: &HistoryQuery) -> Option<HistorySearch>;
+    /// Whether a takeover has history that the store has not got yet.
+    fn is_loading_history(&self) -> bool;
+
+    /// Finds the records in that history that have one of the query's hashes.
+    fn find_history(&self, query: &HistoryQuery) -> HistorySearch;
 
     /// Finds the ids and key hashes that may match a message in a queue without a running owner.
     /// `None` if this proxy does not respond for any such queue.

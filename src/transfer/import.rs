@@ -67,7 +67,7 @@ impl Importer {
         observe_mode: bool,
     ) -> Self {
         Self {
-            timers: Arc::clone(names.timers()),
+            timers: Arc::clone(&names.timers),
             names,
             files,
             brokers,

@@ -24,11 +24,14 @@ impl Copies {
         record: &HistoryRecord,
         encoded: &[u8],
     ) -> anyhow::Result<()> {
-        let position = self.tombstones.fetch_add(1, Ordering::Relaxed) % MAX_TOMBSTONES;
-        if let Some(oldest) = self.history_at(position)? {
-            oldest.hashes().for_each(|hash| batch.delete(&index_key(hash, position)));
+        let count = self.tombstones.fetch_add(1, Ordering::Relaxed);
+        let position = count % MAX_TOMBSTONES;
+        if count >= MAX_TOMBSTONES
+            && let Some(oldest) = self.history_at(position)?
+        {
+            oldest.hashes().for_each(|hash| batch.delete(&history_key(hash, position)));
         }
-        record.hashes().for_each(|hash| batch.put(&index_key(hash, position), &[]));
+        record.hashes().for_each(|hash| batch.put(&history_key(hash, position), &[]));
         batch.put(&numbered(TOMBSTONES, position), encoded);
         Ok(())
     }
@@ -38,7 +41,7 @@ impl Copies {
         for position in 0..MAX_TOMBSTONES {
             let Some(record) = self.history_at(position)? else { break };
             let mut batch = TableBatch::default();
-            record.hashes().for_each(|hash| batch.put(&index_key(hash, position), &[]));
+            record.hashes().for_each(|hash| batch.put(&history_key(hash, position), &[]));
             self.table.write(batch)?;
         }
         Ok(())
@@ -59,7 +62,12 @@ impl Copies {
                 Ok(true)
             })?;
         }
-        positions.into_iter().filter_map(|it| self.history_at(it).transpose()).collect()
+        let records = positions.into_iter().filter_map(|it| self.history_at(it).transpose());
+        let mut records = records.collect::<anyhow::Result<Vec<_>>>()?;
+        // After a downgrade, release 0.4.0 replaces tombstones and leaves their index keys.
+        let wanted = BTreeSet::from_iter(hashes);
+        records.retain(|record| record.hashes().any(|hash| wanted.contains(&hash)));
+        Ok(records)
     }
 
     fn history_at(&self, position: u64) -> anyhow::Result<Option<HistoryRecord>> {
@@ -71,6 +79,6 @@ impl Copies {
     }
 }
 
-fn index_key(hash: u64, position: u64) -> Vec<u8> {
+fn history_key(hash: u64, position: u64) -> Vec<u8> {
     [&numbered(HISTORY_INDEX, hash)[..], &position.to_be_bytes()].concat()
 }

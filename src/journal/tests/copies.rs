@@ -282,6 +282,18 @@ fn a_tombstone_is_found_until_the_ring_replaces_it() {
 }
 
 #[test]
+fn a_stale_index_key_finds_nothing() {
+    let (dir, copies) = create();
+    apply_at(&copies, &[completed(1)], 20, None);
+    let copies = reopen_edited((&dir, copies), |_, table| {
+        let mut batch = TableBatch::default();
+        batch.put(&[&b"x"[..], &7_u64.to_be_bytes(), &0_u64.to_be_bytes()].concat(), &[]);
+        table.write(batch).unwrap();
+    });
+    assert_eq!(find_history(&copies, &HistoryQuery::new([], [7])), []);
+}
+
+#[test]
 fn the_tombstones_of_release_0_4_0_are_indexed_when_they_are_opened() {
     let (dir, copies) = create();
     apply_at(&copies, &[completed(1), completed(2)], 20, None);

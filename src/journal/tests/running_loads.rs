@@ -8,7 +8,9 @@ use tokio::sync::mpsc;
 
 use super::copies::{apply, create, due};
 use super::*;
-use crate::journal::running_loads::{LoadRegistration, LoadRequest, RunningLoad, RunningLoads};
+use crate::journal::running_loads::{
+    LoadRegistration, LoadRequest, MetadataStage, RunningLoad, RunningLoads,
+};
 use crate::peers::Extent;
 use crate::store::{Filter, PageCheck};
 
@@ -32,7 +34,7 @@ impl Fixture {
         let (load, requests) = RunningLoad::new("broker-a".to_owned(), Arc::new(copies));
         let loads = RunningLoads::default();
         let registration = loads.register(Arc::clone(&load));
-        load.is_searchable.store(true, std::sync::atomic::Ordering::Release);
+        *load.metadata.lock() = MetadataStage::OverridesLoaded;
         assert!(loads.searchable(Extent::Overview).is_empty(), "the copies are not counted yet");
         load.count_copies().await.unwrap();
         Self { loads, load, requests, _registration: registration, _dir: dir }

@@ -74,6 +74,8 @@ pub(crate) struct HistoryQuery {
     filter: Option<HistoryFilter>,
     due_ms: Option<Range<EpochMs>>,
     ended_from_ms: Option<EpochMs>,
+    /// The records with one of these ids or keys that a takeover has not loaded yet.
+    pub(in crate::store) unloaded: Vec<HistoryRecord>,
     /// Leaves out [`History::replaced`].
     pub(crate) skips_replaced: bool,
 }
@@ -160,6 +162,11 @@ impl HistoryQuery {
         let times = self.due_ms.as_ref().zip(record.details.as_ref());
         times.is_none_or(|(range, details)| range.contains(&details.due_ms))
             && self.filter.as_ref().is_none_or(|filter| filter.matches(record))
+    }
+
+    /// Whether it selects the most recent records, and no id or key.
+    pub(crate) fn is_list(&self) -> bool {
+        self.filter.is_some()
     }
 
     /// Returns the hashes to test Bloom filters with.
@@ -414,6 +421,7 @@ impl History {
             // Its gaps are ignored, because any of its records may have been evicted anyway.
             replaced.find(query, limit)?.records.into_iter().for_each(|it| add(&mut found, it));
         }
+        query.unloaded.iter().for_each(|record| add(&mut found, record.clone()));
         let gap = gaps.into_iter().max_by_key(|gap| (gap.read_error.is_some(), gap.until_ms));
         Ok(HistoryMatches { records: found.into_values().rev().collect(), gap })
     }

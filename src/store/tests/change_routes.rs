@@ -78,7 +78,7 @@ impl Cell {
 
     /// `None` if the result is undecided.
     async fn cancel(self, names: &NameService) -> Option<()> {
-        let timers = names.timers();
+        let timers = &names.timers;
         let [topic, unique_key, key, name] =
             ["topic", "unique", "key", "name"].map(|it| self.label(it));
         let change = async |selector| match timers.change(&selector, Operation::Cancel, None).await
@@ -232,7 +232,7 @@ impl Table {
         let routes = block_on(async {
             let (store, names) = (self.fixture.store.clone(), self.services());
             store.wait_ready(tokio::time::Instant::now() + Duration::from_secs(60)).await.unwrap();
-            let _hidden = hide(&self, names.timers());
+            let _hidden = hide(&self, &names.timers);
             let (sync, journal) = (Arc::clone(&self.sync), Arc::clone(&self.journal));
             let run = |has_other| {
                 join_all(cells(has_other).map(async |it| it.cancel(&names).await.map(|()| it)))
@@ -316,7 +316,15 @@ fn lookups_include_the_history_of_an_unloaded_queue() {
     let by_key = KeyQuery::any_key(Some(&message.lane.topic), &message.keys);
     let sole_matches = block_on(store.find_sole_matches(vec![by_key], EpochMs::MAX)).unwrap();
     assert!(matches!(sole_matches[..], [SoleMatch::Unknown]));
-    assert_eq!(block_on(store.query_history(query(), 9)).unwrap(), [record]);
+    let find = |query, limit| block_on(store.query_history(query, limit)).unwrap();
+    assert_eq!(find(query(), 9), std::slice::from_ref(&record));
+    assert_eq!(find(query().ended_from(NOW + 1), 9), []);
+
+    // The load has stored that record and an earlier one.
+    let (_, earlier) = identity.completion(Completion::Delivered, NOW - 1);
+    [&earlier, &record].into_iter().for_each(|it| store.insert_history(it));
+    assert_eq!(find(query(), 1), std::slice::from_ref(&record));
+    assert_eq!(find(query(), 9), [record, earlier]);
 }
 
 #[test]

@@ -86,9 +86,12 @@ impl Replicator for ScriptedJournal {
         )
     }
 
-    fn find_history(&self, _: &HistoryQuery) -> Option<HistorySearch> {
-        let records = self.unloaded_history.lock().clone();
-        (!records.is_empty()).then(|| ready(records).boxed())
+    fn is_loading_history(&self) -> bool {
+        !self.unloaded_history.lock().is_empty()
+    }
+
+    fn find_history(&self, _: &HistoryQuery) -> HistorySearch {
+        ready(self.unloaded_history.lock().clone()).boxed()
     }
 
     fn load_page(&self, filter: &Filter, _: usize) -> Option<BoxFuture<'static, PageCheck>> {

@@ -16,7 +16,7 @@ use super::world::{BROKERS, LEASE, Shared, TICK, World};
 use crate::api::journal::{JournalQueue, Replication, Role};
 use crate::journal::tests::hold;
 use crate::peers::Extent;
-use crate::store::{Completion, HistoryQuery, LookupHashes, Replicator};
+use crate::store::{Completion, End, HistoryFilter, HistoryQuery, LookupHashes, Replicator};
 
 const A: usize = 0;
 const B: usize = 1;
@@ -194,21 +194,26 @@ fn a_lookup_does_not_wait_for_the_history_of_a_queue() {
 
     let query = HistoryQuery::default().or_key(None, &hold(7).unique_key);
     let search = |world: &World| world.process(B).app.journal.queues.find_history(&query);
-    let found = world.process(B).enter(|_| search(&world).unwrap().now_or_never().unwrap());
+    let found = world.process(B).enter(|_| search(&world).now_or_never().unwrap());
     assert_eq!(Vec::from_iter(found.iter().map(|it| it.completion())), [Completion::Cancelled]);
     assert!(world.now() < killed_at + 3 * LEASE);
 
     // A list of the history needs all of it.
-    let is_list_complete = world.process(B).enter(|app| {
-        let snapshot = app.journal.scope(Extent::Overview);
-        app.journal.queues.find_history(&HistoryQuery::default()).unwrap().now_or_never().unwrap();
-        snapshot.finish().owned.contains("a")
-    });
-    assert!(!is_list_complete);
+    let is_list_complete = |query| {
+        world.process(B).enter(|app| {
+            let snapshot = app.journal.scope(Extent::Overview);
+            app.journal.queues.find_history(&query).now_or_never().unwrap();
+            snapshot.finish().owned.contains("a")
+        })
+    };
+    assert!(is_list_complete(HistoryQuery::default()));
+    let (end, at_ms) = (End::Cancelled, 0..i64::MAX);
+    let filter = HistoryFilter { end, ended_as: None, topic: None, at_ms, before: None };
+    assert!(!is_list_complete(HistoryQuery::recent(filter)));
 
     world.run_for(3 * delay);
     assert_eq!(status(&world, B).role, Role::Owner);
-    assert!(search(&world).is_none());
+    assert!(!world.process(B).app.journal.queues.is_loading_history());
     assert_nothing_lost(&world);
 }
 

@@ -13,7 +13,7 @@ use crate::journal::copies::Copies;
 use crate::journal::header::EntryHeader;
 use crate::journal::loader::{Loader, Precedence};
 use crate::journal::outbox::Mode;
-use crate::journal::running_loads::{LoadRegistration, LoadStage, RunningLoad};
+use crate::journal::running_loads::{LoadRegistration, LoadStage, MetadataStage, RunningLoad};
 use crate::journal::view::QueueView;
 use crate::journal::worker::{Link, QueueContext};
 use crate::overrides::Overrides;
@@ -50,7 +50,7 @@ impl Load {
 impl Tenure {
     /// Whether the queue has every change that this directory knows of.
     pub(super) fn may_hand_back(&self) -> bool {
-        let is_applied = |it: &Load| it.shared.has_applied_cancels.load(Ordering::Acquire);
+        let is_applied = |it: &Load| it.shared.has_reached(MetadataStage::CancelsApplied);
         self.state.is_loaded
             || (!self.state.needs_reset && self.load.as_ref().is_some_and(is_applied))
     }
