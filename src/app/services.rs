@@ -131,13 +131,12 @@ impl AppContext {
             self.journal.clone(),
             self.metrics.names.clone(),
         );
-        let (quotas, flag) = (Arc::clone(overrides), self.settings.max_pending.clone());
         let request_parts = LocalRequestParts {
             store: store.clone(),
             clock: Arc::clone(&self.clock),
             policy: parts.policy.clone(),
             retry_delays: self.settings.retry_delays.clone(),
-            quota_of: Box::new(move |topic| quotas.quota(topic, &flag)),
+            max_pending: self.settings.max_pending.clone(),
             order_topics: parts.ordered.clone(),
             bound: parts.bound.clone(),
             cluster: self.brokers.cluster.clone(),
@@ -150,7 +149,7 @@ impl AppContext {
             names,
             cancels: CancelRounds::new(Arc::clone(timers), Arc::clone(peers)),
             peers: Arc::clone(peers),
-            broker_names: overrides.clone(),
+            overrides: Arc::clone(overrides),
         };
         let requests = Arc::new(LocalRequests::new(request_parts, data_dir));
         let extras = self.session_extras(Arc::clone(&requests));
