@@ -88,7 +88,7 @@ impl BodyLimits {
 }
 
 /// Decides which requests are allowed.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct AccessPolicy {
     loopback: bool,
     tokens: Option<Arc<Tokens>>,

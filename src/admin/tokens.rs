@@ -50,22 +50,16 @@ impl Permission {
     }
 }
 
-#[derive(Debug)]
 pub(crate) struct Tokens {
     entries: Arc<Reloadable<Vec<Token>>>,
 }
 
+/// It has no `Debug`, so that its secret cannot reach a log.
 pub(crate) struct Token {
     pub(crate) name: Arc<str>,
     pub(crate) permission: Permission,
     /// Includes any quotes, because peers of earlier releases expect them.
     pub(crate) secret: String,
-}
-
-impl std::fmt::Debug for Token {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {:?}", self.name, self.permission)
-    }
 }
 
 impl Tokens {
@@ -244,7 +238,6 @@ mod tests {
         for wrong in ["", "6f1c0a0e5d7b4f0", "6f1c0a0e5d7b4f0f0", "6F1C0A0E5D7B4F0F"] {
             assert_eq!(authenticate(wrong), None, "{wrong}");
         }
-        assert!(!format!("{tokens:?}").contains("6f1c"), "{tokens:?}");
     }
 
     #[test]
@@ -289,7 +282,7 @@ mod tests {
             ("9b2d4e8c7a615f30", &format!("line 1: {SYNTAX}")),
             ("a full 9b2d4e8c7a615f30\nb read 9b2d4e8c7a615f30", "line 2: duplicate token"),
         ] {
-            assert_eq!(parse(text).unwrap_err().0, why);
+            assert_eq!(parse(text).err().unwrap().0, why);
         }
     }
 
