@@ -52,16 +52,6 @@ impl Route {
             HttpMethod::Delete => (MethodFilter::DELETE, "DELETE"),
             _ => (MethodFilter::GET, "GET"),
         };
-        Self::from_router(method, name, path, on(filter, handler))
-    }
-
-    /// The part of [`Self::new`] that is compiled only once.
-    fn from_router(
-        method: HttpMethod,
-        method_name: &str,
-        path: &'static str,
-        handler: MethodRouter<Arc<AdminServices>>,
-    ) -> Self {
         let mut operation = Operation::new();
         if path.ends_with("{id}") {
             let id = ParameterBuilder::new()
@@ -75,9 +65,9 @@ impl Route {
         }
         let mut route = Self {
             path,
-            description: format!("{method_name}: "),
+            description: format!("{name}: "),
             method,
-            handler,
+            handler: on(filter, handler),
             policy: RoutePolicy::DEFAULT,
             is_public: false,
             operation,

@@ -115,11 +115,8 @@ fn lock_with_retries(file: &File, mut pause: impl FnMut()) -> Result<(), TryLock
 /// Takes a shared lock for inspection. Returns `None` if there is no LOCK file.
 pub(crate) fn lock_shared(dir: &Path) -> Result<Option<DirLock>, OpenError> {
     let path = dir.join("LOCK");
-    let file = match File::open(&path) {
-        Ok(file) => file,
-        Err(err) if err.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(err) => return Err(OpenError::io("cannot open", &path)(err)),
-    };
+    let file = if_exists(File::open(&path)).map_err(OpenError::io("cannot open", &path))?;
+    let Some(file) = file else { return Ok(None) };
     match file.try_lock_shared() {
         Ok(()) => Ok(Some(DirLock { _file: file })),
         Err(TryLockError::WouldBlock) => Err(OpenError::Serving(dir.to_path_buf())),

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{sleep, timeout};
 
@@ -40,64 +40,57 @@ impl ServerCheck for BrokerCheck {
         client: &'a Client,
         purpose: Purpose,
     ) -> BoxFuture<'a, Result<(), UpstreamError>> {
-        self.check(address, client, purpose).boxed()
+        Box::pin(async move {
+            let known = self.cluster.known_brokers();
+            let earlier = known.get(address);
+            let config = client.broker_config(RESPONSE_TIMEOUT);
+            // Silence must not pass for a broker that has responded before.
+            let must_respond = earlier.fingerprint.process.is_some()
+                || earlier.connection.as_ref().is_some_and(Client::has_denied_config);
+            let config = match must_respond {
+                true => tokio::select! {
+                    biased;
+                    config = config => Some(config?),
+                    // A pooled connection vouches for later ones, so it needs the full check.
+                    true = self.is_busy(address, client, &earlier), if purpose != Purpose::Pooled => {
+                        return Ok(());
+                    }
+                },
+                false => timeout(STEP_TIMEOUT, config).await.ok().transpose()?,
+            };
+            let found = config.map(|it| it.fingerprint.clone()).unwrap_or_default();
+            if !found.is_same_process(&earlier.fingerprint) {
+                if !known.has_poll_failed() {
+                    drop(timeout(STEP_TIMEOUT, self.cluster.refresh()).await);
+                }
+                let objection =
+                    if known.is_unlisted(address) && !self.is_listed_elsewhere(address).await {
+                        Some("the name servers list no broker at this address now".to_owned())
+                    } else {
+                        known.objection(address, &found, &self.nameservers.addresses())
+                    };
+                if let Some(why) = objection
+                    && !is_still_there(&earlier, &found).await
+                    && timeout(2 * STEP_TIMEOUT, self.has_registered(address, client)).await
+                        != Ok(Some(true))
+                {
+                    return Err(UpstreamError::Connect { address: address.to_owned(), why });
+                }
+                // The listing vouches only for a process that is still at the address.
+                if earlier.fingerprint.process.is_some() {
+                    client.read_broker_config(RESPONSE_TIMEOUT).await?;
+                }
+            }
+            known.record(address, &found);
+            if purpose == Purpose::Pooled {
+                known.set_connection(address, client);
+            }
+            Ok(())
+        })
     }
 }
 
 impl BrokerCheck {
-    async fn check(
-        &self,
-        address: &str,
-        client: &Client,
-        purpose: Purpose,
-    ) -> Result<(), UpstreamError> {
-        let known = self.cluster.known_brokers();
-        let earlier = known.get(address);
-        let config = client.broker_config(RESPONSE_TIMEOUT);
-        // Silence must not pass for a broker that has responded before.
-        let must_respond = earlier.fingerprint.process.is_some()
-            || earlier.connection.as_ref().is_some_and(Client::has_denied_config);
-        let config = match must_respond {
-            true => tokio::select! {
-                biased;
-                config = config => Some(config?),
-                // A pooled connection vouches for later ones, so it needs the full check.
-                true = self.is_busy(address, client, &earlier), if purpose != Purpose::Pooled => {
-                    return Ok(());
-                }
-            },
-            false => timeout(STEP_TIMEOUT, config).await.ok().transpose()?,
-        };
-        let found = config.map(|it| it.fingerprint.clone()).unwrap_or_default();
-        if !found.is_same_process(&earlier.fingerprint) {
-            if !known.has_poll_failed() {
-                drop(timeout(STEP_TIMEOUT, self.cluster.refresh()).await);
-            }
-            let objection =
-                if known.is_unlisted(address) && !self.is_listed_elsewhere(address).await {
-                    Some("the name servers list no broker at this address now".to_owned())
-                } else {
-                    known.objection(address, &found, &self.nameservers.addresses())
-                };
-            if let Some(why) = objection
-                && !is_still_there(&earlier, &found).await
-                && timeout(2 * STEP_TIMEOUT, self.has_registered(address, client)).await
-                    != Ok(Some(true))
-            {
-                return Err(UpstreamError::Connect { address: address.to_owned(), why });
-            }
-            // The listing vouches only for a process that is still at the address.
-            if earlier.fingerprint.process.is_some() {
-                client.read_broker_config(RESPONSE_TIMEOUT).await?;
-            }
-        }
-        known.record(address, &found);
-        if purpose == Purpose::Pooled {
-            known.set_connection(address, client);
-        }
-        Ok(())
-    }
-
     /// Whether our broker is at `address`, but its admin threads are occupied. If the pooled
     /// connection has closed, another process may have the address, and must identify itself.
     async fn is_busy(&self, address: &str, new: &Client, earlier: &KnownBroker) -> bool {

@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 pub use self::report::{Damaged, InspectReport, SegmentReport, SlotReport};
-use crate::disk::Disk;
 use crate::disk::access::if_exists;
 use crate::disk::state_file::survey::{Consequence, find_damaged};
+use crate::disk::Disk;
 use crate::store::data_dir::DataDir;
 use crate::store::error::OpenError;
 use crate::store::far::{self, Checkpoint, SlotFinding, SlotVerifier};
@@ -205,9 +205,8 @@ impl Inspector {
 
     fn index_of(&mut self, seq: SegmentSeq) -> Option<SegmentContents> {
         let path = index_path(&self.dir.log, seq);
-        let bytes = match std::fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(err) if err.kind() == io::ErrorKind::NotFound => return None,
+        let bytes = match if_exists(std::fs::read(&path)) {
+            Ok(bytes) => bytes?,
             Err(err) => {
                 self.report.add_damage(&path, &format!("cannot be read: {err}"));
                 return None;

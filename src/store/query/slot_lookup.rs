@@ -88,7 +88,7 @@ impl Finder {
     fn read_files<T: Send>(
         &self,
         jobs: &[SlotRead<'_>],
-        read: fn(&Self, &SlotFile, &SlotRead<'_>, Visitor<'_>) -> io::Result<()>,
+        read: fn(&SlotFile, &SlotRead<'_>, Visitor<'_>) -> io::Result<()>,
         convert: &(impl Fn(Held, Lsn) -> T + Sync),
     ) -> Vec<io::Result<(Lsn, T)>> {
         let next = AtomicUsize::new(0);
@@ -96,7 +96,7 @@ impl Finder {
             let mut results = Vec::new();
             while let Some(job) = jobs.get(next.fetch_add(1, Ordering::Relaxed)) {
                 let visit = &mut |held, lsn| results.push(Ok((lsn, convert(held, lsn))));
-                let outcome = self.open_slot(job.0).and_then(|file| read(self, &file, job, visit));
+                let outcome = self.open_slot(job.0).and_then(|file| read(&file, job, visit));
                 results.extend(outcome.err().map(Err));
             }
             results
@@ -121,7 +121,6 @@ impl Finder {
 
     /// Reads the records that are still where the index says. The scan reports any failure.
     fn read_at_offsets(
-        &self,
         file: &SlotFile,
         (state, locations): &SlotRead<'_>,
         visit: Visitor<'_>,
@@ -141,7 +140,6 @@ impl Finder {
     /// Searches the block tables for records whose offsets have changed. Fails if a record is not
     /// found and part of the file is unreadable.
     fn scan_file(
-        &self,
         file: &SlotFile,
         (state, locations): &SlotRead<'_>,
         visit: Visitor<'_>,
