@@ -135,6 +135,11 @@ fn a_secret_is_rotated() {
             after.len() == 4 && after.iter().all(|it| it.is_string() && !before.contains(it))
         });
 
+        // The history from before a pass is only on the disks, and the retry of a cancel needs it.
+        site.stop_traffic();
+        site.start_traffic();
+        site.await_traffic();
+
         write(site, "old-secrets", NEW_SECRET);
         site.restart_both(Disk::Empty);
     });
