@@ -407,7 +407,8 @@ impl Replicator for Queues {
         changes: &dyn Fn() -> Vec<KeyChange>,
     ) -> Option<BoxFuture<'static, ()>> {
         for queue in self.by_lane.iter().filter(|queue| queue.superseded.is_set()) {
-            queue.skipped_changes.lock().record(changes);
+            let stored_end = queue.outbox.lock().stored_end();
+            queue.skipped_changes.lock().record(changes, stored_end);
         }
         let queues = self.taken_over();
         if queues.is_empty() {

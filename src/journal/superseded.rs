@@ -39,8 +39,9 @@ pub(super) struct SkippedChanges {
     needed_until: Duration,
     /// The log position of the first such send.
     pub(super) first_lsn: u64,
-    /// Oldest first.
-    pub(super) changes: Vec<(KeyChange, Duration)>,
+    /// Oldest first, each with its time and the end of the log then. It covers the messages before
+    /// that position, which needs no comparison of two clocks.
+    pub(super) changes: Vec<(KeyChange, Duration, u64)>,
 }
 
 impl SkippedChanges {
@@ -51,10 +52,10 @@ impl SkippedChanges {
         self.needed_until = since_boot() + 2 * lease;
     }
 
-    pub(super) fn record(&mut self, changes: &dyn Fn() -> Vec<KeyChange>) {
+    pub(super) fn record(&mut self, changes: &dyn Fn() -> Vec<KeyChange>, stored_end: u64) {
         let now = since_boot();
         if now < self.needed_until {
-            self.changes.extend(changes().into_iter().map(|change| (change, now)));
+            self.changes.extend(changes().into_iter().map(|change| (change, now, stored_end)));
         }
     }
 }

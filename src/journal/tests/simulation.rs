@@ -84,6 +84,11 @@ fn a_change_reaches_a_send_that_a_proxy_accepted_while_cut_off_from_its_broker()
 }
 
 #[test]
+fn a_change_reaches_a_send_just_before_it_although_the_clocks_of_the_proxy_drift_apart() {
+    assert_eq!(group::run(705_914_504, group::Event::CutOffFromOneBroker, None).violation, None);
+}
+
+#[test]
 fn restarts_during_an_outage_that_have_found_faults_stay_available() {
     // Messages from after a selector, a standby that cannot record, queues with two standbys, a
     // broker that returns while the queue's proxy is stopped, a cancelled message whose record is

@@ -65,18 +65,18 @@ impl Progress {
         }
     }
 
-    /// Adds an action for each matching message that precedes the change. On the first pass, those
-    /// are the messages accepted up to `covers_until_ms`.
+    /// Adds an action for each matching message that precedes the change. From the second pass on,
+    /// all of them do.
     fn select(
         &self,
         change: KeyChange,
-        covers_until_ms: EpochMs,
+        precedes: impl Fn(&Unjournaled) -> bool,
         actions: &mut BTreeMap<TimerId, Action>,
     ) {
         let action = change.new_due_ms.map_or(Action::Cancel, Action::Reschedule);
         let matches = self.messages.get(&change.request.selector_hash).into_iter().flatten();
         // A later message may have been sent after the change, and it has not got code 0.
-        for message in matches.filter(|it| self.is_ordered || it.accepted_ms <= covers_until_ms) {
+        for message in matches.filter(|it| self.is_ordered || precedes(it)) {
             let latest = actions.entry(message.id).or_insert(action);
             if matches!(latest, Action::Reschedule(_)) {
                 *latest = action;
@@ -206,7 +206,8 @@ impl Link {
                 pass.is_incomplete |= follows_gap || lacks_changes || records.is_none();
                 for (record, _) in records.into_iter().flatten() {
                     if let Record::Change(change) = record {
-                        progress.select(change, covers_until_ms, &mut pass.actions);
+                        let precedes = |it: &Unjournaled| it.accepted_ms <= covers_until_ms;
+                        progress.select(change, precedes, &mut pass.actions);
                     }
                 }
                 if header.is_last_part {
@@ -241,12 +242,11 @@ impl ChangeApplier<'_> {
         let mut progress = Progress::from_base(first..self.queue.outbox.lock().stored_end());
         self.list_unjournaled(&mut progress).await?;
         let mut pass = Pass::default();
-        for (change, at) in &skipped.changes {
-            let age_ms = i64::try_from(since_boot().saturating_sub(*at).as_millis())?;
-            progress.select(*change, self.context.wall_ms() - age_ms, &mut pass.actions);
+        for (change, _, stored_end) in &skipped.changes {
+            progress.select(*change, |it| it.id.0 < *stored_end, &mut pass.actions);
         }
         self.apply_pass(&progress, pass).await?;
-        self.queue.skipped_changes.lock().changes.retain(|(_, at)| *at >= started);
+        self.queue.skipped_changes.lock().changes.retain(|(_, at, _)| *at >= started);
         Ok(())
     }
 

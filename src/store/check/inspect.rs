@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 pub use self::report::{Damaged, InspectReport, SegmentReport, SlotReport};
+use crate::disk::Disk;
 use crate::disk::access::if_exists;
 use crate::disk::state_file::survey::{Consequence, find_damaged};
-use crate::disk::Disk;
 use crate::store::data_dir::DataDir;
 use crate::store::error::OpenError;
 use crate::store::far::{self, Checkpoint, SlotFinding, SlotVerifier};
