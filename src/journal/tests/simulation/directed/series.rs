@@ -24,7 +24,8 @@ async fn apply_missed_cancel(app: Application, index: usize) {
     let queue = app.journal.queues.of_lane(BROKER);
     let request = KeyRequest::new(None, &hold(index as u64).unique_key, None);
     let change = KeyChange { request, new_due_ms: None };
-    queue.skipped_changes.lock().changes.push((change, since_boot() - TICK));
+    let stored_end = queue.outbox.lock().stored_end();
+    queue.skipped_changes.lock().changes.push((change, since_boot() - TICK, stored_end));
     let applier = ChangeApplier { context: &app.journal.context, queue: &queue };
     while applier.apply_skipped_changes().await.is_err() {}
 }
