@@ -135,12 +135,11 @@ impl Failover {
     /// Reads requests without relaying them, until a poll has followed each recent response.
     async fn collect_long_polls(&self, client: &mut MaybeTlsStream) -> io::Result<()> {
         let (mut tracker, mut buffer) = (FrameTracker::default(), Vec::with_capacity(4096));
-        let (mut reader, _) = client.split();
         let min_deadline = Instant::now() + MIN_POLL_WAIT;
         loop {
             let expected_until = self.long_polls.lock().as_ref().and_then(LongPolls::deadline);
             let deadline = expected_until.map_or(min_deadline, |it| it.max(min_deadline));
-            match timeout_at(deadline, reader.read_buf(&mut buffer)).await {
+            match timeout_at(deadline, client.split().0.read_buf(&mut buffer)).await {
                 Ok(Ok(1..)) => tracker.advance(&buffer, |peek, _| self.on_request(peek)),
                 Ok(Ok(0)) | Err(_) => return Ok(()),
                 Ok(Err(err)) => return Err(err),

@@ -26,8 +26,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::key_index::database::KeyDatabase;
 pub(in crate::store) use super::key_index::database::MIN_INDEXED_BYTES;
-use super::key_index::database::{KeyCursor, KeyDatabase};
 pub(crate) use super::key_index::entries::SlotLocation;
 pub(crate) use super::key_index::indexer::KeyIndexer;
 use super::open_files::OpenSlotFiles;
@@ -231,14 +231,6 @@ impl KeyIndex {
         state.latest.as_ref().map(|_| state.required_generation).ok_or(NotReady)
     }
 
-    /// Runs a series of lookups.
-    pub(crate) fn with_cursor<T>(
-        &self,
-        read: impl FnOnce(&mut KeyCursor<'_>) -> io::Result<T>,
-    ) -> Result<T, NotReady> {
-        self.query(|database| read(&mut database.cursor()))
-    }
-
     /// Returns up to `limit` locations for any of `hashes` and `ids`.
     pub(crate) fn locate_all(
         &self,
@@ -278,7 +270,10 @@ impl KeyIndex {
         self.query(KeyDatabase::topics)
     }
 
-    fn query<T>(&self, read: impl FnOnce(&KeyDatabase) -> io::Result<T>) -> Result<T, NotReady> {
+    pub(super) fn query<T>(
+        &self,
+        read: impl FnOnce(&KeyDatabase) -> io::Result<T>,
+    ) -> Result<T, NotReady> {
         let database = self.database.read();
         let result = read(database.as_ref().ok_or(NotReady)?);
         result.map_err(|err| {

@@ -208,7 +208,8 @@ impl Finder {
             true => self.key_index.topics()?,
             false => Vec::new(),
         };
-        self.key_index.with_cursor(|cursor| {
+        self.key_index.query(|database| {
+            let mut cursor = database.cursor();
             let locate = |PageSearch { request, in_log, .. }: &PageSearch| {
                 let mut locations = Vec::new();
                 for &hash in request.query.hashes(&topics).iter() {
