@@ -117,11 +117,12 @@ impl ChangedCopies {
 
     /// Moves the messages that are due by this time. The load marks them as possibly sent.
     pub(super) async fn move_due(&mut self, until_ms: EpochMs) -> anyhow::Result<()> {
-        let end_ms = until_ms.saturating_add(1);
         let mut after = None;
         loop {
-            let scan = || self.queue.page(PageOrder::Due(after)).due_before(end_ms);
-            let page = retry(|| self.context.store().scan(scan().with_bodies(true))).await?;
+            // After the release, the queue has no owner until this returns.
+            let mut scan = self.queue.page(PageOrder::Due(after)).with_bodies(true).urgent();
+            scan.filter.due_ms.end = until_ms.saturating_add(1);
+            let page = retry(|| self.context.store().scan(scan.clone())).await?;
             ensure!(page.losses.is_empty(), "some messages cannot be read");
             let due = page.messages.into_iter().map(|(lsn, held)| Found { lsn, held });
             let mut due: Vec<_> = due.collect();

@@ -70,6 +70,8 @@ pub(crate) struct Scan {
     with_bodies: bool,
     /// Whether the scan runs at the lowest CPU priority.
     is_lowest_priority: bool,
+    /// See [`Self::urgent`].
+    pub(in crate::store) is_urgent: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -115,6 +117,7 @@ impl Scan {
             limit,
             with_bodies: false,
             is_lowest_priority: false,
+            is_urgent: false,
         }
     }
 
@@ -128,9 +131,10 @@ impl Scan {
         Self { broker: Some(broker), order, ..all }
     }
 
-    pub(crate) fn due_before(mut self, end_ms: EpochMs) -> Self {
-        self.filter.due_ms.end = end_ms;
-        self
+    /// For a scan that sends or cancels wait for. It runs like a lookup: at normal CPU priority, and
+    /// beside the other scans.
+    pub(crate) fn urgent(self) -> Self {
+        Self { is_urgent: true, ..self }
     }
 
     /// The records from a position of the log on, in that order.
@@ -243,7 +247,7 @@ impl PendingVisitor for PageCollector<'_> {
 }
 
 impl Finder {
-    /// Call it within [`Self::run_scan`]. `set_aside` are the losses of all due times.
+    /// Blocks on disk reads. `set_aside` are the losses of all due times.
     pub(crate) fn read_page(
         &self,
         scan: &Scan,

@@ -420,6 +420,27 @@ fn listing_messages_for_an_export_or_a_journal_compaction() {
 }
 
 #[test]
+fn an_urgent_scan_does_not_wait_for_another_scan() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixture =
+        StoreFixture::start(gated_options(dir.path(), &Arc::default()), ManualClock::new(START));
+    let (store, scan) = (&fixture.store, Scan::new(&Filter::default(), None, 9));
+    let (started, has_started) = std::sync::mpsc::channel();
+    let (release, is_released) = std::sync::mpsc::channel::<()>();
+    let blocked = move |_: &_| {
+        started.send(()).unwrap();
+        Ok(is_released.recv_timeout(Duration::from_secs(60)))
+    };
+    std::thread::scope(|scope| {
+        let other = scope.spawn(|| block_on(store.shared.finder.run_scan(blocked)));
+        has_started.recv().unwrap();
+        block_on(store.scan(scan.urgent())).unwrap();
+        release.send(()).unwrap();
+        assert_eq!(other.join().unwrap().unwrap(), Ok(()));
+    });
+}
+
+#[test]
 fn listing_cancels_for_a_journal_compaction() {
     block_across_checkpoints("journal", |scene| {
         scene.cancel(scene.large[0]);
