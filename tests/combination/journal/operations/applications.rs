@@ -16,7 +16,7 @@ use std::time::Duration;
 use self::deployment::{DISK_MIB, Deployment};
 use super::C;
 use crate::child_guard::poll_until;
-use crate::client::{Client, Transactions};
+use crate::client::{Client, Transactions, brokers};
 use crate::cluster::from_env;
 use crate::journal::{A, B, Side, TOPIC};
 use crate::runner::TIMEOUT;
@@ -47,6 +47,13 @@ impl Deployment {
 
     fn hosts(&self, sides: &[Side]) -> Vec<String> {
         sides.iter().map(|side| self.network.proxy(*side)).collect()
+    }
+
+    /// Whether the routes from the name server port of `at` lead to the proxy `named`.
+    fn routes_name(&self, at: Side, named: Side) -> bool {
+        let route = brokers(&format!("{}:9877", self.network.proxy(at)), TOPIC);
+        let master = route["broker-a"].master.as_deref().unwrap();
+        master.starts_with(&format!("{}:", self.network.proxy(named)))
     }
 
     fn restart(&mut self, side: Side) {
@@ -176,12 +183,14 @@ fn three_proxies() {
     });
     // Until their next refresh, clients have routes without that broker.
     last(35);
+    // A Java client up to 4.9.0 keeps the last routes of `c`, so the proxy in them must stay.
+    let restarted = if site.routes_name(C, A) { B } else { A };
     site.event_leaving("a machine drops all packets", ROUTE_REFRESH, WITHOUT_PEER, |site| {
         site.silence(C);
         last(50);
     });
     site.event_leaving("another proxy is restarted meanwhile", NONE, WITHOUT_PEER, |site| {
-        site.restart(A);
+        site.restart(restarted);
     });
     site.finish();
 }
