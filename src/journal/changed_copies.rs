@@ -119,7 +119,7 @@ impl ChangedCopies {
     pub(super) async fn move_due(&mut self, until_ms: EpochMs) -> anyhow::Result<()> {
         let mut after = None;
         loop {
-            // After the release, the queue has no owner until this returns.
+            // The owner may have released the queue, and then requests wait for the claim.
             let mut scan = self.queue.page(PageOrder::Due(after)).with_bodies(true).urgent();
             scan.filter.due_ms.end = until_ms.saturating_add(1);
             let page = retry(|| self.context.store().scan(scan.clone())).await?;
@@ -130,10 +130,8 @@ impl ChangedCopies {
             due.iter().try_for_each(|it| self.check_version(it))?;
             let discarded = self.discard(&due).await?;
             self.add_found(discarded).await?;
-            after = page.next;
-            if after.is_none() {
-                return Ok(());
-            }
+            let Some(next) = page.next else { return Ok(()) };
+            after = Some(next);
         }
     }
 
@@ -145,7 +143,8 @@ impl ChangedCopies {
         let end = self.queue.outbox.lock().stored_end();
         let mut from = Some(self.unjournaled_from);
         while let Some(start) = from {
-            let page = retry(|| store.scan(self.queue.page(PageOrder::Lsn(start..end)))).await?;
+            let page =
+                retry(|| store.scan(self.queue.page(PageOrder::Lsn(start..end)).urgent())).await?;
             ensure!(page.losses.is_empty(), "some messages cannot be read");
             for (_, Held { id, hold }) in page.messages {
                 ensure!(id.0 >= self.unjournaled_from, "a reschedule was not journaled");

@@ -39,8 +39,8 @@ pub(super) struct SkippedChanges {
     needed_until: Duration,
     /// The log position of the first such send.
     pub(super) first_lsn: u64,
-    /// Oldest first, each with its time and the end of the log then. It covers the messages before
-    /// that position, which needs no comparison of two clocks.
+    /// Oldest first, each with its time and the end of the log then. A change covers the
+    /// messages before that position.
     pub(super) changes: Vec<(KeyChange, Duration, u64)>,
 }
 

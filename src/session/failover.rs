@@ -54,7 +54,8 @@ struct LongPolls {
     in_flight: HashSet<i32>,
     /// A consumer polls again after each response. This many of those polls have not arrived.
     expected: usize,
-    /// When to stop expecting them. A consumer that has given a queue up never polls it again.
+    /// When to stop expecting them. Each response extends it. The poll of a queue that the consumer
+    /// has given up never comes, so it is expected until the responses pause.
     expected_until: Option<Instant>,
 }
 

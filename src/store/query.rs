@@ -210,7 +210,7 @@ fn corrupt_record(path: &Path) -> io::Error {
 
 /// Runs queries on the runtime's blocking pool. Small lookups run in batches, and several large
 /// ones concurrently. History queries and listings can take seconds, so each of these kinds runs
-/// one at a time.
+/// one at a time. An urgent scan counts as a large lookup.
 #[derive(Clone)]
 pub(super) struct Finder {
     pub(super) files: RecordFiles,

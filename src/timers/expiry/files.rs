@@ -1,7 +1,7 @@
 //! The files in `expired/`. Backup lines are appended to each file for up to a minute.
 
 use std::fs::File;
-use std::io::{self};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

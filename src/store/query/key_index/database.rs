@@ -55,7 +55,7 @@ const FILTER_SIZE_DIVISOR: u64 = 8;
 const INGEST_FILE: &str = "next";
 
 /// An open key index database.
-pub(crate) struct KeyDatabase {
+pub(in crate::store) struct KeyDatabase {
     db: DB,
     /// Options for writing SST files for ingestion.
     options: Options,
@@ -193,7 +193,7 @@ impl KeyDatabase {
     }
 
     /// Returns a cursor for a series of lookups. Ascending hash order is fastest.
-    pub(crate) fn cursor(&self) -> KeyCursor<'_> {
+    pub(in crate::store) fn cursor(&self) -> KeyCursor<'_> {
         let mut options = ReadOptions::default();
         options.set_prefix_same_as_start(true);
         // In this order, the cursor sees the replacement of each entry that it skips as obsolete.
