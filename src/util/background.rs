@@ -16,22 +16,15 @@ use crate::clock::since_boot;
 
 /// Below the threads that accept, relay and deliver messages. The lowest priority is 19.
 const LOW_PRIORITY_NICE: i32 = 10;
-/// For work that takes minutes.
-const LOWEST_PRIORITY_NICE: i32 = 15;
 /// On a busy machine each yield lasts a whole scheduling round, so a thread works this long first.
 const MIN_WORK_BETWEEN_YIELDS: Duration = Duration::from_micros(200);
 
-/// Lowers this thread's priority below that of other background threads.
-pub(crate) fn minimize_thread_priority() {
-    set_nice(LOWEST_PRIORITY_NICE);
-}
-
-fn set_nice(nice: i32) {
+fn lower_thread_priority() {
     if slowdown::is_set() {
         return;
     }
     // On Linux, this affects only the calling thread.
-    if let Err(err) = rustix::process::setpriority_process(None, nice) {
+    if let Err(err) = rustix::process::setpriority_process(None, LOW_PRIORITY_NICE) {
         tracing::debug!(%err, "cannot lower the priority of a background thread");
     }
 }
@@ -53,7 +46,7 @@ pub(crate) fn yield_cpu() {
 static THREADS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     Builder::new_current_thread()
         .thread_name("background")
-        .on_thread_start(|| set_nice(LOW_PRIORITY_NICE))
+        .on_thread_start(lower_thread_priority)
         .build()
 });
 

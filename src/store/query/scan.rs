@@ -19,7 +19,7 @@ use crate::store::log::record::ALIGN;
 use crate::store::loss::{Loss, LossKind};
 use crate::store::message::{Held, Home, LaneKey, Lsn, Place};
 use crate::store::queues::to_writer::SnapshotPurpose;
-use crate::util::background::{minimize_thread_priority, yield_cpu};
+use crate::util::background::yield_cpu;
 
 /// Maximum record bytes per page with bodies. A larger message gets its own page.
 const MAX_PAGE_BYTES: u64 = 16 << 20;
@@ -68,8 +68,6 @@ pub(crate) struct Scan {
     before: Lsn,
     limit: usize,
     with_bodies: bool,
-    /// Whether the scan runs at the lowest CPU priority.
-    is_lowest_priority: bool,
     /// See [`Self::urgent`].
     pub(in crate::store) is_urgent: bool,
 }
@@ -116,14 +114,13 @@ impl Scan {
             before: Lsn(u64::MAX),
             limit,
             with_bodies: false,
-            is_lowest_priority: false,
             is_urgent: false,
         }
     }
 
-    /// Like [`Scan::new`], with bodies and at the lowest priority.
+    /// Like [`Scan::new`], with bodies.
     pub(crate) fn for_export(filter: &Filter, after: Option<Place>, limit: usize) -> Self {
-        Self { with_bodies: true, is_lowest_priority: true, ..Self::new(filter, after, limit) }
+        Self { with_bodies: true, ..Self::new(filter, after, limit) }
     }
 
     pub(crate) fn of_broker(broker: String, order: PageOrder) -> Self {
@@ -253,9 +250,6 @@ impl Finder {
         scan: &Scan,
         set_aside: &[Loss],
     ) -> Result<MessagePage, LookupError> {
-        if scan.is_lowest_priority {
-            minimize_thread_priority();
-        }
         self.scan_with_retry(SnapshotPurpose::Query, &|cut| {
             let mut collector =
                 PageCollector { scan, first: BinaryHeap::new(), losses: set_aside.to_vec() };
