@@ -19,7 +19,12 @@ const LOW_PRIORITY_NICE: i32 = 10;
 /// On a busy machine each yield lasts a whole scheduling round, so a thread works this long first.
 const MIN_WORK_BETWEEN_YIELDS: Duration = Duration::from_micros(200);
 
+thread_local! {
+    static NEXT_YIELD_AT: Cell<Duration> = const { Cell::new(Duration::MAX) };
+}
+
 fn lower_thread_priority() {
+    enable_yielding();
     if slowdown::is_set() {
         return;
     }
@@ -29,15 +34,18 @@ fn lower_thread_priority() {
     }
 }
 
+/// Lets [`yield_cpu`] take effect on this thread. Do not call it on a thread that serves requests:
+/// on a busy machine, a yielding thread gets only a few percent of a CPU.
+pub(crate) fn enable_yielding() {
+    NEXT_YIELD_AT.set(since_boot() + MIN_WORK_BETWEEN_YIELDS);
+}
+
 /// Call this regularly during long work. Otherwise a waking thread can wait for milliseconds, even
 /// if this one has a lower priority.
 pub(crate) fn yield_cpu() {
-    thread_local! {
-        static RESUMED_AT: Cell<Duration> = Cell::new(since_boot());
-    }
-    if since_boot().saturating_sub(RESUMED_AT.get()) >= MIN_WORK_BETWEEN_YIELDS {
+    if since_boot() >= NEXT_YIELD_AT.get() {
         thread::yield_now();
-        RESUMED_AT.set(since_boot());
+        enable_yielding();
     }
 }
 
@@ -81,6 +89,16 @@ pub(crate) async fn run_compute_heavy<T>(work: impl Future<Output = T>) -> T {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_background_thread_yields_and_a_lookup_thread_does_not() {
+        let will_yield = || {
+            yield_cpu();
+            NEXT_YIELD_AT.get() != Duration::MAX
+        };
+        assert!(run_in_background(will_yield).await.unwrap());
+        assert!(!tokio::task::spawn_blocking(will_yield).await.unwrap());
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_run_during_a_long_computation() {
