@@ -119,8 +119,7 @@ impl ChangedCopies {
     pub(super) async fn move_due(&mut self, until_ms: EpochMs) -> anyhow::Result<()> {
         let mut after = None;
         loop {
-            // The owner may have released the queue, and then requests wait for the claim.
-            let mut scan = self.queue.page(PageOrder::Due(after)).with_bodies(true).urgent();
+            let mut scan = self.queue.page(PageOrder::Due(after)).with_bodies(true);
             scan.filter.due_ms.end = until_ms.saturating_add(1);
             let page = retry(|| self.context.store().scan(scan.clone())).await?;
             ensure!(page.losses.is_empty(), "some messages cannot be read");
@@ -143,8 +142,7 @@ impl ChangedCopies {
         let end = self.queue.outbox.lock().stored_end();
         let mut from = Some(self.unjournaled_from);
         while let Some(start) = from {
-            let page =
-                retry(|| store.scan(self.queue.page(PageOrder::Lsn(start..end)).urgent())).await?;
+            let page = retry(|| store.scan(self.queue.page(PageOrder::Lsn(start..end)))).await?;
             ensure!(page.losses.is_empty(), "some messages cannot be read");
             for (_, Held { id, hold }) in page.messages {
                 ensure!(id.0 >= self.unjournaled_from, "a reschedule was not journaled");

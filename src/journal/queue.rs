@@ -163,9 +163,10 @@ impl Queue {
         self.copies.load_full().or_else(saved)
     }
 
-    /// Selects a page of the queue's messages in the store, without their bodies.
+    /// Selects a page of the queue's messages in the store, without their bodies. The scan is
+    /// urgent, because a queue's worker can neither confirm requests nor take over while it waits.
     pub(super) fn page(&self, order: PageOrder) -> Scan {
-        Scan::of_broker(self.lane_broker.clone(), order)
+        Scan::of_broker(self.lane_broker.clone(), order).with_urgency(true)
     }
 
     pub(super) fn mode(&self) -> Mode {

@@ -324,10 +324,7 @@ impl Store {
 
     /// Reads a page of pending messages. Consistency and cost are as for [`Store::list`].
     pub(crate) async fn scan(&self, scan: Scan) -> Result<MessagePage, LookupError> {
-        let set_aside = self.set_aside_losses()?;
-        let (finder, is_urgent) = (&self.shared.finder, scan.is_urgent);
-        let read = move |finder: &Finder| finder.read_page(&scan, &set_aside);
-        if is_urgent { finder.run_lookup(read).await } else { finder.run_scan(read).await }
+        self.shared.finder.scan_page(scan, self.set_aside_losses()?).await
     }
 
     /// Calls `read` with the pending counts by topic and due time, including the messages that a

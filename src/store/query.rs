@@ -210,7 +210,7 @@ fn corrupt_record(path: &Path) -> io::Error {
 
 /// Runs queries on the runtime's blocking pool. Small lookups run in batches, and several large
 /// ones concurrently. History queries and listings can take seconds, so each of these kinds runs
-/// one at a time. An urgent scan counts as a large lookup.
+/// one at a time. Urgent scans run concurrently, and take no permit from lookups.
 #[derive(Clone)]
 pub(super) struct Finder {
     pub(super) files: RecordFiles,
@@ -227,6 +227,7 @@ pub(super) struct Finder {
     queue_permits: Arc<Semaphore>,
     lookup_permits: Arc<Semaphore>,
     list_permits: Arc<Semaphore>,
+    urgent_scan_permits: Arc<Semaphore>,
     history_permits: Arc<Semaphore>,
     history_scan_permits: Arc<Semaphore>,
     cancel_scan_permits: Arc<Semaphore>,
@@ -257,6 +258,7 @@ impl Finder {
             queue_permits: semaphore(MAX_QUEUED_LOOKUPS),
             lookup_permits: semaphore(MAX_CONCURRENT_LOOKUPS),
             list_permits: semaphore(1),
+            urgent_scan_permits: semaphore(MAX_CONCURRENT_LOOKUPS),
             history_permits: semaphore(1),
             history_scan_permits: semaphore(1),
             cancel_scan_permits: semaphore(1),

@@ -255,7 +255,7 @@ impl ChangeApplier<'_> {
         while let Some(start) = from {
             // A series may have advanced beyond the range.
             let order = PageOrder::Lsn(start..u64::MAX);
-            let page = self.context.store().scan(self.queue.page(order).urgent()).await?;
+            let page = self.context.store().scan(self.queue.page(order)).await?;
             for (_, held) in &page.messages {
                 // Skip messages from another store: the changes were applied there.
                 if progress.unlisted.contains(&held.id.0) && !held.hold.has_origin() {

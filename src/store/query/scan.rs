@@ -68,8 +68,8 @@ pub(crate) struct Scan {
     before: Lsn,
     limit: usize,
     with_bodies: bool,
-    /// See [`Self::urgent`].
-    pub(in crate::store) is_urgent: bool,
+    /// See [`Self::with_urgency`].
+    is_urgent: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -128,10 +128,10 @@ impl Scan {
         Self { broker: Some(broker), order, ..all }
     }
 
-    /// For a scan that sends or cancels wait for. It runs like a lookup: at normal CPU priority, and
-    /// beside the other scans.
-    pub(crate) fn urgent(self) -> Self {
-        Self { is_urgent: true, ..self }
+    /// An urgent scan is one that requests may wait for. It runs at normal CPU priority, and beside
+    /// the other scans.
+    pub(crate) fn with_urgency(self, is_urgent: bool) -> Self {
+        Self { is_urgent, ..self }
     }
 
     /// The records from a position of the log on, in that order.
@@ -244,12 +244,21 @@ impl PendingVisitor for PageCollector<'_> {
 }
 
 impl Finder {
-    /// Blocks on disk reads. `set_aside` are the losses of all due times.
-    pub(crate) fn read_page(
+    /// `set_aside` are the losses of all due times.
+    pub(in crate::store) async fn scan_page(
         &self,
-        scan: &Scan,
-        set_aside: &[Loss],
+        scan: Scan,
+        set_aside: Vec<Loss>,
     ) -> Result<MessagePage, LookupError> {
+        let is_urgent = scan.is_urgent;
+        let read = move |finder: &Self| finder.read_page(&scan, &set_aside);
+        match is_urgent {
+            true => self.run_with_permit(&self.urgent_scan_permits, read).await,
+            false => self.run_scan(read).await,
+        }
+    }
+
+    fn read_page(&self, scan: &Scan, set_aside: &[Loss]) -> Result<MessagePage, LookupError> {
         self.scan_with_retry(SnapshotPurpose::Query, &|cut| {
             let mut collector =
                 PageCollector { scan, first: BinaryHeap::new(), losses: set_aside.to_vec() };

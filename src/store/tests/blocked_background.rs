@@ -425,6 +425,8 @@ fn an_urgent_scan_does_not_wait_for_another_scan() {
     let fixture =
         StoreFixture::start(gated_options(dir.path(), &Arc::default()), ManualClock::new(START));
     let (store, scan) = (&fixture.store, Scan::new(&Filter::default(), None, 9));
+    // A scan fails until recovery has published the first checkpoint.
+    wait_until("the first checkpoint", || block_on(store.scan(scan.clone())).is_ok());
     let (started, has_started) = std::sync::mpsc::channel();
     let (release, is_released) = std::sync::mpsc::channel::<()>();
     let blocked = move |_: &_| {
@@ -434,7 +436,7 @@ fn an_urgent_scan_does_not_wait_for_another_scan() {
     std::thread::scope(|scope| {
         let other = scope.spawn(|| block_on(store.shared.finder.run_scan(blocked)));
         has_started.recv().unwrap();
-        block_on(store.scan(scan.urgent())).unwrap();
+        block_on(store.scan(scan.with_urgency(true))).unwrap();
         release.send(()).unwrap();
         assert_eq!(other.join().unwrap().unwrap(), Ok(()));
     });

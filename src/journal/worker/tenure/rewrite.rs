@@ -301,7 +301,9 @@ async fn list(
     if keeps_base {
         store.check_none_set_aside()?;
     }
-    let page = store.scan(link.ctx.queue.page(order).with_bodies(true)).await?;
+    let is_catch_up = matches!(purpose, Purpose::CatchUp(_));
+    let scan = link.ctx.queue.page(order).with_bodies(true).with_urgency(is_catch_up);
+    let page = store.scan(scan).await?;
     if let Some(loss) = page.losses.first() {
         // Only a compaction drops the journal's copies of the unreadable messages.
         ensure!(
@@ -313,7 +315,7 @@ async fn list(
     }
     let bytes: usize =
         page.messages.iter().map(|(_, it)| it.hold.body.len() + it.hold.header.len()).sum();
-    if !matches!(purpose, Purpose::CatchUp(_)) {
+    if !is_catch_up {
         check_room(&link, bytes).await?;
     }
     Ok(Page { messages: page.messages.into(), next: page.next, ..Page::default() })
