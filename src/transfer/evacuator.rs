@@ -159,7 +159,7 @@ impl Evacuator {
         let filter = Filter { topic: None, due_ms: intent.due_ms.clone() };
         let mut after = None;
         loop {
-            let scan = Scan::for_export(&filter, after, MAX_MESSAGES);
+            let scan = Scan::new(&filter, after, MAX_MESSAGES).with_bodies(true);
             let mut page = self.timers.store.scan(scan).await?.check_completions()?;
             page.messages.retain(|(_, held)| ids.contains(&held.id.0));
             // They have not been deliverable since the intent was written.
@@ -205,8 +205,8 @@ impl Evacuator {
         if after.is_none() {
             self.losses = LossReport::default();
         }
-        let page =
-            self.timers.store.scan(Scan::for_export(&Filter::default(), after, limit)).await?;
+        let scan = Scan::new(&Filter::default(), after, limit).with_bodies(true);
+        let page = self.timers.store.scan(scan).await?;
         let next = self.hand_off(page, to, &target).await?;
         self.unreported.warning = target.warning(to, &self.peers, &self.overrides.snapshot());
         if next.is_none() {

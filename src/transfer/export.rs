@@ -121,7 +121,8 @@ async fn select(
     limit: usize,
 ) -> Result<Selection, TransferError> {
     let store = &timers.store;
-    let page = store.scan(Scan::for_export(filter, after, limit).before(export.start)).await?;
+    let scan = Scan::new(filter, after, limit).with_bodies(true).before(export.start);
+    let page = store.scan(scan).await?;
     // Read this after the scan, so that it includes every rescheduled message that the scan missed.
     // The two may overlap.
     let replaced = store.exports().replaced(export.id, after, limit + 1);

@@ -118,11 +118,6 @@ impl Scan {
         }
     }
 
-    /// Like [`Scan::new`], with bodies.
-    pub(crate) fn for_export(filter: &Filter, after: Option<Place>, limit: usize) -> Self {
-        Self { with_bodies: true, ..Self::new(filter, after, limit) }
-    }
-
     pub(crate) fn of_broker(broker: String, order: PageOrder) -> Self {
         let all = Self::new(&Filter::default(), None, LARGE_PAGE_MESSAGES);
         Self { broker: Some(broker), order, ..all }
