@@ -306,10 +306,8 @@ impl Removal {
             let missed = outcomes.iter().filter(|it| **it == Changed::TooLate).count();
             busy += missed;
             counts.removed += outcomes.len() - missed;
-            after = next;
-            if after.is_none() {
-                break;
-            }
+            let Some(next) = next else { break };
+            after = Some(next);
         }
         // Such a message has just completed, or is withdrawn and may be put back.
         ensure!(busy == 0, "{busy} are being changed or are in an unresolved handoff");
