@@ -71,6 +71,7 @@ use super::queues::to_writer::{CommitQueue, WriterCommand};
 use crate::clock::EpochMs;
 use crate::disk::access::{ShortageWait, wait_during_shortages};
 use crate::disk::failure::is_temporary;
+use crate::util::background::enable_yielding;
 
 /// How long updates wait in the inbox before a round starts, unless they concern many slots.
 const ROUND_DELAY_MS: i64 = 15_000;
@@ -230,6 +231,7 @@ impl Far {
     /// Runs the far thread. After a failure that is not temporary the store rejects new holds, but
     /// messages in slot files are still delivered.
     pub(super) fn run(mut self) {
+        enable_yielding();
         let _wait = wait_for_descriptors(&self.ctx.queue);
         loop {
             if self.failed || self.ctx.queue.poisoned().is_some() {

@@ -10,7 +10,6 @@ pub(super) fn spawn(
     body: impl FnOnce() + Send + 'static,
 ) -> std::io::Result<thread::JoinHandle<()>> {
     thread::Builder::new().name(name.into()).spawn(move || {
-        crate::util::background::enable_yielding();
         if catch_unwind(AssertUnwindSafe(body)).is_err() {
             tracing::error!(thread = name, "a store thread panicked; aborting the process");
             std::process::abort();

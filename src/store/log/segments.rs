@@ -90,7 +90,7 @@ impl Segments {
         copy.holds.reserve(snapshot.holds);
         copy.completions.reserve(snapshot.completions);
         while copy.holds.len() < snapshot.holds || copy.completions.len() < snapshot.completions {
-            // Yield first: being preempted while holding the lock would stall the writer.
+            // A background thread that is preempted while it holds the lock stalls the writer.
             yield_cpu();
             self.with_open(|seq, contents| {
                 (seq == snapshot.seq).then(|| contents.copy_chunk(snapshot, &mut copy))
