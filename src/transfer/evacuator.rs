@@ -159,7 +159,7 @@ impl Evacuator {
         let filter = Filter { topic: None, due_ms: intent.due_ms.clone() };
         let mut after = None;
         loop {
-            let scan = Scan::new(&filter, after, MAX_MESSAGES).with_bodies(true);
+            let scan = Scan::new(&filter, after, MAX_MESSAGES).with_bodies(true).with_urgency(true);
             let mut page = self.timers.store.scan(scan).await?.check_completions()?;
             page.messages.retain(|(_, held)| ids.contains(&held.id.0));
             // They have not been deliverable since the intent was written.
