@@ -23,7 +23,7 @@ use crate::util::background::yield_cpu;
 
 /// Maximum record bytes per page with bodies. A larger message gets its own page.
 const MAX_PAGE_BYTES: u64 = 16 << 20;
-/// The page size of the scans that no user waits for.
+/// The page size of the scans whose results stay within the proxy.
 const LARGE_PAGE_MESSAGES: usize = 50_000;
 
 /// Selects pending messages by topic and due time.

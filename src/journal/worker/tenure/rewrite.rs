@@ -7,7 +7,7 @@
 //! A backfill and a pass first append the cancels that are not due yet, so that a successor can keep
 //! an import from restoring them.
 //!
-//! A page is listed in the background. It is appended after every change that was stored before the
+//! A separate task lists each page. It is appended after every change that was stored before the
 //! listing ended, and without the messages that have changed since it began. So it never restores
 //! a completed message, and never misses one that was rescheduled across its cursor.
 

@@ -74,8 +74,8 @@ impl<F: FnMut(&LaneKey, &SlotEntry)> PendingVisitor for EntryVisitor<F> {
 }
 
 impl Finder {
-    /// Runs a scan on a dedicated low-priority thread. Scans can take seconds and run one at a
-    /// time.
+    /// Runs a scan on a dedicated low-priority thread. Such scans can take seconds, and run one at
+    /// a time.
     pub(in crate::store) async fn run_scan<T: Send + 'static>(
         &self,
         scan: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
