@@ -6,6 +6,7 @@ pub(crate) mod broker_check;
 pub(crate) mod broker_config;
 pub(crate) mod broker_list;
 pub(crate) mod broker_metadata;
+pub(crate) mod broker_names;
 pub(crate) mod broker_stores;
 pub(crate) mod broker_timers;
 pub(crate) mod capabilities;

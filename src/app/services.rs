@@ -131,12 +131,13 @@ impl AppContext {
             self.journal.clone(),
             self.metrics.names.clone(),
         );
+        let (quotas, flag) = (Arc::clone(overrides), self.settings.max_pending.clone());
         let request_parts = LocalRequestParts {
             store: store.clone(),
             clock: Arc::clone(&self.clock),
             policy: parts.policy.clone(),
             retry_delays: self.settings.retry_delays.clone(),
-            max_pending: self.settings.max_pending.clone(),
+            quota_of: Box::new(move |topic| quotas.quota(topic, &flag)),
             order_topics: parts.ordered.clone(),
             bound: parts.bound.clone(),
             cluster: self.brokers.cluster.clone(),
@@ -149,7 +150,7 @@ impl AppContext {
             names,
             cancels: CancelRounds::new(Arc::clone(timers), Arc::clone(peers)),
             peers: Arc::clone(peers),
-            overrides: Arc::clone(overrides),
+            broker_names: overrides.clone(),
         };
         let requests = Arc::new(LocalRequests::new(request_parts, data_dir));
         let extras = self.session_extras(Arc::clone(&requests));

@@ -17,6 +17,7 @@ use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
 use crate::overrides::{Override, Overrides};
 use crate::task::spawn_boxed;
+use crate::upstream::broker_names::BrokerNames;
 
 /// Maximum number of overrides, including removals that are remembered for peers.
 const MAX_ENTRIES: usize = 10_000;
@@ -206,14 +207,14 @@ impl OverrideStore {
         }
         Ok(())
     }
+}
 
-    /// The current name of the broker that was called `former`, if its rename is known.
-    pub(crate) fn current_name(&self, former: &str) -> Option<String> {
+impl BrokerNames for OverrideStore {
+    fn current_name(&self, former: &str) -> Option<String> {
         self.snapshot().renamed.get(former).cloned()
     }
 
-    /// The names that are redirected to `broker`, because of a rename or by an operator.
-    pub(crate) fn redirected_to(&self, broker: &str) -> Vec<String> {
+    fn redirected_to(&self, broker: &str) -> Vec<String> {
         let overrides = self.snapshot();
         let redirects = overrides.redirects.iter().filter(|(_, target)| *target == broker);
         redirects.map(|(source, _)| source.clone()).collect()

@@ -34,9 +34,8 @@ use crate::acl::Grant;
 use crate::admission::{Admission, Admitted, Rejection};
 use crate::clock::Clock;
 use crate::config::Policy;
-use crate::config::max_pending::{MaxPending, with_takeovers};
+use crate::config::max_pending::with_takeovers;
 use crate::config::retry_delays::RetryDelays;
-use crate::dispatch::override_store::OverrideStore;
 use crate::intercept::client_problems::ClientProblems;
 use crate::journal::Journal;
 use crate::metrics::{Metrics, why};
@@ -49,6 +48,7 @@ use crate::remoting::route::BrokerId;
 use crate::shutdown::Stopping;
 use crate::store::Store;
 use crate::timers::{CancelRounds, TimerService};
+use crate::upstream::broker_names::BrokerNames;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::cluster_binding::ClusterBinding;
 use crate::upstream::order::OrderTopics;
@@ -118,13 +118,16 @@ pub(crate) struct LocalRequests {
     log: LogLimiter,
 }
 
+/// Returns the current quota of a topic.
+type QuotaSource = Box<dyn Fn(&[u8]) -> Option<u64> + Send + Sync>;
+
 /// The dependencies of [`LocalRequests`].
 pub(crate) struct LocalRequestParts {
     pub(crate) store: Store,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) policy: Policy,
     pub(crate) retry_delays: RetryDelays,
-    pub(crate) max_pending: MaxPending,
+    pub(crate) quota_of: QuotaSource,
     pub(crate) order_topics: watch::Receiver<Arc<OrderTopics>>,
     pub(crate) bound: watch::Receiver<ClusterBinding>,
     pub(crate) cluster: Cluster,
@@ -137,7 +140,7 @@ pub(crate) struct LocalRequestParts {
     pub(crate) cancels: Arc<CancelRounds>,
     pub(crate) names: Arc<NameService>,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) overrides: Arc<OverrideStore>,
+    pub(crate) broker_names: Arc<dyn BrokerNames>,
 }
 
 /// A request that is handled here, and the connection on which it arrived.
@@ -193,8 +196,8 @@ impl LocalRequests {
 
     /// Fails if the topic has reached its quota. Concurrent requests can exceed it.
     pub(crate) fn check_quota(&self, topic: &[u8]) -> Result<(), Rejection> {
-        let LocalRequestParts { overrides, max_pending, store, journal, .. } = &self.parts;
-        let Some(mut limit) = overrides.quota(topic, max_pending) else { return Ok(()) };
+        let LocalRequestParts { quota_of, store, journal, .. } = &self.parts;
+        let Some(mut limit) = quota_of(topic) else { return Ok(()) };
         let pending = store.pending_of(topic);
         // Counting the journals is slow, and matters only beyond this proxy's own share.
         if let Some(journal) = journal.as_ref().filter(|_| pending >= limit) {

@@ -324,7 +324,7 @@ impl LocalRequests {
         if !is_check_back(request) {
             return;
         }
-        for former in self.parts.overrides.redirected_to(&key.0) {
+        for former in self.parts.broker_names.redirected_to(&key.0) {
             if self.parts.cluster.master(&former).is_none() {
                 self.commits.open.resolve(&(former, key.1.clone()), request, identity);
             }

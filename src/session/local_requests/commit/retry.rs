@@ -153,7 +153,7 @@ impl LocalRequests {
     /// A broker that has returned under a new name still has the half message.
     fn follow_rename(&self, commit: &mut Commit, open: &mut OpenCommit) {
         if self.parts.cluster.master(&commit.key.0).is_none()
-            && let Some(current) = self.parts.overrides.current_name(&commit.key.0)
+            && let Some(current) = self.parts.broker_names.current_name(&commit.key.0)
         {
             commit.key.0 = current;
             open.move_to(&commit.key);

@@ -1,0 +1,9 @@
+//! Looks up the renames and redirects of brokers.
+
+pub(crate) trait BrokerNames: Send + Sync {
+    /// The current name of the broker that was called `former`, if its rename is known.
+    fn current_name(&self, former: &str) -> Option<String>;
+
+    /// The names that are redirected to `broker`, because of a rename or by an operator.
+    fn redirected_to(&self, broker: &str) -> Vec<String>;
+}
