@@ -42,8 +42,8 @@ use crate::util::log_limit::LogLimiter;
 pub(crate) struct NameService {
     this: Weak<Self>,
     pub(crate) timers: Arc<TimerService>,
-    peers: Arc<Peers>,
-    overrides: Arc<OverrideStore>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) overrides: Arc<OverrideStore>,
     journal: Option<Arc<Journal>>,
     metrics: NameMetrics,
     log: LogLimiter,

@@ -68,8 +68,6 @@ impl App {
             Arc::clone(&names),
             files,
             Arc::clone(&context.brokers),
-            Arc::clone(&shared.overrides),
-            Arc::clone(&peers),
             context.journal.clone(),
             is_observe_mode,
         ));

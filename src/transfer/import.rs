@@ -19,10 +19,8 @@ use super::known_outcome::{self, Known};
 use super::lines::MAX_IMPORT_LINES;
 use super::peer_check::PeerCheck;
 use crate::api::transfer::{ImportOutcome, ImportResult};
-use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
 use crate::names::NameService;
-use crate::peers::Peers;
 use crate::remoting::message_id;
 use crate::store::{CancelRecord, Filter, HoldError, LookupError, Origin, Outcome};
 use crate::task::spawn_boxed;
@@ -42,8 +40,6 @@ pub(crate) struct Importer {
     names: Arc<NameService>,
     files: Arc<HandoffFiles>,
     brokers: Arc<BrokerRegistry>,
-    overrides: Arc<OverrideStore>,
-    peers: Arc<Peers>,
     journal: Option<Arc<Journal>>,
     /// Whether the proxy runs with `--mode observe`.
     observe_mode: bool,
@@ -61,8 +57,6 @@ impl Importer {
         names: Arc<NameService>,
         files: Arc<HandoffFiles>,
         brokers: Arc<BrokerRegistry>,
-        overrides: Arc<OverrideStore>,
-        peers: Arc<Peers>,
         journal: Option<Arc<Journal>>,
         observe_mode: bool,
     ) -> Self {
@@ -71,8 +65,6 @@ impl Importer {
             names,
             files,
             brokers,
-            overrides,
-            peers,
             journal,
             observe_mode,
             permit: Semaphore::new(1),
@@ -206,7 +198,7 @@ impl Importer {
     fn redirect(&self, lines: &mut [ImportLine]) -> Destinations {
         let destinations = Destinations {
             masters: self.brokers.cluster.master_clusters(),
-            overrides: self.overrides.current(),
+            overrides: self.names.overrides.current(),
         };
         for (_, ImportedMessage { hold, .. }) in lines {
             if let Some(to) = destinations.replacement(&hold.lane.broker) {
@@ -332,7 +324,7 @@ impl Importer {
             }
         }
         // Skip this for a peer's messages, which every replace in the group has already covered.
-        if !source.is_peer(&self.peers) {
+        if !source.is_peer(&self.names.peers) {
             let holds = lines.iter().map(|(_, it)| &it.hold);
             known_outcome::add_replaced(&self.names, holds, &mut known, source, ignores_peers)
                 .await?;
@@ -350,7 +342,7 @@ impl Importer {
     ) -> Result<(), TransferError> {
         self.files.record_activity().await?;
         let mut submitted = Vec::new();
-        let is_from_peer = source.is_peer(&self.peers);
+        let is_from_peer = source.is_peer(&self.names.peers);
         for ((position, ImportedMessage { hold, .. }), Known { outcome, matches }) in
             lines.into_iter().zip(known)
         {
