@@ -44,7 +44,7 @@ pub(crate) struct NameService {
     pub(crate) timers: Arc<TimerService>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) overrides: Arc<OverrideStore>,
-    journal: Option<Arc<Journal>>,
+    pub(crate) journal: Option<Arc<Journal>>,
     metrics: NameMetrics,
     log: LogLimiter,
     table: Arc<NameTable>,

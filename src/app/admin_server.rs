@@ -68,7 +68,6 @@ impl App {
             Arc::clone(&names),
             files,
             Arc::clone(&context.brokers),
-            context.journal.clone(),
             is_observe_mode,
         ));
         self.tasks.spawn_boxed(Arc::clone(&importer).recover().map(Ok));

@@ -19,7 +19,6 @@ use super::known_outcome::{self, Known};
 use super::lines::MAX_IMPORT_LINES;
 use super::peer_check::PeerCheck;
 use crate::api::transfer::{ImportOutcome, ImportResult};
-use crate::journal::Journal;
 use crate::names::NameService;
 use crate::remoting::message_id;
 use crate::store::{CancelRecord, Filter, HoldError, LookupError, Origin, Outcome};
@@ -40,7 +39,6 @@ pub(crate) struct Importer {
     names: Arc<NameService>,
     files: Arc<HandoffFiles>,
     brokers: Arc<BrokerRegistry>,
-    journal: Option<Arc<Journal>>,
     /// Whether the proxy runs with `--mode observe`.
     observe_mode: bool,
     /// Serializes imports, so that duplicate detection sees the earlier ones.
@@ -57,7 +55,6 @@ impl Importer {
         names: Arc<NameService>,
         files: Arc<HandoffFiles>,
         brokers: Arc<BrokerRegistry>,
-        journal: Option<Arc<Journal>>,
         observe_mode: bool,
     ) -> Self {
         Self {
@@ -65,7 +62,6 @@ impl Importer {
             names,
             files,
             brokers,
-            journal,
             observe_mode,
             permit: Semaphore::new(1),
             recovery: watch::Sender::new(None),
@@ -147,7 +143,7 @@ impl Importer {
             self.timers.store.check_none_set_aside(&Filter::default().due_ms)?;
             let destinations = self.redirect(&mut lines);
             let brokers = self.journaled_brokers(&lines, &destinations)?;
-            if let Some(journal) = self.journal.as_ref().filter(|_| !lines.is_empty()) {
+            if let Some(journal) = self.names.journal.as_ref().filter(|_| !lines.is_empty()) {
                 journal.await_recovery().await.map_err(TransferError::JournalUnavailable)?;
             }
             if lacks_cancels {
@@ -163,7 +159,7 @@ impl Importer {
                     self.hold_new(lines, known, &destinations, source, &mut results).await?;
                 }
             }
-            if let Some(journal) = &self.journal {
+            if let Some(journal) = &self.names.journal {
                 let brokers = brokers.iter().map(String::as_str);
                 journal.flush(brokers).await.map_err(TransferError::NotJournaled)?;
             }
@@ -188,7 +184,7 @@ impl Importer {
         let brokers: Vec<_> = self.brokers.cluster.master_clusters().into_keys().collect();
         CancelRecord::assign_to_brokers(&mut records, &brokers);
         self.timers.store.add_cancels(records.clone()).await?;
-        if let Some(journal) = &self.journal {
+        if let Some(journal) = &self.names.journal {
             journal.add_cancels(&brokers, &records).await.map_err(TransferError::NotJournaled)?;
         }
         Ok(())
@@ -214,7 +210,7 @@ impl Importer {
         lines: &[ImportLine],
         destinations: &Destinations,
     ) -> Result<Vec<String>, TransferError> {
-        let Some(journal) = &self.journal else { return Ok(Vec::new()) };
+        let Some(journal) = &self.names.journal else { return Ok(Vec::new()) };
         let named: BTreeSet<_> = lines.iter().map(|(_, it)| &it.hold.lane.broker).collect();
         let brokers: Vec<_> =
             destinations.masters.keys().filter(|it| named.contains(it)).cloned().collect();
