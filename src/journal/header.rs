@@ -121,6 +121,12 @@ impl EntryHeader {
         }
     }
 
+    /// Whether the owner may have messages that got code 0 and are not in the queue. After the first
+    /// claim, only a refill has such messages.
+    pub(super) fn lacks_acknowledged(&self) -> bool {
+        !self.coverage.is_backfilled() && (self.former_owners.is_empty() || self.is_refilling)
+    }
+
     pub(super) fn coverage_of(&self, owner: u64) -> Option<Coverage> {
         let mut owners =
             [(self.owner, self.coverage)].into_iter().chain(self.former_owners.clone());

@@ -70,8 +70,8 @@ fn is_released_to_standby(ctx: &QueueContext, cursor: &Cursor, release: &EntryHe
         // This proxy was restarted during its load.
         !release.is_loaded && release.process != ctx.journal.process.id
     } else {
-        // The writer has stopped gracefully, and all its messages are in the queue.
-        !ctx.is_handback_requested(cursor, release) && release.coverage.is_backfilled()
+        // The writer has stopped gracefully, and all its acknowledged messages are in the queue.
+        !ctx.is_handback_requested(cursor, release) && !release.lacks_acknowledged()
     }
 }
 

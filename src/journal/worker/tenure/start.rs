@@ -107,9 +107,7 @@ fn record_unfinished_backfill(ctx: &QueueContext, previous: Option<&EntryHeader>
     };
     let open = previous.filter(|_| !ctx.queue.is_own()).filter(is_open);
     ctx.queue.state.update(|it| {
-        // After the first claim, a backfill has only messages that did not get code 0.
-        it.tenure_mut().lacks_acknowledged =
-            open.is_some_and(|it| it.former_owners.is_empty() || it.is_refilling);
+        it.tenure_mut().lacks_acknowledged = open.is_some_and(EntryHeader::lacks_acknowledged);
         if let Some(header) = open {
             it.history.awaits_backfill_of = Some(header.writer.clone());
         }
