@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Integers in entries are big-endian. Flags: 1 last part, 2 refilling, 8 the base has the
-//! cancels, 16 loaded, 32 records changes. Earlier releases also set 4, which is ignored.
+//! cancels, 16 loaded, 32 records changes, 64 has the acknowledged messages. Earlier releases also
+//! set 4, which is ignored.
 
 use std::time::Duration;
 
@@ -86,6 +87,10 @@ pub(super) struct EntryHeader {
     /// bbe34d13 does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) records_changes: bool,
+    /// At the claim, the queue had every message that got code 0. Releases before 0.5.0 never set
+    /// this flag.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_acknowledged: bool,
     /// The writer's `--name`.
     pub(super) writer: String,
     pub(super) base: Base,
@@ -121,10 +126,9 @@ impl EntryHeader {
         }
     }
 
-    /// Whether the owner may have messages that got code 0 and are not in the queue. After the first
-    /// claim, only a refill has such messages.
+    /// Whether the owner may have messages that got code 0 and are not in the queue.
     pub(super) fn lacks_acknowledged(&self) -> bool {
-        !self.coverage.is_backfilled() && (self.former_owners.is_empty() || self.is_refilling)
+        !self.coverage.is_backfilled() && (!self.has_acknowledged || self.is_refilling)
     }
 
     pub(super) fn coverage_of(&self, owner: u64) -> Option<Coverage> {
@@ -163,7 +167,8 @@ impl EntryHeader {
                 | u8::from(self.is_refilling) << 1
                 | u8::from(self.base.has_cancels) << 3
                 | u8::from(self.is_loaded) << 4
-                | u8::from(self.records_changes) << 5,
+                | u8::from(self.records_changes) << 5
+                | u8::from(self.has_acknowledged) << 6,
         );
         out.put_u8(self.writer.len() as u8);
         out.put_slice(self.writer.as_bytes());
@@ -220,6 +225,7 @@ impl EntryHeader {
             is_refilling: flags & 2 != 0,
             is_loaded: flags & 16 != 0,
             records_changes: flags & 32 != 0,
+            has_acknowledged: flags & 64 != 0,
             writer,
             base,
             coverage,

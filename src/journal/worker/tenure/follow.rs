@@ -103,7 +103,9 @@ impl Handback {
         };
         changed.restore(completed).await?;
         let coverage = Coverage { filled: self.own.coverage.end, ..Coverage::starting_at(start) };
-        let header = release.claimed_by(link.ctx.rng.lock().random(), coverage);
+        let mut header = release.claimed_by(link.ctx.rng.lock().random(), coverage);
+        // See `Tenure::may_follow`.
+        header.has_acknowledged = true;
         let entry = link.append_claim(cursor, header).await?;
         let entry = entry.context("another proxy has claimed the queue")?;
         let mut next = Tenure::begin(&link.ctx, cursor, entry, false).await?;

@@ -5,7 +5,7 @@ use rustix::process::Signal;
 use super::roster::await_entry;
 use super::{JOURNAL_A, Test};
 use crate::backend::Backend;
-use crate::journal::{A, B, NAMES, Side, journal_topic};
+use crate::journal::{A, B, NAMES, Side, TOPIC, journal_topic};
 use crate::model::Model;
 use crate::wire::response::OK;
 
@@ -220,4 +220,38 @@ fn a_new_standby_waits_for_the_backfill_of_its_peer() {
     test.group.await_journal_readiness(B);
     test.group.await_pair();
     test.group.await_journal(B, A, |it| it["copies"] == 4);
+}
+
+/// Asserts that `b` does not confirm a cancel after it has taken over from a paused backfill.
+fn assert_cancel_is_incomplete_after_a_stop(mut test: Test) {
+    test.group.await_problem(A, A, "--journal-max-disk");
+    test.group.stop(A);
+    test.group.await_owner(B, A);
+    let path = format!("timers?topic={TOPIC}&key={}", test.producer.messages[0].record.key());
+    let response = test.group.api(B, "DELETE", &path, "");
+    assert_ne!(response.json()["complete"], true, "{response:?}");
+}
+
+#[test]
+fn a_first_backfill_still_counts_after_a_takeover_and_a_handback() {
+    let mut test = pair_with_paused_backfill();
+    test.group.stop(A);
+    test.group.await_owner(B, A);
+    test.group.start(A);
+    assert_cancel_is_incomplete_after_a_stop(test);
+}
+
+#[test]
+fn the_backfill_after_a_retire_counts_as_a_first_one() {
+    let mut test = Test::quick();
+    test.group.has_small_segments = false;
+    test.group.start_pair();
+    test.producer.body = Some(vec![7; 1_500_000]);
+    test.hold();
+    assert_eq!(test.group.api(A, "POST", "journal/retire?name=a", "").status, 200);
+    test.group.await_journal(B, A, |it| it["copies"] == 0 && it["owner"].is_null());
+    test.group.stop(A);
+    test.broker.configure(|it| it.disk_usage = 0.87);
+    test.group.start(A);
+    assert_cancel_is_incomplete_after_a_stop(test);
 }
