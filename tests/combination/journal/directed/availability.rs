@@ -20,12 +20,18 @@ use crate::ports::ReservedPorts;
 use crate::raw_http;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Setup};
-use crate::wire::response::OK;
+use crate::wire::request::SEND;
+use crate::wire::response::{BUSY, NO_SLAVE, OK};
 use crate::wire::{Packet, request, text};
 
 const C: Side = 2;
 
 impl Test {
+    fn set_lease(&mut self, side: Side, lease: &str) {
+        self.group.flags(side).retain(|flag| !flag.starts_with("--journal-lease"));
+        self.group.flags(side).push(format!("--journal-lease={lease}"));
+    }
+
     fn await_status_of_unknown_key(&self, at: Side, status: u16) {
         let cancel = || self.group.api(at, "DELETE", "timers?topic=Orders&key=unknown", "");
         poll_until(TIMEOUT, || cancel().body, || (cancel().status == status).then_some(()));
@@ -50,15 +56,46 @@ impl Test {
 fn a_standby_claims_at_once_after_a_graceful_stop() {
     let mut test = Test::new(Setup::default());
     for side in [A, B] {
-        test.group.flags(side).retain(|flag| !flag.starts_with("--journal-lease"));
         // The takeover timeout exceeds that of the test.
-        test.group.flags(side).push("--journal-lease=60s".into());
+        test.set_lease(side, "60s");
     }
     test.group.start_pair();
     let held = test.hold();
     test.group.stop(A);
     test.group.await_owner(B, A);
     assert_eq!(test.producer.cancel(B, By::Id, held), "never");
+}
+
+#[test]
+fn a_standby_claims_at_once_during_the_backfill_after_a_handback() {
+    let mut test = Test::new(Setup::default());
+    test.group.has_small_segments = false;
+    // Longer than a send waits for the journal, so that the fence keeps the connection.
+    test.set_lease(A, "4s");
+    test.group.start_pair();
+    let held = test.hold();
+    test.producer.body = Some(vec![7; 1_500_000]);
+    test.broker.inject(&[SEND], Fault::Reject(BUSY));
+    test.send(A, NO_SLAVE);
+    test.group.crash(A);
+    test.broker.heal();
+    test.group.await_owner(B, A);
+
+    // The unjournaled message needs a backfill, which the broker's disk usage pauses.
+    test.broker.configure(|it| it.disk_usage = 0.87);
+    // The takeover timeout exceeds that of the test.
+    test.set_lease(A, "60s");
+    test.group.start(A);
+    test.group.await_problem(A, A, "--journal-max-disk");
+    test.group.stop(A);
+    test.group.await_owner(B, A);
+    test.await_complete_cancel(held);
+
+    test.broker.configure(|it| it.disk_usage = 0.5);
+    test.group.start(A);
+    test.group.await_pair();
+    test.group.await_journal(B, A, |it| it["copies"] == 1);
+    assert_eq!(test.state(A, held), "cancelled");
 }
 
 /// Repeats a request at b during `event`. It must be complete, unless the machine is so busy that
