@@ -28,6 +28,7 @@ impl Tenure {
         }
         let position = OwnerPosition::of(&state.last.header);
         ctx.queue.state.update(|it| it.last_entry.position = Some(position));
+        record_unfinished_backfill(ctx, Some(&state.last.header));
         let mut tenure = Self::new(state);
         // An error recurs, and is reported, before the first append.
         tenure.save_if_possible(ctx, view).await;
@@ -99,24 +100,24 @@ impl Tenure {
     }
 }
 
-/// Records whether the previous owner's backfill was unfinished. Only the proxy that the
-/// journal is named for can have messages that predate the journal.
-fn record_unfinished_backfill(ctx: &QueueContext, previous: Option<&EntryHeader>) {
-    let is_open = |header: &&EntryHeader| {
-        header.writer == ctx.queue.journal && !header.coverage.is_backfilled()
-    };
-    let open = previous.filter(|_| !ctx.queue.is_own()).filter(is_open);
+/// Records whether the proxy that the journal is named for has left its backfill unfinished. `last`
+/// is the entry before the claim, or this directory's own after a restart.
+fn record_unfinished_backfill(ctx: &QueueContext, last: Option<&EntryHeader>) {
+    let Some(last) = last.filter(|_| !ctx.queue.is_own()) else { return };
+    let is_by_standby = last.writer != ctx.queue.journal;
+    let was_open = last.former_owners.iter().any(|(_, coverage)| !coverage.is_backfilled());
+    let is_inherited = was_open && !last.has_acknowledged;
     ctx.queue.state.update(|it| {
-        it.tenure_mut().lacks_acknowledged = open.is_some_and(EntryHeader::lacks_acknowledged);
-        if let Some(header) = open {
-            it.history.awaits_backfill_of = Some(header.writer.clone());
+        it.tenure_mut().lacks_acknowledged =
+            if is_by_standby { is_inherited } else { last.lacks_acknowledged() };
+        if !is_by_standby && !last.coverage.is_backfilled() {
+            it.history.awaits_backfill_of = Some(last.writer.clone());
         }
     });
 }
 
 fn log_claim(ctx: &QueueContext, messages: u64, previous: Option<&EntryHeader>, is_complete: bool) {
-    let journal = &ctx.queue.journal;
-    let broker = &ctx.queue.broker;
+    let (journal, broker) = (&ctx.queue.journal, &ctx.queue.broker);
     if let Some(previous) = previous.filter(|it| it.kind != EntryKind::Retire) {
         ctx.metrics.takeovers.inc();
         tracing::info!(journal, broker, from = previous.writer, messages, "journal taken over");

@@ -5,7 +5,7 @@ use rustix::process::Signal;
 use super::roster::await_entry;
 use super::{JOURNAL_A, Test};
 use crate::backend::Backend;
-use crate::journal::{A, B, NAMES, Side, TOPIC, journal_topic};
+use crate::journal::{A, B, Group, NAMES, Side, TOPIC, journal_topic};
 use crate::model::Model;
 use crate::wire::response::OK;
 
@@ -222,23 +222,38 @@ fn a_new_standby_waits_for_the_backfill_of_its_peer() {
     test.group.await_journal(B, A, |it| it["copies"] == 4);
 }
 
-/// Asserts that `b` does not confirm a cancel after it has taken over from a paused backfill.
-fn assert_cancel_is_incomplete_after_a_stop(mut test: Test) {
+/// Stops `a` during its paused backfill.
+fn interrupt_backfill(test: &mut Test) {
     test.group.await_problem(A, A, "--journal-max-disk");
     test.group.stop(A);
+    assert_cancel_is_undecided_at_b(test);
+}
+
+#[track_caller]
+fn assert_cancel_is_undecided_at_b(test: &Test) {
     test.group.await_owner(B, A);
     let path = format!("timers?topic={TOPIC}&key={}", test.producer.messages[0].record.key());
     let response = test.group.api(B, "DELETE", &path, "");
-    assert_ne!(response.json()["complete"], true, "{response:?}");
+    assert_eq!(response.status, 503, "{response:?}");
 }
 
 #[test]
 fn a_first_backfill_still_counts_after_a_takeover_and_a_handback() {
     let mut test = pair_with_paused_backfill();
-    test.group.stop(A);
-    test.group.await_owner(B, A);
+    interrupt_backfill(&mut test);
     test.group.start(A);
-    assert_cancel_is_incomplete_after_a_stop(test);
+    interrupt_backfill(&mut test);
+}
+
+#[test]
+fn a_first_backfill_still_counts_after_a_restart_of_the_standby() {
+    let mut test = pair_with_paused_backfill();
+    interrupt_backfill(&mut test);
+    for stop in [Group::stop, Group::crash] {
+        stop(&mut test.group, B);
+        test.group.start(B);
+        assert_cancel_is_undecided_at_b(&test);
+    }
 }
 
 #[test]
@@ -253,5 +268,5 @@ fn the_backfill_after_a_retire_counts_as_a_first_one() {
     test.group.stop(A);
     test.broker.configure(|it| it.disk_usage = 0.87);
     test.group.start(A);
-    assert_cancel_is_incomplete_after_a_stop(test);
+    interrupt_backfill(&mut test);
 }
