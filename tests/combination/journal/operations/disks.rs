@@ -133,6 +133,23 @@ fn offset(site: &Site, node: NodeId, code: i32, of: Side) -> u64 {
     administer(&site.servers.nodes[node].address(), request).get("offset").parse().unwrap()
 }
 
+/// Waits until the broker has passed its current half messages. Each is then decided, or was written
+/// again for a check-back. Otherwise it would be deleted with its file, which no proxy can notice.
+fn await_check_backs(site: &Site, id: NodeId) {
+    const QUERY_CONSUMER_OFFSET: i32 = 14;
+    let queue = [
+        ("topic", "RMQ_SYS_TRANS_HALF_TOPIC"),
+        ("queueId", "0"),
+        ("consumerGroup", "CID_RMQ_SYS_TRANS"),
+    ];
+    let offset = |code| -> u64 {
+        let response = administer(&site.servers.nodes[id].address(), Packet::new(code, &queue));
+        response.get("offset").parse().unwrap()
+    };
+    let end = offset(request::MAX_OFFSET);
+    site.await_that("the check-backs", || offset(QUERY_CONSUMER_OFFSET) >= end);
+}
+
 /// Makes the broker start another commit log file, and fills its disk until it has deleted the
 /// entries so far. The disk stays 87% full.
 fn delete_entries(site: &Site, id: NodeId) {
@@ -143,6 +160,7 @@ fn delete_entries(site: &Site, id: NodeId) {
         let send = Send::new(Kind::Single, &[]);
         administer(&node.address(), send_request(GROUP, &send, std::slice::from_ref(&filler)));
     }
+    await_check_backs(site, id);
     // The consumer must read the old file first.
     site.servers.delivered();
     let ballast = fs::File::create(node.store.join("ballast")).unwrap();
