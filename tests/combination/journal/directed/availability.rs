@@ -27,11 +27,6 @@ use crate::wire::{Packet, request, text};
 const C: Side = 2;
 
 impl Test {
-    fn set_lease(&mut self, side: Side, lease: &str) {
-        self.group.flags(side).retain(|flag| !flag.starts_with("--journal-lease"));
-        self.group.flags(side).push(format!("--journal-lease={lease}"));
-    }
-
     fn await_status_of_unknown_key(&self, at: Side, status: u16) {
         let cancel = || self.group.api(at, "DELETE", "timers?topic=Orders&key=unknown", "");
         poll_until(TIMEOUT, || cancel().body, || (cancel().status == status).then_some(()));
@@ -57,7 +52,7 @@ fn a_standby_claims_at_once_after_a_graceful_stop() {
     let mut test = Test::new(Setup::default());
     for side in [A, B] {
         // The takeover timeout exceeds that of the test.
-        test.set_lease(side, "60s");
+        test.set_flag(side, "--journal-lease", "60s");
     }
     test.group.start_pair();
     let held = test.hold();
@@ -71,7 +66,7 @@ fn a_standby_claims_at_once_during_the_backfill_after_a_handback() {
     let mut test = Test::new(Setup::default());
     test.group.has_small_segments = false;
     // Longer than a send waits for the journal, so that the fence keeps the connection.
-    test.set_lease(A, "4s");
+    test.set_flag(A, "--journal-lease", "4s");
     test.group.start_pair();
     let held = test.hold();
     test.producer.body = Some(vec![7; 1_500_000]);
@@ -84,7 +79,7 @@ fn a_standby_claims_at_once_during_the_backfill_after_a_handback() {
     // The unjournaled message needs a backfill, which the broker's disk usage pauses.
     test.broker.configure(|it| it.disk_usage = 0.87);
     // The takeover timeout exceeds that of the test.
-    test.set_lease(A, "60s");
+    test.set_flag(A, "--journal-lease", "60s");
     test.group.start(A);
     test.group.await_problem(A, A, "--journal-max-disk");
     test.group.stop(A);

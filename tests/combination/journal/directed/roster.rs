@@ -31,7 +31,7 @@ impl Test {
         this
     }
 
-    fn set_flag(&mut self, side: Side, flag: &str, value: &str) {
+    pub(super) fn set_flag(&mut self, side: Side, flag: &str, value: &str) {
         let flags = self.group.flags(side);
         flags.retain(|it| !it.starts_with(flag));
         flags.push(format!("{flag}={value}"));
