@@ -90,8 +90,15 @@ impl StoreFixture {
         Self::start(options, ManualClock::new(NOW))
     }
 
+    /// On a new directory, waits for the far thread's first round. Otherwise its checkpoint would
+    /// cover a varying number of the test's records.
     fn start(options: Options, clock: ManualClock) -> Self {
-        Self::try_start(options, clock).unwrap()
+        let is_new = !options.dir.join("FORMAT").exists();
+        let fixture = Self::try_start(options, clock).unwrap();
+        if is_new {
+            fixture.await_far_thread();
+        }
+        fixture
     }
 
     fn try_start(options: Options, clock: ManualClock) -> Result<Self, OpenError> {

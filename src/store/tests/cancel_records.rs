@@ -74,8 +74,7 @@ fn a_record_outlasts_its_message_without_history_or_free_space_until_it_expires(
         fixture.clock.set_wall(NOW + delay + 2 * DAY);
         wait_until("the expiry", || !is_cancelled(&fixture, id));
         assert!(causes(&fixture, id, &hold(0, b"")).1 > NOW + delay);
-        wait_until("the deletion", || {
-            fixture.clock.advance(ROUND_INTERVAL / 10);
+        fixture.advance_until("the deletion", ROUND_INTERVAL / 10, || {
             far_files(dir.path(), "cancels").is_empty()
         });
         fixture.close();
@@ -121,8 +120,7 @@ fn roll_checkpoint(fixture: &StoreFixture) {
         .map(|id| block_on(fixture.store.cancel(id)))
         .unwrap()
         .unwrap();
-    wait_until("a checkpoint", || {
-        fixture.clock.advance(ROUND_INTERVAL / 10);
+    fixture.advance_until("a checkpoint", ROUND_INTERVAL / 10, || {
         fixture.metrics.store_checkpoints.get() > before
     });
 }
@@ -156,8 +154,7 @@ fn a_delivered_message_cannot_be_cancelled_after_the_clock_goes_back() {
     fixture.flush_to_slots(0);
     fixture.clock.set_wall(due_ms);
     fixture.wait_due(1).into_iter().for_each(|due| fixture.store.complete(due));
-    wait_until("the removal of the file", || {
-        fixture.clock.advance(ROUND_INTERVAL / 10);
+    fixture.advance_until("the removal of the file", ROUND_INTERVAL / 10, || {
         far_files(dir.path(), "slot").is_empty()
     });
     fixture.close();
@@ -197,10 +194,7 @@ impl WithCompletions {
             true => "done",
             false => "ends",
         });
-        wait_until("the completions", || {
-            fixture.clock.advance(ROUND_INTERVAL / 1_000);
-            completions.exists()
-        });
+        fixture.advance_until("the completions", ROUND_INTERVAL / 1_000, || completions.exists());
         let outdated = fs::read(&completions).unwrap();
         let reschedule = move |store: &Store| block_on(store.reschedule(rescheduled, NOW + DAY));
         assert_eq!(change(&mut fixture, &mut Vec::new(), reschedule), NEVER);

@@ -131,8 +131,7 @@ fn mostly_live_segments_are_not_compacted() {
         fixture.clock.advance(Duration::from_secs(10 * 60));
         fixture.hold(hold(fixture.clock.wall_ms() + DAY, b"later")).unwrap();
     }
-    wait_until("rounds", || {
-        fixture.clock.advance(ROUND_INTERVAL);
+    fixture.advance_until("rounds", ROUND_INTERVAL, || {
         fixture.metrics.store_checkpoints.get() > before + 3
     });
     assert_eq!((fixture.metrics.store_moved.get(), pending.len()), (0, 60));

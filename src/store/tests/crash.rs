@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
-use super::far::wait_until;
 use super::*;
 
 /// Copies a store's files as a process crash would leave them.
@@ -121,9 +120,6 @@ fn truncates_a_torn_tail_and_keeps_earlier_records() {
     use std::os::unix::fs::FileExt;
     let dir = tempfile::tempdir().unwrap();
     let fixture = StoreFixture::open(options(dir.path()));
-    // Wait for both startup checkpoints. If one covered these records, their loss would count as
-    // corruption instead of a torn tail.
-    wait_until("the first checkpoints", || fixture.metrics.store_checkpoints.get() >= 2);
     for i in 0..5u8 {
         fixture.hold(hold(NOW, &[i; 50])).unwrap();
     }

@@ -350,10 +350,7 @@ fn completions_survive_checkpoints_failing_on_a_full_disk() {
     };
     fill(&fixture);
     let rounds = |done: &dyn Fn() -> bool| {
-        wait_until("rounds", || {
-            fixture.clock.advance(ROUND_INTERVAL / 5);
-            done()
-        });
+        fixture.advance_until("rounds", ROUND_INTERVAL / 5, done);
     };
     let orphans = ["slot", "idx", "done", "ends"].map(|kind| format!("far/0000009999.{kind}"));
     let orphans = orphans.map(|name| dir.path().join(name));

@@ -49,6 +49,17 @@ impl StoreFixture {
         wait_until("the far thread", || self.is_far_thread_idle());
     }
 
+    /// Advances the clock in steps until `done` is true. The clock waits for the far thread, so that
+    /// a slow machine does not make messages due.
+    pub(super) fn advance_until(&self, what: &str, step: Duration, mut done: impl FnMut() -> bool) {
+        wait_until(what, || {
+            if self.is_far_thread_idle() {
+                self.clock.advance(step);
+            }
+            done()
+        });
+    }
+
     /// Triggers a round and waits until at most `max_near` messages remain in memory.
     pub(super) fn flush_to_slots(&self, max_near: i64) {
         self.await_writer();
@@ -98,12 +109,10 @@ fn every_level_releases_at_the_exact_due_time() {
         let (_, held) = fixture.read(vec![due]).remove(0);
         assert_eq!(held.unwrap(), Held { id, hold: expected });
         fixture.store.complete(due);
-        wait_until("the completion", || {
-            fixture.clock.advance(Duration::from_millis(5));
+        fixture.advance_until("the completion", Duration::from_millis(5), || {
             fixture.store.pending() == 0
         });
-        wait_until("removal of the slot file", || {
-            fixture.clock.advance(ROUND_INTERVAL);
+        fixture.advance_until("removal of the slot file", ROUND_INTERVAL, || {
             far_files(dir.path(), ".slot") == 0
         });
         fixture.close();

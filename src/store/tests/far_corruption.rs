@@ -33,10 +33,7 @@ fn far_store() -> (tempfile::TempDir, BTreeSet<u64>) {
     // This hold syncs the completion, so that it can reach the completed set.
     pending.insert(fixture.hold(hold(NOW + 40 * DAY, b"the last")).unwrap().0);
     let done = dir.path().join("far/0000000001.done");
-    wait_until("a completed set", || {
-        fixture.clock.advance(ROUND_INTERVAL / 10);
-        done.exists()
-    });
+    fixture.advance_until("a completed set", ROUND_INTERVAL / 10, || done.exists());
     fixture.flush_to_slots(3);
     fixture.close();
     (dir, pending)
@@ -204,8 +201,7 @@ fn a_cancel_is_kept_although_the_index_is_corrupt() {
     pending.remove(&id);
     // After two checkpoints, recovery no longer reads the completion from the timerlog.
     let checkpoints = fixture.metrics.store_checkpoints.get();
-    wait_until("two checkpoints", || {
-        fixture.clock.advance(ROUND_INTERVAL / 10);
+    fixture.advance_until("two checkpoints", ROUND_INTERVAL / 10, || {
         fixture.metrics.store_checkpoints.get() > checkpoints + 1
     });
     fixture.close();
@@ -398,10 +394,7 @@ fn a_slot_file_that_is_never_restored_stays_named() {
     fs::remove_file(far_file(dir.path(), "2.slot")).unwrap();
     let markers = || crate::store::far::dropped_losses(&dir.path().join("far")).unwrap();
     let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + 32 * DAY));
-    wait_until("the marker", || {
-        fixture.clock.advance(ROUND_INTERVAL);
-        !markers().is_empty()
-    });
+    fixture.advance_until("the marker", ROUND_INTERVAL, || !markers().is_empty());
     fixture.close();
     assert!(markers()[0].1.due_ms.contains(&(NOW + 30 * HOUR)));
 }

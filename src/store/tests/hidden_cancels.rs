@@ -102,7 +102,6 @@ fn after_a_crash_a_corrupt_cancel_or_reschedule_needs_consent() {
 fn with_flipped_last_record(is_cancel: bool) -> Scene {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = StoreFixture::open(options(dir.path()));
-    wait_until("the first checkpoints", || fixture.metrics.store_checkpoints.get() >= 2);
     let ids = [(); 2].map(|()| fixture.hold(hold(DUE_MS, &[7; 100])).unwrap());
     if is_cancel {
         assert_ne!(cancel(&mut fixture, &mut Vec::new(), ids[0]), Changed::TooLate);

@@ -500,8 +500,7 @@ fn sweep_removes_completed_messages_from_the_index() {
     for due in fixture.wait_due(20) {
         fixture.store.complete(due);
     }
-    wait_until("removal of the slot file", || {
-        fixture.clock.advance(ROUND_INTERVAL);
+    fixture.advance_until("removal of the slot file", ROUND_INTERVAL, || {
         fixture.metrics.store_slot_files.get() == 0
     });
     wait_until("the index to be swept", || count_index_entries(dir.path()) == Some(0));

@@ -42,8 +42,7 @@ fn their_cancel_records_go_with_their_own_records() {
     let mut pending = Vec::new();
     for time in 1..=30 {
         pending = replace(&fixture, &pending, time);
-        wait_until("the compaction", || {
-            fixture.clock.advance(Duration::from_millis(500));
+        fixture.advance_until("the compaction", Duration::from_millis(500), || {
             far_bytes(dir.path(), "slot") < 3 * 1_200 * NAMES as u64
         });
     }

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Condvar, Mutex};
 
-use super::far::wait_until;
 use super::*;
 use crate::disk::DiskOp;
 
@@ -61,8 +60,7 @@ fn messages_are_accepted_while_many_segments_are_removed() {
         fixture.store.complete(due);
     }
     // The sync of the next hold then releases all segments at once.
-    wait_until("all completions", || {
-        fixture.clock.advance(Duration::from_millis(5));
+    fixture.advance_until("all completions", Duration::from_millis(5), || {
         fixture.store.pending() == 0
     });
     fixture.hold(hold(NOW, b"")).unwrap();

@@ -237,8 +237,7 @@ fn past_occurrences_take_no_space() {
     let (mut fixture, id) = run_series(options(dir.path()), 2_000);
     assert_eq!(find_by_key(&fixture), [id]);
     assert_eq!(fixture.store.cancel_bytes(), 0);
-    wait_until("the removal of their files", || {
-        fixture.clock.advance(ROUND_INTERVAL / 10);
+    fixture.advance_until("the removal of their files", ROUND_INTERVAL / 10, || {
         files(dir.path(), ".log").len() <= 5 && bytes_in(&dir.path().join("far")) < 50_000
     });
     fixture = restart(fixture, dir.path());

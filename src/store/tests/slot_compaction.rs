@@ -26,8 +26,7 @@ fn dir_bytes(dir: &Path) -> u64 {
 
 /// Runs the far thread until its files have at most this many bytes.
 fn shrink_to(fixture: &StoreFixture, dir: &Path, bytes: u64) {
-    wait_until("the compaction", || {
-        fixture.clock.advance(Duration::from_millis(50));
+    fixture.advance_until("the compaction", Duration::from_millis(50), || {
         dir_bytes(&dir.join("far")) <= bytes
     });
 }
@@ -157,8 +156,7 @@ fn a_record_found_before_its_removal_cannot_be_cancelled_again() {
     let ids = fill(&fixture, DUE_MS);
     let stale = fixture.find(ids[1]).unwrap();
     cancel_most(&mut fixture, &ids);
-    wait_until("the compaction", || {
-        fixture.clock.advance(Duration::from_millis(50));
+    fixture.advance_until("the compaction", Duration::from_millis(50), || {
         fixture.metrics.store_reclaimed_bytes.get() > 0
     });
     assert_eq!(block_on(fixture.store.cancel_found(&stale, None, false)), Ok(Changed::TooLate));
@@ -199,8 +197,7 @@ fn a_file_with_an_unreadable_pending_message_is_left_as_it_is() {
     let later: Vec<_> = (0..600).map(|n| fixture.hold(keyed(DUE_MS + DAY, n)).unwrap()).collect();
     fixture.flush_to_slots(0);
     let pending = &pending | &cancel_most(&mut fixture, &later);
-    wait_until("the compaction", || {
-        fixture.clock.advance(ROUND_INTERVAL / 100);
+    fixture.advance_until("the compaction", ROUND_INTERVAL / 100, || {
         fixture.metrics.store_reclaimed_bytes.get() > 0
     });
     let now_ms = fixture.clock.wall_ms();

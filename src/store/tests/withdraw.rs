@@ -433,10 +433,8 @@ fn a_cancel_does_not_wait_for_a_checkpoint() {
     fixture.await_writer();
     let (release, stalled) = std::sync::mpsc::channel();
     *stall.0.lock().unwrap() = Some(stalled);
-    wait_until("the checkpoint", || {
-        fixture.clock.advance(ROUND_INTERVAL / 10);
-        stall.0.lock().unwrap().is_none()
-    });
+    fixture
+        .advance_until("the checkpoint", ROUND_INTERVAL / 10, || stall.0.lock().unwrap().is_none());
     let in_inbox = send(&fixture);
     for id in [in_file, in_inbox] {
         assert_eq!(cancel(&mut fixture, &mut Vec::new(), id), Changed::Done { maybe_sent: false });

@@ -80,8 +80,7 @@ fn write_amplification(delay: i64) -> f64 {
         completed += complete_due(&mut fixture);
         completed == COUNT
     });
-    wait_until("an empty store", || {
-        fixture.clock.advance(ROUND_INTERVAL);
+    fixture.advance_until("an empty store", ROUND_INTERVAL, || {
         fixture.store.pending() == 0 && fixture.metrics.store_slot_files.get() == 0
     });
     fixture.close();
