@@ -50,6 +50,11 @@ pub(crate) fn since_boot() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }
 
+/// Whole milliseconds, saturating at `i64::MAX`.
+pub(crate) fn millis(duration: Duration) -> i64 {
+    duration.as_millis().try_into().unwrap_or(i64::MAX)
+}
+
 #[cfg(test)]
 thread_local! {
     static SIMULATED_BOOT: std::cell::Cell<Option<tokio::time::Instant>> =
@@ -101,7 +106,7 @@ impl Clock for SystemClock {
     #[expect(clippy::disallowed_methods, reason = "only this module reads the system clocks")]
     fn wall_ms(&self) -> EpochMs {
         match SystemTime::now().duration_since(UNIX_EPOCH) {
-            Ok(since) => i64::try_from(since.as_millis()).unwrap_or(i64::MAX),
+            Ok(since) => millis(since),
             // Round away from zero, so that times before 1970 are rounded down too.
             Err(before) => {
                 let ms = before.duration().as_nanos().div_ceil(1_000_000);
@@ -209,8 +214,7 @@ impl ManualClock {
     pub fn advance(&self, by: Duration) {
         let us = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
         self.shared.monotonic_us.fetch_add(us, Ordering::SeqCst);
-        let ms = i64::try_from(by.as_millis()).unwrap_or(i64::MAX);
-        self.set_wall(self.wall_ms().saturating_add(ms));
+        self.set_wall(self.wall_ms().saturating_add(millis(by)));
     }
 
     /// Steps the wall clock forward or backward. Monotonic time is not affected.

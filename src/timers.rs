@@ -56,7 +56,7 @@ pub(crate) use self::transactions::{TransactionLookup, TransactionSearch};
 pub(crate) use self::undecided::Undecided;
 use crate::acl::ProxyAccount;
 use crate::api::problem::Preview;
-use crate::clock::{Clock, EpochMs};
+use crate::clock::{Clock, EpochMs, millis};
 use crate::config::failover::TopicDurations;
 use crate::dispatch::attempt_bound::AttemptBound;
 use crate::remoting::send::RETRY_PREFIX;
@@ -189,8 +189,7 @@ impl TimerService {
     }
 
     fn history_start_ms(&self) -> EpochMs {
-        self.now_ms()
-            .saturating_sub(self.settings.history.as_millis().try_into().unwrap_or(i64::MAX))
+        self.now_ms().saturating_sub(millis(self.settings.history))
     }
 
     /// Whether the history may name transferred messages. If not, most changes need not read it.

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 pub use self::compat::{Role, run};
 use crate::app;
-use crate::clock::{Alarm, Clock, EpochMs, SystemClock};
+use crate::clock::{Alarm, Clock, EpochMs, SystemClock, millis};
 use crate::config::Settings;
 use crate::config::tls::Identity;
 use crate::net::stream::Stream;
@@ -29,7 +29,7 @@ pub(crate) async fn run_proxy(
     clock_offset: Duration,
 ) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    let offset_ms = i64::try_from(clock_offset.as_millis()).unwrap_or(i64::MAX);
+    let offset_ms = millis(clock_offset);
     app::run(settings, Arc::new(Shifted { offset_ms, inner: SystemClock::new() })).await
 }
 

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 pub(crate) use self::state_file::last_write_lead_ms;
 use self::state_file::{NEAR_RANGE_MS, Period, Running, State};
-use crate::clock::{Clock, EpochMs, since_boot};
+use crate::clock::{Clock, EpochMs, millis, since_boot};
 use crate::disk::state_file::LoadError;
 use crate::store::{Hold, Lsn, Store, TimerId};
 use crate::sync::Mutex;
@@ -215,5 +215,5 @@ impl AttemptGate {
 }
 
 fn since_boot_ms() -> i64 {
-    since_boot().as_millis().try_into().unwrap_or(i64::MAX)
+    millis(since_boot())
 }

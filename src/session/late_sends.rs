@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::context::RequestContext;
 use super::hold::ValidatedMessages;
 use crate::admission::{Rejection, topic_of};
-use crate::clock::{EpochMs, since_boot};
+use crate::clock::{EpochMs, millis, since_boot};
 use crate::intercept::schedule::name_hash;
 use crate::intercept::transaction_marks::without_marks;
 use crate::remoting::command::Command;
@@ -42,7 +42,7 @@ impl RequestContext {
         let now = since_boot();
         let age = born_ms.map(|ms| self.producer_clock.lock().observe(ms, arrival_ms, now));
         let age = age.unwrap_or_default();
-        let sent_ms = arrival_ms.saturating_sub(age.as_millis().try_into().unwrap_or(i64::MAX));
+        let sent_ms = arrival_ms.saturating_sub(millis(age));
         Some(SendTime { sent_ms, covered_from: (now + MIN_RETRY_TIME).saturating_sub(age) })
     }
 

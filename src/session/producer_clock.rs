@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::clock::EpochMs;
+use crate::clock::{EpochMs, millis};
 
 /// The measured offset is used only once this time has passed since a connection's first send.
 const CALIBRATION_MS: i64 = 2_000;
@@ -72,10 +72,6 @@ impl ProducerClock {
         let is_calibrated = now_ms - offsets.first_send_ms >= CALIBRATION_MS;
         is_calibrated.then(|| offset_ms - offsets.current_ms.min(offsets.previous_ms))
     }
-}
-
-fn millis(since_boot: Duration) -> i64 {
-    since_boot.as_millis().try_into().unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

@@ -5,15 +5,11 @@ use std::cmp::Reverse;
 use super::{MAX_BULK_RECORDS, Timer, TimerError, TimerService};
 use crate::api::compat::{CancelledKey, CancelledKeys, MAX_CANCELS_PER_KEY, MissedRequest};
 use crate::api::copies::SendIdentity;
-use crate::clock::EpochMs;
+use crate::clock::{EpochMs, millis};
 use crate::remoting::message_id;
 use crate::store::{BulkQuery, LookupError};
 
 impl TimerService {
-    fn uptime_ms(&self) -> i64 {
-        i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX)
-    }
-
     pub(crate) async fn cancelled_keys(
         &self,
         hashes: &[u64],
@@ -43,7 +39,7 @@ impl TimerService {
             missed_requests,
             lost_until_ms: found.lost_until_ms,
             imported_from_ms: found.imported_from_ms,
-            age_ms: self.uptime_ms(),
+            age_ms: millis(self.started.elapsed()),
             was_upgraded: self.settings.attempts.upgraded_ms() >= Some(since_ms),
         })
     }

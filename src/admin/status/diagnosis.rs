@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::DeliveryRates;
 use crate::api::status::{Broker, Cause, CauseKind, Paused, Remedy, Status, Topic};
-use crate::clock::EpochMs;
+use crate::clock::{EpochMs, millis};
 use crate::config::times::stamp;
 use crate::dispatch::admin_handle::{Backlog, BrokerRejection, Overview};
 use crate::overrides::Overrides;
@@ -90,7 +90,7 @@ pub(super) fn brokers(
     for (name, failure) in &overview.brokers {
         if let Some(failure) = failure {
             let state = brokers.entry(name).or_default();
-            let duration_ms = i64::try_from(failure.duration.as_millis()).unwrap_or(i64::MAX);
+            let duration_ms = millis(failure.duration);
             state.failing_since = Some(stamp(now_ms.saturating_sub(duration_ms)));
             state.why = Some(failure.error.clone());
         }

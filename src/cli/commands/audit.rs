@@ -16,7 +16,7 @@ use clap::Args;
 use crate::acl::{Grant, ProxyAccount};
 use crate::cli::text::Text;
 use crate::cli::value_parsers::duration_within;
-use crate::clock::{Clock, EpochMs, SystemClock};
+use crate::clock::{Clock, EpochMs, SystemClock, millis};
 use crate::config::Policy;
 use crate::config::address_server::parse_namesrv;
 use crate::config::units::Millis;
@@ -163,7 +163,7 @@ pub(crate) async fn audit(options: &AuditArgs) -> anyhow::Result<ExitCode> {
     if route.header.code != response::SUCCESS {
         bail!("no route for topic {}: {}", options.topic, route.remark());
     }
-    let from_ms = clock.wall_ms() - i64::try_from(options.since.as_millis()).unwrap_or(i64::MAX);
+    let from_ms = clock.wall_ms() - millis(options.since);
     let mut findings = AuditFindings::default();
     for (broker, address) in broker_addresses(&route.body)? {
         if broker.id != 0 {

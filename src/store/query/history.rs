@@ -44,7 +44,7 @@ pub(crate) use self::record::{Completed, HistoryDetails, HistoryRecord};
 pub use self::record::{End, Ending};
 pub(crate) use self::writer::{HistoryWriter, MAX_REPLACED_BYTES, MAX_TOTAL_BYTES};
 use crate::api::messages::EndedAs;
-use crate::clock::{Clock, EpochMs};
+use crate::clock::{Clock, EpochMs, millis};
 use crate::disk::failure::is_temporary;
 use crate::store::completion::Completion;
 use crate::store::encoding::u64_at;
@@ -304,7 +304,7 @@ impl History {
 
     /// The completion time of the oldest record that has not expired.
     fn oldest_ms(&self) -> EpochMs {
-        self.now_ms().saturating_sub(self.retention.as_millis().try_into().unwrap_or(i64::MAX))
+        self.now_ms().saturating_sub(millis(self.retention))
     }
 
     fn add(&self, ending: Completed, details: &HistoryDetails, keys: &[u64]) {
