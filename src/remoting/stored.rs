@@ -25,6 +25,8 @@ const VERSION: u8 = 1;
 /// such a release takes a series over, it parks it, and the series survives.
 const SERIES_VERSION: u8 = 2;
 
+const TRUNCATED: StoredError = StoredError("unexpected end of data");
+
 /// A stored header that cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unreadable stored header: {0}")]
@@ -59,11 +61,11 @@ pub(crate) fn is_for_series(header: &[u8]) -> bool {
 /// Decodes a stored header. Ext values share the memory of `bytes`.
 pub fn decode(bytes: &Bytes) -> Result<Header, StoredError> {
     let mut rest = &bytes[..];
-    if !matches!(take(&mut rest)?, [VERSION | SERIES_VERSION]) {
+    if !matches!(rest.try_get_u8().or(Err(TRUNCATED))?, VERSION | SERIES_VERSION) {
         return Err(StoredError("unknown version"));
     }
-    let code = i32::from_le_bytes(take(&mut rest)?);
-    let version = i32::from_le_bytes(take(&mut rest)?);
+    let code = rest.try_get_i32_le().or(Err(TRUNCATED))?;
+    let version = rest.try_get_i32_le().or(Err(TRUNCATED))?;
     let language = bytes.slice_ref(take_text(&mut rest)?);
     let count = take_varint(&mut rest)?;
     // Every field takes at least two bytes, so the input length bounds a corrupt count.
@@ -110,18 +112,10 @@ fn put_varint(out: &mut Vec<u8>, mut number: usize) {
     out.put_u8(number as u8);
 }
 
-fn take<const N: usize>(rest: &mut impl Buf) -> Result<[u8; N], StoredError> {
-    let Some(head) = rest.chunk().first_chunk::<N>().copied() else {
-        return Err(StoredError("unexpected end of data"));
-    };
-    rest.advance(N);
-    Ok(head)
-}
-
 fn take_varint(rest: &mut impl Buf) -> Result<u32, StoredError> {
     let mut number = 0u64;
     for shift in [0, 7, 14, 21, 28] {
-        let [byte] = take(rest)?;
+        let byte = rest.try_get_u8().or(Err(TRUNCATED))?;
         number |= u64::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
             return u32::try_from(number).map_err(|_| StoredError("varint exceeds 32 bits"));

@@ -84,6 +84,6 @@ pub(super) fn i64_at(bytes: &[u8], offset: usize) -> Option<i64> {
 
 /// Converts a length or offset within a segment, which always fits 32 bits.
 #[expect(clippy::expect_used, reason = "FORMAT validation keeps segments under 4 GiB")]
-pub(super) fn u32_of(len: usize) -> u32 {
-    u32::try_from(len).expect("lengths inside a segment fit 32 bits")
+pub(super) fn u32_of(len: impl TryInto<u32, Error = std::num::TryFromIntError>) -> u32 {
+    len.try_into().expect("lengths inside a segment fit 32 bits")
 }

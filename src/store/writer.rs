@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use self::completions::UnwrittenCompletion;
 use super::context::StoreContext;
+use super::encoding::u32_of;
 use super::error::HoldError;
 use super::far::FarOwnership;
 use super::hold_outcome::Outcome;
 use super::level::{Boundaries, Level, UncopiedMessage};
 use super::lock_and_format::raise_for_series;
-use super::log::timerlog::{Timerlog, record_len};
+use super::log::timerlog::Timerlog;
 use super::message::{Due, Hold, Home, Lsn, TimerId};
 use super::queues::holds::QueuedHold;
 use super::queues::linger::Linger;
@@ -359,7 +360,7 @@ impl Writer {
             let dues_ms = run.iter().map(|encoded| encoded.hold.due_ms);
             self.ctx.counts.by_topic.add(&first.hold.lane.topic, dues_ms, 1);
             for EncodedHold { hold, len, lsn, level } in run {
-                let (lsn, len) = (*lsn, record_len(*len));
+                let (lsn, len) = (*lsn, u32_of(*len));
                 let due = Due { due_ms: hold.due_ms, lsn, len, lane, home: Home::default() };
                 self.log.register_hold(hold, None, *level, due);
                 if hold.is_series() {

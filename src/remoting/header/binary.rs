@@ -62,9 +62,9 @@ fn read_ext(reader: &mut BinaryReader<'_>) -> Result<ExtFields, BinaryError> {
 }
 
 pub(super) fn encode(header: &Header, out: &mut Vec<u8>) {
-    out.extend_from_slice(&low_16_bits(header.code));
+    out.extend_from_slice(&(header.code as i16).to_be_bytes());
     out.push(language_code(&header.language));
-    out.extend_from_slice(&low_16_bits(header.version));
+    out.extend_from_slice(&(header.version as i16).to_be_bytes());
     out.extend_from_slice(&header.opaque.to_be_bytes());
     out.extend_from_slice(&header.flag.to_be_bytes());
     put_long_bytes(header.remark.as_deref().unwrap_or_default(), out);
@@ -92,11 +92,6 @@ fn put_long_bytes(bytes: &[u8], out: &mut Vec<u8>) {
 /// Saturates: a length of 2^31 or more also exceeds the frame limit, so it is never sent.
 fn length_field(length: usize) -> [u8; 4] {
     i32::try_from(length).unwrap_or(i32::MAX).to_be_bytes()
-}
-
-fn low_16_bits(value: i32) -> [u8; 2] {
-    let [_, _, high, low] = value.to_be_bytes();
-    [high, low]
 }
 
 /// The name for a language code. An unknown code is written in decimal.

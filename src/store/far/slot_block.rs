@@ -91,7 +91,7 @@ pub(super) fn decode_block_header(
 }
 
 fn offset_units(offset: u64) -> u32 {
-    u32_of(usize::try_from(offset / ALIGN as u64).unwrap_or(usize::MAX))
+    u32_of(offset / ALIGN as u64)
 }
 
 /// A block under construction.

@@ -14,7 +14,6 @@ use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::disk::failure::Failure;
 use crate::store::cancel_record::CancelRecord;
-use crate::store::encoding::u32_of;
 use crate::store::level::Level;
 use crate::store::lock_and_format::Format;
 use crate::store::message::{Due, Hold, Lsn, TimerId};
@@ -478,9 +477,4 @@ impl Timerlog {
             }
         }
     }
-}
-
-/// Converts a record length that was already checked against the segment size.
-pub(crate) fn record_len(len: u64) -> u32 {
-    u32_of(usize::try_from(len).unwrap_or(usize::MAX))
 }

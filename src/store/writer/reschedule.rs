@@ -5,11 +5,12 @@ use std::io;
 
 use super::{Writer, reject_if_temporary};
 use crate::store::cancel_record::CancelRecord;
+use crate::store::encoding::u32_of;
 use crate::store::error::HoldError;
 use crate::store::export_tracker::Rescheduled;
 use crate::store::level::{Level, UncopiedMessage};
 use crate::store::log::record::{ReplacedRecord, reschedule_len};
-use crate::store::log::timerlog::{Timerlog, record_len};
+use crate::store::log::timerlog::Timerlog;
 use crate::store::message::{Due, Home, Lsn};
 use crate::store::queues::to_writer::QueuedReschedule;
 use crate::store::replication::StoredRecord;
@@ -100,7 +101,7 @@ impl Writer {
     fn schedule_replacement(&mut self, request: QueuedReschedule, level: Level, lsn: Lsn) {
         let QueuedReschedule { id, due: old, hold, on_durable: ended, .. } = request;
         let lane = self.ctx.lanes.acquire(&hold.lane, 1);
-        let (len, home) = (record_len(reschedule_len(&hold)), Home::default());
+        let (len, home) = (u32_of(reschedule_len(&hold)), Home::default());
         let due = Due { due_ms: hold.due_ms, lsn, len, lane, home };
         let replaced = ReplacedRecord { id, key: (old.due_ms, old.lsn) };
         self.log.register_hold(&hold, Some(replaced), level, due);
