@@ -64,17 +64,17 @@ pub(crate) async fn remove(State(api): Api, call: ApiCall) -> Reply<PeerRemoved>
         let is_selected =
             |store: &str, target: &str| is_by_operator && (store == address || target == address);
         let was_name_target = overrides.remove_name_targets(is_selected).await;
-        let is_removed = was_name_target.map_err(overrides_error)? || is_removed;
+        let is_removed = was_name_target.map_err(write_error("steering.json"))? || is_removed;
         for name in names {
             let now_ms = overrides.now_ms();
             let saved =
                 overrides.change(move |all| all.set_membership(&name, Membership::Removed, now_ms));
-            saved.await.map_err(overrides_error)?;
+            saved.await.map_err(write_error("steering.json"))?;
         }
         if let Some(journal) = &api.status.journal {
             journal.flush_overrides().await;
         }
-        api.peers.members.save().await.map_err(save_error)?;
+        api.peers.members.save().await.map_err(write_error("peers.json"))?;
         let unknown =
             || Problem::not_found("no such peer; the peers command lists the known peers");
         is_removed.then_some(PeerRemoved { removed: address }).ok_or_else(unknown)
@@ -104,10 +104,6 @@ pub(crate) async fn introduce(
     Ok(Json(PeerState::clone(&api.peers.own_state.load())))
 }
 
-fn overrides_error(err: std::io::Error) -> Problem {
-    Problem::new(StatusCode::INSUFFICIENT_STORAGE, format!("cannot write steering.json: {err}"))
-}
-
-fn save_error(err: std::io::Error) -> Problem {
-    Problem::new(StatusCode::INSUFFICIENT_STORAGE, format!("cannot write peers.json: {err}"))
+fn write_error(file: &str) -> impl Fn(std::io::Error) -> Problem {
+    move |err| Problem::new(StatusCode::INSUFFICIENT_STORAGE, format!("cannot write {file}: {err}"))
 }
