@@ -42,9 +42,9 @@ use crate::util::log_limit::LogLimiter;
 pub(crate) struct NameService {
     this: Weak<Self>,
     pub(crate) timers: Arc<TimerService>,
-    pub(crate) peers: Arc<Peers>,
-    pub(crate) overrides: Arc<OverrideStore>,
-    pub(crate) journal: Option<Arc<Journal>>,
+    peers: Arc<Peers>,
+    overrides: Arc<OverrideStore>,
+    journal: Option<Arc<Journal>>,
     metrics: NameMetrics,
     log: LogLimiter,
     table: Arc<NameTable>,

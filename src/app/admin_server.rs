@@ -61,10 +61,16 @@ impl App {
             journal: context.journal.clone(),
         });
         self.tasks.spawn_boxed(TopicSampler(Arc::clone(&status)).run().map(Ok));
-        let (files, brokers) = (Arc::clone(&shared.handoff_files), Arc::clone(&context.brokers));
-        let is_observe_mode = settings.adoption.mode == Mode::Observe;
         let names = Arc::clone(self.requests.names());
-        let importer = Arc::new(Importer::new(Arc::clone(&names), files, brokers, is_observe_mode));
+        let importer = Arc::new(Importer::new(
+            Arc::clone(&names),
+            Arc::clone(&shared.handoff_files),
+            Arc::clone(&context.brokers),
+            Arc::clone(&shared.overrides),
+            Arc::clone(&peers),
+            context.journal.clone(),
+            settings.adoption.mode == Mode::Observe,
+        ));
         self.tasks.spawn_boxed(Arc::clone(&importer).recover().map(Ok));
         let (evacuation, task) = evacuator.start(guard.clone());
         self.tasks.spawn_boxed(task.map(Ok));

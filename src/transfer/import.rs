@@ -19,7 +19,10 @@ use super::known_outcome::{self, Known};
 use super::lines::MAX_IMPORT_LINES;
 use super::peer_check::PeerCheck;
 use crate::api::transfer::{ImportOutcome, ImportResult};
+use crate::dispatch::override_store::OverrideStore;
+use crate::journal::Journal;
 use crate::names::NameService;
+use crate::peers::Peers;
 use crate::remoting::message_id;
 use crate::store::{CancelRecord, Filter, HoldError, LookupError, Origin, Outcome};
 use crate::task::spawn_boxed;
@@ -39,6 +42,9 @@ pub(crate) struct Importer {
     names: Arc<NameService>,
     files: Arc<HandoffFiles>,
     brokers: Arc<BrokerRegistry>,
+    overrides: Arc<OverrideStore>,
+    peers: Arc<Peers>,
+    journal: Option<Arc<Journal>>,
     /// Whether the proxy runs with `--mode observe`.
     observe_mode: bool,
     /// Serializes imports, so that duplicate detection sees the earlier ones.
@@ -55,6 +61,9 @@ impl Importer {
         names: Arc<NameService>,
         files: Arc<HandoffFiles>,
         brokers: Arc<BrokerRegistry>,
+        overrides: Arc<OverrideStore>,
+        peers: Arc<Peers>,
+        journal: Option<Arc<Journal>>,
         observe_mode: bool,
     ) -> Self {
         Self {
@@ -62,6 +71,9 @@ impl Importer {
             names,
             files,
             brokers,
+            overrides,
+            peers,
+            journal,
             observe_mode,
             permit: Semaphore::new(1),
             recovery: watch::Sender::new(None),
@@ -143,7 +155,7 @@ impl Importer {
             self.timers.store.check_none_set_aside(&Filter::default().due_ms)?;
             let destinations = self.redirect(&mut lines);
             let brokers = self.journaled_brokers(&lines, &destinations)?;
-            if let Some(journal) = self.names.journal.as_ref().filter(|_| !lines.is_empty()) {
+            if let Some(journal) = self.journal.as_ref().filter(|_| !lines.is_empty()) {
                 journal.await_recovery().await.map_err(TransferError::JournalUnavailable)?;
             }
             if lacks_cancels {
@@ -159,7 +171,7 @@ impl Importer {
                     self.hold_new(lines, known, &destinations, source, &mut results).await?;
                 }
             }
-            if let Some(journal) = &self.names.journal {
+            if let Some(journal) = &self.journal {
                 let brokers = brokers.iter().map(String::as_str);
                 journal.flush(brokers).await.map_err(TransferError::NotJournaled)?;
             }
@@ -184,7 +196,7 @@ impl Importer {
         let brokers: Vec<_> = self.brokers.cluster.master_clusters().into_keys().collect();
         CancelRecord::assign_to_brokers(&mut records, &brokers);
         self.timers.store.add_cancels(records.clone()).await?;
-        if let Some(journal) = &self.names.journal {
+        if let Some(journal) = &self.journal {
             journal.add_cancels(&brokers, &records).await.map_err(TransferError::NotJournaled)?;
         }
         Ok(())
@@ -194,7 +206,7 @@ impl Importer {
     fn redirect(&self, lines: &mut [ImportLine]) -> Destinations {
         let destinations = Destinations {
             masters: self.brokers.cluster.master_clusters(),
-            overrides: self.names.overrides.current(),
+            overrides: self.overrides.current(),
         };
         for (_, ImportedMessage { hold, .. }) in lines {
             if let Some(to) = destinations.replacement(&hold.lane.broker) {
@@ -210,7 +222,7 @@ impl Importer {
         lines: &[ImportLine],
         destinations: &Destinations,
     ) -> Result<Vec<String>, TransferError> {
-        let Some(journal) = &self.names.journal else { return Ok(Vec::new()) };
+        let Some(journal) = &self.journal else { return Ok(Vec::new()) };
         let named: BTreeSet<_> = lines.iter().map(|(_, it)| &it.hold.lane.broker).collect();
         let brokers: Vec<_> =
             destinations.masters.keys().filter(|it| named.contains(it)).cloned().collect();
@@ -320,7 +332,7 @@ impl Importer {
             }
         }
         // Skip this for a peer's messages, which every replace in the group has already covered.
-        if !source.is_peer(&self.names.peers) {
+        if !source.is_peer(&self.peers) {
             let holds = lines.iter().map(|(_, it)| &it.hold);
             known_outcome::add_replaced(&self.names, holds, &mut known, source, ignores_peers)
                 .await?;
@@ -338,7 +350,7 @@ impl Importer {
     ) -> Result<(), TransferError> {
         self.files.record_activity().await?;
         let mut submitted = Vec::new();
-        let is_from_peer = source.is_peer(&self.names.peers);
+        let is_from_peer = source.is_peer(&self.peers);
         for ((position, ImportedMessage { hold, .. }), Known { outcome, matches }) in
             lines.into_iter().zip(known)
         {
