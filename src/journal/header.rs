@@ -90,7 +90,7 @@ pub(super) struct EntryHeader {
     /// At the claim, the queue had every message that got code 0. Releases before 0.5.0 never set
     /// this flag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) has_acknowledged: bool,
+    pub(super) was_complete_at_claim: bool,
     /// The writer's `--name`.
     pub(super) writer: String,
     pub(super) base: Base,
@@ -126,9 +126,20 @@ impl EntryHeader {
         }
     }
 
-    /// Whether the owner may have messages that got code 0 and are not in the queue.
-    pub(super) fn lacks_acknowledged(&self) -> bool {
-        !self.coverage.is_backfilled() && (!self.has_acknowledged || self.is_refilling)
+    /// Whether the writer may have messages that got code 0 and are not in the queue.
+    pub(super) fn lacks_writers_messages(&self) -> bool {
+        !self.coverage.is_backfilled() && (!self.was_complete_at_claim || self.is_refilling)
+    }
+
+    /// Whether `proxy`, which the journal is named for, may have messages that got code 0 and are
+    /// not in the queue.
+    pub(super) fn lacks_messages_of(&self, proxy: &str) -> bool {
+        if self.writer == proxy {
+            return self.lacks_writers_messages();
+        }
+        // A standby cannot finish the backfill of a former owner.
+        let has_unfinished_backfill = self.former_owners.iter().any(|(_, it)| !it.is_backfilled());
+        has_unfinished_backfill && !self.was_complete_at_claim
     }
 
     pub(super) fn coverage_of(&self, owner: u64) -> Option<Coverage> {
@@ -168,7 +179,7 @@ impl EntryHeader {
                 | u8::from(self.base.has_cancels) << 3
                 | u8::from(self.is_loaded) << 4
                 | u8::from(self.records_changes) << 5
-                | u8::from(self.has_acknowledged) << 6,
+                | u8::from(self.was_complete_at_claim) << 6,
         );
         out.put_u8(self.writer.len() as u8);
         out.put_slice(self.writer.as_bytes());
@@ -225,7 +236,7 @@ impl EntryHeader {
             is_refilling: flags & 2 != 0,
             is_loaded: flags & 16 != 0,
             records_changes: flags & 32 != 0,
-            has_acknowledged: flags & 64 != 0,
+            was_complete_at_claim: flags & 64 != 0,
             writer,
             base,
             coverage,

@@ -90,7 +90,7 @@ fn header() -> EntryHeader {
         is_refilling: false,
         is_loaded: false,
         records_changes: false,
-        has_acknowledged: false,
+        was_complete_at_claim: false,
         writer: "proxy-b".to_owned(),
         base: Base {
             offset: 8,

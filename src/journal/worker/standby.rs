@@ -71,7 +71,7 @@ fn is_released_to_standby(ctx: &QueueContext, cursor: &Cursor, release: &EntryHe
         !release.is_loaded && release.process != ctx.journal.process.id
     } else {
         // The writer has stopped gracefully, and all its acknowledged messages are in the queue.
-        !ctx.is_handback_requested(cursor, release) && !release.lacks_acknowledged()
+        !ctx.is_handback_requested(cursor, release) && !release.lacks_writers_messages()
     }
 }
 

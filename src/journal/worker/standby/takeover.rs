@@ -63,8 +63,9 @@ impl Standby {
         let starts_anew = previous.as_ref().is_none_or(|it| it.kind == EntryKind::Retire);
         // Only the proxy that the journal is named for has messages from before the journal.
         let by_named_proxy = previous.as_ref().filter(|it| it.writer == ctx.queue.journal);
-        header.has_acknowledged |= by_named_proxy.is_some_and(|it| it.coverage.is_backfilled());
-        header.has_acknowledged &= is_complete && !starts_anew;
+        header.was_complete_at_claim |=
+            by_named_proxy.is_some_and(|it| it.coverage.is_backfilled());
+        header.was_complete_at_claim &= is_complete && !starts_anew;
         if starts_anew {
             // Record the loss first, because the new base hides it from the next claim.
             let was_reset = previous.is_none() && ctx.is_listed_on_this_broker();

@@ -105,7 +105,7 @@ impl Handback {
         let coverage = Coverage { filled: self.own.coverage.end, ..Coverage::starting_at(start) };
         let mut header = release.claimed_by(link.ctx.rng.lock().random(), coverage);
         // See `Tenure::may_follow`.
-        header.has_acknowledged = true;
+        header.was_complete_at_claim = true;
         let entry = link.append_claim(cursor, header).await?;
         let entry = entry.context("another proxy has claimed the queue")?;
         let mut next = Tenure::begin(&link.ctx, cursor, entry, false).await?;

@@ -316,7 +316,8 @@ impl Removal {
 
     fn log(&self, ctx: &QueueContext) {
         let Self { owner, counts: Counts { removed, set_aside, kept }, .. } = self;
-        let (journal, broker) = (&ctx.queue.journal, &ctx.queue.broker);
+        let journal = &ctx.queue.journal;
+        let broker = &ctx.queue.broker;
         let cause = match ctx.queue.state.read().history.was_ahead_of_directory {
             true => "the journal is ahead of this data directory",
             false => "the journal is read again",

@@ -104,20 +104,17 @@ impl Tenure {
 /// is the entry before the claim, or this directory's own after a restart.
 fn record_unfinished_backfill(ctx: &QueueContext, last: Option<&EntryHeader>) {
     let Some(last) = last.filter(|_| !ctx.queue.is_own()) else { return };
-    let is_by_standby = last.writer != ctx.queue.journal;
-    let was_open = last.former_owners.iter().any(|(_, coverage)| !coverage.is_backfilled());
-    let is_inherited = was_open && !last.has_acknowledged;
     ctx.queue.state.update(|it| {
-        it.tenure_mut().lacks_acknowledged =
-            if is_by_standby { is_inherited } else { last.lacks_acknowledged() };
-        if !is_by_standby && !last.coverage.is_backfilled() {
+        it.tenure_mut().lacks_acknowledged = last.lacks_messages_of(&ctx.queue.journal);
+        if last.writer == ctx.queue.journal && !last.coverage.is_backfilled() {
             it.history.awaits_backfill_of = Some(last.writer.clone());
         }
     });
 }
 
 fn log_claim(ctx: &QueueContext, messages: u64, previous: Option<&EntryHeader>, is_complete: bool) {
-    let (journal, broker) = (&ctx.queue.journal, &ctx.queue.broker);
+    let journal = &ctx.queue.journal;
+    let broker = &ctx.queue.broker;
     if let Some(previous) = previous.filter(|it| it.kind != EntryKind::Retire) {
         ctx.metrics.takeovers.inc();
         tracing::info!(journal, broker, from = previous.writer, messages, "journal taken over");
