@@ -37,7 +37,7 @@ fn lower_thread_priority() {
 /// Lets [`yield_cpu`] take effect on this thread. Do not call it on a thread that serves requests:
 /// on a busy machine, a yielding thread gets only a few percent of a CPU.
 pub(crate) fn enable_yielding() {
-    NEXT_YIELD_AT.set(since_boot() + MIN_WORK_BETWEEN_YIELDS);
+    NEXT_YIELD_AT.set(Duration::ZERO);
 }
 
 /// Call this regularly during long work. Otherwise a waking thread can wait for milliseconds, even
@@ -45,7 +45,7 @@ pub(crate) fn enable_yielding() {
 pub(crate) fn yield_cpu() {
     if since_boot() >= NEXT_YIELD_AT.get() {
         thread::yield_now();
-        enable_yielding();
+        NEXT_YIELD_AT.set(since_boot() + MIN_WORK_BETWEEN_YIELDS);
     }
 }
 
