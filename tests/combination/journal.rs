@@ -160,13 +160,21 @@ impl Group {
         &mut self.members[side].settings.flags
     }
 
+    /// It takes effect at the next start.
+    fn set_flag(&mut self, side: Side, flag: &str, value: &str) {
+        self.remove_flag(side, flag);
+        self.flags(side).push(format!("{flag}={value}"));
+    }
+
+    fn remove_flag(&mut self, side: Side, flag: &str) {
+        self.flags(side).retain(|it| it.split('=').next() != Some(flag));
+    }
+
     fn use_account(&mut self, side: Side, account: Account) {
         let file = self.members[side].dir.path().join("secret");
         std::fs::write(&file, account.secret()).unwrap();
-        let flags = self.flags(side);
-        flags.retain(|it| !it.starts_with("--access-key") && !it.starts_with("--secret-key-file"));
-        flags.push(format!("--access-key={}", account.key()));
-        flags.push(format!("--secret-key-file={}", file.display()));
+        self.set_flag(side, "--access-key", &account.key());
+        self.set_flag(side, "--secret-key-file", file.to_str().unwrap());
     }
 
     fn data_dir(&self, side: Side) -> PathBuf {

@@ -52,7 +52,7 @@ fn a_standby_claims_at_once_after_a_graceful_stop() {
     let mut test = Test::new(Setup::default());
     for side in [A, B] {
         // The takeover timeout exceeds that of the test.
-        test.set_flag(side, "--journal-lease", "60s");
+        test.group.set_flag(side, "--journal-lease", "60s");
     }
     test.group.start_pair();
     let held = test.hold();
@@ -66,7 +66,7 @@ fn a_standby_claims_at_once_during_the_backfill_after_a_handback() {
     let mut test = Test::new(Setup::default());
     test.group.has_small_segments = false;
     // Longer than a send waits for the journal, so that the fence keeps the connection.
-    test.set_flag(A, "--journal-lease", "4s");
+    test.group.set_flag(A, "--journal-lease", "4s");
     test.group.start_pair();
     let held = test.hold();
     test.producer.body = Some(vec![7; 1_500_000]);
@@ -79,7 +79,7 @@ fn a_standby_claims_at_once_during_the_backfill_after_a_handback() {
     // The unjournaled message needs a backfill, which the broker's disk usage pauses.
     test.broker.configure(|it| it.disk_usage = 0.87);
     // The takeover timeout exceeds that of the test.
-    test.set_flag(A, "--journal-lease", "60s");
+    test.group.set_flag(A, "--journal-lease", "60s");
     test.group.start(A);
     test.group.await_problem(A, A, "--journal-max-disk");
     test.group.stop(A);
@@ -148,7 +148,8 @@ fn a_survivor_gives_final_results_before_and_after_its_peer_is_removed() {
 
     test.group.lose(A);
     test.group.stop(B);
-    test.group.flags(B).retain(|it| !it.starts_with("--peers") && !it.starts_with("--standby-for"));
+    test.group.remove_flag(B, "--peers");
+    test.group.remove_flag(B, "--standby-for");
     test.group.start(B);
     assert_eq!(test.producer.cancel(B, By::Id, held[1]), "never");
     test.await_status_of_unknown_key(B, 404);
@@ -386,8 +387,7 @@ fn a_stop_ends_the_pending_requests_of_consumers() {
         }
         for side in [A, B] {
             // A lapsed lease would close the connections too.
-            test.group.flags(side).retain(|flag| !flag.starts_with("--journal-lease"));
-            test.group.flags(side).push("--journal-lease=20s".into());
+            test.group.set_flag(side, "--journal-lease", "20s");
         }
         test.group.start_pair();
         test.broker.inject(&[LITE_PULL], Fault::DropRequest);

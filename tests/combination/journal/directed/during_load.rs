@@ -155,7 +155,7 @@ fn a_paused_load_is_counted_and_leaves_an_export_incomplete() {
     assert!(export.status.code() == Some(1) && notes.contains("waiting"), "{notes}");
 
     test.group.stop(B);
-    test.group.flags(B).retain(|it| !it.starts_with("--near-memory"));
+    test.group.remove_flag(B, "--near-memory");
     test.group.start(B);
     test.group.await_owner(B, A);
     test.group.await_owner(B, B);

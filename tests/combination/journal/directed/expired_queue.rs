@@ -77,8 +77,7 @@ fn an_empty_directory_does_not_start_a_queue_anew_whose_messages_a_peer_has() {
     let (mut test, _) = former_owner_returns_first();
     test.group.lose(A);
     // So that b has not refilled the queue when a reads it.
-    test.group.flags(B).retain(|it| !it.starts_with("--journal-lease"));
-    test.group.flags(B).push("--journal-lease=1m".into());
+    test.group.set_flag(B, "--journal-lease", "1m");
     test.group.start(B);
     test.group.start(A);
     test.group.await_problem(A, A, "b had the messages last");

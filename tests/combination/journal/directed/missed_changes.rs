@@ -21,7 +21,7 @@ impl Test {
     fn pair_with_default_lease(binary_of_b: Option<&str>) -> Self {
         let mut test = Self::new(Setup::default());
         for side in [A, B] {
-            test.group.flags(side).retain(|flag| !flag.starts_with("--journal-lease"));
+            test.group.remove_flag(side, "--journal-lease");
         }
         test.group.lease = DEFAULT_LEASE;
         if let Some(variable) = binary_of_b {

@@ -26,15 +26,9 @@ impl Test {
         let mut this = Self::new(Setup::default());
         this.group.lease = Duration::from_secs(1);
         for side in [A, B] {
-            this.set_flag(side, "--journal-lease", "1s");
+            this.group.set_flag(side, "--journal-lease", "1s");
         }
         this
-    }
-
-    pub(super) fn set_flag(&mut self, side: Side, flag: &str, value: &str) {
-        let flags = self.group.flags(side);
-        flags.retain(|it| !it.starts_with(flag));
-        flags.push(format!("{flag}={value}"));
     }
 
     pub(super) fn status(&self, at: Side) -> String {
@@ -83,7 +77,7 @@ impl Test {
         self.group.lose(B);
         // The name of the peers resolves to the remaining proxy alone.
         let own_address = self.group.members[A].endpoint.admin.clone();
-        self.set_flag(A, "--peers", &own_address);
+        self.group.set_flag(A, "--peers", &own_address);
         message
     }
 }
@@ -236,7 +230,7 @@ fn another_teams_cluster_does_not_matter() {
 fn a_standby_adopts_the_journal_of_a_proxy_that_was_removed() {
     let mut test = Test::quick();
     let message = test.abandon_journal_of_b();
-    test.set_flag(A, "--standby-for", "a");
+    test.group.set_flag(A, "--standby-for", "a");
     test.start_owner();
     assert_ne!(test.producer.try_reschedule(A, message, 600_000), "unknown");
     test.group.await_journal(A, B, |it| it["role"] == "owner" && it["messages"] == 1);
@@ -253,7 +247,7 @@ fn a_standby_adopts_the_journal_of_a_proxy_that_was_removed() {
 fn a_proxy_that_is_no_standby_reports_a_journal_of_its_group_without_an_owner() {
     let mut test = Test::quick();
     test.abandon_journal_of_b();
-    test.group.flags(A).retain(|it| !it.starts_with("--standby-for"));
+    test.group.remove_flag(A, "--standby-for");
     test.start_owner();
     test.group.await_problem(A, B, "--standby-for b");
     assert!(!test.status(A).contains(NOTHING_LOST));
@@ -270,19 +264,19 @@ fn a_proxy_that_is_no_standby_reports_a_journal_of_its_group_without_an_owner() 
 #[test]
 fn a_journal_with_two_owners_is_retired_at_each() {
     let mut test = Test::quick();
-    test.set_flag(A, "--name", "c");
+    test.group.set_flag(A, "--name", "c");
     let other = Model::start(Setup::default());
     other.rename_broker("broker-b");
     test.broker.add_broker(&other);
     test.group.start(A);
     await_entry(&other, "RTP_JOURNAL_c", r#""broker-a":{"at_ms""#);
     test.group.lose(A);
-    test.set_flag(A, "--name", "a");
+    test.group.set_flag(A, "--name", "a");
     test.group.members[B].settings.upstream = other.namesrv();
     for (side, peer, broker) in [(B, A, "broker-b"), (A, B, "broker-a")] {
         let address = test.group.members[peer].endpoint.admin.clone();
-        test.set_flag(side, "--peers", &address);
-        test.set_flag(side, "--standby-for", "c");
+        test.group.set_flag(side, "--peers", &address);
+        test.group.set_flag(side, "--standby-for", "c");
         test.group.start(side);
         let is_owner =
             |it: &Value| it["journal"] == "c" && it["broker"] == broker && it["role"] == "owner";
@@ -327,7 +321,7 @@ fn a_journal_outside_the_roster_is_reported_and_never_adopted() {
     test.group.await_owner(B, B);
     test.send(B, OK);
     test.group.lose(B);
-    test.set_flag(A, "--standby-for", "a");
+    test.group.set_flag(A, "--standby-for", "a");
     test.start_owner();
     test.group.await_problem(A, B, "If it belongs to this group");
     let orphans = || crate::proxy::metric_of(test.group.process(A), "journal_orphans");

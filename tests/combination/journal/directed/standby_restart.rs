@@ -42,7 +42,7 @@ fn an_account_without_peers_does_not_trust_the_copies_of_an_unencrypted_journal(
     test.group.stop(B);
     test.group.lose(A);
     test.group.use_account(B, Account::Proxy);
-    test.group.flags(B).retain(|it| !it.starts_with("--peers"));
+    test.group.remove_flag(B, "--peers");
     test.group.start(B);
     assert_eq!(test.group.await_problem(B, A, "are not encrypted")["copies"], 0);
 }

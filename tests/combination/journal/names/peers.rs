@@ -234,7 +234,7 @@ fn an_unconfirmed_cancel_does_not_remove_what_a_standby_has_kept() {
     let mut test = Test::with_journals(Setup::default()).with_short_timeouts();
     for side in [A, B] {
         // The fence must come after the response.
-        test.group.flags(side).retain(|flag| !flag.starts_with("--journal-lease"));
+        test.group.remove_flag(side, "--journal-lease");
     }
     test.group.start_pair();
     let kept = test.apply(A, "replace");

@@ -77,8 +77,8 @@ fn use_acl(site: &mut Site, side: Side) {
     fs::create_dir_all(&dir).unwrap();
     fs::write(dir.join("plain_acl.yml"), acl_file()).unwrap();
     site.group.use_account(side, Account::Proxy);
-    site.set_flag(side, "--acl", "file");
-    site.set_flag(side, "--acl-dir", dir.to_str().unwrap());
+    site.group.set_flag(side, "--acl", "file");
+    site.group.set_flag(side, "--acl-dir", dir.to_str().unwrap());
 }
 
 /// Cancels the pending messages by due time, and sends the backups.
@@ -117,7 +117,7 @@ fn a_secret_is_rotated() {
         write(site, "old-secrets", &format!("{}\n{NEW_SECRET}\n", Account::Proxy.secret()));
         for side in [A, B] {
             let path = file(site, side, "old-secrets");
-            site.set_flag(side, "--journal-old-secrets", path.to_str().unwrap());
+            site.group.set_flag(side, "--journal-old-secrets", path.to_str().unwrap());
         }
         site.roll(Disk::Empty);
 

@@ -184,7 +184,7 @@ fn a_broker_is_busy_now_and_then() {
     const PENDING_MIB: usize = 12;
     let mut site = Site::new(Servers::with_two_masters(""));
     // The pass then takes longer than the time between two busy periods.
-    site.set_flag(A, "--journal-rate", "1MiB");
+    site.group.set_flag(A, "--journal-rate", "1MiB");
     site.start_pair();
     site.event("a compaction on a broker that is busy one second in ten", |site| {
         hold_megabytes(site, A, PENDING_MIB);

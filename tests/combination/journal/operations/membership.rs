@@ -74,7 +74,7 @@ fn retire(site: &Site, of: Side) {
 #[ignore = "./tests/run.sh operations"]
 fn a_proxy_is_evacuated() {
     let mut site = Site::new(Servers::with_two_masters(""));
-    site.set_flag(A, "--lame-duck", "10s");
+    site.group.set_flag(A, "--lame-duck", "10s");
     site.start_pair();
     for disk in DISKS {
         site.event(&format!("evacuate and retire a proxy, and add it again, {disk:?}"), |site| {

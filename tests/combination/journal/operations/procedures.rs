@@ -123,22 +123,14 @@ impl Site {
         response.is_some_and(|it| it.status == 200)
     }
 
-    /// It takes effect at the next start.
-    pub(super) fn set_flag(&mut self, side: Side, flag: &str, value: &str) {
-        let prefix = format!("{flag}=");
-        let flags = self.group.flags(side);
-        flags.retain(|it| !it.starts_with(&prefix));
-        flags.push(format!("{prefix}{value}"));
-    }
-
     /// Makes the proxies each other's peers and standbys, from their next start on.
     pub(super) fn set_members(&mut self, sides: &[Side]) {
         let names = sides.iter().map(|it| NAMES[*it]).collect::<Vec<_>>().join(",");
         for side in sides {
             let others = sides.iter().filter(|it| *it != side);
             let peers: Vec<_> = others.map(|it| &*self.group.members[*it].endpoint.admin).collect();
-            self.set_flag(*side, "--peers", &peers.join(","));
-            self.set_flag(*side, "--standby-for", &names);
+            self.group.set_flag(*side, "--peers", &peers.join(","));
+            self.group.set_flag(*side, "--standby-for", &names);
         }
     }
 

@@ -20,8 +20,8 @@ fn a_pair_is_restarted() {
         site.event(&format!("rolling restart, {disk:?}"), |site| site.roll(disk));
         site.event(&format!("rolling restart with changed flags, {disk:?}"), |site| {
             for side in [A, B] {
-                site.set_flag(side, "--near-memory", memory);
-                site.set_flag(side, "--journal-rate", memory);
+                site.group.set_flag(side, "--near-memory", memory);
+                site.group.set_flag(side, "--journal-rate", memory);
             }
             site.roll(disk);
         });
