@@ -169,7 +169,7 @@ impl AttemptBound {
             return Ok(());
         }
         *is_closed = is_last;
-        let boot_ms = since_boot_ms();
+        let boot_ms = millis(since_boot());
         let wall_ms = self.clock.wall_ms();
         let offset_ms = wall_ms.saturating_sub(boot_ms).saturating_add(OFFSET_SLACK_MS);
         // Lower the offset before reading `reached_ms`, so that the value read includes every
@@ -204,7 +204,7 @@ impl AttemptGate {
     pub(super) fn allows(&mut self, now: Duration, wall_ms: EpochMs) -> bool {
         self.bound.reached_ms.fetch_max(wall_ms, SeqCst);
         let offset_ms = self.bound.recorded_offset_ms.load(SeqCst);
-        if wall_ms <= since_boot_ms().saturating_add(offset_ms) {
+        if wall_ms <= millis(since_boot()).saturating_add(offset_ms) {
             return true;
         }
         self.bound.write_requested.notify_one();
@@ -212,8 +212,4 @@ impl AttemptGate {
         let (_, since) = *self.waiting.get_or_insert((offset_ms, now));
         now.saturating_sub(since) >= WRITE_TIMEOUT
     }
-}
-
-fn since_boot_ms() -> i64 {
-    millis(since_boot())
 }

@@ -152,8 +152,9 @@ impl RecordFiles {
                 take(run, &|due| self.decode_from_run(due, run, open, &bytes));
             }
         }
+        let missing = |due| Err(self.corrupt_error(due, "the file is missing"));
         let read = dues.iter().zip(outcome);
-        let read = read.map(|(due, read)| read.unwrap_or_else(|| Err(self.missing_error(*due))));
+        let read = read.map(|(due, read)| read.unwrap_or_else(|| missing(*due)));
         requested.into_iter().zip(read).collect()
     }
 
@@ -238,10 +239,6 @@ impl RecordFiles {
         }
         let (file, offset) = self.locate(due);
         ReadError::Io { file: self.path(file), offset, why: err.to_string() }
-    }
-
-    fn missing_error(&self, due: Due) -> ReadError {
-        self.corrupt_error(due, "the file is missing")
     }
 
     fn path(&self, file: RecordFileId) -> PathBuf {

@@ -90,8 +90,7 @@ pub(super) fn brokers(
     for (name, failure) in &overview.brokers {
         if let Some(failure) = failure {
             let state = brokers.entry(name).or_default();
-            let duration_ms = millis(failure.duration);
-            state.failing_since = Some(stamp(now_ms.saturating_sub(duration_ms)));
+            state.failing_since = Some(stamp(now_ms.saturating_sub(millis(failure.duration))));
             state.why = Some(failure.error.clone());
         }
     }

@@ -9,8 +9,7 @@ use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 
-use super::since_boot_ms;
-use crate::clock::{Clock, EpochMs, SystemClock};
+use crate::clock::{Clock, EpochMs, SystemClock, millis, since_boot};
 use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile, encoding};
 use crate::store::Lsn;
@@ -88,7 +87,7 @@ impl Running {
 
     /// The latest wall time that the process can have seen.
     fn until_ms(&self) -> EpochMs {
-        let boot_ms = since_boot_ms();
+        let boot_ms = millis(since_boot());
         let is_same_boot =
             self.boot_id.is_some() && self.boot_id == boot_id() && self.since_boot_ms <= boot_ms;
         if is_same_boot { boot_ms.saturating_add(self.offset_ms) } else { self.heartbeat_ms }
@@ -167,9 +166,9 @@ mod tests {
 
     #[test]
     fn after_a_crash_the_offset_bounds_the_time_without_any_heartbeat() {
-        let before_ms = since_boot_ms();
+        let before_ms = millis(since_boot());
         let periods = bounds(crashed(Running::new(0, NOW + HOUR - before_ms, NOW - HOUR)));
-        let elapsed_ms = since_boot_ms() - before_ms;
+        let elapsed_ms = millis(since_boot()) - before_ms;
         assert!((HOUR..=HOUR + elapsed_ms).contains(&periods[0].1), "{periods:?}");
     }
 
