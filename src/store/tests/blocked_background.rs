@@ -362,7 +362,6 @@ fn a_withdrawal_during_a_failed_round_is_undone_by_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let gate = Arc::new(Gate::default());
     let fixture = StoreFixture::open(gated_options(dir.path(), &gate));
-    fixture.await_far_thread();
     gate.state.lock().is_full = true;
     let [_, id] = [(); 2].map(|()| fixture.hold(hold(NOW + DAY, b"x")).unwrap());
     let Found { lsn, held } = fixture.find(id).unwrap();

@@ -487,8 +487,6 @@ fn count_index_entries(dir: &Path) -> Option<usize> {
 fn sweep_removes_completed_messages_from_the_index() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = StoreFixture::open(options(dir.path()));
-    // Otherwise its first round may take some messages, which then form their own id group.
-    fixture.await_far_thread();
     let ids = [0; 20].map(|_| fixture.hold(keyed_hold(NOW + HOUR, "T", "U", "k1 k2")).unwrap());
     fixture.flush_to_slots(0);
     assert_eq!(fixture.find_key(None, "U", 100), ids);
