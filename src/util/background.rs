@@ -16,7 +16,7 @@ use crate::clock::since_boot;
 
 /// Below the threads that accept, relay and deliver messages. The lowest priority is 19.
 const LOW_PRIORITY_NICE: i32 = 10;
-/// On a busy machine each yield lasts a whole scheduling round, so a thread works this long first.
+/// On a busy machine each yield lasts a whole scheduling round, so yields are this far apart.
 const MIN_WORK_BETWEEN_YIELDS: Duration = Duration::from_micros(200);
 
 thread_local! {
