@@ -96,7 +96,8 @@ pub(in crate::journal) struct TenureState {
     pub is_load_interrupted: bool,
     /// The broker has deleted entries that a recovery would need.
     pub has_expired_base: bool,
-    /// The former owner had acknowledged messages with code 0 that are not in the queue.
+    /// The proxy that the journal is named for may have messages that got code 0 and are not in
+    /// the queue.
     pub lacks_acknowledged: bool,
     /// The version of the overrides that the queue has.
     pub overrides_version: u64,

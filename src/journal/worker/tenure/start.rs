@@ -104,10 +104,12 @@ impl Tenure {
 /// is the entry before the claim, or this directory's own after a restart.
 fn record_unfinished_backfill(ctx: &QueueContext, last: Option<&EntryHeader>) {
     let Some(last) = last.filter(|_| !ctx.queue.is_own()) else { return };
+    let journal = &ctx.queue.journal;
+    let is_lacking = last.lacks_messages_of(journal);
     ctx.queue.state.update(|it| {
-        it.tenure_mut().lacks_acknowledged = last.lacks_messages_of(&ctx.queue.journal);
-        if last.writer == ctx.queue.journal && !last.coverage.is_backfilled() {
-            it.history.awaits_backfill_of = Some(last.writer.clone());
+        it.tenure_mut().lacks_acknowledged = is_lacking;
+        if is_lacking || (last.writer == *journal && !last.coverage.is_backfilled()) {
+            it.history.awaits_backfill_of = Some(journal.clone());
         }
     });
 }
