@@ -167,7 +167,7 @@ main() {
         operations)
             prepare_operations
             cargo_test --test combination -- --ignored --nocapture --test-threads "${jobs:-2}" \
-                "journal::operations::${2:-}" "journal::names::upgrade::${2:-}"
+                "journal::operations::${2:-}" "journal::names::upgrade::${2:-}" "journal::directed::readiness::${2:-}"
             ;;
         *) cargo_test "$@" ;;
     esac

@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Integers in entries are big-endian. Flags: 1 last part, 2 refilling, 8 the base has the
-//! cancels, 16 loaded, 32 records changes, 64 has the acknowledged messages. Earlier releases also
-//! set 4, which is ignored.
+//! cancels, 16 loaded, 32 records changes, 64 complete at the claim, 128 awaits a backfill. Earlier
+//! releases also set 4, which is ignored.
 
 use std::time::Duration;
 
@@ -87,10 +87,14 @@ pub(super) struct EntryHeader {
     /// bbe34d13 does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) records_changes: bool,
-    /// At the claim, the queue had every message that got code 0. Releases before 0.5.0 never set
-    /// this flag.
+    /// At the claim, the queue had every message that got code 0. False if that is unknown, as in
+    /// releases before 0.5.0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) was_complete_at_claim: bool,
+    /// [`Self::lacks_messages_of`] was true for the entry before the claim. Releases before 0.5.0
+    /// never set this flag.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) awaits_backfill: bool,
     /// The writer's `--name`.
     pub(super) writer: String,
     pub(super) base: Base,
@@ -137,9 +141,9 @@ impl EntryHeader {
         if self.writer == proxy {
             return self.lacks_writers_messages();
         }
-        // A standby cannot finish the backfill of a former owner.
-        let has_unfinished_backfill = self.former_owners.iter().any(|(_, it)| !it.is_backfilled());
-        has_unfinished_backfill && !self.was_complete_at_claim
+        // A release before 0.5.0 sets neither flag, but lists the previous owner's coverage.
+        let was_interrupted = self.former_owners.first().is_some_and(|(_, it)| !it.is_backfilled());
+        self.awaits_backfill || (was_interrupted && !self.was_complete_at_claim)
     }
 
     pub(super) fn coverage_of(&self, owner: u64) -> Option<Coverage> {
@@ -179,7 +183,8 @@ impl EntryHeader {
                 | u8::from(self.base.has_cancels) << 3
                 | u8::from(self.is_loaded) << 4
                 | u8::from(self.records_changes) << 5
-                | u8::from(self.was_complete_at_claim) << 6,
+                | u8::from(self.was_complete_at_claim) << 6
+                | u8::from(self.awaits_backfill) << 7,
         );
         out.put_u8(self.writer.len() as u8);
         out.put_slice(self.writer.as_bytes());
@@ -237,6 +242,7 @@ impl EntryHeader {
             is_loaded: flags & 16 != 0,
             records_changes: flags & 32 != 0,
             was_complete_at_claim: flags & 64 != 0,
+            awaits_backfill: flags & 128 != 0,
             writer,
             base,
             coverage,

@@ -91,6 +91,7 @@ fn header() -> EntryHeader {
         is_loaded: false,
         records_changes: false,
         was_complete_at_claim: false,
+        awaits_backfill: false,
         writer: "proxy-b".to_owned(),
         base: Base {
             offset: 8,

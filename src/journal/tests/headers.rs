@@ -43,6 +43,27 @@ fn only_a_base_with_the_flag_has_the_cancels() {
 }
 
 #[test]
+fn the_backfill_flags_round_trip() {
+    let complete = EntryHeader { was_complete_at_claim: true, ..header() };
+    let awaiting = EntryHeader { awaits_backfill: true, ..header() };
+    for (header, flag) in [(complete, 64), (awaiting, 128)] {
+        assert_eq!(encode(&header)[73], 1 | flag, "the format fixes the flags");
+        assert_eq!(decode_header(&encode(&header)), Some(header));
+    }
+}
+
+#[test]
+fn a_standby_without_the_flags_lacks_messages_only_right_after_an_unfinished_backfill() {
+    let claim = |header: EntryHeader| header.claimed_by(99, Coverage::default());
+    let interrupted = claim(header());
+    assert!(interrupted.lacks_messages_of("proxy-a"));
+    assert!(!claim(interrupted.clone()).lacks_messages_of("proxy-a"));
+
+    let flagged = EntryHeader { awaits_backfill: true, ..interrupted };
+    assert!((0..20).fold(flagged, |it, _| claim(it)).lacks_messages_of("proxy-a"));
+}
+
+#[test]
 fn a_truncated_header_is_rejected() {
     let encoded = encode(&header());
     for len in 0..encoded.len() {

@@ -66,6 +66,8 @@ impl Standby {
         header.was_complete_at_claim |=
             by_named_proxy.is_some_and(|it| it.coverage.is_backfilled());
         header.was_complete_at_claim &= is_complete && !starts_anew;
+        header.awaits_backfill =
+            previous.as_ref().is_some_and(|it| it.lacks_messages_of(&ctx.queue.journal));
         if starts_anew {
             // Record the loss first, because the new base hides it from the next claim.
             let was_reset = previous.is_none() && ctx.is_listed_on_this_broker();

@@ -1,5 +1,6 @@
 //! A new directory is not ready while a peer may have the only copy of a message.
 
+use crate::cluster::from_env;
 use rustix::process::Signal;
 
 use super::roster::await_entry;
@@ -181,7 +182,10 @@ fn a_new_directory_waits_while_its_peer_has_set_its_lost_messages_aside() {
 }
 
 fn pair_with_paused_backfill() -> Test {
-    let mut test = Test::quick();
+    with_paused_backfill(Test::quick())
+}
+
+fn with_paused_backfill(mut test: Test) -> Test {
     test.group.has_small_segments = false;
     let flags = std::mem::take(test.group.flags(A));
     test.group.start(A);
@@ -229,12 +233,17 @@ fn interrupt_backfill(test: &mut Test) {
     assert_cancel_is_undecided_at_b(test);
 }
 
-#[track_caller]
 fn assert_cancel_is_undecided_at_b(test: &Test) {
+    assert_cancel_at_b(test, 503);
+}
+
+#[track_caller]
+fn assert_cancel_at_b(test: &Test, status: u16) {
     test.group.await_owner(B, A);
     let path = format!("timers?topic={TOPIC}&key={}", test.producer.messages[0].record.key());
     let response = test.group.api(B, "DELETE", &path, "");
-    assert_eq!(response.status, 503, "{response:?}");
+    assert_eq!(response.status, status, "{response:?}");
+    assert_eq!(response.json()["complete"] == true, status == 200, "{response:?}");
 }
 
 #[test]
@@ -253,6 +262,40 @@ fn a_first_backfill_still_counts_after_a_restart_of_the_standby() {
         stop(&mut test.group, B);
         test.group.start(B);
         assert_cancel_is_undecided_at_b(&test);
+        test.group.await_problem(B, A, "has not written all of its earlier messages");
+        assert!(test.group.waits_for_journal(B));
+    }
+
+    test.broker.configure(|it| it.disk_usage = 0.5);
+    test.group.start(A);
+    test.group.await_journal_readiness(B);
+    test.group.await_journal(B, A, |it| it["copies"] == 4);
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn a_standby_upgraded_from_0_4_0_waits_only_for_an_unfinished_backfill() {
+    for (is_finished, status) in [(false, 503), (true, 200)] {
+        let mut test = Test::quick();
+        let current = test.group.members[B].settings.binary.clone();
+        for member in &mut test.group.members {
+            member.settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_9BA2093D");
+        }
+        let mut test = with_paused_backfill(test);
+        test.group.stop(A);
+        test.group.await_owner(B, A);
+        if is_finished {
+            test.broker.configure(|it| it.disk_usage = 0.5);
+            test.group.start(A);
+            test.group.await_journal_readiness(B);
+            test.group.await_journal(B, A, |it| it["copies"] == 4);
+            test.group.crash(A);
+            test.group.await_owner(B, A);
+        }
+        test.group.stop(B);
+        test.group.members[B].settings.binary = current;
+        test.group.start(B);
+        assert_cancel_at_b(&test, status);
     }
 }
 
