@@ -19,6 +19,7 @@ use crate::config::times::stamp;
 use crate::dispatch::override_store::OverrideStore;
 use crate::metrics::Metrics;
 use crate::net::fence::Fence;
+use crate::overrides::Membership;
 use crate::peers::Peers;
 use crate::remoting::stored;
 use crate::shutdown::Stopping;
@@ -172,6 +173,14 @@ impl JournalContext {
     /// Whether the queue cannot be read, but is known not to exist.
     pub(super) fn is_absent(&self, queue: &Queue) -> bool {
         queue.lacks_topic.load(Ordering::Acquire) && self.is_unreadable_and_unlisted(queue)
+    }
+
+    /// Whether the proxy that the journal is named for is another member of the group, and may have
+    /// messages that got code 0 and are not in the queue.
+    pub(super) fn lacks_acknowledged(&self, queue: &Queue) -> bool {
+        let is_lacking = !queue.is_own() && queue.state.read().last_entry.lacks_acknowledged;
+        let overrides = &self.parts.overrides;
+        is_lacking && overrides.snapshot().membership(&queue.journal) != Some(Membership::Removed)
     }
 
     /// Where to look for the queue. `None` if its own broker has a master, or no candidate has one.

@@ -137,22 +137,26 @@ impl Readiness {
     pub(super) fn copies_wait(&self, queue: &Queue) -> Option<CopiesWait> {
         let context = &self.roster.context;
         let is_overruled = queue.commands.skips_readiness_wait.load(Ordering::Acquire);
+        let mode = queue.mode();
         if !self.is_new() || is_overruled {
             return None;
         } else if self.has_lost_copies_at_peer(queue) {
             return Some(CopiesWait::SetAside);
-        } else if queue.state.read().history.awaits_backfill_of.is_some() {
+        } else if !matches!(mode, Mode::Local | Mode::Retired) && context.lacks_acknowledged(queue)
+        {
             return Some(CopiesWait::Backfill);
-        } else if queue.mode() != Mode::Local {
+        } else if mode != Mode::Local {
             let silent = self.silent_peer().filter(|_| context.explain_loss(queue).is_some());
             return silent.map(CopiesWait::SilentPeer);
         }
         let is_reachable = context.parts.cluster.master(&queue.broker).is_some()
             || context.possible_location(queue).is_some();
+        let lacks_acknowledged = context.lacks_acknowledged(queue);
         let state = queue.state.read();
         let is_unread = state.standby().is_none_or(|it| it.caught_up_at.is_none());
         let is_rejected = state.problem.is_some() && !state.broker.is_outage;
-        let awaits_backfill = state.last_entry.lacks_backfill && !state.is_unused;
+        let awaits_backfill =
+            (state.last_entry.lacks_backfill || lacks_acknowledged) && !state.is_unused;
         drop(state);
         let is_followed = !queue.is_own() && !context.is_absent(queue);
         if is_followed && self.may_lack_entries(queue) {

@@ -7,7 +7,6 @@ use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
 use crate::api::journal::{JournalScope, LoadState, Role, SharedJournal};
-use crate::overrides::Membership;
 use crate::peers::{Extent, MissCheck, ScopeSnapshot};
 
 /// The state of one queue, which decides whether a response covers it.
@@ -195,11 +194,7 @@ impl Journal {
     /// Whether this proxy took the queue over before its owner had journaled all acknowledged
     /// messages.
     fn lacks_acknowledged(&self, queue: &Queue) -> bool {
-        let overrides = &self.context.parts.overrides;
-        let is_lacking = queue.state.read().tenure().is_some_and(|it| it.lacks_acknowledged);
-        is_lacking
-            && queue.mode() == Mode::Journaled
-            && overrides.snapshot().membership(&queue.journal) != Some(Membership::Removed)
+        queue.mode() == Mode::Journaled && self.context.lacks_acknowledged(queue)
     }
 
     fn load_state(&self, queue: &Queue) -> Option<LoadState> {

@@ -96,9 +96,6 @@ pub(in crate::journal) struct TenureState {
     pub is_load_interrupted: bool,
     /// The broker has deleted entries that a recovery would need.
     pub has_expired_base: bool,
-    /// The proxy that the journal is named for may have messages that got code 0 and are not in
-    /// the queue.
-    pub lacks_acknowledged: bool,
     /// The version of the overrides that the queue has.
     pub overrides_version: u64,
 }
@@ -142,6 +139,8 @@ pub(in crate::journal) struct LastEntryState {
     pub replay_bytes: u64,
     /// Its writer's backfill is unfinished.
     pub lacks_backfill: bool,
+    /// See [`EntryHeader::lacks_messages_of`].
+    pub lacks_acknowledged: bool,
 }
 
 /// What has happened to the queue in this process. It outlasts a change of the owner.
@@ -155,8 +154,6 @@ pub(in crate::journal) struct History {
     pub was_ahead_of_directory: bool,
     /// Copies were set aside because the broker lost their entries.
     pub has_set_copies_aside: bool,
-    /// The former owner, if its backfill was unfinished at the takeover and has not ended since.
-    pub awaits_backfill_of: Option<String>,
 }
 
 impl QueueState {
@@ -206,16 +203,15 @@ impl QueueState {
     }
 
     /// Call it with the last valid header.
-    pub(super) fn follow(&mut self, header: &EntryHeader) {
+    pub(super) fn follow(&mut self, header: &EntryHeader, journal: &str) {
         let last = &mut self.last_entry;
         last.replay_bytes = header.replay_bytes();
         last.written_ms = Some(header.wall_ms);
         last.position = Some(OwnerPosition::of(header));
         last.lacks_backfill = !header.coverage.is_backfilled();
+        last.lacks_acknowledged = header.lacks_messages_of(journal);
         if last.owner.as_ref() != Some(&header.writer) {
             last.owner = Some(header.writer.clone());
         }
-        let awaited = &mut self.history.awaits_backfill_of;
-        awaited.take_if(|name| !last.lacks_backfill && *name == header.writer);
     }
 }

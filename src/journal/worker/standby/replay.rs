@@ -324,7 +324,7 @@ impl Standby {
         });
         match view.header() {
             Some(header) => {
-                ctx.queue.state.update(|it| it.follow(header));
+                ctx.queue.state.update(|it| it.follow(header, &ctx.queue.journal));
                 ctx.queue.diagnostics.lock().follow(header);
             }
             None => ctx.queue.state.update(|it| {

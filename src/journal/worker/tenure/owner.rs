@@ -235,7 +235,7 @@ impl Session {
             it.role = if is_loaded { Role::Owner } else { Role::Loading };
             it.history.has_been_owned |= is_loaded;
             it.tenure_mut().overrides_version = self.overrides_version.unwrap_or_default();
-            it.follow(header);
+            it.follow(header, &ctx.queue.journal);
             it.handover_since.take_if(|_| header.coverage.is_backfilled());
             it.tenure_mut().has_expired_base &= !is_compacted;
             it.problem.is_some()

@@ -28,7 +28,7 @@ impl Tenure {
         }
         let position = OwnerPosition::of(&state.last.header);
         ctx.queue.state.update(|it| it.last_entry.position = Some(position));
-        record_unfinished_backfill(ctx, Some(&state.last.header));
+        record_unfinished_backfill(ctx, &state.last.header);
         let mut tenure = Self::new(state);
         // An error recurs, and is reported, before the first append.
         tenure.save_if_possible(ctx, view).await;
@@ -47,7 +47,6 @@ impl Tenure {
         // Expired entries need only a compaction pass, which keeps the rest protected.
         let mut tenure = Self::begin(&link.ctx, cursor, claim, has_gap).await?;
         let header = previous.as_ref().map(|last| &last.header);
-        record_unfinished_backfill(&link.ctx, header);
         let copied = standby.take_copies();
         let messages = copied.as_ref().map_or(0, |(copies, ..)| copies.len());
         log_claim(&link.ctx, messages, header, is_complete);
@@ -71,6 +70,7 @@ impl Tenure {
         needs_reset: bool,
     ) -> anyhow::Result<Self> {
         ctx.queues.claims.fetch_add(1, Ordering::AcqRel);
+        record_unfinished_backfill(ctx, &last.header);
         let is_first_entry = last.header.sequence == 0;
         let unreplicated_from_ms = (!is_replicated && !is_first_entry).then_some(EpochMs::MIN);
         let mut tenure = Self::new(OwnerState {
@@ -100,18 +100,10 @@ impl Tenure {
     }
 }
 
-/// Records whether the proxy that the journal is named for has left its backfill unfinished. `last`
-/// is the entry before the claim, or this directory's own after a restart.
-fn record_unfinished_backfill(ctx: &QueueContext, last: Option<&EntryHeader>) {
-    let Some(last) = last.filter(|_| !ctx.queue.is_own()) else { return };
-    let journal = &ctx.queue.journal;
-    let is_lacking = last.lacks_messages_of(journal);
-    ctx.queue.state.update(|it| {
-        it.tenure_mut().lacks_acknowledged = is_lacking;
-        if is_lacking || (last.writer == *journal && !last.coverage.is_backfilled()) {
-            it.history.awaits_backfill_of = Some(journal.clone());
-        }
-    });
+/// Requests need this state before the tenure appends its next entry.
+fn record_unfinished_backfill(ctx: &QueueContext, last: &EntryHeader) {
+    let is_lacking = last.lacks_messages_of(&ctx.queue.journal);
+    ctx.queue.state.update(|it| it.last_entry.lacks_acknowledged = is_lacking);
 }
 
 fn log_claim(ctx: &QueueContext, messages: u64, previous: Option<&EntryHeader>, is_complete: bool) {

@@ -258,7 +258,7 @@ fn a_first_backfill_still_counts_after_a_takeover_and_a_handback() {
 fn a_first_backfill_still_counts_after_a_restart_of_the_standby() {
     let mut test = pair_with_paused_backfill();
     interrupt_backfill(&mut test);
-    for stop in [Group::stop, Group::crash] {
+    for stop in [Group::stop, Group::crash, Group::lose] {
         stop(&mut test.group, B);
         test.group.start(B);
         assert_cancel_is_undecided_at_b(&test);
@@ -270,6 +270,16 @@ fn a_first_backfill_still_counts_after_a_restart_of_the_standby() {
     test.group.start(A);
     test.group.await_journal_readiness(B);
     test.group.await_journal(B, A, |it| it["copies"] == 4);
+}
+
+#[test]
+fn removing_a_lost_proxy_ends_the_wait_for_its_backfill() {
+    let mut test = pair_with_paused_backfill();
+    test.group.lose(A);
+    test.group.await_owner(B, A);
+    assert!(test.group.waits_for_journal(B));
+    assert_eq!(test.group.api(B, "DELETE", "peers?address=a", "").status, 200);
+    test.group.await_journal_readiness(B);
 }
 
 #[test]
