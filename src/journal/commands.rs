@@ -11,10 +11,10 @@ use super::outbox::Mode;
 use super::queue::Queue;
 use super::readiness::CopiesWait;
 use super::reassignments::series_target;
-use super::service::Journal;
+use super::service::{CATCH_UP_TIMEOUT, Journal};
 use crate::api::journal::Role;
-use crate::overrides::{Listing, drop_command};
-use crate::overrides::{Membership, Overrides};
+use crate::clock::since_boot;
+use crate::overrides::{Listing, Membership, Overrides, drop_command};
 use crate::store::BrokerTotals;
 
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,6 +44,11 @@ impl Journal {
             bail!("the messages of {name} are being loaded. Repeat the command");
         }
         self.await_series_pass(name).await;
+        // Another owner may have just retired its queue.
+        let since = since_boot();
+        let read_at = |queue: &Queue| queue.state.read().standby()?.caught_up_at;
+        let is_behind = |it: &Queue| it.journal == name && read_at(it).is_some_and(|at| at < since);
+        self.wait_while(CATCH_UP_TIMEOUT.get(), is_behind).await;
         let totals = self.count_messages().await?;
         let mut elsewhere = None;
         if queues.iter().any(|queue| !queue.is_own() && queue.role() == Role::Owner) {

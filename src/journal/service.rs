@@ -32,8 +32,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const HANDOVER_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
 /// The time limit for listing the last holds. The release follows, and requests wait 1.5 s for it.
 const LIST_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_300);
-/// How long a check-back waits for the copies to be current.
-const CATCH_UP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
+/// How long a check-back or a retire waits for the copies to be current.
+pub(super) const CATCH_UP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
 /// Short, so that a cancel by name has time left for its other steps.
 const FLOOR_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(300);
 /// An import may be many megabytes.

@@ -290,7 +290,8 @@ fn a_journal_with_two_owners_is_retired_at_each() {
     let retire = |at| test.group.api(at, "POST", "journal/retire?name=c", "");
     let first = retire(A);
     assert!(first.body.contains("are retired, but b owns the journal c"), "{first:?}");
-    poll_until(TIMEOUT, || retire(B).body, || (retire(B).status == 200).then_some(()));
+    let second = retire(B);
+    assert_eq!(second.status, 200, "{second:?}");
 }
 
 #[test]
