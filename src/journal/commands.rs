@@ -45,8 +45,8 @@ impl Journal {
         }
         self.await_series_pass(name).await;
         // Another owner may have just retired its queue.
-        let since = since_boot();
-        let read_at = |queue: &Queue| queue.state.read().standby()?.caught_up_at;
+        let since = Some(since_boot());
+        let read_at = |queue: &Queue| queue.state.read().standby().map(|it| it.caught_up_at);
         let is_behind = |it: &Queue| it.journal == name && read_at(it).is_some_and(|at| at < since);
         self.wait_while(CATCH_UP_TIMEOUT.get(), is_behind).await;
         let totals = self.count_messages().await?;

@@ -261,8 +261,8 @@ fn a_proxy_that_is_no_standby_reports_a_journal_of_its_group_without_an_owner() 
     assert_eq!(test.group.journal(A, B), Value::Null);
 }
 
-#[test]
-fn a_journal_with_two_owners_is_retired_at_each() {
+/// `a` owns the queue of `c` on the first broker. `b` owns the other, and sees only its broker.
+fn with_two_owners() -> (Test, Model) {
     let mut test = Test::quick();
     test.group.set_flag(A, "--name", "c");
     let other = Model::start(Setup::default());
@@ -286,11 +286,46 @@ fn a_journal_with_two_owners_is_retired_at_each() {
     }
     assert_eq!(test.group.api(A, "DELETE", "peers?address=c", "").status, 200);
     test.await_not_found(A);
+    (test, other)
+}
 
+#[test]
+fn a_journal_with_two_owners_is_retired_at_each() {
+    let (test, _other) = with_two_owners();
     let retire = |at| test.group.api(at, "POST", "journal/retire?name=c", "");
     let first = retire(A);
     assert!(first.body.contains("are retired, but b owns the journal c"), "{first:?}");
-    let second = retire(B);
+    poll_until(TIMEOUT, || retire(B).body, || (retire(B).status == 200).then_some(()));
+}
+
+#[test]
+fn a_retire_sees_that_the_other_owner_has_just_retired() {
+    let (mut test, _other) = with_two_owners();
+    // `b` restarts to see both brokers. The long lease lets each proxy keep its queue.
+    for side in [A, B] {
+        test.group.set_flag(side, "--journal-lease", "60s");
+    }
+    test.group.members[B].settings.upstream = test.broker.namesrv();
+    test.group.crash(A);
+    test.group.crash(B);
+    test.group.start(A);
+    test.group.start(B);
+    for (side, broker, role) in [
+        (A, "broker-a", "owner"),
+        (A, "broker-b", "standby"),
+        (B, "broker-a", "standby"),
+        (B, "broker-b", "owner"),
+    ] {
+        let journals = || test.group.api(side, "GET", "journal", "").json()["journals"].take();
+        let is_queue =
+            |it: &&Value| it["proxy"] == "here" && it["journal"] == "c" && it["broker"] == broker;
+        let has_role =
+            || (journals().as_array()?.iter().find(is_queue)?["role"] == role).then_some(());
+        poll_until(TIMEOUT, || journals().to_string(), has_role);
+    }
+
+    let [first, second] = [A, B].map(|at| test.group.api(at, "POST", "journal/retire?name=c", ""));
+    assert!(first.body.contains("are retired, but b owns the journal c"), "{first:?}");
     assert_eq!(second.status, 200, "{second:?}");
 }
 
