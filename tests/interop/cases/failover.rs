@@ -12,7 +12,7 @@ use std::time::Duration;
 use self::traffic::{Kind, Traffic, client_interval_ms};
 use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::replicated::ReplicaGroup;
-use crate::driver::{Client, Driver};
+use crate::driver::{Client, Consumer, Driver};
 use crate::process::{ProxyProcess, Settings};
 use crate::sockets::{self, Socket};
 
@@ -90,8 +90,10 @@ fn run(start: fn(&[&str]) -> ReplicaGroup, faults: impl FnOnce(&mut Scenario<'_>
         faults(&mut Scenario { group: &mut group, proxy: &proxy, proxied, direct });
     });
 
-    let lost = || format!("acknowledged messages to be consumed: {:?}", proxied.missing());
-    poll_until(RECOVERY_TIMEOUT, lost, || proxied.missing().is_empty().then_some(()));
+    let reader = Consumer::start(&drivers[1], &group.namesrv, proxied.topic);
+    let missing = || proxied.missing(&reader.received());
+    let lost = || format!("acknowledged messages to be consumed: {:?}", missing());
+    poll_until(RECOVERY_TIMEOUT, lost, || missing().is_empty().then_some(()));
     proxied.assert_none_early();
     println!("{}; {}", proxied.summary(), direct.summary());
 }

@@ -114,11 +114,19 @@ impl<'a> Traffic<'a> {
         self.kinds.iter().all(|kind| received.iter().any(|m| is_kind(body(m), *kind)))
     }
 
-    /// The acknowledged messages that the consumer has not received.
-    pub(super) fn missing(&self) -> BTreeSet<String> {
+    /// The acknowledged messages that the consumer has not received, but could have. `stored` has
+    /// the messages of the current master.
+    ///
+    /// A master serves a message before its slave has it. After a failover, the new master reuses
+    /// that offset, and a consumer skips it. That also happens without a proxy.
+    pub(super) fn missing(&self, stored: &[Message]) -> BTreeSet<String> {
+        let position = |message: &Message| (message.queue_id, message.queue_offset);
+        let received = self.received();
+        let consumed: BTreeSet<_> = received.iter().map(position).collect();
+        let at_consumed_offsets = stored.iter().filter(|it| consumed.contains(&position(it)));
         let mut missing = self.acknowledged.lock().unwrap().clone();
-        for message in self.received() {
-            missing.remove(body(&message));
+        for message in received.iter().chain(at_consumed_offsets) {
+            missing.remove(body(message));
         }
         missing
     }
