@@ -1,11 +1,11 @@
 //! A new directory is not ready while a peer may have the only copy of a message.
 
-use crate::cluster::from_env;
 use rustix::process::Signal;
 
 use super::roster::await_entry;
 use super::{JOURNAL_A, Test};
 use crate::backend::Backend;
+use crate::cluster::from_env;
 use crate::journal::{A, B, Group, NAMES, Side, TOPIC, journal_topic};
 use crate::model::Model;
 use crate::wire::response::OK;
