@@ -19,6 +19,7 @@ use super::serve::rollout_flags::RolloutArgs;
 use super::serve::tls_flags::TlsArgs;
 use crate::cli::sources::as_setting;
 use crate::cli::value_parsers::{List, address, duration_within, one_of, size_within};
+use crate::clock::millis;
 use crate::config::broker_map::BrokerMap;
 use crate::config::failover::{FailoverAfter, TopicDurations};
 use crate::config::max_pending::MaxPending;
@@ -359,7 +360,7 @@ impl ServeArgs {
             data_dir: self.data_dir,
             policy: Policy {
                 delay_levels_ms: self.delay_levels,
-                max_delay_ms: i64::try_from(self.max_delay.as_millis()).unwrap_or(i64::MAX),
+                max_delay_ms: millis(self.max_delay),
                 bad_delay: self.bad_delay,
                 ordered_topics: self.ordered_topics,
             },
