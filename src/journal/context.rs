@@ -178,7 +178,7 @@ impl JournalContext {
     /// Whether the proxy that the journal is named for is another member of the group, and may have
     /// messages that got code 0 and are not in the queue.
     pub(super) fn lacks_acknowledged(&self, queue: &Queue) -> bool {
-        let is_lacking = !queue.is_own() && queue.state.read().last_entry.lacks_acknowledged;
+        let is_lacking = !queue.is_own() && queue.state.read().last_entry.lacks_proxy_messages;
         let overrides = &self.parts.overrides;
         is_lacking && overrides.snapshot().membership(&queue.journal) != Some(Membership::Removed)
     }

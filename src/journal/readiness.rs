@@ -151,12 +151,10 @@ impl Readiness {
         }
         let is_reachable = context.parts.cluster.master(&queue.broker).is_some()
             || context.possible_location(queue).is_some();
-        let lacks_acknowledged = context.lacks_acknowledged(queue);
         let state = queue.state.read();
         let is_unread = state.standby().is_none_or(|it| it.caught_up_at.is_none());
         let is_rejected = state.problem.is_some() && !state.broker.is_outage;
-        let awaits_backfill =
-            (state.last_entry.lacks_backfill || lacks_acknowledged) && !state.is_unused;
+        let (lacks_backfill, is_used) = (state.last_entry.lacks_backfill, !state.is_unused);
         drop(state);
         let is_followed = !queue.is_own() && !context.is_absent(queue);
         if is_followed && self.may_lack_entries(queue) {
@@ -165,7 +163,7 @@ impl Readiness {
             self.peer_may_have_messages(queue).then_some(CopiesWait::NoMaster)
         } else if is_unread && is_followed {
             Some(if is_rejected { CopiesWait::Rejected } else { CopiesWait::Reading })
-        } else if awaits_backfill && is_followed {
+        } else if is_followed && is_used && (lacks_backfill || context.lacks_acknowledged(queue)) {
             Some(CopiesWait::Backfill)
         } else if queue.is_own() || self.is_known_journal(&queue.journal) {
             None

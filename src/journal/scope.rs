@@ -146,7 +146,7 @@ impl Journal {
     /// `is_searchable`: a lookup finds the messages that are not loaded yet.
     fn state_of(&self, queue: &Queue, is_searchable: bool, is_current: bool) -> QueueScope {
         let mode = queue.mode();
-        if self.lacks_acknowledged(queue) {
+        if self.has_partial_takeover(queue) {
             return QueueScope::Followed;
         } else if queue.superseded.is_set() {
             return QueueScope::Changing;
@@ -193,7 +193,7 @@ impl Journal {
 
     /// Whether this proxy took the queue over before its owner had journaled all acknowledged
     /// messages.
-    fn lacks_acknowledged(&self, queue: &Queue) -> bool {
+    fn has_partial_takeover(&self, queue: &Queue) -> bool {
         queue.mode() == Mode::Journaled && self.context.lacks_acknowledged(queue)
     }
 
@@ -227,7 +227,7 @@ impl Journal {
                 scope.holders.insert(holder.to_owned());
             }
         }
-        let incomplete = queues.iter().filter(|queue| self.lacks_acknowledged(queue));
+        let incomplete = queues.iter().filter(|queue| self.has_partial_takeover(queue));
         scope.holders.extend(incomplete.map(|queue| queue.journal.clone()));
         for listed in self.roster.unfollowed_queues(&overrides) {
             scope.followed.insert(listed.journal.to_owned());

@@ -140,7 +140,7 @@ pub(in crate::journal) struct LastEntryState {
     /// Its writer's backfill is unfinished.
     pub lacks_backfill: bool,
     /// See [`EntryHeader::lacks_messages_of`].
-    pub lacks_acknowledged: bool,
+    pub lacks_proxy_messages: bool,
 }
 
 /// What has happened to the queue in this process. It outlasts a change of the owner.
@@ -169,6 +169,11 @@ impl QueueState {
             PhaseState::Tenure(tenure) => Some(tenure),
             PhaseState::Standby(_) => None,
         }
+    }
+
+    /// Whether this proxy is a standby whose copies have every entry stored before `time`.
+    pub(in crate::journal) fn has_caught_up(&self, time: Duration) -> bool {
+        self.standby().is_some_and(|it| it.caught_up_at >= Some(time))
     }
 
     /// Reports a deferred load as `Owner`, because it is a steady state that nobody must wait for.
@@ -209,9 +214,7 @@ impl QueueState {
         last.written_ms = Some(header.wall_ms);
         last.position = Some(OwnerPosition::of(header));
         last.lacks_backfill = !header.coverage.is_backfilled();
-        last.lacks_acknowledged = header.lacks_messages_of(journal);
-        if last.owner.as_ref() != Some(&header.writer) {
-            last.owner = Some(header.writer.clone());
-        }
+        last.lacks_proxy_messages = header.lacks_messages_of(journal);
+        last.owner = Some(header.writer.clone());
     }
 }

@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 
 use self::load::Load;
 use self::rewrite::RewriteProgress;
+use super::QueueContext;
 use super::roster::Successor;
 use super::standby::Standby;
 use super::state::{PhaseState, QueueState, SharedState, TenureState};
@@ -77,7 +78,10 @@ pub(super) enum TenureStatus {
 }
 
 impl Tenure {
-    fn new(state: OwnerState) -> Self {
+    fn new(ctx: &QueueContext, state: OwnerState) -> Self {
+        // Requests need this state before the tenure appends its next entry.
+        let is_lacking = state.last.header.lacks_messages_of(&ctx.queue.journal);
+        ctx.queue.state.update(|it| it.last_entry.lacks_proxy_messages = is_lacking);
         Self {
             may_have_lost_cancels: state.may_have_lost_cancels(),
             state,

@@ -28,8 +28,7 @@ impl Tenure {
         }
         let position = OwnerPosition::of(&state.last.header);
         ctx.queue.state.update(|it| it.last_entry.position = Some(position));
-        record_unfinished_backfill(ctx, &state.last.header);
-        let mut tenure = Self::new(state);
+        let mut tenure = Self::new(ctx, state);
         // An error recurs, and is reported, before the first append.
         tenure.save_if_possible(ctx, view).await;
         tenure.resume_cancels(ctx).await;
@@ -70,10 +69,9 @@ impl Tenure {
         needs_reset: bool,
     ) -> anyhow::Result<Self> {
         ctx.queues.claims.fetch_add(1, Ordering::AcqRel);
-        record_unfinished_backfill(ctx, &last.header);
         let is_first_entry = last.header.sequence == 0;
         let unreplicated_from_ms = (!is_replicated && !is_first_entry).then_some(EpochMs::MIN);
-        let mut tenure = Self::new(OwnerState {
+        let state = OwnerState {
             proxy: ctx.journal.settings.name.clone(),
             journal: ctx.queue.journal.clone(),
             broker: ctx.queue.broker.clone(),
@@ -84,7 +82,8 @@ impl Tenure {
             has_given_up_copies: false,
             needs_reset,
             unreplicated_from_ms,
-        });
+        };
+        let mut tenure = Self::new(ctx, state);
         tenure.save(ctx, &cursor.view).await?;
         tenure.is_process_saved = true;
         ctx.set_problem(None);
@@ -98,12 +97,6 @@ impl Tenure {
         ctx.queue.diagnostics.lock().skew_ms = None;
         Ok(tenure)
     }
-}
-
-/// Requests need this state before the tenure appends its next entry.
-fn record_unfinished_backfill(ctx: &QueueContext, last: &EntryHeader) {
-    let is_lacking = last.lacks_messages_of(&ctx.queue.journal);
-    ctx.queue.state.update(|it| it.last_entry.lacks_acknowledged = is_lacking);
 }
 
 fn log_claim(ctx: &QueueContext, messages: u64, previous: Option<&EntryHeader>, is_complete: bool) {
