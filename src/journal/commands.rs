@@ -12,6 +12,7 @@ use super::queue::Queue;
 use super::readiness::CopiesWait;
 use super::reassignments::series_target;
 use super::service::{CATCH_UP_TIMEOUT, Journal};
+use super::worker::state::QueueState;
 use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::overrides::{Listing, Membership, Overrides, drop_command};
@@ -45,10 +46,10 @@ impl Journal {
         }
         self.await_series_pass(name).await;
         // Another owner may have just retired its queue.
-        let since = Some(since_boot());
-        let read_at = |queue: &Queue| queue.state.read().standby().map(|it| it.caught_up_at);
-        let is_behind = |it: &Queue| it.journal == name && read_at(it).is_some_and(|at| at < since);
-        self.wait_while(CATCH_UP_TIMEOUT.get(), is_behind).await;
+        let since = since_boot();
+        let is_behind = |it: &QueueState| it.standby().is_some() && !it.has_caught_up(since);
+        let is_awaited = |it: &Queue| it.journal == name && is_behind(&it.state.read());
+        self.wait_while(CATCH_UP_TIMEOUT.get(), is_awaited).await;
         let totals = self.count_messages().await?;
         let mut elsewhere = None;
         if queues.iter().any(|queue| !queue.is_own() && queue.role() == Role::Owner) {

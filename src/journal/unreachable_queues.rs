@@ -44,9 +44,8 @@ pub(super) struct UnreachableQueue {
 impl UnreachableQueue {
     /// `None` if the queue can be claimed instead, or if the copies end before the list begins.
     fn new(queue: Arc<Queue>, last_holds: Arc<LastHolds>) -> Option<Self> {
-        let read_at = queue.state.read().standby().and_then(|it| it.caught_up_at);
-        let is_readable = read_at.is_some_and(|at| since_boot() < at + UNREAD_TIMEOUT.get());
-        if last_holds.was_writable && is_readable {
+        let recently = since_boot().saturating_sub(UNREAD_TIMEOUT.get());
+        if last_holds.was_writable && queue.state.read().has_caught_up(recently) {
             return None;
         }
         let copies = queue.latest_copies()?;
