@@ -99,6 +99,10 @@ pub(crate) struct JournalQueue {
     /// When the last complete compaction pass started.
     pub(crate) compacted: Option<String>,
     pub(crate) compacting: bool,
+    /// As of the last entry that this proxy knows, the owner is still writing the messages and
+    /// cancels that it had before its claim.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) backfilling: bool,
     /// Entries were missing at a takeover, and no operator has acknowledged that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) incomplete: bool,

@@ -68,6 +68,7 @@ impl<'a> QueueReport<'a> {
             compaction_bytes_per_day: (totals.bytes as f64 * passes_per_day) as u64,
             compacted: diagnostics.compacted_ms.filter(|_| state.role.is_owner()).map(stamp),
             compacting: diagnostics.is_compacting && state.role.is_owner(),
+            backfilling: state.last_entry.lacks_backfill && !state.is_unused && !is_retired,
             incomplete: has_loss,
             unrecovered: journal.context.is_unrecovered(queue),
             set_aside: self.has_old_copies || (has_loss && has_set_aside),

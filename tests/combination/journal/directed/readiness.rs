@@ -215,6 +215,9 @@ fn the_printed_command_ends_the_wait_for_the_backfill_of_a_lost_disk() {
 #[test]
 fn a_new_standby_waits_for_the_backfill_of_its_peer() {
     let test = pair_with_paused_backfill();
+    for side in [A, B] {
+        assert_eq!(test.group.journal(side, A)["backfilling"], true);
+    }
     test.group.process(A).signal(Signal::STOP);
     test.group.await_owner(B, A);
     assert!(test.group.waits_for_journal(B));
@@ -223,7 +226,7 @@ fn a_new_standby_waits_for_the_backfill_of_its_peer() {
     test.broker.configure(|it| it.disk_usage = 0.5);
     test.group.await_journal_readiness(B);
     test.group.await_pair();
-    test.group.await_journal(B, A, |it| it["copies"] == 4);
+    test.group.await_journal(B, A, |it| it["copies"] == 4 && it["backfilling"].is_null());
 }
 
 /// Stops `a` during its paused backfill.
