@@ -143,8 +143,11 @@ impl Group {
     /// Makes the proxies peers and each other's standby, and starts them.
     fn start_pair(&mut self) {
         self.start_unready_pair();
-        // A new standby cannot take over before it has read its peer's backfill.
-        [A, B].into_iter().for_each(|side| self.await_journal_readiness(side));
+        for (side, other) in [(A, B), (B, A)] {
+            self.await_journal_readiness(side);
+            // Readiness does not imply this: a standby may be ready before its peer's claim.
+            self.await_backfill(side, other);
+        }
     }
 
     fn start_unready_pair(&mut self) {
@@ -275,6 +278,25 @@ impl Group {
             self.await_owner(side, side);
             self.await_journal(other, side, |it| it["role"] == "standby" && it["lagMs"].is_u64());
         }
+    }
+
+    /// Waits until `standby` has read the backfill of each queue that `owner` can claim.
+    #[track_caller]
+    fn await_backfill(&self, owner: Side, standby: Side) {
+        let queues = |at| {
+            let mut queues = self.own_queues(at);
+            queues.retain(|it| it["journal"] == NAMES[owner]);
+            queues
+        };
+        let is_blocked = |it: &Value| it["role"] == "waiting" && it["problems"][0].is_string();
+        let has_read = |it: &Value| it["owner"] == NAMES[owner] && it["backfilling"] != true;
+        let is_done = || {
+            let mut claimable = queues(owner);
+            claimable.retain(|it| !is_blocked(it));
+            let is_claimable = |it: &&Value| claimable.iter().any(|c| c["broker"] == it["broker"]);
+            queues(standby).iter().filter(is_claimable).all(has_read).then_some(())
+        };
+        poll_until(TIMEOUT, || format!("the backfill: {:?}", queues(standby)), is_done);
     }
 
     fn waits_for_journal(&self, at: Side) -> bool {
