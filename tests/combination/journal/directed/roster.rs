@@ -51,6 +51,15 @@ impl Test {
         poll_until(TIMEOUT, || format!("status 404; {}", self.status(at)), is_not_found);
     }
 
+    /// Waits until the proxy `at` has this role for a queue of the journal `c`.
+    #[track_caller]
+    fn await_role_for_c(&self, at: Side, broker: &str, role: &str) {
+        let has_role =
+            |it: &Value| it["journal"] == "c" && it["broker"] == broker && it["role"] == role;
+        let find = || self.group.own_queues(at).into_iter().find(has_role);
+        poll_until(TIMEOUT, || format!("{role}: {:?}", self.group.own_queues(at)), find);
+    }
+
     /// Starts `a` with the brokers `broker-a` and `broker-b`, and returns the second.
     pub(super) fn start_with_two_brokers(&mut self) -> Model {
         let other = Model::start(Setup::default());
@@ -129,7 +138,10 @@ fn only_a_proxy_with_its_disk_is_ready_while_a_broker_is_down() {
         test.group.start(A);
         test.await_queue(A, "broker-a", |it| !has_no_problems(it));
         assert_eq!(test.group.waits_for_journal(A), waits, "{has_disk} {fault:?}");
-        assert_eq!(test.status(A).contains(NOTHING_LOST), has_disk, "{fault:?}");
+        // The status makes no statement about losses until the key index is open.
+        let has_started = || Some(test.status(A)).filter(|it| !it.contains("a proxy is starting"));
+        let status = poll_until(TIMEOUT, || test.status(A), has_started);
+        assert_eq!(status.contains(NOTHING_LOST), has_disk, "{fault:?}: {status}");
     }
 }
 
@@ -278,11 +290,7 @@ fn with_two_owners() -> (Test, Model) {
         test.group.set_flag(side, "--peers", &address);
         test.group.set_flag(side, "--standby-for", "c");
         test.group.start(side);
-        let is_owner =
-            |it: &Value| it["journal"] == "c" && it["broker"] == broker && it["role"] == "owner";
-        let journals = || test.group.api(side, "GET", "journal", "").json()["journals"].take();
-        let has_taken_over = || journals().as_array()?.iter().any(is_owner).then_some(());
-        poll_until(TIMEOUT, || journals().to_string(), has_taken_over);
+        test.await_role_for_c(side, broker, "owner");
     }
     assert_eq!(test.group.api(A, "DELETE", "peers?address=c", "").status, 200);
     test.await_not_found(A);
@@ -316,12 +324,7 @@ fn a_retire_sees_that_the_other_owner_has_just_retired() {
         (B, "broker-a", "standby"),
         (B, "broker-b", "owner"),
     ] {
-        let journals = || test.group.api(side, "GET", "journal", "").json()["journals"].take();
-        let is_queue =
-            |it: &&Value| it["proxy"] == "here" && it["journal"] == "c" && it["broker"] == broker;
-        let has_role =
-            || (journals().as_array()?.iter().find(is_queue)?["role"] == role).then_some(());
-        poll_until(TIMEOUT, || journals().to_string(), has_role);
+        test.await_role_for_c(side, broker, role);
     }
 
     let [first, second] = [A, B].map(|at| test.group.api(at, "POST", "journal/retire?name=c", ""));
