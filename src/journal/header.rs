@@ -91,8 +91,8 @@ pub(super) struct EntryHeader {
     /// releases before 0.5.0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) was_complete_at_claim: bool,
-    /// [`Self::lacks_messages_of`] was true for the entry before the claim. Releases before 0.5.0
-    /// never set this flag.
+    /// At the claim, the proxy that the journal is named for had not written all messages that got
+    /// code 0. Releases before 0.5.0 never set this flag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) awaits_backfill: bool,
     /// The writer's `--name`.

@@ -307,7 +307,7 @@ impl Journal {
             // them, or after it has cleared `caught_up_at`.
             let mode = queue.mode();
             let copies = queue.copies.load_full();
-            let is_current = queue.state.read().has_caught_up(since);
+            let is_current = queue.state.read().is_current_as_of(since);
             let is_unchanged = copies.is_some() == queue.copies.load().is_some();
             match mode {
                 Mode::Journaled if queue.outbox.lock().is_writable() => return Ok(copies),

@@ -54,7 +54,7 @@ impl Supervisor {
             outbox.set_mode(Mode::Journaled);
             outbox.set_unreplicated_from(state.unreplicated_from_ms);
             drop(outbox);
-            queue.state.restore_tenure(&state.last.header);
+            queue.state.restore_tenure(&state.last.header, &state.journal);
         }
         let context = Arc::new(context);
         let journal = Arc::new(Journal::new(context, queues));

@@ -45,7 +45,7 @@ impl UnreachableQueue {
     /// `None` if the queue can be claimed instead, or if the copies end before the list begins.
     fn new(queue: Arc<Queue>, last_holds: Arc<LastHolds>) -> Option<Self> {
         let recently = since_boot().saturating_sub(UNREAD_TIMEOUT.get());
-        if last_holds.was_writable && queue.state.read().has_caught_up(recently) {
+        if last_holds.was_writable && queue.state.read().is_current_as_of(recently) {
             return None;
         }
         let copies = queue.latest_copies()?;

@@ -25,10 +25,10 @@ impl SharedState {
     }
 
     /// Records the tenure of an earlier process. Call it before the worker starts.
-    pub(in crate::journal) fn restore_tenure(&self, last: &EntryHeader) {
+    pub(in crate::journal) fn restore_tenure(&self, last: &EntryHeader, journal: &str) {
         self.update(|it| {
             it.phase = PhaseState::Tenure(TenureState::default());
-            it.last_entry.written_ms = Some(last.wall_ms);
+            it.last_entry.record_progress(last, journal);
         });
     }
 
@@ -143,6 +143,16 @@ pub(in crate::journal) struct LastEntryState {
     pub lacks_proxy_messages: bool,
 }
 
+impl LastEntryState {
+    /// Records how far the entry's writer has journaled its store.
+    fn record_progress(&mut self, header: &EntryHeader, journal: &str) {
+        self.written_ms = Some(header.wall_ms);
+        self.position = Some(OwnerPosition::of(header));
+        self.lacks_backfill = !header.coverage.is_backfilled();
+        self.lacks_proxy_messages = header.lacks_messages_of(journal);
+    }
+}
+
 /// What has happened to the queue in this process. It outlasts a change of the owner.
 #[derive(Debug, Clone, Default)]
 pub(in crate::journal) struct History {
@@ -172,7 +182,7 @@ impl QueueState {
     }
 
     /// Whether this proxy is a standby whose copies have every entry stored before `time`.
-    pub(in crate::journal) fn has_caught_up(&self, time: Duration) -> bool {
+    pub(in crate::journal) fn is_current_as_of(&self, time: Duration) -> bool {
         self.standby().is_some_and(|it| it.caught_up_at >= Some(time))
     }
 
@@ -209,12 +219,8 @@ impl QueueState {
 
     /// Call it with the last valid header.
     pub(super) fn follow(&mut self, header: &EntryHeader, journal: &str) {
-        let last = &mut self.last_entry;
-        last.replay_bytes = header.replay_bytes();
-        last.written_ms = Some(header.wall_ms);
-        last.position = Some(OwnerPosition::of(header));
-        last.lacks_backfill = !header.coverage.is_backfilled();
-        last.lacks_proxy_messages = header.lacks_messages_of(journal);
-        last.owner = Some(header.writer.clone());
+        self.last_entry.record_progress(header, journal);
+        self.last_entry.replay_bytes = header.replay_bytes();
+        self.last_entry.owner = Some(header.writer.clone());
     }
 }

@@ -19,7 +19,6 @@ use tokio::task::JoinHandle;
 
 use self::load::Load;
 use self::rewrite::RewriteProgress;
-use super::QueueContext;
 use super::roster::Successor;
 use super::standby::Standby;
 use super::state::{PhaseState, QueueState, SharedState, TenureState};
@@ -78,10 +77,7 @@ pub(super) enum TenureStatus {
 }
 
 impl Tenure {
-    fn new(ctx: &QueueContext, state: OwnerState) -> Self {
-        // Requests need this state before the tenure appends its next entry.
-        let is_lacking = state.last.header.lacks_messages_of(&ctx.queue.journal);
-        ctx.queue.state.update(|it| it.last_entry.lacks_proxy_messages = is_lacking);
+    fn new(state: OwnerState) -> Self {
         Self {
             may_have_lost_cancels: state.may_have_lost_cancels(),
             state,

@@ -6,7 +6,6 @@ use super::load::{LoadSource, start_load};
 use super::{NextStandby, Tenure};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::header::{EntryHeader, EntryKind};
-use crate::journal::last_holds::OwnerPosition;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::OwnerState;
 use crate::journal::view::QueueView;
@@ -26,9 +25,7 @@ impl Tenure {
         for process in &mut state.processes {
             process.log_end.get_or_insert(log_end);
         }
-        let position = OwnerPosition::of(&state.last.header);
-        ctx.queue.state.update(|it| it.last_entry.position = Some(position));
-        let mut tenure = Self::new(ctx, state);
+        let mut tenure = Self::new(state);
         // An error recurs, and is reported, before the first append.
         tenure.save_if_possible(ctx, view).await;
         tenure.resume_cancels(ctx).await;
@@ -69,9 +66,12 @@ impl Tenure {
         needs_reset: bool,
     ) -> anyhow::Result<Self> {
         ctx.queues.claims.fetch_add(1, Ordering::AcqRel);
+        // Requests need this state before the tenure appends its next entry.
+        let is_lacking = last.header.lacks_messages_of(&ctx.queue.journal);
+        ctx.queue.state.update(|it| it.last_entry.lacks_proxy_messages = is_lacking);
         let is_first_entry = last.header.sequence == 0;
         let unreplicated_from_ms = (!is_replicated && !is_first_entry).then_some(EpochMs::MIN);
-        let state = OwnerState {
+        let mut tenure = Self::new(OwnerState {
             proxy: ctx.journal.settings.name.clone(),
             journal: ctx.queue.journal.clone(),
             broker: ctx.queue.broker.clone(),
@@ -82,8 +82,7 @@ impl Tenure {
             has_given_up_copies: false,
             needs_reset,
             unreplicated_from_ms,
-        };
-        let mut tenure = Self::new(ctx, state);
+        });
         tenure.save(ctx, &cursor.view).await?;
         tenure.is_process_saved = true;
         ctx.set_problem(None);
