@@ -99,7 +99,7 @@ pub(crate) struct JournalQueue {
     /// When the last complete compaction pass started.
     pub(crate) compacted: Option<String>,
     pub(crate) compacting: bool,
-    /// As of the last entry that this proxy knows, the owner is still writing the messages and
+    /// The writer of the last entry that this proxy knows has not finished writing the messages and
     /// cancels that it had before its claim.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) backfilling: bool,
