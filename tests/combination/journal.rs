@@ -151,12 +151,16 @@ impl Group {
     }
 
     fn start_unready_pair(&mut self) {
-        for (side, other) in [(A, B), (B, A)] {
-            let peers = format!("--peers={}", self.members[other].endpoint.admin);
-            self.flags(side).extend([peers, format!("--standby-for={}", NAMES[other])]);
-            self.start(side);
-        }
+        self.start_as_peer_of(A, B);
+        self.start_as_peer_of(B, A);
         self.await_pair();
+    }
+
+    /// Starts a proxy as the peer and standby of `other`.
+    fn start_as_peer_of(&mut self, side: Side, other: Side) {
+        let peers = format!("--peers={}", self.members[other].endpoint.admin);
+        self.flags(side).extend([peers, format!("--standby-for={}", NAMES[other])]);
+        self.start(side);
     }
 
     fn flags(&mut self, side: Side) -> &mut Vec<String> {
@@ -291,10 +295,12 @@ impl Group {
         let is_blocked = |it: &Value| it["role"] == "waiting" && it["problems"][0].is_string();
         let has_read = |it: &Value| it["owner"] == NAMES[owner] && it["backfilling"] != true;
         let is_done = || {
-            let mut claimable = queues(owner);
-            claimable.retain(|it| !is_blocked(it));
-            let is_claimable = |it: &&Value| claimable.iter().any(|c| c["broker"] == it["broker"]);
-            queues(standby).iter().filter(is_claimable).all(has_read).then_some(())
+            let (owned, followed) = (queues(owner), queues(standby));
+            let is_read = |queue: &Value| {
+                followed.iter().any(|it| it["broker"] == queue["broker"] && has_read(it))
+            };
+            let has_all = owned.iter().all(|it| is_read(it) || is_blocked(it));
+            (has_all && owned.iter().any(is_read)).then_some(())
         };
         poll_until(TIMEOUT, || format!("the backfill: {:?}", queues(standby)), is_done);
     }

@@ -8,7 +8,9 @@ use crate::backend::Backend;
 use crate::cluster::from_env;
 use crate::journal::{A, B, Group, NAMES, Side, TOPIC, journal_topic};
 use crate::model::Model;
-use crate::wire::response::OK;
+use crate::scenario::Fault;
+use crate::wire::request::CONFIG;
+use crate::wire::response::{BUSY, OK};
 
 const SILENT_PEER: &str = "does not respond";
 
@@ -196,7 +198,11 @@ fn with_paused_backfill(mut test: Test) -> Test {
     test.group.stop(A);
     *test.group.flags(A) = flags;
     test.broker.configure(|it| it.disk_usage = 0.87);
-    test.group.start_unready_pair();
+    test.group.start_as_peer_of(A, B);
+    // A standby that finds the queue empty has no backfill to wait for.
+    test.group.await_owner(A, A);
+    test.group.start_as_peer_of(B, A);
+    test.group.await_pair();
     test.group.await_problem(B, A, "has not written all of its earlier messages");
     assert!(test.group.waits_for_journal(B));
     test
@@ -229,14 +235,20 @@ fn a_new_standby_waits_for_the_backfill_of_its_peer() {
     test.group.await_journal(B, A, |it| it["copies"] == 4 && it["backfilling"].is_null());
 }
 
+#[test]
+fn a_restarted_owner_knows_its_unfinished_backfill_without_the_broker() {
+    let mut test = pair_with_paused_backfill();
+    test.group.stop(A);
+    test.broker.inject(&[CONFIG], Fault::Reject(BUSY));
+    test.group.start(A);
+    let queue = test.group.await_problem(A, A, "injected fault");
+    assert_eq!(queue["backfilling"], true, "{queue}");
+}
+
 /// Stops `a` during its paused backfill.
 fn interrupt_backfill(test: &mut Test) {
     test.group.await_problem(A, A, "--journal-max-disk");
     test.group.stop(A);
-    assert_cancel_is_undecided_at_b(test);
-}
-
-fn assert_cancel_is_undecided_at_b(test: &Test) {
     assert_cancel_at_b(test, 503);
 }
 
@@ -264,7 +276,7 @@ fn a_first_backfill_still_counts_after_a_restart_of_the_standby() {
     for stop in [Group::stop, Group::crash, Group::lose] {
         stop(&mut test.group, B);
         test.group.start(B);
-        assert_cancel_is_undecided_at_b(&test);
+        assert_cancel_at_b(&test, 503);
         test.group.await_problem(B, A, "has not written all of its earlier messages");
         assert!(test.group.waits_for_journal(B));
     }

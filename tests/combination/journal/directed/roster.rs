@@ -289,6 +289,8 @@ fn with_two_owners() -> (Test, Model) {
         let address = test.group.members[peer].endpoint.admin.clone();
         test.group.set_flag(side, "--peers", &address);
         test.group.set_flag(side, "--standby-for", "c");
+        // A busy machine must not make `a` take the queue of `b`.
+        test.group.set_flag(side, "--journal-lease", "3s");
         test.group.start(side);
         test.await_role_for_c(side, broker, "owner");
     }
