@@ -131,8 +131,8 @@ impl<'a> Traffic<'a> {
         missing
     }
 
-    pub(super) fn assert_none_early(&self) {
-        for message in self.received() {
+    pub(super) fn assert_none_early(&self, stored: &[Message]) {
+        for message in self.received().iter().chain(stored) {
             let due_ms: i64 = message.properties["due"].parse().unwrap();
             assert!(message.store_timestamp >= due_ms, "stored early: {message:?}");
         }

@@ -361,14 +361,15 @@ impl Deployment {
             |it: &Failures, limit_s: i64| it.failed > 0 && it.window_ms >= limit_s * 1_000;
         let python_limit_s = if limit_s == ROUTE_REFRESH { PYTHON_ROUTE_REFRESH } else { limit_s };
         if [sends, go, named, cancels].iter().any(|it| exceeds(it, limit_s))
-            || exceeds(&self.python_failures_without_connects(&period), python_limit_s)
+            || exceeds(&self.excess_python_failures(&period), python_limit_s)
         {
             self.report_failures(name, &requests);
         }
     }
 
-    /// The client connects again when it returns to a proxy after the fault.
-    fn python_failures_without_connects(&self, period: &Range<i64>) -> Failures {
+    /// Leaves out the last [`PYTHON_CONNECT_FAILURES`], whatever their cause. The client connects
+    /// again when it returns to a proxy after the fault.
+    fn excess_python_failures(&self, period: &Range<i64>) -> Failures {
         let mut requests = requests::read(&self.applications["python"], period);
         let failed = requests.iter_mut().rev().filter(|it| !it.is_confirmed && it.kind != "direct");
         failed.take(PYTHON_CONNECT_FAILURES).for_each(|it| it.is_confirmed = true);
