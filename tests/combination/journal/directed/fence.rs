@@ -74,11 +74,19 @@ impl Test {
         std::fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some())
     }
 
+    /// Repeats the request if a peer misses its short timeout on a busy machine.
+    fn pending_in_group(&self, at: Side) -> Value {
+        let status = || self.group.api(at, "GET", "status", "").json();
+        let is_complete = |it: &Value| it["unanswered"].is_null();
+        let complete = || Some(status()).filter(is_complete);
+        poll_until(TIMEOUT, || status().to_string(), complete)["pending"].take()
+    }
+
     /// Freezes `a` while a producer is connected.
     fn freeze(&mut self) {
         self.hold();
         // So that b knows whose journal it takes over.
-        assert_eq!(self.group.api(B, "GET", "status", "").json()["pending"], 1);
+        assert_eq!(self.pending_in_group(B), 1);
         self.group.process(A).signal(Signal::STOP);
     }
 }
@@ -101,7 +109,7 @@ fn a_frozen_proxy_discards_the_sends_in_its_sockets() {
 
     test.group.process(A).signal(Signal::CONT);
     test.group.await_pair();
-    assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 3);
+    assert_eq!(test.pending_in_group(A), 3);
     assert!(!test.has_set_aside(A));
     test.producer.disconnect();
     test.finish();
