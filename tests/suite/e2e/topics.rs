@@ -214,7 +214,8 @@ async fn inconclusive_probe_does_not_reject_the_send() {
     let busy = Reply::code(2).remark("[REJECTREQUEST]system busy");
     let acl = "org.apache.rocketmq.acl.common.AclException: No accessKey is configured";
     let unsigned = Reply::code(1).remark(acl);
-    let acts = [Act::Never, Act::Reset, Act::Reply(busy), Act::Reply(unsigned)];
+    // The first response ends the retries of a probe, so those of the others must not get it.
+    let acts = [Act::Reply(unsigned), Act::Never, Act::Reset, Act::Reply(busy)];
     for (opaque, act) in (0..).zip(acts) {
         fake.set_probe_action(act);
         let topic = format!("New{opaque}");
@@ -224,8 +225,8 @@ async fn inconclusive_probe_does_not_reject_the_send() {
     }
     // The topics are created once the broker recovers, except the one that needs a signature.
     fake.set_probe_action(None);
-    until("the topics to be created", || (0..3).all(|n| fake.has(&format!("New{n}")))).await;
-    assert!(!fake.has("New3"));
+    until("the topics to be created", || (1..4).all(|n| fake.has(&format!("New{n}")))).await;
+    assert!(!fake.has("New0"));
     clock.advance(5_000);
     proxy.delivered(4).await;
     proxy.stop().await;
