@@ -41,7 +41,7 @@ fn due_of(occurrence: &Record) -> i64 {
     occurrence.number(DUE_TIMESTAMP).unwrap()
 }
 
-fn await_condition(what: &str, mut is_met: impl FnMut() -> bool) {
+pub(super) fn await_condition(what: &str, mut is_met: impl FnMut() -> bool) {
     poll_until(TIMEOUT, || what.into(), || is_met().then_some(()));
 }
 

@@ -2,10 +2,10 @@
 //! Neither it nor 0.3.0 ends a series.
 
 use super::sender::named;
-use super::series::series;
 use super::series::takeover::{
     await_occurrence, check_older_peer, check_older_standby, series_at_older_standby,
 };
+use super::series::{await_condition, series};
 use super::{NAME, Test, assert_response};
 use crate::backend::Backend;
 use crate::cluster::from_env;
@@ -128,7 +128,8 @@ fn release_0_3_0_as_a_standby_hands_a_series_back() {
 #[ignore = "./tests/run.sh operations"]
 fn release_0_3_0_as_a_standby_keeps_a_series_until_its_upgrade() {
     let mut test = series_at_older_standby(RELEASE_0_3_0);
-    assert_eq!(test.metric(B, "store_pending"), 1);
+    // The gauge may count a message twice until the first sample after its load.
+    await_condition("one pending message", || test.metric(B, "store_pending") == 1);
     test.group.stop(B);
     let current = test.group.members[A].settings.binary.clone();
     test.group.members[B].settings.binary = current;

@@ -7,6 +7,7 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.net.ConnectException;
 import java.net.HttpURLConnection;
+import java.net.SocketTimeoutException;
 import java.net.URI;
 import java.util.concurrent.locks.LockSupport;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
@@ -129,7 +130,7 @@ public final class Application {
         return status == SendStatus.SEND_OK;
     }
 
-    /** Moves on to the next proxy after a failure, and at once if the connection is refused. */
+    /** Moves on to the next proxy after a failure, and at once if it cannot connect. */
     private boolean holdAndCancel(String key) throws Exception {
         if (!send(key, "TIMER_DELAY_SEC", "15")) {
             return false;
@@ -156,6 +157,11 @@ public final class Application {
         connection.setRequestProperty("Authorization", "Bearer " + token);
         connection.setConnectTimeout(HTTP_TIMEOUT_MS);
         connection.setReadTimeout(HTTP_TIMEOUT_MS);
+        try {
+            connection.connect();
+        } catch (SocketTimeoutException e) {
+            throw new ConnectException(e.getMessage());
+        }
         try (InputStream in = connection.getResponseCode() == 200 ? connection.getInputStream() : connection.getErrorStream()) {
             String body = in == null ? "" : new String(in.readAllBytes(), UTF_8);
             boolean confirmed = body.contains("\"complete\":true") && body.contains("\"never\"");
