@@ -1,4 +1,6 @@
-//! Tests of the test helpers: the scripted peer, the fault relay and the raw client.
+//! Tests of the test helpers: the scripted peer, the fault relay, the raw client and the ledger.
+
+mod ledger;
 
 use rocketmq_timer_proxy::remoting::command::Command;
 use tokio::net::TcpStream;

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+pub(super) use test_support::ledger::Promise;
+use test_support::ledger::{DueTimes, outcome};
 
 use super::{Endpoint, GROUP, Group, Side, TOPIC};
 use crate::accounts::Sender;
@@ -17,7 +19,7 @@ use crate::producer::{record, send_request};
 use crate::report::{Report, Violation};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Decision, Kind, Message, Property, QUEUES, Send};
-use crate::wire::response::{BUSY, OK};
+use crate::wire::response::OK;
 use crate::wire::{Packet, Record, offset_of, request};
 
 /// An index into [`Producer::messages`].
@@ -31,15 +33,6 @@ pub(super) enum By {
     RecallHandle,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Promise {
-    Arrives,
-    /// No response, a code other than 0, or an undecided cancel.
-    Open,
-    Cancelled,
-    RolledBack,
-}
-
 #[derive(Debug)]
 pub(super) struct SentMessage {
     pub(super) record: Record,
@@ -47,7 +40,7 @@ pub(super) struct SentMessage {
     pub(super) broker: Option<String>,
     pub(super) response: Packet,
     pub(super) id: String,
-    pub(super) earliest_ms: i64,
+    pub(super) due: DueTimes,
     pub(super) promise: Promise,
     /// When a proxy first said that it does not know the message.
     pub(super) unknown_ms: Option<i64>,
@@ -146,8 +139,8 @@ impl Producer {
         for (index, record) in records.into_iter().enumerate() {
             self.messages.push(SentMessage {
                 id: ids.split(',').nth(index).filter(|_| kind != Kind::Half).unwrap_or("").into(),
-                promise: if code == OK { Promise::Arrives } else { Promise::Open },
-                earliest_ms: now + delay_ms,
+                promise: Promise::of_send(code == OK),
+                due: DueTimes::at(now + delay_ms),
                 response: response.clone(),
                 record,
                 kind,
@@ -164,7 +157,7 @@ impl Producer {
         let SentMessage { record, response, promise, .. } = &mut self.messages[index];
         let decision = if response.code == OK { decision } else { Decision::Rollback };
         if decision == Decision::Rollback {
-            *promise = Promise::RolledBack;
+            *promise = Promise::Forbidden("rolled back");
         }
         let (key, mut transaction) =
             (record.key().to_owned(), Transaction::new(GROUP, Sender::Publisher, decision));
@@ -198,60 +191,43 @@ impl Producer {
         let outcome = match by {
             By::RecallHandle if !handle.is_empty() => {
                 let ext = [("producerGroup", GROUP), ("topic", TOPIC), ("recallHandle", handle)];
-                match self.call(at, Packet::new(request::RECALL, &ext)).code {
-                    OK => "never".into(),
-                    BUSY | -1 => "undecided".into(),
-                    _ => "maybe".into(),
-                }
+                let outcome = match self.call(at, Packet::new(request::RECALL, &ext)).code {
+                    -1 => outcome::of_recall(None),
+                    code => outcome::of_recall(Some(code)),
+                };
+                outcome.into()
             }
             By::Id if !message.id.is_empty() => self.change(at, "DELETE", &message.id, ""),
             _ => self.change(at, "DELETE", key, ""),
         };
         self.check_outcome(&format!("cancel by {by:?}"), at, index, &outcome);
-        let promise = &mut self.messages[index].promise;
-        match &*outcome {
-            "never" => *promise = Promise::Cancelled,
-            "maybe" | "undecided" if *promise == Promise::Arrives => *promise = Promise::Open,
-            _ => {}
-        }
+        self.messages[index].promise.record_cancel(&outcome);
         outcome
     }
 
     pub(super) fn try_reschedule(&mut self, at: Side, index: Index, delay_ms: i64) -> String {
-        let (key, due_ms) = (self.messages[index].record.key(), now_ms() + delay_ms);
+        let (key, requested_ms) = (self.messages[index].record.key(), now_ms());
         let outcome = self.change(at, "PATCH", key, &format!(r#"{{"due": "{delay_ms}ms"}}"#));
         self.check_outcome(&format!("reschedule by {delay_ms}"), at, index, &outcome);
-        let earliest_ms = &mut self.messages[index].earliest_ms;
-        *earliest_ms = if outcome == "moved" { due_ms } else { due_ms.min(*earliest_ms) };
+        let due = requested_ms + delay_ms..=now_ms() + delay_ms;
+        self.messages[index].due.record_reschedule(&outcome, due, requested_ms);
         outcome
     }
 
     fn change(&self, at: Side, method: &str, name: &str, body: &str) -> String {
         let response = self.endpoints[at].api(method, &format!("timers/{name}"), body);
         let json = response.json();
-        let rows = json["messages"].as_array().into_iter().flatten();
-        let mut outcomes: Vec<_> = rows.filter_map(|row| row["outcome"].as_str()).collect();
-        outcomes.dedup();
-        match (response.status, &outcomes[..]) {
-            (200, [outcome]) if json["complete"] != false => outcome,
-            (200, _) if json["complete"] == false => "undecided",
-            // The copies of a repeated commit differ.
-            (200, _) => "maybe",
-            (404, _) => "unknown",
-            (0 | 503, _) => "undecided",
-            _ => panic!("{method} {name}: {response:?}"),
-        }
-        .into()
+        let outcome = outcome::of_response(response.status, &json);
+        outcome.unwrap_or_else(|| panic!("{method} {name}: {response:?}")).into()
     }
 
     /// An acknowledged message that is not due yet is neither unknown nor delivered. A later one
     /// may be unknown once the broker has it, because a lost disk takes its history along.
     fn check_outcome(&mut self, what: &str, at: Side, index: Index, outcome: &str) {
-        let SentMessage { record, kind, earliest_ms, promise, unknown_ms, .. } =
-            &mut self.messages[index];
+        let SentMessage { record, kind, due, promise, unknown_ms, .. } = &mut self.messages[index];
         let line = format!("{at}: {what} of {} -> {outcome}", record.key());
         let is_held = *promise == Promise::Arrives && *kind != Kind::Half;
-        if is_held && ["unknown", "delivered"].contains(&outcome) && now_ms() < *earliest_ms {
+        if is_held && outcome::found_nothing(outcome) && now_ms() < due.earliest() {
             self.report.add(Violation::WrongResponse, &line);
         } else if is_held && outcome == "unknown" {
             unknown_ms.get_or_insert_with(now_ms);

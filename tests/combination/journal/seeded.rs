@@ -43,7 +43,7 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "timeouts: cancel of a retried send: never",
     "timeouts: import: known",
     "withheld: Cancelled",
-    "withheld: RolledBack",
+    "withheld: rolled back",
 ];
 
 #[derive(Debug, Clone, Copy)]

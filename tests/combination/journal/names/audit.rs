@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use test_support::ledger::{Audit, DueTimes, Expected, Promise};
+
 use super::sender::DUE;
 use crate::report::{Report, Violation};
 use crate::wire::Record;
@@ -52,6 +54,31 @@ impl Operation {
     fn precedes(&self, later: &Self) -> bool {
         self.active_ms.end < later.last_ms.start
     }
+
+    /// Whether it is a confirmed cancel or replace that covers `earlier`, which has the same name.
+    fn withdraws(&self, earlier: &Self) -> bool {
+        self.code == OK
+            && !self.may_have_kept
+            && self.prepared_ms.is_none()
+            && !earlier.is_cancel()
+            && earlier.prepared_ms.unwrap_or(earlier.active_ms.end) < self.last_ms.start
+    }
+
+    /// Whether it has withdrawn `earlier` before that was due.
+    fn withdraws_in_time(&self, earlier: &Self) -> bool {
+        self.withdraws(earlier) && self.last_ms.end < earlier.due_ms()
+    }
+
+    /// No single message has to arrive, because a rival may take its place; see [`check_newest`].
+    fn promise(&self, same_name: &[&Self]) -> Promise {
+        if self.is_cancel() {
+            Promise::Forbidden("a cancelling send")
+        } else if same_name.iter().any(|later| later.withdraws_in_time(self)) {
+            Promise::Cancelled
+        } else {
+            Promise::Open
+        }
+    }
 }
 
 /// `expired` is the text of all files of expired messages. A message that is in flight reaches its
@@ -63,48 +90,49 @@ pub(super) fn audit(
     transit_ms: i64,
 ) -> Report {
     let mut report = Report::default();
-    let mut arrived_ms = BTreeMap::new();
     for arrival in arrivals {
-        arrived_ms.entry(arrival.key()).or_insert(arrival.stored_ms);
         if arrival.properties.keys().any(|name| name.starts_with("SCHEDULE_")) {
             report.add(Violation::Altered, format!("{} has kept its name", arrival.key()));
-        }
-        if !operations.iter().any(|it| it.message.key() == arrival.key() && !it.is_cancel()) {
-            report.add(Violation::ForbiddenEffect, format!("{} has arrived", arrival.key()));
         }
     }
     let mut by_name = BTreeMap::<_, Vec<_>>::new();
     for operation in operations {
-        let key = operation.message.key();
-        by_name.entry(operation.message.get("SCHEDULE_NAME")).or_default().push(Fate {
-            operation,
-            arrived_ms: arrived_ms.get(key).copied(),
-            has_expired: expired.contains(&format!(r#""UNIQ_KEY":"{key}""#)),
-        });
+        by_name.entry(operation.message.get("SCHEDULE_NAME")).or_default().push(operation);
     }
-    for fates in by_name.values() {
-        for fate in fates {
-            check_timing(fate, &mut report);
+    let mut audit = Audit::of_records(arrivals);
+    for same_name in by_name.values() {
+        let mut fates = Vec::new();
+        for operation in same_name {
+            let (key, due) = (operation.message.key(), DueTimes::at(operation.due_ms()));
+            let expected = Expected::new(key, operation.promise(same_name), &due);
+            let copies = audit.check(expected, &mut report, |_, _| Some("a retry or an outage"));
+            fates.push(Fate {
+                operation,
+                arrived_ms: copies.first().map(|it| it.stored_ms),
+                has_expired: expired.contains(&format!(r#""UNIQ_KEY":"{key}""#)),
+            });
+        }
+        for fate in &fates {
+            check_completion(fate, &mut report);
+            check_withdrawn(fate.operation, &fates, transit_ms, &mut report);
             if fate.operation.code == OK {
-                check_withdrawn(fate.operation, fates, transit_ms, &mut report);
-                check_newest(fate.operation, fates, &mut report);
+                check_newest(fate.operation, &fates, &mut report);
             }
         }
     }
+    audit.check_nothing_else_arrived(&mut report);
     report
 }
 
-fn check_timing(Fate { operation, arrived_ms, has_expired }: &Fate<'_>, report: &mut Report) {
+/// Only a message with a short `SCHEDULE_EXPIRE_MS` may expire.
+fn check_completion(Fate { operation, arrived_ms, has_expired }: &Fate<'_>, report: &mut Report) {
     let key = operation.message.key();
-    if let Some(arrived_ms) = arrived_ms {
+    if arrived_ms.is_some() {
         report.count(if operation.prepared_ms.is_some() {
             "names: committed"
         } else {
             "names: delivered"
         });
-        if *arrived_ms < operation.due_ms() {
-            report.add(Violation::Early, key);
-        }
     }
     if *has_expired {
         report.count("names: expired");
@@ -114,26 +142,22 @@ fn check_timing(Fate { operation, arrived_ms, has_expired }: &Fate<'_>, report: 
     }
 }
 
-/// No earlier message arrives after a cancel, or after a replace unless it was in flight.
+/// A message that was already due does not arrive after a cancel, or after a replace unless it was
+/// in flight.
 fn check_withdrawn(later: &Operation, fates: &[Fate<'_>], transit_ms: i64, report: &mut Report) {
-    if later.may_have_kept || later.prepared_ms.is_some() {
-        return;
-    }
-    let is_covered =
-        |it: &Operation| it.prepared_ms.unwrap_or(it.active_ms.end) < later.last_ms.start;
-    let earlier = fates.iter().filter(|it| is_covered(it.operation));
-    for Fate { operation, arrived_ms, .. } in earlier.filter(|it| !it.operation.is_cancel()) {
-        let was_waiting = operation.due_ms() > later.last_ms.end;
-        let latest_ms = later.last_ms.end + if later.is_cancel() { 0 } else { transit_ms };
-        let is_forbidden = |at_ms| was_waiting || at_ms > latest_ms;
-        if arrived_ms.is_some_and(is_forbidden) {
-            let keys = [&operation.message, &later.message].map(Record::key);
-            report
-                .add(Violation::FalseCancel, format!("{} has arrived after {}", keys[0], keys[1]));
-        } else if was_waiting && !operation.precedes(later) {
-            report.count("names: overtaken commit");
-        } else if was_waiting {
-            report.count(if later.is_cancel() { "names: cancelled" } else { "names: replaced" });
+    let latest_ms = later.last_ms.end + if later.is_cancel() { 0 } else { transit_ms };
+    for Fate { operation, arrived_ms, .. } in fates {
+        if later.withdraws_in_time(operation) {
+            report.count(if !operation.precedes(later) {
+                "names: overtaken commit"
+            } else if later.is_cancel() {
+                "names: cancelled"
+            } else {
+                "names: replaced"
+            });
+        } else if later.withdraws(operation) && *arrived_ms > Some(latest_ms) {
+            let [earlier, later] = [&operation.message, &later.message].map(Record::key);
+            report.add(Violation::FalseCancel, format!("{earlier} has arrived after {later}"));
         }
     }
 }
@@ -193,4 +217,8 @@ fn the_audit_detects_each_broken_promise() {
     assert_eq!(check(&all[..2], &[]), Some(Violation::Lost));
     assert_eq!(check(&all[..3], &[1]), Some(Violation::FalseCancel));
     assert_eq!(check(&all[..3], &[2]), Some(Violation::ForbiddenEffect));
+    assert_eq!(check(&all[..3], &[3]), Some(Violation::NeverSent));
+    let due_ms = all[0].due_ms();
+    let late_cancel = [all[0].clone(), operation("cancel", due_ms)];
+    assert_eq!(check(&late_cancel, &[0]), Some(Violation::FalseCancel));
 }

@@ -21,7 +21,7 @@ fn the_servers_are_restarted() {
         // One request, so that all of them are made before the due time.
         let ids: Vec<_> = messages.iter().map(|it| &*site.ledger.messages[*it].id).collect();
         site.group.api(A, "POST", "timers/cancel", &ids.join("\n"));
-        let due_ms = site.ledger.messages[*messages.last().unwrap()].earliest_ms;
+        let due_ms = site.ledger.messages[*messages.last().unwrap()].due.earliest();
         site.await_that("the due time", || now_ms() > due_ms);
         site.servers.start(&[1]);
         site.await_standbys();

@@ -71,7 +71,7 @@ impl Site {
         // A message whose send was not acknowledged must arrive once a proxy has shown it.
         let is_shown = |it: &&mut SentMessage| pending.contains_key(it.record.key());
         for message in self.ledger.messages.iter_mut().filter(is_shown) {
-            message.promise = Promise::Arrives;
+            message.promise.require_arrival();
         }
         Ok(())
     }
@@ -80,16 +80,15 @@ impl Site {
         let records = self.servers.delivered();
         let delivered: BTreeSet<_> = records.iter().map(|it| it.key()).collect();
         let (mut differences, mut known) = (Vec::new(), 0);
-        for SentMessage { record, kind, broker, earliest_ms, promise, .. } in &self.ledger.messages
-        {
+        for SentMessage { record, kind, broker, due, promise, .. } in &self.ledger.messages {
             let copies = pending.get(record.key()).copied().unwrap_or(0);
             let is_delivered = delivered.contains(record.key());
             known += usize::from(copies > 0);
             let difference = match (promise, copies) {
                 (Promise::Arrives, 0) if !is_delivered => "neither pending nor delivered",
                 (_, 0) => continue,
-                (Promise::Cancelled | Promise::RolledBack, _) => "pending",
-                _ if !is_long(*earliest_ms) => "still pending",
+                (Promise::Cancelled | Promise::Forbidden(_), _) => "pending",
+                _ if !is_long(due.earliest()) => "still pending",
                 _ if is_delivered => "pending after its delivery",
                 // Two proxies can both hold one transaction.
                 (_, 2..) if *kind != Kind::Half => "pending twice",
@@ -131,9 +130,8 @@ impl Site {
         let changed: BTreeSet<_> = changed.collect();
         for message in &mut self.ledger.messages[first..] {
             let is_stored = [UNCONFIRMED, NO_SLAVE, SLAVE_TIMEOUT].contains(&message.response.code);
-            let is_open = message.promise == Promise::Open;
-            if is_stored && is_open && !changed.contains(message.record.key()) {
-                message.promise = Promise::Arrives;
+            if is_stored && !changed.contains(message.record.key()) {
+                message.promise.require_arrival();
             }
         }
     }

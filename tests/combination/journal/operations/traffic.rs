@@ -166,7 +166,7 @@ impl Application {
                 self.cancel(at, by, index);
             }
             // After an undecided reschedule, the ledger would not know if a delay is still long.
-            (5, Some(index)) if !is_long(self.producer.messages[index].earliest_ms) => {
+            (5, Some(index)) if !is_long(self.producer.messages[index].due.earliest()) => {
                 self.producer.try_reschedule(at, index, short_ms);
             }
             (6..10, _) => self.send_transaction(at, delay_ms),
@@ -217,11 +217,11 @@ impl Application {
             "undecided" => self.undecided.push_back((Instant::now() + RETRY_INTERVAL, index)),
             "never" => self.shared.progress.lock().unwrap().cancels += 1,
             // The producer checks this only until the first undecided attempt.
-            "unknown" | "delivered" if is_held && now_ms() < message.earliest_ms => {
+            "unknown" | "delivered" if is_held && now_ms() < message.due.earliest() => {
                 let details = format!("the cancel of {} gave {outcome}", message.record.key());
                 self.producer.report.add(Violation::WrongResponse, details);
             }
-            "delivered" if message.promise == Promise::Open => message.promise = Promise::Arrives,
+            "delivered" => message.promise.require_arrival(),
             _ => {}
         }
     }
