@@ -19,11 +19,11 @@ use crate::browser::Browser;
 use crate::child_guard::{now_ms, poll_until};
 use crate::client::{Client, Transactions};
 use crate::endpoint::Endpoint;
+use crate::http::{Request, Response};
 use crate::model::Model;
 use crate::ports::ReservedPorts;
 use crate::process::{ProxyProcess, Settings};
 use crate::producer::{record, send_request};
-use crate::raw_http::{self, Response};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Kind, Message, Property, Send, Setup};
 use crate::wire::Record;
@@ -132,10 +132,8 @@ impl Console {
     }
 
     fn api_as(&self, token: &str, method: &str, path: &str, body: &str) -> Response {
-        let header = format!("Authorization: Bearer {token}\r\n");
-        let request = raw_http::encode(method, &format!("/api/v1/{path}"), &header, body);
-        let text = raw_http::exchange(&self.proxies[0].admin, &request, TIMEOUT);
-        text.as_deref().and_then(Response::parse).unwrap_or_default()
+        let request = Request::api(method, path).token(token).body(body).timeout(TIMEOUT);
+        request.blocking_send(&self.proxies[0].admin).unwrap_or_default()
     }
 
     /// The first message with this key, as the API reports it.

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 use crate::client::own_broker_address;
+use crate::http::{Request, Response};
 use crate::process::ProxyProcess;
-use crate::raw_http::{self, Response};
+use crate::runner::TIMEOUT;
 
 #[derive(Clone)]
 pub(crate) struct Endpoint {
@@ -39,7 +40,17 @@ impl Endpoint {
 
     /// Calls `/api/v1/{path}`. Status 0 means no response.
     pub(crate) fn api(&self, method: &str, path: &str, body: &str) -> Response {
-        raw_http::request(&self.admin, method, &format!("/api/v1/{path}"), body).unwrap_or_default()
+        self.send(Request::api(method, path).body(body))
+    }
+
+    /// Status 0 means no response.
+    pub(crate) fn send(&self, request: Request) -> Response {
+        request.timeout(TIMEOUT).blocking_send(&self.admin).unwrap_or_default()
+    }
+
+    /// `None` if there is no response.
+    pub(crate) fn readiness(&self) -> Option<Response> {
+        Request::get("/ready").timeout(TIMEOUT).blocking_send(&self.admin).ok()
     }
 
     /// The messages that are due within four days. Empty if the proxy cannot export now.

@@ -35,11 +35,11 @@ use crate::backend::Backend;
 use crate::child_guard::{now_ms, poll_until};
 use crate::client::CLIENT_TIMEOUT;
 use crate::endpoint::Endpoint;
+use crate::http::{Request, Response};
 use crate::model::Model;
 use crate::ports::ReservedPorts;
 use crate::process::{ProxyProcess, Settings};
 use crate::proxy::create_store;
-use crate::raw_http::{self, Response};
 use crate::report::Report;
 use crate::runner::TIMEOUT;
 use crate::scenario::Setup;
@@ -247,9 +247,7 @@ impl Group {
 
     /// The rows of `journal` at a proxy, without those of its peers.
     fn own_queues(&self, at: Side) -> Vec<Value> {
-        let request = raw_http::encode("GET", "/api/v1/journal", "x-timer-proxy-peer: 1\r\n", "");
-        let text = raw_http::exchange(&self.members[at].endpoint.admin, &request, TIMEOUT);
-        let body = text.as_deref().and_then(Response::parse).unwrap_or_default().json();
+        let body = self.members[at].endpoint.send(Request::api("GET", "journal").local()).json();
         body["journals"].as_array().cloned().unwrap_or_default()
     }
 
@@ -307,7 +305,7 @@ impl Group {
 
     fn waits_for_journal(&self, at: Side) -> bool {
         // A raised fence closes the connection.
-        let ready = || raw_http::request(&self.members[at].endpoint.admin, "GET", "/ready", "");
+        let ready = || self.members[at].endpoint.readiness();
         poll_until(TIMEOUT, || "/ready".into(), ready).json()["missing"]
             .to_string()
             .contains("journal")

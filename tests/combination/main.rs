@@ -44,7 +44,6 @@ mod contract;
 mod directed;
 mod dns;
 mod endpoint;
-mod forwarder;
 mod generator;
 mod journal;
 mod ledger;
@@ -54,7 +53,6 @@ mod pair;
 mod producer;
 mod proxy;
 mod random;
-mod raw_http;
 mod report;
 mod runner;
 mod scenario;
@@ -62,7 +60,7 @@ mod stock;
 mod timeouts;
 
 use test_support::{
-    browser, child_guard, clock, cluster, http, ports, process, seed, tls as certificates,
+    browser, child_guard, clock, cluster, fault, http, ports, process, seed, tls as certificates,
     variable, wire,
 };
 

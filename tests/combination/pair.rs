@@ -12,9 +12,9 @@
 mod audit;
 mod changes;
 mod directed;
+pub(crate) mod interceptor;
 mod node;
 mod pauses;
-pub(crate) mod relay;
 mod seeded;
 mod sends;
 mod step;
@@ -24,16 +24,18 @@ mod workload;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
+use self::interceptor::Mode;
 use self::node::Node;
 use self::pauses::Pause;
-use self::relay::{Mode, Relay};
 use self::sends::Receipt;
 use self::step::Step;
 use crate::child_guard::now_ms;
+use crate::endpoint::Endpoint;
+use crate::fault::FaultRelay;
+use crate::http::{Request, Response};
 use crate::ledger::Ledger;
 use crate::model::Model;
 use crate::process::Settings;
-use crate::raw_http::{self, Response};
 use crate::report::{Report, Violation};
 use crate::runner::TIMEOUT;
 use crate::scenario::Setup;
@@ -75,7 +77,7 @@ struct Pair {
     /// Every exported line, with the proxy that wrote it and the message's unique key.
     exported: Vec<(Side, String, String)>,
     /// Import requests that are still in the network, with their targets.
-    delayed_imports: Vec<(Side, String)>,
+    delayed_imports: Vec<(Side, Request)>,
     /// The number of evacuations in progress.
     evacuations: usize,
     /// A proxy is being killed during the current step.
@@ -87,8 +89,8 @@ struct Pair {
 
 impl Pair {
     fn start(peers: Peers, configure: impl Fn(Side, &mut Settings)) -> Self {
-        let relays = [A, B].map(|side| (side, Relay::start()));
-        let addresses = relays.each_ref().map(|(_, relay)| relay.address.clone());
+        let relays = [A, B].map(|side| (side, FaultRelay::spawn_http(None)));
+        let addresses = relays.each_ref().map(|(_, relay)| relay.address());
         let slave = Model::start(Setup::default());
         let nodes = relays.map(|(side, relay)| {
             Node::new(relay, &slave, |settings| {
@@ -152,23 +154,21 @@ impl Pair {
 
     /// The admin address under which the other proxy knows this one.
     fn address(&self, side: Side) -> String {
-        self.nodes[side].relay.address.clone()
+        self.nodes[side].relay.address()
     }
 
     /// Calls `/api/v1/{path}`, starting the proxy if it is down. Status 0 means no response.
     fn api(&mut self, at: Side, method: &str, path: &str, body: &str) -> Response {
         self.nodes[at].start();
-        let admin = &self.nodes[at].process.admin;
-        let response = raw_http::request(admin, method, &format!("/api/v1/{path}"), body);
-        let response = response.unwrap_or_default();
-        let Response { status, body: text } = &response;
+        let response = Endpoint::of(&self.nodes[at].process).api(method, path, body);
+        let Response { status, body: text, .. } = &response;
         self.trace(format!("  {at}: {method} {path} {body:.80} -> {status} {text:.600}"));
         response
     }
 
     /// Whether no fault or evacuation is active, so that requests must get decided.
     fn is_healthy(&self) -> bool {
-        let is_reachable = |node: &Node| node.running && node.relay.mode() == Mode::Open;
+        let is_reachable = |node: &Node| node.running && node.interceptor.mode() == Mode::Open;
         !self.dying && self.evacuations == 0 && self.nodes.iter().all(is_reachable)
     }
 
@@ -212,7 +212,7 @@ impl Pair {
 
     fn heal(&mut self) {
         for node in &mut self.nodes {
-            node.relay.set_mode(Mode::Open);
+            node.interceptor.set_mode(Mode::Open);
             node.start();
         }
     }

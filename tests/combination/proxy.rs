@@ -8,8 +8,9 @@ use tempfile::TempDir;
 
 use crate::accounts::{Account, acl_file};
 use crate::clock::{Clock, Timeline};
+use crate::http::Request;
 use crate::process::{ProxyProcess, Settings};
-use crate::raw_http;
+use crate::runner::TIMEOUT;
 use crate::scenario::{AclMode, Scenario, Step};
 
 /// Creates an empty data directory. Different numbers give different store and message ids.
@@ -154,7 +155,8 @@ impl Proxy {
     }
 
     fn http(&self, method: &str, path: &str, body: &str) -> Option<(u16, Value)> {
-        let response = raw_http::request(&self.process.admin, method, path, body)?;
+        let request = Request::new(method, path).body(body).timeout(TIMEOUT);
+        let response = request.blocking_send(&self.process.admin).ok()?;
         Some((response.status, serde_json::from_str(&response.body).ok()?))
     }
 }

@@ -1,9 +1,9 @@
-//! A TCP relay that records the header encoding of every frame in both directions.
+//! Records the header encoding of every frame that passes a relay, in both directions.
 
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::fault::{Direction, FaultRelay, Filter};
 
 /// The headers recorded in one direction.
 #[derive(Debug, Default)]
@@ -45,44 +45,26 @@ impl RecordedHeaders {
     }
 }
 
-/// Relays connections from `from` to the server at `to` until the test process exits.
-pub(crate) fn start(from: SocketAddr, to: SocketAddr) -> Recording {
+/// Records the connections that the relay accepts from now on.
+pub(crate) fn install(relay: &FaultRelay) -> Recording {
     let recording = Recording::default();
     let (clients, servers) = (Arc::clone(&recording.clients), Arc::clone(&recording.servers));
-    let listener = TcpListener::bind(from).expect("the recorder binds");
-    std::thread::spawn(move || {
-        for client in listener.incoming() {
-            let (Ok(client), Ok(server)) = (client, TcpStream::connect(to)) else {
-                continue;
-            };
-            let (back_from, back_to) =
-                (server.try_clone().expect("a clone"), client.try_clone().expect("a clone"));
-            spawn_relay(client, server, Arc::clone(&clients));
-            spawn_relay(back_from, back_to, Arc::clone(&servers));
-        }
+    relay.set_filter(move |direction| match direction {
+        Direction::Requests => recording_filter(Arc::clone(&clients)),
+        Direction::Responses => recording_filter(Arc::clone(&servers)),
     });
     recording
 }
 
-fn spawn_relay(mut from: TcpStream, mut to: TcpStream, headers: Arc<RecordedHeaders>) {
-    std::thread::spawn(move || {
-        // The loop ends with an error when one side closes. Then close the other side too.
-        while relay_frame(&mut from, &mut to, &headers).is_ok() {}
-        to.shutdown(Shutdown::Both).unwrap_or_default();
-    });
-}
-
-fn relay_frame(
-    from: &mut TcpStream,
-    to: &mut TcpStream,
-    headers: &RecordedHeaders,
-) -> io::Result<()> {
-    let mut length = [0; 4];
-    from.read_exact(&mut length)?;
-    let rest = usize::try_from(u32::from_be_bytes(length)).map_err(io::Error::other)?;
-    let mut frame = length.to_vec();
-    frame.resize(4 + rest, 0);
-    from.read_exact(frame.get_mut(4..).unwrap_or_default())?;
-    headers.record(&frame);
-    to.write_all(&frame)
+fn recording_filter(headers: Arc<RecordedHeaders>) -> Filter {
+    let mut received = Vec::new();
+    Box::new(move |chunk| {
+        received.extend_from_slice(chunk);
+        while let Some(length) = received.first_chunk::<4>() {
+            let end = 4 + u32::from_be_bytes(*length) as usize;
+            let Some(frame) = received.get(..end) else { break };
+            headers.record(frame);
+            received.drain(..end);
+        }
+    })
 }

@@ -18,11 +18,10 @@ mod frame_recorder;
 mod harness;
 mod pair;
 mod proxy;
-mod slow_network;
 mod sockets;
 
 use test_support::{
-    browser, child_guard, clock, cluster, driver, http, ports, process, tls as certificates,
+    browser, child_guard, clock, cluster, driver, fault, http, ports, process, tls as certificates,
 };
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");

@@ -112,7 +112,7 @@ async fn call_api(admin: &str, method: &str, path: &str, body: &str) -> Response
 }
 
 fn next_cursor(page: &Response) -> Option<String> {
-    page.headers.iter().find(|(name, _)| name == "x-timer-proxy-next").map(|(_, it)| it.clone())
+    page.header("x-timer-proxy-next").map(String::from)
 }
 
 /// The body of each message of an export.

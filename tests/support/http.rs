@@ -2,30 +2,150 @@
 
 use std::time::Duration;
 
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
+use hyper::HeaderMap;
+use hyper::body::Incoming;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Handle};
 use tokio_util::task::AbortOnDropHandle;
 
-/// How long a request may take before the test fails. Not a performance target.
-const TIMEOUT: Duration = Duration::from_secs(120);
+use crate::TEST_TIMEOUT;
 
-#[derive(Debug)]
+/// Names, in lower case, and their values.
+pub type Headers = Vec<(String, String)>;
+
+#[derive(Debug, Clone)]
+pub struct Request {
+    pub method: String,
+    /// Includes the query.
+    pub path: String,
+    /// `host` defaults to the server's address.
+    pub headers: Headers,
+    pub body: String,
+    timeout: Duration,
+}
+
+/// The default has status 0, and stands for a request that got no response.
+#[derive(Debug, Default)]
 pub struct Response {
     pub status: u16,
-    pub headers: Vec<(String, String)>,
+    pub headers: Headers,
     pub body: String,
 }
 
-impl Response {
-    pub fn json(&self) -> Value {
-        serde_json::from_str(&self.body).unwrap_or_else(|err| panic!("{err}: {self:?}"))
+impl Request {
+    pub fn new(method: &str, path: &str) -> Self {
+        Self {
+            method: method.to_owned(),
+            path: path.to_owned(),
+            headers: Headers::new(),
+            body: String::new(),
+            timeout: TEST_TIMEOUT,
+        }
+    }
+
+    pub fn get(path: &str) -> Self {
+        Self::new("GET", path)
+    }
+
+    /// A request for `/api/v1/{path}`.
+    pub fn api(method: &str, path: &str) -> Self {
+        Self::new(method, &format!("/api/v1/{path}"))
+    }
+
+    pub fn header(mut self, name: &str, value: &str) -> Self {
+        self.headers.push((name.to_ascii_lowercase(), value.to_owned()));
+        self
+    }
+
+    pub fn token(self, token: &str) -> Self {
+        self.header("authorization", &format!("Bearer {token}"))
+    }
+
+    /// Poses as a peer, so that the response covers only the proxy that gets the request.
+    pub fn local(self) -> Self {
+        self.header("x-timer-proxy-peer", "1")
+    }
+
+    pub fn body(mut self, body: &str) -> Self {
+        self.body = body.to_owned();
+        self
+    }
+
+    /// Limits the time until the response is complete.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Fails after the timeout, or if the connection ends before the response does.
+    pub async fn send(&self, address: &str) -> Result<Response> {
+        let result = match tokio::time::timeout(self.timeout, self.exchange(address)).await {
+            Ok(result) => result,
+            Err(_) => Err(anyhow::anyhow!("no response within {:?}", self.timeout)),
+        };
+        result.with_context(|| format!("{} {} at {address}", self.method, self.path))
+    }
+
+    /// Like [`Self::send`]. It also works inside an asynchronous test.
+    pub fn blocking_send(&self, address: &str) -> Result<Response> {
+        let send = || {
+            let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+            runtime.block_on(self.send(address))
+        };
+        if Handle::try_current().is_err() {
+            return send();
+        }
+        // A thread cannot run two runtimes.
+        std::thread::scope(|scope| scope.spawn(send).join().unwrap())
+    }
+
+    async fn exchange(&self, address: &str) -> Result<Response> {
+        let mut request = hyper::Request::builder().method(&*self.method).uri(&self.path);
+        if find_header(&self.headers, "host").is_none() {
+            request = request.header("host", address);
+        }
+        for (name, value) in &self.headers {
+            request = request.header(name, value);
+        }
+        let request = request.body(Full::<Bytes>::from(self.body.clone()))?;
+
+        let socket = TokioIo::new(TcpStream::connect(address).await?);
+        let (mut sender, connection) = handshake(socket).await?;
+        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        Ok(Response {
+            status: head.status.as_u16(),
+            headers: read_headers(&head.headers)?,
+            body: read_body(body).await?,
+        })
     }
 }
 
+impl Response {
+    pub fn header(&self, name: &str) -> Option<&str> {
+        find_header(&self.headers, name)
+    }
+
+    /// Null for a failure without a body. Panics if any other body is not JSON.
+    #[track_caller]
+    pub fn json(&self) -> Value {
+        if self.status != 200 && self.body.is_empty() {
+            return Value::Null;
+        }
+        match serde_json::from_str(&self.body) {
+            Ok(json) => json,
+            Err(err) => panic!("{err}: {self:?}"),
+        }
+    }
+}
+
+/// Panics if there is no response.
 pub async fn request(
     address: &str,
     method: &str,
@@ -33,32 +153,30 @@ pub async fn request(
     headers: &[(&str, &str)],
     body: &str,
 ) -> Response {
-    let mut request = hyper::Request::builder().method(method).uri(path).header("host", address);
+    let mut request = Request::new(method, path).body(body);
     for (name, value) in headers {
-        request = request.header(*name, *value);
+        request = request.header(name, value);
     }
-    let exchange = async {
-        let socket = TokioIo::new(TcpStream::connect(address).await?);
-        let (mut sender, connection) = handshake(socket).await?;
-        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        let request = request.body(Full::<Bytes>::from(body.to_owned()))?;
-        let (head, body) = sender.send_request(request).await?.into_parts();
-        let headers = head.headers.iter();
-        anyhow::Ok(Response {
-            status: head.status.as_u16(),
-            headers: headers.map(|(k, v)| (k.to_string(), v.to_str().unwrap().into())).collect(),
-            body: String::from_utf8(body.collect().await?.to_bytes().into())?,
-        })
-    };
-    let result = tokio::time::timeout(TIMEOUT, exchange).await.map_err(anyhow::Error::new);
-    result.flatten().unwrap_or_else(|err| panic!("{method} {path}: {err:#}"))
+    request.send(address).await.unwrap()
 }
 
-/// Uses a thread of its own, so it also works inside an asynchronous test.
+/// Panics if there is no response.
 pub fn blocking_request(address: &str, method: &str, path: &str, body: &str) -> Response {
-    let run = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(request(address, method, path, &[], body))
-    };
-    std::thread::scope(|scope| scope.spawn(run).join().unwrap())
+    Request::new(method, path).body(body).blocking_send(address).unwrap()
+}
+
+fn find_header<'a>(headers: &'a Headers, name: &str) -> Option<&'a str> {
+    headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+}
+
+pub(crate) fn read_headers(map: &HeaderMap) -> Result<Headers> {
+    let mut headers = Headers::new();
+    for (name, value) in map {
+        headers.push((name.to_string(), str::from_utf8(value.as_bytes())?.to_owned()));
+    }
+    Ok(headers)
+}
+
+pub(crate) async fn read_body(body: Incoming) -> Result<String> {
+    Ok(String::from_utf8(body.collect().await?.to_bytes().into())?)
 }

@@ -5,8 +5,6 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use tempfile::TempDir;
-use test_support::fault::{Fault, FaultRelay};
-use tokio::runtime::{Builder, Runtime};
 
 use super::prometheus::{Files, Prometheus};
 use super::{A, B, TOPICS};
@@ -15,6 +13,7 @@ use crate::backend::Backend;
 use crate::child_guard::{now_ms, poll_until};
 use crate::client::{CLIENT_TIMEOUT, Client, Transactions, broker_address};
 use crate::endpoint::Endpoint;
+use crate::fault::{Fault, FaultRelay};
 use crate::model::Model;
 use crate::ports::ReservedPorts;
 use crate::process::{ProxyProcess, Settings};
@@ -42,7 +41,6 @@ pub(super) struct Deployment {
     stores: u64,
     broker_link: FaultRelay,
     namesrv_link: FaultRelay,
-    runtime: Runtime,
     dirs: [TempDir; 2],
     _admin_ports: [ReservedPorts; 2],
 }
@@ -56,10 +54,9 @@ impl Deployment {
     pub(super) fn with_setup(setup: Setup) -> Self {
         let broker = Model::start(setup);
         TOPICS.iter().for_each(|topic| broker.create_topic(topic));
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let namesrv_link = runtime.block_on(FaultRelay::start(broker.namesrv()));
+        let namesrv_link = FaultRelay::spawn(broker.namesrv());
         let address = broker_address(&broker.namesrv(), TOPICS[0]).unwrap();
-        let broker_link = runtime.block_on(FaultRelay::start(address));
+        let broker_link = FaultRelay::spawn(address);
         broker.advertise(broker_link.address());
         let dirs = NAMES.map(|_| tempfile::Builder::new().prefix("alerts").tempdir().unwrap());
         let binary: PathBuf = crate::variable("BINARY").unwrap_or_else(|| crate::BINARY.into());
@@ -80,7 +77,6 @@ impl Deployment {
             stores: 0,
             broker_link,
             namesrv_link,
-            runtime,
             dirs,
             _admin_ports: admin_ports,
         }
@@ -167,11 +163,11 @@ impl Deployment {
     }
 
     pub(super) fn set_broker_link(&self, fault: Fault) {
-        self.runtime.block_on(self.broker_link.set(fault));
+        self.broker_link.blocking_set(fault);
     }
 
     pub(super) fn set_namesrv_link(&self, fault: Fault) {
-        self.runtime.block_on(self.namesrv_link.set(fault));
+        self.namesrv_link.blocking_set(fault);
     }
 
     /// Runs an admin command, and returns all its output.

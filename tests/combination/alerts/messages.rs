@@ -11,7 +11,8 @@ use crate::child_guard::{ChildGuard, now_ms};
 use crate::client::{Client, Transaction};
 use crate::clock::Clock;
 use crate::cluster::scratch_dir;
-use crate::pair::relay::{Mode, Relay};
+use crate::fault::{Exchange, FaultRelay};
+use crate::pair::interceptor::imports_messages;
 use crate::ports::ReservedPorts;
 use crate::producer::{record, send_request};
 use crate::runner::TIMEOUT;
@@ -249,16 +250,15 @@ fn interrupted_evacuation() {
     let mut test = Deployment::new().single();
     test.start(B);
     let target = test.proxies[B].take().unwrap();
-    let relay = Relay::start();
-    relay.attach(&target.admin);
-    relay.set_mode(Mode::DropImports);
+    let relay = FaultRelay::spawn_http(Some(target.admin.clone()));
+    relay.drop_requests(imports_messages);
     test.hold_everywhere(HOUR);
     // The command keeps retrying.
     let evacuate =
-        [crate::BINARY, "evacuate", "--admin", &test.proxy(A).admin, "--to", &relay.address];
+        [crate::BINARY, "evacuate", "--admin", &test.proxy(A).admin, "--to", &relay.address()];
     let _command = ChildGuard::spawn(&evacuate.map(String::from), &[], scratch_dir("evacuate"));
     test.expect("TimerProxyHandoffInDoubt page handoff-in-doubt");
-    relay.set_mode(Mode::Open);
+    relay.set_hook(Exchange::pass);
     test.expect_recovery();
 }
 

@@ -9,8 +9,8 @@ use serde_json::json;
 use super::read_source;
 use crate::child_guard::{ChildGuard, poll_until};
 use crate::cluster::{from_env, scratch_dir};
+use crate::http::{Request, Response};
 use crate::ports::ReservedPorts;
-use crate::raw_http::{self, Response};
 use crate::runner::TIMEOUT;
 
 const SHIPPED_TARGETS: &str = r#"["10.0.0.7:9878", "10.0.0.8:9878"]"#;
@@ -110,10 +110,8 @@ impl Prometheus {
         this
     }
 
-    /// HTTP/1.0 avoids a chunked response.
     fn get(&self, path: &str) -> Option<Response> {
-        let request = format!("GET {path} HTTP/1.0\r\n\r\n");
-        Response::parse(&raw_http::exchange(&self.address, &request, TIMEOUT)?)
+        Request::get(path).timeout(TIMEOUT).blocking_send(&self.address).ok()
     }
 
     pub(super) fn query(&self, expression: &str) -> Vec<Sample> {

@@ -7,7 +7,7 @@ use super::deployment::Deployment;
 use super::prometheus::Files;
 use super::{A, B};
 use crate::certificates::TestCa;
-use crate::pair::relay::{Mode, Relay};
+use crate::fault::{Exchange, FaultRelay};
 use crate::scenario::HOUR;
 
 #[test]
@@ -31,16 +31,15 @@ fn dead_proxy_of_a_pair() {
 #[ignore = "run by tests/run.sh alerts"]
 fn peers_cannot_reach_each_other() {
     let mut test = Deployment::new();
-    let relays = [Relay::start(), Relay::start()];
+    let relays = [A, B].map(|at| FaultRelay::spawn_http(Some(test.settings[at].admin.clone())));
     for (at, other) in [(A, B), (B, A)] {
-        relays[other].attach(&test.settings[other].admin);
-        relays[other].set_mode(Mode::DropAll);
-        test.flag(at, format!("--peers={}", relays[other].address));
+        relays[other].drop_requests(|_| true);
+        test.flag(at, format!("--peers={}", relays[other].address()));
         test.start(at);
     }
     test.monitor();
     test.expect("TimerProxyPeerUnreachable ticket peer-unreachable");
-    relays.iter().for_each(|it| it.set_mode(Mode::Open));
+    relays.iter().for_each(|it| it.set_hook(Exchange::pass));
     test.expect_recovery();
 }
 
@@ -48,9 +47,8 @@ fn peers_cannot_reach_each_other() {
 #[ignore = "run by tests/run.sh alerts"]
 fn peer_address_is_load_balanced() {
     let test = Deployment::new();
-    let balancer = Relay::start();
-    balancer.attach(&test.settings[A].admin);
-    let flag = format!("--peers={}", balancer.address);
+    let balancer = FaultRelay::spawn_http(Some(test.settings[A].admin.clone()));
+    let flag = format!("--peers={}", balancer.address());
     test.expect_only_with_flag(&flag, "TimerProxyPeerSettings page peer-settings");
 }
 

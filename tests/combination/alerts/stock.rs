@@ -10,7 +10,7 @@ use crate::child_guard::{ChildGuard, poll_until};
 use crate::client::broker_address;
 use crate::cluster::broker_config::{BrokerPorts, LONG_TIMEOUTS, identity};
 use crate::cluster::{StockOptions, scratch_dir, start_namesrv, start_stock, write_topics};
-use crate::raw_http;
+use crate::http::blocking_request;
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -66,7 +66,7 @@ fn unresolvable_broker_address() {
     test.traffic_delay_ms = Some(1_000);
     test.expect(UNREACHABLE);
     assert!(test.command(A, &["status"]).contains("broker..invalid"));
-    let ready = raw_http::request(&test.proxy(A).admin, "GET", "/ready", "").unwrap();
+    let ready = blocking_request(&test.proxy(A).admin, "GET", "/ready", "");
     assert_eq!(ready.status, 503);
     test.await_series("sum(rocketmq_timer_proxy_health_ready) == 0");
 }

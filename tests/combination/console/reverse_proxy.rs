@@ -1,54 +1,30 @@
 //! The console under a path of a reverse proxy.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::thread::spawn;
-
 use serde_json::json;
 
 use super::{Console, FULL_TOKEN, ORDERS, ROWS, VIEWS, keys};
+use crate::fault::FaultRelay;
+use crate::http::Response;
 use crate::scenario::HOUR;
 
 const PREFIX: &str = "/timers/";
 
-/// Serves the proxy's admin address under `PREFIX` until the process ends, and returns that URL.
-fn start_reverse_proxy(admin: &str) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}{PREFIX}", listener.local_addr().unwrap());
-    let admin = admin.to_owned();
-    spawn(move || {
-        for client in listener.incoming().flatten() {
-            let admin = admin.clone();
-            spawn(move || drop(forward(&client, &admin)));
-        }
+/// Serves the proxy's admin address under `PREFIX`, and also returns that URL. It forwards as nginx
+/// does by default: without the prefix, and with `admin` as `Host`.
+fn start_reverse_proxy(admin: &str) -> (FaultRelay, String) {
+    let relay = FaultRelay::spawn_http(Some(admin.to_owned()));
+    relay.set_hook(|mut exchange| {
+        let request = &mut exchange.request;
+        let Some(rest) = request.path.strip_prefix(PREFIX) else {
+            return exchange.respond(Response { status: 404, ..Response::default() });
+        };
+        request.path = format!("/{rest}");
+        // Over plain HTTP, a browser sends `Sec-Fetch-Site` only to a loopback address.
+        request.headers.retain(|(name, _)| name != "host" && name != "sec-fetch-site");
+        exchange.pass();
     });
-    url
-}
-
-/// Forwards one request as nginx does by default: without the prefix, and with `admin` as `Host`.
-fn forward(mut client: &TcpStream, admin: &str) -> io::Result<()> {
-    let mut reader = BufReader::new(client);
-    let mut lines = reader.by_ref().lines().map_while(Result::ok);
-    let first = lines.next().unwrap_or_default();
-    let headers: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
-    let Some((method, rest)) = first.split_once(&format!(" {PREFIX}")) else {
-        return client.write_all(b"HTTP/1.1 404 Not Found\r\nConnection: close\r\n\r\n");
-    };
-    let mut server = TcpStream::connect(admin)?;
-    write!(server, "{method} /{rest}\r\nHost: {admin}\r\nConnection: close\r\n")?;
-    let mut length: u64 = 0;
-    for (name, value) in headers.iter().filter_map(|line| line.split_once(": ")) {
-        match name.to_ascii_lowercase().as_str() {
-            // Over plain HTTP, a browser sends `Sec-Fetch-Site` only to a loopback address.
-            "host" | "connection" | "sec-fetch-site" => continue,
-            "content-length" => length = value.parse().unwrap(),
-            _ => {}
-        }
-        write!(server, "{name}: {value}\r\n")?;
-    }
-    server.write_all(b"\r\n")?;
-    io::copy(&mut reader.take(length), &mut server)?;
-    io::copy(&mut server, &mut client).map(drop)
+    let url = format!("http://{}{PREFIX}", relay.address());
+    (relay, url)
 }
 
 /// Opens every view, and cancels a message.
@@ -79,7 +55,7 @@ fn use_console(console: &Console, url: &str) {
 #[test]
 fn console_works_under_a_path_without_tokens() {
     let console = Console::start_without_tokens();
-    let url = start_reverse_proxy(&console.proxies[0].admin);
+    let (_relay, url) = start_reverse_proxy(&console.proxies[0].admin);
     console.page.go(&url);
     console.page.wait_for_count("#status .summary", 1);
     use_console(&console, &url);
@@ -89,7 +65,7 @@ fn console_works_under_a_path_without_tokens() {
 #[test]
 fn console_works_under_a_path_with_a_token() {
     let console = Console::start_signed_out("en", 1, &[]);
-    let url = start_reverse_proxy(&console.proxies[0].admin);
+    let (_relay, url) = start_reverse_proxy(&console.proxies[0].admin);
     console.page.go(&url);
     console.sign_in(FULL_TOKEN);
     use_console(&console, &url);

@@ -13,7 +13,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::relay::Mode;
+use super::interceptor::Mode;
 use super::step::{By, Evacuation, Fault};
 use super::{A, B, Pair, Peers, Side, TOPIC};
 use crate::child_guard::now_ms;

@@ -1,6 +1,7 @@
 //! One proxy of a pair, with its broker, relay and producer connection.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -8,20 +9,25 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::TOPIC;
-use super::relay::Relay;
+use super::interceptor::Interceptor;
 use crate::backend::Backend;
 use crate::child_guard::now_ms;
 use crate::client::{Client, Transactions};
+use crate::endpoint::Endpoint;
+use crate::fault::FaultRelay;
+use crate::http::Request;
 use crate::model::Model;
 use crate::process::{ProxyProcess, Settings};
 use crate::proxy::{Timer, create_store};
-use crate::raw_http::{self, Response};
 use crate::runner::TIMEOUT;
 use crate::scenario::Setup;
 use crate::wire::Record;
 
 pub(super) struct Node {
-    pub(super) relay: Relay,
+    /// Keeps its address while the proxy restarts. It has no target while the proxy is down,
+    /// because another process may take the port.
+    pub(super) relay: Arc<FaultRelay>,
+    pub(super) interceptor: Interceptor,
     pub(super) process: ProxyProcess,
     pub(super) running: bool,
     pub(super) broker: Model,
@@ -34,7 +40,11 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(relay: Relay, slave: &Model, configure: impl FnOnce(&mut Settings)) -> Self {
+    pub(super) fn new(
+        relay: FaultRelay,
+        slave: &Model,
+        configure: impl FnOnce(&mut Settings),
+    ) -> Self {
         let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
         let broker = Model::start(Setup::default());
         broker.add_slave(slave);
@@ -46,9 +56,10 @@ impl Node {
         configure(&mut settings);
         create_store(&settings.data_dir, next_store());
         let process = ProxyProcess::start(settings);
-        relay.attach(&process.admin);
+        relay.set_target(Some(process.admin.clone()));
         Self {
-            relay,
+            interceptor: Interceptor::install(&relay),
+            relay: Arc::new(relay),
             process,
             running: true,
             broker,
@@ -67,14 +78,14 @@ impl Node {
             self.process.settings.admin = "127.0.0.1:0".into();
             self.process.spawn();
             self.process.await_ready();
-            self.relay.attach(&self.process.admin);
+            self.relay.set_target(Some(self.process.admin.clone()));
             self.crashes.extend(self.killed_ms.take().map(|killed| killed..now_ms()));
             self.running = true;
         }
     }
 
     pub(super) fn kill(&mut self) {
-        self.relay.detacher()();
+        self.relay.set_target(None);
         self.process.kill();
         (self.running, self.client, self.killed_ms) = (false, None, Some(now_ms()));
     }
@@ -83,9 +94,9 @@ impl Node {
     /// reaps the process.
     pub(super) fn killer(&self) -> impl Fn() + use<> {
         let pid = Pid::from_raw(self.process.pid().cast_signed()).unwrap();
-        let detach = self.relay.detacher();
+        let relay = Arc::clone(&self.relay);
         move || {
-            detach();
+            relay.set_target(None);
             kill_process(pid, Signal::KILL).unwrap();
         }
     }
@@ -94,7 +105,7 @@ impl Node {
         self.client = None;
         self.process.terminate();
         let status = self.process.exit_within(TIMEOUT);
-        self.relay.detacher()();
+        self.relay.set_target(None);
         self.running = false;
         assert!(status.success(), "{status}");
     }
@@ -109,9 +120,7 @@ impl Node {
 
     /// Reads `/api/v1/{path}` as a peer does, so that the response covers this proxy alone.
     pub(super) fn local(&self, path: &str) -> Option<Value> {
-        let request =
-            raw_http::encode("GET", &format!("/api/v1/{path}"), "x-timer-proxy-peer: 1\r\n", "");
-        let response = Response::parse(&self.relay.forward(&request)?)?;
+        let response = self.relay.forward(&Request::api("GET", path).local()).ok()?;
         (response.status == 200).then(|| response.json())
     }
 
@@ -125,7 +134,7 @@ impl Node {
 
     /// Zero for a release without handoffs.
     pub(super) fn in_doubt(&self) -> Option<u64> {
-        let response = raw_http::request(&self.process.admin, "GET", "/api/v1/handoff", "")?;
+        let response = Endpoint::of(&self.process).api("GET", "handoff", "");
         if response.status == 404 { Some(0) } else { response.json()["inDoubt"].as_u64() }
     }
 

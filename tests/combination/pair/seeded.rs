@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
 
-use super::relay::Mode;
+use super::interceptor::Mode;
 use super::step::{By, Evacuation, Fault, Step};
 use super::{A, B, Pair, Peers, Side, other};
 use crate::random::run_seeds;

@@ -2,7 +2,7 @@
 //! down.
 
 use super::Side;
-use super::relay::Mode;
+use super::interceptor::Mode;
 use crate::scenario::{MessageId, Send};
 use crate::timeouts;
 

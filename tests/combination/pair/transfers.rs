@@ -2,10 +2,11 @@
 
 use std::thread::spawn;
 
-use super::relay::Exchange;
 use super::step::{Evacuation, Fault};
 use super::{A, B, Pair, Peers, Side, other};
-use crate::raw_http::{self, Response};
+use crate::endpoint::Endpoint;
+use crate::fault::Exchange;
+use crate::http::{Request, Response};
 use crate::report::Violation;
 
 /// More than the messages of any scenario fill.
@@ -24,16 +25,18 @@ impl Pair {
         self.nodes[to].start();
         self.expect_pause_to_move(from);
         if let Some((_, mode)) = fault {
-            self.nodes[to].relay.intercept(mode);
+            self.nodes[to].interceptor.intercept(mode);
         }
-        let admin = self.nodes[from].process.admin.clone();
-        let path = format!("/api/v1/evacuate?to={}&limit={page_size}", self.address(to));
-        let operator = spawn(move || request_pages(&admin, &path));
+        let source = Endpoint::of(&self.nodes[from].process);
+        let path = format!("evacuate?to={}&limit={page_size}", self.address(to));
+        let operator = spawn(move || request_pages(&source, &path));
         self.evacuations += 1;
         self.wait_for("the first page", |this| {
-            fault.is_none() || operator.is_finished() || this.nodes[to].relay.has_intercepted()
+            fault.is_none()
+                || operator.is_finished()
+                || this.nodes[to].interceptor.has_intercepted()
         });
-        match fault.zip(self.nodes[to].relay.stop_intercepting()) {
+        match fault.zip(self.nodes[to].interceptor.stop_intercepting()) {
             Some(((fault, _), exchange)) => self.inject_fault(to, fault, exchange, meanwhile),
             None => meanwhile(self),
         }
@@ -60,26 +63,25 @@ impl Pair {
         meanwhile: impl FnOnce(&mut Self),
     ) {
         self.report.count(format!("evacuations: {fault:?}"));
-        let response = match fault {
-            Fault::HoldResponse | Fault::DropResponse => self.forward(to, &exchange.request),
-            _ => None,
-        };
+        let mut response = None;
+        if matches!(fault, Fault::HoldResponse | Fault::DropResponse) {
+            response = self.forward(to, &exchange.request);
+        }
         meanwhile(self);
         match fault {
-            Fault::HoldRequest => {
-                let response = self.forward(to, &exchange.request);
-                exchange.respond(response);
-            }
-            Fault::HoldResponse => exchange.respond(response),
-            Fault::DelayRequest => self.delayed_imports.push((to, exchange.request)),
-            Fault::DropRequest | Fault::DropResponse => {}
+            Fault::HoldRequest => response = self.forward(to, &exchange.request),
+            Fault::HoldResponse => {}
+            Fault::DelayRequest => self.delayed_imports.push((to, exchange.request.clone())),
+            Fault::DropRequest | Fault::DropResponse => response = None,
+        }
+        if let Some(response) = response {
+            exchange.respond(response);
         }
     }
 
-    fn forward(&mut self, to: Side, request: &str) -> Option<String> {
-        let response = self.nodes[to].relay.forward(request);
-        let parsed = response.as_deref().and_then(Response::parse);
-        self.trace(format!("  {to}: intercepted import -> {parsed:?}"));
+    fn forward(&mut self, to: Side, request: &Request) -> Option<Response> {
+        let response = self.nodes[to].relay.forward(request).ok();
+        self.trace(format!("  {to}: intercepted import -> {response:?}"));
         response
     }
 
@@ -128,8 +130,8 @@ impl Pair {
     }
 }
 
-fn request_pages(admin: &str, path: &str) -> Vec<Response> {
-    let request = |path: &str| raw_http::request(admin, "POST", path, "").unwrap_or_default();
+fn request_pages(source: &Endpoint, path: &str) -> Vec<Response> {
+    let request = |path: &str| source.api("POST", path, "");
     let next = |page: &Response| {
         let json = (page.status == 200).then(|| page.json())?;
         Some(request(&format!("{path}&after={}", json["next"].as_str()?)))

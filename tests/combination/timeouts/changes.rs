@@ -7,7 +7,7 @@ use super::ledger::Promise;
 use super::step::{Attempt, By, Label};
 use super::{GROUP, TOPIC, Target, Timeouts};
 use crate::child_guard::now_ms;
-use crate::raw_http::Response;
+use crate::http::Response;
 use crate::report::Violation;
 use crate::runner::TIMEOUT;
 use crate::wire::response::{BUSY, OK};

@@ -1,9 +1,8 @@
 //! A client that uses binary headers, on a broker whose other clients use JSON headers.
 
-use std::net::SocketAddr;
-
 use crate::cluster::route;
 use crate::driver::{Client, Consumer, Producer, Send};
+use crate::fault::FaultRelay;
 use crate::frame_recorder;
 use crate::harness::{self, RECEIVE_TIMEOUT, assert_relayed, find};
 use crate::proxy::ProxyProcess;
@@ -22,10 +21,9 @@ fn every_delay_property_works_with_binary_headers() {
     let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &["--advertise", RECORDER_HOST]);
     let recorder_address =
         broker_address(&route(&proxy.namesrv, &topic).expect("a route"), RECORDER_HOST);
-    let recording = frame_recorder::start(
-        recorder_address,
-        SocketAddr::new([127, 0, 0, 1].into(), recorder_address.port()),
-    );
+    let relay =
+        FaultRelay::spawn_at(recorder_address, format!("127.0.0.1:{}", recorder_address.port()));
+    let recording = frame_recorder::install(&relay);
     // One consumer uses JSON headers and the other binary headers.
     let direct_consumer = harness.direct_consumer(&topic);
     let consumer = Consumer::start(&java, &proxy.namesrv, &topic);

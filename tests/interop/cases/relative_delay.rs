@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crate::cluster::route;
 use crate::driver::{Send, Sent};
+use crate::fault::{Fault, FaultRelay};
 use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, find};
 use crate::proxy::ProxyProcess;
-use crate::slow_network;
 
 const LAG: Duration = Duration::from_millis(400);
 const LAG_MS: i64 = 400;
@@ -21,7 +21,8 @@ fn relative_delays_count_from_arrival() {
     let topic = harness.topic("Arrival", 1);
     let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &["--advertise", SLOW_HOST]);
     let slow = broker_address(&route(&proxy.namesrv, &topic).expect("a route"), SLOW_HOST);
-    slow_network::start(slow, SocketAddr::new([127, 0, 0, 1].into(), slow.port()), LAG);
+    let relay = FaultRelay::spawn_at(slow, format!("127.0.0.1:{}", slow.port()));
+    relay.blocking_set(Fault::DelayRequests(LAG));
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
 

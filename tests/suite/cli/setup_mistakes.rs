@@ -1,46 +1,18 @@
 //! `check`, `status` and `send` name a mistake in the set-up, and no request succeeds falsely.
 
-use std::sync::{Arc, Mutex};
-
-use tokio::net::{TcpListener, TcpStream};
-
 use super::host::{Host, TOKEN};
 use super::text;
 use crate::e2e::harness::until;
+use crate::support::fault::FaultRelay;
 use crate::support::http::blocking_request;
 use crate::support::peer::{Act, Reply};
 use crate::support::ports::ReservedPorts;
 
-/// Passes two connections to each backend in turn. With one, two proxies that sample at the same
+/// Each backend gets two connections in turn. With one, two proxies that sample at the same
 /// interval could each reach the same backend every time.
-struct LoadBalancer {
-    address: String,
-    backends: Arc<Mutex<Vec<String>>>,
-}
-
-impl LoadBalancer {
-    fn start(host: &Host) -> Self {
-        let listener = host.runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let backends = Arc::<Mutex<Vec<String>>>::default();
-        let shared = Arc::clone(&backends);
-        host.runtime.spawn(async move {
-            while let Ok((mut client, _)) = listener.accept().await {
-                let mut backends = shared.lock().unwrap();
-                let Some(backend) = backends.pop() else { continue };
-                backends.insert(0, backend.clone());
-                tokio::spawn(async move {
-                    let mut server = TcpStream::connect(backend).await?;
-                    tokio::io::copy_bidirectional(&mut client, &mut server).await
-                });
-            }
-        });
-        Self { address, backends }
-    }
-
-    fn add(&self, backend: &str) {
-        self.backends.lock().unwrap().extend([backend.to_owned(), backend.to_owned()]);
-    }
+fn add_backend(balancer: &FaultRelay, backend: &str) {
+    balancer.add_target(backend);
+    balancer.add_target(backend);
 }
 
 /// The `status` of the host's proxy, once it meets the condition.
@@ -69,16 +41,16 @@ fn severity_of(status: &str, code: &str) -> String {
 fn a_load_balanced_peer_address_is_a_page_and_confirms_no_cancel() {
     const CAUSE: &str = "as behind a load balancer";
     let hosts = hosts_of_one_cluster(2);
-    let balancer = LoadBalancer::start(&hosts[0]);
-    hosts.iter().for_each(|host| host.set("PEERS", &balancer.address));
+    let balancer = FaultRelay::spawn_without_target();
+    hosts.iter().for_each(|host| host.set("PEERS", &balancer.address()));
     let first = hosts[0].start();
-    balancer.add(&first.admin);
+    add_backend(&balancer, &first.admin);
     // Nothing shows yet that the address can lead to another proxy.
     await_status(&hosts[0], |status| status.contains(CAUSE));
     hosts[0].expect("check", 0, "through NAT or a load balancer");
 
     let second = hosts[1].start();
-    balancer.add(&second.admin);
+    add_backend(&balancer, &second.admin);
     hosts[1].expect("send --topic Orders --delay 1h --keys order-7", 0, "held until");
     let cancel =
         || blocking_request(&first.admin, "DELETE", "/api/v1/timers?topic=Orders&key=order-7", "");

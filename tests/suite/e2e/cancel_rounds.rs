@@ -5,39 +5,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::future::join_all;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
-use tokio::net::{TcpListener, TcpStream};
 
 use super::harness::{hold_all, namesrv_for};
 use super::peers::{proxy, until_peers_respond};
 use super::timer_api::{order, outcomes};
 use crate::support::client::send_v2;
+use crate::support::fault::{Direction, FaultRelay};
 use crate::support::peer::ScriptedPeer;
 
 /// Relays connections to `server`, and counts the requests that concern messages.
-async fn counting_relay(server: SocketAddr, requests: Arc<AtomicUsize>) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(async move {
-        loop {
-            let (mut from_client, mut to_client) = listener.accept().await.unwrap().0.into_split();
-            let (mut from_server, mut to_server) =
-                TcpStream::connect(server).await.unwrap().into_split();
-            let requests = Arc::clone(&requests);
-            tokio::spawn(async move { copy(&mut from_server, &mut to_client).await });
-            tokio::spawn(async move {
-                let mut buffer = vec![0; 1 << 16];
-                while let Ok(len @ 1..) = from_client.read(&mut buffer).await {
-                    let text = String::from_utf8_lossy(&buffer[..len]);
-                    for path in ["v1/cancels", "v1/recall", "v1/timers", "v1/copies"] {
-                        requests.fetch_add(text.matches(path).count(), Ordering::SeqCst);
-                    }
-                    drop(to_server.write_all(&buffer[..len]).await);
+async fn counting_relay(server: SocketAddr, requests: Arc<AtomicUsize>) -> FaultRelay {
+    let relay = FaultRelay::start(server.to_string()).await;
+    relay.set_filter(move |direction| {
+        let requests = Arc::clone(&requests);
+        Box::new(move |chunk| {
+            if direction == Direction::Requests {
+                let text = String::from_utf8_lossy(chunk);
+                for path in ["v1/cancels", "v1/recall", "v1/timers", "v1/copies"] {
+                    requests.fetch_add(text.matches(path).count(), Ordering::SeqCst);
                 }
-            });
-        }
+            }
+        })
     });
-    address
+    relay
 }
 
 /// On one thread, so that the requests of a burst arrive together.
@@ -47,7 +37,7 @@ async fn five_cancels_take_at_most_one_request_to_the_peer() {
     let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
     let (peer, requests) = (proxy(&namesrv, Vec::new()).await, Arc::default());
     let relay = counting_relay(peer.app.admin, Arc::clone(&requests)).await;
-    let first = proxy(&namesrv, vec![relay]).await;
+    let first = proxy(&namesrv, vec![relay.address()]).await;
     for (holder, start) in [(&first, 0), (&peer, 1)] {
         let sends = (start..64).step_by(2).map(|number| order(number, "close", 60_000));
         hold_all(&mut holder.client().await, sends.collect()).await;

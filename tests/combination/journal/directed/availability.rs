@@ -13,11 +13,10 @@ use crate::accounts::Account;
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::client::{Client, Transactions, broker_address, broker_address_for};
-use crate::forwarder::Forwarder;
+use crate::fault::FaultRelay;
 use crate::journal::producer::By;
 use crate::journal::{A, B, Member, SHORT_LEASE, Side, TOPIC, Timeouts};
 use crate::ports::ReservedPorts;
-use crate::raw_http;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Setup};
 use crate::wire::request::SEND;
@@ -316,12 +315,12 @@ fn the_first_route_of_a_starting_proxy_names_its_peer() {
 fn a_proxy_is_not_ready_while_only_its_peer_has_a_name_server() {
     let mut test = Test::new(Setup::default());
     let links = [A, B].map(|side| {
-        let link = Forwarder::to(test.broker.namesrv());
-        test.group.members[side].settings.upstream = link.address.to_string();
+        let link = FaultRelay::spawn(test.broker.namesrv());
+        test.group.members[side].settings.upstream = link.address();
         link
     });
     test.group.start_pair();
-    let ready = || raw_http::request(&test.group.members[A].endpoint.admin, "GET", "/ready", "");
+    let ready = || test.group.members[A].endpoint.readiness();
     let await_status = |status| {
         poll_until(
             2 * TIMEOUT,

@@ -7,10 +7,10 @@ use serde_json::Value;
 use super::Test;
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
+use crate::http::blocking_request;
 use crate::journal::producer::{By, Index};
 use crate::journal::{A, B, Side, TOPIC};
 use crate::process::{ProxyProcess, Settings};
-use crate::raw_http;
 use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind, Setup};
 
@@ -179,7 +179,7 @@ fn an_evacuation_right_after_a_takeover_moves_every_message() {
     let output =
         evacuate.args(["evacuate", "--admin", &source, "--to", &target.admin]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let moved = raw_http::request(&target.admin, "GET", "/api/v1/status", "").unwrap().json();
+    let moved = blocking_request(&target.admin, "GET", "/api/v1/status", "").json();
     assert_eq!(moved["pending"], pending);
     assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 0);
 }

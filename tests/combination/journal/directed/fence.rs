@@ -119,7 +119,8 @@ fn a_frozen_proxy_discards_the_sends_in_its_sockets() {
 fn write_cancel(test: &Test) -> TcpStream {
     let mut connection = TcpStream::connect(&test.group.members[A].endpoint.admin).unwrap();
     let path = format!("/api/v1/timers?topic={TOPIC}&key={GROUP}");
-    connection.write_all(crate::raw_http::encode("DELETE", &path, "", "").as_ref()).unwrap();
+    let request = format!("DELETE {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    connection.write_all(request.as_bytes()).unwrap();
     connection
 }
 

@@ -11,12 +11,12 @@ use crate::child_guard::poll_until;
 use crate::client::{Client, Transactions, broker_address};
 use crate::cluster::from_env;
 use crate::dns::Dns;
-use crate::forwarder::Forwarder;
+use crate::fault::FaultRelay;
+use crate::http::Request;
 use crate::journal::producer::By;
 use crate::journal::{A, B, GROUP, Side, TOPIC};
 use crate::model::Model;
 use crate::ports::ReservedPorts;
-use crate::raw_http;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Kind, Setup};
 use crate::wire::request::CONFIG;
@@ -83,8 +83,8 @@ impl Test {
 fn another_clusters_broker_gets_nothing_at_the_address_of_a_killed_one() {
     for is_fingerprinted in [true, false] {
         let mut test = if is_fingerprinted { Test::with_fingerprint() } else { Test::quick() };
-        let (other, pod) = (other_cluster(), Forwarder::to(test.broker.address()));
-        test.broker.advertise(pod.address);
+        let (other, pod) = (other_cluster(), FaultRelay::spawn(test.broker.address()));
+        test.broker.advertise(pod.address());
         test.start_owner();
         test.assert_unused(&other, "list no broker at this address", |test| {
             test.broker.unregister();
@@ -99,8 +99,8 @@ fn another_clusters_broker_gets_nothing_at_the_address_of_a_killed_one() {
 #[test]
 fn a_stale_listing_does_not_cover_another_clusters_broker_even_after_a_restart() {
     let mut test = Test::with_fingerprint();
-    let (other, pod) = (other_cluster(), Forwarder::to(test.broker.address()));
-    test.broker.advertise(pod.address);
+    let (other, pod) = (other_cluster(), FaultRelay::spawn(test.broker.address()));
+    test.broker.advertise(pod.address());
     test.start_owner();
     let file = test.group.data_dir(A).join("brokers.json");
     let is_saved = || std::fs::read_to_string(&file).ok().filter(|it| it.contains("production"));
@@ -120,8 +120,8 @@ fn a_new_registration_of_a_name_does_not_cover_its_former_address() {
     // The record is either removed, or outdated in a cache.
     for (has_record, problem) in [(false, "lookup address"), (true, "registers as staging.test")] {
         let (mut test, dns) = (Test::with_fingerprint(), Dns::start());
-        let (other, pod) = (other_cluster(), Forwarder::to(test.broker.address()));
-        let port = pod.address.port();
+        let (other, pod) = (other_cluster(), FaultRelay::spawn(test.broker.address()));
+        let port = pod.port();
         other.configure(|it| it.own_address = has_record.then_some(("staging.test", port)));
         test.broker.configure(|it| it.own_address = Some(("broker.test", port)));
         test.broker.advertise(format!("broker.test:{port}"));
@@ -137,7 +137,7 @@ fn a_new_registration_of_a_name_does_not_cover_its_former_address() {
             poll_until(TIMEOUT, || "a failed connection".into(), is_unlisted);
             test.broker.register();
         });
-        let _moved = Forwarder::at(&format!("{new_ip}:{port}"), test.broker.address());
+        let _moved = FaultRelay::spawn_at(format!("{new_ip}:{port}"), test.broker.address());
         dns.zone().hosts.insert("broker.test", vec![new_ip]);
         test.await_delivery();
         assert!(other.commit_log().is_empty());
@@ -147,9 +147,9 @@ fn a_new_registration_of_a_name_does_not_cover_its_former_address() {
 #[test]
 fn a_slow_stranger_gets_no_client() {
     let mut test = Test::with_fingerprint();
-    let (other, pod) = (other_cluster(), Forwarder::to(test.broker.address()));
+    let (other, pod) = (other_cluster(), FaultRelay::spawn(test.broker.address()));
     other.inject(&[CONFIG], Fault::Slow(1_200));
-    test.broker.advertise(pod.address);
+    test.broker.advertise(pod.address());
     test.start_owner();
     test.assert_unused(&other, "registers with the name server staging:9876", |_| {
         pod.switch(Some(other.address().to_string()));
@@ -159,9 +159,9 @@ fn a_slow_stranger_gets_no_client() {
 #[test]
 fn every_client_reaches_a_broker_whose_name_also_leads_to_a_stranger() {
     let (mut test, dns, other) = (Test::with_fingerprint(), Dns::start(), other_cluster());
-    let first = Forwarder::to(test.broker.address());
-    let port = first.address.port();
-    let second = Forwarder::at(&format!("127.0.0.2:{port}"), test.broker.address());
+    let first = FaultRelay::spawn(test.broker.address());
+    let port = first.port();
+    let second = FaultRelay::spawn_at(format!("127.0.0.2:{port}"), test.broker.address());
     test.broker.advertise(format!("broker.test:{port}"));
     dns.zone().hosts.insert("broker.test", vec![Ipv4Addr::LOCALHOST, Ipv4Addr::new(127, 0, 0, 2)]);
     dns.install(&mut test.group.members[A].settings);
@@ -179,9 +179,9 @@ fn every_client_reaches_a_broker_whose_name_also_leads_to_a_stranger() {
 #[test]
 fn a_broker_that_only_the_second_name_server_lists_gets_clients() {
     let (mut test, second) = (Test::quick(), Model::start(Setup::default()));
-    let pod = Forwarder::to(test.broker.address());
-    test.broker.advertise(pod.address);
-    second.advertise(pod.address);
+    let pod = FaultRelay::spawn(test.broker.address());
+    test.broker.advertise(pod.address());
+    second.advertise(pod.address());
     test.group.members[A].settings.upstream =
         format!("{};{}", test.broker.namesrv(), second.namesrv());
     test.start_owner();
@@ -206,8 +206,8 @@ fn a_restarted_name_server_does_not_keep_clients_from_a_running_broker() {
 #[test]
 fn another_clusters_name_server_is_not_believed_at_the_address_of_ours() {
     let mut test = Test::with_fingerprint();
-    let (other, pod) = (other_cluster(), Forwarder::to(test.broker.namesrv()));
-    test.group.members[A].settings.upstream = pod.address.to_string();
+    let (other, pod) = (other_cluster(), FaultRelay::spawn(test.broker.namesrv()));
+    test.group.members[A].settings.upstream = pod.address();
     test.start_owner();
     test.assert_unused(&other, "the name server of another cluster", |test| {
         pod.switch(Some(other.namesrv()));
@@ -247,7 +247,7 @@ fn proxies_of_two_clusters_do_not_become_peers() {
 fn an_older_stranger_is_no_peer_while_its_name_server_cannot_be_asked() {
     let mut test = Test::pair();
     let (staging, namesrv) = (other_cluster(), ReservedPorts::new(1));
-    let pod = Forwarder::at(&namesrv.address(), staging.namesrv());
+    let pod = FaultRelay::spawn_at(namesrv.address(), staging.namesrv());
     test.group.lose(B);
     pod.switch(None);
     let stranger = &mut test.group.members[B].settings;
@@ -273,19 +273,18 @@ fn an_older_stranger_that_could_not_be_reached_does_not_stay_a_peer() {
     stranger.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
     stranger.upstream = staging.namesrv();
     test.group.start(B);
-    let link = Forwarder::to(&theirs);
+    let link = FaultRelay::spawn(&theirs);
     link.switch(None);
-    let live =
-        raw_http::exchange(&theirs, &raw_http::encode("GET", "/live", "", ""), TIMEOUT).unwrap();
-    let [store, process] = ["x-timer-proxy-store: ", "x-timer-proxy-process: "]
-        .map(|name| live.lines().find_map(|it| it.strip_prefix(name)).expect(&live));
-    let admin = link.address.to_string();
+    let live = test.group.members[B].endpoint.send(Request::get("/live"));
+    let [store, process] =
+        ["x-timer-proxy-store", "x-timer-proxy-process"].map(|name| live.header(name).expect(name));
+    let admin = link.address();
     let path = format!(
         "/api/v1/peers/introduction?store={store}&process={process}&admin={admin}&host=127.0.0.1"
     );
-    let introduction = raw_http::encode("POST", &path, "x-timer-proxy-peer: 2\r\n", "");
-    let response = raw_http::exchange(&own, &introduction, TIMEOUT).unwrap();
-    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    let introduction = Request::new("POST", &path).header("x-timer-proxy-peer", "2");
+    let response = test.group.members[A].endpoint.send(introduction);
+    assert_eq!(response.status, 200, "{response:?}");
     test.await_status(A, &admin);
     link.switch(Some(theirs));
     poll_until(TIMEOUT, || test.status(A), || (!test.status(A).contains(&admin)).then_some(()));
@@ -313,9 +312,8 @@ fn a_web_server_gets_no_token() {
     let flags = [format!("--peers={address}"), format!("--admin-token-file={}", tokens.display())];
     test.group.flags(A).extend(flags);
     test.group.start(A);
-    let authorization = format!("authorization: Bearer {TOKEN}\r\n");
-    let cancel = raw_http::encode("DELETE", "/api/v1/timers/unknown", &authorization, "");
-    raw_http::exchange(&test.group.members[A].endpoint.admin, &cancel, TIMEOUT).unwrap();
+    let cancel = Request::api("DELETE", "timers/unknown").token(TOKEN);
+    cancel.blocking_send(&test.group.members[A].endpoint.admin).unwrap();
     let mut command = Command::new(&test.group.members[A].settings.binary);
     command.args(["status", "--admin", &address.to_string(), "--token-file"]).arg(token);
     assert!(!command.output().unwrap().status.success());

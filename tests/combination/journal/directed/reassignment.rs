@@ -7,7 +7,6 @@ use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Index};
 use crate::journal::{A, B, TOPIC};
 use crate::model::Model;
-use crate::raw_http;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, HOUR, Setup};
 use crate::wire::request::SEND;
@@ -119,10 +118,8 @@ fn an_export_does_not_skip_a_reassigned_message() {
     let _other = test.start_with_two_brokers();
     test.hold();
     test.hold();
-    let request = raw_http::encode("GET", "/api/v1/export?limit=1", "", "");
-    let first =
-        raw_http::exchange(&test.group.members[A].endpoint.admin, &request, TIMEOUT).unwrap();
-    let cursor = first.lines().find_map(|line| line.strip_prefix("x-timer-proxy-next: "));
+    let first = test.group.api(A, "GET", "export?limit=1", "");
+    let cursor = first.header("x-timer-proxy-next");
     let next = format!("export?after={}", cursor.unwrap());
     test.force_redirect("broker-a", "broker-b");
     test.await_counts(0, 2);

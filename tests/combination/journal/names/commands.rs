@@ -3,8 +3,8 @@
 use super::sender::named;
 use super::{NAME, Test};
 use crate::backend::Backend;
+use crate::http::Request;
 use crate::journal::{A, B, TOPIC};
-use crate::raw_http;
 use crate::scenario::{HOUR, Kind};
 use crate::wire::response::OK;
 
@@ -62,12 +62,11 @@ fn a_list_of_names_that_fills_the_body_is_decided_in_a_pair() {
     let names = Vec::from_iter((0..65_000).map(|number| format!("{number:x>128}")));
     test.accept(A, &named(&names[0], "replace", HOUR));
     test.accept(B, &named(&names[64_999], "replace", HOUR));
-    let path = format!("/api/v1/timers/cancel?topic={TOPIC}");
-    let request = raw_http::encode("POST", &path, "", &names.join("\n"));
     // Unoptimized proxies need 40 s of CPU time for it.
-    let admin = &test.group.members[A].endpoint.admin;
-    let response = raw_http::exchange(admin, &request, std::time::Duration::from_secs(300));
-    let list = raw_http::Response::parse(&response.unwrap()).unwrap().body;
+    let request = Request::api("POST", &format!("timers/cancel?topic={TOPIC}"))
+        .body(&names.join("\n"))
+        .timeout(std::time::Duration::from_secs(300));
+    let list = request.blocking_send(&test.group.members[A].endpoint.admin).unwrap().body;
     let known = list.lines().filter(|line| !line.starts_with("unknown ")).take(3);
     assert_eq!(Vec::from_iter(known), [0, 64_999].map(|at| format!("never {}", names[at])));
     test.finish(&[]);

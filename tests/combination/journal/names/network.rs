@@ -3,18 +3,15 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use test_support::fault::BlackHole;
-
 use super::sender::named;
 use super::{NAME, Test};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::cluster::port_of;
 use crate::dns::Dns;
-use crate::forwarder::Forwarder;
+use crate::fault::{BlackHole, Direction, FaultRelay, Filter};
 use crate::journal::{A, B, Side, TOPIC};
 use crate::model::Model;
-use crate::raw_http;
 use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind, Setup};
 use crate::wire::response::OK;
@@ -86,7 +83,7 @@ fn a_peer_with_two_addresses_counts_once() {
     let mut test = Test::with_peer_names(&dns);
     let aliases = [A, B].map(|side| {
         let admin = &test.group.members[side].endpoint.admin;
-        Forwarder::at(&format!("{SECOND_ADDRESS}:{}", port_of(admin).unwrap()), admin)
+        FaultRelay::spawn_at(format!("{SECOND_ADDRESS}:{}", port_of(admin).unwrap()), admin)
     });
     [A, B].into_iter().for_each(|side| test.start(side));
     test.apply(B, "replace");
@@ -103,7 +100,7 @@ fn a_name_server_is_found_although_its_first_address_drops_packets() {
     let dns = Dns::start();
     dns.zone().hosts.insert("namesrv.test", vec![LOCALHOST, SECOND_ADDRESS]);
     let mut test = Test::new(Setup::default());
-    let _second = Forwarder::at(&format!("{SECOND_ADDRESS}:{port}"), test.broker.namesrv());
+    let _second = FaultRelay::spawn_at(format!("{SECOND_ADDRESS}:{port}"), test.broker.namesrv());
     let settings = &mut test.group.members[A].settings;
     settings.upstream = format!("namesrv.test:{port}");
     dns.install(settings);
@@ -111,16 +108,31 @@ fn a_name_server_is_found_although_its_first_address_drops_packets() {
     test.apply(A, "replace");
 }
 
+/// Both texts must have the same length.
+fn replacing(old: String, new: String) -> Filter {
+    Box::new(move |chunk| {
+        let positions: Vec<_> = memchr::memmem::find_iter(chunk, &old).collect();
+        for at in positions {
+            chunk[at..][..new.len()].copy_from_slice(new.as_bytes());
+        }
+    })
+}
+
 /// A pair with two brokers. Only `a` reaches `broker-a` through the returned link.
-fn pair_with_link() -> (Test, Forwarder, impl Sized) {
+fn pair_with_link() -> (Test, FaultRelay, impl Sized) {
     let mut test = Test::with_journals(Setup::default());
     let other = Model::start(Setup::default());
     other.create_topic(TOPIC);
     test.broker.add_broker(&other);
-    let link = Forwarder::to(test.broker.address());
-    let namesrv = Forwarder::to(test.broker.namesrv());
-    namesrv.replace(test.broker.address(), link.address);
-    test.group.members[A].settings.upstream = namesrv.address.to_string();
+    let link = FaultRelay::spawn(test.broker.address());
+    let namesrv = FaultRelay::spawn(test.broker.namesrv());
+    let (old, new) = (test.broker.address().to_string(), link.address());
+    assert_eq!(old.len(), new.len());
+    namesrv.set_filter(move |direction| match direction {
+        Direction::Requests => Box::new(|_| {}),
+        Direction::Responses => replacing(old.clone(), new.clone()),
+    });
+    test.group.members[A].settings.upstream = namesrv.address();
     test.group.start_pair();
     (test, link, (other, namesrv))
 }
@@ -171,7 +183,7 @@ fn a_proxy_that_is_cut_off_from_one_broker_does_not_answer_from_its_stale_copies
     assert!(!response.remark.contains("kept"), "{response:?}");
     assert_eq!(test.state(B, &second), "pending");
     test.accept(B, &named("other", "cancel", 0));
-    let ready = || raw_http::request(&test.group.members[A].endpoint.admin, "GET", "/ready", "");
+    let ready = || test.group.members[A].endpoint.readiness();
     let should_leave = || ready().filter(|it| it.json()["missing"][0] == "broker");
     poll_until(TIMEOUT, || format!("{:?}", ready()), should_leave);
     let status = || test.group.api(B, "GET", "status", "").json();

@@ -7,7 +7,6 @@ mod capacity;
 mod commands;
 mod dialects;
 mod faults;
-mod link;
 mod occurrences;
 mod pauses;
 mod registrations;

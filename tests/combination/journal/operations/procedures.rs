@@ -12,7 +12,6 @@ use super::servers::NodeId;
 use super::{A, B, Disk, Site};
 use crate::child_guard::{now_ms, poll_until};
 use crate::journal::{NAMES, Side};
-use crate::raw_http;
 use crate::runner::TIMEOUT;
 
 /// Added to the interval of `poll_until`, because a debug build is slow to report its status.
@@ -118,9 +117,7 @@ impl Site {
     }
 
     pub(super) fn is_ready(&self, at: Side) -> bool {
-        let response =
-            raw_http::request(&self.group.members[at].endpoint.admin, "GET", "/ready", "");
-        response.is_some_and(|it| it.status == 200)
+        self.group.members[at].endpoint.readiness().is_some_and(|it| it.status == 200)
     }
 
     /// Makes the proxies each other's peers and standbys, from their next start on.

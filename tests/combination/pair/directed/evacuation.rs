@@ -1,7 +1,7 @@
 //! Cancels, ids and overrides across evacuation and import.
 
 use super::{check, check_with};
-use crate::pair::relay::Mode;
+use crate::pair::interceptor::Mode;
 use crate::pair::step::{By, Evacuation, Fault};
 use crate::pair::{A, B, Peers, Side, TOPIC};
 use crate::process::Settings;

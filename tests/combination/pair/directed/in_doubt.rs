@@ -1,10 +1,10 @@
 //! Handoffs whose result the source does not know.
 
 use super::check;
-use crate::pair::relay::Mode;
+use crate::http::Request;
+use crate::pair::interceptor::Mode;
 use crate::pair::step::{By, Evacuation, Fault};
 use crate::pair::{A, B, Pair, Peers};
-use crate::raw_http::{self, Response};
 use crate::scenario::{HOUR, Kind, Message, MessageId, Property, Send};
 
 /// Leaves a message in doubt at A that is due or about to be.
@@ -105,7 +105,7 @@ fn a_target_with_another_store_does_not_resolve_the_doubt() {
 fn an_unreachable_target_causes_no_doubt() {
     check(Peers::None, |pair| {
         let [id] = pair.hold(A);
-        pair.nodes[B].relay.set_mode(Mode::DropAll);
+        pair.nodes[B].interceptor.set_mode(Mode::DropAll);
         assert_eq!(pair.evacuate_while(Evacuation::of(A), |_| {}), 502);
         assert_eq!(pair.get(A, "handoff")["inDoubt"], 0);
         assert!(pair.owns(A, id));
@@ -141,10 +141,11 @@ fn a_retry_keeps_its_outcome_although_its_line_has_become_invalid() {
         let line = pair.export(A);
         pair.evacuate(A);
         let import = |pair: &Pair, sequence: u32, body: &str| {
-            let headers =
-                format!("x-timer-proxy-store: abc\r\nx-timer-proxy-handoff: {sequence}\r\n");
-            let request = raw_http::encode("POST", "/api/v1/import", &headers, body);
-            Response::parse(&pair.nodes[B].relay.forward(&request).unwrap()).unwrap().body
+            let request = Request::api("POST", "import")
+                .header("x-timer-proxy-store", "abc")
+                .header("x-timer-proxy-handoff", &sequence.to_string())
+                .body(body);
+            pair.nodes[B].relay.forward(&request).unwrap().body
         };
         let invalid = line.replace("\"fields\"", "\"unknown\"");
         pair.wait_for("a result", |pair| import(pair, 1, &line).starts_with("known"));

@@ -6,10 +6,10 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::check;
-use crate::pair::relay::Mode;
+use crate::http::Request;
+use crate::pair::interceptor::Mode;
 use crate::pair::step::By;
 use crate::pair::{A, B, GROUP, Pair, Peers, TOPIC};
-use crate::raw_http::{self, Response};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Kind, Message, Property, Send};
 use crate::wire::response::BUSY;
@@ -71,7 +71,7 @@ fn a_returning_peer_learns_of_a_pause_before_it_delivers() {
 #[test]
 fn overrides_spread_after_a_partition() {
     check(Peers::Other, |pair| {
-        pair.nodes.iter().for_each(|node| node.relay.set_mode(Mode::DropAll));
+        pair.nodes.iter().for_each(|node| node.interceptor.set_mode(Mode::DropAll));
         pair.pause(A);
         pair.cli(B, &["rate", TOPIC, "50"]);
         pair.heal();
@@ -89,17 +89,15 @@ fn responses_name_a_frozen_peer() {
     check(Peers::Other, |pair| {
         let [id] = pair.hold(A);
         // So that `a` knows `b` by the address in --peers.
-        let request = raw_http::encode("GET", "/api/v1/status", "", "");
-        raw_http::exchange(&pair.nodes[A].process.admin, &request, CLIENT_TIMEOUT).unwrap();
+        let request = Request::api("GET", "status").timeout(CLIENT_TIMEOUT);
+        request.blocking_send(&pair.nodes[A].process.admin).unwrap();
         pair.nodes[B].process.signal(Signal::STOP);
         let by_key = pair.path(By::Key, id);
         let requests =
             [("GET", "status"), ("GET", "topics"), ("GET", "timers"), ("DELETE", &by_key)];
         for (method, path) in requests {
-            let request = raw_http::encode(method, &format!("/api/v1/{path}"), "", "");
-            let response =
-                raw_http::exchange(&pair.nodes[A].process.admin, &request, CLIENT_TIMEOUT);
-            let response = Response::parse(&response.expect("a response")).unwrap();
+            let request = Request::api(method, path).timeout(CLIENT_TIMEOUT);
+            let response = request.blocking_send(&pair.nodes[A].process.admin).unwrap();
             assert_eq!(response.json()["unanswered"], json!([pair.address(B)]), "{response:?}");
         }
         pair.record_cancel(id, "never");
@@ -334,13 +332,12 @@ fn a_returning_peer_does_not_deliver_until_it_has_saved_a_pause() {
 #[test]
 fn a_proxy_does_not_execute_a_request_that_it_has_forwarded_itself() {
     check(Peers::Both, |pair| {
-        let exchange = |headers: &str| {
-            let request = raw_http::encode("GET", "/api/v1/timers", headers, "");
-            raw_http::exchange(&pair.address(A), &request, TIMEOUT).unwrap()
-        };
-        let listed = exchange("");
-        let process = listed.lines().find(|it| it.starts_with("x-timer-proxy-process")).unwrap();
-        let own = exchange(&format!("x-timer-proxy-peer: 2\r\n{process}\r\n"));
-        assert!(own.starts_with("HTTP/1.1 204") && own.contains(process), "{own}");
+        const PROCESS: &str = "x-timer-proxy-process";
+        let list = Request::api("GET", "timers").timeout(TIMEOUT);
+        let listed = list.blocking_send(&pair.address(A)).unwrap();
+        let process = listed.header(PROCESS).unwrap();
+        let forwarded = list.header("x-timer-proxy-peer", "2").header(PROCESS, process);
+        let own = forwarded.blocking_send(&pair.address(A)).unwrap();
+        assert_eq!((own.status, own.header(PROCESS)), (204, Some(process)), "{own:?}");
     });
 }

@@ -2,8 +2,8 @@
 
 use std::thread::scope;
 
-use super::link::Link;
 use super::{Stepped, await_condition, series};
+use crate::fault::{Exchange, FaultRelay};
 use crate::journal::names::sender::{DUE, NamedSender, named};
 use crate::journal::names::{NAME, Test, assert_response};
 use crate::journal::{A, B, TOPIC};
@@ -83,11 +83,13 @@ fn a_registration_during_a_delivery_neither_skips_nor_repeats_it() {
 }
 
 /// The second proxy has a series.
-fn linked_peers() -> (Stepped, [Link; 2]) {
+fn linked_peers() -> (Stepped, [FaultRelay; 2]) {
     let mut run = Stepped::new(Test::new(Setup::default()));
-    let links = [A, B].map(|side| Link::to(&run.test.group.members[side].endpoint.admin));
+    let links = [A, B].map(|side| {
+        FaultRelay::spawn_http(Some(run.test.group.members[side].endpoint.admin.clone()))
+    });
     for (side, other) in [(A, B), (B, A)] {
-        run.test.group.flags(side).push(format!("--peers={}", links[other].address));
+        run.test.group.flags(side).push(format!("--peers={}", links[other].address()));
         run.test.start(side);
     }
     run.register(B, NAME);
@@ -101,10 +103,12 @@ fn a_registration_takes_over_a_reschedule_that_follows_its_search() {
     let id = run.test.list_series(B)[0]["id"].as_str().unwrap().to_owned();
     let (mut sender, messages) = (NamedSender::new(&run.test.group), [run.hourly(NAME)]);
     let due = run.time_of(3).to_string();
-    links[B].before_withdrawal(
-        || assert_eq!(sender.send(A, Kind::Single, &messages).code, OK),
-        || drop(run.test.expect_exit(B, &["reschedule", &id, "--due", &due], 0)),
-    );
+    scope(|scope| {
+        let mut withdrawals = links[B].hold_requests(|it| it.body.contains(r#""withdraw""#));
+        scope.spawn(|| assert_eq!(sender.send(A, Kind::Single, &messages).code, OK));
+        withdrawals.await_request();
+        run.test.expect_exit(B, &["reschedule", &id, "--due", &due], 0);
+    });
     run.await_due(3);
     assert_ne!(run.test.list_series(B)[0]["id"], id);
 }
@@ -116,9 +120,9 @@ fn a_registration_whose_search_is_undecided_skips_no_occurrence() {
     run.set_hour(2);
 
     // A withdrawal would still reach the series.
-    links[B].drop_requests_with(Some(r#""find""#));
+    links[B].drop_requests(|it| it.body.contains(r#""find""#));
     assert_eq!(run.send(A, &run.hourly(NAME)).code, UNCONFIRMED);
-    links[B].drop_requests_with(None);
+    links[B].set_hook(Exchange::pass);
     run.register(A, NAME);
     run.await_due(1);
     run.test.expect_exit(A, &["resume", TOPIC], 0);
@@ -188,9 +192,9 @@ fn a_retried_registration_keeps_an_occurrence_that_was_moved_earlier() {
     let due_ms = run.time_of(1) - HOUR / 2;
     let due = due_ms.to_string();
     run.test.expect_exit(A, &["reschedule", "--topic", TOPIC, "--name", NAME, "--due", &due], 0);
-    links[B].drop_requests_with(Some(r#""find""#));
+    links[B].drop_requests(|it| it.body.contains(r#""find""#));
     assert_eq!(run.send(A, &run.hourly(NAME)).code, UNCONFIRMED);
-    links[B].drop_requests_with(None);
+    links[B].set_hook(Exchange::pass);
     run.register(A, NAME);
     assert_eq!(run.test.list_series(A)[0]["dueMs"], due_ms);
 }

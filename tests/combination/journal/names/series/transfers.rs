@@ -6,10 +6,10 @@ use std::thread::scope;
 
 use serde_json::Value;
 
-use super::link::Link;
 use super::{Stepped, await_condition, due_of, series};
 use crate::backend::Backend;
 use crate::child_guard::now_ms;
+use crate::fault::FaultRelay;
 use crate::journal::names::sender::NamedSender;
 use crate::journal::names::{NAME, Test};
 use crate::journal::{A, B, TOPIC};
@@ -69,18 +69,21 @@ fn the_final_evacuation_takes_a_series_that_advances_after_its_listing() {
     let mut run = Stepped::new(Test::new(Setup::default()));
     run.test.group.flags(A).extend(["--lame-duck=5s", "--grace=1m"].map(String::from));
     run.test.start_peers();
-    let link = Link::to(&run.test.group.members[B].endpoint.admin);
+    let link = FaultRelay::spawn_http(Some(run.test.group.members[B].endpoint.admin.clone()));
     // A stopping proxy serves no routes.
     await_condition("a connection", || run.test.sender.connect(A).is_some());
     run.test.group.process(A).terminate();
-    let path = format!("evacuate?to={}", link.address);
+    let path = format!("evacuate?to={}", link.address());
     await_condition("an evacuation during the shutdown", || {
         run.test.group.api(A, "POST", &path, "").json()["stopping"] == true
     });
     run.register(A, NAME);
     run.test.sender = NamedSender::new(&run.test.group);
 
-    link.before_next_request(|| run.begin_delivery(1, SLOW_DELIVERY));
+    let mut held = link.hold_requests(|_| true);
+    held.await_request();
+    run.begin_delivery(1, SLOW_DELIVERY);
+    drop(held);
     let mut process = run.test.group.members[A].process.take().unwrap();
     assert!(process.exit_within(TIMEOUT).success());
     assert!(process.log().contains("evacuation complete"));

@@ -19,11 +19,11 @@ use super::requests::{self, Failures, Request};
 use super::{PYTHON_ROUTE_REFRESH, ROUTE_REFRESH};
 use crate::child_guard::{ChildGuard, now_ms, poll_until, tail};
 use crate::cluster::{from_env, scratch_dir};
+use crate::http;
 use crate::journal::operations::claims::rows;
 use crate::journal::operations::servers::{RELEASE_4, Servers};
 use crate::journal::operations::{BROKER_A, BROKER_B};
 use crate::journal::{NAMES, Side, TOPIC};
-use crate::raw_http::{self, Response};
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 pub(super) const DISK_MIB: usize = 4_096;
@@ -152,11 +152,9 @@ impl Deployment {
     }
 
     pub(super) fn api(&self, at: Side, method: &str, path: &str) -> Value {
-        let headers = format!("Authorization: Bearer {TOKEN}\r\n");
-        let request = raw_http::encode(method, path, &headers, "");
+        let request = http::Request::new(method, path).token(TOKEN).timeout(Duration::from_secs(5));
         let address = format!("{}:9878", self.network.proxy(at));
-        let text = raw_http::exchange(&address, &request, Duration::from_secs(5));
-        text.as_deref().and_then(Response::parse).unwrap_or_default().json()
+        request.blocking_send(&address).unwrap_or_default().json()
     }
 
     pub(super) fn await_ready(&self, side: Side) {
