@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use test_support::ledger::{Audit, DueTimes, Expected, Promise};
+use test_support::report::{Report, Violation};
 
 use crate::child_guard::{now_ms, poll_until};
 use crate::driver::{Producer, Send, Sent};
@@ -14,8 +16,6 @@ use crate::fixture::Fixture;
 use crate::timeout;
 
 const READ_INTERVAL: Duration = Duration::from_millis(200);
-/// How many examples a violation lists.
-const EXAMPLES: usize = 3;
 
 /// When a message is due.
 #[derive(Clone, Copy, Debug)]
@@ -36,17 +36,6 @@ impl Due {
             Self::At(due_ms) => due_ms,
         }
     }
-}
-
-/// What a response promised about a message.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Promise {
-    /// It arrives, not before this time.
-    Arrives(i64),
-    /// The send was not acknowledged. If it arrives, then not before this time.
-    Unknown(i64),
-    /// It was cancelled, rolled back or rejected.
-    Never,
 }
 
 /// A message as the consumer read it.
@@ -72,7 +61,7 @@ pub(crate) struct Receipt {
 pub(crate) struct Ledger<'a> {
     fixture: &'a Fixture<'a>,
     pub(crate) topic: &'a str,
-    promises: BTreeMap<String, Promise>,
+    promises: BTreeMap<String, (Promise, DueTimes)>,
     stored: HashMap<String, Vec<Stored>>,
     /// Where the consumer continues, by queue.
     cursor: Value,
@@ -100,9 +89,18 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// Records a promise, or replaces the earlier one for this body.
-    pub(crate) fn promise(&mut self, body: &str, promise: Promise) {
-        self.promises.insert(body.to_owned(), promise);
+    /// The message has to arrive, and not before this time. That replaces any earlier promise.
+    pub(crate) fn expect(&mut self, body: &str, due_ms: i64) {
+        self.record(body, Promise::Arrives, due_ms);
+    }
+
+    /// The message must not arrive. That replaces any earlier promise.
+    pub(crate) fn forbid(&mut self, body: &str) {
+        self.record(body, Promise::Forbidden("cancelled, rolled back or not due yet"), 0);
+    }
+
+    fn record(&mut self, body: &str, promise: Promise, due_ms: i64) {
+        self.promises.insert(body.to_owned(), (promise, DueTimes::at(due_ms)));
         self.last_progress = Instant::now();
     }
 
@@ -167,13 +165,13 @@ impl<'a> Ledger<'a> {
             let sent = producer.send(&request(&bodies));
             // The client's own errors have codes from 10001.
             let is_rejected = sent.code.is_some_and(|code| code != BUSY && code < 10_000);
+            let promise = match (sent.acknowledged, is_rejected) {
+                (true, _) => Promise::Arrives,
+                (false, true) => Promise::Forbidden("rejected"),
+                (false, false) => Promise::Open,
+            };
             for (body, due) in bodies.iter().zip(dues) {
-                let promise = match (sent.acknowledged, is_rejected) {
-                    (true, _) => Promise::Arrives(due.earliest_ms(&sent)),
-                    (_, true) => Promise::Never,
-                    _ => Promise::Unknown(due.earliest_ms(&sent)),
-                };
-                self.promise(body, promise);
+                self.record(body, promise, due.earliest_ms(&sent));
             }
             if sent.acknowledged {
                 return Some(Ok(Receipt { body: bodies[0].clone(), sent }));
@@ -196,7 +194,7 @@ impl<'a> Ledger<'a> {
     pub(crate) fn settle(&mut self) {
         loop {
             self.read();
-            let Some(last_due_ms) = self.missing().map(|(_, due_ms)| due_ms).max() else { return };
+            let Some(last_due_ms) = self.last_missing_due_ms() else { return };
             let overdue = Duration::from_millis((now_ms() - last_due_ms).try_into().unwrap_or(0));
             if overdue.min(self.last_progress.elapsed()) > timeout() {
                 return;
@@ -208,29 +206,16 @@ impl<'a> Ledger<'a> {
     /// Settles, and describes each kind of broken promise.
     pub(crate) fn violations(&mut self) -> Vec<String> {
         self.settle();
-        let mut kinds = BTreeMap::<&str, Vec<String>>::new();
-        let mut note = |kind, example| kinds.entry(kind).or_default().push(example);
-        for (body, due_ms) in self.missing() {
-            note(if due_ms > 0 { "delayed, lost" } else { "plain, lost" }, body.to_owned());
+        let (mut audit, mut report) = (self.arrivals(), Report::default());
+        for (body, (promise, due)) in &self.promises {
+            let expected = Expected::new(body, *promise, due);
+            audit.check(expected, &mut report, |_, _| Some("delivery is at least once"));
         }
-        for message in self.stored.values().flatten() {
-            let body = message.body.clone();
-            match self.promises.get(&body) {
-                None => note("never sent", body),
-                Some(Promise::Never) => note("cancelled, rolled back or rejected, but read", body),
-                Some(&(Promise::Arrives(due_ms) | Promise::Unknown(due_ms))) => {
-                    if message.stored_ms < due_ms {
-                        note("early", format!("{body} by {} ms", due_ms - message.stored_ms));
-                    }
-                }
-            }
+        audit.check_nothing_else_arrived(&mut report);
+        for gap in &self.gaps {
+            report.add(Violation::OutOfOrder, gap);
         }
-        self.gaps.iter().for_each(|gap| note("offsets out of sequence", gap.clone()));
-        let describe = |(kind, examples): (&str, Vec<String>)| {
-            let shown = examples[..examples.len().min(EXAMPLES)].join("; ");
-            format!("{kind}: {} ({shown})", examples.len())
-        };
-        let mut violations: Vec<_> = kinds.into_iter().map(describe).collect();
+        let mut violations = report.summary();
         violations.extend(self.last_read_error.clone());
         violations
     }
@@ -258,11 +243,20 @@ impl<'a> Ledger<'a> {
         further_copies.map(|message| message.body.clone()).collect()
     }
 
-    fn missing(&self) -> impl Iterator<Item = (&str, i64)> {
-        self.promises.iter().filter_map(|(body, promise)| match promise {
-            Promise::Arrives(due_ms) if !self.stored.contains_key(body) => Some((&**body, *due_ms)),
-            _ => None,
-        })
+    fn arrivals(&self) -> Audit<()> {
+        let mut audit = Audit::new();
+        for message in self.stored.values().flatten() {
+            audit.add_arrival(&message.body, message.stored_ms, ());
+        }
+        audit
+    }
+
+    /// The latest due time among the messages that still have to arrive.
+    fn last_missing_due_ms(&self) -> Option<i64> {
+        let audit = self.arrivals();
+        let missing =
+            self.promises.iter().filter(|(body, (promise, _))| audit.is_missing(body, *promise));
+        missing.map(|(_, (_, due))| due.earliest()).max()
     }
 
     fn read(&mut self) {
@@ -280,7 +274,7 @@ impl<'a> Ledger<'a> {
             let Stored { queue, offset, .. } = message;
             let expected = self.next_offsets.insert(queue, offset + 1).unwrap_or(0);
             if offset != expected {
-                self.gaps.push(format!("queue {queue} has {offset} instead of {expected}"));
+                self.gaps.push(format!("queue {queue} has offset {offset} instead of {expected}"));
             }
             let copies = self.stored.entry(message.body.clone()).or_default();
             if copies.is_empty() {

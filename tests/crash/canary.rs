@@ -10,14 +10,10 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use crate::harness::{Harness, file_names};
 use crate::ledger::{
     Ledger, MAX_RECORD_DELAY_MS, MEDIAN_SLACK_MS, MIN_KILLS_FOR_MEDIAN, SLACK_MS, SendOutcome,
-    Verdict,
 };
 use crate::message_generator::{DelayKind, MessagePlan, TOPICS};
+use crate::support::report::Violation::{Altered, Duplicate, Early, Lost, NeverSent};
 use crate::support::seed::seed;
-
-fn violated_rules(verdict: &Verdict) -> Vec<&'static str> {
-    verdict.violations().into_keys().collect()
-}
 
 /// Runs load, then kills the proxy while many messages are pending.
 async fn killed_with_messages_pending(seed: u64) -> Harness {
@@ -50,8 +46,8 @@ async fn deleted_timerlog_is_detected_as_loss() {
     harness.restart().await;
     harness.await_all_delivered().await;
     let verdict = harness.ledger.verdict();
-    assert_eq!(violated_rules(&verdict), ["lost"], "{verdict}");
-    assert!(verdict.lost.len() > 100, "{verdict}");
+    assert_eq!(verdict.violated_rules(), [Lost], "{verdict}");
+    assert!(verdict.count(Lost) > 100, "{verdict}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -72,8 +68,8 @@ async fn restored_old_timerlog_is_detected_as_duplicates() {
     harness.restart().await;
     harness.await_all_delivered().await;
     let verdict = harness.ledger.verdict();
-    assert_eq!(violated_rules(&verdict), ["duplicated"], "{verdict}");
-    assert!(verdict.duplicated.len() > 100, "{verdict}");
+    assert_eq!(verdict.violated_rules(), [Duplicate], "{verdict}");
+    assert!(verdict.count(Duplicate) > 100, "{verdict}");
 }
 
 // === Synthetic ledgers ===
@@ -99,7 +95,7 @@ fn with_body(command: &Command, body: Vec<u8>) -> Command {
 fn intact_on_time_delivery_is_not_a_violation() {
     for kind in [DelayKind::StartDeliverTime, DelayKind::TimerDelayMs, DelayKind::Level1] {
         let (ledger, plan) = ledger_with_held(kind);
-        assert_eq!(violated_rules(&ledger.verdict()), ["lost"]);
+        assert_eq!(ledger.verdict().violated_rules(), [Lost]);
         ledger.record_arrival_at(&plan.delivered(plan.due_ms()), plan.due_ms(), 0);
         ledger.verdict().assert_clean();
     }
@@ -110,14 +106,14 @@ fn detects_delivery_one_millisecond_early() {
     for kind in [DelayKind::StartDeliverTime, DelayKind::TimerDelaySec, DelayKind::Level1] {
         let (ledger, plan) = ledger_with_held(kind);
         ledger.record_arrival_at(&plan.delivered(plan.due_ms()), plan.due_ms() - 1, 0);
-        assert_eq!(violated_rules(&ledger.verdict()), ["early"]);
+        assert_eq!(ledger.verdict().violated_rules(), [Early]);
     }
     // The rule also applies to a message that was never acknowledged.
     let ledger = Ledger::new(8);
     let plan = std::iter::repeat_with(|| ledger.next(1)).find(|plan| plan.kind != DelayKind::Plain);
     let plan = plan.unwrap();
     ledger.record_arrival_at(&plan.delivered(plan.due_ms()), plan.due_ms() - 1, 0);
-    assert_eq!(violated_rules(&ledger.verdict()), ["early"]);
+    assert_eq!(ledger.verdict().violated_rules(), [Early]);
 }
 
 #[test]
@@ -132,7 +128,7 @@ fn detects_altered_message() {
     for altered in [with_body(&good, longer), other, plan.request()] {
         let (ledger, plan) = ledger_with_held(DelayKind::TimerDelayMs);
         ledger.record_arrival_at(&altered, plan.due_ms(), 0);
-        assert_eq!(violated_rules(&ledger.verdict()), ["altered"]);
+        assert_eq!(ledger.verdict().violated_rules(), [Altered]);
     }
 }
 
@@ -141,7 +137,7 @@ fn detects_message_that_was_never_sent() {
     let ledger = Ledger::new(7);
     let unsent = MessagePlan::new(8, 0, ledger.clock.wall_ms());
     ledger.record_arrival_at(&unsent.delivered(unsent.due_ms()), unsent.due_ms(), 0);
-    assert_eq!(violated_rules(&ledger.verdict()), ["unexpected"]);
+    assert_eq!(ledger.verdict().violated_rules(), [NeverSent]);
 }
 
 #[test]
@@ -149,13 +145,13 @@ fn allows_duplicate_only_if_unrecorded_at_kill() {
     const RESPONSE_DELAY_MS: i64 = 10;
     let recorded_ms = RESPONSE_DELAY_MS + MAX_RECORD_DELAY_MS + SLACK_MS;
     for (kill_after_ms, expected) in [
-        (None, &["duplicated"][..]),
-        (Some(-SLACK_MS - 1), &["duplicated"]),
+        (None, &[Duplicate][..]),
+        (Some(-SLACK_MS - 1), &[Duplicate]),
         (Some(0), &[]),
         (Some(recorded_ms), &[]),
-        (Some(recorded_ms + 1), &["duplicated"]),
+        (Some(recorded_ms + 1), &[Duplicate]),
         // The kill comes after the second delivery.
-        (Some(5_001), &["duplicated"]),
+        (Some(5_001), &[Duplicate]),
     ] {
         let (ledger, plan) = ledger_with_held(DelayKind::StartDeliverTime);
         let due_ms = plan.due_ms();
@@ -164,7 +160,7 @@ fn allows_duplicate_only_if_unrecorded_at_kill() {
         }
         ledger.record_arrival_at(&plan.delivered(plan.due_ms()), due_ms, RESPONSE_DELAY_MS);
         ledger.record_arrival_at(&plan.delivered(plan.due_ms()), due_ms + 5_000, 0);
-        assert_eq!(violated_rules(&ledger.verdict()), expected, "{kill_after_ms:?}");
+        assert_eq!(ledger.verdict().violated_rules(), expected, "{kill_after_ms:?}");
     }
 }
 
@@ -174,7 +170,7 @@ fn detects_consistently_late_completion_records() {
     let limit_ms = MAX_RECORD_DELAY_MS + MEDIAN_SLACK_MS;
     let (kills, few) = (2 * MIN_KILLS_FOR_MEDIAN, MIN_KILLS_FOR_MEDIAN - 1);
     for (kills, late, expected) in [
-        (kills, kills / 2, &["duplicated"][..]),
+        (kills, kills / 2, &[Duplicate][..]),
         // Occasional stalls, each of which delays all records before one kill.
         (kills, kills / 2 - 1, &[]),
         (few, few, &[]),
@@ -193,21 +189,21 @@ fn detects_consistently_late_completion_records() {
             }
             ledger.record_kill_at(kill_ms, Some(1));
         }
-        assert_eq!(violated_rules(&ledger.verdict()), expected, "{late} of {kills}");
+        assert_eq!(ledger.verdict().violated_rules(), expected, "{late} of {kills}");
     }
 }
 
 #[test]
 fn allows_duplicate_when_timerlog_was_stalled() {
     // Kill a run with an unacknowledged send, a different run, and a proxy that is starting.
-    for (run, expected) in [(Some(1), &[][..]), (Some(2), &["duplicated"]), (None, &[])] {
+    for (run, expected) in [(Some(1), &[][..]), (Some(2), &[Duplicate]), (None, &[])] {
         let (ledger, plan) = ledger_with_held(DelayKind::StartDeliverTime);
         let due_ms = plan.due_ms();
         ledger.next_due_at(1, due_ms);
         ledger.record_arrival_at(&plan.delivered(plan.due_ms()), due_ms, 0);
         ledger.record_kill_at(due_ms + 5_000, run);
         ledger.record_arrival_at(&plan.delivered(plan.due_ms()), due_ms + 6_000, 0);
-        assert_eq!(violated_rules(&ledger.verdict()), expected, "{run:?}");
+        assert_eq!(ledger.verdict().violated_rules(), expected, "{run:?}");
     }
     // A later acknowledged send proves that the completion record was written too.
     let (ledger, plan) = ledger_with_held(DelayKind::StartDeliverTime);
@@ -218,7 +214,7 @@ fn allows_duplicate_when_timerlog_was_stalled() {
     ledger.record_response(later.number, SendOutcome::Held);
     ledger.record_kill_at(sent_ms + 5_000, Some(1));
     ledger.record_arrival_at(&plan.delivered(plan.due_ms()), sent_ms + 6_000, 0);
-    assert!(violated_rules(&ledger.verdict()).contains(&"duplicated"));
+    assert!(ledger.verdict().violated_rules().contains(&Duplicate));
 }
 
 #[test]
@@ -230,5 +226,5 @@ fn detects_duplicate_of_relayed_message() {
     ledger.record_arrival_at(&plan.delivered(plan.due_ms()), plan.due_ms(), 0);
     ledger.verdict().assert_clean();
     ledger.record_arrival_at(&plan.delivered(plan.due_ms()), plan.due_ms() + 100, 0);
-    assert_eq!(violated_rules(&ledger.verdict()), ["duplicated"]);
+    assert_eq!(ledger.verdict().violated_rules(), [Duplicate]);
 }

@@ -5,6 +5,7 @@ use crate::harness::{Harness, broker_endpoint};
 use crate::load::classify_response;
 use crate::message_generator::TOPICS;
 use crate::support::client::RawClient;
+use crate::support::report::Violation;
 use crate::support::seed::seed;
 
 const SHUTDOWNS: usize = 5;
@@ -54,7 +55,7 @@ async fn shutdown_during_a_burst_causes_no_loss_or_duplicates() {
     harness.stop();
     let before = harness.ledger.verdict();
     assert!(
-        before.arrivals > 0 && before.lost.len() > BURST_SIZE * 5 / 8,
+        before.arrivals > 0 && before.count(Violation::Lost) > BURST_SIZE * 5 / 8,
         "the shutdown must interrupt the burst: {before}"
     );
 

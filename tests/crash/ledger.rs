@@ -7,7 +7,7 @@
 //! Duplicates are also allowed if the proxy was killed during startup, or while the timerlog was
 //! stalled in a sync and could not write completions. Unacknowledged sends reveal such a stall.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Mutex, MutexGuard};
 
@@ -20,7 +20,9 @@ use rocketmq_timer_proxy::remoting::properties::{PROPERTY_END, Properties, name}
 use rocketmq_timer_proxy::remoting::send::SendField;
 
 use crate::message_generator::{DelayKind, MessagePlan};
+use crate::support::ledger::{Audit, DueTimes, Expected, Promise};
 use crate::support::peer::ReceivedRequest;
+use crate::support::report::{Report, Violation};
 
 /// The maximum time until a completion is written to the timerlog (P7).
 pub(crate) const MAX_RECORD_DELAY_MS: i64 = 5;
@@ -31,7 +33,6 @@ pub(crate) const SLACK_MS: i64 = 1_000;
 pub(crate) const MEDIAN_SLACK_MS: i64 = 250;
 /// The median is checked only if at least this many kills caused duplicates.
 pub(crate) const MIN_KILLS_FOR_MEDIAN: usize = 8;
-const MAX_EXAMPLES: usize = 5;
 
 /// The sends, deliveries and kills of one test.
 pub(crate) struct Ledger {
@@ -44,7 +45,8 @@ pub(crate) struct Ledger {
 struct LedgerState {
     entries: Vec<LedgerEntry>,
     kills: Vec<Kill>,
-    unexpected: Vec<String>,
+    /// With their unique keys.
+    arrivals: Vec<(String, Arrival)>,
 }
 
 struct LedgerEntry {
@@ -53,7 +55,6 @@ struct LedgerEntry {
     run: usize,
     outcome: Option<SendOutcome>,
     responded_ms: EpochMs,
-    arrivals: Vec<Arrival>,
     altered: Option<String>,
 }
 
@@ -101,13 +102,9 @@ pub(crate) struct Verdict {
     /// For each kill time, how long before it the broker had responded to each duplicated message.
     /// Negative if the response came after the kill.
     ages_ms: BTreeMap<EpochMs, Vec<i64>>,
-    pub(crate) lost: Vec<String>,
-    pub(crate) early: Vec<String>,
-    pub(crate) altered: Vec<String>,
-    /// Duplicates that P7 does not allow.
-    pub(crate) duplicated: Vec<String>,
-    /// Messages that were delivered but never sent.
-    pub(crate) unexpected: Vec<String>,
+    /// From [`LedgerState::kills`].
+    kills: Vec<(EpochMs, EpochMs)>,
+    report: Report,
 }
 
 impl Ledger {
@@ -139,7 +136,6 @@ impl Ledger {
             run,
             outcome: None,
             responded_ms: 0,
-            arrivals: Vec::new(),
             altered: None,
         });
         plan
@@ -186,13 +182,11 @@ impl Ledger {
         let key = Properties::new(&properties).get(name::UNIQ_KEY).unwrap_or_default();
         let key = String::from_utf8_lossy(key);
         let mut state = self.lock();
+        let arrival = Arrival { at_ms, responded_ms: at_ms + response_delay_ms };
+        state.arrivals.push((key.to_string(), arrival));
         let entry = MessagePlan::parse_number(self.seed, &key)
             .and_then(|number| state.entries.get_mut(usize::try_from(number).ok()?));
-        let Some(entry) = entry else {
-            state.unexpected.push(format!("{key:?} at {at_ms}"));
-            return;
-        };
-        entry.arrivals.push(Arrival { at_ms, responded_ms: at_ms + response_delay_ms });
+        let Some(entry) = entry else { return };
         let earliest = entry.plan.due_ms();
         let reported = Properties::new(&properties).get("DUE_TIMESTAMP");
         let reported = reported.and_then(|due| std::str::from_utf8(due).ok()?.parse().ok());
@@ -222,11 +216,15 @@ impl Ledger {
 
     pub(crate) fn verdict(&self) -> Verdict {
         let state = self.lock();
-        let mut verdict = Verdict { unexpected: state.unexpected.clone(), ..Verdict::default() };
-        let kills = state.kills();
-        for entry in &state.entries {
-            verdict.add(entry, &kills);
+        let mut audit = Audit::new();
+        for (key, arrival) in &state.arrivals {
+            audit.add_arrival(key, arrival.at_ms, *arrival);
         }
+        let mut verdict = Verdict { kills: state.kills(), ..Verdict::default() };
+        for entry in &state.entries {
+            verdict.add(entry, &mut audit);
+        }
+        audit.check_nothing_else_arrived(&mut verdict.report);
         verdict.check_median_age();
         verdict
     }
@@ -267,27 +265,20 @@ impl LedgerState {
 impl Verdict {
     /// Panics if any rule is violated.
     pub(crate) fn assert_clean(&self) {
-        let violations = self.violations();
-        assert!(violations.is_empty(), "{self}\n{violations:#?}");
+        let (violations, kills) = (self.report.summary(), &self.kills);
+        assert!(
+            violations.is_empty(),
+            "{self}\n{violations:#?}\nkills (time, recorded until): {kills:?}"
+        );
     }
 
-    /// The number of violations and some examples, by rule.
-    pub(crate) fn violations(&self) -> BTreeMap<&'static str, Vec<String>> {
-        let rules = [
-            ("lost", &self.lost),
-            ("early", &self.early),
-            ("altered", &self.altered),
-            ("duplicated", &self.duplicated),
-            ("unexpected", &self.unexpected),
-        ];
-        let broken = rules.into_iter().filter(|(_, found)| !found.is_empty());
-        broken
-            .map(|(rule, found)| {
-                let mut examples = vec![format!("{} messages", found.len())];
-                examples.extend(found.iter().take(MAX_EXAMPLES).cloned());
-                (rule, examples)
-            })
-            .collect()
+    /// The kinds of violations that have occurred.
+    pub(crate) fn violated_rules(&self) -> Vec<Violation> {
+        BTreeSet::from_iter(self.report.kinds()).into_iter().collect()
+    }
+
+    pub(crate) fn count(&self, violation: Violation) -> usize {
+        self.report.violations.iter().filter(|(kind, _)| *kind == violation).count()
     }
 
     /// Detects completion records that are late consistently rather than because of one stall.
@@ -299,70 +290,62 @@ impl Verdict {
             && age > MAX_RECORD_DELAY_MS + MEDIAN_SLACK_MS
         {
             let kills = medians_ms.len();
-            self.duplicated.push(format!(
+            let details = format!(
                 "half of {kills} kills duplicated messages that the broker had confirmed at least \
                  {age} ms earlier"
-            ));
+            );
+            self.report.add(Violation::Duplicate, details);
         }
     }
 
-    /// Checks one message. `kills` comes from [`LedgerState::kills`].
-    fn add(&mut self, entry: &LedgerEntry, kills: &[(EpochMs, EpochMs)]) {
+    /// Checks one message, and adds it to the totals.
+    fn add(&mut self, entry: &LedgerEntry, audit: &mut Audit<Arrival>) {
+        let LedgerEntry { plan, outcome, .. } = entry;
+        let description = format!("{} ({:?}, {outcome:?})", plan.key(), plan.kind);
+        if let Some(difference) = &entry.altered {
+            self.report.add(Violation::Altered, format!("{description}: {difference}"));
+        }
+        let is_acknowledged = matches!(outcome, Some(SendOutcome::Held | SendOutcome::Relayed));
+        let due = DueTimes::at(plan.due_ms());
+        let expected = Expected::new(&plan.key(), Promise::of_send(is_acknowledged), &due)
+            .described_as(description);
+        let arrivals = audit.check(expected, &mut self.report, |repeated, again| {
+            // The proxy never resends a relayed message.
+            if plan.kind == DelayKind::Plain || *outcome == Some(SendOutcome::Relayed) {
+                return None;
+            }
+            let kill_ms = repeated.kill_that_explains(again, &self.kills)?;
+            self.allowed_duplicates += 1;
+            self.ages_ms.entry(kill_ms).or_default().push(kill_ms - repeated.responded_ms);
+            Some("unrecorded at a kill")
+        });
+
         self.sent += 1;
-        match entry.outcome {
+        match outcome {
             Some(SendOutcome::Held) => self.held += 1,
             Some(SendOutcome::Relayed) => self.relayed += 1,
             Some(SendOutcome::Rejected(_)) => self.rejected += 1,
             None => {
                 self.unacknowledged += 1;
-                self.unacknowledged_delivered += usize::from(!entry.arrivals.is_empty());
+                self.unacknowledged_delivered += usize::from(!arrivals.is_empty());
             }
         }
-        self.arrivals += entry.arrivals.len();
-        let MessagePlan { kind, .. } = entry.plan;
-        let (key, due_ms) = (entry.plan.key(), entry.plan.due_ms());
-        let acknowledged = matches!(entry.outcome, Some(SendOutcome::Held | SendOutcome::Relayed));
-        if acknowledged && entry.arrivals.is_empty() {
-            self.lost.push(format!("{key} {kind:?} due {due_ms} {:?}", entry.outcome));
-        }
-        for arrival in &entry.arrivals {
-            let early = due_ms - arrival.at_ms;
-            if early > 0 {
-                self.early.push(format!("{key} {kind:?} due {due_ms}, {early} ms early"));
-            }
-            let risky = kills.iter().any(|kill| arrival.may_be_unrecorded_at(*kill));
-            self.at_risk += usize::from(risky);
-        }
-        if let Some(difference) = &entry.altered {
-            self.altered.push(format!("{key} {kind:?}: {difference}"));
-        }
-        // The proxy never resends a relayed message.
-        let may_repeat = kind != DelayKind::Plain && entry.outcome != Some(SendOutcome::Relayed);
-        for pair in entry.arrivals.windows(2) {
-            let [first, again] = pair else { continue };
-            let kills = kills.iter().filter(|(at_ms, _)| *at_ms <= again.at_ms);
-            let causes = kills.clone().filter(|kill| first.may_be_unrecorded_at(**kill));
-            // If several kills could explain the duplicate, choose the closest in time.
-            let cause = causes.min_by_key(|(at_ms, _)| (at_ms - first.responded_ms).abs());
-            match cause.filter(|_| may_repeat) {
-                Some((at_ms, _)) => {
-                    self.allowed_duplicates += 1;
-                    self.ages_ms.entry(*at_ms).or_default().push(at_ms - first.responded_ms);
-                }
-                None => self.duplicated.push(format!(
-                    "{key} {kind:?} due {due_ms} {:?}, delivered at {} and {}, kills (time, \
-                     recorded until) {:?}",
-                    entry.outcome,
-                    first.at_ms,
-                    again.at_ms,
-                    kills.filter(|(at_ms, _)| *at_ms >= first.at_ms).collect::<Vec<_>>()
-                )),
-            }
+        self.arrivals += arrivals.len();
+        for arrival in arrivals {
+            let is_at_risk = self.kills.iter().any(|kill| arrival.may_be_unrecorded_at(*kill));
+            self.at_risk += usize::from(is_at_risk);
         }
     }
 }
 
 impl Arrival {
+    /// The time of the kill that permits `again` to repeat this delivery. Of several, the closest.
+    fn kill_that_explains(&self, again: Self, kills: &[(EpochMs, EpochMs)]) -> Option<EpochMs> {
+        let earlier = kills.iter().filter(|(at_ms, _)| *at_ms <= again.at_ms);
+        let causes = earlier.filter(|kill| self.may_be_unrecorded_at(**kill));
+        causes.map(|(at_ms, _)| *at_ms).min_by_key(|at_ms| (at_ms - self.responded_ms).abs())
+    }
+
     /// Whether this delivery may have been unrecorded at the kill. It can arrive after the kill,
     /// because the kernel still sends what the proxy wrote to the socket.
     fn may_be_unrecorded_at(&self, (at_ms, recorded_until): (EpochMs, EpochMs)) -> bool {

@@ -16,6 +16,7 @@ use crate::message_generator::DelayKind;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 use crate::support::process::ProxyProcess;
+use crate::support::report::Violation;
 use crate::support::route::Routes;
 
 async fn unused_address() -> SocketAddr {
@@ -80,7 +81,7 @@ async fn first_start_with_cluster_down_serves_once_it_is_up() {
     let mut client = RawClient::connect_when_open(endpoint).await;
     hold_one(&mut client, &ledger).await;
     poll_until("readiness", async || failed_ready_checks(&proxy).await.is_empty()).await;
-    broker.until("the held message", |_| ledger.verdict().lost.is_empty()).await;
+    broker.until("the held message", |_| ledger.verdict().count(Violation::Lost) == 0).await;
     ledger.verdict().assert_clean();
 }
 
@@ -96,7 +97,7 @@ async fn held_messages_wait_for_a_cluster_that_is_down() {
     harness.name_server.stop().await;
     harness.broker.stop().await;
     let pending = harness.ledger.verdict();
-    assert!(!pending.lost.is_empty(), "some messages must still be pending: {pending}");
+    assert!(pending.count(Violation::Lost) > 0, "some messages must still be pending: {pending}");
 
     harness.proxy.spawn();
     harness.proxy.await_ready();

@@ -4,7 +4,7 @@ use super::transactions::transaction;
 use super::{Context, DELAY_MS};
 use crate::child_guard::{now_ms, poll_until};
 use crate::driver::Send;
-use crate::ledger::{Due, Ledger, Promise};
+use crate::ledger::{Due, Ledger};
 use crate::results::Outcome;
 use crate::timeout;
 
@@ -53,7 +53,7 @@ pub(super) fn beside_other_traffic(context: &Context<'_>, ledger: &mut Ledger<'_
         let sent = load.stop().sent;
         assert!(sent > 0, "no {prefix}was sent beside the burst");
         for number in 0..sent {
-            ledger.promise(&format!("{prefix}{number}"), Promise::Arrives(0));
+            ledger.expect(&format!("{prefix}{number}"), 0);
         }
     }
     // The producers stay for the check-backs of their transactions.

@@ -1,7 +1,7 @@
 //! A second proxy, with a journal, loses its disk.
 
 use super::{Context, DELAY_MS, HOUR_MS, flush, hold};
-use crate::ledger::{Ledger, Promise};
+use crate::ledger::Ledger;
 use crate::proxy::Proxy;
 use crate::results::Outcome;
 use crate::stock::JOURNAL_NAME;
@@ -23,13 +23,13 @@ pub(super) fn recovery_on_an_empty_disk(context: &Context<'_>, ledger: &mut Ledg
         hold(ledger, &producer, "soon", DELAY_MS);
     }
     proxy.cancel(&cancelled.path());
-    ledger.promise(&cancelled.body, Promise::Never);
+    ledger.forbid(&cancelled.body);
 
     proxy.lose_disk();
     await_ownership(&proxy);
     for receipt in pending {
         let due_ms = proxy.reschedule(&receipt.path(), 1, DELAY_MS);
-        ledger.promise(&receipt.body, Promise::Arrives(due_ms));
+        ledger.expect(&receipt.body, due_ms);
     }
     // If the cancelled message had come back, this would deliver it.
     proxy.command(&["reschedule", &cancelled.sent.result().msg_id, "--due=0s"]);

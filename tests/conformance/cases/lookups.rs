@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{Context, DELAY_MS, HOUR_MS, flush, hold};
 use crate::child_guard::poll_until;
 use crate::driver::Send;
-use crate::ledger::{Due, Ledger, Promise, Receipt};
+use crate::ledger::{Due, Ledger, Receipt};
 use crate::results::Outcome;
 use crate::stock::PROBE_TOPIC;
 use crate::timeout;
@@ -24,7 +24,7 @@ pub(super) fn before_and_after_delivery(context: &Context<'_>, ledger: &mut Ledg
     state_is("pending");
 
     let due_ms = context.proxy.reschedule(&receipt.path(), 1, DELAY_MS);
-    ledger.promise(&receipt.body, Promise::Arrives(due_ms));
+    ledger.expect(&receipt.body, due_ms);
     ledger.settle();
     let stored = ledger.find(&receipt.body).expect("the rescheduled message arrives");
     state_is("delivered");
@@ -100,7 +100,7 @@ pub(super) fn cancels(context: &Context<'_>, ledger: &mut Ledger<'_>) -> Outcome
     };
     let cancelling_send = ledger.send(producer, "cancelling", Due::After(DELAY_MS), build);
     for receipt in cancelled.iter().chain([&cancelling_send]) {
-        ledger.promise(&receipt.body, Promise::Never);
+        ledger.forbid(&receipt.body);
     }
     proxy.api("DELETE", &pause, "");
     flush(ledger, producer);

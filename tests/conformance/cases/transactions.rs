@@ -3,7 +3,7 @@
 use super::sends::timer_properties;
 use super::{Context, DELAY_MS, flush};
 use crate::driver::Send;
-use crate::ledger::{Due, Ledger, Promise, rejection};
+use crate::ledger::{Due, Ledger, rejection};
 use crate::results::Outcome;
 
 const MESSAGE_ILLEGAL: i32 = 13;
@@ -20,7 +20,7 @@ pub(super) fn commit_and_rollback(context: &Context<'_>, ledger: &mut Ledger<'_>
         for (name, value, due) in timer_properties().into_iter().chain([plain]) {
             let build = |send| transaction(send, end, end).property(name, value);
             match ledger.try_send(context.producer, &format!("{end} {name}"), due, build) {
-                Ok(receipt) if end == "rollback" => ledger.promise(&receipt.body, Promise::Never),
+                Ok(receipt) if end == "rollback" => ledger.forbid(&receipt.body),
                 Ok(_) => {}
                 Err(sent) => {
                     // Without check-backs, a commit that the proxy fails to hold is never repeated.
@@ -46,7 +46,7 @@ pub(super) fn check_backs(context: &Context<'_>, ledger: &mut Ledger<'_>) -> Out
                 |send| transaction(send, "unknown", end).property("TIMER_DELAY_MS", delay_ms);
             let receipt = ledger.send(context.producer, end, Due::After(delay_ms), build);
             if end == "rollback" {
-                ledger.promise(&receipt.body, Promise::Never);
+                ledger.forbid(&receipt.body);
             }
         }
     }

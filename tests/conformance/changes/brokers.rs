@@ -8,7 +8,7 @@ use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::{BROKER_NAME, route};
 use crate::combination::Combination;
 use crate::fixture::{Fixture, Java};
-use crate::ledger::{Due, Ledger, Promise};
+use crate::ledger::{Due, Ledger};
 use crate::proxy::Proxy;
 use crate::stock::Plan;
 use crate::timeout;
@@ -60,7 +60,7 @@ fn drain(remove_permission: impl Fn(&Fixture<'_>)) {
     let mut dues_ms = Vec::new();
     for (receipt, delay_ms) in receipts.iter().zip(delays_ms) {
         let due_ms = proxy.reschedule(&receipt.path(), 1, delay_ms);
-        ledger.promise(&receipt.body, Promise::Arrives(due_ms));
+        ledger.expect(&receipt.body, due_ms);
         dues_ms.push(due_ms);
     }
     ledger.audit();
@@ -83,7 +83,7 @@ fn a_renamed_broker_with_the_same_store_gets_its_messages() {
     fixture.stock.restart(&format!("brokerName={NEW_NAME}"));
     await_new_name(&fixture, &proxy);
     let mut ledger = Ledger::new(&fixture, TOPIC);
-    ledger.promise(&receipt.body, Promise::Arrives(proxy.reschedule(&receipt.path(), 1, 1_000)));
+    ledger.expect(&receipt.body, proxy.reschedule(&receipt.path(), 1, 1_000));
     let violations = ledger.violations();
     assert!(violations.is_empty(), "{violations:?}\n{}", proxy.command(&["status"]).text);
 }
@@ -131,7 +131,7 @@ fn replace_broker(before_due: impl Fn(&Fixture<'_>, &Proxy)) {
         names_remedy.then_some(())
     });
 
-    ledger.promise(&receipt.body, Promise::Arrives(due_ms.max(now_ms())));
+    ledger.expect(&receipt.body, due_ms.max(now_ms()));
     let output = proxy.command(&["redirect", BROKER_NAME, NEW_NAME]);
     assert!(output.succeeded, "{output:?}");
     ledger.audit();
@@ -167,7 +167,7 @@ fn an_import_into_a_cluster_with_other_names_follows_redirects() {
 
     let due_ms = proxy.reschedule(&receipt.path(), 1, 2_000);
     let mut ledger = Ledger::new(&new, TOPIC);
-    ledger.promise(&receipt.body, Promise::Arrives(due_ms));
+    ledger.expect(&receipt.body, due_ms);
     ledger.audit();
     assert_eq!(ledger.delayed_by_broker(), 0);
 

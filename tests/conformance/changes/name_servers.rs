@@ -12,7 +12,7 @@ use crate::child_guard::poll_until;
 use crate::cluster::{BROKER_NAME, exchange, route, start_namesrv};
 use crate::driver::{Producer, Send};
 use crate::fixture::Java;
-use crate::ledger::{Ledger, Promise};
+use crate::ledger::Ledger;
 use crate::proxy::Proxy;
 use crate::stock::{PROBE_TOPIC, options};
 use crate::timeout;
@@ -73,7 +73,7 @@ fn the_proxy_follows_an_address_server() {
     poll_until(STOCK_INTERVAL + timeout(), describe, || is_listed(proxy.namesrv()).then_some(()));
     hold(&mut ledger, &fixture.producer(proxy.namesrv()), "after", 2_000);
     let due_ms = proxy.reschedule(&before.path(), 1, 2_000);
-    ledger.promise(&before.body, Promise::Arrives(due_ms));
+    ledger.expect(&before.body, due_ms);
     ledger.audit();
 }
 

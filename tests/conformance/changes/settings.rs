@@ -6,7 +6,7 @@ use crate::child_guard::poll_until;
 use crate::combination::Combination;
 use crate::driver::{Producer, Send};
 use crate::fixture::{Fixture, Java};
-use crate::ledger::{Due, Ledger, Promise};
+use crate::ledger::{Due, Ledger};
 use crate::stock::Plan;
 use crate::timeout;
 
@@ -36,7 +36,7 @@ fn the_delay_levels_of_the_broker_apply() {
     let tomorrow = send_level(19, 24 * HOUR_MS);
     send_level(1, 4_000);
     send_level(20, 6_000);
-    ledger.promise(&tomorrow.body, Promise::Never);
+    ledger.forbid(&tomorrow.body);
     ledger.audit();
 }
 

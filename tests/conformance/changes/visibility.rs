@@ -5,7 +5,7 @@ use crate::cases::{HOUR_MS, hold};
 use crate::combination::Combination;
 use crate::driver::Send;
 use crate::fixture::Java;
-use crate::ledger::{Due, Ledger, Promise};
+use crate::ledger::{Due, Ledger};
 use crate::matrix;
 
 /// Each differs from its default. They are independent, so one broker has them all.
@@ -57,7 +57,7 @@ fn visibility_delay_of_a_half_message_loses_no_commit() {
         let cancel = named(Send::new(TOPIC, "cancel")).property("SCHEDULE_MODE", "cancel");
         assert!(producer.send(&cancel).acknowledged);
         proxy.await_api("GET", "stats", "", |stats| stats["pending"] == 0);
-        ledger.promise(&receipt.body, Promise::Never);
+        ledger.forbid(&receipt.body);
     }
     hold(&mut ledger, &producer, "last", 1_000);
     ledger.audit();

@@ -94,7 +94,7 @@ fn run(start: fn(&[&str]) -> ReplicaGroup, faults: impl FnOnce(&mut Scenario<'_>
     let missing = || proxied.missing(&reader.received());
     let lost = || format!("acknowledged messages to be consumed: {:?}", missing());
     poll_until(RECOVERY_TIMEOUT, lost, || missing().is_empty().then_some(()));
-    proxied.assert_none_early(&reader.received());
+    proxied.audit(&reader.received());
     println!("{}; {}", proxied.summary(), direct.summary());
 }
 

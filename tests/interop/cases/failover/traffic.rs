@@ -1,4 +1,4 @@
-//! A producer and a consumer on one topic, and a ledger of the acknowledged messages.
+//! A producer and a consumer on one topic, and what the responses have promised.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -6,6 +6,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use serde_json::json;
+use test_support::ledger::{Audit, DueTimes, Expected, Promise};
+use test_support::report::{Report, Violation};
 
 use crate::child_guard::now_ms;
 use crate::cluster::replicated::QUEUES;
@@ -30,8 +32,8 @@ pub(super) struct Traffic<'a> {
     driver: &'a Driver,
     producer: Producer<'a>,
     kinds: [Kind; 3],
-    /// Bodies of the acknowledged messages.
-    acknowledged: Mutex<BTreeSet<String>>,
+    /// By body.
+    sent: Mutex<BTreeMap<String, (Promise, DueTimes)>>,
 }
 
 /// The clients' heartbeat and route refresh interval. `tests/run.sh interop` sets the stock 30 s.
@@ -54,7 +56,7 @@ impl<'a> Traffic<'a> {
         });
         let consumer = Consumer::start_with(driver, namesrv, topic, &options);
         let producer = Producer::start_with(driver, namesrv, &options);
-        Self { topic, consumer, driver, producer, kinds, acknowledged: Mutex::default() }
+        Self { topic, consumer, driver, producer, kinds, sent: Mutex::default() }
     }
 
     /// Sends each kind of message in turn until the sender of `stop` is dropped.
@@ -86,8 +88,12 @@ impl<'a> Traffic<'a> {
                 send.with("mode", "transaction").property("TIMER_DELAY_MS", delay_ms)
             }
         };
-        if self.driver.finish(self.producer.begin(&send))["sendStatus"] == "SEND_OK" {
-            self.acknowledged.lock().unwrap().insert(body);
+        let response = self.driver.finish(self.producer.begin(&send));
+        // Two threads can send the same body in one millisecond.
+        let mut sent = self.sent.lock().unwrap();
+        let (promise, _) = sent.entry(body).or_insert((Promise::Open, DueTimes::at(due_ms)));
+        if response["sendStatus"] == "SEND_OK" {
+            promise.require_arrival();
         }
     }
 
@@ -109,7 +115,7 @@ impl<'a> Traffic<'a> {
     /// Whether a message of each kind that was sent after `since_ms` was acknowledged and consumed.
     pub(super) fn all_kinds_work(&self, since_ms: i64) -> bool {
         let mut received = self.received();
-        let acknowledged = self.acknowledged.lock().unwrap();
+        let acknowledged = self.acknowledged();
         received.retain(|m| m.born_timestamp >= since_ms && acknowledged.contains(body(m)));
         self.kinds.iter().all(|kind| received.iter().any(|m| is_kind(body(m), *kind)))
     }
@@ -124,18 +130,27 @@ impl<'a> Traffic<'a> {
         let received = self.received();
         let consumed: BTreeSet<_> = received.iter().map(position).collect();
         let at_consumed_offsets = stored.iter().filter(|it| consumed.contains(&position(it)));
-        let mut missing = self.acknowledged.lock().unwrap().clone();
-        for message in received.iter().chain(at_consumed_offsets) {
-            missing.remove(body(message));
-        }
+        let audit = audit_of(received.iter().chain(at_consumed_offsets));
+        let mut missing = self.acknowledged();
+        missing.retain(|body| audit.is_missing(body, Promise::Arrives));
         missing
     }
 
-    pub(super) fn assert_none_early(&self, stored: &[Message]) {
-        for message in self.received().iter().chain(stored) {
-            let due_ms: i64 = message.properties["due"].parse().unwrap();
-            assert!(message.store_timestamp >= due_ms, "stored early: {message:?}");
+    /// Checks the messages that the consumer has received, and those of the current master.
+    pub(super) fn audit(&self, stored: &[Message]) {
+        let received = self.received();
+        let (mut audit, mut report) = (audit_of(received.iter().chain(stored)), Report::default());
+        for (body, (promise, due)) in self.sent.lock().unwrap().iter() {
+            let expected = Expected::new(body, *promise, due);
+            for copy in audit.check(expected, &mut report, |_, _| Some("a failover or two readers"))
+            {
+                if copy.properties["due"] != due.earliest().to_string() {
+                    report.add(Violation::Altered, format!("{copy:?}"));
+                }
+            }
         }
+        audit.check_nothing_else_arrived(&mut report);
+        assert!(report.violations.is_empty(), "{:#?}", report.summary());
     }
 
     pub(super) fn summary(&self) -> String {
@@ -143,13 +158,28 @@ impl<'a> Traffic<'a> {
         let copies: BTreeSet<_> = received.iter().map(|m| (m.queue_id, m.queue_offset)).collect();
         let distinct: BTreeSet<_> = received.iter().map(body).collect();
         let duplicates = copies.len().saturating_sub(distinct.len());
-        let acknowledged = self.acknowledged.lock().unwrap().len();
+        let acknowledged = self.acknowledged().len();
         format!("{}: {acknowledged} acknowledged, {duplicates} duplicates stored", self.topic)
+    }
+
+    /// The bodies of the acknowledged messages.
+    fn acknowledged(&self) -> BTreeSet<String> {
+        let sent = self.sent.lock().unwrap();
+        let acknowledged = sent.iter().filter(|(_, (promise, _))| *promise == Promise::Arrives);
+        acknowledged.map(|(body, _)| body.clone()).collect()
     }
 
     fn received(&self) -> Vec<Message> {
         self.consumer.received()
     }
+}
+
+fn audit_of<'a>(messages: impl Iterator<Item = &'a Message>) -> Audit<&'a Message> {
+    let mut audit = Audit::new();
+    for message in messages {
+        audit.add_arrival(body(message), message.store_timestamp, message);
+    }
+    audit
 }
 
 fn body(message: &Message) -> &str {
