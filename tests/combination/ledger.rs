@@ -8,7 +8,8 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::RangeInclusive;
+
+use test_support::ledger::{DueTimes, Promise, outcome};
 
 use self::retries::Retry;
 use self::series::SeriesRequest;
@@ -35,19 +36,13 @@ pub(crate) struct Entry {
     /// The response code, if there was a response.
     pub(crate) code: Option<i32>,
     pub(crate) responded_ms: i64,
-    /// When the request that set the due time began.
-    pub(crate) scheduled_ms: i64,
-    /// Possible due times; empty without a delay. A relative delay starts between request and
-    /// response, and a reschedule with an unknown outcome adds an alternative.
-    pub(crate) due: Vec<RangeInclusive<i64>>,
+    pub(crate) due: DueTimes,
     /// When the proxy confirmed that it holds the message for its current due time.
     pub(crate) held_ms: Option<i64>,
-    pub(crate) rescheduled: bool,
-    pub(crate) cancelled: bool,
     /// An import held it again after it had completed. No later outcome covers the first delivery.
     pub(crate) restored: bool,
-    /// Why the message may be missing although it was acknowledged.
-    pub(crate) may_be_missing: Option<&'static str>,
+    /// What cancels and faults have left of an acknowledgement. [`Self::obligation`] adds the rest.
+    pub(crate) promise: Promise,
     pub(crate) transaction: TransactionState,
 }
 
@@ -72,33 +67,25 @@ pub(crate) struct TransactionState {
     pub(crate) may_be_relayed: bool,
 }
 
-/// Whether a message is to be delivered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Obligation {
-    Must,
-    May(&'static str),
-    MustNot(&'static str),
-}
-
 impl Entry {
-    pub(crate) fn obligation(&self) -> Obligation {
+    /// Whether the message is to be delivered.
+    pub(crate) fn obligation(&self) -> Promise {
         let transaction = &self.transaction;
+        let was_dropped = transaction.abandoned && !transaction.confirmed && !transaction.retrying;
         if self.unauthorized {
-            Obligation::MustNot("unauthorized")
+            Promise::Forbidden("unauthorized")
         } else if self.is_rejected() {
-            Obligation::MustNot("rejected")
-        } else if self.cancelled {
-            Obligation::MustNot("cancelled")
+            Promise::Forbidden("rejected")
+        } else if self.promise == Promise::Cancelled {
+            Promise::Cancelled
         } else if matches!(self.message, Message::Cancelling(_)) && !self.relayed {
-            Obligation::MustNot("a cancelling send")
+            Promise::Forbidden("a cancelling send")
         } else if self.kind == Kind::Half && transaction.decision != Some(Decision::Commit) {
-            Obligation::MustNot("not committed")
-        } else if self.code.is_none() {
-            Obligation::May("no response")
-        } else if transaction.abandoned && !transaction.confirmed && !transaction.retrying {
-            Obligation::May("the broker dropped the half message")
+            Promise::Forbidden("not committed")
+        } else if self.code.is_none() || was_dropped {
+            Promise::Open
         } else {
-            self.may_be_missing.map_or(Obligation::Must, Obligation::May)
+            self.promise
         }
     }
 
@@ -108,11 +95,7 @@ impl Entry {
 
     /// The earliest possible due time, or 0 without a delay.
     pub(crate) fn earliest_due(&self) -> i64 {
-        self.due.iter().map(|due| *due.start()).min().unwrap_or(0)
-    }
-
-    pub(crate) fn may_be_due_at(&self, time: i64) -> bool {
-        self.due.iter().any(|due| due.contains(&time))
+        self.due.earliest()
     }
 
     /// Records a confirmation. After the due time it proves nothing: the broker may have sent it.
@@ -120,25 +103,25 @@ impl Entry {
         self.held_ms = (!self.relayed && now + 1 < self.earliest_due()).then_some(now);
     }
 
-    pub(crate) fn confirm_cancel(&mut self) {
-        if self.restored {
-            self.may_be_missing = Some("cancelled after an import");
-        } else {
-            self.cancelled = true;
-        }
+    pub(crate) fn record_cancel(&mut self, outcome: &str) {
+        self.promise.record_cancel(self.for_all_copies(outcome));
+    }
+
+    /// What the outcome of a change says about all deliveries of the message.
+    pub(crate) fn for_all_copies<'a>(&self, outcome: &'a str) -> &'a str {
+        if self.restored { outcome::with_uncovered_copy(outcome) } else { outcome }
     }
 
     /// An import may have held the message again, with the due time that it once had.
     pub(crate) fn record_import(&mut self, due_ms: i64) {
         self.restored = true;
         self.held_ms = None;
-        self.scheduled_ms = 0;
-        self.due.push(due_ms..=due_ms);
+        self.due.allow_former(due_ms);
     }
 
     /// Whether the proxy certainly holds the message, and it is not yet due.
     pub(crate) fn is_pending(&self, now: i64) -> bool {
-        self.obligation() == Obligation::Must
+        self.obligation() == Promise::Arrives
             && self.held_ms.is_some()
             && now + 1 < self.earliest_due()
     }
@@ -200,7 +183,7 @@ impl Ledger {
             entry.transaction.retrying = false;
             entry.transaction.outlived_proxy |= entry.kind == Kind::Half && entry.held_ms.is_none();
             if entry.code == Some(UNCONFIRMED) {
-                entry.may_be_missing = Some("code 10 before a crash");
+                entry.promise.allow_loss();
             }
         }
     }
@@ -225,7 +208,7 @@ impl Ledger {
             entry.transaction.retrying = false;
             entry.transaction.orphaned = true;
             if entry.relayed && scheduled.iter().any(|key| key == entry.sent.key()) {
-                entry.may_be_missing = Some("scheduled at a replaced broker");
+                entry.promise.allow_loss();
             }
         }
     }

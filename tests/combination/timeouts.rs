@@ -1,7 +1,7 @@
 //! An application that schedules timeouts and cancels most of them. It runs beside the other steps
 //! of a scenario, on a topic of its own, in front of one proxy, a pair or a journal.
 //!
-//! Its messages need a ledger of their own: a unique key can belong to several sends, and there can
+//! Its messages have entries of their own: a unique key can belong to several sends, and there can
 //! be thousands.
 
 mod changes;
@@ -124,7 +124,7 @@ impl Timeouts {
             }
             for index in indexes {
                 self.timeouts[index].restored = true;
-                self.timeouts[index].allow_due(message.due_ms);
+                self.timeouts[index].due.allow_former(message.due_ms);
             }
         }
     }
@@ -143,11 +143,12 @@ impl Timeouts {
                 continue;
             }
             let indexes = self.with_key(row["uniqueKey"].as_str().unwrap());
-            if indexes.iter().all(|&index| due_ms < self.timeouts[index].earliest_due()) {
+            if indexes.iter().all(|&index| due_ms < self.timeouts[index].due.earliest()) {
                 self.report.add(Violation::WrongDueTime, format!("listed too early: {row}"));
             }
+            let now = at.clock.now();
             for index in indexes {
-                self.timeouts[index].allow_due(at.clock.now());
+                self.timeouts[index].due.allow(now..=now);
             }
             let path = format!("timers/{}", row["id"].as_str().unwrap());
             let response = at.endpoint.api("PATCH", &path, r#"{"due": "100ms"}"#);

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{Entry, Ledger, Obligation};
+use test_support::ledger::{Audit, Expected, Promise};
+
+use super::{Entry, Ledger};
 use crate::proxy::Timer;
 use crate::report::{Report, Violation};
 use crate::scenario::{Kind, Message, Property};
@@ -43,21 +45,32 @@ pub(crate) struct Evidence {
 
 impl Ledger {
     pub(crate) fn audit(&self, evidence: &Evidence, report: &mut Report) {
-        let mut first_copies = Vec::new();
-        for record in &evidence.delivered {
-            let Some(id) = self.id_of(record.key()) else {
-                report.add(Violation::ForbiddenEffect, format!("no client sent {record:?}"));
-                continue;
-            };
-            let entry = &self.entries[id];
-            if first_copies.iter().all(|&(other, _)| other != id) {
-                first_copies.push((id, record));
-            } else if !self.may_duplicate(entry) {
-                report.add(Violation::Duplicate, entry.to_string());
+        let mut audit = Audit::of_records(&evidence.delivered).with_clock(&self.clock);
+        for entry in &self.entries {
+            let expected = Expected::new(entry.sent.key(), entry.obligation(), &entry.due)
+                .described_as(entry.to_string());
+            let copies = audit.check(expected, report, |_, _| self.explain_duplicate(entry));
+            for record in &copies {
+                check_after_commit(entry, record, report);
+                self.check_intact(entry, record, report);
+                self.check_reported_due(entry, record, report);
             }
-            self.check_not_early(entry, record, report);
-            self.check_intact(entry, record, report);
-            self.check_reported_due(entry, record, report);
+            check_stored_on_ack(entry, &copies, report);
+            check_side_effects(entry, evidence, report);
+            count_coverage(entry, report);
+        }
+        audit.check_nothing_else_arrived(report);
+        self.check_order(&evidence.delivered, report);
+    }
+
+    fn check_order(&self, delivered: &[Record], report: &mut Report) {
+        let mut first_copies = Vec::new();
+        for record in delivered {
+            if let Some(id) = self.id_of(record.key())
+                && first_copies.iter().all(|&(other, _)| other != id)
+            {
+                first_copies.push((id, record));
+            }
         }
         for (position, &(first, record)) in first_copies.iter().enumerate() {
             for &(second, later) in &first_copies[position + 1..] {
@@ -69,29 +82,26 @@ impl Ledger {
                 }
             }
         }
-        for entry in &self.entries {
-            check_obligation(entry, evidence, report);
-            check_side_effects(entry, evidence, report);
-        }
     }
 
     /// The latest time that the proxy's clock had shown when the broker stored the message.
     fn reached_ms(&self, entry: &Entry, record: &Record) -> i64 {
-        self.clock.peak_between(entry.scheduled_ms, record.stored_ms)
+        entry.due.reached_ms(&self.clock, record.stored_ms)
     }
 
-    fn check_not_early(&self, entry: &Entry, record: &Record, report: &mut Report) {
-        let before_due_ms = entry.earliest_due() - self.reached_ms(entry, record);
-        let early_ms = before_due_ms.max(entry.transaction.decided_ms - record.stored_ms);
-        if early_ms > 0 {
-            report.add(Violation::Early, format!("{entry}: by {early_ms} ms"));
+    fn explain_duplicate(&self, entry: &Entry) -> Option<&'static str> {
+        let was_moved = entry.due.is_rescheduled() && entry.due.certain().is_some();
+        let was_held = entry.held_ms.is_some() || was_moved;
+        if self.responses_lost {
+            Some("a lost response")
+        } else if entry.restored {
+            Some("an import")
+        } else if entry.transaction.repeated && !was_held {
+            // A broker delivers once for each commit that reaches it.
+            Some("repeated commit")
+        } else {
+            None
         }
-    }
-
-    fn may_duplicate(&self, entry: &Entry) -> bool {
-        // A broker delivers once for each commit that reaches it.
-        let was_held = entry.held_ms.is_some() || (entry.rescheduled && entry.due.len() == 1);
-        self.responses_lost || entry.restored || (entry.transaction.repeated && !was_held)
     }
 
     /// Whether message `a`, first stored as `stored`, has to come before message `b`.
@@ -105,10 +115,12 @@ impl Ledger {
             let comparable = second.message == Message::Plain && !self.deliveries_rejected;
             return a < b && (!same_request || comparable);
         }
-        let ([due], [other_due]) = (&first.due[..], &second.due[..]) else { return false };
+        let (Some(due), Some(other_due)) = (first.due.certain(), second.due.certain()) else {
+            return false;
+        };
         let same_due = same_request
             && first.message == second.message
-            && !(first.rescheduled || second.rescheduled);
+            && !(first.due.is_rescheduled() || second.due.is_rescheduled());
         first.held_ms.is_some()
             && second.held_ms.is_some()
             && (due.end() < other_due.start() || (same_due && a < b))
@@ -164,7 +176,7 @@ impl Ledger {
             {
                 after.is_empty() || after == record.get(DUE_TIMESTAMP)
             }
-            "__STARTDELIVERTIME" if entry.rescheduled => {
+            "__STARTDELIVERTIME" if entry.due.is_rescheduled() => {
                 let proxy_ms = self.clock.peak_between(0, record.stored_ms);
                 let is_ahead = before.parse().is_ok_and(|time: i64| time > proxy_ms)
                     && !self.clock.was_set_back();
@@ -172,10 +184,10 @@ impl Ledger {
                 after.is_empty() || (after == before && may_stay)
             }
             // A 5.x broker would act on this in a half message or after a reschedule.
-            "TIMER_DELIVER_MS" if entry.rescheduled || entry.kind == Kind::Half => {
+            "TIMER_DELIVER_MS" if entry.due.is_rescheduled() || entry.kind == Kind::Half => {
                 after.is_empty()
                     || after == before
-                    || after.parse().is_ok_and(|time| entry.may_be_due_at(time))
+                    || after.parse().is_ok_and(|time| entry.due.contains(time))
             }
             _ => after == before,
         }
@@ -183,7 +195,10 @@ impl Ledger {
 
     fn check_reported_due(&self, entry: &Entry, record: &Record, report: &mut Report) {
         let Some((property, _)) = entry.message.delay().filter(|_| !entry.relayed) else { return };
-        if entry.rescheduled && self.may_duplicate(entry) && record.stored_ms < entry.scheduled_ms {
+        if entry.due.is_rescheduled()
+            && self.explain_duplicate(entry).is_some()
+            && record.stored_ms < entry.due.requested_ms()
+        {
             // The reschedule has moved a duplicate, and this copy had arrived before.
             return;
         }
@@ -194,11 +209,11 @@ impl Ledger {
         }
         let absolute = record.number(property.name()).filter(|_| property.is_absolute());
         match record.number(DUE_TIMESTAMP).or(absolute) {
-            Some(time) if entry.may_be_due_at(time) && time <= self.reached_ms(entry, record) => {
+            Some(time) if entry.due.contains(time) && time <= self.reached_ms(entry, record) => {
                 report.count("due times reported");
             }
             reported => {
-                let how = if entry.rescheduled { "rescheduled to" } else { "due at" };
+                let how = if entry.due.is_rescheduled() { "rescheduled to" } else { "due at" };
                 let details = format!("{entry}: {how} {:?}, reports {reported:?}", entry.due);
                 report.add(Violation::WrongDueTime, details);
             }
@@ -211,25 +226,29 @@ fn is_stored_on_ack(entry: &Entry) -> bool {
     entry.message == Message::Plain && entry.kind != Kind::Half && entry.code == Some(OK)
 }
 
-fn check_obligation(entry: &Entry, evidence: &Evidence, report: &mut Report) {
-    let delivered = evidence.delivered.iter().find(|record| record.key() == entry.sent.key());
-    match (entry.obligation(), delivered) {
-        (Obligation::Must, None) => report.add(Violation::Lost, entry.to_string()),
-        (Obligation::MustNot("cancelled"), Some(_)) => {
-            report.add(Violation::FalseCancel, entry.to_string());
-        }
-        (Obligation::MustNot(why), Some(_)) => {
-            report.add(Violation::ForbiddenEffect, format!("{entry}: {why}, but delivered"));
-        }
-        (_, Some(record)) if is_stored_on_ack(entry) && record.stored_ms > entry.responded_ms => {
-            let details = format!("{entry}: acknowledged before the broker stored it");
-            report.add(Violation::OutOfOrder, details);
-        }
-        (Obligation::Must, _) if entry.relayed => report.count("delivered: relayed"),
-        (Obligation::Must, _) if entry.due.is_empty() => report.count("delivered: plain"),
-        (Obligation::Must, _) => report.count(format!("delivered: delayed {:?}", entry.kind)),
-        (Obligation::MustNot(why), None) => report.count(format!("withheld: {why}")),
-        (Obligation::May(why), _) => report.count(format!("optional: {why}")),
+fn check_stored_on_ack(entry: &Entry, copies: &[&Record], report: &mut Report) {
+    if is_stored_on_ack(entry) && copies.first().is_some_and(|it| it.stored_ms > entry.responded_ms)
+    {
+        let details = format!("{entry}: acknowledged before the broker stored it");
+        report.add(Violation::OutOfOrder, details);
+    }
+}
+
+fn check_after_commit(entry: &Entry, record: &Record, report: &mut Report) {
+    let early_ms = entry.transaction.decided_ms - record.stored_ms;
+    if early_ms > 0 {
+        report.add(Violation::Early, format!("{entry}: {early_ms} ms before its commit"));
+    }
+}
+
+fn count_coverage(entry: &Entry, report: &mut Report) {
+    match entry.obligation() {
+        Promise::Arrives if entry.relayed => report.count("delivered: relayed"),
+        Promise::Arrives if !entry.due.is_delayed() => report.count("delivered: plain"),
+        Promise::Arrives => report.count(format!("delivered: delayed {:?}", entry.kind)),
+        Promise::Open => report.count("optional"),
+        Promise::Cancelled => report.count("withheld: cancelled"),
+        Promise::Forbidden(why) => report.count(format!("withheld: {why}")),
     }
 }
 
@@ -239,8 +258,12 @@ fn check_side_effects(entry: &Entry, evidence: &Evidence, report: &mut Report) {
     if entry.relayed && !timers.is_empty() {
         report.add(Violation::NotRelayed, entry.to_string());
     }
-    let Obligation::MustNot(why) = entry.obligation() else { return };
-    let parked = entry.unauthorized && !entry.is_rejected() && !entry.cancelled;
+    let why = match entry.obligation() {
+        Promise::Arrives | Promise::Open => return,
+        Promise::Cancelled => "cancelled",
+        Promise::Forbidden(why) => why,
+    };
+    let parked = entry.unauthorized && !entry.is_rejected() && entry.promise != Promise::Cancelled;
     let effects = [
         ("the proxy holds it", !parked && timers.iter().any(|timer| timer.is_held())),
         ("the proxy stored it", entry.is_rejected() && !timers.is_empty()),

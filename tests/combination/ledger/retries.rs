@@ -2,6 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use test_support::ledger::{Audit, DueTimes, Expected, Promise};
+
 use super::Ledger;
 use crate::report::{Report, Violation};
 use crate::wire::Record;
@@ -11,7 +13,7 @@ use crate::wire::Record;
 pub(crate) struct Retry {
     /// The message as the consumer has received it.
     pub(crate) original: Record,
-    pub(crate) is_acknowledged: bool,
+    pub(crate) promise: Promise,
     /// Nothing kept the proxy from holding it.
     pub(crate) must_be_held: bool,
     /// If the proxy holds it.
@@ -24,10 +26,6 @@ impl Retry {
     /// Its unique key in the admin API.
     pub(crate) fn listed_key(&self) -> String {
         format!("{}-retry-1", self.original.key())
-    }
-
-    pub(crate) fn is_missing_from(&self, delivered: &[Record]) -> bool {
-        self.is_acknowledged && delivered.iter().all(|it| it.key() != self.original.key())
     }
 
     fn check_copy(&self, copy: &Record, report: &mut Report) {
@@ -52,14 +50,21 @@ impl Retry {
 impl Ledger {
     /// `delivered` is the content of the retry topic.
     pub(crate) fn audit_retries(&self, delivered: &[Record], report: &mut Report) {
+        let mut audit = Audit::new();
+        // The model broker stores the proxy's probe of the topic, which a stock broker rejects.
+        for record in delivered.iter().filter(|it| it.get("RTP_PROBE").is_empty()) {
+            audit.add_arrival(record.key(), record.stored_ms, record);
+        }
+        // When a copy may arrive depends on whether it was relayed, so `check_copy` judges that.
+        let due = DueTimes::default();
+        let cause = if self.responses_lost { Some("a lost response") } else { None };
         for retry in &self.retries {
-            let copies = delivered.iter().filter(|it| it.key() == retry.original.key());
-            copies.clone().for_each(|copy| retry.check_copy(copy, report));
-            if retry.is_missing_from(delivered) {
-                report.add(Violation::Lost, retry.listed_key());
-            } else if copies.count() > 1 && !self.responses_lost {
-                report.add(Violation::Duplicate, retry.listed_key());
+            let expected = Expected::new(retry.original.key(), retry.promise, &due)
+                .described_as(retry.listed_key());
+            for copy in audit.check(expected, report, |_, _| cause) {
+                retry.check_copy(copy, report);
             }
         }
+        audit.check_nothing_else_arrived(report);
     }
 }

@@ -1,6 +1,8 @@
 //! What the proxy has promised about a series.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+
+use test_support::ledger::{Audit, DueTimes, Expected, Promise};
 
 use super::Ledger;
 use super::audit::DUE_TIMESTAMP;
@@ -25,31 +27,49 @@ pub(crate) fn in_force(requests: &[SeriesRequest]) -> Option<&SeriesRequest> {
 
 impl Ledger {
     pub(crate) fn audit_series(&self, delivered: &[Record], report: &mut Report) {
-        let mut keys = BTreeMap::new();
-        let mut occurrences = BTreeMap::new();
+        let mut audit = Audit::new();
+        let mut occurrences = BTreeSet::new();
         for record in delivered {
-            let (name, key) = (record.get("TAGS"), record.key());
+            let name = record.get("TAGS");
             let due_ms = record.number(DUE_TIMESTAMP).expect("an occurrence has its due time");
-            let requests = &self.series[name];
-            let earlier = &requests[..requests.partition_point(|it| it.sent_ms <= due_ms)];
-            let is_cancelled =
-                in_force(earlier).is_some_and(|it| it.is_cancel && it.responded_ms < due_ms);
-            let may_repeat =
-                self.responses_lost || requests.iter().filter(|it| !it.is_cancel).count() > 1;
-            let former_key = keys.insert((name, due_ms), key);
-            let former_use = occurrences.insert(key, (name, due_ms));
-            for (violation, has_occurred) in [
-                (Violation::Early, record.stored_ms < due_ms),
-                (Violation::FalseCancel, is_cancelled),
-                (Violation::Duplicate, former_key.is_some() && !may_repeat),
-                (Violation::Altered, former_key.is_some_and(|it| it != key)),
-                (Violation::Altered, former_use.is_some_and(|it| it != (name, due_ms))),
-            ] {
-                if has_occurred {
-                    report.add(violation, format!("series {name} at {due_ms}, key {key}"));
-                }
-            }
+            audit.add_arrival(&label(name, due_ms), record.stored_ms, record.key());
+            occurrences.insert((name, due_ms));
             report.count("series: delivered");
         }
+        let mut used_keys = BTreeSet::new();
+        for (name, due_ms) in occurrences {
+            let (requests, label) = (&self.series[name], label(name, due_ms));
+            let due = DueTimes::at(due_ms);
+            let expected = Expected::new(&label, promise_at(requests, due_ms), &due);
+            let keys =
+                audit.check(expected, report, |_, _| self.explain_repeated_occurrence(requests));
+            // Each occurrence has one unique key of its own.
+            if keys.iter().any(|key| *key != keys[0]) || !used_keys.insert(keys[0]) {
+                report.add(Violation::Altered, format!("{label} has the keys {keys:?}"));
+            }
+        }
+    }
+
+    fn explain_repeated_occurrence(&self, requests: &[SeriesRequest]) -> Option<&'static str> {
+        if self.responses_lost {
+            Some("a lost response")
+        } else if requests.iter().filter(|it| !it.is_cancel).count() > 1 {
+            Some("a repeated registration")
+        } else {
+            None
+        }
+    }
+}
+
+fn label(name: &str, due_ms: i64) -> String {
+    format!("series {name} at {due_ms}")
+}
+
+/// The promise for the occurrence that is due at this time. A late one may be skipped.
+fn promise_at(requests: &[SeriesRequest], due_ms: i64) -> Promise {
+    let earlier = &requests[..requests.partition_point(|it| it.sent_ms <= due_ms)];
+    match in_force(earlier) {
+        Some(last) if last.is_cancel && last.responded_ms < due_ms => Promise::Cancelled,
+        _ => Promise::Open,
     }
 }

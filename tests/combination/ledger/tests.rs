@@ -1,6 +1,9 @@
 //! The audit must detect each kind of violation in an otherwise correct history.
 
+use test_support::ledger::DueTimes;
+
 use super::audit::{DUE_TIMESTAMP, Evidence};
+use super::series::SeriesRequest;
 use super::{Entry, Ledger};
 use crate::clock::Timeline;
 use crate::proxy::Timer;
@@ -20,7 +23,7 @@ fn audit(tamper: impl FnOnce(&mut Entry, &mut Evidence)) -> Vec<Violation> {
             message: Message::Delayed(Property::DelayMs, due),
             request: id,
             code: Some(0),
-            due: vec![due..=due],
+            due: DueTimes::at(due),
             held_ms: Some(0),
             ..Entry::default()
         });
@@ -30,12 +33,12 @@ fn audit(tamper: impl FnOnce(&mut Entry, &mut Evidence)) -> Vec<Violation> {
     tamper(&mut ledger.entries[0], &mut evidence);
     let mut report = Report::default();
     ledger.audit(&evidence, &mut report);
-    report.violations.into_iter().map(|(violation, _)| violation).collect()
+    report.kinds()
 }
 
 #[test]
 fn detects_wrong_deliveries() {
-    use Violation::{Altered, Duplicate, Early, Lost, OutOfOrder, WrongDueTime};
+    use Violation::{Altered, Duplicate, Early, Lost, NeverSent, OutOfOrder, WrongDueTime};
     assert_eq!(audit(|_, _| {}), []);
     assert_eq!(audit(|_, seen| seen.delivered.truncate(1)), [Lost]);
     assert_eq!(audit(|_, seen| seen.delivered[0].stored_ms -= 1), [Early, WrongDueTime]);
@@ -44,12 +47,15 @@ fn detects_wrong_deliveries() {
     assert_eq!(audit(|_, seen| seen.delivered[0].set(DUE_TIMESTAMP, 99)), [WrongDueTime]);
     assert_eq!(audit(|_, seen| seen.delivered.reverse()), [OutOfOrder]);
     assert_eq!(audit(|_, seen| seen.delivered.extend_from_within(1..)), [Duplicate]);
+    assert_eq!(audit(|_, seen| seen.delivered.push(Record::default())), [NeverSent]);
+    assert_eq!(audit(|entry, _| entry.transaction.decided_ms = 101), [Early]);
+    assert_eq!(audit(|entry, _| entry.message = Message::Plain), [OutOfOrder]);
 }
 
 #[test]
 fn detects_forbidden_deliveries() {
     let forbidden = [Violation::ForbiddenEffect];
-    assert_eq!(audit(|entry, _| entry.cancelled = true), [Violation::FalseCancel]);
+    assert_eq!(audit(|entry, _| entry.record_cancel("never")), [Violation::FalseCancel]);
     assert_eq!(audit(|entry, _| entry.unauthorized = true), forbidden);
     assert_eq!(audit(|entry, _| entry.code = Some(2)), forbidden);
     assert_eq!(audit(|entry, _| entry.kind = Kind::Half), forbidden);
@@ -69,6 +75,34 @@ fn detects_every_side_effect_of_a_rejected_send() {
         });
     });
     assert_eq!(violations, [Violation::ForbiddenEffect; 4]);
+}
+
+#[test]
+fn detects_wrong_occurrences_of_a_series() {
+    use Violation::{Altered, Duplicate, Early, FalseCancel};
+    // The series is registered at 0 and cancelled at 250.
+    let request =
+        |is_cancel, ms| SeriesRequest { is_cancel, sent_ms: ms, responded_ms: ms, code: Some(0) };
+    let mut ledger = Ledger::default();
+    ledger.series.insert("report", vec![request(false, 0), request(true, 250)]);
+    let audit = |occurrences: &[(&str, i64, i64)]| {
+        let record = |&(key, due_ms, stored_ms): &(&str, i64, i64)| {
+            let mut record = Record { stored_ms, ..Record::default() };
+            record.set("TAGS", "report");
+            record.set("UNIQ_KEY", key);
+            record.set(DUE_TIMESTAMP, due_ms);
+            record
+        };
+        let mut report = Report::default();
+        ledger.audit_series(&Vec::from_iter(occurrences.iter().map(record)), &mut report);
+        report.kinds()
+    };
+    assert_eq!(audit(&[("a", 100, 100), ("b", 200, 300)]), []);
+    assert_eq!(audit(&[("a", 100, 99)]), [Early]);
+    assert_eq!(audit(&[("a", 300, 300)]), [FalseCancel]);
+    assert_eq!(audit(&[("a", 100, 100), ("a", 100, 101)]), [Duplicate]);
+    assert_eq!(audit(&[("a", 100, 100), ("b", 100, 101)]), [Duplicate, Altered]);
+    assert_eq!(audit(&[("a", 100, 100), ("a", 200, 200)]), [Altered]);
 }
 
 #[test]

@@ -54,7 +54,7 @@ impl Pair {
         for timer in timers.iter().filter(|timer| timer.due_ms > now_ms() + HOUR / 2) {
             let id = self.ledger.id_of(&timer.unique_key).expect("a message that a client sent");
             let entry = &self.ledger.entries[id];
-            if !entry.may_be_due_at(timer.due_ms) {
+            if !entry.due.contains(timer.due_ms) {
                 let details = format!("{entry}: due at {:?}, listed as {timer:?}", entry.due);
                 self.report.add(Violation::WrongDueTime, details);
             }

@@ -1,11 +1,12 @@
 //! Cancels, recalls and reschedules, and what their outcomes promise.
 
+use test_support::ledger::{Promise, outcome};
+
 use super::step::By;
 use super::{GROUP, Pair, Peers, Side, TOPIC};
 use crate::child_guard::now_ms;
 use crate::report::Violation;
 use crate::scenario::MessageId;
-use crate::wire::response::{BUSY, OK};
 use crate::wire::{Packet, request};
 
 impl Pair {
@@ -63,13 +64,11 @@ impl Pair {
         let mut response = None;
         self.decide("recall", at, &[id], "never", |this| {
             response = this.call(at, Packet::new(request::RECALL, &ext));
-            let outcome = match response.as_ref().map(|response| response.code) {
-                Some(OK) => "never",
-                Some(BUSY) | None => "undecided",
-                Some(_) if this.ledger.entries[id].is_pending(now_ms()) => "unknown",
-                // "Too late" also stops the retries of a delivery that the broker never confirmed.
-                Some(_) => "maybe",
-            };
+            let mut outcome = outcome::of_recall(response.as_ref().map(|response| response.code));
+            if outcome == "maybe" && this.ledger.entries[id].is_pending(now_ms()) {
+                // It cannot be too late, so the proxy has not found the message.
+                outcome = "unknown";
+            }
             this.record_cancel(id, outcome);
             vec![outcome.into()]
         });
@@ -78,11 +77,9 @@ impl Pair {
 
     pub(super) fn record_cancel(&mut self, id: MessageId, outcome: &str) {
         let entry = &mut self.ledger.entries[id];
-        match outcome {
-            "never" => entry.cancelled = true,
-            "delivered" => entry.may_be_missing = None,
-            "unknown" => {}
-            _ => entry.may_be_missing = Some("a cancel may have applied"),
+        entry.record_cancel(outcome);
+        if outcome == "delivered" {
+            entry.promise.require_arrival();
         }
     }
 
@@ -93,18 +90,14 @@ impl Pair {
         let attempt = |this: &mut Self| {
             let earliest = now_ms() + delay_ms;
             let outcome = this.change(at, "PATCH", &this.path(by, id), &body);
-            let (entry, latest) = (&mut this.ledger.entries[id], now_ms() + delay_ms + 1);
-            match &*outcome {
-                "never" => entry.cancelled |= entry.may_be_missing.is_some(),
-                "unknown" | "delivered" => {}
-                "moved" => {
-                    (entry.due, entry.rescheduled) = (vec![earliest..=latest], true);
-                    entry.confirm_held(now_ms());
-                }
-                _ => {
-                    entry.due.push(earliest..=latest + IN_TRANSIT_MS);
-                    entry.rescheduled = true;
-                }
+            let in_transit_ms = if outcome == "moved" { 0 } else { IN_TRANSIT_MS };
+            let latest = now_ms() + delay_ms + 1 + in_transit_ms;
+            let entry = &mut this.ledger.entries[id];
+            entry.due.record_reschedule(&outcome, earliest..=latest, 0);
+            if outcome == "moved" {
+                entry.confirm_held(now_ms());
+            } else if outcome == "never" && entry.promise == Promise::Open {
+                entry.record_cancel("never");
             }
             vec![outcome]
         };

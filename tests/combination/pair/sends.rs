@@ -1,5 +1,7 @@
 //! Sends and commits.
 
+use test_support::ledger::{DueTimes, Promise};
+
 use super::{GROUP, Pair, Side, TOPIC};
 use crate::child_guard::now_ms;
 use crate::client::{Client, Transaction};
@@ -65,14 +67,14 @@ impl Pair {
             let (property, delay_ms) = message.delay().expect("a delayed message");
             let latest_start = if property.is_absolute() { sent.born_ms } else { now + 1 };
             let mut entry = Entry {
-                due: vec![sent.born_ms + delay_ms..=latest_start + delay_ms],
+                due: DueTimes::new(sent.born_ms + delay_ms..=latest_start + delay_ms, 0),
                 sent,
                 kind: send.kind,
                 message,
                 request: first,
                 code,
                 responded_ms: now,
-                may_be_missing: (code == Some(UNCONFIRMED)).then_some("code 10"),
+                promise: Promise::of_send(code == Some(OK)),
                 ..Entry::default()
             };
             let mut receipt = Receipt::default();
@@ -112,7 +114,7 @@ impl Pair {
     /// Skips messages that are due soon: a commit after the due time goes to the broker.
     pub(super) fn repeat_commit(&mut self, id: MessageId) {
         let entry = &self.ledger.entries[id];
-        let is_far = !entry.rescheduled && entry.earliest_due() > now_ms() + HOUR / 2;
+        let is_far = !entry.due.is_rescheduled() && entry.earliest_due() > now_ms() + HOUR / 2;
         if let Some((at, commit)) = self.receipts[id].commit.clone().filter(|_| is_far) {
             self.call(at, commit);
             self.report.count("repeated commits");

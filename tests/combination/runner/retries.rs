@@ -1,5 +1,7 @@
 //! A consumer that fails messages.
 
+use test_support::ledger::{Audit, Promise};
+
 use super::Runner;
 use crate::child_guard::now_ms;
 use crate::contract::Expected;
@@ -35,7 +37,7 @@ impl Runner<'_> {
         let latest_ms = if response.is_some() { now_ms() + HOUR + 1 } else { i64::MAX };
         self.ledger.retries.push(Retry {
             original,
-            is_acknowledged: response.is_some_and(|it| it.code == OK),
+            promise: Promise::of_send(response.is_some_and(|it| it.code == OK)),
             must_be_held: strict && is_patient && !self.ledger.entries[id].relayed,
             due: started_ms + HOUR..=latest_ms,
             released_ms: None,
@@ -50,9 +52,10 @@ impl Runner<'_> {
         self.wait_for("all retries", |this| {
             let Some(timers) = this.proxy.timers(&this.scenario.name) else { return false };
             let delivered = this.backend.read_topic(&this.scenario.retry_topic());
+            let audit = Audit::of_records(&delivered);
             let mut is_done = true;
             for retry in &mut this.ledger.retries {
-                is_done &= !retry.is_missing_from(&delivered);
+                is_done &= !audit.is_missing(retry.original.key(), retry.promise);
                 let key = retry.listed_key();
                 let held = timers.iter().find(|it| it.unique_key == key && it.is_held());
                 let Some(timer) = held else { continue };

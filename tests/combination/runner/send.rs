@@ -1,10 +1,12 @@
 //! Sends of every kind: builds the request and enters its messages in the ledger.
 
+use test_support::ledger::{DueTimes, Promise};
+
 use super::Runner;
 use crate::child_guard::now_ms;
 use crate::contract::Expected;
+use crate::ledger::Entry;
 use crate::ledger::audit::DUE_TIMESTAMP;
-use crate::ledger::{Entry, Obligation};
 use crate::producer;
 use crate::scenario::{Decision, Fault, HOUR, Kind, Message, MessageId, Property, Send, Topic};
 use crate::wire::response::{BUSY, NOT_CANCELLED, OK, UNCONFIRMED};
@@ -57,10 +59,9 @@ impl Runner<'_> {
                 unauthorized: expected.is_unauthorized(),
                 code,
                 responded_ms,
-                scheduled_ms,
                 ..Entry::default()
             };
-            self.add_to_ledger(entry, elapsed_ms);
+            self.add_to_ledger(entry, scheduled_ms, elapsed_ms);
         }
         for target in targets {
             if is_lone_cancel {
@@ -114,17 +115,17 @@ impl Runner<'_> {
     }
 
     /// Adds an entry to the ledger, with its due time.
-    fn add_to_ledger(&mut self, mut entry: Entry, elapsed_ms: i64) {
+    fn add_to_ledger(&mut self, mut entry: Entry, scheduled_ms: i64, elapsed_ms: i64) {
         if let Some((property, delay_ms)) = entry.message.delay() {
             if !entry.relayed {
                 let due = entry.sent.born_ms + delay_ms;
                 let spread = if property.is_absolute() { 0 } else { elapsed_ms + 1 };
-                entry.due.push(due..=due + spread);
+                entry.due = DueTimes::new(due..=due + spread, scheduled_ms);
             } else if self.setup.broker_obeys(entry.kind, property)
                 && (entry.kind == Kind::Half || delay_ms >= HOUR)
             {
                 // Brokers lose such half messages, and the test cannot wait for an hour.
-                entry.may_be_missing = Some("left to the broker's timer");
+                entry.promise.allow_loss();
             }
         }
         if entry.code == Some(OK) && entry.kind != Kind::Half {
@@ -139,9 +140,9 @@ impl Runner<'_> {
         let original = self.ledger.entries[id].clone();
         if !self.is_healthy()
             || !self.conditions.changed_secrets.is_empty()
-            || original.obligation() != Obligation::Must
-            || original.due.len() != 1
-            || original.rescheduled
+            || original.obligation() != Promise::Arrives
+            || original.due.certain().is_none()
+            || original.due.is_rescheduled()
             || self.ledger.clock.was_set_back()
             || original.may_be_sender_signed(false)
         {

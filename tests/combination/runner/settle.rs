@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use test_support::ledger::Audit;
+
 use super::{Runner, series};
+use crate::ledger::Entry;
 use crate::ledger::audit::Evidence;
-use crate::ledger::{Entry, Obligation};
 use crate::model::Model;
 use crate::proxy::Timer;
 use crate::report::{Report, Violation};
@@ -99,19 +101,18 @@ impl Runner<'_> {
 
     fn unfinished_messages(&self, timers: &[Timer]) -> Vec<String> {
         let delivered = self.delivered();
+        let audit = Audit::of_records(&delivered);
         let mut unfinished = Vec::new();
         for entry in &self.ledger.entries {
             let key = entry.sent.key();
             let held = timers.iter().find(|timer| timer.unique_key == key && timer.is_held());
-            let state = match (entry.obligation(), held) {
+            let state = match held {
                 _ if entry.is_blocked_by(&self.conditions.changed_secrets) => continue,
                 // An unauthorized message stays held, but its delivery has to be attempted.
-                (_, Some(timer)) if entry.unauthorized && timer.refusals > 0 => continue,
-                (_, Some(timer)) => &timer.state,
-                (Obligation::Must, None) if delivered.iter().all(|one| one.key() != key) => {
-                    "absent"
-                }
-                _ => continue,
+                Some(timer) if entry.unauthorized && timer.refusals > 0 => continue,
+                Some(timer) => &timer.state,
+                None if audit.is_missing(key, entry.obligation()) => "absent",
+                None => continue,
             };
             unfinished.push(format!("{entry}: {state}"));
         }
@@ -129,7 +130,7 @@ impl Runner<'_> {
             // A message that is due on arrival is listed with that time, which may be ahead again.
             let clock = &self.ledger.clock;
             let is_known = !clock.was_set_back() || clock.peak() < entry.earliest_due();
-            if !entry.relayed && is_known && !entry.may_be_due_at(timer.due_ms) {
+            if !entry.relayed && is_known && !entry.due.contains(timer.due_ms) {
                 let details = format!("{entry}: due at {:?}, listed as {timer:?}", entry.due);
                 self.report.add(Violation::WrongDueTime, details);
             }

@@ -10,8 +10,6 @@ use crate::scenario::{Caller, MessageId, Property, Release};
 use crate::wire::response::{BUSY, OK};
 use crate::wire::{Packet, Record, offset_of, request};
 
-const CANCEL_UNDECIDED: Option<&str> = Some("a cancel may have applied");
-
 impl Runner<'_> {
     pub(super) fn query(&mut self, id: MessageId, caller: Caller) {
         let sent = &self.ledger.entries[id].sent;
@@ -93,11 +91,11 @@ impl Runner<'_> {
         let was_pending = entry.is_pending(self.ledger.clock.attempt_bound());
         let is_valid = matches!(access, Expected::Accept | Expected::Either);
         if code == Some(OK) {
-            entry.confirm_cancel();
+            entry.record_cancel("never");
             self.report.count("cancelled: by a client");
         } else if is_valid && (code.is_none() || was_busy || !was_pending) {
             // "Too late" also stops the retries of a delivery that the broker never confirmed.
-            entry.may_be_missing = CANCEL_UNDECIDED;
+            entry.promise.allow_loss();
         }
         if is_valid && !was_pending { Expected::Either } else { access }
     }
@@ -105,23 +103,19 @@ impl Runner<'_> {
     pub(super) fn record_batch_cancel(&mut self, target: MessageId, code: Option<i32>) {
         let entry = &mut self.ledger.entries[target];
         if code == Some(OK) {
-            entry.confirm_cancel();
+            entry.record_cancel("never");
             self.report.count("cancelled: in a batch");
         } else {
-            entry.may_be_missing = CANCEL_UNDECIDED;
+            entry.promise.allow_loss();
         }
     }
 
     pub(super) fn cancel(&mut self, id: MessageId) {
         self.wait_for("a cancel to be decided", |this| {
             let outcome = this.change(id, "DELETE", "", "never");
-            match &*outcome {
-                "never" => {
-                    this.ledger.entries[id].confirm_cancel();
-                    this.report.count("cancelled: by an operator");
-                }
-                "delivered" | "unknown" => {}
-                _ => this.ledger.entries[id].may_be_missing = CANCEL_UNDECIDED,
+            this.ledger.entries[id].record_cancel(&outcome);
+            if outcome == "never" {
+                this.report.count("cancelled: by an operator");
             }
             outcome != "undecided" || !this.is_healthy()
         });
@@ -135,35 +129,34 @@ impl Runner<'_> {
             let outcome = this.change(id, "PATCH", &body, "moved");
             if !matches!(&*outcome, "never" | "unknown" | "delivered") {
                 let due = started + delay_ms..=this.ledger.clock.now() + delay_ms + 1;
-                this.record_reschedule(id, due, (outcome == "moved").then_some(scheduled_ms));
+                this.record_reschedule(id, &outcome, due, scheduled_ms);
             }
             outcome != "undecided" || !this.is_healthy()
         });
     }
 
-    /// `confirmed` is the real time of the request, if it succeeded.
+    /// `scheduled_ms` is the real time of the request.
     fn record_reschedule(
         &mut self,
         id: MessageId,
+        outcome: &str,
         due: RangeInclusive<i64>,
-        confirmed: Option<i64>,
+        scheduled_ms: i64,
     ) {
         let entry = &mut self.ledger.entries[id];
-        entry.rescheduled = true;
-        if let Some(scheduled_ms) = confirmed.filter(|_| !entry.restored) {
-            entry.due = vec![due];
-            entry.scheduled_ms = scheduled_ms;
+        let outcome = entry.for_all_copies(outcome);
+        entry.due.record_reschedule(outcome, due, scheduled_ms);
+        if outcome == "moved" {
             entry.confirm_held(self.ledger.clock.peak());
             self.report.count("rescheduled");
-        } else if !entry.due.is_empty() {
-            entry.due.push(due);
         }
         // Under the sender's signature the original time cannot be removed, and 5.x obeys it.
         if self.setup.release == Release::V5
             && entry.may_be_sender_signed(self.scenario.changes_proxy_secret())
             && entry.sent.number(Property::DeliverMs.name()) > Some(entry.earliest_due())
         {
-            (entry.may_be_missing, entry.held_ms) = (Some("left to the broker's timer"), None);
+            entry.promise.allow_loss();
+            entry.held_ms = None;
         }
     }
 

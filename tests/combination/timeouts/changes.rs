@@ -3,14 +3,14 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::ledger::Promise;
+use test_support::ledger::{Promise, outcome};
+
 use super::step::{Attempt, By, Label};
 use super::{GROUP, TOPIC, Target, Timeouts};
 use crate::child_guard::now_ms;
 use crate::http::Response;
 use crate::report::Violation;
 use crate::runner::TIMEOUT;
-use crate::wire::response::{BUSY, OK};
 use crate::wire::{Packet, request};
 
 /// How long a request is repeated after status 503, which follows a start, unless its scenario needs
@@ -43,7 +43,7 @@ impl Timeouts {
     fn recall(&mut self, at: &Target<'_>, key: &str, handle: &str) -> String {
         // A handle has only the original due time, which a rescheduled message may have lost.
         for index in self.with_key(key) {
-            if self.timeouts[index].rescheduled {
+            if self.timeouts[index].due.is_rescheduled() {
                 self.timeouts[index].record_cancel("a recall", "maybe");
             }
         }
@@ -51,12 +51,7 @@ impl Timeouts {
         let response = at.call(Packet::new(request::RECALL, &ext));
         let summary = response.as_ref().map(|response| (response.code, &response.remark));
         self.trace(format!("recall -> {summary:?}"));
-        match response.map(|response| response.code) {
-            Some(OK) => "never",
-            Some(BUSY) | None => "undecided",
-            Some(_) => "maybe",
-        }
-        .into()
+        outcome::of_recall(response.map(|response| response.code)).into()
     }
 
     pub(super) fn reschedule(
@@ -73,18 +68,10 @@ impl Timeouts {
         let outcome = self.change(at, "PATCH", &id, &format!(r#"{{"due": "{delay_ms}ms"}}"#));
         self.check_outcome(at, index, "reschedule", &outcome);
         let timeout = &mut self.timeouts[index];
-        match &*outcome {
-            "never" => timeout.record_cancel("a reschedule", "never"),
-            "delivered" | "unknown" => {}
-            "moved" if !timeout.in_transit && !timeout.restored => {
-                timeout.due_ms = due_ms;
-                timeout.scheduled_ms = scheduled_ms;
-                timeout.rescheduled = true;
-            }
-            _ => {
-                timeout.allow_due(due_ms);
-                timeout.rescheduled = true;
-            }
+        if outcome == "never" {
+            timeout.record_cancel("a reschedule", "never");
+        } else {
+            timeout.record_reschedule(&outcome, due_ms, scheduled_ms);
         }
     }
 
@@ -113,27 +100,16 @@ impl Timeouts {
         let response = request_patiently(at, method, &format!("timers/{name}"), body);
         self.trace(format!("{method} {name} -> {} {:.900}", response.status, response.body));
         let json = response.json();
-        let rows = json["messages"].as_array().into_iter().flatten();
-        let mut outcomes: Vec<_> = rows.filter_map(|row| row["outcome"].as_str()).collect();
-        outcomes.dedup();
-        match (response.status, &outcomes[..]) {
-            (200, _) if json["complete"] == false => "undecided",
-            (200, [outcome]) => outcome,
-            (200, _) => "maybe",
-            (404, _) => "unknown",
-            (0 | 503, _) => "undecided",
-            _ => panic!("{method} {name}: {response:?}"),
-        }
-        .into()
+        let outcome = outcome::of_response(response.status, &json);
+        outcome.unwrap_or_else(|| panic!("{method} {name}: {response:?}")).into()
     }
 
     /// A pending message is neither unknown nor delivered, and only a cancel cancels it.
     fn check_outcome(&mut self, at: &Target<'_>, index: usize, what: &str, outcome: &str) {
         let timeout = &self.timeouts[index];
         let is_wrong = match outcome {
-            "unknown" | "delivered" => timeout.is_pending(at.clock),
             "never" => what == "reschedule" && timeout.promise == Promise::Arrives,
-            _ => false,
+            _ => outcome::found_nothing(outcome) && timeout.is_pending(at.clock),
         };
         if is_wrong {
             let details = format!("{what} of {}: not cancelled, but {outcome}", timeout.sent.key());

@@ -1,21 +1,12 @@
 //! What the proxies have promised about each timeout, and the audit of that.
 
-use std::collections::BTreeMap;
+use test_support::ledger::{Audit, DueTimes, Expected, Promise, outcome};
 
 use super::step::Attempt;
 use crate::clock::Timeline;
-use crate::report::{Report, Violation};
+use crate::report::Report;
 use crate::scenario::Message;
 use crate::wire::Record;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Promise {
-    /// Nothing is promised: no send was acknowledged, or a cancel was not confirmed.
-    #[default]
-    Open,
-    Arrives,
-    Cancelled,
-}
 
 /// One request that sent a message.
 #[derive(Debug, Clone, Default)]
@@ -33,16 +24,13 @@ pub(super) struct Timeout {
     pub(super) message: Message,
     pub(super) copies: Vec<Transmission>,
     pub(super) promise: Promise,
-    /// The earliest due time by the proxy's clock, and the real time at which it was requested.
-    pub(super) due_ms: i64,
-    pub(super) scheduled_ms: i64,
-    /// The earliest due time that an unconfirmed reschedule or an import may have given it.
-    pub(super) other_due_ms: Option<i64>,
+    pub(super) due: DueTimes,
+    /// The earliest due time of an unconfirmed reschedule, which may still follow a confirmed one.
+    pub(super) unconfirmed_due_ms: Option<i64>,
     /// A copy was not confirmed, and may still be stored after a cancel.
     pub(super) in_transit: bool,
     /// An import held it again after it had completed. No later outcome covers the first delivery.
     pub(super) restored: bool,
-    pub(super) rescheduled: bool,
     /// Which request confirmed the cancel, for the report.
     pub(super) cancelled_by: String,
 }
@@ -55,34 +43,65 @@ impl Timeout {
         }
     }
 
-    pub(super) fn earliest_due(&self) -> i64 {
-        self.other_due_ms.map_or(self.due_ms, |other| other.min(self.due_ms))
-    }
-
-    pub(super) fn allow_due(&mut self, due_ms: i64) {
-        self.other_due_ms = Some(self.other_due_ms.map_or(due_ms, |other| other.min(due_ms)));
-    }
-
     /// Whether a proxy certainly holds it, and it has never been due.
     pub(super) fn is_pending(&self, clock: &Timeline) -> bool {
-        self.promise == Promise::Arrives && !self.restored && clock.peak() + 1 < self.earliest_due()
+        self.promise == Promise::Arrives && !self.restored && clock.peak() + 1 < self.due.earliest()
     }
 
     pub(super) fn record_cancel(&mut self, how: &str, outcome: &str) {
-        match outcome {
-            _ if self.promise == Promise::Cancelled => {}
-            "delivered" | "unknown" => {}
-            "never" if !self.in_transit && !self.restored => {
-                self.promise = Promise::Cancelled;
-                self.cancelled_by = how.into();
-            }
-            _ => self.promise = Promise::Open,
+        let before = self.promise;
+        self.promise.record_cancel(self.for_all_copies(outcome));
+        if self.promise == Promise::Cancelled && before != Promise::Cancelled {
+            self.cancelled_by = how.into();
         }
     }
 
-    fn describe(&self) -> String {
-        format!("{} ({:?}, sent {} times)", self.sent.key(), self.message, self.copies.len())
+    /// `requested_ms` is the real time of the request.
+    pub(super) fn record_reschedule(&mut self, outcome: &str, due_ms: i64, requested_ms: i64) {
+        let outcome = self.for_all_copies(outcome);
+        self.due.record_reschedule(outcome, due_ms..=due_ms, requested_ms);
+        match (outcome, self.unconfirmed_due_ms) {
+            ("never" | "delivered" | "unknown", _) | ("moved", None) => {}
+            ("moved", Some(unconfirmed_ms)) => self.due.allow_former(unconfirmed_ms),
+            (_, earlier_ms) => {
+                self.unconfirmed_due_ms = Some(earlier_ms.unwrap_or(due_ms).min(due_ms))
+            }
+        }
     }
+
+    /// What the outcome of a change says about all copies of the message.
+    fn for_all_copies<'a>(&self, outcome: &'a str) -> &'a str {
+        if self.in_transit || self.restored {
+            outcome::with_uncovered_copy(outcome)
+        } else {
+            outcome
+        }
+    }
+
+    fn expected(&self) -> Expected<'_> {
+        let key = self.sent.key();
+        let mut description =
+            format!("{key} ({:?}, sent {} times)", self.message, self.copies.len());
+        if self.promise == Promise::Cancelled {
+            description += &format!(", for which {} said never", self.cancelled_by);
+        }
+        let keys = self.copies.iter().map(|copy| copy_key(key, copy.born_ms)).collect();
+        Expected { keys, description, promise: self.promise, due: &self.due }
+    }
+
+    fn explain_duplicate(&self, may_repeat: bool) -> Option<&'static str> {
+        if may_repeat {
+            Some("a timeout around a fault")
+        } else if self.restored {
+            Some("an import")
+        } else {
+            None
+        }
+    }
+}
+
+fn copy_key(unique_key: &str, born_ms: i64) -> String {
+    format!("{unique_key} born at {born_ms}")
 }
 
 /// Compares the promises with what the brokers have received.
@@ -93,54 +112,43 @@ pub(super) fn audit(
     may_repeat: bool,
     report: &mut Report,
 ) {
-    let mut stored = BTreeMap::<_, Vec<i64>>::new();
+    let mut audit = Audit::new().with_clock(clock);
     for record in delivered {
         let born_ms = record.number("BORN_TIMESTAMP").unwrap_or(record.born_ms);
-        stored.entry((record.key(), born_ms)).or_default().push(record.stored_ms);
+        audit.add_arrival(&copy_key(record.key(), born_ms), record.stored_ms, ());
     }
     for timeout in timeouts {
-        let times_of = |copy: &Transmission| stored.remove(&(timeout.sent.key(), copy.born_ms));
-        let times: Vec<_> = timeout.copies.iter().filter_map(times_of).flatten().collect();
-        let details = format!("{}: stored at {times:?}", timeout.describe());
-        match (timeout.promise, times.is_empty()) {
-            (Promise::Arrives, true) => report.add(Violation::Lost, &details),
-            (Promise::Arrives, false) => report.count("timeouts: delivered"),
-            (Promise::Cancelled, true) => report.count("timeouts: withheld"),
-            (Promise::Cancelled, false) => {
-                let details = format!("{details}, but {} said never", timeout.cancelled_by);
-                report.add(Violation::FalseCancel, details);
-            }
-            (Promise::Open, _) => {}
-        }
-        let since_ms = if timeout.other_due_ms.is_some() { 0 } else { timeout.scheduled_ms };
-        if times.iter().any(|&time| clock.peak_between(since_ms, time) < timeout.earliest_due()) {
-            report.add(Violation::Early, &details);
-        }
-        if times.len() > timeout.copies.len() && !may_repeat && !timeout.restored {
-            report.add(Violation::Duplicate, &details);
+        audit.check(timeout.expected(), report, |(), ()| timeout.explain_duplicate(may_repeat));
+        match timeout.promise {
+            Promise::Arrives => report.count("timeouts: delivered"),
+            Promise::Cancelled => report.count("timeouts: withheld"),
+            _ => {}
         }
     }
-    for (key, born_ms) in stored.keys() {
-        report.add(Violation::ForbiddenEffect, format!("no client sent {key} at {born_ms}"));
-    }
+    audit.check_nothing_else_arrived(report);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::report::Violation;
 
     /// Audits a retried send that is due at 100, with deliveries as (born time, stored time).
     fn violations(outcome: &str, clock: &Timeline, deliveries: &[(i64, i64)]) -> Vec<Violation> {
         let copies =
             [1, 2].map(|born_ms| Transmission { born_ms, ..Transmission::default() }).into();
-        let mut timeout =
-            Timeout { copies, promise: Promise::Arrives, due_ms: 100, ..Timeout::default() };
+        let mut timeout = Timeout {
+            copies,
+            promise: Promise::Arrives,
+            due: DueTimes::at(100),
+            ..Timeout::default()
+        };
         timeout.record_cancel("a cancel", outcome);
         let record = |&(born_ms, stored_ms)| Record { born_ms, stored_ms, ..Record::default() };
         let delivered: Vec<_> = deliveries.iter().map(record).collect();
         let mut report = Report::default();
         audit(&[timeout], &delivered, clock, false, &mut report);
-        report.violations.into_iter().map(|(violation, _)| violation).collect()
+        report.kinds()
     }
 
     #[test]
@@ -154,7 +162,7 @@ mod tests {
         assert_eq!(violations("delivered", clock, &[(1, 100), (2, 100)]), []);
         assert_eq!(violations("delivered", clock, &[(1, 99)]), [Violation::Early]);
         assert_eq!(violations("delivered", clock, &[(1, 100); 3]), [Violation::Duplicate]);
-        assert_eq!(violations("maybe", clock, &[(3, 100)]), [Violation::ForbiddenEffect]);
+        assert_eq!(violations("maybe", clock, &[(3, 100)]), [Violation::NeverSent]);
     }
 
     #[test]

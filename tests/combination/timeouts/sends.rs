@@ -1,6 +1,8 @@
 //! Sends, retries and second sends.
 
-use super::ledger::{Promise, Timeout, Transmission};
+use test_support::ledger::{DueTimes, Promise};
+
+use super::ledger::{Timeout, Transmission};
 use super::step::Label;
 use super::{GROUP, TOPIC, Target, Timeouts};
 use crate::accounts::Sender;
@@ -86,8 +88,14 @@ impl Timeouts {
         let now = at.clock.now();
         sent.set(property.name(), property.value(delay_ms, now));
         let index = self.timeouts.len();
-        let due_ms = now + delay_ms;
-        self.timeouts.push(Timeout { sent, message, due_ms, scheduled_ms, ..Timeout::default() });
+        let due = DueTimes::new(now + delay_ms..=now + delay_ms, scheduled_ms);
+        self.timeouts.push(Timeout {
+            sent,
+            message,
+            due,
+            promise: Promise::Open,
+            ..Timeout::default()
+        });
         self.labels.entry(label).or_insert(index..index).end = index + 1;
         index
     }

@@ -190,7 +190,7 @@ fn another_store_at_a_peers_address_does_not_respond_for_it() {
         let [id] = pair.hold(B);
         await_peer(pair, 1);
         pair.nodes[B].replace_store();
-        pair.ledger.entries[id].may_be_missing = Some("its disk was lost");
+        pair.ledger.entries[id].promise.allow_loss();
         assert_unanswered(pair);
         let path = format!("peers?address={}", pair.address(B));
         assert_eq!(pair.api(A, "DELETE", &path, "").status, 200);
