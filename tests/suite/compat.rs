@@ -1,18 +1,25 @@
-//! Compatibility with released binaries. `compat/RELEASE/` holds what a release wrote and
-//! responded; the tests check this build against it and do not need the old binary.
+//! Compatibility with released binaries. The tests check this build against recordings, and do not
+//! need the old binaries.
 //!
-//! To add a release, name its binary after its commit and run
+//! | directory | contents |
+//! |---|---|
+//! | `compat/merged` | the contract and the API responses that any release has promised |
+//! | `compat/COMMIT` | the data directories, exports and journals that one release has written |
 //!
-//! ```text
-//! export ROCKETMQ_TIMER_PROXY_TEST_RECORD=/path/to/COMMIT
-//! cargo test --test suite compat:: -- --ignored --skip formats:: --skip series::
-//! ./tests/run.sh --test combination journal::released:: -- --ignored
-//! ```
+//! To add a release:
 //!
-//! Then copy the body of its contract snapshot to `contract.txt` in the new directory, and add the
-//! commit to `RELEASES`: here, in `deploy/lib/released.sh`, and in
-//! `tests/combination/journal/released.rs`, which checks the journals and a directory
-//! on a stock broker.
+//! 1. Append its commit to `RELEASES` in `deploy/lib/released.sh`.
+//! 2. Build that commit, name the binary after it, and record. This adds lines to `merged`, and
+//!    removes none.
+//!
+//!    ```text
+//!    export ROCKETMQ_TIMER_PROXY_TEST_RECORD=/path/to/COMMIT
+//!    cargo test --test suite compat:: -- --ignored --skip formats:: --skip series::
+//!    ./tests/run.sh --test combination journal::released:: -- --ignored
+//!    ```
+//!
+//! If the release has a new disk format, also give it in `Samples::of` here, and in
+//! `tests/combination/journal/released.rs`, which checks the journals on a stock broker.
 
 mod api;
 pub(crate) mod cluster;
@@ -24,54 +31,53 @@ mod openapi;
 
 use std::path::{Path, PathBuf};
 
-const RELEASES: [&str; 5] = ["89519ed", "0cd96f6", "bbe34d13", "7d84e73d", "9ba2093d"];
+use crate::support::releases;
+
+/// The release before it has no export; `formats` checks a directory of its format.
+const FIRST_WITH_SAMPLES: &str = "89519ed";
 /// What release 0.4.0 wrote for series; see `data/series.rs`.
 const SERIES_SAMPLES: &str = "series";
 
-/// The directory with the recordings of one release.
-pub(crate) struct Release(PathBuf);
+/// A file of the recordings that all releases share.
+fn merged_file(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/compat/merged").join(name)
+}
 
-impl Release {
-    fn named(name: impl AsRef<Path>) -> Self {
-        Self(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/compat").join(name))
-    }
+fn read(path: &Path) -> String {
+    std::fs::read_to_string(path).unwrap_or_else(|err| panic!("{}: {err}", path.display()))
+}
 
-    pub(crate) fn all() -> impl Iterator<Item = Self> {
-        RELEASES.into_iter().map(Self::named)
-    }
+/// A directory with files that one release has written.
+struct Samples {
+    dir: PathBuf,
+    /// The format of its data directories.
+    format: u64,
+}
 
-    /// The release to record, and its binary.
-    fn to_record() -> (Self, PathBuf) {
-        const VARIABLE: &str = "ROCKETMQ_TIMER_PROXY_TEST_RECORD";
-        let binary = PathBuf::from(std::env::var_os(VARIABLE).expect(VARIABLE));
-        let release = Self::named(binary.file_name().unwrap());
-        std::fs::create_dir_all(&release.0).unwrap();
-        (release, binary)
-    }
-
-    fn has_journal(&self) -> bool {
-        !self.0.ends_with("89519ed")
-    }
-
-    /// The format of the directories that it writes without a journal.
-    fn format(&self) -> u64 {
-        match self.0.file_name().unwrap().to_str().unwrap() {
+impl Samples {
+    fn of(commit: &str) -> Self {
+        let format = match commit {
             "89519ed" | "0cd96f6" => 2,
             SERIES_SAMPLES => 5,
             _ => 4,
-        }
+        };
+        Self { dir: releases::samples_of(commit), format }
+    }
+
+    fn all() -> impl Iterator<Item = Self> {
+        releases::since(FIRST_WITH_SAMPLES).into_iter().map(Self::of)
     }
 
     fn path(&self, file: &str) -> PathBuf {
-        self.0.join(file)
+        self.dir.join(file)
     }
 
-    pub(crate) fn read(&self, file: &str) -> String {
-        let path = self.path(file);
-        std::fs::read_to_string(&path).unwrap_or_else(|err| panic!("{}: {err}", path.display()))
+    fn read(&self, file: &str) -> String {
+        read(&self.path(file))
     }
 
     fn write(&self, file: &str, text: &str) {
+        std::fs::create_dir_all(&self.dir).unwrap();
         std::fs::write(self.path(file), text).unwrap();
     }
 }

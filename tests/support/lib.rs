@@ -26,6 +26,7 @@ pub mod peer;
 pub mod ports;
 pub mod process;
 pub mod report;
+pub mod releases;
 pub mod route;
 pub mod seed;
 pub mod tls;

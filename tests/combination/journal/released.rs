@@ -12,13 +12,14 @@ mod record;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::sync::PoisonError;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use test_support::data_dir::replace_broker_address;
+use test_support::releases;
 
 use super::{A, B, Group, NAMES, SHORT_LEASE, Side, TOPIC, journal_topic};
 use crate::accounts::Account;
@@ -33,9 +34,8 @@ use crate::stock::ONE_CLUSTER;
 use crate::wire::response::OK;
 use crate::wire::{Fields, Record};
 
-/// Each with the format of its directories.
-const RELEASES: [(&str, u64); 4] =
-    [("0cd96f6", 3), ("bbe34d13", 4), ("7d84e73d", 4), ("9ba2093d", 4)];
+/// The only release whose journaled directories have format 3.
+const FIRST_WITH_JOURNAL: &str = "0cd96f6";
 const MANIFEST: &str = "journal.manifest.json";
 /// Has the directory `data` of `b`, and a file with the broker's messages for each journal topic.
 const ARCHIVE: &str = "journal.tar.gz";
@@ -88,8 +88,9 @@ impl Content {
 #[test]
 fn released_journals_and_directories_deliver_exactly_their_pending_messages() {
     let _guard = ONE_CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
-    for (release, format) in RELEASES {
-        check_release(&samples_of(release), format);
+    for commit in releases::since(FIRST_WITH_JOURNAL) {
+        let format = if commit == FIRST_WITH_JOURNAL { 3 } else { 4 };
+        check_release(&releases::samples_of(commit), format);
     }
 }
 
@@ -152,10 +153,6 @@ fn assert_unknown_cancels(group: &mut Group, lines: &[String; 2]) {
             assert!(result.contains("may have been cancelled"), "{side}: {result}");
         }
     }
-}
-
-fn samples_of(release: impl AsRef<Path>) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/compat").join(release)
 }
 
 fn run(command: &mut Command) {

@@ -6,24 +6,32 @@ mod scenario;
 mod shape;
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use self::shape::Facts;
-use super::Release;
 use super::http::{Admin, Response, is_transient};
+use super::{merged_file, read};
+use crate::support::releases;
 
 /// A request that changes state timed out, so later responses are not comparable.
 #[derive(Debug)]
 struct TimedOut(String);
 
-#[derive(Default)]
+/// The facts of each step.
+type Recording = BTreeMap<String, Facts>;
+
 struct Checker {
-    /// The facts of each step. Empty while recording.
-    recorded: BTreeMap<String, Facts>,
-    observed: BTreeMap<String, Facts>,
+    /// What the releases have promised.
+    recorded: Recording,
+    observed: Recording,
 }
 
 impl Checker {
+    fn new(scenario: Scenario) -> Self {
+        let recorded = parse(&read(&scenario.file()));
+        Self { recorded, observed: Recording::new() }
+    }
+
     /// A request that is safe to repeat until background work has caught up.
     async fn read(&mut self, step: &str, admin: &Admin, request: &str) -> Response {
         let matches = |it: &Response| self.lost(step, &shape::of_response(it)).is_empty();
@@ -70,11 +78,11 @@ enum Scenario {
 }
 
 impl Scenario {
-    fn file_name(self) -> &'static str {
+    fn file(self) -> PathBuf {
         match self {
-            Self::Single => "api.txt",
-            Self::Peers => "api-peers.txt",
-            Self::Journal => "api-journal.txt",
+            Self::Single => merged_file("api.txt"),
+            Self::Peers => merged_file("api-peers.txt"),
+            Self::Journal => merged_file("api-journal.txt"),
         }
     }
 
@@ -88,7 +96,7 @@ impl Scenario {
 }
 
 /// Paragraphs of a step's name and its indented facts.
-fn parse(text: &str) -> BTreeMap<String, Facts> {
+fn parse(text: &str) -> Recording {
     let step = |paragraph: &str| {
         let mut lines = paragraph.lines().map(|line| line.trim().to_owned());
         (lines.next().unwrap(), lines.collect())
@@ -96,16 +104,18 @@ fn parse(text: &str) -> BTreeMap<String, Facts> {
     text.split("\n\n").map(step).collect()
 }
 
-/// One run checks all releases, because each step must have the facts of every one.
-async fn check_releases(scenario: Scenario, releases: impl Iterator<Item = Release>) {
-    let binary = Path::new(crate::BINARY);
-    let mut checker = Checker::default();
-    for release in releases {
-        for (step, facts) in parse(&release.read(scenario.file_name())) {
-            checker.recorded.entry(step).or_default().extend(facts);
-        }
+fn format(recording: &Recording) -> String {
+    let mut paragraphs = Vec::new();
+    for (step, facts) in recording {
+        let lines: Vec<_> = facts.iter().map(String::as_str).collect();
+        paragraphs.push(format!("{step}\n  {}\n", lines.join("\n  ")));
     }
-    assert!(!checker.recorded.is_empty());
+    paragraphs.join("\n")
+}
+
+async fn check_releases(scenario: Scenario) {
+    let binary = Path::new(crate::BINARY);
+    let mut checker = Checker::new(scenario);
     let mut timeouts = Vec::new();
     while let Err(TimedOut(request)) = scenario.run(binary, &mut checker).await {
         timeouts.push(request);
@@ -119,34 +129,32 @@ async fn check_releases(scenario: Scenario, releases: impl Iterator<Item = Relea
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_of_a_single_proxy_stay_compatible() {
-    check_releases(Scenario::Single, Release::all()).await;
+    check_releases(Scenario::Single).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_merged_from_peers_stay_compatible() {
-    check_releases(Scenario::Peers, Release::all()).await;
+    check_releases(Scenario::Peers).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_with_a_journal_stay_compatible() {
-    check_releases(Scenario::Journal, Release::all().filter(Release::has_journal)).await;
+    check_releases(Scenario::Journal).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes into the source tree: see compat.rs"]
 async fn record() {
-    let (release, binary) = Release::to_record();
+    let (_, binary) = releases::to_record();
     for scenario in [Scenario::Single, Scenario::Peers, Scenario::Journal] {
-        let mut runs = [Checker::default(), Checker::default()];
-        for checker in &mut runs {
-            scenario.run(&binary, checker).await.unwrap();
+        let [mut first, mut second] = [Checker::new(scenario), Checker::new(scenario)];
+        scenario.run(&binary, &mut first).await.unwrap();
+        scenario.run(&binary, &mut second).await.unwrap();
+        let mut merged = first.recorded;
+        for (step, facts) in first.observed {
+            assert_eq!(facts, second.observed[&step], "{step} depends on timing");
+            merged.entry(step).or_default().extend(facts);
         }
-        let mut paragraphs = Vec::new();
-        for (step, facts) in &runs[0].observed {
-            assert_eq!(*facts, runs[1].observed[step], "{step} depends on timing");
-            let lines: Vec<_> = facts.iter().map(String::as_str).collect();
-            paragraphs.push(format!("{step}\n  {}\n", lines.join("\n  ")));
-        }
-        release.write(scenario.file_name(), &paragraphs.join("\n"));
+        std::fs::write(scenario.file(), format(&merged)).unwrap();
     }
 }

@@ -20,8 +20,13 @@ use rocketmq_timer_proxy::config::{
 use rocketmq_timer_proxy::metrics::{Metrics, OfTopic, Why};
 use rocketmq_timer_proxy::{cli, clock};
 
-use crate::compat::Release;
+use super::{merged_file, read};
 use crate::support::process::{ProxyProcess, Settings as Start};
+use crate::support::releases;
+
+const SNAPSHOT: &str = "tests/suite/compat/snapshots/suite__compat__contract__offered.snap";
+/// The sorted lines of all releases. Accepting or editing the snapshot does not change it.
+const RELEASED: &str = "contract.txt";
 
 /// The prefix of each kind of snapshot line, and the impact of removing such a line.
 const KINDS: [(&str, &str); 10] = [
@@ -47,14 +52,9 @@ fn released_contract_is_preserved() {
     collect_metrics(&mut contract);
     assert_eq!(contract.iter().collect::<BTreeSet<_>>().len(), contract.len(), "duplicate line");
 
-    let file = "tests/suite/compat/snapshots/suite__compat__contract__offered.snap";
-    let recorded = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file));
-    let recorded = recorded.unwrap_or_default();
-    let recorded = recorded.splitn(3, "---\n").nth(2).unwrap_or_default().lines();
-    // Frozen copies, which accepting or editing the snapshot does not change.
-    let released: Vec<_> = Release::all().map(|release| release.read("contract.txt")).collect();
-    let recorded: BTreeSet<_> =
-        recorded.chain(released.iter().flat_map(|text| text.lines())).collect();
+    let snapshot = read(&Path::new(env!("CARGO_MANIFEST_DIR")).join(SNAPSHOT));
+    let released = read(&merged_file(RELEASED));
+    let recorded: BTreeSet<_> = snapshot_lines(&snapshot).chain(released.lines()).collect();
     // Making a required argument optional is backward compatible.
     let satisfies =
         |current: &String, line: &str| current == line || current.replace(['[', ']'], "") == line;
@@ -69,10 +69,31 @@ fn released_contract_is_preserved() {
     assert!(
         lost.is_empty(),
         "this build removes parts of the released contract:\n{}\nRestore them or, for a breaking \
-         release, delete the lines from {file} and tests/suite/compat/*/contract.txt.",
+         release, delete the lines from {SNAPSHOT} and tests/suite/compat/merged/{RELEASED}.",
         lost.join("\n")
     );
     insta::assert_snapshot!("offered", contract.join("\n"));
+}
+
+/// The lines after the header.
+fn snapshot_lines(snapshot: &str) -> impl Iterator<Item = &str> {
+    snapshot.splitn(3, "---\n").nth(2).expect("a snapshot").lines()
+}
+
+/// Adds the snapshot of the release's commit to the released contract.
+#[test]
+#[ignore = "writes into the source tree: see compat.rs"]
+fn record() {
+    let (commit, _) = releases::to_record();
+    let output = std::process::Command::new("git")
+        .args(["show", &format!("{commit}:{SNAPSHOT}")])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let snapshot = String::from_utf8(output.stdout).unwrap();
+    let released = read(&merged_file(RELEASED));
+    let lines: BTreeSet<_> = released.lines().chain(snapshot_lines(&snapshot)).collect();
+    std::fs::write(merged_file(RELEASED), Vec::from_iter(lines).join("\n") + "\n").unwrap();
 }
 
 // === The command line ===

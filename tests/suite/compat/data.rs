@@ -16,7 +16,7 @@ use rocketmq_timer_proxy::config::{BrokerPorts, Settings};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::Release;
+use super::Samples;
 use super::cluster::{Cluster, HalfMessage, PROXY, QUEUE, SENDER, StoredMessage, TOPIC};
 use super::http::Admin;
 use crate::support::data_dir::replace_broker_address;
@@ -109,9 +109,9 @@ struct Replay {
 }
 
 impl Replay {
-    async fn start(release: &Release, setup: Setup, archive: Option<PathBuf>) -> Self {
-        println!("{}", release.path(&setup.file("*")).display());
-        let manifest = release.read(&setup.file("manifest.json"));
+    async fn start(samples: &Samples, setup: Setup, archive: Option<PathBuf>) -> Self {
+        println!("{}", samples.path(&setup.file("*")).display());
+        let manifest = samples.read(&setup.file("manifest.json"));
         let manifest: Manifest = serde_json::from_str(&manifest).unwrap();
         let clock = ManualClock::new(manifest.killed_ms);
         let cluster = Cluster::start(setup != Setup::NoAcl, clock.clone()).await;
@@ -124,7 +124,7 @@ impl Replay {
             let format = fs::read_to_string(data.join("FORMAT")).unwrap();
             assert_eq!(
                 serde_json::from_str::<serde_json::Value>(&format).unwrap()["format"],
-                release.format()
+                samples.format
             );
             replace_broker_address(&data, &manifest.broker_address, &cluster.broker.address());
         }
@@ -227,10 +227,10 @@ fn assert_intact(stored: &StoredMessage, sent: &Message) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_data_directories_open_and_deliver() {
-    for release in Release::all() {
+    for samples in Samples::all() {
         for setup in Setup::ALL {
-            let archive = release.path(&setup.file("data.tar.gz"));
-            let replay = Replay::start(&release, setup, Some(archive)).await;
+            let archive = samples.path(&setup.file("data.tar.gz"));
+            let replay = Replay::start(&samples, setup, Some(archive)).await;
             for message in &replay.messages {
                 let Message { id, name, .. } = message;
                 for path in [format!("/{id}"), format!("/{name}"), format!("?key=key-{name}")] {
@@ -240,8 +240,8 @@ async fn released_data_directories_open_and_deliver() {
             replay.admin.wait_for("GET /api/v1/topics", "stock-taking").await;
             replay.admin.wait_for("GET /api/v1/changes", "/api/v1/pauses").await;
             // It has all of these already, so they must not be delivered twice.
-            replay.import(&release.path(&setup.file("imported.jsonl")));
-            replay.import(&release.path(&setup.file("export.jsonl")));
+            replay.import(&samples.path(&setup.file("imported.jsonl")));
+            replay.import(&samples.path(&setup.file("export.jsonl")));
             replay.assert_commits_are_recognized().await;
             replay.assert_delivery().await;
         }
@@ -250,12 +250,12 @@ async fn released_data_directories_open_and_deliver() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_export_files_import_once_and_deliver() {
-    for release in Release::all() {
+    for samples in Samples::all() {
         for setup in Setup::ALL {
-            let mut replay = Replay::start(&release, setup, None).await;
+            let mut replay = Replay::start(&samples, setup, None).await;
             replay.messages.retain(|message| message.state == "pending");
             for _ in 0..2 {
-                replay.import(&release.path(&setup.file("export.jsonl")));
+                replay.import(&samples.path(&setup.file("export.jsonl")));
             }
             for message in &replay.messages {
                 replay.assert_found_once(&format!("/{}", message.name), message).await;

@@ -1,12 +1,13 @@
 //! Has a released binary write the journals and the directory that `released` replays.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
+
+use test_support::releases;
 
 use super::{
     ARCHIVE, Content, LIMITED_TOPIC, MANIFEST, Manifest, PendingMessage, create_group, find, run,
-    samples_of,
 };
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
@@ -137,8 +138,8 @@ fn archive(cluster: &Cluster, data_dir: &Path, file: &Path) {
 #[test]
 #[ignore = "writes into the source tree: see tests/suite/compat.rs"]
 fn record() {
-    let binary: PathBuf = crate::variable("RECORD").expect("ROCKETMQ_TIMER_PROXY_TEST_RECORD");
-    let samples = samples_of(binary.file_name().unwrap());
+    let (commit, binary) = releases::to_record();
+    let samples = releases::samples_of(&commit);
     let cluster = Cluster::start("4.9.7");
     let mut group = create_group(&cluster);
     for member in &mut group.members {

@@ -6,12 +6,12 @@ use std::process::Command;
 use rocketmq_timer_proxy::clock::{Clock, SystemClock};
 
 use super::{FLAG, Manifest, Message, Setup, body_of, write_acl_files};
-use crate::compat::Release;
+use crate::compat::Samples;
 use crate::compat::cluster::{Cluster, PROXY, QUEUE, TOPIC};
 use crate::compat::http::Admin;
-use crate::support::TEST_TIMEOUT;
 use crate::support::client::send_v2;
 use crate::support::process::{ProxyProcess, Settings};
+use crate::support::{TEST_TIMEOUT, releases};
 
 /// Name, delay property and value. Absolute times are given in seconds from the start.
 type Sample = (&'static str, &'static str, i64);
@@ -128,19 +128,19 @@ impl Recorder {
     }
 }
 
-async fn record_setup(release: &Release, binary: &Path, setup: Setup) {
+async fn record_setup(samples: &Samples, binary: &Path, setup: Setup) {
     let cluster = Cluster::start(setup != Setup::NoAcl, SystemClock::new()).await;
     let start_ms = SystemClock::new().wall_ms();
     let mut recorder = Recorder { setup, cluster, start_ms, sent: Vec::new() };
     let [dir, other_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let other = recorder.start_proxy(binary, other_dir.path());
     recorder.send(&other, IMPORTED).await;
-    release.write(&setup.file("imported.jsonl"), &run_command(&other, &["export"]));
+    samples.write(&setup.file("imported.jsonl"), &run_command(&other, &["export"]));
 
     let mut proxy = recorder.start_proxy(binary, dir.path());
     let admin = Admin::at(&proxy.admin);
     recorder.send(&proxy, EARLY).await;
-    run_command(&proxy, &["import", release.path(&setup.file("imported.jsonl")).to_str().unwrap()]);
+    run_command(&proxy, &["import", samples.path(&setup.file("imported.jsonl")).to_str().unwrap()]);
     // Far messages reach their slot files within 15 s, and the key index 3 s later.
     tokio::time::sleep(std::time::Duration::from_secs(25)).await;
     assert!(dir.path().join("data/far/0000000001.slot").exists());
@@ -153,11 +153,11 @@ async fn record_setup(release: &Release, binary: &Path, setup: Setup) {
     proxy.await_ready();
     recorder.send(&proxy, LATE).await;
 
-    release.write(&setup.file("export.jsonl"), &run_command(&proxy, &["export"]));
+    samples.write(&setup.file("export.jsonl"), &run_command(&proxy, &["export"]));
     let manifest = serde_json::to_string_pretty(&recorder.manifest(&admin).await).unwrap();
-    release.write(&setup.file("manifest.json"), &(manifest + "\n"));
+    samples.write(&setup.file("manifest.json"), &(manifest + "\n"));
     proxy.kill();
-    archive(&dir.path().join("data"), &release.path(&setup.file("data.tar.gz")));
+    archive(&dir.path().join("data"), &samples.path(&setup.file("data.tar.gz")));
 }
 
 /// Runs a command of the proxy's binary against it, and returns the output.
@@ -182,8 +182,9 @@ pub(super) fn archive(data: &Path, archive: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes into the source tree: see compat.rs"]
 async fn record() {
-    let (release, binary) = Release::to_record();
+    let (commit, binary) = releases::to_record();
+    let samples = Samples::of(&commit);
     for setup in Setup::ALL {
-        record_setup(&release, &binary, setup).await;
+        record_setup(&samples, &binary, setup).await;
     }
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::{Message, Replay, Setup, body_of};
 use crate::compat::cluster::{Cluster, QUEUE, StoredMessage, TOPIC};
 use crate::compat::http::{Admin, Response};
-use crate::compat::{Release, SERIES_SAMPLES};
+use crate::compat::{SERIES_SAMPLES, Samples};
 use crate::e2e::harness::until;
 use crate::support::process::{ProxyProcess, Settings};
 use crate::support::with_timeout;
@@ -101,14 +101,14 @@ async fn assert_series_continue(mut replay: Replay) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_series_continue_from_a_directory() {
-    let samples = Release::named(SERIES_SAMPLES);
+    let samples = Samples::of(SERIES_SAMPLES);
     let replay = Replay::start(&samples, Setup::NoAcl, Some(samples.path(ARCHIVE))).await;
     assert_series_continue(replay).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_series_import_once_and_continue() {
-    let samples = Release::named(SERIES_SAMPLES);
+    let samples = Samples::of(SERIES_SAMPLES);
     let replay = Replay::start(&samples, Setup::NoAcl, None).await;
     for _ in 0..2 {
         replay.import(&samples.path(EXPORT));
@@ -119,7 +119,7 @@ async fn released_series_import_once_and_continue() {
 /// Runs in real time, so the samples age, and any series can be overdue at the start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_series_continue_from_a_journal() {
-    let samples = Release::named(SERIES_SAMPLES);
+    let samples = Samples::of(SERIES_SAMPLES);
     let all: Vec<Message> = serde_json::from_str(&samples.read(JOURNAL_MESSAGES)).unwrap();
     let cluster = Cluster::start(false, SystemClock::new()).await;
     for line in samples.read(JOURNAL_ENTRIES).lines() {

@@ -19,7 +19,7 @@ use crate::compat::cluster::{Cluster, QUEUE, TOPIC};
 use crate::compat::data::record::{archive, run_command};
 use crate::compat::data::{Manifest, Message, Setup, body_of};
 use crate::compat::http::Admin;
-use crate::compat::{Release, SERIES_SAMPLES};
+use crate::compat::{SERIES_SAMPLES, Samples};
 use crate::e2e::harness::until;
 use crate::support::TEST_TIMEOUT;
 use crate::support::client::send_v2;
@@ -76,7 +76,7 @@ async fn finish(cluster: &Cluster, proxy: &ProxyProcess) -> Vec<Message> {
     rows.iter().map(message).collect()
 }
 
-async fn write_directory_and_export(samples: &Release) {
+async fn write_directory_and_export(samples: &Samples) {
     let cluster = Cluster::start(false, SystemClock::new()).await;
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
@@ -100,7 +100,7 @@ async fn write_directory_and_export(samples: &Release) {
     archive(&data, &samples.path(ARCHIVE));
 }
 
-async fn write_journal(samples: &Release) {
+async fn write_journal(samples: &Samples) {
     let cluster = Cluster::start(false, SystemClock::new()).await;
     let dir = tempfile::tempdir().unwrap();
     let mut proxy = start_proxy(&cluster, dir.path(), JOURNAL_FLAGS);
@@ -117,9 +117,9 @@ async fn write_journal(samples: &Release) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes into the source tree"]
 async fn generate() {
-    let samples = Release::named(SERIES_SAMPLES);
+    let samples = Samples::of(SERIES_SAMPLES);
     assert!(!samples.path(JOURNAL_ENTRIES).exists(), "the samples exist already");
-    std::fs::create_dir_all(&samples.0).unwrap();
+    std::fs::create_dir_all(&samples.dir).unwrap();
     write_directory_and_export(&samples).await;
     write_journal(&samples).await;
 }
