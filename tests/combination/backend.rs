@@ -16,3 +16,25 @@ pub(crate) trait Backend {
     /// Access to faults and internal state. `None` for a stock broker.
     fn model(&self) -> Option<&Model>;
 }
+
+impl Backend for Model {
+    fn namesrv(&self) -> String {
+        self.namesrv_address()
+    }
+
+    fn create_topic(&self, topic: &str) {
+        self.add_topic(topic);
+    }
+
+    fn has_topic(&self, topic: &str) -> bool {
+        self.topics().contains(topic)
+    }
+
+    fn read_topic(&self, topic: &str) -> Vec<Record> {
+        self.records(topic)
+    }
+
+    fn model(&self) -> Option<&Model> {
+        Some(self)
+    }
+}

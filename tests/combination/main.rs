@@ -35,7 +35,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 #![allow(clippy::disallowed_methods, reason = "real processes run on the real clock")]
 
-mod accounts;
 mod alerts;
 mod backend;
 mod client;
@@ -47,7 +46,6 @@ mod endpoint;
 mod generator;
 mod journal;
 mod ledger;
-mod model;
 mod older_peers;
 mod pair;
 mod producer;
@@ -60,8 +58,8 @@ mod stock;
 mod timeouts;
 
 use test_support::{
-    browser, child_guard, clock, cluster, fault, http, ports, process, seed, tls as certificates,
-    variable, wire,
+    accounts, browser, child_guard, clock, cluster, fault, http, model, ports, process, seed,
+    tls as certificates, variable, wire,
 };
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");

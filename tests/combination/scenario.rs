@@ -1,13 +1,12 @@
 //! A scenario as data: one configuration and a sequence of steps.
 
 use crate::accounts::{Account, Sender};
-use crate::timeouts;
+pub(crate) use crate::model::{Fault, QUEUES, Release};
+use crate::{model, timeouts};
 
 /// A delay that never elapses during a test. At the end the runner checks the due time that the
 /// proxy reports for such a message and reschedules it, so its delivery is checked too.
 pub(crate) const HOUR: i64 = 3_600_000;
-/// Queues per topic.
-pub(crate) const QUEUES: i32 = 2;
 
 /// Messages are numbered in the order of sending.
 pub(crate) type MessageId = usize;
@@ -28,6 +27,12 @@ pub(crate) struct Setup {
     pub(crate) store: Option<StoreSetup>,
 }
 
+impl From<Setup> for model::Config {
+    fn from(setup: Setup) -> Self {
+        Self { release: setup.release, has_acl: setup.broker_acl, ..Self::default() }
+    }
+}
+
 /// A proxy whose clock the scenario controls.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StoreSetup {
@@ -39,14 +44,6 @@ pub(crate) struct StoreSetup {
     pub(crate) has_tiny_memory: bool,
     /// Each awaited event is certain to occur, so a step does not give up after a few seconds.
     pub(crate) is_patient: bool,
-}
-
-/// The broker's release, with its number in headers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Release {
-    #[default]
-    V4 = 407,
-    V5 = 479,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -165,20 +162,6 @@ impl Completions {
 pub(crate) enum Damage {
     Delete,
     FlipBit,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fault {
-    /// Processes the request after this many milliseconds.
-    Slow(u64),
-    /// Responds with this code without processing the request.
-    Reject(i32),
-    /// Neither processes the request nor responds.
-    DropRequest,
-    /// Processes the request without responding.
-    DropResponse,
-    /// Closes the connection without processing the request.
-    Disconnect,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,5 +1,5 @@
-//! Shared test support: scripted and stock brokers, clients, a fault-injecting relay and a browser.
-//! It relies on the wire protocol, never on the components under test.
+//! Shared test support: scripted, model and stock brokers, clients, a fault-injecting relay and a
+//! browser. It relies on the wire protocol, never on the components under test.
 
 #![allow(
     missing_docs,
@@ -9,6 +9,7 @@
     reason = "only tests use this crate, and a panic here fails the test"
 )]
 
+pub mod accounts;
 pub mod browser;
 #[expect(clippy::disallowed_methods, reason = "real processes run on the real clock")]
 pub mod child_guard;
@@ -22,11 +23,12 @@ pub mod driver;
 pub mod fault;
 pub mod http;
 pub mod ledger;
+pub mod model;
 pub mod peer;
 pub mod ports;
 pub mod process;
-pub mod report;
 pub mod releases;
+pub mod report;
 pub mod route;
 pub mod seed;
 pub mod tls;

@@ -3,29 +3,43 @@
 
 mod acl;
 mod broker;
+mod config;
 mod namesrv;
 mod queues;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{sleep, spawn};
 use std::time::Duration;
 
 use self::broker::Broker;
-pub(crate) use self::broker::{BrokerOptions, COMMITTED};
+pub use self::broker::{BrokerOptions, COMMITTED};
+pub use self::config::{Config, QUEUES, Release};
 use self::namesrv::OtherRole;
 use crate::accounts::Account;
-use crate::backend::Backend;
 use crate::child_guard::now_ms;
-use crate::scenario::{Fault, Setup};
 use crate::wire::{ONE_WAY, Packet, RESPONSE, Record, Socket, request, response};
 
 const TICK: Duration = Duration::from_millis(20);
 /// The remark of a response caused by [`Fault::Reject`].
-pub(crate) const INJECTED: &str = "injected fault";
+pub const INJECTED: &str = "injected fault";
 
-pub(crate) struct Model {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    /// Processes the request after this many milliseconds.
+    Slow(u64),
+    /// Responds with this code without processing the request.
+    Reject(i32),
+    /// Neither processes the request nor responds.
+    DropRequest,
+    /// Processes the request without responding.
+    DropResponse,
+    /// Closes the connection without processing the request.
+    Disconnect,
+}
+
+pub struct Model {
     state: Shared,
     namesrv: SocketAddr,
 }
@@ -33,7 +47,7 @@ pub(crate) struct Model {
 type Shared = Arc<Mutex<State>>;
 
 struct State {
-    setup: Setup,
+    config: Config,
     name: &'static str,
     address: SocketAddr,
     /// The address in routes.
@@ -71,18 +85,19 @@ enum Role {
 }
 
 impl Model {
-    pub(crate) fn start(setup: Setup) -> Self {
+    pub fn start(config: impl Into<Config>) -> Self {
+        let config = config.into();
         let [namesrv, broker] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let address = broker.local_addr().unwrap();
         let state = Arc::new(Mutex::new(State {
-            setup,
             name: "broker-a",
             address,
             advertised: address.to_string(),
             is_registered: true,
             other_broker: None,
             other_role: OtherRole::Master,
-            broker: Broker::new(setup, address.port(), &[]),
+            broker: Broker::new(config.clone(), address.port(), &[]),
+            config,
             generation: 0,
             archive: Vec::new(),
             provisioned: Vec::new(),
@@ -113,97 +128,97 @@ impl Model {
         self.state.lock().unwrap()
     }
 
-    pub(crate) fn inject(&self, codes: &[i32], fault: Fault) {
+    pub fn inject(&self, codes: &[i32], fault: Fault) {
         self.state().faults.extend(codes.iter().map(|&code| (code, fault)));
     }
 
     /// Ends all faults. Stalled connections are closed, to spare the proxy's 60 s timeout.
-    pub(crate) fn heal(&self) {
+    pub fn heal(&self) {
         self.state().faults.clear();
         self.close_stalled_connections();
     }
 
     /// Closes the broker's port and its connections.
-    pub(crate) fn crash(self) {
+    pub fn crash(self) {
         let mut state = self.state();
         state.stopped = true;
         state.connections.drain(..).for_each(|socket| socket.close());
     }
 
-    pub(crate) fn close_stalled_connections(&self) {
+    pub fn close_stalled_connections(&self) {
         self.state().stalled.drain(..).for_each(|socket| socket.close());
     }
 
     /// Lists the broker of `other` as `broker-b`, with the same topics.
-    pub(crate) fn add_broker(&self, other: &Self) {
+    pub fn add_broker(&self, other: &Self) {
         self.state().other_broker = Some(other.state().address);
     }
 
     /// Lists the broker of `other` as `broker-b`, with only the topic of that name.
-    pub(crate) fn add_broker_without_topics(&self, other: &Self) {
+    pub fn add_broker_without_topics(&self, other: &Self) {
         self.add_broker(other);
         self.state().other_role = OtherRole::MasterWithoutTopics;
     }
 
     /// Lists the broker of `other` as a slave of `broker-b`, whose master has never registered.
-    pub(crate) fn add_slave(&self, other: &Self) {
+    pub fn add_slave(&self, other: &Self) {
         self.add_broker(other);
         self.state().other_role = OtherRole::Slave;
     }
 
     /// Lists the broker of `other` as `broker-b` of another cluster, with only its own topic.
-    pub(crate) fn add_other_cluster(&self, other: &Self) {
+    pub fn add_other_cluster(&self, other: &Self) {
         self.add_broker(other);
         self.state().other_role = OtherRole::OtherCluster;
     }
 
     /// Makes the name server list no broker.
-    pub(crate) fn unregister(&self) {
+    pub fn unregister(&self) {
         self.state().is_registered = false;
     }
 
-    pub(crate) fn register(&self) {
+    pub fn register(&self) {
         self.state().is_registered = true;
     }
 
     /// The broker's own address.
-    pub(crate) fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         self.state().address
     }
 
     /// Lists the broker under the address of a relay.
-    pub(crate) fn advertise(&self, address: impl ToString) {
+    pub fn advertise(&self, address: impl ToString) {
         self.state().advertised = address.to_string();
     }
 
     /// Makes the name server list only `broker-b`.
-    pub(crate) fn leave_only_other_broker(&self) {
+    pub fn leave_only_other_broker(&self) {
         let mut state = self.state();
         state.advertised = state.other_broker.take().unwrap().to_string();
         state.name = "broker-b";
     }
 
     /// Skips the ACL check, although the configuration still enables it.
-    pub(crate) fn whitelist_all(&self) {
-        self.state().setup.broker_acl = false;
+    pub fn whitelist_all(&self) {
+        self.state().config.has_acl = false;
     }
 
-    pub(crate) fn restart_without_whitelist(&self) {
+    pub fn restart_without_whitelist(&self) {
         let mut state = self.state();
-        state.setup.broker_acl = true;
+        state.config.has_acl = true;
         state.connections.drain(..).for_each(|socket| socket.close());
     }
 
-    pub(crate) fn delete_topic(&self, topic: &str) {
+    pub fn delete_topic(&self, topic: &str) {
         self.state().broker.topics.remove(topic);
     }
 
-    pub(crate) fn remove_other_broker(&self) {
+    pub fn remove_other_broker(&self) {
         self.state().other_broker = None;
     }
 
     /// Restarts the broker under a new name. Its store keeps the topic with its former name.
-    pub(crate) fn rename_broker(&self, name: &'static str) {
+    pub fn rename_broker(&self, name: &'static str) {
         let mut state = self.state();
         let former = std::mem::replace(&mut state.name, name);
         state.broker.topics.insert(former.into());
@@ -211,36 +226,36 @@ impl Model {
     }
 
     /// Like a rename, but nothing shows that it is the same broker.
-    pub(crate) fn restart_as_clone(&self, name: &'static str) {
+    pub fn restart_as_clone(&self, name: &'static str) {
         let mut state = self.state();
         let former = std::mem::replace(&mut state.name, name);
         state.broker.topics.remove(former);
         state.connections.drain(..).for_each(|socket| socket.close());
     }
 
-    pub(crate) fn configure(&self, change: impl FnOnce(&mut BrokerOptions)) {
+    pub fn configure(&self, change: impl FnOnce(&mut BrokerOptions)) {
         change(&mut self.state().broker.options);
     }
 
     /// Appends a message to queue 0. `body` gets its offset.
-    pub(crate) fn append(&self, topic: &str, body: impl FnOnce(u64) -> Vec<u8>) {
+    pub fn append(&self, topic: &str, body: impl FnOnce(u64) -> Vec<u8>) {
         let broker = &mut self.state().broker;
         let body = body(broker.queues.get(topic, 0).records.len() as u64).into();
         broker.append(Record { topic: topic.into(), body, ..Record::default() });
     }
 
     /// The offset of the next message in queue 0.
-    pub(crate) fn end_offset(&self, topic: &str) -> usize {
+    pub fn end_offset(&self, topic: &str) -> usize {
         self.state().broker.queues.get(topic, 0).records.len()
     }
 
     /// Deletes the messages of queue 0 before `offset`, as retention does.
-    pub(crate) fn expire(&self, topic: &str, offset: usize) {
+    pub fn expire(&self, topic: &str, offset: usize) {
         self.state().broker.queues.get(topic, 0).min = offset;
     }
 
     /// Loses the messages of queue 0 from `offset` on, as a failover to a lagging slave does.
-    pub(crate) fn truncate(&self, topic: &str, offset: usize) {
+    pub fn truncate(&self, topic: &str, offset: usize) {
         let mut state = self.state();
         state.broker.queues.get(topic, 0).records.truncate(offset);
         state.connections.drain(..).for_each(|socket| socket.close());
@@ -248,7 +263,7 @@ impl Model {
 
     /// Returns a function that puts the present messages of queue 0 back, as the start of a copy
     /// of the store does.
-    pub(crate) fn snapshot(&self, topic: &'static str) -> impl FnOnce(&Self) + use<> {
+    pub fn snapshot(&self, topic: &'static str) -> impl FnOnce(&Self) + use<> {
         let records = self.state().broker.queues.get(topic, 0).records.clone();
         move |model: &Self| {
             let mut state = model.state();
@@ -257,23 +272,23 @@ impl Model {
         }
     }
 
-    pub(crate) fn set_changed_secrets(&self, accounts: &[Account]) {
+    pub fn set_changed_secrets(&self, accounts: &[Account]) {
         self.state().changed_secrets = accounts.to_vec();
     }
 
     /// Returns the keys of the open half messages and of the scheduled messages that are lost.
-    pub(crate) fn replace_broker(&self) -> (Vec<String>, Vec<String>) {
+    pub fn replace_broker(&self) -> (Vec<String>, Vec<String>) {
         self.replace_and_rename(None)
     }
 
     /// Replaces the broker with an empty one that has another name.
-    pub(crate) fn replace_with_new(&self, name: &'static str) {
+    pub fn replace_with_new(&self, name: &'static str) {
         self.replace_and_rename(Some(name));
     }
 
     fn replace_and_rename(&self, name: Option<&'static str>) -> (Vec<String>, Vec<String>) {
         let mut state = self.state();
-        let mut empty = Broker::new(state.setup, state.address.port(), &state.provisioned);
+        let mut empty = Broker::new(state.config.clone(), state.address.port(), &state.provisioned);
         if let Some(name) = name {
             empty.topics.remove(std::mem::replace(&mut state.name, name));
         }
@@ -286,57 +301,53 @@ impl Model {
     }
 
     /// Returns the keys of the half messages that the broker gives up on.
-    pub(crate) fn exhaust_check_backs(&self) -> Vec<String> {
+    pub fn exhaust_check_backs(&self) -> Vec<String> {
         self.state().broker.abandon_halves()
     }
 
-    pub(crate) fn open_halves(&self) -> Vec<String> {
+    pub fn open_halves(&self) -> Vec<String> {
         self.state().broker.open_halves()
     }
 
-    pub(crate) fn fault_hits(&self) -> Vec<i32> {
+    pub fn fault_hits(&self) -> Vec<i32> {
         self.state().fault_hits.clone()
     }
 
-    pub(crate) fn has_slow_requests(&self) -> bool {
+    pub fn has_slow_requests(&self) -> bool {
         self.state().slow_requests > 0
     }
 
     /// Every record ever written, including those of system topics and replaced brokers.
-    pub(crate) fn commit_log(&self) -> Vec<Record> {
+    pub fn commit_log(&self) -> Vec<Record> {
         let state = self.state();
         [&state.archive[..], &state.broker.log].concat()
     }
 
     /// The requests that the broker has processed, with their times.
-    pub(crate) fn trace(&self) -> Vec<(i64, String)> {
+    pub fn trace(&self) -> Vec<(i64, String)> {
         self.state().trace.clone()
     }
-}
 
-impl Backend for Model {
-    fn namesrv(&self) -> String {
+    pub fn namesrv_address(&self) -> String {
         self.namesrv.to_string()
     }
 
-    fn create_topic(&self, topic: &str) {
+    /// Creates a topic, which a replacement of the broker has too.
+    pub fn add_topic(&self, topic: &str) {
         let mut state = self.state();
         state.provisioned.push(topic.into());
         state.broker.topics.insert(topic.into());
     }
 
-    fn has_topic(&self, topic: &str) -> bool {
-        self.state().broker.topics.contains(topic)
+    pub fn topics(&self) -> BTreeSet<String> {
+        self.state().broker.topics.clone()
     }
 
-    fn read_topic(&self, topic: &str) -> Vec<Record> {
+    /// The records of one topic in the [commit log](Self::commit_log).
+    pub fn records(&self, topic: &str) -> Vec<Record> {
         let state = self.state();
         let records = state.archive.iter().chain(&state.broker.log);
         records.filter(|record| record.topic == topic).cloned().collect()
-    }
-
-    fn model(&self) -> Option<&Model> {
-        Some(self)
     }
 }
 
@@ -357,7 +368,7 @@ fn accept(listener: &TcpListener, shared: &Shared) {
         if state.stopped {
             return;
         }
-        let socket = Socket::new(stream, state.setup.release as i32);
+        let socket = Socket::new(stream, state.config.release as i32);
         let role = if listener.local_addr().unwrap() == state.address {
             state.connections.push(socket.clone());
             Role::Broker { generation: state.generation }
@@ -424,7 +435,7 @@ impl State {
         }
         let log_length = self.broker.log.len();
         let response = match acl::check(request, &self.changed_secrets) {
-            Err(denial) if self.setup.broker_acl => denial,
+            Err(denial) if self.config.has_acl => denial,
             _ if request.code == request::HEARTBEAT => {
                 self.producer = Some(socket.clone());
                 Packet::new(response::OK, &[])

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 
 use super::broker::BrokerOptions;
-use crate::scenario::QUEUES;
+use super::config::QUEUES;
 use crate::wire::{Packet, request, response};
 
 pub(super) const CLUSTER: &str = "model";

@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use crate::wire::Packet;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Account {
+pub enum Account {
     Publisher,
     /// A second publisher, whose secret scenarios change.
     Partner,
@@ -17,18 +17,18 @@ pub(crate) enum Account {
 }
 
 impl Account {
-    pub(crate) const ALL: [Self; 5] =
+    pub const ALL: [Self; 5] =
         [Self::Publisher, Self::Partner, Self::Subscriber, Self::Proxy, Self::Operator];
 
-    pub(crate) fn key(self) -> String {
+    pub fn key(self) -> String {
         format!("{self:?}-key")
     }
 
-    pub(crate) fn secret(self) -> String {
+    pub fn secret(self) -> String {
         format!("{self:?}-secret")
     }
 
-    pub(crate) fn topic_rights(self) -> &'static str {
+    pub fn topic_rights(self) -> &'static str {
         match self {
             Self::Subscriber => "SUB",
             Self::Partner => "PUB",
@@ -36,14 +36,14 @@ impl Account {
         }
     }
 
-    pub(crate) fn sign(self, request: Packet) -> Packet {
+    pub fn sign(self, request: Packet) -> Packet {
         sign(request, &self.key(), &self.secret())
     }
 }
 
 /// The credentials that a client presents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Sender {
+pub enum Sender {
     /// Signs even where no broker checks, as Python, C++ and ONS clients do.
     #[default]
     Publisher,
@@ -56,11 +56,10 @@ pub(crate) enum Sender {
 }
 
 impl Sender {
-    pub(crate) const UNAUTHENTICATED: [Self; 3] =
-        [Self::WrongSecret, Self::UnknownKey, Self::Unsigned];
+    pub const UNAUTHENTICATED: [Self; 3] = [Self::WrongSecret, Self::UnknownKey, Self::Unsigned];
 
     /// The account that this sender can prove to own.
-    pub(crate) fn account(self) -> Option<Account> {
+    pub fn account(self) -> Option<Account> {
         match self {
             Self::Publisher => Some(Account::Publisher),
             Self::Partner => Some(Account::Partner),
@@ -70,11 +69,11 @@ impl Sender {
     }
 
     /// `right` is `PUB` or `SUB`.
-    pub(crate) fn has(self, right: &str) -> bool {
+    pub fn has(self, right: &str) -> bool {
         self.account().is_some_and(|account| account.topic_rights().contains(right))
     }
 
-    pub(crate) fn sign(self, request: Packet) -> Packet {
+    pub fn sign(self, request: Packet) -> Packet {
         match (self.account(), self) {
             (Some(account), _) => account.sign(request),
             (_, Self::WrongSecret) => sign(request, &Account::Publisher.key(), "wrong-secret"),
@@ -91,7 +90,7 @@ fn sign(mut request: Packet, key: &str, secret: &str) -> Packet {
 }
 
 /// HMAC-SHA1 over the header values in key order, followed by the body.
-pub(crate) fn signature(request: &Packet, secret: &str) -> String {
+pub fn signature(request: &Packet, secret: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes());
     let mut context = hmac::Context::with_key(&key);
     for (name, value) in &request.ext {
@@ -104,7 +103,7 @@ pub(crate) fn signature(request: &Packet, secret: &str) -> String {
 }
 
 /// All accounts as a `plain_acl.yml`.
-pub(crate) fn acl_file() -> String {
+pub fn acl_file() -> String {
     let accounts = Account::ALL.map(|account| {
         format!(
             "  - accessKey: {}\n    secretKey: {}\n    admin: {}\n    defaultTopicPerm: {}\n    \

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, json};
 
+use super::config::{Config, QUEUES, Release};
 use super::namesrv::CLUSTER;
 use super::queues::Queues;
 use crate::child_guard::now_ms;
-use crate::scenario::{QUEUES, Release, Setup};
 use crate::wire::response::{ERROR, FORBIDDEN, ILLEGAL, NO_TOPIC, NOT_FOUND, OK, UNSUPPORTED};
 use crate::wire::{COMMIT, ONE_WAY, Packet, ROLLBACK, Record, decode_properties, request};
 
@@ -25,28 +25,28 @@ const MAX_FUTILE_CHECKS: i64 = 3;
 /// All records take the same space, so a replacement broker reuses every offset.
 const RECORD_SIZE: usize = 4096;
 const TRANSACTION_BITS: i32 = 12;
-pub(crate) const COMMITTED: i32 = 8;
+pub const COMMITTED: i32 = 8;
 
 /// What a test may change while the broker runs.
 #[derive(Clone)]
-pub(crate) struct BrokerOptions {
-    pub(crate) role: &'static str,
+pub struct BrokerOptions {
+    pub role: &'static str,
     /// By request 17, or by a send.
-    pub(crate) creates_topics: bool,
-    pub(crate) disk_usage: f64,
+    pub creates_topics: bool,
+    pub disk_usage: f64,
     /// What the routes list: 6 to read and write, or 4 to read only.
-    pub(crate) permission: u8,
-    pub(crate) write_queues: i32,
+    pub permission: u8,
+    pub write_queues: i32,
     /// The code for a stored message: 0, or 10 to 12.
-    pub(crate) stored_code: i32,
+    pub stored_code: i32,
     /// A send is rejected if its body contains this.
-    pub(crate) rejected_text: Option<&'static str>,
+    pub rejected_text: Option<&'static str>,
     /// The `brokerName` in its configuration.
-    pub(crate) reported_name: Option<&'static str>,
+    pub reported_name: Option<&'static str>,
     /// Its `namesrvAddr`. With one, it also reports a data version, as a stock broker does.
-    pub(crate) name_server: Option<&'static str>,
+    pub name_server: Option<&'static str>,
     /// Its `brokerIP1` and `listenPort`.
-    pub(crate) own_address: Option<(&'static str, u16)>,
+    pub own_address: Option<(&'static str, u16)>,
 }
 
 const DEFAULT_OPTIONS: BrokerOptions = BrokerOptions {
@@ -63,7 +63,7 @@ const DEFAULT_OPTIONS: BrokerOptions = BrokerOptions {
 };
 
 pub(super) struct Broker {
-    setup: Setup,
+    config: Config,
     port: u16,
     started_ms: i64,
     pub(super) options: BrokerOptions,
@@ -77,12 +77,12 @@ pub(super) struct Broker {
 }
 
 impl Broker {
-    pub(super) fn new(setup: Setup, port: u16, topics: &[String]) -> Self {
+    pub(super) fn new(config: Config, port: u16, topics: &[String]) -> Self {
         let topics = topics.iter().cloned().chain([DEFAULT_TOPIC.into()]).collect();
         let (log, queues, timers, open) = Default::default();
         let started_ms = now_ms();
         Self {
-            setup,
+            config,
             port,
             started_ms,
             options: DEFAULT_OPTIONS,
@@ -94,12 +94,11 @@ impl Broker {
         }
     }
 
-    /// `None` where a stock broker sends no response.
-    fn config(&self) -> Packet {
+    fn describe_config(&self) -> Packet {
         let BrokerOptions { role, reported_name, name_server, .. } = self.options;
         let mut text = format!(
             "aclEnable={}\nbrokerRole={role}\nmaxMessageSize=4194304\nmessageDelayLevel={}\n",
-            self.setup.broker_acl,
+            self.config.has_acl,
             LEVEL_SECONDS.map(|seconds| format!("{seconds}s")).join(" "),
         );
         text.extend(reported_name.map(|it| format!("brokerName={it}\n")));
@@ -116,6 +115,7 @@ impl Broker {
         Packet::new(OK, &ext).with_body(text)
     }
 
+    /// `None` where a stock broker sends no response.
     pub(super) fn handle(&mut self, request: &Packet) -> Option<Packet> {
         Some(match request.code {
             code if request::ALL_SENDS.contains(&code) => self.send(request),
@@ -136,7 +136,7 @@ impl Broker {
                 self.topics.insert(request.get("topic").into());
                 Packet::new(OK, &[])
             }
-            request::CONFIG => self.config(),
+            request::CONFIG => self.describe_config(),
             // One consumer is registered on two connections.
             request::CONSUMER_LIST => {
                 Packet::new(OK, &[]).with_body(r#"{"consumerIdList":["a@1","b@2","a@1"]}"#)
@@ -219,7 +219,7 @@ impl Broker {
         let timer = (record.number("TIMER_DELAY_SEC").map(|seconds| now + seconds * 1000))
             .or(record.number("TIMER_DELAY_MS").map(|ms| now + ms))
             .or(record.number("TIMER_DELIVER_MS"))
-            .filter(|&due| self.setup.release == Release::V5 && due > now)
+            .filter(|&due| self.config.release == Release::V5 && due > now)
             .filter(|_| record.get("TIMER_OUT_MS").is_empty());
         let (due, topic) = match (level, timer) {
             (Some(level), _) => {
