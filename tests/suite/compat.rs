@@ -22,7 +22,6 @@
 //! `tests/combination/journal/released.rs`, which checks the journals on a stock broker.
 
 mod api;
-pub(crate) mod cluster;
 pub(crate) mod contract;
 mod data;
 mod formats;

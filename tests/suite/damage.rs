@@ -17,12 +17,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use futures_util::{StreamExt, stream};
-use rocketmq_timer_proxy::clock::SystemClock;
 
 use self::faults::{BACKUP_KINDS, Case, Fault, KINDS, cases_of, copy_dir, kind_of};
 use self::populate::{Populated, State};
 use self::run::{Observed, Run, Verdict, verify};
-use crate::compat::cluster::Cluster;
+use crate::model_cluster;
 
 const CONCURRENT_CASES: usize = 3;
 
@@ -43,7 +42,7 @@ async fn check(populated: &Populated, intact: &Observed, case: &Case) -> Vec<Str
     let verdict = verify(&data).await;
     let namesrv = match &*case.kind {
         "nameservers.json" => populated.address_server.url.clone(),
-        _ => populated.cluster.name_server.address(),
+        _ => populated.cluster.namesrv_address(),
     };
     populated.restore_journals();
     let mut problems = Vec::new();
@@ -138,7 +137,7 @@ async fn check_other_cluster(populated: &Populated, case: &Case) -> Option<Strin
     let data = dir.path().join("data");
     copy_dir(&populated.latest(), &data);
     case.apply(&data, &populated.older());
-    let other = Cluster::start(false, SystemClock::new()).await;
+    let other = model_cluster::start();
     for flags in [&[][..], &[], &["--adopt-store"]] {
         let run = Run::start(&other, dir.path(), flags).await.unwrap();
         if run.has_adopted_cluster().await == flags.is_empty() {
@@ -161,12 +160,12 @@ async fn sweep(populated: &Populated, cases: &[Case], concurrency: usize) {
         assert_eq!(delivery::check(populated, None, &intact).await, [""; 0]);
     }
 
-    let delivered = populated.cluster.state().stored.len();
+    let delivered = populated.cluster.deliveries().len();
     let checks = stream::iter(cases).map(|case| check(populated, &intact, case));
     let problems = checks.buffer_unordered(concurrency).concat().await;
     println!("{} cases", cases.len());
     assert!(problems.is_empty(), "{} problems:\n{}", problems.len(), problems.join("\n"));
-    let stored = &populated.cluster.state().stored[delivered..];
+    let stored = &populated.cluster.deliveries()[delivered..];
     assert!(stored.is_empty(), "nothing is due, or its topic is paused: {stored:?}");
 }
 

@@ -12,16 +12,18 @@ mod stalled_hold;
 use std::panic::AssertUnwindSafe;
 
 use futures_util::{FutureExt, StreamExt, stream};
-use rocketmq_timer_proxy::clock::SystemClock;
 use rustix::io::Errno;
 
 use self::injector::Fault;
 use self::node::Node;
-use crate::compat::cluster::{Cluster, QUEUE, TOPIC};
 use crate::e2e::harness::until;
+use crate::model_cluster::{self, QUEUE, TOPIC};
 use crate::support::client::send_v2;
+use crate::support::model::{self, Model};
 use crate::support::seed::seed;
 use crate::support::variable;
+use crate::support::wire::request::VIEW;
+use crate::support::wire::response::BUSY;
 
 const ERRORS: [Errno; 3] = [Errno::MFILE, Errno::NOSPC, Errno::IO];
 /// Not a multiple of three, so that the errors alternate.
@@ -32,9 +34,9 @@ const CONCURRENT_CASES: usize = 8;
 const MIN_OPERATIONS: i32 = 10;
 
 /// `scenario` returns the node whose operations have been counted.
-async fn sweep(scenario: impl AsyncFn(&Cluster, Fault) -> Node) {
+async fn sweep(scenario: impl AsyncFn(&Model, Fault) -> Node) {
     let run = async |fault| {
-        let cluster = Cluster::start(false, SystemClock::new()).await;
+        let cluster = model_cluster::start();
         scenario(&cluster, fault).await.injector.operations()
     };
     let operations = run(Fault::NONE).await;
@@ -95,10 +97,10 @@ async fn the_first_cluster_binding() {
     sweep(async |cluster, fault| {
         let mut node = Node::new(cluster, "/cluster.json", fault);
         node.start_with_fault().await;
-        node.hold(cluster, &["held"]).await;
+        node.hold(&["held"]).await;
         node.outlast_fault("cluster.json", "Shop").await;
-        let other = Cluster::start(false, SystemClock::new()).await;
-        node.settings.upstream = other.name_server.address();
+        let other = model_cluster::start();
+        node.settings.upstream = other.namesrv_address();
         node.start().await;
         node.admin().wait_for("GET /ready", "ownCluster").await;
         node.expect_pending(1).await;
@@ -131,16 +133,16 @@ async fn an_open_commit() {
     sweep(async |cluster, fault| {
         let mut node = Node::new(cluster, "/open-commits.json", fault);
         node.start().await;
-        let mut producer = node.producer(cluster).await;
+        let mut producer = node.producer().await;
         producer.call(send_v2(TOPIC, QUEUE, HALF, "body")).await;
         node.injector.begin();
-        cluster.state().hides_half_messages = true;
-        producer.leave_commit_open(0, "order").await;
+        cluster.inject(&[VIEW], model::Fault::Reject(BUSY));
+        producer.leave_commit_open(&cluster.half_messages()[0]).await;
         node.outlast_fault("open-commits.json", "broker-a").await;
         node.start().await;
-        cluster.state().hides_half_messages = false;
+        cluster.heal();
         node.expect_state("order", "pending").await;
-        until("the end of the transaction", || !cluster.state().transaction_ends.is_empty()).await;
+        until("the end of the transaction", || !cluster.transaction_ends().is_empty()).await;
         node.expect_pending(1).await;
         node
     })
@@ -148,14 +150,14 @@ async fn an_open_commit() {
 }
 
 /// Returns the source and the target.
-async fn evacuate(cluster: &Cluster, faults: [Fault; 2]) -> [Node; 2] {
+async fn evacuate(cluster: &Model, faults: [Fault; 2]) -> [Node; 2] {
     let mut nodes = faults.map(|fault| Node::new(cluster, "/handoffs", fault));
     for node in &mut nodes {
         node.start().await;
         node.admin().ok("GET /api/v1/timers").await;
     }
     let [source, target] = &mut nodes;
-    source.hold(cluster, &["moved", "cancelled"]).await;
+    source.hold(&["moved", "cancelled"]).await;
     source.admin().ok("DELETE /api/v1/timers/cancelled").await;
     let request = format!("POST /api/v1/evacuate?to={}", target.address());
     source.injector.begin();
@@ -195,7 +197,7 @@ async fn a_handoff_at_its_target() {
 }
 
 /// A start on a new directory claims the queue, and a later one resumes it.
-async fn own_journal(cluster: &Cluster, fault: Fault, is_restart: bool) -> Node {
+async fn own_journal(cluster: &Model, fault: Fault, is_restart: bool) -> Node {
     let await_ownership = async |node: &Node| {
         node.admin().wait_for("GET /api/v1/journal", r#""role":"owner""#).await;
     };
@@ -210,7 +212,7 @@ async fn own_journal(cluster: &Cluster, fault: Fault, is_restart: bool) -> Node 
         () = await_ownership(&node) => node.injector.end(),
         () = node.injector.end_after_failure(|| false) => await_ownership(&node).await,
     }
-    node.hold(cluster, &["held", "cancelled"]).await;
+    node.hold(&["held", "cancelled"]).await;
     node.admin().ok("DELETE /api/v1/timers/cancelled").await;
     node.start().await;
     await_ownership(&node).await;

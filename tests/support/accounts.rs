@@ -14,24 +14,43 @@ pub enum Account {
     Proxy,
     /// Creates topics and reads them back at stock brokers.
     Operator,
+    /// Has signed the messages in the recorded data directories, so its credentials are fixed.
+    Shop,
+    /// Has sealed the messages in those directories, so its credentials are fixed too.
+    ShopProxy,
 }
 
 impl Account {
-    pub const ALL: [Self; 5] =
-        [Self::Publisher, Self::Partner, Self::Subscriber, Self::Proxy, Self::Operator];
+    pub const ALL: [Self; 7] = [
+        Self::Publisher,
+        Self::Partner,
+        Self::Subscriber,
+        Self::Proxy,
+        Self::Operator,
+        Self::Shop,
+        Self::ShopProxy,
+    ];
 
     pub fn key(self) -> String {
-        format!("{self:?}-key")
+        match self {
+            Self::Shop => "shop-orders".to_owned(),
+            Self::ShopProxy => "timer-proxy".to_owned(),
+            _ => format!("{self:?}-key"),
+        }
     }
 
     pub fn secret(self) -> String {
-        format!("{self:?}-secret")
+        match self {
+            Self::Shop => "secret-of-the-shop".to_owned(),
+            Self::ShopProxy => "secret-of-the-proxy".to_owned(),
+            _ => format!("{self:?}-secret"),
+        }
     }
 
     pub fn topic_rights(self) -> &'static str {
         match self {
             Self::Subscriber => "SUB",
-            Self::Partner => "PUB",
+            Self::Partner | Self::Shop | Self::ShopProxy => "PUB",
             _ => "PUB|SUB",
         }
     }

@@ -14,13 +14,15 @@ use std::thread::{sleep, spawn};
 use std::time::Duration;
 
 use self::broker::Broker;
-pub use self::broker::{BrokerOptions, COMMITTED};
+pub use self::broker::{BrokerOptions, COMMITTED, HALF_TOPIC};
 pub use self::config::{Config, QUEUES, Release};
 use self::namesrv::OtherRole;
 use crate::accounts::Account;
 use crate::child_guard::now_ms;
 use crate::wire::{ONE_WAY, Packet, RESPONSE, Record, Socket, request, response};
 
+/// The names of journal topics begin with this.
+pub const JOURNAL_PREFIX: &str = "RTP_JOURNAL_";
 const TICK: Duration = Duration::from_millis(20);
 /// The remark of a response caused by [`Fault::Reject`].
 pub const INJECTED: &str = "injected fault";
@@ -75,6 +77,10 @@ struct State {
     /// The connection of the last heartbeat, which receives check-backs.
     producer: Option<Socket>,
     trace: Vec<(i64, String)>,
+    /// Empty without [`Config::keeps_requests`].
+    requests: Vec<Packet>,
+    /// How many records of the commit log [`Model::deliveries`] skips.
+    forgotten_records: usize,
     stopped: bool,
 }
 
@@ -87,7 +93,8 @@ enum Role {
 impl Model {
     pub fn start(config: impl Into<Config>) -> Self {
         let config = config.into();
-        let [namesrv, broker] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let namesrv = TcpListener::bind("127.0.0.1:0").unwrap();
+        let broker = TcpListener::bind((config.broker_ip, 0)).unwrap();
         let address = broker.local_addr().unwrap();
         let state = Arc::new(Mutex::new(State {
             name: "broker-a",
@@ -109,6 +116,8 @@ impl Model {
             stalled: Vec::new(),
             producer: None,
             trace: Vec::new(),
+            requests: Vec::new(),
+            forgotten_records: 0,
             stopped: false,
         }));
         let model = Self { state: Arc::clone(&state), namesrv: namesrv.local_addr().unwrap() };
@@ -237,6 +246,13 @@ impl Model {
         change(&mut self.state().broker.options);
     }
 
+    /// Makes a proxy read another level table. A new `version` shows that the broker uses it.
+    pub fn report_levels(&self, version: u32, levels: &'static str) {
+        let mut state = self.state();
+        state.broker.options.reported_levels = Some((version, levels));
+        state.connections.drain(..).for_each(|socket| socket.close());
+    }
+
     /// Appends a message to queue 0. `body` gets its offset.
     pub fn append(&self, topic: &str, body: impl FnOnce(u64) -> Vec<u8>) {
         let broker = &mut self.state().broker;
@@ -309,6 +325,30 @@ impl Model {
         self.state().broker.open_halves()
     }
 
+    /// All half messages and their copies, by queue offset.
+    pub fn half_messages(&self) -> Vec<Record> {
+        self.records(HALF_TOPIC)
+    }
+
+    /// Gives an empty broker the half messages of another, at their commit log offsets.
+    pub fn restore_half_messages(&self, halves: impl IntoIterator<Item = Record>) {
+        let broker = &mut self.state().broker;
+        assert!(broker.log.is_empty(), "the offsets may be in use");
+        for half in halves {
+            broker.store(half);
+        }
+    }
+
+    /// Stores a half message again, as a check-back does, and returns the copy.
+    pub fn check_back(&self, half: &Record) -> Record {
+        self.state().broker.store_again(half.clone())
+    }
+
+    /// The `commitOrRollback` of each request that has ended a transaction.
+    pub fn transaction_ends(&self) -> Vec<String> {
+        self.state().broker.transaction_ends.clone()
+    }
+
     pub fn fault_hits(&self) -> Vec<i32> {
         self.state().fault_hits.clone()
     }
@@ -321,6 +361,29 @@ impl Model {
     pub fn commit_log(&self) -> Vec<Record> {
         let state = self.state();
         [&state.archive[..], &state.broker.log].concat()
+    }
+
+    /// The commit log without half messages and journal entries.
+    pub fn deliveries(&self) -> Vec<Record> {
+        let state = self.state();
+        let records = state.archive.iter().chain(&state.broker.log).skip(state.forgotten_records);
+        let is_delivery = |record: &&Record| {
+            record.topic != HALF_TOPIC && !record.topic.starts_with(JOURNAL_PREFIX)
+        };
+        records.filter(is_delivery).cloned().collect()
+    }
+
+    /// Leaves the present records out of later calls of [`Self::deliveries`].
+    pub fn forget_deliveries(&self) {
+        let mut state = self.state();
+        state.forgotten_records = state.archive.len() + state.broker.log.len();
+    }
+
+    /// The requests that have reached the broker, including those that it has denied.
+    pub fn requests(&self) -> Vec<Packet> {
+        let state = self.state();
+        assert!(state.config.keeps_requests, "set Config::keeps_requests");
+        state.requests.clone()
     }
 
     /// The requests that the broker has processed, with their times.
@@ -427,11 +490,15 @@ impl State {
                     self.other_broker,
                     &self.broker.topics,
                     self.other_role,
+                    &self.config,
                     &self.broker.options,
                 );
             }
             Role::Broker { generation } if generation != self.generation => return None,
             Role::Broker { .. } => {}
+        }
+        if self.config.keeps_requests {
+            self.requests.push(request.clone());
         }
         let log_length = self.broker.log.len();
         let response = match acl::check(request, &self.changed_secrets) {

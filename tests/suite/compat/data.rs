@@ -17,13 +17,19 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use super::Samples;
-use super::cluster::{Cluster, HalfMessage, PROXY, QUEUE, SENDER, StoredMessage, TOPIC};
 use super::http::Admin;
+use crate::model_cluster::{self, QUEUE, TOPIC};
+use crate::producer::Producer;
+use crate::support::accounts::{Account, acl_file};
 use crate::support::data_dir::replace_broker_address;
+use crate::support::model::{HALF_TOPIC, Model};
+use crate::support::wire::{ROLLBACK, Record, decode_properties, encode_properties, text};
 use crate::support::with_timeout;
 
 /// The user flag of every message.
 const FLAG: i32 = 7;
+/// The born time that `send_v2` gives a message.
+const BORN_MS: EpochMs = 1_700_000_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Setup {
@@ -36,6 +42,15 @@ enum Setup {
 
 impl Setup {
     const ALL: [Self; 3] = [Self::NoAcl, Self::ProxyAccount, Self::SenderSigned];
+
+    /// `proxy` is the proxy's name server address.
+    async fn producer(self, proxy: &str) -> Producer {
+        let mut producer = Producer::connect(proxy).await;
+        if self != Self::NoAcl {
+            producer.account = Some(Account::Shop);
+        }
+        producer
+    }
 
     fn file(self, suffix: &str) -> String {
         match self {
@@ -55,7 +70,43 @@ struct Manifest {
     messages: Vec<Message>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+/// A half message for [`TOPIC`] and [`QUEUE`], as the broker had it.
+#[derive(Serialize, Deserialize)]
+struct HalfMessage {
+    log_offset: i64,
+    flag: i32,
+    properties: String,
+    body: String,
+}
+
+impl HalfMessage {
+    fn of(record: &Record) -> Self {
+        Self {
+            log_offset: record.log_offset,
+            flag: record.flag,
+            properties: encode_properties(&record.properties),
+            body: text(&record.body),
+        }
+    }
+
+    fn to_record(&self) -> Record {
+        let mut record = Record {
+            topic: HALF_TOPIC.to_owned(),
+            log_offset: self.log_offset,
+            flag: self.flag,
+            born_ms: BORN_MS,
+            stored_ms: BORN_MS,
+            properties: decode_properties(&self.properties),
+            body: self.body.clone().into(),
+            ..Record::default()
+        };
+        record.set("REAL_TOPIC", TOPIC);
+        record.set("REAL_QID", QUEUE);
+        record
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct Message {
     /// Its unique key, from which its key and body are derived.
     name: String,
@@ -65,6 +116,9 @@ struct Message {
     /// Queue offset of the half message that was committed.
     #[serde(skip_serializing_if = "Option::is_none")]
     half: Option<usize>,
+    /// It was committed from the copy of a check-back, which the broker stored without the flag.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_lost_flag: bool,
 }
 
 fn body_of(name: &str) -> Vec<u8> {
@@ -73,11 +127,8 @@ fn body_of(name: &str) -> Vec<u8> {
 
 /// Writes `plain_acl.yml` into `dir`, and returns the file with the proxy's secret.
 fn write_acl_files(dir: &Path) -> PathBuf {
-    let accounts = [SENDER, PROXY].map(|(key, secret)| {
-        format!("- accessKey: {key}\n  secretKey: {secret}\n  defaultTopicPerm: PUB\n")
-    });
-    fs::write(dir.join("plain_acl.yml"), format!("accounts:\n{}", accounts.concat())).unwrap();
-    fs::write(dir.join("secret"), PROXY.1).unwrap();
+    fs::write(dir.join("plain_acl.yml"), acl_file()).unwrap();
+    fs::write(dir.join("secret"), Account::ShopProxy.secret()).unwrap();
     dir.join("secret")
 }
 
@@ -100,9 +151,10 @@ impl Clock for ReplayClock {
 
 /// This build, started at the time when the release was killed.
 struct Replay {
+    setup: Setup,
     app: App,
     admin: Admin,
-    cluster: Cluster,
+    cluster: Model,
     clock: ManualClock,
     messages: Vec<Message>,
     _dir: TempDir,
@@ -114,8 +166,8 @@ impl Replay {
         let manifest = samples.read(&setup.file("manifest.json"));
         let manifest: Manifest = serde_json::from_str(&manifest).unwrap();
         let clock = ManualClock::new(manifest.killed_ms);
-        let cluster = Cluster::start(setup != Setup::NoAcl, clock.clone()).await;
-        cluster.state().half_messages = manifest.halves;
+        let cluster = model_cluster::start_with(setup != Setup::NoAcl, clock.clone());
+        cluster.restore_half_messages(manifest.halves.iter().map(HalfMessage::to_record));
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         if let Some(archive) = archive {
@@ -126,9 +178,9 @@ impl Replay {
                 serde_json::from_str::<serde_json::Value>(&format).unwrap()["format"],
                 samples.format
             );
-            replace_broker_address(&data, &manifest.broker_address, &cluster.broker.address());
+            replace_broker_address(&data, &manifest.broker_address, &cluster.address().to_string());
         }
-        let mut settings = Settings::new(&cluster.name_server.address()).unwrap();
+        let mut settings = Settings::new(&cluster.namesrv_address()).unwrap();
         // No other test uses this address, so the recorded broker port is free.
         settings.config.listen = ([127, 31, 9, 3], 0).into();
         settings.config.advertise = settings.config.listen.ip().to_string();
@@ -137,7 +189,7 @@ impl Replay {
         settings.config.data_dir = data;
         settings.config.min_free = 0;
         if setup == Setup::ProxyAccount {
-            settings.acl.own = Some((PROXY.0.to_owned(), write_acl_files(dir.path())));
+            settings.acl.own = Some((Account::ShopProxy.key(), write_acl_files(dir.path())));
             settings.acl.rules = Some(dir.path().to_owned());
         }
         let app_clock = Arc::new(ReplayClock(clock.clone(), SystemClock::new()));
@@ -145,7 +197,7 @@ impl Replay {
         with_timeout("recovery", app.ready()).await.unwrap();
         let admin = Admin::at(&app.admin);
         admin.ok("GET /ready").await;
-        Self { app, admin, cluster, clock, messages: manifest.messages, _dir: dir }
+        Self { setup, app, admin, cluster, clock, messages: manifest.messages, _dir: dir }
     }
 
     async fn assert_found_once(&self, path: &str, message: &Message) {
@@ -169,16 +221,17 @@ impl Replay {
 
     /// Commits each transaction again, directly and after a check-back.
     async fn assert_commits_are_recognized(&self) {
-        let mut producer = self.cluster.producer(&self.app.namesrv.to_string()).await;
+        let mut producer = self.setup.producer(&self.app.namesrv.to_string()).await;
         for message in &self.messages {
             let Some(half) = message.half else { continue };
-            let copy = self.cluster.state().check_back(half);
-            for (half, is_check_back) in [(half, false), (copy, true)] {
-                producer.commit(half, &message.name, is_check_back).await;
-                let mut ends = std::mem::take(&mut self.cluster.state().transaction_ends);
+            let original = self.cluster.half_messages().swap_remove(half);
+            let copy = self.cluster.check_back(&original);
+            for half in [original, copy] {
+                let earlier_ends = self.cluster.transaction_ends().len();
+                producer.commit(&half).await;
+                let mut ends = self.cluster.transaction_ends().split_off(earlier_ends);
                 ends.dedup();
-                let case = format!("{}, check-back: {is_check_back}", message.name);
-                assert_eq!(ends, ["12"], "the half message must be rolled back: {case}");
+                assert_eq!(ends, [ROLLBACK], "the half message must be rolled back: {half:?}");
                 self.assert_found_once(&format!("/{}", message.name), message).await;
             }
         }
@@ -197,15 +250,14 @@ impl Replay {
         }
         assert_eq!(self.app.metrics.store_damaged.get(), 0);
         with_timeout("shutdown", self.app.stop()).await;
-        let stored = self.cluster.state().stored.clone();
-        let names: Vec<_> = stored.iter().map(|stored| &stored.properties["UNIQ_KEY"]).collect();
+        let stored = self.cluster.deliveries();
+        let names: Vec<_> = stored.iter().map(Record::key).collect();
         assert_eq!(names, self.messages.iter().map(|message| &message.name).collect::<Vec<_>>());
         stored.iter().zip(&self.messages).for_each(|(stored, sent)| assert_intact(stored, sent));
-        for send in self.cluster.broker.requests() {
+        for send in self.cluster.requests() {
             // A broker would apply this level again. Inside a batch entry it has no effect.
-            assert!(!send.ext("i").contains("DELAY\u{1}"), "{send:?}");
-            let mut fields = send.request.header.ext.iter();
-            assert!(!fields.any(|(name, _)| name.starts_with(b"timerProxy")), "{send:?}");
+            assert!(!send.get("i").contains("DELAY\u{1}"), "{send:?}");
+            assert!(!send.ext.keys().any(|name| name.starts_with("timerProxy")), "{send:?}");
         }
     }
 
@@ -214,9 +266,10 @@ impl Replay {
     }
 }
 
-fn assert_intact(stored: &StoredMessage, sent: &Message) {
-    assert_eq!(stored.at_ms, sent.due_ms, "{stored:?}");
-    assert_eq!((&*stored.topic, stored.queue, stored.flag), (TOPIC, QUEUE, FLAG), "{stored:?}");
+fn assert_intact(stored: &Record, sent: &Message) {
+    assert_eq!(stored.stored_ms, sent.due_ms, "{stored:?}");
+    let flag = if sent.has_lost_flag { 0 } else { FLAG };
+    assert_eq!((&*stored.topic, stored.queue, stored.flag), (TOPIC, QUEUE, flag), "{stored:?}");
     assert_eq!(stored.body, body_of(&sent.name));
     let property = |name: &str| stored.properties.get(name).map(String::as_str);
     assert_eq!(

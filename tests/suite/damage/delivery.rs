@@ -11,10 +11,11 @@ use tokio::time::timeout;
 use super::faults::{Case, copy_dir};
 use super::populate::{OPEN_COMMIT, Populated, State, now_ms};
 use super::run::{Observed, Run};
-use crate::compat::cluster::Cluster;
 use crate::compat::http::Admin;
 use crate::e2e::harness::{Proxy, TestClock, until};
+use crate::model_cluster;
 use crate::support::TEST_TIMEOUT;
+use crate::support::model::Model;
 
 /// Due times that are closer to each other are reached in one step of the clock.
 const MIN_STEP_MS: i64 = 3_600_000;
@@ -35,18 +36,14 @@ fn steps(due_times: &BTreeMap<&str, EpochMs>) -> Vec<EpochMs> {
     times.chunk_by(|a, b| b - a < MIN_STEP_MS).map(|group| group[group.len() - 1]).collect()
 }
 
-fn arrivals(cluster: &Cluster) -> Vec<(String, EpochMs)> {
-    let stored = &cluster.state().stored;
-    stored
-        .iter()
-        .filter_map(|it| Some((it.properties.get("UNIQ_KEY")?.clone(), it.at_ms)))
-        .collect()
+fn arrivals(cluster: &Model) -> Vec<(String, EpochMs)> {
+    cluster.deliveries().iter().map(|it| (it.key().to_owned(), it.stored_ms)).collect()
 }
 
 /// A copy of the cluster, so that its broker gets the deliveries of only one case.
-async fn copy_cluster(populated: &Populated, clock: &TestClock) -> Cluster {
-    let cluster = Cluster::start(false, clock.clone()).await;
-    cluster.state().half_messages.clone_from(&populated.cluster.state().half_messages);
+fn copy_cluster(populated: &Populated, clock: &TestClock) -> Model {
+    let cluster = model_cluster::start_with(false, clock.clone());
+    cluster.restore_half_messages(populated.cluster.half_messages());
     cluster
 }
 
@@ -70,9 +67,9 @@ pub(super) async fn check(
     }
     let clock = TestClock::new();
     clock.set(now_ms());
-    let cluster = copy_cluster(populated, &clock).await;
+    let cluster = copy_cluster(populated, &clock);
     let adopt = |config: &mut Config| config.adopt_store = true;
-    let namesrv = vec![cluster.name_server.address()];
+    let namesrv = vec![cluster.namesrv_address()];
     let mut proxy = Proxy::with_config(dir, namesrv, clock.clone(), adopt).await;
     proxy.ready().await;
     let admin = Admin::at(&proxy.app.admin);
@@ -127,7 +124,7 @@ async fn check_with_journal(populated: &Populated, dir: &Path) -> Vec<String> {
     }
     run.admin.wait_for("GET /metrics", "store_pending 0\n").await;
     let arrivals = arrivals(cluster);
-    cluster.state().stored.clear();
+    cluster.forget_deliveries();
     problems.extend(check_arrivals(populated, &due_times, &arrivals));
     problems.extend((arrivals.len() != due_times.len()).then(|| format!("delivers {arrivals:?}")));
     problems

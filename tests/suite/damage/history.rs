@@ -9,9 +9,10 @@ use std::time::Duration;
 use super::faults::files_in;
 use super::populate::{Populated, message, now_ms};
 use super::{Verdict, binary, verify};
-use crate::compat::cluster::{QUEUE, TOPIC};
 use crate::compat::http::Admin;
 use crate::e2e::harness::{Proxy, TestClock, until};
+use crate::model_cluster::{self, QUEUE, TOPIC};
+use crate::producer::Producer;
 use crate::support::client::send_v2;
 
 const TRANSACTION: &str = "UNIQ_KEY\u{1}new\u{2}TIMER_DELAY_SEC\u{1}3600\u{2}\
@@ -31,7 +32,7 @@ async fn cancels_and_imports_are_undecided_and_other_requests_are_not() {
     let populated = Populated::empty(&[]).await;
     let cluster = &populated.cluster;
     let run = populated.start(&[]).await;
-    let mut producer = run.producer(cluster).await;
+    let mut producer = run.producer().await;
     run.admin.ok(r#"PUT /api/v1/pauses?topic=Orders {"for": "2h"}"#).await;
     producer.call(message(TOPIC, "plain", now_ms() + 500, 10)).await;
     let export = populated.dir.path().join("export.jsonl");
@@ -40,12 +41,12 @@ async fn cancels_and_imports_are_undecided_and_other_requests_are_not() {
     };
     fs::write(&export, command(&run.process.admin, &["export"]).stdout).unwrap();
     run.admin.ok("DELETE /api/v1/pauses?topic=Orders").await;
-    until("the delivery", || cluster.state().stored.len() == 1).await;
+    until("the delivery", || cluster.deliveries().len() == 1).await;
     // Fill the segment, so that the record of the message is deleted.
     for index in 0..8 {
         producer.call(message(TOPIC, &format!("filler-{index}"), now_ms() + 100, 10_000)).await;
     }
-    until("the deliveries", || cluster.state().stored.len() == 9).await;
+    until("the deliveries", || cluster.deliveries().len() == 9).await;
     drop(producer);
     run.stop().await;
 
@@ -66,14 +67,14 @@ async fn cancels_and_imports_are_undecided_and_other_requests_are_not() {
     assert!(!import.status.success() && stderr.contains("may have been delivered"), "{stderr}");
 
     // The file's filter shows that it never had this transaction.
-    let mut producer = run.producer(cluster).await;
+    let mut producer = run.producer().await;
     producer.call(send_v2(TOPIC, QUEUE, TRANSACTION, b"body".to_vec())).await;
-    producer.commit(0, "new", false).await;
+    producer.commit(&cluster.half_messages()[0]).await;
     run.admin.wait_for("GET /api/v1/timers/new", "pending").await;
 
     let again = command(&run.process.admin, &["import", "--again", export.to_str().unwrap()]);
     assert!(again.status.success(), "{again:?}");
-    until("the repeated delivery", || cluster.state().stored.len() == 10).await;
+    until("the repeated delivery", || cluster.deliveries().len() == 10).await;
 
     let lookup = "GET /api/v1/timers/filler-0";
     let remedy = run.admin.wait_for(lookup, "delete it and its .names file").await.body;
@@ -83,32 +84,33 @@ async fn cancels_and_imports_are_undecided_and_other_requests_are_not() {
     let forgotten = run.admin.poll(lookup, |it| it.status != 503).await;
     assert_eq!(forgotten.status, 404, "{forgotten:?}");
     run.admin.wait_for("GET /api/v1/timers/new", "pending").await;
-    assert_eq!(cluster.state().stored.len(), 10);
+    assert_eq!(cluster.deliveries().len(), 10);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_commit_waits_for_an_hour() {
     const HOUR: i64 = 3_600_000;
-    /// When the scripted broker stores its half messages.
-    const STORED_MS: i64 = 1_700_000_000_000;
-    let Populated { cluster, dir, .. } = Populated::empty(&[]).await;
+    /// The born time that `send_v2` gives a message.
+    const BORN_MS: i64 = 1_700_000_000_000;
+    let Populated { dir, .. } = Populated::empty(&[]).await;
     let clock = TestClock::new();
-    clock.set(STORED_MS);
+    clock.set(BORN_MS);
+    let cluster = model_cluster::start_with(false, clock.clone());
     let start = async || {
-        let namesrv = vec![cluster.name_server.address()];
+        let namesrv = vec![cluster.namesrv_address()];
         let mut proxy = Proxy::with_config(Arc::clone(&dir), namesrv, clock.clone(), |config| {
             config.history = Duration::from_hours(72);
         })
         .await;
         proxy.ready().await;
-        let producer = cluster.producer(&proxy.app.namesrv.to_string()).await;
+        let producer = Producer::connect(&proxy.app.namesrv.to_string()).await;
         (proxy, producer)
     };
     let (proxy, mut producer) = start().await;
     producer.call(send_v2(TOPIC, QUEUE, &TRANSACTION.replace("3600", "1"), vec![1])).await;
-    producer.commit(0, "new", false).await;
+    producer.commit(&cluster.half_messages()[0]).await;
     for index in 0..8 {
-        producer.call(message(TOPIC, &format!("filler-{index}"), STORED_MS + 500, 10_000)).await;
+        producer.call(message(TOPIC, &format!("filler-{index}"), BORN_MS + 500, 10_000)).await;
     }
     clock.advance(2_000);
     proxy.delivered(9).await;
@@ -118,12 +120,12 @@ async fn a_repeated_commit_waits_for_an_hour() {
 
     let (proxy, mut producer) = start().await;
     Admin::at(&proxy.app.admin).wait_for("GET /api/v1/timers/new", ".hist is damaged").await;
-    cluster.state().transaction_ends.clear();
-    let copy = cluster.state().check_back(0);
-    let commit = tokio::spawn(async move { producer.commit(copy, "new", true).await });
+    let earlier_ends = cluster.transaction_ends().len();
+    let copy = cluster.check_back(&cluster.half_messages()[0]);
+    let commit = tokio::spawn(async move { producer.commit(&copy).await });
     Admin::at(&proxy.app.admin).wait_for("GET /metrics", "transactions_open_commits 1").await;
-    assert!(cluster.state().transaction_ends.is_empty());
+    assert_eq!(cluster.transaction_ends().len(), earlier_ends);
     clock.advance(HOUR);
     commit.await.unwrap();
-    until("the end of the transaction", || !cluster.state().transaction_ends.is_empty()).await;
+    until("the end of the transaction", || cluster.transaction_ends().len() > earlier_ends).await;
 }

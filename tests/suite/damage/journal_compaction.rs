@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use super::faults::files_in;
 use super::populate::{Populated, State, create_store, message, now_ms};
 use super::run::Run;
-use crate::compat::cluster::TOPIC;
+use crate::model_cluster::TOPIC;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compaction_keeps_the_copy_of_a_corrupt_record() {
@@ -14,7 +14,7 @@ async fn a_compaction_keeps_the_copy_of_a_corrupt_record() {
     let run = populated.start(populated.flags).await;
     run.admin.wait_for("GET /api/v1/journal", r#""role":"owner""#).await;
     let due_ms = now_ms() + 240_000;
-    let mut producer = run.producer(&populated.cluster).await;
+    let mut producer = run.producer().await;
     producer.call(message(TOPIC, "corrupt", due_ms, 100)).await;
     producer.call(message(TOPIC, "intact", due_ms, 10)).await;
     drop(producer);

@@ -14,10 +14,12 @@ use tempfile::TempDir;
 use super::faults::copy_dir;
 use super::other_binary;
 use super::run::Run;
-use crate::compat::cluster::{Cluster, JournalQueues, QUEUE, TOPIC};
 use crate::e2e::address_server::AddressServer;
 use crate::e2e::harness::{Proxy, TestClock, until};
+use crate::model_cluster::{self, QUEUE, TOPIC};
+use crate::producer::Producer;
 use crate::support::client::send_v2;
+use crate::support::model::{JOURNAL_PREFIX, Model};
 
 const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
@@ -40,13 +42,13 @@ pub(super) enum State {
 }
 
 pub(super) struct Populated {
-    pub(super) cluster: Cluster,
+    pub(super) cluster: Model,
     pub(super) address_server: AddressServer,
     pub(super) messages: BTreeMap<String, State>,
     /// The due time of [`OPEN_COMMIT`].
     pub(super) commit_due_ms: Option<EpochMs>,
-    /// The broker's journals when the directory was complete.
-    pub(super) journals: JournalQueues,
+    /// The end offset of each journal topic when the directory was complete.
+    journal_ends: BTreeMap<String, usize>,
     pub(super) flags: &'static [&'static str],
     pub(super) dir: Arc<TempDir>,
 }
@@ -84,14 +86,14 @@ impl Populated {
     pub(super) async fn empty(flags: &'static [&'static str]) -> Self {
         let dir = Arc::new(tempfile::tempdir().unwrap());
         create_store(dir.path(), 0x1234_5678);
-        let cluster = Cluster::start(false, SystemClock::new()).await;
-        let address_server = AddressServer::start(&cluster.name_server.address()).await;
+        let cluster = model_cluster::start();
+        let address_server = AddressServer::start(&cluster.namesrv_address()).await;
         Self {
             cluster,
             address_server,
             messages: BTreeMap::new(),
             commit_due_ms: None,
-            journals: JournalQueues::default(),
+            journal_ends: BTreeMap::new(),
             flags,
             dir,
         }
@@ -111,8 +113,10 @@ impl Populated {
             }
         }
         this.write_journal_side_files().await;
-        let journals = this.cluster.state().journals.clone();
-        this.journals = journals;
+        for topic in this.journal_topics() {
+            let end = this.cluster.end_offset(&topic);
+            this.journal_ends.insert(topic, end);
+        }
         this
     }
 
@@ -146,7 +150,13 @@ impl Populated {
 
     /// Removes the entries that a copy of the directory has written.
     pub(super) fn restore_journals(&self) {
-        self.cluster.state().journals = self.journals.clone();
+        for topic in self.journal_topics() {
+            self.cluster.truncate(&topic, self.journal_ends.get(&topic).copied().unwrap_or(0));
+        }
+    }
+
+    fn journal_topics(&self) -> Vec<String> {
+        self.cluster.topics().into_iter().filter(|it| it.starts_with(JOURNAL_PREFIX)).collect()
     }
 
     pub(super) async fn start(&self, flags: &[&str]) -> Run {
@@ -168,10 +178,10 @@ impl Populated {
         clock.set(now_ms() - 2 * HOUR);
         let due_ms = now_ms() + NEAR;
         for names in [&["sealed", "sealed-first", "sealed-second"][..], &[]] {
-            let namesrv = vec![self.cluster.name_server.address()];
+            let namesrv = vec![self.cluster.namesrv_address()];
             let mut proxy = Proxy::start_in(Arc::clone(&self.dir), namesrv, clock.clone()).await;
             proxy.ready().await;
-            let mut producer = self.cluster.producer(&proxy.app.namesrv.to_string()).await;
+            let mut producer = Producer::connect(&proxy.app.namesrv.to_string()).await;
             for name in names {
                 producer.call(message("Paused", name, due_ms, 10)).await;
                 self.messages.insert(name.to_string(), State::Pending { due_ms });
@@ -194,7 +204,7 @@ impl Populated {
         for name in ["far", "far-cancelled", "far-rescheduled", "far-cancelled-late"] {
             self.hold(&run, &format!("{name}-{round}"), 30 * DAY).await;
         }
-        let mut producer = run.producer(&self.cluster).await;
+        let mut producer = run.producer().await;
         for index in 0..6 {
             let name = format!("filler-{round}-{index}");
             producer.call(message(TOPIC, &name, now_ms() + 30 * DAY, SEGMENT_BYTES / 3)).await;
@@ -215,7 +225,7 @@ impl Populated {
     async fn receive_message(&mut self, run: &Run, round: &str, peer: &Run) {
         let name = format!("received-{round}");
         let due_ms = now_ms() + 90 * DAY;
-        peer.producer(&self.cluster).await.call(message(TOPIC, &name, due_ms, 10)).await;
+        peer.producer().await.call(message(TOPIC, &name, due_ms, 10)).await;
         peer.admin.ok(&format!("POST /api/v1/evacuate?to={}", run.process.admin)).await;
         self.messages.insert(name, State::Pending { due_ms });
     }
@@ -224,7 +234,7 @@ impl Populated {
     async fn transfer_message(&mut self, peer: &Run) {
         let run = self.start(&[]).await;
         let due_ms = now_ms() + 90 * DAY;
-        run.producer(&self.cluster).await.call(message(TOPIC, "sent", due_ms, 10)).await;
+        run.producer().await.call(message(TOPIC, "sent", due_ms, 10)).await;
         run.admin.ok(&format!("POST /api/v1/evacuate?to={}", peer.process.admin)).await;
         run.stop().await;
         self.messages.insert("sent".to_owned(), State::Pending { due_ms });
@@ -238,7 +248,7 @@ impl Populated {
                 self.hold(&run, &format!("{name}-{round}"), NEAR).await;
             }
         }
-        let mut producer = run.producer(&self.cluster).await;
+        let mut producer = run.producer().await;
         for index in 0..3 {
             let name = format!("filler-{index}");
             producer.call(message("Paused", &name, now_ms() + NEAR, SEGMENT_BYTES / 3)).await;
@@ -263,7 +273,7 @@ impl Populated {
     /// The topic is paused, so that a slow run changes nothing.
     async fn hold(&mut self, run: &Run, name: &str, delay_ms: i64) {
         let due_ms = now_ms() + delay_ms;
-        run.producer(&self.cluster).await.call(message("Paused", name, due_ms, 10)).await;
+        run.producer().await.call(message("Paused", name, due_ms, 10)).await;
         self.messages.insert(name.to_owned(), State::Pending { due_ms });
     }
 

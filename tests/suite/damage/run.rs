@@ -8,9 +8,10 @@ use tokio::task::spawn_blocking;
 
 use super::binary;
 use super::populate::State;
-use crate::compat::cluster::{Cluster, Producer};
 use crate::compat::http::Admin;
+use crate::producer::Producer;
 use crate::support::TEST_TIMEOUT;
+use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,12 +52,8 @@ pub(super) struct Run {
 
 impl Run {
     /// Starts the proxy on `dir/data`. Returns its log if it exits instead.
-    pub(super) async fn start(
-        cluster: &Cluster,
-        dir: &Path,
-        flags: &[&str],
-    ) -> Result<Self, String> {
-        Self::start_with(&cluster.name_server.address(), dir, flags).await
+    pub(super) async fn start(cluster: &Model, dir: &Path, flags: &[&str]) -> Result<Self, String> {
+        Self::start_with(&cluster.namesrv_address(), dir, flags).await
     }
 
     pub(super) async fn start_with(
@@ -70,9 +67,9 @@ impl Run {
         Ok(Self { admin: Admin::at(&process.admin), process })
     }
 
-    pub(super) async fn producer(&self, cluster: &Cluster) -> Producer {
+    pub(super) async fn producer(&self) -> Producer {
         self.admin.ok("GET /ready").await;
-        cluster.producer(&self.process.namesrv).await
+        Producer::connect(&self.process.namesrv).await
     }
 
     pub(super) async fn stop(mut self) {

@@ -1,14 +1,15 @@
 //! An application token finds, cancels and reschedules on its topics, and can do nothing else.
 
-use rocketmq_timer_proxy::clock::SystemClock;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::timer_api::{outcomes, states};
-use crate::compat::cluster::Cluster;
 use crate::compat::http::{Admin, Response, is_transient};
+use crate::model_cluster;
+use crate::producer::Producer;
 use crate::support::client::send_v2;
 use crate::support::http::request;
+use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
 
 const SHOP: &str = "shop app token-of-the-shop Orders, Refunds";
@@ -21,12 +22,12 @@ struct Node {
 }
 
 impl Node {
-    fn start(cluster: &Cluster, shop_line: &str, flags: &[&str]) -> Self {
+    fn start(cluster: &Model, shop_line: &str, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("tokens");
         std::fs::write(&file, format!("{shop_line}\nann full token-of-the-operator")).unwrap();
         let mut settings =
-            Settings::new(crate::BINARY, cluster.name_server.address(), dir.path()).flags(flags);
+            Settings::new(crate::BINARY, cluster.namesrv_address(), dir.path()).flags(flags);
         settings.flags.push(format!("--admin-token-file={}", file.display()));
         let process = ProxyProcess::start(settings);
         let admin = Admin::at(&process.admin);
@@ -40,11 +41,11 @@ impl Node {
     }
 
     /// Returns the id.
-    async fn hold(&self, cluster: &Cluster, topic: &str, name: &str) -> String {
+    async fn hold(&self, topic: &str, name: &str) -> String {
         let properties = format!(
             "UNIQ_KEY\u{1}{name}\u{2}KEYS\u{1}key-{name}\u{2}TAGS\u{1}close\u{2}TIMER_DELAY_SEC\u{1}3600"
         );
-        let mut producer = cluster.producer(&self.process.namesrv).await;
+        let mut producer = Producer::connect(&self.process.namesrv).await;
         let response = producer.call(send_v2(topic, 0, &properties, "body")).await;
         String::from_utf8(response.header.ext.get("msgId").unwrap().to_vec()).unwrap()
     }
@@ -76,7 +77,7 @@ impl Node {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_other_request_is_forbidden() {
-    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let cluster = model_cluster::start();
     let node = Node::start(&cluster, SHOP, &[]);
     let document = node.shop.call("GET /api/v1/openapi.json").await.json();
     let mut allowed = Vec::new();
@@ -111,20 +112,20 @@ async fn every_other_request_is_forbidden() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_reach_all_copies_and_no_other_topic() {
-    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let cluster = model_cluster::start();
     let peer = Node::start(&cluster, SHOP, &[]);
     let node = Node::start(&cluster, SHOP, &[&peer.as_peer()]);
     let mut id = String::new();
     for name in ["D", "C", "B", "A"] {
         for owner in [&node, &peer] {
-            owner.hold(&cluster, "Rides", name).await;
-            id = owner.hold(&cluster, "Orders", name).await;
+            owner.hold("Rides", name).await;
+            id = owner.hold("Orders", name).await;
         }
     }
     let mut hidden = ["X", "key-X", "GONE"].map(String::from).to_vec();
     for owner in [&node, &peer] {
-        hidden.push(owner.hold(&cluster, "Rides", "X").await);
-        hidden.push(owner.hold(&cluster, "Rides", "GONE").await);
+        hidden.push(owner.hold("Rides", "X").await);
+        hidden.push(owner.hold("Rides", "GONE").await);
     }
     node.operator.ok("DELETE /api/v1/timers/GONE").await;
     let rides = node.pending("Rides").await;
@@ -154,9 +155,9 @@ async fn changes_reach_all_copies_and_no_other_topic() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_headers_of_a_peer_grant_nothing() {
-    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let cluster = model_cluster::start();
     let node = Node::start(&cluster, SHOP, &[]);
-    node.hold(&cluster, "Rides", "A").await;
+    node.hold("Rides", "A").await;
     let copies = r#"{"of": [{"id": "1", "topic": "Rides", "acceptedMs": 0, "dueMs": 0}]}"#;
     let steps = [("key", "Rides"), ("recall", "Orders"), ("key", "Orders")].map(|(kind, topic)| {
         let step = json!({kind: {"topic": topic, "key": "A"}});
@@ -187,11 +188,11 @@ async fn the_headers_of_a_peer_grant_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_cannot_apply_the_topics_makes_a_result_incomplete() {
-    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let cluster = model_cluster::start();
     let peer = Node::start(&cluster, "shop app token-of-the-shop Rides", &[]);
     let node = Node::start(&cluster, SHOP, &[&peer.as_peer()]);
     for (owner, topic) in [(&node, "Orders"), (&peer, "Orders"), (&peer, "Rides")] {
-        owner.hold(&cluster, topic, "A").await;
+        owner.hold(topic, "A").await;
     }
     let cancelled = node.shop.ok("DELETE /api/v1/timers/A").await.json();
     assert_eq!(cancelled["complete"], false, "{cancelled}");
@@ -201,14 +202,14 @@ async fn a_peer_that_cannot_apply_the_topics_makes_a_result_incomplete() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_applies_the_topics_and_shows_keys_after_a_takeover() {
-    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let cluster = model_cluster::start();
     let owner = Node::start(&cluster, SHOP, &["--journal", "--name=a", "--journal-lease=2s"]);
     owner.operator.wait_for("GET /api/v1/journal", r#""role":"owner""#).await;
     let flags = ["--journal", "--name=b", "--standby-for=a", &owner.as_peer()];
     let standby = Node::start(&cluster, SHOP, &flags);
-    let other = owner.hold(&cluster, "Rides", "A").await;
-    owner.hold(&cluster, "Orders", "A").await;
-    owner.hold(&cluster, "Orders", "B").await;
+    let other = owner.hold("Rides", "A").await;
+    owner.hold("Orders", "A").await;
+    owner.hold("Orders", "B").await;
     standby.operator.wait_for("GET /api/v1/journal", r#""copies":3"#).await;
     standby.shop.ok("DELETE /api/v1/timers/B").await;
     drop(owner);

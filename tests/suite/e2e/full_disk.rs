@@ -3,23 +3,21 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use rocketmq_timer_proxy::clock::SystemClock;
 use rocketmq_timer_proxy::config::Config;
 use rocketmq_timer_proxy::store::{Depth, survey};
 
-use super::binary::settings;
 use super::cluster_binding::until_ready_reports;
 use super::harness::{Proxy, START, TestClock, cluster_body, create_data_dir, until};
-use crate::compat::cluster::{Cluster, QUEUE, TOPIC};
 use crate::compat::http::Admin;
+use crate::model_cluster::{self, QUEUE, TOPIC};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
-use crate::support::process::ProxyProcess;
+use crate::support::process::{ProxyProcess, Settings};
 use crate::support::tmpfs::Tmpfs;
-use crate::support::{TEST_TIMEOUT, with_timeout};
+use crate::support::{TEST_TIMEOUT, variable, with_timeout};
 
 const MINUTE: i64 = 60_000;
 const DAY: i64 = 24 * 60 * MINUTE;
@@ -169,9 +167,11 @@ fn fill(data: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_journal_owner_that_restarts_on_a_full_disk_delivers_and_cancels() {
-    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let cluster = model_cluster::start();
     let dir = tempfile::tempdir().unwrap();
-    let settings = settings(&cluster.name_server, dir.path()).flags(&["--journal", "--name=a"]);
+    let binary: PathBuf = variable("BINARY").unwrap_or_else(|| crate::BINARY.into());
+    let settings = Settings::new(binary, cluster.namesrv_address(), dir.path())
+        .flags(&["--journal", "--name=a"]);
     let data = settings.data_dir.clone();
     std::fs::create_dir(&data).unwrap();
     let _tmpfs = Tmpfs::mount(&data, 64);
@@ -179,7 +179,7 @@ async fn a_journal_owner_that_restarts_on_a_full_disk_delivers_and_cancels() {
     let mut proxy = ProxyProcess::start(settings);
     let admin = Admin::at(&proxy.admin);
     admin.wait_for("GET /api/v1/journal", r#""role":"owner""#).await;
-    let mut producer = cluster.producer(&proxy.namesrv).await;
+    let mut producer = crate::producer::Producer::connect(&proxy.namesrv).await;
     for name in ["due-0", "due-1", "due-2", "cancelled-0", "cancelled-1", "cancelled-2"] {
         let properties = format!("UNIQ_KEY\u{1}{name}\u{2}TIMER_DELAY_SEC\u{1}3600\u{2}");
         producer.call(send_v2(TOPIC, QUEUE, &properties, name)).await;
@@ -206,7 +206,7 @@ async fn a_journal_owner_that_restarts_on_a_full_disk_delivers_and_cancels() {
         admin.wait_for(&format!("GET /api/v1/timers/due-{round}"), r#""state":"delivered""#).await;
     }
     admin.wait_for("GET /metrics", "store_pending 0\n").await;
-    let stored = cluster.state().stored.clone();
+    let stored = cluster.deliveries();
     let bodies: Vec<_> = stored.iter().map(|it| String::from_utf8_lossy(&it.body)).collect();
     let counts =
         [0, 1, 2].map(|it| bodies.iter().filter(|body| **body == format!("due-{it}")).count());

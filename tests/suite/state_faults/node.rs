@@ -6,10 +6,12 @@ use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 
 use super::injector::{Fault, Injector};
-use crate::compat::cluster::{Cluster, Producer, QUEUE, TOPIC};
 use crate::compat::http::Admin;
 use crate::e2e::harness::until;
+use crate::model_cluster::{QUEUE, TOPIC};
+use crate::producer::Producer;
 use crate::support::client::send_v2;
+use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
 use crate::support::variable;
 
@@ -24,10 +26,10 @@ pub(super) struct Node {
 
 impl Node {
     /// Does not start the process.
-    pub(super) fn new(cluster: &Cluster, selected: &str, fault: Fault) -> Self {
+    pub(super) fn new(cluster: &Model, selected: &str, fault: Fault) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let binary: PathBuf = variable("BINARY").unwrap_or_else(|| crate::BINARY.into());
-        let mut settings = Settings::new(binary, cluster.name_server.address(), dir.path());
+        let mut settings = Settings::new(binary, cluster.namesrv_address(), dir.path());
         let id = rand::random::<u32>();
         let first = u64::from(id) << 10;
         let format =
@@ -71,13 +73,13 @@ impl Node {
         Admin::at(&self.address())
     }
 
-    pub(super) async fn producer(&self, cluster: &Cluster) -> Producer {
-        cluster.producer(&self.process.as_ref().unwrap().namesrv).await
+    pub(super) async fn producer(&self) -> Producer {
+        Producer::connect(&self.process.as_ref().unwrap().namesrv).await
     }
 
     /// Holds messages with these unique keys for a day.
-    pub(super) async fn hold(&self, cluster: &Cluster, names: &[&str]) {
-        let mut producer = self.producer(cluster).await;
+    pub(super) async fn hold(&self, names: &[&str]) {
+        let mut producer = self.producer().await;
         for name in names {
             let properties = format!("UNIQ_KEY\u{1}{name}\u{2}TIMER_DELAY_SEC\u{1}86400\u{2}");
             producer.call(send_v2(TOPIC, QUEUE, &properties, "body")).await;

@@ -6,14 +6,13 @@ use std::collections::BTreeSet;
 use serde_json::{Map, json};
 
 use super::config::{Config, QUEUES, Release};
-use super::namesrv::CLUSTER;
 use super::queues::Queues;
 use crate::child_guard::now_ms;
 use crate::wire::response::{ERROR, FORBIDDEN, ILLEGAL, NO_TOPIC, NOT_FOUND, OK, UNSUPPORTED};
 use crate::wire::{COMMIT, ONE_WAY, Packet, ROLLBACK, Record, decode_properties, request};
 
 const ALL_TOPICS: i32 = 21;
-const HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
+pub const HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
 const LEVEL_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
 const DEFAULT_TOPIC: &str = "TBW102";
 const LEVEL_SECONDS: [i64; 18] =
@@ -23,7 +22,7 @@ const CHECK_INTERVAL_MS: i64 = 400;
 /// gives up on it after this many check-backs. For all others the scenario decides when it does.
 const MAX_FUTILE_CHECKS: i64 = 3;
 /// All records take the same space, so a replacement broker reuses every offset.
-const RECORD_SIZE: usize = 4096;
+const RECORD_SIZE: i64 = 4096;
 const TRANSACTION_BITS: i32 = 12;
 pub const COMMITTED: i32 = 8;
 
@@ -41,6 +40,11 @@ pub struct BrokerOptions {
     pub stored_code: i32,
     /// A send is rejected if its body contains this.
     pub rejected_text: Option<&'static str>,
+    /// A send to this topic is rejected as illegal.
+    pub rejected_topic: Option<&'static str>,
+    /// The counter of its data version, and the `messageDelayLevel` that it reports in place of
+    /// the table that it uses.
+    pub reported_levels: Option<(u32, &'static str)>,
     /// The `brokerName` in its configuration.
     pub reported_name: Option<&'static str>,
     /// Its `namesrvAddr`. With one, it also reports a data version, as a stock broker does.
@@ -57,6 +61,8 @@ const DEFAULT_OPTIONS: BrokerOptions = BrokerOptions {
     write_queues: QUEUES,
     stored_code: OK,
     rejected_text: None,
+    rejected_topic: None,
+    reported_levels: None,
     reported_name: None,
     name_server: None,
     own_address: None,
@@ -74,32 +80,37 @@ pub(super) struct Broker {
     timers: Vec<(i64, Record)>,
     /// The latest copy of every unresolved half message.
     open: Vec<Record>,
+    /// The `commitOrRollback` of each request that has ended a transaction.
+    pub(super) transaction_ends: Vec<String>,
 }
 
 impl Broker {
     pub(super) fn new(config: Config, port: u16, topics: &[String]) -> Self {
         let topics = topics.iter().cloned().chain([DEFAULT_TOPIC.into()]).collect();
-        let (log, queues, timers, open) = Default::default();
+        let (log, queues, timers, open, transaction_ends) = Default::default();
         let started_ms = now_ms();
+        let options = BrokerOptions { write_queues: config.queues, ..DEFAULT_OPTIONS };
         Self {
             config,
             port,
             started_ms,
-            options: DEFAULT_OPTIONS,
+            options,
             log,
             queues,
             topics,
             timers,
             open,
+            transaction_ends,
         }
     }
 
     fn describe_config(&self) -> Packet {
-        let BrokerOptions { role, reported_name, name_server, .. } = self.options;
+        let BrokerOptions { role, reported_name, name_server, reported_levels, .. } = self.options;
+        let used_levels = LEVEL_SECONDS.map(|seconds| format!("{seconds}s")).join(" ");
+        let (counter, levels) = reported_levels.unwrap_or((0, &used_levels));
         let mut text = format!(
-            "aclEnable={}\nbrokerRole={role}\nmaxMessageSize=4194304\nmessageDelayLevel={}\n",
+            "aclEnable={}\nbrokerRole={role}\nmaxMessageSize=4194304\nmessageDelayLevel={levels}\n",
             self.config.has_acl,
-            LEVEL_SECONDS.map(|seconds| format!("{seconds}s")).join(" "),
         );
         text.extend(reported_name.map(|it| format!("brokerName={it}\n")));
         text.extend(name_server.map(|it| format!("namesrvAddr={it}\n")));
@@ -109,10 +120,13 @@ impl Broker {
                 .map(|(ip, port)| format!("brokerIP1={ip}\nlistenPort={port}\n")),
         );
         // Two models may start in the same millisecond.
-        let version = json!({"counter": 0, "timestamp": self.started_ms + i64::from(self.port)});
-        let version = version.to_string();
-        let ext = Vec::from_iter(name_server.map(|_| ("version", &*version)));
-        Packet::new(OK, &ext).with_body(text)
+        let timestamp = self.started_ms + i64::from(self.port);
+        let version = json!({"counter": counter, "timestamp": timestamp});
+        let mut response = Packet::new(OK, &[]).with_body(text);
+        if name_server.is_some() || reported_levels.is_some() {
+            response.ext.insert("version".into(), version.to_string());
+        }
+        response
     }
 
     /// `None` where a stock broker sends no response.
@@ -153,7 +167,7 @@ impl Broker {
                 "commitLogMinOffset":"0","commitLogMaxOffset":"{}"}}}}"#,
                 self.options.disk_usage,
                 self.started_ms,
-                self.log.len() * RECORD_SIZE
+                self.next_log_offset()
             )),
             code => Packet::error(UNSUPPORTED, format!("request type {code} not supported")),
         })
@@ -173,8 +187,10 @@ impl Broker {
         let queue = record.queue;
         if !self.topics.contains(&record.topic) {
             return Packet::error(NO_TOPIC, format!("topic[{}] not exist", record.topic));
-        } else if queue >= QUEUES {
+        } else if queue >= self.config.queues {
             return Packet::error(ERROR, format!("request queueId[{queue}] is illegal"));
+        } else if self.options.rejected_topic == Some(&record.topic) {
+            return Packet::error(ILLEGAL, "the message is illegal");
         } else if self
             .options
             .rejected_text
@@ -182,7 +198,7 @@ impl Broker {
         {
             return Packet::error(ERROR, "the body is rejected");
         }
-        record.set("CLUSTER", CLUSTER);
+        record.set("CLUSTER", self.config.cluster);
         let stored = if request.send_field("batch") == "true" {
             if record.number("DELAY") > Some(0) || record.sys_flag & TRANSACTION_BITS != 0 {
                 return Packet::error(ILLEGAL, "the message is illegal");
@@ -214,7 +230,7 @@ impl Broker {
 
     /// Stores a message, or schedules it. Scheduling a half message overwrites its real topic.
     fn put(&mut self, mut record: Record) -> Record {
-        let now = now_ms();
+        let now = self.now_ms();
         let level = record.number("DELAY").filter(|&level| level > 0);
         let timer = (record.number("TIMER_DELAY_SEC").map(|seconds| now + seconds * 1000))
             .or(record.number("TIMER_DELAY_MS").map(|ms| now + ms))
@@ -236,12 +252,27 @@ impl Broker {
         stored
     }
 
-    pub(super) fn append(&mut self, mut record: Record) -> Record {
+    fn now_ms(&self) -> i64 {
+        (self.config.clock)()
+    }
+
+    fn next_log_offset(&self) -> i64 {
+        self.log.last().map_or(0, |last| last.log_offset + RECORD_SIZE)
+    }
+
+    pub(super) fn append(&mut self, record: Record) -> Record {
+        self.store(Record {
+            log_offset: self.next_log_offset(),
+            stored_ms: self.now_ms(),
+            ..record
+        })
+    }
+
+    /// Adds a record that has its commit log offset and its store time.
+    pub(super) fn store(&mut self, mut record: Record) -> Record {
         let queue = &mut self.queues.get(&record.topic, record.queue).records;
         record.queue_offset = queue.len() as i64;
         queue.push(self.log.len());
-        record.log_offset = (self.log.len() * RECORD_SIZE) as i64;
-        record.stored_ms = now_ms();
         let given_up = record.get("REAL_TOPIC") == HALF_TOPIC
             && record.number("TRANSACTION_CHECK_TIMES") >= Some(MAX_FUTILE_CHECKS);
         if record.topic == HALF_TOPIC && !given_up {
@@ -267,6 +298,7 @@ impl Broker {
             return Some(Packet::error(ERROR, "Find prepared transaction message failed"));
         };
         self.open.retain(|open| open.log_offset != half.log_offset);
+        self.transaction_ends.push(decision.into());
         if decision == COMMIT {
             half.sys_flag |= COMMITTED;
             self.put(restore(half));
@@ -275,7 +307,7 @@ impl Broker {
     }
 
     pub(super) fn fire_timers(&mut self) {
-        let now = now_ms();
+        let now = self.now_ms();
         for (_, record) in self.timers.extract_if(.., |(due, _)| *due <= now).collect::<Vec<_>>() {
             // The level scheduler discards half messages; the 5.x timer does not.
             if record.topic != LEVEL_TOPIC || record.get("REAL_TOPIC") != HALF_TOPIC {
@@ -284,18 +316,28 @@ impl Broker {
         }
     }
 
-    /// Each check-back stores the half message again, without its flag, and names the new offsets.
+    /// A check-back stores the half message again, without its flag. Returns the copy.
+    pub(super) fn store_again(&mut self, mut half: Record) -> Record {
+        self.open.retain(|open| open.log_offset != half.log_offset);
+        let count = half.number("TRANSACTION_CHECK_TIMES").unwrap_or(0);
+        half.set("TRANSACTION_CHECK_TIMES", count + 1);
+        self.append(Record { flag: 0, ..half })
+    }
+
+    /// The requests for the check-backs that are due. Each names the offsets of the new copy.
     pub(super) fn check_backs(&mut self) -> Vec<Packet> {
+        if !self.config.checks_back {
+            return Vec::new();
+        }
+        let now = self.now_ms();
         // A response that takes longer than the interval names an old offset, and ends nothing.
-        let is_due = |half: &mut Record| {
+        let is_due = |half: &&Record| {
             let intervals = half.number("TRANSACTION_CHECK_TIMES").unwrap_or(0).clamp(1, 5);
-            half.stored_ms + intervals * CHECK_INTERVAL_MS <= now_ms()
+            half.stored_ms + intervals * CHECK_INTERVAL_MS <= now
         };
-        let halves: Vec<_> = self.open.extract_if(.., is_due).collect();
-        let check = |mut half: Record| {
-            let count = half.number("TRANSACTION_CHECK_TIMES").unwrap_or(0);
-            half.set("TRANSACTION_CHECK_TIMES", count + 1);
-            let half = self.append(Record { flag: 0, ..half });
+        let halves: Vec<_> = self.open.iter().filter(is_due).cloned().collect();
+        let check = |half: Record| {
+            let half = self.store_again(half);
             let ext = [
                 ("commitLogOffset", &*half.log_offset.to_string()),
                 ("tranStateTableOffset", &half.queue_offset.to_string()),

@@ -6,10 +6,9 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 
 use super::broker::BrokerOptions;
-use super::config::QUEUES;
+use super::config::Config;
 use crate::wire::{Packet, request, response};
 
-pub(super) const CLUSTER: &str = "model";
 const OTHER: &str = "broker-b";
 
 /// How the second broker has registered.
@@ -42,6 +41,7 @@ pub(super) fn handle(
     other: Option<SocketAddr>,
     topics: &BTreeSet<String>,
     other_role: OtherRole,
+    config: &Config,
     options: &BrokerOptions,
 ) -> Option<Packet> {
     let is_route = request.code == request::ROUTE;
@@ -55,7 +55,7 @@ pub(super) fn handle(
     let masters = || [master].into_iter().chain(other.as_deref().map(|address| (OTHER, address)));
     let cluster_of = |name: &str| match other_role {
         OtherRole::OtherCluster if name == OTHER => "other",
-        _ => CLUSTER,
+        _ => config.cluster,
     };
     let mut clusters = BTreeMap::<_, Vec<_>>::new();
     masters().for_each(|(name, _)| clusters.entry(cluster_of(name)).or_default().push(name));
@@ -64,7 +64,7 @@ pub(super) fn handle(
         let addresses = json!({id: address});
         json!({"brokerAddrs": addresses, "brokerName": name, "cluster": cluster_of(name)})
     };
-    let queues = |(name, _)| json!({"brokerName": name, "perm": options.permission, "readQueueNums": QUEUES, "topicSysFlag": 0, "writeQueueNums": options.write_queues});
+    let queues = |(name, _)| json!({"brokerName": name, "perm": options.permission, "readQueueNums": config.queues, "topicSysFlag": 0, "writeQueueNums": options.write_queues});
     let body = match request.code {
         request::ROUTE if topics.contains(request.get("topic")) || is_own_topic => json!({
             "brokerDatas": Value::from_iter(masters().map(broker)),

@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
-use rocketmq_timer_proxy::clock::SystemClock;
 use serde_json::Value;
 
 use super::scenario::{Proxy, message};
 use super::{Checker, TimedOut};
-use crate::compat::cluster::Cluster;
 use crate::compat::http::{Admin, Response};
+use crate::model_cluster;
+use crate::producer::Producer;
+use crate::support::model::Model;
 
 const READS: &[(&str, &str)] = &[
     ("journal", "GET /api/v1/journal"),
@@ -27,7 +28,7 @@ const REJECTED: &[(&str, &str)] = &[
 ];
 
 pub(super) async fn run(binary: &Path, checker: &mut Checker) -> Result<(), TimedOut> {
-    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let cluster = model_cluster::start();
     let owner = Proxy::start(binary, &cluster, &["--journal", "--name=a"]);
     await_journal(&owner.admin, "a", |it| it["role"] == "owner").await?;
     let peers = format!("--peers={}", owner.process.admin);
@@ -36,7 +37,7 @@ pub(super) async fn run(binary: &Path, checker: &mut Checker) -> Result<(), Time
     await_journal(&standby.admin, "b", |it| it["role"] == "owner").await?;
 
     owner.admin.ok("GET /ready").await;
-    let mut producer = cluster.producer(&owner.process.namesrv).await;
+    let mut producer = Producer::connect(&owner.process.namesrv).await;
     for name in ["A", "B"] {
         producer.call(message("Orders", name, "3600000")).await;
     }
@@ -62,12 +63,12 @@ pub(super) async fn run(binary: &Path, checker: &mut Checker) -> Result<(), Time
 }
 
 async fn check_forced_takeover(
-    cluster: &Cluster,
+    cluster: &Model,
     standby: &Admin,
     checker: &mut Checker,
 ) -> Result<(), TimedOut> {
     let of_a_newer_version = |offset: u64| [b"RTPJ\xff\xff", &offset.to_be_bytes()[..]].concat();
-    cluster.state().journals.append("RTP_JOURNAL_a", |offset| of_a_newer_version(offset).into());
+    cluster.append("RTP_JOURNAL_a", of_a_newer_version);
     await_journal(standby, "a", |it| it["problems"][0].is_string()).await?;
     let local = standby.with_header("x-timer-proxy-peer: 1");
     checker.read("journal when blocked", &local, "GET /api/v1/journal").await;

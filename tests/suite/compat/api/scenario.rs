@@ -3,14 +3,15 @@
 
 use std::path::Path;
 
-use rocketmq_timer_proxy::clock::SystemClock;
 use rocketmq_timer_proxy::remoting::command::Command;
 use tempfile::TempDir;
 
 use super::{Checker, TimedOut};
-use crate::compat::cluster::Cluster;
 use crate::compat::http::{Admin, is_transient};
+use crate::model_cluster;
+use crate::producer::Producer;
 use crate::support::client::send_v2;
+use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
 
 const READS: &[(&str, &str)] = &[
@@ -73,10 +74,10 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    pub(super) fn start(binary: &Path, cluster: &Cluster, flags: &[&str]) -> Self {
+    pub(super) fn start(binary: &Path, cluster: &Model, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut settings =
-            Settings::new(binary, cluster.name_server.address(), dir.path()).flags(flags);
+            Settings::new(binary, cluster.namesrv_address(), dir.path()).flags(flags);
         // Keeps unrelated tests off the port of a killed peer.
         settings.admin = "127.31.9.2:0".to_owned();
         let process = ProxyProcess::start(settings);
@@ -84,7 +85,7 @@ impl Proxy {
     }
 
     /// The proxy to query, followed by its peer if it has one.
-    fn group(binary: &Path, cluster: &Cluster, has_peers: bool, flags: &[&str]) -> Vec<Self> {
+    fn group(binary: &Path, cluster: &Model, has_peers: bool, flags: &[&str]) -> Vec<Self> {
         let last = Self::start(binary, cluster, flags);
         if !has_peers {
             return vec![last];
@@ -99,10 +100,11 @@ pub(super) async fn run(
     has_peers: bool,
     checker: &mut Checker,
 ) -> Result<(), TimedOut> {
-    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let cluster = model_cluster::start();
+    cluster.configure(|broker| broker.rejected_topic = Some("Rejected"));
     let mut proxies = Proxy::group(binary, &cluster, has_peers, &["--park-after", "1s"]);
     let admin = &Admin::at(&proxies[0].process.admin);
-    populate(&cluster, &proxies, checker).await?;
+    populate(&proxies, checker).await?;
     for (step, request) in READS {
         checker.read(step, admin, request).await;
     }
@@ -135,7 +137,7 @@ pub(super) async fn run(
     let observers = Proxy::group(binary, &cluster, has_peers, &["--mode", "observe"]);
     for proxy in &observers {
         proxy.admin.ok("GET /ready").await;
-        let mut producer = cluster.producer(&proxy.process.namesrv).await;
+        let mut producer = Producer::connect(&proxy.process.namesrv).await;
         producer.call(message("Orders", "A", "60000")).await;
         producer.call(message("Orders", "B", "soon")).await;
     }
@@ -153,11 +155,7 @@ pub(super) fn message(topic: &str, name: &str, delay_ms: &str) -> Command {
 }
 
 /// Gives every proxy the same messages, and waits until each is in its final state.
-async fn populate(
-    cluster: &Cluster,
-    proxies: &[Proxy],
-    checker: &mut Checker,
-) -> Result<(), TimedOut> {
+async fn populate(proxies: &[Proxy], checker: &mut Checker) -> Result<(), TimedOut> {
     const HOUR: &str = "3600000";
     let admin = &proxies[0].admin;
     for proxy in proxies {
@@ -172,7 +170,7 @@ async fn populate(
     let due = [("Orders", "DELIVERED"), ("Paused", "OVERDUE"), ("Rejected", "PARKED")];
     let mut last = None;
     for proxy in proxies {
-        let mut producer = cluster.producer(&proxy.process.namesrv).await;
+        let mut producer = Producer::connect(&proxy.process.namesrv).await;
         for (topic, name) in due {
             producer.call(message(topic, name, "1")).await;
             // Without a later message, the topic's `nextDue` turns null at an unpredictable time.
@@ -222,7 +220,7 @@ async fn check_transfers(
         .await
 }
 
-async fn check_tokens(binary: &Path, cluster: &Cluster, checker: &mut Checker) {
+async fn check_tokens(binary: &Path, cluster: &Model, checker: &mut Checker) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "viewer read 0123456789abcdef\n").unwrap();
     let flags = ["--admin-token-file", file.path().to_str().unwrap()];

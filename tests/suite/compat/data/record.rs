@@ -5,11 +5,13 @@ use std::process::Command;
 
 use rocketmq_timer_proxy::clock::{Clock, SystemClock};
 
-use super::{FLAG, Manifest, Message, Setup, body_of, write_acl_files};
+use super::{FLAG, HalfMessage, Manifest, Message, Setup, body_of, write_acl_files};
 use crate::compat::Samples;
-use crate::compat::cluster::{Cluster, PROXY, QUEUE, TOPIC};
 use crate::compat::http::Admin;
+use crate::model_cluster::{self, QUEUE, TOPIC};
+use crate::support::accounts::Account;
 use crate::support::client::send_v2;
+use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
 use crate::support::{TEST_TIMEOUT, releases};
 
@@ -55,7 +57,7 @@ const CHANGES: [&str; 5] = [
 
 struct Recorder {
     setup: Setup,
-    cluster: Cluster,
+    cluster: Model,
     start_ms: i64,
     /// Names, and the half messages of transactions.
     sent: Vec<(&'static str, Option<usize>)>,
@@ -63,12 +65,12 @@ struct Recorder {
 
 impl Recorder {
     fn start_proxy(&self, binary: &Path, dir: &Path) -> ProxyProcess {
-        let mut settings = Settings::new(binary, self.cluster.name_server.address(), dir);
+        let mut settings = Settings::new(binary, self.cluster.namesrv_address(), dir);
         if self.setup == Setup::ProxyAccount {
             settings.flags = vec![
                 "--acl=file".to_owned(),
                 format!("--acl-dir={}", dir.display()),
-                format!("--access-key={}", PROXY.0),
+                format!("--access-key={}", Account::ShopProxy.key()),
                 format!("--secret-key-file={}", write_acl_files(dir).display()),
             ];
         }
@@ -77,7 +79,7 @@ impl Recorder {
 
     async fn send(&mut self, proxy: &ProxyProcess, samples: &[Sample]) {
         Admin::at(&proxy.admin).ok("GET /ready").await;
-        let mut producer = self.cluster.producer(&proxy.namesrv).await;
+        let mut producer = self.setup.producer(&proxy.namesrv).await;
         for &(name, property, value) in samples {
             let is_transaction = name.starts_with("transaction");
             if self.setup == Setup::SenderSigned && (is_transaction || property == "DELAY") {
@@ -94,15 +96,15 @@ impl Recorder {
             }
             let mut send = send_v2(TOPIC, QUEUE, &properties, body_of(name));
             send.header.ext.set("h".into(), FLAG.to_string().into());
-            let half = is_transaction.then(|| self.cluster.state().half_messages.len());
             producer.call(send).await;
-            match half {
-                Some(half) if name.ends_with("checked-back") => {
-                    let copy = self.cluster.state().check_back(half);
-                    producer.commit(copy, name, true).await;
+            let mut half = None;
+            if is_transaction {
+                let mut record = self.cluster.half_messages().pop().unwrap();
+                half = Some(record.queue_offset as usize);
+                if name.ends_with("checked-back") {
+                    record = self.cluster.check_back(&record);
                 }
-                Some(half) => producer.commit(half, name, false).await,
-                None => {}
+                producer.commit(&record).await;
             }
             self.sent.push((name, half));
         }
@@ -117,19 +119,27 @@ impl Recorder {
             let found = admin.wait_for(&request, &format!(r#""state":"{state}""#)).await.json();
             let id = found["messages"][0]["id"].as_str().unwrap().to_owned();
             let due_ms = found["messages"][0]["dueMs"].as_i64().unwrap();
-            messages.push(Message { name: name.to_owned(), id, state, due_ms, half });
+            let has_lost_flag = name.ends_with("checked-back");
+            messages.push(Message {
+                name: name.to_owned(),
+                id,
+                state,
+                due_ms,
+                half,
+                has_lost_flag,
+            });
         }
         Manifest {
             killed_ms: SystemClock::new().wall_ms(),
-            broker_address: self.cluster.broker.address(),
-            halves: self.cluster.state().half_messages.clone(),
+            broker_address: self.cluster.address().to_string(),
+            halves: self.cluster.half_messages().iter().map(HalfMessage::of).collect(),
             messages,
         }
     }
 }
 
 async fn record_setup(samples: &Samples, binary: &Path, setup: Setup) {
-    let cluster = Cluster::start(setup != Setup::NoAcl, SystemClock::new()).await;
+    let cluster = model_cluster::start_with(setup != Setup::NoAcl, SystemClock::new());
     let start_ms = SystemClock::new().wall_ms();
     let mut recorder = Recorder { setup, cluster, start_ms, sent: Vec::new() };
     let [dir, other_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());

@@ -5,16 +5,17 @@ mod generate;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use rocketmq_timer_proxy::clock::{Clock, EpochMs, SystemClock};
 use serde_json::Value;
 
 use super::{Message, Replay, Setup, body_of};
-use crate::compat::cluster::{Cluster, QUEUE, StoredMessage, TOPIC};
 use crate::compat::http::{Admin, Response};
 use crate::compat::{SERIES_SAMPLES, Samples};
 use crate::e2e::harness::until;
+use crate::model_cluster::{self, QUEUE, TOPIC};
+use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
+use crate::support::wire::Record;
 use crate::support::with_timeout;
 
 const ARCHIVE: &str = "no-acl.data.tar.gz";
@@ -63,16 +64,16 @@ async fn await_exactly(
 }
 
 /// The name and due time of each delivered occurrence, sorted. Asserts that it is intact.
-fn occurrences(cluster: &Cluster) -> Vec<(String, EpochMs)> {
-    let identify = |stored: &StoredMessage| {
+fn occurrences(cluster: &Model) -> Vec<(String, EpochMs)> {
+    let identify = |stored: &Record| {
         let name = stored.properties["TAGS"].clone();
         let due_ms: EpochMs = stored.properties["DUE_TIMESTAMP"].parse().unwrap();
         assert_eq!((&*stored.topic, stored.queue), (TOPIC, QUEUE), "{stored:?}");
         assert_eq!(stored.body, body_of(&name));
-        assert!(stored.at_ms >= due_ms, "early: {stored:?}");
+        assert!(stored.stored_ms >= due_ms, "early: {stored:?}");
         (name, due_ms)
     };
-    let mut all: Vec<_> = cluster.state().stored.iter().map(identify).collect();
+    let mut all: Vec<_> = cluster.deliveries().iter().map(identify).collect();
     all.sort();
     all
 }
@@ -121,13 +122,13 @@ async fn released_series_import_once_and_continue() {
 async fn released_series_continue_from_a_journal() {
     let samples = Samples::of(SERIES_SAMPLES);
     let all: Vec<Message> = serde_json::from_str(&samples.read(JOURNAL_MESSAGES)).unwrap();
-    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let cluster = model_cluster::start();
+    cluster.add_topic(JOURNAL_TOPIC);
     for line in samples.read(JOURNAL_ENTRIES).lines() {
-        let entry = Bytes::from(STANDARD.decode(line).unwrap());
-        cluster.state().journals.append(JOURNAL_TOPIC, |_| entry.clone());
+        cluster.append(JOURNAL_TOPIC, |_| STANDARD.decode(line).unwrap());
     }
     let dir = tempfile::tempdir().unwrap();
-    let settings = Settings::new(crate::BINARY, cluster.name_server.address(), dir.path());
+    let settings = Settings::new(crate::BINARY, cluster.namesrv_address(), dir.path());
     let proxy = ProxyProcess::start(settings.flags(JOURNAL_FLAGS));
     let admin = Admin::at(&proxy.admin);
     admin.wait_for("GET /api/v1/journal", r#""role":"owner""#).await;

@@ -3,12 +3,16 @@
 use std::fs;
 
 use super::{DAY, Populated, State, create_store, message, now_ms};
-use crate::compat::cluster::{QUEUE, TOPIC};
 use crate::damage::faults::{copy_dir, files_in};
 use crate::damage::run::Run;
 use crate::e2e::harness::until;
+use crate::model_cluster::{CLUSTER, QUEUE, TOPIC};
 use crate::support::client::send_v2;
+use crate::support::model::Fault;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
+use crate::support::route::Routes;
+use crate::support::wire::request::VIEW;
+use crate::support::wire::response::BUSY;
 
 impl Populated {
     pub(super) async fn write_side_files(&mut self, round: &'static str) {
@@ -24,7 +28,7 @@ impl Populated {
 
         let name = format!("range-{round}");
         let send = message(&format!("New-{round}"), &name, now_ms() + 30 * DAY, 10);
-        run.producer(&self.cluster).await.call(send).await;
+        run.producer().await.call(send).await;
         self.until_saved("new-topics.json", round).await;
         let cancel = format!("DELETE /api/v1/timers?topic=New-{round}&to=40d");
         let preview = run.admin.wait_for(&cancel, "confirm").await.json();
@@ -35,19 +39,18 @@ impl Populated {
             self.messages.insert("committed-first".to_owned(), State::Pending { due_ms });
         }
         run.stop().await;
-        self.cluster.state().hides_half_messages = false;
-        self.address_server.list(&self.cluster.name_server.address());
+        self.cluster.heal();
+        self.address_server.list(&self.cluster.namesrv_address());
     }
 
     /// It lists an ordered topic, and cannot tell whether a new one exists.
     async fn name_server_with_special_topics(&self, round: &'static str) -> ScriptedPeer {
-        let route = self.cluster.route.clone();
-        let brokers = self.cluster.brokers.clone();
+        let routes = Routes::single(&self.cluster.address().to_string()).in_cluster(CLUSTER);
         ScriptedPeer::start(move |seen| {
             Act::Reply(match seen.code() {
                 105 if seen.ext("topic").starts_with("New-") => Reply::code(1),
-                105 => Reply::body(route.clone()),
-                106 => Reply::body(brokers.clone()),
+                105 => Reply::body(routes.route_body()),
+                106 => Reply::body(routes.cluster_body()),
                 219 => Reply::body(format!(r#"{{"table":{{"Ledger-{round}":"broker-a:4"}}}}"#)),
                 _ => Reply::code(0),
             })
@@ -67,11 +70,10 @@ impl Populated {
             "UNIQ_KEY\u{1}{name}\u{2}TIMER_DELIVER_MS\u{1}{due_ms}\u{2}\
              TRAN_MSG\u{1}true\u{2}PGROUP\u{1}group\u{2}"
         );
-        let half = self.cluster.state().half_messages.len();
-        let mut producer = run.producer(&self.cluster).await;
+        let mut producer = run.producer().await;
         producer.call(send_v2(TOPIC, QUEUE, &properties, "body")).await;
-        self.cluster.state().hides_half_messages = true;
-        producer.leave_commit_open(half, name).await;
+        self.cluster.inject(&[VIEW], Fault::Reject(BUSY));
+        producer.leave_commit_open(self.cluster.half_messages().last().unwrap()).await;
         self.until_saved("open-commits.json", "broker-a").await;
         self.commit_due_ms = Some(due_ms);
         due_ms

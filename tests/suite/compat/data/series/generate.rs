@@ -15,15 +15,17 @@ use super::{
     ARCHIVE, EXPORT, JOURNAL_ENTRIES, JOURNAL_FLAGS, JOURNAL_MESSAGES, JOURNAL_TOPIC, await_series,
     occurrences, rule_of,
 };
-use crate::compat::cluster::{Cluster, QUEUE, TOPIC};
 use crate::compat::data::record::{archive, run_command};
 use crate::compat::data::{Manifest, Message, Setup, body_of};
 use crate::compat::http::Admin;
 use crate::compat::{SERIES_SAMPLES, Samples};
 use crate::e2e::harness::until;
+use crate::model_cluster::{self, QUEUE, TOPIC};
+use crate::producer::Producer;
 use crate::support::TEST_TIMEOUT;
 use crate::support::client::send_v2;
 use crate::support::data_dir::create_small;
+use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
 
 const CANCELLED: &str = "far-advanced-cancelled";
@@ -32,17 +34,17 @@ const EARLY: &[&str] = &["near", "far", "cron", "near-advanced", "far-advanced",
 /// Registered just before the kill.
 const LATE: &[&str] = &["far-advanced-late"];
 
-fn start_proxy(cluster: &Cluster, dir: &Path, flags: &[&str]) -> ProxyProcess {
-    let settings = Settings::new(crate::BINARY, cluster.name_server.address(), dir).flags(flags);
+fn start_proxy(cluster: &Model, dir: &Path, flags: &[&str]) -> ProxyProcess {
+    let settings = Settings::new(crate::BINARY, cluster.namesrv_address(), dir).flags(flags);
     create_small(&settings.data_dir);
     ProxyProcess::start(settings)
 }
 
 /// Waits for the first advance of each series that has "advanced" in its name.
-async fn register(cluster: &Cluster, proxy: &ProxyProcess, names: &[&str]) {
+async fn register(cluster: &Model, proxy: &ProxyProcess, names: &[&str]) {
     let admin = Admin::at(&proxy.admin);
     admin.ok("GET /ready").await;
-    let mut producer = cluster.producer(&proxy.namesrv).await;
+    let mut producer = Producer::connect(&proxy.namesrv).await;
     for &name in names {
         let (rule, period_ms) = rule_of(name);
         let advances = name.contains("advanced");
@@ -62,7 +64,7 @@ async fn register(cluster: &Cluster, proxy: &ProxyProcess, names: &[&str]) {
 }
 
 /// Registers the late series and cancels one. Returns those that remain.
-async fn finish(cluster: &Cluster, proxy: &ProxyProcess) -> Vec<Message> {
+async fn finish(cluster: &Model, proxy: &ProxyProcess) -> Vec<Message> {
     register(cluster, proxy, LATE).await;
     let admin = Admin::at(&proxy.admin);
     // A journal confirms the cancel only after the advances before it.
@@ -71,13 +73,13 @@ async fn finish(cluster: &Cluster, proxy: &ProxyProcess) -> Vec<Message> {
     let message = |row: &Value| {
         let [name, id, state] =
             ["name", "id", "state"].map(|field| row[field].as_str().unwrap().to_owned());
-        Message { name, id, state, due_ms: row["dueMs"].as_i64().unwrap(), half: None }
+        Message { name, id, state, due_ms: row["dueMs"].as_i64().unwrap(), ..Message::default() }
     };
     rows.iter().map(message).collect()
 }
 
 async fn write_directory_and_export(samples: &Samples) {
-    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let cluster = model_cluster::start();
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let mut proxy = start_proxy(&cluster, dir.path(), &[]);
@@ -92,7 +94,7 @@ async fn write_directory_and_export(samples: &Samples) {
     proxy.kill();
     let manifest = Manifest {
         killed_ms: SystemClock::new().wall_ms(),
-        broker_address: cluster.broker.address(),
+        broker_address: cluster.address().to_string(),
         halves: Vec::new(),
         messages,
     };
@@ -101,7 +103,7 @@ async fn write_directory_and_export(samples: &Samples) {
 }
 
 async fn write_journal(samples: &Samples) {
-    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let cluster = model_cluster::start();
     let dir = tempfile::tempdir().unwrap();
     let mut proxy = start_proxy(&cluster, dir.path(), JOURNAL_FLAGS);
     Admin::at(&proxy.admin).wait_for("GET /api/v1/journal", r#""role":"owner""#).await;
@@ -109,8 +111,8 @@ async fn write_journal(samples: &Samples) {
     let messages = finish(&cluster, &proxy).await;
     proxy.kill();
     samples.write(JOURNAL_MESSAGES, &format!("{:#}\n", json!(messages)));
-    let entries = cluster.state().journals.entries(JOURNAL_TOPIC).to_vec();
-    let lines: String = entries.iter().map(|entry| STANDARD.encode(entry) + "\n").collect();
+    let entries = cluster.records(JOURNAL_TOPIC);
+    let lines: String = entries.iter().map(|entry| STANDARD.encode(&entry.body) + "\n").collect();
     samples.write(JOURNAL_ENTRIES, &lines);
 }
 
