@@ -4,7 +4,7 @@
 
 # Oldest first.
 # shellcheck disable=SC2034 # read by tests/scripts/semver.sh
-readonly RELEASES=(1e5166b 89519ed 0cd96f6 bbe34d13 7d84e73d 9ba2093d)
+readonly RELEASES=(1e5166b 89519ed 0cd96f6 bbe34d13 7d84e73d 9ba2093d 8962cc07)
 
 # unpack_release DIR RELEASE: its sources, with the current time, so that Cargo takes no earlier build for theirs.
 unpack_release() {

@@ -14,11 +14,13 @@
 //!
 //!    ```text
 //!    export ROCKETMQ_TIMER_PROXY_TEST_RECORD=/path/to/COMMIT
-//!    cargo test --test suite compat:: -- --ignored --skip formats:: --skip series::
+//!    cargo test --test suite compat:: -- --ignored --skip formats::
 //!    ./tests/run.sh --test combination journal::released:: -- --ignored
 //!    ```
+//! 3. Review the added lines. If one describes a passing state, remove it, and name it in
+//!    `depends_on_timing` in `compat/api.rs`.
 //!
-//! If the release has a new disk format, also give it in `Samples::of` here, and in
+//! If the release has a new disk format, also give it in `Samples` here, and in
 //! `tests/combination/journal/released.rs`, which checks the journals on a stock broker.
 
 mod api;
@@ -34,8 +36,9 @@ use crate::support::releases;
 
 /// The release before it has no export; `formats` checks a directory of its format.
 const FIRST_WITH_SAMPLES: &str = "89519ed";
-/// What release 0.4.0 wrote for series; see `data/series.rs`.
-const SERIES_SAMPLES: &str = "series";
+/// A build of 0.4.0 from shortly before its release. It has written only the samples of series.
+const FIRST_WITH_SERIES: &str = "de0b82c3";
+const FIRST_WITH_SERIES_PAUSES: &str = "8962cc07";
 
 /// A file of the recordings that all releases share.
 fn merged_file(name: &str) -> PathBuf {
@@ -57,7 +60,6 @@ impl Samples {
     fn of(commit: &str) -> Self {
         let format = match commit {
             "89519ed" | "0cd96f6" => 2,
-            SERIES_SAMPLES => 5,
             _ => 4,
         };
         Self { dir: releases::samples_of(commit), format }
@@ -65,6 +67,15 @@ impl Samples {
 
     fn all() -> impl Iterator<Item = Self> {
         releases::since(FIRST_WITH_SAMPLES).into_iter().map(Self::of)
+    }
+
+    fn series_of(commit: &str) -> Self {
+        Self { dir: releases::samples_of(commit).join("series"), format: 5 }
+    }
+
+    fn all_series() -> impl Iterator<Item = Self> {
+        let later = releases::since(FIRST_WITH_SERIES_PAUSES);
+        [FIRST_WITH_SERIES].into_iter().chain(later).map(Self::series_of)
     }
 
     fn path(&self, file: &str) -> PathBuf {

@@ -51,22 +51,29 @@ impl Checker {
     }
 
     fn lost(&self, step: &str, facts: &Facts) -> Vec<String> {
-        let is_racy = |fact: &str| match step {
-            // The worker may begin a forced takeover before the response is built.
-            "take over" => fact.contains(".unrecovered "),
-            // A silent peer has no detail. The recorded one is that of a passing condition.
-            "peer down, status" => fact.starts_with("$.conditions[].detail "),
-            _ => false,
-        };
         let lost = self.recorded.get(step).into_iter().flat_map(|it| it.difference(facts));
-        lost.filter(|it| !is_racy(it)).cloned().collect()
+        lost.filter(|it| !depends_on_timing(step, it)).cloned().collect()
     }
 
     fn check(&mut self, step: &str, request: &str, response: &Response) {
-        let facts = shape::of_response(response);
+        let mut facts = shape::of_response(response);
+        facts.retain(|fact| !depends_on_timing(step, fact));
         let (lost, Response { status, body, .. }) = (self.lost(step, &facts), response);
         assert!(lost.is_empty(), "{step} ({request}) lost {lost:#?}\nnow: {status} {body}");
         assert!(self.observed.insert(step.to_owned(), facts).is_none(), "duplicate step {step}");
+    }
+}
+
+/// Whether a response has this fact only at some moments. Such a fact is not recorded or checked.
+fn depends_on_timing(step: &str, fact: &str) -> bool {
+    match step {
+        // The worker may begin a forced takeover before the response is built.
+        "take over" if fact.contains(".unrecovered ") => true,
+        // A silent peer has no detail. The recorded one is that of a passing condition.
+        "peer down, status" => fact.starts_with("$.conditions[].detail "),
+        // The first interval appears with the second sample of the metrics.
+        "activity" => fact.starts_with("$.intervals[]"),
+        _ => fact.starts_with("$.journals[].backfilling "),
     }
 }
 

@@ -68,6 +68,9 @@ struct Manifest {
     broker_address: String,
     halves: Vec<HalfMessage>,
     messages: Vec<Message>,
+    /// The quota that an operator has set for [`TOPIC`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quota: Option<u64>,
 }
 
 /// A half message for [`TOPIC`] and [`QUEUE`], as the broker had it.
@@ -119,6 +122,9 @@ struct Message {
     /// It was committed from the copy of a check-back, which the broker stored without the flag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_lost_flag: bool,
+    /// Since 0.5.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    series: Option<series::State>,
 }
 
 fn body_of(name: &str) -> Vec<u8> {
@@ -157,6 +163,7 @@ struct Replay {
     cluster: Model,
     clock: ManualClock,
     messages: Vec<Message>,
+    quota: Option<u64>,
     _dir: TempDir,
 }
 
@@ -197,7 +204,16 @@ impl Replay {
         with_timeout("recovery", app.ready()).await.unwrap();
         let admin = Admin::at(&app.admin);
         admin.ok("GET /ready").await;
-        Self { setup, app, admin, cluster, clock, messages: manifest.messages, _dir: dir }
+        Self {
+            setup,
+            app,
+            admin,
+            cluster,
+            clock,
+            messages: manifest.messages,
+            quota: manifest.quota,
+            _dir: dir,
+        }
     }
 
     async fn assert_found_once(&self, path: &str, message: &Message) {

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use rocketmq_timer_proxy::clock::{Clock, SystemClock};
 use rocketmq_timer_proxy::remoting::command::Command;
 use tempfile::TempDir;
 
@@ -119,6 +120,7 @@ pub(super) async fn run(
     checker.write("cancel by filter", admin, &confirmed).await?;
     checker.read("list cancelled", admin, "GET /api/v1/timers?state=cancelled").await;
     checker.read("changes", admin, "GET /api/v1/changes").await;
+    check_series_and_quotas(&proxies[0], checker).await?;
     if has_peers {
         proxies.truncate(1);
         admin.wait_for("GET /api/v1/status", r#""overdue":0,"#).await;
@@ -195,6 +197,30 @@ async fn populate(proxies: &[Proxy], checker: &mut Checker) -> Result<(), TimedO
         checker.read(&format!("find by {field}"), admin, &request).await;
     }
     Ok(())
+}
+
+/// The series has one run, and is cancelled at the end.
+async fn check_series_and_quotas(proxy: &Proxy, checker: &mut Checker) -> Result<(), TimedOut> {
+    const LIST: &str = "GET /api/v1/timers?state=series";
+    const PAUSE: &str = "/api/v1/series/pauses?topic=Orders&name=job";
+    const NAMED: &str = "/api/v1/timers?topic=Orders&name=job";
+    const QUOTA: &str = "/api/v1/quotas?topic=Orders";
+    let admin = &proxy.admin;
+    let start_ms = SystemClock::new().wall_ms() + 3_600_000;
+    let properties = format!(
+        "UNIQ_KEY\u{1}SERIES\u{2}SCHEDULE_NAME\u{1}job\u{2}SCHEDULE_MODE\u{1}repeat\u{2}\
+         SCHEDULE_REPEAT\u{1}1d\u{2}__STARTDELIVERTIME\u{1}{start_ms}\u{2}"
+    );
+    let mut producer = Producer::connect(&proxy.process.namesrv).await;
+    producer.call(send_v2("Orders", 0, &properties, "text")).await;
+    checker.write("run a series", admin, &format!(r#"PATCH {NAMED} {{"due": "0s"}}"#)).await?;
+    admin.wait_for(LIST, r#""outcome":"delivered""#).await;
+    checker.write("pause a series", admin, &format!(r#"PUT {PAUSE} {{"for": "2h"}}"#)).await?;
+    checker.read("list series", admin, LIST).await;
+    checker.write("resume a series", admin, &format!("DELETE {PAUSE}")).await?;
+    checker.write("cancel a series", admin, &format!("DELETE {NAMED}")).await?;
+    checker.write("set quota", admin, &format!(r#"PUT {QUOTA} {{"maxPending": 100}}"#)).await?;
+    checker.write("remove quota", admin, &format!("DELETE {QUOTA}")).await
 }
 
 /// What proxies of different releases exchange during an upgrade.

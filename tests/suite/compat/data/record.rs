@@ -127,6 +127,7 @@ impl Recorder {
                 due_ms,
                 half,
                 has_lost_flag,
+                series: None,
             });
         }
         Manifest {
@@ -134,6 +135,7 @@ impl Recorder {
             broker_address: self.cluster.address().to_string(),
             halves: self.cluster.half_messages().iter().map(HalfMessage::of).collect(),
             messages,
+            quota: None,
         }
     }
 }

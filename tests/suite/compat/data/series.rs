@@ -1,31 +1,86 @@
-//! The series that release 0.4.0 wrote continue: from its directory of format 5, from its export,
-//! and from its journal. `series/generate.rs` wrote the samples in `compat/series`.
+//! The series that a release wrote continue: from its directory of format 5, from its export, and
+//! from its journal. Since 0.5.0, the samples also have runs, a paused series and a quota.
 
-mod generate;
+mod record;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rocketmq_timer_proxy::clock::{Clock, EpochMs, SystemClock};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Message, Replay, Setup, body_of};
+use crate::compat::Samples;
 use crate::compat::http::{Admin, Response};
-use crate::compat::{SERIES_SAMPLES, Samples};
 use crate::e2e::harness::until;
 use crate::model_cluster::{self, QUEUE, TOPIC};
+use crate::producer::Producer;
+use crate::support::client::send_v2;
 use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
 use crate::support::wire::Record;
+use crate::support::wire::response::{BUSY, OK};
 use crate::support::with_timeout;
 
 const ARCHIVE: &str = "no-acl.data.tar.gz";
 const EXPORT: &str = "no-acl.export.jsonl";
 /// One entry on each line, in Base64.
 const JOURNAL_ENTRIES: &str = "journal.entries.txt";
-const JOURNAL_MESSAGES: &str = "journal.messages.json";
+const JOURNAL_MANIFEST: &str = "journal.manifest.json";
 const JOURNAL_TOPIC: &str = "RTP_JOURNAL_a";
 const JOURNAL_FLAGS: &[&str] = &["--journal", "--name=a", "--journal-lease=2s"];
 const DAY_MS: i64 = 86_400_000;
+
+/// What a recorded journal contains.
+#[derive(Serialize, Deserialize)]
+struct JournalManifest {
+    messages: Vec<Message>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quota: Option<u64>,
+}
+
+/// The runs and the pause of a series, as its row in the list shows them.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct State {
+    runs: Vec<Run>,
+    paused: Option<Pause>,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Run {
+    due_ms: EpochMs,
+    lateness_ms: i64,
+    outcome: String,
+    merged: bool,
+    count: u32,
+    unique_key: String,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Pause {
+    until: Option<String>,
+    reason: String,
+    by: String,
+}
+
+impl State {
+    fn of(row: &Value) -> Self {
+        Self::deserialize(&row["series"]).unwrap()
+    }
+
+    /// Consecutive skipped runs share the entry of the latest one.
+    fn has_run(&self, recorded: &Run) -> bool {
+        let includes = |run: &Run| {
+            run.outcome == "skipped" && recorded.outcome == "skipped" && run.count > recorded.count
+        };
+        self.runs.iter().any(|run| run == recorded || includes(run))
+    }
+}
+
+fn is_paused(series: &Message) -> bool {
+    series.series.as_ref().is_some_and(|state| state.paused.is_some())
+}
 
 /// The rule of a sample, and the milliseconds between its occurrences.
 fn rule_of(name: &str) -> (&'static str, i64) {
@@ -78,21 +133,48 @@ fn occurrences(cluster: &Model) -> Vec<(String, EpochMs)> {
     all
 }
 
-/// Steps the clock to the next two occurrences of each series. Those in between merge.
+async fn state_of(admin: &Admin, series: &Message) -> State {
+    let rows = await_series(admin, |rows| rows.iter().any(|row| row["id"] == series.id)).await;
+    State::of(rows.iter().find(|row| row["id"] == series.id).unwrap())
+}
+
+/// Sets the clock, and waits until each series that is due has advanced. Missed occurrences merge.
+/// Returns the occurrences that must have been delivered.
+async fn step_clock(replay: &mut Replay, now_ms: EpochMs) -> Vec<(String, EpochMs)> {
+    let mut delivered = Vec::new();
+    replay.clock.set_wall(now_ms);
+    for series in replay.messages.iter_mut().filter(|it| it.due_ms <= now_ms) {
+        if !is_paused(series) {
+            delivered.push((series.name.clone(), series.due_ms));
+        }
+        let period_ms = rule_of(&series.name).1;
+        series.due_ms = now_ms + period_ms - (now_ms - series.due_ms) % period_ms;
+    }
+    await_exactly(&replay.admin, &replay.messages, |it, due_ms| due_ms == it.due_ms).await;
+    delivered
+}
+
+/// Steps the clock to the next two occurrences of each series. Then a paused one is resumed.
 async fn assert_series_continue(mut replay: Replay) {
+    await_exactly(&replay.admin, &replay.messages, |it, due_ms| due_ms == it.due_ms).await;
+    for series in &replay.messages {
+        if let Some(recorded) = &series.series {
+            assert_eq!(state_of(&replay.admin, series).await, *recorded, "{}", series.name);
+        }
+    }
     let next_two = |it: &Message| [it.due_ms, it.due_ms + rule_of(&it.name).1];
     let mut times: Vec<_> = replay.messages.iter().flat_map(next_two).collect();
-    times.push(replay.clock.wall_ms());
     times.sort_unstable();
     let mut expected = Vec::new();
     for now_ms in times {
-        replay.clock.set_wall(now_ms);
-        for series in replay.messages.iter_mut().filter(|it| it.due_ms <= now_ms) {
-            expected.push((series.name.clone(), series.due_ms));
-            let period_ms = rule_of(&series.name).1;
-            series.due_ms = now_ms + period_ms - (now_ms - series.due_ms) % period_ms;
-        }
-        await_exactly(&replay.admin, &replay.messages, |it, due_ms| due_ms == it.due_ms).await;
+        expected.extend(step_clock(&mut replay, now_ms).await);
+    }
+    if let Some(paused) = replay.messages.iter_mut().find(|it| is_paused(it)) {
+        let resume = format!("DELETE /api/v1/series/pauses?topic={TOPIC}&name={}", paused.name);
+        replay.admin.ok(&resume).await;
+        paused.series = None;
+        let due_ms = paused.due_ms;
+        expected.extend(step_clock(&mut replay, due_ms).await);
     }
     assert_eq!(replay.app.metrics.store_damaged.get(), 0);
     with_timeout("shutdown", replay.app.stop()).await;
@@ -100,28 +182,58 @@ async fn assert_series_continue(mut replay: Replay) {
     assert_eq!(occurrences(&replay.cluster), expected);
 }
 
+/// The series exceed the quota, so a delayed send is rejected until the quota is removed.
+async fn assert_quota_applies(admin: &Admin, proxy: &str, quota: u64) {
+    let topics = admin.wait_for("GET /api/v1/topics", r#""quota":{"#).await.json();
+    assert_eq!(topics["topics"][0]["quota"]["limit"], quota, "{topics}");
+    let send = send_v2(TOPIC, QUEUE, "UNIQ_KEY\u{1}new\u{2}TIMER_DELAY_SEC\u{1}86400", "body");
+    let mut producer = Producer::connect(proxy).await;
+    let rejection = producer.call_once(send.clone()).await.header;
+    assert_eq!(rejection.code, BUSY, "{rejection:?}");
+    let remark = String::from_utf8_lossy(rejection.remark.as_ref().unwrap());
+    assert!(remark.contains("quota"), "{remark}");
+    admin.ok(&format!("DELETE /api/v1/quotas?topic={TOPIC}")).await;
+    assert_eq!(producer.call_once(send).await.header.code, OK);
+    admin.ok("DELETE /api/v1/timers/new").await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_series_continue_from_a_directory() {
-    let samples = Samples::of(SERIES_SAMPLES);
-    let replay = Replay::start(&samples, Setup::NoAcl, Some(samples.path(ARCHIVE))).await;
-    assert_series_continue(replay).await;
+    for samples in Samples::all_series() {
+        let replay = Replay::start(&samples, Setup::NoAcl, Some(samples.path(ARCHIVE))).await;
+        if let Some(quota) = replay.quota {
+            assert_quota_applies(&replay.admin, &replay.app.namesrv.to_string(), quota).await;
+        }
+        assert_series_continue(replay).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_series_import_once_and_continue() {
-    let samples = Samples::of(SERIES_SAMPLES);
-    let replay = Replay::start(&samples, Setup::NoAcl, None).await;
-    for _ in 0..2 {
-        replay.import(&samples.path(EXPORT));
+    for samples in Samples::all_series() {
+        let mut replay = Replay::start(&samples, Setup::NoAcl, None).await;
+        for _ in 0..2 {
+            replay.import(&samples.path(EXPORT));
+        }
+        // An export has the runs of a series, but not its pause.
+        for state in replay.messages.iter_mut().filter_map(|it| it.series.as_mut()) {
+            state.paused = None;
+        }
+        assert_series_continue(replay).await;
     }
-    assert_series_continue(replay).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn released_series_continue_from_a_journal() {
+    for samples in Samples::all_series() {
+        assert_journal_continues(&samples).await;
+    }
 }
 
 /// Runs in real time, so the samples age, and any series can be overdue at the start.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_series_continue_from_a_journal() {
-    let samples = Samples::of(SERIES_SAMPLES);
-    let all: Vec<Message> = serde_json::from_str(&samples.read(JOURNAL_MESSAGES)).unwrap();
+async fn assert_journal_continues(samples: &Samples) {
+    let JournalManifest { messages: all, quota } =
+        serde_json::from_str(&samples.read(JOURNAL_MANIFEST)).unwrap();
     let cluster = model_cluster::start();
     cluster.add_topic(JOURNAL_TOPIC);
     for line in samples.read(JOURNAL_ENTRIES).lines() {
@@ -137,10 +249,20 @@ async fn released_series_continue_from_a_journal() {
     };
     await_exactly(&admin, &all, is_on_schedule).await;
     for (name, due_ms) in occurrences(&cluster) {
-        let was_pending = all.iter().any(|it| it.name == name && it.due_ms <= due_ms);
-        assert!(was_pending, "{name} at {due_ms} was already delivered or cancelled");
+        let was_due = |it: &Message| it.name == name && it.due_ms <= due_ms && !is_paused(it);
+        assert!(all.iter().any(was_due), "{name} at {due_ms} was delivered, cancelled or paused");
+    }
+    for series in &all {
+        let Some(recorded) = &series.series else { continue };
+        let state = state_of(&admin, series).await;
+        assert_eq!(state.paused, recorded.paused, "{}", series.name);
+        assert!(recorded.runs.iter().all(|run| state.has_run(run)), "{recorded:?}: {state:?}");
+    }
+    if let Some(quota) = quota {
+        assert_quota_applies(&admin, &proxy.namesrv, quota).await;
     }
 
+    // An operator's run is delivered even during a pause.
     for series in &all {
         let count = || occurrences(&cluster).iter().filter(|it| it.0 == series.name).count();
         let before = count();
