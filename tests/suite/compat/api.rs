@@ -13,10 +13,6 @@ use super::http::{Admin, Response, is_transient};
 use super::{merged_file, read};
 use crate::support::releases;
 
-/// A request that changes state timed out, so later responses are not comparable.
-#[derive(Debug)]
-struct TimedOut(String);
-
 /// The facts of each step.
 type Recording = BTreeMap<String, Facts>;
 
@@ -40,14 +36,11 @@ impl Checker {
         response
     }
 
-    /// A request that changes state.
-    async fn write(&mut self, step: &str, admin: &Admin, request: &str) -> Result<(), TimedOut> {
+    /// A request that changes state. It is made once.
+    async fn write(&mut self, step: &str, admin: &Admin, request: &str) {
         let response = admin.call(request).await;
-        if is_transient(&response) {
-            return Err(TimedOut(format!("{request}: {response:?}")));
-        }
+        assert!(!is_transient(&response), "{step} ({request}): {response:?}");
         self.check(step, request, &response);
-        Ok(())
     }
 
     fn lost(&self, step: &str, facts: &Facts) -> Vec<String> {
@@ -93,7 +86,7 @@ impl Scenario {
         }
     }
 
-    async fn run(self, binary: &Path, checker: &mut Checker) -> Result<(), TimedOut> {
+    async fn run(self, binary: &Path, checker: &mut Checker) {
         match self {
             Self::Single => scenario::run(binary, false, checker).await,
             Self::Peers => scenario::run(binary, true, checker).await,
@@ -123,12 +116,7 @@ fn format(recording: &Recording) -> String {
 async fn check_releases(scenario: Scenario) {
     let binary = Path::new(crate::BINARY);
     let mut checker = Checker::new(scenario);
-    let mut timeouts = Vec::new();
-    while let Err(TimedOut(request)) = scenario.run(binary, &mut checker).await {
-        timeouts.push(request);
-        assert!(timeouts.len() < 5, "{timeouts:#?}");
-        checker.observed.clear();
-    }
+    scenario.run(binary, &mut checker).await;
     for step in checker.recorded.keys() {
         assert!(checker.observed.contains_key(step), "the scenario skips {step}");
     }
@@ -155,8 +143,8 @@ async fn record() {
     let (_, binary) = releases::to_record();
     for scenario in [Scenario::Single, Scenario::Peers, Scenario::Journal] {
         let [mut first, mut second] = [Checker::new(scenario), Checker::new(scenario)];
-        scenario.run(&binary, &mut first).await.unwrap();
-        scenario.run(&binary, &mut second).await.unwrap();
+        scenario.run(&binary, &mut first).await;
+        scenario.run(&binary, &mut second).await;
         let mut merged = first.recorded;
         for (step, facts) in first.observed {
             assert_eq!(facts, second.observed[&step], "{step} depends on timing");

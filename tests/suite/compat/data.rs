@@ -226,13 +226,8 @@ impl Replay {
     fn import(&self, file: &Path) {
         let mut command = Command::new(crate::BINARY);
         command.args(["import", "--admin", &self.app.admin.to_string()]).arg(file);
-        // An import is safe to repeat, and may time out on a loaded machine.
-        let imports = |_| {
-            let output = command.output().unwrap();
-            println!("{}", String::from_utf8_lossy(&output.stderr));
-            output.status.success()
-        };
-        assert!((0..5).any(imports), "cannot import {}", file.display());
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{}: {output:?}", file.display());
     }
 
     /// Commits each transaction again, directly and after a check-back.

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use super::Checker;
 use super::scenario::{Proxy, message};
-use super::{Checker, TimedOut};
 use crate::compat::http::{Admin, Response};
 use crate::model_cluster;
 use crate::producer::Producer;
@@ -27,64 +27,56 @@ const REJECTED: &[(&str, &str)] = &[
     ("take over an unblocked journal", "POST /api/v1/journal/takeover?name=a"),
 ];
 
-pub(super) async fn run(binary: &Path, checker: &mut Checker) -> Result<(), TimedOut> {
+pub(super) async fn run(binary: &Path, checker: &mut Checker) {
     let cluster = model_cluster::start();
     let owner = Proxy::start(binary, &cluster, &["--journal", "--name=a"]);
-    await_journal(&owner.admin, "a", |it| it["role"] == "owner").await?;
+    await_journal(&owner.admin, "a", |it| it["role"] == "owner").await;
     let peers = format!("--peers={}", owner.process.admin);
     let flags = ["--journal", "--name=b", "--standby-for=a", &peers];
     let standby = Proxy::start(binary, &cluster, &flags);
-    await_journal(&standby.admin, "b", |it| it["role"] == "owner").await?;
+    await_journal(&standby.admin, "b", |it| it["role"] == "owner").await;
 
     owner.admin.ok("GET /ready").await;
     let mut producer = Producer::connect(&owner.process.namesrv).await;
     for name in ["A", "B"] {
         producer.call(message("Orders", name, "3600000")).await;
     }
-    await_journal(&standby.admin, "a", |it| it["copies"] == 2 && it["lagMs"].is_u64()).await?;
+    await_journal(&standby.admin, "a", |it| it["copies"] == 2 && it["lagMs"].is_u64()).await;
     for (step, request) in READS {
         checker.read(&format!("{step} at the owner"), &owner.admin, request).await;
         checker.read(&format!("{step} at the standby"), &standby.admin, request).await;
     }
     for (step, request) in REJECTED {
-        checker.write(step, &owner.admin, request).await?;
+        checker.write(step, &owner.admin, request).await;
     }
     let retire = "POST /api/v1/journal/retire?name=a";
-    checker.write("retire at the standby", &standby.admin, retire).await?;
-    checker.write("cancel", &standby.admin, "DELETE /api/v1/timers/B").await?;
+    checker.write("retire at the standby", &standby.admin, retire).await;
+    checker.write("cancel", &standby.admin, "DELETE /api/v1/timers/B").await;
     // The response says when the previous pass started, so there must be one.
     let compact = "POST /api/v1/journal/compact?name=a";
     owner.admin.ok(compact).await;
-    await_journal(&owner.admin, "a", |it| it["compacted"].is_string()).await?;
-    checker.write("compact", &owner.admin, compact).await?;
+    await_journal(&owner.admin, "a", |it| it["compacted"].is_string()).await;
+    checker.write("compact", &owner.admin, compact).await;
 
     drop(owner);
-    check_forced_takeover(&cluster, &standby.admin, checker).await
+    check_forced_takeover(&cluster, &standby.admin, checker).await;
 }
 
-async fn check_forced_takeover(
-    cluster: &Model,
-    standby: &Admin,
-    checker: &mut Checker,
-) -> Result<(), TimedOut> {
+async fn check_forced_takeover(cluster: &Model, standby: &Admin, checker: &mut Checker) {
     let of_a_newer_version = |offset: u64| [b"RTPJ\xff\xff", &offset.to_be_bytes()[..]].concat();
     cluster.append("RTP_JOURNAL_a", of_a_newer_version);
-    await_journal(standby, "a", |it| it["problems"][0].is_string()).await?;
+    await_journal(standby, "a", |it| it["problems"][0].is_string()).await;
     let local = standby.with_header("x-timer-proxy-peer: 1");
     checker.read("journal when blocked", &local, "GET /api/v1/journal").await;
-    checker.write("take over", standby, "POST /api/v1/journal/takeover?name=a").await?;
-    await_journal(standby, "a", |it| it["role"] == "owner" && it["compacted"].is_string()).await?;
+    checker.write("take over", standby, "POST /api/v1/journal/takeover?name=a").await;
+    await_journal(standby, "a", |it| it["role"] == "owner" && it["compacted"].is_string()).await;
     checker.read("journal after a takeover", standby, "GET /api/v1/journal").await;
     checker.read("find after a takeover", standby, "GET /api/v1/timers/A").await;
-    checker.write("retire", standby, "POST /api/v1/journal/retire?name=b").await
+    checker.write("retire", standby, "POST /api/v1/journal/retire?name=b").await;
 }
 
 /// Waits for a condition on the proxy's own row for the journal `name`.
-async fn await_journal(
-    admin: &Admin,
-    name: &str,
-    condition: impl Fn(&Value) -> bool,
-) -> Result<(), TimedOut> {
+async fn await_journal(admin: &Admin, name: &str, condition: impl Fn(&Value) -> bool) {
     let is_met = |response: &Response| {
         let body = response.json();
         let mut rows = body["journals"].as_array().into_iter().flatten();
@@ -92,5 +84,5 @@ async fn await_journal(
     };
     let local = admin.with_header("x-timer-proxy-peer: 1");
     let response = local.poll("GET /api/v1/journal", is_met).await;
-    if is_met(&response) { Ok(()) } else { Err(TimedOut(format!("{name}: {response:?}"))) }
+    assert!(is_met(&response), "{name}: {response:?}");
 }

@@ -7,7 +7,7 @@ use rocketmq_timer_proxy::clock::{Clock, SystemClock};
 use rocketmq_timer_proxy::remoting::command::Command;
 use tempfile::TempDir;
 
-use super::{Checker, TimedOut};
+use super::Checker;
 use crate::compat::http::{Admin, is_transient};
 use crate::model_cluster;
 use crate::producer::Producer;
@@ -96,31 +96,27 @@ impl Proxy {
     }
 }
 
-pub(super) async fn run(
-    binary: &Path,
-    has_peers: bool,
-    checker: &mut Checker,
-) -> Result<(), TimedOut> {
+pub(super) async fn run(binary: &Path, has_peers: bool, checker: &mut Checker) {
     let cluster = model_cluster::start();
     cluster.configure(|broker| broker.rejected_topic = Some("Rejected"));
     let mut proxies = Proxy::group(binary, &cluster, has_peers, &["--park-after", "1s"]);
     let admin = &Admin::at(&proxies[0].process.admin);
-    populate(&proxies, checker).await?;
+    populate(&proxies, checker).await;
     for (step, request) in READS {
         checker.read(step, admin, request).await;
     }
     let overrides = admin.ok("GET /api/v1/overrides").await.body;
-    checker.write("merge overrides", admin, &format!("PUT /api/v1/overrides {overrides}")).await?;
+    checker.write("merge overrides", admin, &format!("PUT /api/v1/overrides {overrides}")).await;
     for (step, request) in WRITES {
-        checker.write(step, admin, request).await?;
+        checker.write(step, admin, request).await;
     }
     let bulk = "DELETE /api/v1/timers?topic=Bulk&to=3h";
     let preview = checker.read("cancel by filter, preview", admin, bulk).await.json();
     let confirmed = format!("{bulk}&confirm={}", preview["confirm"].as_str().unwrap());
-    checker.write("cancel by filter", admin, &confirmed).await?;
+    checker.write("cancel by filter", admin, &confirmed).await;
     checker.read("list cancelled", admin, "GET /api/v1/timers?state=cancelled").await;
     checker.read("changes", admin, "GET /api/v1/changes").await;
-    check_series_and_quotas(&proxies[0], checker).await?;
+    check_series_and_quotas(&proxies[0], checker).await;
     if has_peers {
         proxies.truncate(1);
         admin.wait_for("GET /api/v1/status", r#""overdue":0,"#).await;
@@ -133,7 +129,7 @@ pub(super) async fn run(
         checker.check("peer down, remove", &remove, &admin.call(&remove).await);
     } else {
         checker.read("openapi", admin, "GET /api/v1/openapi.json").await;
-        check_transfers(admin, &Proxy::start(binary, &cluster, &[]), checker).await?;
+        check_transfers(admin, &Proxy::start(binary, &cluster, &[]), checker).await;
         check_tokens(binary, &cluster, checker).await;
     }
     let observers = Proxy::group(binary, &cluster, has_peers, &["--mode", "observe"]);
@@ -145,7 +141,6 @@ pub(super) async fn run(
     }
     checker.read("observed", &observers[0].admin, "GET /api/v1/observed").await;
     checker.read("ready with warnings", &observers[0].admin, "GET /ready").await;
-    Ok(())
 }
 
 pub(super) fn message(topic: &str, name: &str, delay_ms: &str) -> Command {
@@ -157,7 +152,7 @@ pub(super) fn message(topic: &str, name: &str, delay_ms: &str) -> Command {
 }
 
 /// Gives every proxy the same messages, and waits until each is in its final state.
-async fn populate(proxies: &[Proxy], checker: &mut Checker) -> Result<(), TimedOut> {
+async fn populate(proxies: &[Proxy], checker: &mut Checker) {
     const HOUR: &str = "3600000";
     let admin = &proxies[0].admin;
     for proxy in proxies {
@@ -167,8 +162,8 @@ async fn populate(proxies: &[Proxy], checker: &mut Checker) -> Result<(), TimedO
     }
     checker.read("status when empty", admin, "GET /api/v1/status").await;
     let pause = r#"PUT /api/v1/pauses?topic=Paused {"for": "2h", "reason": "test"}"#;
-    checker.write("pause", admin, pause).await?;
-    checker.write("set rate", admin, r#"PUT /api/v1/rates?topic=Paused {"perSecond": 5}"#).await?;
+    checker.write("pause", admin, pause).await;
+    checker.write("set rate", admin, r#"PUT /api/v1/rates?topic=Paused {"perSecond": 5}"#).await;
     let due = [("Orders", "DELIVERED"), ("Paused", "OVERDUE"), ("Rejected", "PARKED")];
     let mut last = None;
     for proxy in proxies {
@@ -192,15 +187,14 @@ async fn populate(proxies: &[Proxy], checker: &mut Checker) -> Result<(), TimedO
     }
     for field in ["msgId", "recallHandle"] {
         let id = last.as_ref().and_then(|response| response.header.ext.get(field));
-        let id = id.ok_or_else(|| TimedOut(format!("no {field} in {last:?}")))?;
+        let id = id.unwrap_or_else(|| panic!("no {field} in {last:?}"));
         let request = format!("GET /api/v1/timers/{}", String::from_utf8_lossy(id));
         checker.read(&format!("find by {field}"), admin, &request).await;
     }
-    Ok(())
 }
 
 /// The series has one run, and is cancelled at the end.
-async fn check_series_and_quotas(proxy: &Proxy, checker: &mut Checker) -> Result<(), TimedOut> {
+async fn check_series_and_quotas(proxy: &Proxy, checker: &mut Checker) {
     const LIST: &str = "GET /api/v1/timers?state=series";
     const PAUSE: &str = "/api/v1/series/pauses?topic=Orders&name=job";
     const NAMED: &str = "/api/v1/timers?topic=Orders&name=job";
@@ -213,37 +207,33 @@ async fn check_series_and_quotas(proxy: &Proxy, checker: &mut Checker) -> Result
     );
     let mut producer = Producer::connect(&proxy.process.namesrv).await;
     producer.call(send_v2("Orders", 0, &properties, "text")).await;
-    checker.write("run a series", admin, &format!(r#"PATCH {NAMED} {{"due": "0s"}}"#)).await?;
+    checker.write("run a series", admin, &format!(r#"PATCH {NAMED} {{"due": "0s"}}"#)).await;
     admin.wait_for(LIST, r#""outcome":"delivered""#).await;
-    checker.write("pause a series", admin, &format!(r#"PUT {PAUSE} {{"for": "2h"}}"#)).await?;
+    checker.write("pause a series", admin, &format!(r#"PUT {PAUSE} {{"for": "2h"}}"#)).await;
     checker.read("list series", admin, LIST).await;
-    checker.write("resume a series", admin, &format!("DELETE {PAUSE}")).await?;
-    checker.write("cancel a series", admin, &format!("DELETE {NAMED}")).await?;
-    checker.write("set quota", admin, &format!(r#"PUT {QUOTA} {{"maxPending": 100}}"#)).await?;
-    checker.write("remove quota", admin, &format!("DELETE {QUOTA}")).await
+    checker.write("resume a series", admin, &format!("DELETE {PAUSE}")).await;
+    checker.write("cancel a series", admin, &format!("DELETE {NAMED}")).await;
+    checker.write("set quota", admin, &format!(r#"PUT {QUOTA} {{"maxPending": 100}}"#)).await;
+    checker.write("remove quota", admin, &format!("DELETE {QUOTA}")).await;
 }
 
 /// What proxies of different releases exchange during an upgrade.
-async fn check_transfers(
-    admin: &Admin,
-    other: &Proxy,
-    checker: &mut Checker,
-) -> Result<(), TimedOut> {
+async fn check_transfers(admin: &Admin, other: &Proxy, checker: &mut Checker) {
     let page = checker.read("export", admin, "GET /api/v1/export?topic=Orders&limit=1").await;
     other.admin.ok("GET /ready").await;
     other.admin.poll("GET /api/v1/timers/D", |response| response.status == 404).await;
     let import = format!("POST /api/v1/import {}", page.body);
-    checker.write("import", &other.admin, &import).await?;
-    checker.write("import again", &other.admin, &import).await?;
-    checker.write("import a bad line", &other.admin, "POST /api/v1/import {}\n").await?;
+    checker.write("import", &other.admin, &import).await;
+    checker.write("import again", &other.admin, &import).await;
+    checker.write("import a bad line", &other.admin, "POST /api/v1/import {}\n").await;
     let peer = admin.with_header("x-timer-proxy-peer: 1");
     for key in ["D", "DELIVERED", "UNKNOWN"] {
         let recall = format!(r#"POST /api/v1/recall {{"topic": "Orders", "key": "{key}"}}"#);
-        checker.write(&format!("recall {key}"), &peer, &recall).await?;
+        checker.write(&format!("recall {key}"), &peer, &recall).await;
     }
     checker
         .write("evacuate", admin, &format!("POST /api/v1/evacuate?to={}", other.process.admin))
-        .await
+        .await;
 }
 
 async fn check_tokens(binary: &Path, cluster: &Model, checker: &mut Checker) {
