@@ -104,8 +104,6 @@ pub(crate) fn own_broker_address(
 #[derive(Debug)]
 pub(crate) struct RoutedBroker {
     pub(crate) master: Option<String>,
-    /// The addresses of the master and its replicas.
-    pub(crate) members: Vec<String>,
     pub(crate) is_writable: bool,
 }
 
@@ -119,7 +117,6 @@ pub(crate) fn brokers(namesrv: &str, topic: &str) -> BTreeMap<String, RoutedBrok
         let queues = rows("queueDatas").find(|it| it["brokerName"] == *name)?;
         let routed = RoutedBroker {
             master: addresses.get("0").and_then(Value::as_str).map(String::from),
-            members: addresses.values().filter_map(Value::as_str).map(String::from).collect(),
             is_writable: queues["perm"].as_u64()? & WRITE_PERMISSION != 0,
         };
         Some((name.as_str()?.to_owned(), routed))

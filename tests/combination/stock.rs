@@ -36,8 +36,7 @@ fn broker_4_9_7_with_acl() {
         setup(AclMode::None, false),
         Setup { observe: true, ..setup(AclMode::File, true) },
     ];
-    let accounts = acl_file();
-    let options = StockOptions { accounts: Some(&accounts), ..StockOptions::new("4.9.7") };
+    let options = StockOptions::new("4.9.7").with_acl(&acl_file());
     check("stock4acl", options, &setups);
 }
 
@@ -47,7 +46,7 @@ fn broker_5_3_3() {
     check("stock5", StockOptions::new("5.3.3_broker"), &[setup, Setup { observe: true, ..setup }]);
 }
 
-fn check(name: &str, options: StockOptions<'_>, setups: &[Setup]) {
+fn check(name: &str, options: StockOptions, setups: &[Setup]) {
     let _guard = ONE_CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
     let full = crate::variable::<String>("PAIRWISE").is_some_and(|value| value == "full");
     let cluster = Cluster::start_with(&options.with_quick_check_backs());
@@ -74,7 +73,7 @@ impl Backend for Cluster {
         ];
         // Repeated, because a name server can miss one of several concurrent registrations.
         let create = || {
-            let created = call(&mut connect(&self.broker), request::CREATE_TOPIC, &ext);
+            let created = call(&mut connect(&self.broker()), request::CREATE_TOPIC, &ext);
             assert_eq!(created.code, response::OK, "{created:?}");
             let route = call(&mut connect(&self.namesrv), request::ROUTE, &[("topic", topic)]);
             (route.code == response::OK).then_some(())
@@ -83,11 +82,11 @@ impl Backend for Cluster {
     }
 
     fn has_topic(&self, topic: &str) -> bool {
-        pull(&mut connect(&self.broker), topic, 0, 0).code != response::NO_TOPIC
+        pull(&mut connect(&self.broker()), topic, 0, 0).code != response::NO_TOPIC
     }
 
     fn read_topic(&self, topic: &str) -> Vec<Record> {
-        read_topic(&self.broker, topic)
+        read_topic(&self.broker(), topic)
     }
 
     fn model(&self) -> Option<&Model> {

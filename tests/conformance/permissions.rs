@@ -13,7 +13,7 @@ use crate::cluster::{BROKER_NAME, exchange_with_body, route};
 use crate::combination::Combination;
 use crate::fixture::{Fixture, Java};
 use crate::proxy::Proxy;
-use crate::stock::{Plan, Stock};
+use crate::stock::{MASTER, Plan, Stock};
 use crate::timeout;
 use crate::wire::response::{FORBIDDEN, OK};
 use crate::wire::{COMMIT, Packet, RESPONSE, Socket, request};
@@ -239,12 +239,12 @@ fn assert_send_outlasts_pause(stock: &Stock, proxy: &Proxy) {
     let port = broker_port(proxy);
     let hold = || call(&port, OWNER, send(TOPIC, false, "").0);
     poll_until(timeout(), || format!("{:?}", hold()), || (hold().code == OK).then_some(()));
-    stock.signal("STOP");
+    stock.brokers[MASTER].signal("STOP");
     let end_ms = now_ms() + PAUSE_MS;
     let response = std::thread::scope(|scope| {
         let held = scope.spawn(hold);
         poll_until(timeout(), || "the clock".into(), || (now_ms() >= end_ms).then_some(()));
-        stock.signal("CONT");
+        stock.brokers[MASTER].signal("CONT");
         held.join().unwrap()
     });
     assert_eq!(response.code, OK, "{response:?}");

@@ -1,23 +1,15 @@
-//! A stock name server and broker of any release and mode.
+//! The stock cluster for a release and a mode.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::ops::{Deref, DerefMut};
 
-use crate::acl;
-use crate::child_guard::{ChildGuard, poll_until, tail};
-use crate::cluster::broker_config::{
-    BrokerPorts, LONG_TIMEOUTS, QUICK_CHECK_BACKS, identity, store_paths,
-};
-use crate::cluster::{
-    BROKER_NAME, StockOptions, exchange, route, scratch_dir, start_broker, start_namesrv,
-    start_stock, write_topics,
-};
+use crate::child_guard::poll_until;
+use crate::cluster::{Broker, BrokerIndex, Cluster, STARTUP_TIMEOUT, StockOptions, exchange};
 use crate::combination::{Combination, Mode};
-use crate::ports::ReservedPorts;
-use crate::timeout;
+use crate::{acl, timeout};
 
-pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const MASTER: BrokerIndex = 0;
+/// Only the mode `sync` has one.
+pub(crate) const SLAVE: BrokerIndex = 1;
 
 /// A topic that every broker has, for sends that test whether it is ready.
 pub(crate) const PROBE_TOPIC: &str = "Probe";
@@ -49,52 +41,67 @@ pub(crate) struct Plan<'a> {
 /// The running servers, killed on drop.
 pub(crate) struct Stock {
     pub(crate) combination: Combination,
-    pub(crate) namesrv: String,
     /// The content of `plain_acl.yml`, in the ACL mode.
     pub(crate) accounts: Option<String>,
     topics: Vec<(String, usize)>,
-    /// The master first.
-    brokers: Vec<Broker>,
-    /// Its directory holds the brokers' stores, so that they survive restarts.
-    namesrv_process: ChildGuard,
-    dledger_port: ReservedPorts,
+    cluster: Cluster,
 }
 
-struct Broker {
-    ports: BrokerPorts,
-    config: PathBuf,
-    process: Option<ChildGuard>,
+impl Deref for Stock {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.cluster
+    }
+}
+
+impl DerefMut for Stock {
+    fn deref_mut(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
 }
 
 impl Stock {
     /// Returns once the master is registered. A slave may connect later.
     pub(crate) fn start(plan: Plan<'_>) -> Self {
         let combination = plan.combination;
-        let (namesrv, namesrv_process) = start_namesrv(&options(combination));
         let mut names: Vec<_> = plan.topics.iter().map(|&(name, _)| name).collect();
         names.extend([PROBE_TOPIC, JOURNAL_TOPIC]);
+        let accounts = (combination.mode == Mode::Acl).then(|| acl::accounts(&names));
+        let mut options = options(combination).with_quick_check_backs();
+        options.settings += SEND_THREADS;
+        options.accounts = accounts.as_ref().map(|it| acl::at_broker(combination, it));
         let topics = plan.topics.iter().chain(&[(PROBE_TOPIC, 1), (READERS_RETRY_TOPIC, 1)]);
         let mut stock = Self {
             combination,
-            namesrv,
-            accounts: (combination.mode == Mode::Acl).then(|| acl::accounts(&names)),
+            accounts,
             topics: topics.map(|&(name, queues)| (name.to_owned(), queues)).collect(),
-            brokers: Vec::new(),
-            namesrv_process,
-            dledger_port: ReservedPorts::new(1),
+            cluster: Cluster::new(options),
         };
-        let settings = master_settings(combination, &stock.dledger_port) + plan.settings;
-        stock.add_broker(plan.name, &settings);
-        stock.await_master(plan.name);
+        let settings = match combination.mode {
+            Mode::Single => String::new(),
+            Mode::Sync => format!("brokerRole=SYNC_MASTER\n{TWO_REPLICAS}"),
+            Mode::Dledger => stock.dledger_settings(plan.name, 1).remove(0),
+            Mode::Acl => acl::broker_settings(combination),
+        };
+        stock.spawn_with_topics(plan.name, &(settings + plan.settings));
+        stock.await_master(MASTER);
         if combination.mode == Mode::Sync {
-            stock.add_broker(plan.name, &format!("brokerId=1\nbrokerRole=SLAVE\n{TWO_REPLICAS}"));
+            let settings = format!("brokerId=1\nbrokerRole=SLAVE\n{TWO_REPLICAS}");
+            stock.spawn_with_topics(plan.name, &settings);
         }
         stock
     }
 
-    /// The master's address.
-    pub(crate) fn broker(&self) -> String {
-        self.brokers[0].ports.address()
+    fn spawn_with_topics(&mut self, name: &str, settings: &str) {
+        let index = self.add_broker(name, settings);
+        self.write_topics(index);
+        self.spawn_broker(index);
+    }
+
+    fn write_topics(&self, index: BrokerIndex) {
+        let topics = self.topics.iter().map(|(name, queues)| (name.as_str(), *queues));
+        self.brokers[index].write_topics(topics);
     }
 
     /// The version code in the header of the master's responses.
@@ -106,36 +113,27 @@ impl Stock {
 
     /// Kills the master, and starts it at the same address with further settings.
     pub(crate) fn restart(&mut self, settings: &str) {
-        let master = &mut self.brokers[0];
-        master.process = None;
-        let text = fs::read_to_string(&master.config).unwrap();
-        fs::write(&master.config, format!("{text}\n{settings}\n")).unwrap();
-        self.spawn(0);
+        self.brokers[MASTER].settings += &format!("{settings}\n");
+        self.spawn_broker(MASTER);
     }
 
-    pub(crate) fn kill_slave(&mut self) {
-        self.brokers[1].process = None;
+    /// Kills the master, and starts it at the same address under another name.
+    pub(crate) fn rename(&mut self, name: &str) {
+        self.brokers[MASTER].name = name.to_owned();
+        self.spawn_broker(MASTER);
+    }
+
+    /// From its next start on, the master has a store with only the topics.
+    pub(crate) fn replace_store(&mut self) {
+        self.brokers[MASTER].store = self.scratch();
+        self.write_topics(MASTER);
     }
 
     /// Kills the master, and starts its slave with these settings in its place.
     pub(crate) fn promote_slave(&mut self, settings: &str) {
-        self.brokers[0].process = None;
-        self.brokers.swap(0, 1);
+        self.brokers[MASTER].kill();
+        self.brokers.swap(MASTER, SLAVE);
         self.restart(&format!("brokerId=0\n{settings}"));
-    }
-
-    /// Starts another master, which has no topics of the plan. Dropping the guard kills it.
-    pub(crate) fn add_empty_master(&self, name: &str) -> (String, ChildGuard) {
-        start_broker(&options(self.combination), &self.namesrv, name)
-    }
-
-    /// Sends a signal to the master.
-    pub(crate) fn signal(&self, name: &str) {
-        self.brokers[0].process.as_ref().unwrap().signal(name);
-    }
-
-    pub(crate) fn kill_namesrv(&self) {
-        self.namesrv_process.signal("KILL");
     }
 
     /// Waits until the slave has what the master has now in the first queue of the topic.
@@ -143,85 +141,16 @@ impl Stock {
         const GET_MAX_OFFSET: u16 = 30;
         let fields = format!(r#"{{"topic":"{topic}","queueId":"0"}}"#);
         let offset_at = |broker: &Broker| {
-            let (response, _) = exchange(&broker.ports.address(), GET_MAX_OFFSET, &fields)?;
+            let (response, _) = exchange(&broker.address(), GET_MAX_OFFSET, &fields)?;
             response["extFields"]["offset"].as_str()?.parse::<i64>().ok()
         };
-        let of_master = offset_at(&self.brokers[0]).unwrap();
-        let has_copied = || offset_at(&self.brokers[1]).filter(|offset| *offset >= of_master);
+        let of_master = offset_at(&self.brokers[MASTER]).unwrap();
+        let has_copied = || offset_at(&self.brokers[SLAVE]).filter(|offset| *offset >= of_master);
         poll_until(STARTUP_TIMEOUT, || "the slave to catch up".into(), has_copied);
-    }
-
-    /// Creates a store that has only the topics, and returns the settings that select it.
-    pub(crate) fn new_store(&self, name: &str) -> String {
-        store_paths(&self.create_store(name))
-    }
-
-    fn create_store(&self, name: &str) -> PathBuf {
-        let store = self.namesrv_process.dir().join(name);
-        write_topics(&store, self.topics.iter().map(|(name, queues)| (name.as_str(), *queues)));
-        store
-    }
-
-    /// Waits until the name server lists the master under this name.
-    pub(crate) fn await_master(&self, name: &str) {
-        let wanted = [format!("\"{name}\""), format!("0:\"{}\"", self.broker())];
-        let is_listed = |body: &String| {
-            // Releases differ in whether they quote the broker id.
-            let body = body.replace("\"0\":", "0:");
-            wanted.iter().all(|text| body.contains(text))
-        };
-        let describe = || format!("{name} to register: {}", self.logs());
-        poll_until(STARTUP_TIMEOUT, describe, || {
-            route(&self.namesrv, PROBE_TOPIC).filter(is_listed)
-        });
-    }
-
-    /// The end of the brokers' output and logs.
-    pub(crate) fn logs(&self) -> String {
-        let dirs = self.brokers.iter().filter_map(|it| it.process.as_ref()).map(ChildGuard::dir);
-        let logs = |dir: &Path| {
-            ["output.log", "broker.log", "server.log"].map(|name| tail(&dir.join(name), 3000))
-        };
-        dirs.flat_map(logs).collect()
-    }
-
-    fn add_broker(&mut self, name: &str, settings: &str) {
-        let index = self.brokers.len();
-        let ports = BrokerPorts::new();
-        let store = self.create_store(&format!("store-{index}"));
-        let identity = identity(name, &ports, &self.namesrv, &store);
-        let text = [&identity, LONG_TIMEOUTS, QUICK_CHECK_BACKS, SEND_THREADS, settings].concat();
-        let config = self.namesrv_process.dir().join(format!("broker-{index}.conf"));
-        fs::write(&config, text).unwrap();
-        self.brokers.push(Broker { ports, config, process: None });
-        self.spawn(index);
-    }
-
-    fn spawn(&mut self, index: usize) {
-        let mut options = options(self.combination);
-        let accounts = self.accounts.as_ref().map(|it| acl::at_broker(self.combination, it));
-        options.accounts = accounts.as_deref();
-        let broker = &mut self.brokers[index];
-        let class = "org.apache.rocketmq.broker.BrokerStartup";
-        let home = scratch_dir("conformance-broker");
-        broker.process = Some(start_stock(&options, class, &broker.config, home));
     }
 }
 
 /// The jars of a release.
-pub(crate) fn options<'a>(combination: Combination) -> StockOptions<'a> {
+pub(crate) fn options(combination: Combination) -> StockOptions {
     StockOptions::new(&format!("{}_broker", combination.release))
-}
-
-fn master_settings(combination: Combination, dledger_port: &ReservedPorts) -> String {
-    match combination.mode {
-        Mode::Single => String::new(),
-        Mode::Sync => format!("brokerRole=SYNC_MASTER\n{TWO_REPLICAS}"),
-        Mode::Dledger => format!(
-            "enableDLegerCommitLog=true\ndLegerGroup={BROKER_NAME}\ndLegerSelfId=n0\n\
-             dLegerPeers=n0-127.0.0.1:{}\n",
-            dledger_port.first,
-        ),
-        Mode::Acl => acl::broker_settings(combination),
-    }
 }

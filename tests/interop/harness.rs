@@ -64,7 +64,7 @@ impl Harness {
         Harness::start_with(StockOptions::new(broker))
     }
 
-    fn start_with(mut options: StockOptions<'_>) -> Harness {
+    fn start_with(mut options: StockOptions) -> Harness {
         // Tests check that SQL filters work, and that a hold's response has the broker's region.
         options.settings += &format!("enablePropertyFilter=true\nregionId={REGION}\n");
         Harness::new(Cluster::start_with(&options))
@@ -210,6 +210,6 @@ pub(crate) fn assert_held_until(sent: &Sent, proxy: &ProxyProcess, due_ms: i64) 
 /// Asserts that the send was relayed: its id has the broker's address and a commit log offset.
 pub(crate) fn assert_relayed(sent: &Sent, cluster: &Cluster) {
     let result = sent.result();
-    assert_eq!(result.offset_id.address, cluster.broker, "{sent:?}");
+    assert_eq!(result.offset_id.address, cluster.broker(), "{sent:?}");
     assert_eq!(result.offset_id.offset & (1 << 62), 0, "{sent:?}");
 }

@@ -77,8 +77,8 @@ impl Site {
     }
 
     fn with_lease(servers: Servers, lease: Duration) -> Self {
-        let mut group = Group::new(&servers.namesrv(), lease);
-        group.members.push(Member::new(C, &servers.namesrv(), lease));
+        let mut group = Group::new(&servers.namesrv, lease);
+        group.members.push(Member::new(C, &servers.namesrv, lease));
         // Small segments make restarts quick, but a prepared directory is not an empty disk. So
         // only the first directories have them.
         group.has_small_segments = false;

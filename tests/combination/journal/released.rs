@@ -106,7 +106,7 @@ fn check_release(samples: &Path, format: u64) {
         replay(&cluster, &topic, &entries);
     }
     assert_eq!(format_of(&group.data_dir(B)), format);
-    replace_broker_address(&group.data_dir(B), &manifest.broker_address, &cluster.broker);
+    replace_broker_address(&group.data_dir(B), &manifest.broker_address, &cluster.broker());
     // No other test uses this address, so the directory's own broker port is free.
     group.members[B].settings.listen = "127.31.9.4:0".to_owned();
 
@@ -176,7 +176,7 @@ fn create_group(cluster: &Cluster) -> Group {
 }
 
 fn replay(cluster: &Cluster, topic: &str, entries: &[Record]) {
-    let mut client = Client::connect(&cluster.broker, Transactions::default()).unwrap();
+    let mut client = Client::connect(&cluster.broker(), Transactions::default()).unwrap();
     for entry in entries {
         let send = Send::new(Kind::Single, &[]);
         let request = send_request("RTP_JOURNAL", &send, std::slice::from_ref(entry));

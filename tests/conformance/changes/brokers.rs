@@ -10,7 +10,7 @@ use crate::combination::Combination;
 use crate::fixture::{Fixture, Java};
 use crate::ledger::{Due, Ledger};
 use crate::proxy::Proxy;
-use crate::stock::Plan;
+use crate::stock::{MASTER, Plan};
 use crate::timeout;
 
 const NEW_NAME: &str = "new-broker";
@@ -80,7 +80,7 @@ fn a_renamed_broker_with_the_same_store_gets_its_messages() {
     let producer = fixture.producer(proxy.namesrv());
     let receipt = hold(&mut Ledger::new(&fixture, TOPIC), &producer, "order", HOUR_MS);
 
-    fixture.stock.restart(&format!("brokerName={NEW_NAME}"));
+    fixture.stock.rename(NEW_NAME);
     await_new_name(&fixture, &proxy);
     let mut ledger = Ledger::new(&fixture, TOPIC);
     ledger.expect(&receipt.body, proxy.reschedule(&receipt.path(), 1, 1_000));
@@ -103,7 +103,7 @@ fn an_overdue_message_does_not_go_to_another_broker_at_the_same_address() {
 
 /// Waits until the proxy has seen the change, so that it does not just use the old address.
 fn await_new_name(fixture: &Fixture<'_>, proxy: &Proxy) {
-    fixture.stock.await_master(NEW_NAME);
+    fixture.stock.await_master(MASTER);
     let is_seen = || route(proxy.namesrv(), TOPIC).filter(|route| route.contains(NEW_NAME));
     poll_until(timeout(), || "the new name in the proxy's route".into(), is_seen);
 }
@@ -116,11 +116,11 @@ fn replace_broker(before_due: impl Fn(&Fixture<'_>, &Proxy)) {
     let producer = fixture.producer(proxy.namesrv());
     let receipt = hold(&mut Ledger::new(&fixture, TOPIC), &producer, "order", HOUR_MS);
 
-    let store = fixture.stock.new_store("empty");
-    fixture.stock.restart(&format!("brokerName={NEW_NAME}\n{store}"));
+    fixture.stock.replace_store();
+    fixture.stock.rename(NEW_NAME);
     before_due(&fixture, &proxy);
     let due_ms = proxy.reschedule(&receipt.path(), 1, 1);
-    fixture.stock.await_master(NEW_NAME);
+    fixture.stock.await_master(MASTER);
     let mut ledger = Ledger::new(&fixture, TOPIC);
     let remedy = format!("redirect {BROKER_NAME} {NEW_NAME}");
     let status = || proxy.command(&["status"]).text;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::{PLAN, TOPIC, start};
 use crate::cases::{HOUR_MS, hold};
 use crate::child_guard::poll_until;
-use crate::cluster::{BROKER_NAME, exchange, route, start_namesrv};
+use crate::cluster::{BROKER_NAME, Cluster, exchange, route};
 use crate::driver::{Producer, Send};
 use crate::fixture::Java;
 use crate::ledger::Ledger;
@@ -55,7 +55,8 @@ fn respond(mut stream: &TcpStream, list: &str) -> std::io::Result<()> {
 fn the_proxy_follows_an_address_server() {
     let java = Java::start();
     let mut fixture = start(&java, "");
-    let (old_namesrv, old_process) = start_namesrv(&options(PLAN.combination));
+    let mut old = Cluster::new(options(PLAN.combination));
+    let old_namesrv = old.namesrv.clone();
     let namesrv = fixture.stock.namesrv.clone();
     fixture.stock.restart(&format!("namesrvAddr={old_namesrv};{namesrv}"));
     let is_listed = |at: &str| route(at, PROBE_TOPIC).is_some_and(|it| it.contains(BROKER_NAME));
@@ -67,7 +68,7 @@ fn the_proxy_follows_an_address_server() {
     let before = hold(&mut ledger, &fixture.producer(proxy.namesrv()), "before", HOUR_MS);
 
     *list.lock().unwrap() = namesrv;
-    drop(old_process);
+    old.kill_namesrv();
     // The proxy has never asked for this topic, so it cannot have a cached route.
     let describe = || "a route from the new name server".into();
     poll_until(STOCK_INTERVAL + timeout(), describe, || is_listed(proxy.namesrv()).then_some(()));
@@ -82,8 +83,9 @@ fn the_proxy_follows_an_address_server() {
 #[ignore = "./tests/run.sh conformance changes"]
 fn a_name_server_outage_creates_no_topic() {
     let java = Java::start();
-    let fixture = start(&java, "");
-    let (other_broker, _process) = fixture.stock.add_empty_master("other");
+    let mut fixture = start(&java, "");
+    let other = fixture.stock.start_master("other");
+    let other_broker = fixture.stock.brokers[other].address();
     let proxy = fixture.proxy(&[]);
     let has_both = || route(proxy.namesrv(), "TBW102").filter(|route| route.contains("other"));
     poll_until(timeout(), || "the route of both brokers".into(), has_both);

@@ -4,12 +4,12 @@ use serde_json::Value;
 
 use super::{PLAN, TOPIC};
 use crate::cases::{HOUR_MS, hold};
-use crate::cluster::{BROKER_NAME, exchange_with_body};
+use crate::cluster::exchange_with_body;
 use crate::combination::Combination;
 use crate::fixture::{Fixture, Java};
 use crate::ledger::Ledger;
 use crate::proxy::{self, Proxy};
-use crate::stock::{JOURNAL_NAME, JOURNAL_TOPIC, Plan};
+use crate::stock::{JOURNAL_NAME, JOURNAL_TOPIC, MASTER, Plan, SLAVE};
 
 const UPDATE_BROKER_CONFIG: u16 = 25;
 const STOCK_REPLICAS: &str = "totalReplicas=1\ninSyncReplicas=1\n";
@@ -61,7 +61,7 @@ fn replication_by_stock_5_x_may_lose_entries_and_that_is_reported() {
     await_copies(1);
     fixture.stock.await_slave_copy(JOURNAL_TOPIC);
 
-    fixture.stock.kill_slave();
+    fixture.stock.brokers[SLAVE].kill();
     owner.cancel(&cancelled.path());
     for key in ["first", "second"] {
         hold(&mut Ledger::new(&fixture, TOPIC), &producer, key, HOUR_MS);
@@ -69,7 +69,7 @@ fn replication_by_stock_5_x_may_lose_entries_and_that_is_reported() {
     await_copies(2);
     drop(owner);
     fixture.stock.promote_slave(&format!("brokerRole=SYNC_MASTER\n{STOCK_REPLICAS}"));
-    fixture.stock.await_master(BROKER_NAME);
+    fixture.stock.await_master(MASTER);
     let has_loss = |status: &Value| status.to_string().contains("the broker has lost entries");
     let status = standby.await_api("GET", "status", "", has_loss);
     assert_eq!(status["pending"], 0, "the cancelled message must not return: {status}");
@@ -83,7 +83,7 @@ fn replication_without_a_slave_fails_check_and_send() {
     let healthy = fixture.check(&OWNER);
     assert!(healthy.succeeded && healthy.text.contains("its slave responds"), "{healthy:?}");
 
-    fixture.stock.kill_slave();
+    fixture.stock.brokers[SLAVE].kill();
     let output = fixture.check(&OWNER);
     assert!(!output.succeeded && output.text.contains("without a working slave"), "{output:?}");
     let proxy = fixture.proxy(&OWNER);

@@ -199,7 +199,7 @@ fn routes_hide_the_real_broker_address() {
     let body = route(&proxy.namesrv, &topic).expect("a route");
 
     assert!(body.contains(BROKER_NAME), "{body}");
-    assert!(!body.contains(&harness.cluster.broker), "{body}");
+    assert!(!body.contains(&harness.cluster.broker()), "{body}");
 }
 
 /// Whether a property or `Message` setter takes a timestamp rather than a duration.

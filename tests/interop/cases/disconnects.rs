@@ -16,8 +16,8 @@ const MESSAGES: i64 = 500;
 #[test]
 fn master_crash_does_not_stall_producers() {
     let harness = harness::lock();
-    let cluster = Cluster::start("4.9.7");
-    let second_master = cluster.add_master("4.9.7", "dies");
+    let mut cluster = Cluster::start("4.9.7");
+    let second_master = cluster.start_master("dies");
     let topic = "TwoMasters";
     harness.driver.call_ok(&json!({
         "cmd": "topic.create", "namesrv": cluster.namesrv, "topic": topic, "queues": 4,
@@ -37,7 +37,7 @@ fn master_crash_does_not_stall_producers() {
     let stored = || (0..4).map(survivor).sum();
 
     await_more(stored, MESSAGES);
-    drop(second_master);
+    cluster.brokers[second_master].signal("KILL");
     await_more(stored, 2 * MESSAGES);
 
     let [proxied, direct] = loads.map(|load| load.stop());

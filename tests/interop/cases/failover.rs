@@ -31,16 +31,16 @@ fn dledger_leader_is_killed_and_its_successor_frozen() {
     run(ReplicaGroup::dledger, |scenario| {
         let leader = scenario.group.await_all_members();
         scenario.inject("kill -9 of the leader", |group| {
-            group.kill(leader);
+            group.brokers[leader].kill();
             group.await_new_master(leader);
         });
-        scenario.group.restart(leader);
+        scenario.group.spawn_broker(leader);
         let leader = scenario.group.await_all_members();
         scenario.inject("SIGSTOP of the leader", |group| {
-            group.signal(leader, "STOP");
+            group.brokers[leader].signal("STOP");
             group.await_new_master(leader);
         });
-        scenario.group.signal(leader, "CONT");
+        scenario.group.brokers[leader].signal("CONT");
         scenario.group.await_all_members();
         scenario.await_recovery(now_ms());
     });
@@ -50,7 +50,7 @@ fn dledger_leader_is_killed_and_its_successor_frozen() {
 fn master_is_killed_and_its_slave_promoted() {
     run(ReplicaGroup::master_and_slave, |scenario| {
         scenario.inject("kill -9 of the master", |group| {
-            group.kill(0);
+            group.brokers[0].kill();
             group.promote(1);
             group.await_new_master(0);
         });

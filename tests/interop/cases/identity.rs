@@ -7,11 +7,8 @@ use serde_json::json;
 use test_support::wire::{Packet, Socket};
 
 use crate::child_guard::poll_until;
-use crate::cluster::{
-    BROKER_NAME, StockOptions, exchange, port_of, route, start_broker, start_namesrv,
-};
+use crate::cluster::{BROKER_NAME, Cluster, exchange, port_of, route};
 use crate::harness::RECEIVE_TIMEOUT;
-use crate::ports::ReservedPorts;
 use crate::proxy::ProxyProcess;
 
 /// Whether a request on a new connection through the proxy reaches the broker.
@@ -38,22 +35,22 @@ fn start_proxy(namesrv: &str) -> ProxyProcess {
 
 #[test]
 fn a_broker_may_respell_its_name_server_and_have_busy_admin_threads() {
-    let (mut options, ports) = (StockOptions::new("4.9.7"), ReservedPorts::new(4));
-    options.settings += &format!("listenPort={}\n", ports.first + 2);
-    let (namesrv, _namesrv) = start_namesrv(&options);
-    let first = start_broker(&options, &namesrv, BROKER_NAME);
+    let mut cluster = Cluster::start("4.9.7");
+    let namesrv = cluster.namesrv.clone();
     let mut proxy = start_proxy(&namesrv);
     proxy.stop();
-    drop(first);
+    cluster.brokers[0].kill();
     let is_unlisted = || route(&namesrv, "TBW102").filter(|it| !it.contains(BROKER_NAME));
     poll_until(RECEIVE_TIMEOUT, || "the end of the listing".into(), is_unlisted);
     let respelled = format!("localhost:{}", port_of(&namesrv).unwrap());
-    let _second = start_broker(&options, &respelled, BROKER_NAME);
+    cluster.brokers[0].settings = format!("namesrvAddr={respelled}");
+    cluster.brokers[0].store = cluster.scratch();
+    cluster.start_brokers(&[0]);
     proxy.restart();
     // A contradicted listing is accepted anyway after 130 s.
     poll_until(Duration::from_mins(1), || proxy.log(), || is_served(&proxy).then_some(()));
 
-    let broker = format!("127.0.0.1:{}", ports.first + 2);
+    let broker = cluster.broker();
     let _hung = occupy_admin_threads(&broker);
     assert!(is_served(&proxy), "{}", proxy.log());
     proxy.restart_gracefully();

@@ -31,7 +31,7 @@ fn delivery_after_long_idle_needs_no_retry() {
         })
     };
     first.check(find(&direct_consumer.messages(1, first.timeout()), "first"));
-    let mut idle_socket = TcpStream::connect(&harness.cluster.broker).expect("the broker accepts");
+    let mut idle_socket = TcpStream::connect(harness.cluster.broker()).expect("the broker accepts");
     // The producer has stopped, so only the proxy's own connection remains.
     let connections = poll_until(
         RECEIVE_TIMEOUT,

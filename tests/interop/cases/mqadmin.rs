@@ -25,7 +25,7 @@ fn mqadmin_sees_cluster_and_clients_through_the_proxy() {
     );
     producer.must_send(&Send::new(&topic, "plain"));
     let namesrv = &proxy.namesrv;
-    let real_address = &harness.cluster.broker;
+    let real_address = &harness.cluster.broker();
 
     let list = run(&harness, &format!("clusterList -n {namesrv}"));
     let row = row_with(&list, BROKER_NAME);

@@ -55,7 +55,7 @@ fn check_broker(broker: &str, client: Client) {
     check_held_retries(&harness, &proxy, broker, None);
 }
 
-fn start_harness(mut options: StockOptions<'_>, client: Client) -> Harness {
+fn start_harness(mut options: StockOptions, client: Client) -> Harness {
     options.settings += LEVELS;
     let cluster = Cluster::start_with(&options);
     Harness { driver: Driver::start(&cluster.scratch(), client), cluster }

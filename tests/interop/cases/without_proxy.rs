@@ -51,5 +51,5 @@ fn the_name_server_routes_to_the_broker_itself() {
 
     let body = route(&harness.cluster.namesrv, &topic).expect("a route");
 
-    assert!(body.contains(&harness.cluster.broker), "{body}");
+    assert!(body.contains(&harness.cluster.broker()), "{body}");
 }

@@ -1,42 +1,53 @@
 //! A stock 4.9.7 name server with one replicated broker: a DLedger group, or a master and a slave.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::broker_config::{BrokerPorts, LONG_TIMEOUTS, QUICK_CHECK_BACKS, identity};
 use super::{
-    BROKER_NAME, StockOptions, consumer_ports, exchange_with_body, port_of, route, scratch_dir,
-    start_namesrv, start_stock, write_topics,
+    BROKER_NAME, BrokerIndex, Cluster, STARTUP_TIMEOUT, StockOptions, consumer_ports,
+    exchange_with_body,
 };
-use crate::child_guard::{ChildGuard, poll_until, tail};
+use crate::child_guard::poll_until;
 use crate::ports::ReservedPorts;
 
 /// Queues per topic.
 pub const QUEUES: usize = 4;
-const VERSION: &str = "4.9.7";
-const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(180);
+const RELEASE: &str = "4.9.7";
 const PROBE_TOPIC: &str = "Probe";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(40);
 const DLEDGER_ATTEMPTS: usize = 3;
 
-/// The running processes, killed on drop. Members are identified by their index.
-pub struct ReplicaGroup {
-    pub namesrv: String,
-    members: Vec<Member>,
-    /// Its directory holds the members' stores, so that they survive restarts.
-    namesrv_process: ChildGuard,
-    _dledger_ports: Option<ReservedPorts>,
+impl Cluster {
+    /// Reserves the ports of a DLedger group, and returns the settings of each member.
+    pub fn dledger_settings(&mut self, name: &str, size: u16) -> Vec<String> {
+        let ports = ReservedPorts::new(size);
+        let peers =
+            Vec::from_iter((0..size).map(|n| format!("n{n}-127.0.0.1:{}", ports.first + n)));
+        let peers = peers.join(";");
+        self.ports.push(ports);
+        let group = format!("enableDLegerCommitLog=true\ndLegerGroup={name}\ndLegerPeers={peers}");
+        (0..size).map(|n| format!("{group}\ndLegerSelfId=n{n}\n")).collect()
+    }
 }
 
-struct Member {
-    address: String,
-    config: PathBuf,
-    process: Option<ChildGuard>,
-    _ports: BrokerPorts,
+/// A cluster whose brokers are the members of one group.
+pub struct ReplicaGroup(Cluster);
+
+impl Deref for ReplicaGroup {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.0
+    }
+}
+
+impl DerefMut for ReplicaGroup {
+    fn deref_mut(&mut self) -> &mut Cluster {
+        &mut self.0
+    }
 }
 
 impl ReplicaGroup {
@@ -44,18 +55,17 @@ impl ReplicaGroup {
     /// reject every send as busy; such a group is replaced.
     pub fn dledger(topics: &[&str]) -> Self {
         for _ in 0..DLEDGER_ATTEMPTS {
-            let group = Self::start_dledger(&[topics, &[PROBE_TOPIC]].concat());
+            let mut group = Self::without_members();
+            let roles = group.dledger_settings(BROKER_NAME, 3);
+            group.start_members(&roles, &[topics, &[PROBE_TOPIC]].concat());
             let deadline = Instant::now() + PROBE_TIMEOUT;
             let is_final = |response: &Value| response["code"] == 0 || Instant::now() >= deadline;
             let probe = || Some(group.send_probe().unwrap_or_default()).filter(is_final);
-            let response = poll_until(REGISTRATION_TIMEOUT, || "a probe".to_owned(), probe);
+            let response = poll_until(STARTUP_TIMEOUT, || "a probe".to_owned(), probe);
             if response["code"] == 0 {
                 return group;
             }
-            eprintln!("the DLedger group stores nothing: {response}");
-            for process in group.members.iter().flat_map(|member| &member.process) {
-                eprintln!("{}", tail(&process.dir().join("broker.log"), 2_000));
-            }
+            eprintln!("the DLedger group stores nothing: {response}\n{}", group.logs());
         }
         panic!("no DLedger group stores a message, without any proxy; is the disk over 85% full?");
     }
@@ -68,122 +78,70 @@ impl ReplicaGroup {
             "defaultTopicQueueNums": "1", "queueId": "0", "sysFlag": "0", "bornTimestamp": "1",
             "flag": "0", "properties": "",
         });
-        let address = &self.members[self.master()?].address;
-        exchange_with_body(address, SEND_MESSAGE, &fields.to_string(), b"probe")
+        let address = self.brokers[self.master()?].address();
+        exchange_with_body(&address, SEND_MESSAGE, &fields.to_string(), b"probe")
             .map(|(header, _)| header)
-    }
-
-    fn start_dledger(topics: &[&str]) -> Self {
-        let ports = ReservedPorts::new(3);
-        let peers = [0, 1, 2].map(|n| format!("n{n}-127.0.0.1:{}", ports.first + n)).join(";");
-        let roles = [0, 1, 2].map(|n| {
-            format!(
-                "enableDLegerCommitLog=true\ndLegerGroup={BROKER_NAME}\ndLegerSelfId=n{n}\n\
-                 dLegerPeers={peers}"
-            )
-        });
-        Self { _dledger_ports: Some(ports), ..Self::start(&roles, topics) }
     }
 
     /// A synchronous master (member 0) and its slave (member 1).
     pub fn master_and_slave(topics: &[&str]) -> Self {
         let roles = ["brokerId=0\nbrokerRole=SYNC_MASTER", "brokerId=1\nbrokerRole=SLAVE"];
-        Self::start(&roles.map(str::to_owned), topics)
-    }
-
-    fn start(roles: &[String], topics: &[&str]) -> Self {
-        let (namesrv, namesrv_process) = start_namesrv(&StockOptions::new(VERSION));
-        let mut group =
-            Self { namesrv, members: Vec::new(), namesrv_process, _dledger_ports: None };
-        for (index, role) in roles.iter().enumerate() {
-            let store = group.directory(&format!("store-{index}"));
-            write_topics(&store, topics.iter().map(|&topic| (topic, QUEUES)));
-            group.members.push(Member::configure(&group.namesrv, &store, role));
-            group.restart(index);
-        }
-        group.await_all_members();
+        let mut group = Self::without_members();
+        group.start_members(&roles.map(str::to_owned), topics);
         group
     }
 
-    /// A directory that is removed with the group.
-    pub fn directory(&self, name: &str) -> PathBuf {
-        let directory = self.namesrv_process.dir().join(name);
-        fs::create_dir_all(&directory).unwrap();
-        directory
+    fn without_members() -> Self {
+        Self(Cluster::new(StockOptions::new(RELEASE).with_quick_check_backs()))
     }
 
-    /// Kills a member with SIGKILL. Its store remains.
-    pub fn kill(&mut self, member: usize) {
-        self.members[member].process = None;
-    }
-
-    /// Starts a member on its existing ports and store.
-    pub fn restart(&mut self, member: usize) {
-        self.kill(member);
-        let Member { config, process, .. } = &mut self.members[member];
-        let (class, home) = ("org.apache.rocketmq.broker.BrokerStartup", "interop-replica");
-        *process = Some(start_stock(&StockOptions::new(VERSION), class, config, scratch_dir(home)));
+    fn start_members(&mut self, roles: &[String], topics: &[&str]) {
+        for role in roles {
+            let member = self.add_broker(BROKER_NAME, role);
+            self.brokers[member].write_topics(topics.iter().map(|&topic| (topic, QUEUES)));
+            self.spawn_broker(member);
+        }
+        self.await_all_members();
     }
 
     /// Restarts a slave as the master, as an operator does after losing the master.
-    pub fn promote(&mut self, member: usize) {
-        let config = &self.members[member].config;
-        // The last occurrence of a property takes precedence.
-        let text = fs::read_to_string(config).unwrap() + "brokerId=0\nbrokerRole=ASYNC_MASTER\n";
-        fs::write(config, text).unwrap();
-        self.restart(member);
-    }
-
-    pub fn signal(&self, member: usize, signal: &str) {
-        self.members[member].process.as_ref().expect("the member is running").signal(signal);
+    pub fn promote(&mut self, member: BrokerIndex) {
+        self.brokers[member].settings += "brokerId=0\nbrokerRole=ASYNC_MASTER\n";
+        self.spawn_broker(member);
     }
 
     /// The member that the name server lists as master.
-    pub fn master(&self) -> Option<usize> {
+    pub fn master(&self) -> Option<BrokerIndex> {
         self.registered().get(&0).copied()
     }
 
     /// Waits until the name server lists a master other than `old`.
-    pub fn await_new_master(&self, old: usize) {
+    pub fn await_new_master(&self, old: BrokerIndex) {
         let describe = || format!("a successor of member {old}: {:?}", self.registered());
-        poll_until(REGISTRATION_TIMEOUT, describe, || self.master().filter(|new| *new != old));
+        poll_until(STARTUP_TIMEOUT, describe, || self.master().filter(|new| *new != old));
     }
 
     /// Waits until every member is registered with a role, and returns the master.
-    pub fn await_all_members(&self) -> usize {
+    pub fn await_all_members(&self) -> BrokerIndex {
         let describe = || format!("all members to register: {:?}", self.registered());
-        poll_until(REGISTRATION_TIMEOUT, describe, || {
+        poll_until(STARTUP_TIMEOUT, describe, || {
             let ids = self.registered();
             // A DLedger member without a role registers as -1.
-            ids.get(&0).copied().filter(|_| ids.range(0..).count() == self.members.len())
+            ids.get(&0).copied().filter(|_| ids.range(0..).count() == self.brokers.len())
         })
     }
 
     /// The client's and the master's port of each connection that the master lists for a consumer
     /// group. The list can include closed connections.
     pub fn consumer_connections(&self, group: &str) -> Option<Vec<(u16, u16)>> {
-        let master = &self.members[self.master()?].address;
-        let master_port = port_of(master)?;
-        Some(consumer_ports(master, group)?.into_iter().map(|port| (port, master_port)).collect())
+        let master = &self.brokers[self.master()?];
+        let ports = consumer_ports(&master.address(), group)?;
+        Some(ports.into_iter().map(|port| (port, master.port())).collect())
     }
 
     /// Members by broker id.
-    fn registered(&self) -> BTreeMap<i64, usize> {
-        let body = route(&self.namesrv, "TBW102").unwrap_or_default();
-        let route: Value = serde_json::from_str(&body).unwrap_or_default();
-        let addresses = route["brokerDatas"][0]["brokerAddrs"].as_object().into_iter().flatten();
-        let index = |address: &Value| self.members.iter().position(|m| *address == m.address);
-        addresses.map(|(id, address)| (id.parse().unwrap(), index(address).unwrap())).collect()
-    }
-}
-
-impl Member {
-    fn configure(namesrv: &str, store: &Path, role: &str) -> Self {
-        let ports = BrokerPorts::new();
-        let config = store.join("broker.conf");
-        let identity = identity(BROKER_NAME, &ports, namesrv, store);
-        let text = format!("{identity}{LONG_TIMEOUTS}{QUICK_CHECK_BACKS}{role}\n");
-        fs::write(&config, text).unwrap();
-        Self { address: ports.address(), config, process: None, _ports: ports }
+    fn registered(&self) -> BTreeMap<i64, BrokerIndex> {
+        let members = self.registrations().into_iter().enumerate();
+        members.filter_map(|(index, listed)| Some((listed?.broker_id, index))).collect()
     }
 }

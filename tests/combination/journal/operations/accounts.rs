@@ -20,7 +20,7 @@ fn another_cluster_with_acl_shares_the_name_server() {
     site.event("an unrelated cluster with ACL joins the name server", |site| {
         let settings = "brokerClusterName=other\naclEnable=true";
         let other = site.servers.add_with_topic("other-a", settings, "Invoices");
-        site.servers.start(&[other]);
+        site.servers.start_brokers(&[other]);
         for disk in [Disk::Kept, Disk::Empty] {
             site.roll(disk);
             for by in [By::RecallHandle, By::Id, By::UniqueKey] {
@@ -58,7 +58,7 @@ fn acl_is_turned_on() {
         site.quiesce();
         for node in 0..2 {
             site.restart_broker(node, |site| {
-                site.servers.nodes[node].settings += "aclEnable=true\n"
+                site.servers.brokers[node].settings += "aclEnable=true\n"
             });
         }
         resend_with_an_account(site);
@@ -128,7 +128,9 @@ fn a_secret_is_rotated() {
         let before = passes(site);
         let accounts = acl_file().replace(&Account::Proxy.secret(), NEW_SECRET);
         write(site, "conf/plain_acl.yml", &accounts);
-        site.servers.set_accounts(accounts);
+        for broker in &mut site.servers.brokers {
+            broker.set_accounts(&accounts);
+        }
         write(site, "secret", NEW_SECRET);
         site.await_that("a pass with the new key in every queue", || {
             let after = passes(site);

@@ -178,8 +178,8 @@ fn three_proxies() {
         [0, 1].into_iter().for_each(|node| site.servers.await_registration(node));
     });
     site.event("one of two brokers restarts", ROUTE_REFRESH, |site| {
-        site.servers.stop(1);
-        site.servers.start(&[1]);
+        site.servers.stop_broker(1);
+        site.servers.start_brokers(&[1]);
     });
     // Until their next refresh, clients have routes without that broker.
     last(35);

@@ -1,12 +1,12 @@
 //! Brokers and the name server are restarted, upgraded, drained, renamed, added and removed.
 
 use super::claims::NOTHING_LOST;
-use super::servers::{NodeId, RELEASE_4, RELEASE_5, Servers, update_setting};
+use super::servers::{RELEASE_4, RELEASE_5, Servers, update_setting};
 use super::{A, B, BROKER_A, BROKER_B, BROKER_C, Disk, Site};
 use crate::child_guard::now_ms;
+use crate::cluster::BrokerIndex;
 use crate::journal::DEFAULT_LEASE;
 use crate::journal::producer::{By, Promise};
-use crate::ports::ReservedPorts;
 use crate::scenario::HOUR;
 
 #[test]
@@ -23,7 +23,7 @@ fn the_servers_are_restarted() {
         site.group.api(A, "POST", "timers/cancel", &ids.join("\n"));
         let due_ms = site.ledger.messages[*messages.last().unwrap()].due.earliest();
         site.await_that("the due time", || now_ms() > due_ms);
-        site.servers.start(&[1]);
+        site.servers.start_brokers(&[1]);
         site.await_standbys();
         for index in messages {
             assert_eq!(site.ledger.cancel(B, By::Id, index), "never");
@@ -47,7 +47,7 @@ fn the_servers_are_restarted() {
             assert!(!site.status(at).to_string().contains(NOTHING_LOST), "{}", site.describe());
         }
         site.ledger.messages[message].promise = Promise::Open;
-        site.servers.start(&[1]);
+        site.servers.start_brokers(&[1]);
         site.await_standbys();
         assert_eq!(site.ledger.cancel(A, By::Id, message), "never");
     });
@@ -68,11 +68,13 @@ fn the_cluster_is_upgraded() {
     let mut site = Site::start();
     site.event("rolling upgrade of the cluster from 4.9.7 to 5.3.3", |site| {
         site.servers.kill_namesrv();
-        site.servers.release = RELEASE_5;
+        site.servers.options.release = RELEASE_5.into();
         site.servers.start_namesrv();
         (0..2).for_each(|node| site.servers.await_registration(node));
         for node in 0..2 {
-            site.restart_broker(node, |site| site.servers.nodes[node].release = RELEASE_5);
+            site.restart_broker(node, |site| {
+                site.servers.brokers[node].options.release = RELEASE_5.into()
+            });
             site.await_traffic();
         }
         site.restart_both(Disk::Empty);
@@ -86,7 +88,7 @@ fn a_broker_is_renamed() {
     // The old queue stays for an hour, and the redirect with it.
     site.expected_conditions.push("journal-redirected");
     site.event("a broker returns under a new name", |site| {
-        site.restart_broker(1, |site| site.servers.nodes[1].name = BROKER_C.to_owned());
+        site.restart_broker(1, |site| site.servers.brokers[1].name = BROKER_C.to_owned());
         site.await_that("the queues of the old name", || {
             [A, B].into_iter().all(|side| site.queue(side, side, BROKER_B)["role"] == "owner")
         });
@@ -116,7 +118,7 @@ fn add_and_remove(disk: Disk) {
     site.start_pair();
     let added = site.servers.add(BROKER_C, settings);
     site.event(&format!("add a broker, without automatic creation, {disk:?}"), |site| {
-        site.servers.start(&[added]);
+        site.servers.start_brokers(&[added]);
         site.await_standbys();
         site.hold_everywhere();
         site.roll(disk);
@@ -144,20 +146,20 @@ fn add_and_remove(disk: Disk) {
     );
 }
 
-fn drain(site: &Site, id: NodeId) {
-    let node = &site.servers.nodes[id];
+fn drain(site: &Site, id: BrokerIndex) {
+    let node = &site.servers.brokers[id];
     update_setting(&node.address(), "brokerPermission=4");
     site.await_that("a drained route", || !site.servers.writable_brokers().contains(&node.name));
     site.await_traffic();
 }
 
 /// Stops a broker once `journal` no longer lists it.
-fn remove(site: &mut Site, id: NodeId) {
-    let name = site.servers.nodes[id].name.clone();
+fn remove(site: &mut Site, id: BrokerIndex) {
+    let name = site.servers.brokers[id].name.clone();
     let rows = |site: &Site| site.queues(A).into_iter().filter(|it| it["broker"] == name);
     site.await_that("the rows to leave", || rows(site).count() == 0);
     site.servers.consumer.unsubscribe(&name);
-    site.servers.stop(id);
+    site.servers.stop_broker(id);
 }
 
 #[test]
@@ -166,7 +168,7 @@ fn synchronous_brokers_and_their_proxies_are_restarted() {
     let mut servers = Servers::new(RELEASE_4);
     let roles = ["brokerRole=SYNC_MASTER", "brokerId=1\nbrokerRole=SLAVE"];
     let nodes = [BROKER_A, BROKER_B].map(|name| roles.map(|role| servers.add(name, role)));
-    servers.start(nodes.as_flattened());
+    servers.start_brokers(nodes.as_flattened());
     restart_replicated(servers, ["sync", "sync"], &nodes[0]);
 }
 
@@ -178,22 +180,22 @@ fn a_slave_replaces_its_lost_master() {
     let mut servers = Servers::new(RELEASE_4);
     let nodes =
         [BROKER_A, BROKER_B].map(|name| [MASTER, SLAVE].map(|role| servers.add(name, role)));
-    servers.start(nodes.as_flattened());
+    servers.start_brokers(nodes.as_flattened());
     let [master, slave] = nodes[0];
     let mut site = Site::with_lease(servers, DEFAULT_LEASE);
     site.expected_conditions.clear();
     site.start_pair();
     site.event("a master is lost, and its slave is promoted", |site| {
         let start_ms = now_ms();
-        site.servers.kill(master);
+        site.servers.brokers[master].kill();
         site.group.note_fault(start_ms);
-        site.servers.stop(slave);
-        site.servers.nodes[slave].settings = MASTER.into();
-        site.servers.start(&[slave]);
+        site.servers.stop_broker(slave);
+        site.servers.brokers[slave].settings = MASTER.into();
+        site.servers.start_brokers(&[slave]);
         // A new slave copies the promoted one.
-        std::fs::remove_dir_all(&site.servers.nodes[master].store).unwrap();
-        site.servers.nodes[master].settings = SLAVE.into();
-        site.servers.start(&[master]);
+        std::fs::remove_dir_all(&site.servers.brokers[master].store).unwrap();
+        site.servers.brokers[master].settings = SLAVE.into();
+        site.servers.start_brokers(&[master]);
         site.await_standbys();
         site.hold_everywhere();
         site.restart_both(Disk::Empty);
@@ -205,23 +207,16 @@ fn a_slave_replaces_its_lost_master() {
 fn dledger_brokers_and_their_proxies_are_restarted() {
     let mut servers = Servers::new(RELEASE_4);
     // A second group of three would be too much for a small machine.
-    let groups = [(BROKER_A, 3), (BROKER_B, 1)];
-    let groups = groups.map(|(name, size)| (name, size, ReservedPorts::new(size)));
-    let nodes = groups.each_ref().map(|&(name, size, ref ports)| {
-        let peers: Vec<_> =
-            (0..size).map(|n| format!("n{n}-127.0.0.1:{}", ports.first + n)).collect();
-        let peers = peers.join(";");
-        let settings =
-            format!("enableDLegerCommitLog=true\ndLegerGroup={name}\ndLegerPeers={peers}");
-        let add = |n| servers.add(name, &format!("{settings}\ndLegerSelfId=n{n}"));
-        (0..size).map(add).collect::<Vec<_>>()
+    let nodes = [(BROKER_A, 3), (BROKER_B, 1)].map(|(name, size)| {
+        let members = servers.dledger_settings(name, size);
+        members.iter().map(|settings| servers.add(name, settings)).collect::<Vec<_>>()
     });
-    servers.start(&nodes.concat());
+    servers.start_brokers(&nodes.concat());
     // A group of one has no replica.
     restart_replicated(servers, ["dledger", "none"], &nodes[0]);
 }
 
-fn restart_replicated(servers: Servers, [replication, of_b]: [&str; 2], replicas: &[NodeId]) {
+fn restart_replicated(servers: Servers, [replication, of_b]: [&str; 2], replicas: &[BrokerIndex]) {
     // A master waits 5 s for a slave, so a short lease would cause takeovers.
     let mut site = Site::with_lease(servers, DEFAULT_LEASE);
     site.expected_conditions.retain(|_| of_b == "none");

@@ -10,8 +10,9 @@ use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use serde_json::Value;
 
-use super::servers::{NodeId, RELEASE_4, Servers, administer, update_setting};
+use super::servers::{RELEASE_4, Servers, administer, update_setting};
 use super::{A, B, BROKER_A, BROKER_B, DISKS, Disk, Site};
+use crate::cluster::BrokerIndex;
 use crate::journal::producer::By;
 use crate::journal::{GROUP, Side, copy_dir, journal_topic};
 use crate::producer::send_request;
@@ -76,7 +77,7 @@ fn a_broker_with_a_nearly_full_disk_deletes_entries() {
     let full = servers.add(BROKER_A, &settings);
     servers.mount_disk(full, DISK_MIB);
     let other = servers.add(BROKER_B, "");
-    servers.start(&[full, other]);
+    servers.start_brokers(&[full, other]);
     let mut site = Site::new(servers);
     site.start_pair();
     for disk in DISKS {
@@ -109,7 +110,7 @@ fn a_broker_with_a_nearly_full_disk_deletes_entries() {
                 });
                 assert_eq!(takeovers(site), before);
 
-                fs::remove_file(site.servers.nodes[full].store.join("ballast")).unwrap();
+                fs::remove_file(site.servers.brokers[full].store.join("ballast")).unwrap();
                 site.await_standbys();
             },
         );
@@ -128,14 +129,14 @@ fn hold_megabytes(site: &mut Site, at: Side, mib: usize) {
 }
 
 /// The first offset or the end of a journal queue.
-fn offset(site: &Site, node: NodeId, code: i32, of: Side) -> u64 {
+fn offset(site: &Site, node: BrokerIndex, code: i32, of: Side) -> u64 {
     let request = Packet::new(code, &[("topic", &journal_topic(of)), ("queueId", "0")]);
-    administer(&site.servers.nodes[node].address(), request).get("offset").parse().unwrap()
+    administer(&site.servers.brokers[node].address(), request).get("offset").parse().unwrap()
 }
 
 /// Waits until the broker has passed its current half messages. Each is then decided, or was written
 /// again for a check-back. Otherwise it would be deleted with its file, which no proxy can notice.
-fn await_check_backs(site: &Site, id: NodeId) {
+fn await_check_backs(site: &Site, id: BrokerIndex) {
     const QUERY_CONSUMER_OFFSET: i32 = 14;
     let queue = [
         ("topic", "RMQ_SYS_TRANS_HALF_TOPIC"),
@@ -143,7 +144,7 @@ fn await_check_backs(site: &Site, id: NodeId) {
         ("consumerGroup", "CID_RMQ_SYS_TRANS"),
     ];
     let offset = |code| -> u64 {
-        let response = administer(&site.servers.nodes[id].address(), Packet::new(code, &queue));
+        let response = administer(&site.servers.brokers[id].address(), Packet::new(code, &queue));
         response.get("offset").parse().unwrap()
     };
     let end = offset(request::MAX_OFFSET);
@@ -152,8 +153,8 @@ fn await_check_backs(site: &Site, id: NodeId) {
 
 /// Makes the broker start another commit log file, and fills its disk until it has deleted the
 /// entries so far. The disk stays 87% full.
-fn delete_entries(site: &Site, id: NodeId) {
-    let (node, end) = (&site.servers.nodes[id], offset(site, id, request::MAX_OFFSET, A));
+fn delete_entries(site: &Site, id: BrokerIndex) {
+    let (node, end) = (&site.servers.brokers[id], offset(site, id, request::MAX_OFFSET, A));
     let filler =
         Record { topic: "Filler".into(), body: vec![1; MIB / 2].into(), ..Record::default() };
     for _ in 0..COMMIT_LOG_MIB * 2 {
@@ -192,7 +193,7 @@ fn a_broker_is_busy_now_and_then() {
         let (before, stored_before, is_over) =
             (compacted(), stored_bytes(site), AtomicBool::new(false));
         scope(|scope| {
-            let (address, is_over) = (site.servers.nodes[0].address(), &is_over);
+            let (address, is_over) = (site.servers.brokers[0].address(), &is_over);
             let busy_periods = scope.spawn(move || reject_sends_now_and_then(&address, is_over));
             site.command(A, &["journal", "--compact", "a"]);
             site.await_that("the end of the pass", || {
@@ -211,7 +212,7 @@ fn a_broker_is_busy_now_and_then() {
 /// The size of the commit log of `broker-a`.
 fn stored_bytes(site: &Site) -> usize {
     let info =
-        administer(&site.servers.nodes[0].address(), Packet::new(request::RUNTIME_INFO, &[]));
+        administer(&site.servers.brokers[0].address(), Packet::new(request::RUNTIME_INFO, &[]));
     let info: Value = serde_json::from_slice(&info.body).unwrap();
     info["table"]["commitLogMaxOffset"].as_str().unwrap().parse().unwrap()
 }

@@ -105,7 +105,7 @@ fn a_pair_moves_to_another_cluster() {
     site.event("move to a 5.3.3 cluster with other broker names", |site| {
         let mut servers = Servers::new(RELEASE_5);
         let nodes = NEW_NAMES.map(|(_, name)| servers.add(name, ""));
-        servers.start(&nodes);
+        servers.start_brokers(&nodes);
         // The open transactions of the old cluster must end there.
         site.quiesce();
         let files = [A, B].map(|side| {
@@ -117,7 +117,7 @@ fn a_pair_moves_to_another_cluster() {
         servers.consumer.inherit(site.servers.delivered());
         site.servers = servers;
         for member in &mut site.group.members {
-            member.settings.upstream = site.servers.namesrv();
+            member.settings.upstream = site.servers.namesrv.clone();
         }
         site.start_pair();
         site.start_traffic();

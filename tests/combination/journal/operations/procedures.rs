@@ -8,9 +8,9 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::claims::rows;
-use super::servers::NodeId;
 use super::{A, B, Disk, Site};
 use crate::child_guard::{now_ms, poll_until};
+use crate::cluster::BrokerIndex;
 use crate::journal::{NAMES, Side};
 use crate::runner::TIMEOUT;
 
@@ -169,17 +169,17 @@ impl Site {
     }
 
     /// A delivery that a stopping broker does not confirm is repeated.
-    pub(super) fn stop_broker(&mut self, id: NodeId) {
+    pub(super) fn stop_broker(&mut self, id: BrokerIndex) {
         let start_ms = now_ms();
-        self.servers.stop(id);
+        self.servers.stop_broker(id);
         self.group.note_fault(start_ms);
     }
 
     /// `change` runs while the broker is down.
-    pub(super) fn restart_broker(&mut self, id: NodeId, change: impl FnOnce(&mut Self)) {
+    pub(super) fn restart_broker(&mut self, id: BrokerIndex, change: impl FnOnce(&mut Self)) {
         self.stop_broker(id);
         change(self);
-        self.servers.start(&[id]);
+        self.servers.start_brokers(&[id]);
         self.await_standbys();
     }
 }

@@ -34,7 +34,7 @@ fn the_topic_and_a_setting_change() {
     site.event("maxMessageSize is lowered and raised at run time", |site| {
         site.ledger.body = Some(vec![7; 100_000]);
         site.hold(A, BROKER_A, HOUR);
-        update_setting(&site.servers.nodes[0].address(), "maxMessageSize=65536");
+        update_setting(&site.servers.brokers[0].address(), "maxMessageSize=65536");
         // The journal must split the large message for the new limit.
         let compacted = |site: &Site| site.queue(A, A, BROKER_A)["compacted"].take();
         let before = compacted(site);
@@ -43,7 +43,7 @@ fn the_topic_and_a_setting_change() {
         site.restart_both(Disk::Empty);
         let rejected = site.ledger.send(B, Kind::Single, HOUR);
         assert_eq!(site.ledger.messages[rejected].response.code, ILLEGAL);
-        update_setting(&site.servers.nodes[0].address(), "maxMessageSize=4194304");
+        update_setting(&site.servers.brokers[0].address(), "maxMessageSize=4194304");
         site.hold(B, BROKER_A, HOUR);
         site.ledger.body = None;
     });
@@ -89,7 +89,7 @@ fn update_topic(site: &Site, read_queues: i32, write_queues: i32) {
         ("topicFilterType", "SINGLE_TAG"),
         ("order", "false"),
     ];
-    for node in &site.servers.nodes {
+    for node in &site.servers.brokers {
         administer(&node.address(), Packet::new(request::CREATE_TOPIC, &fields));
     }
     site.await_that("the route", || site.servers.writable_brokers() == [BROKER_A, BROKER_B]);
@@ -97,8 +97,8 @@ fn update_topic(site: &Site, read_queues: i32, write_queues: i32) {
 
 /// As `mqadmin deleteTopic`.
 fn delete_topic(site: &Site) {
-    for node in &site.servers.nodes {
+    for node in &site.servers.brokers {
         administer(&node.address(), Packet::new(DELETE_TOPIC_IN_BROKER, &[("topic", TOPIC)]));
     }
-    administer(&site.servers.namesrv(), Packet::new(DELETE_TOPIC_IN_NAMESRV, &[("topic", TOPIC)]));
+    administer(&site.servers.namesrv, Packet::new(DELETE_TOPIC_IN_NAMESRV, &[("topic", TOPIC)]));
 }

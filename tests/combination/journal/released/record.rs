@@ -166,7 +166,7 @@ fn record() {
     }
     fs::create_dir_all(&samples).unwrap();
     archive(&cluster, &data_dir, &samples.join(ARCHIVE));
-    let manifest = Manifest { broker_address: cluster.broker.clone(), messages };
+    let manifest = Manifest { broker_address: cluster.broker(), messages };
     let text = serde_json::to_string_pretty(&manifest).unwrap();
     fs::write(samples.join(MANIFEST), text + "\n").unwrap();
 }

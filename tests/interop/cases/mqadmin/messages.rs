@@ -120,7 +120,7 @@ impl Scene<'_> {
         for id in [&relayed.offset_msg_id, &relayed.msg_id] {
             let (expected, found) = (direct.view(id), proxied.view(id));
             assert_eq!(found["message"], expected["message"]);
-            assert_eq!(found["storeHost"], json!(self.harness.cluster.broker));
+            assert_eq!(found["storeHost"], json!(self.harness.cluster.broker()));
         }
         let mut expected = direct.view(&delivered.msg_id)["message"].take();
         let broker_id = expected["offsetMsgId"].as_str().expect("an id");
@@ -200,7 +200,7 @@ impl Scene<'_> {
 
     fn compare_broker_calls(&self) {
         let Self { direct, proxied, .. } = self;
-        let (real, port) = (&self.harness.cluster.broker, &self.held.offset_id.address);
+        let (real, port) = (&self.harness.cluster.broker(), &self.held.offset_id.address);
         let config = direct.result("getBrokerConfig", real);
         assert_eq!(config["brokerName"], BROKER_NAME);
         assert_eq!(proxied.result("getBrokerConfig", port), config);

@@ -43,7 +43,7 @@ const CONSUMER: [&str; 2] = ["consumer", SECRET];
 const CONSUMER_SEND_MSG_BACK: u16 = 36;
 
 pub(super) fn check_acl(broker: &str) {
-    let options = StockOptions { accounts: Some(ACCOUNTS), ..StockOptions::new(broker) };
+    let options = StockOptions::new(broker).with_acl(ACCOUNTS);
     let harness = start_harness(options, OPERATOR);
     let start = |account| start_with_rules(&harness, account);
     check_denials(&harness, &start(Some("timer-proxy")));
@@ -54,7 +54,7 @@ pub(super) fn check_acl(broker: &str) {
 
 /// The broker imports the accounts from `plain_acl.yml`.
 pub(super) fn check_acl_2(broker: &str) {
-    let mut options = StockOptions { accounts: Some(ACCOUNTS), ..StockOptions::new(broker) };
+    let mut options = StockOptions::new(broker).with_acl(ACCOUNTS);
     options.settings += "migrateAuthFromV1Enabled=true\n";
     for (step, class) in [("authentication", "Authentication"), ("authorization", "Authorization")]
     {
@@ -121,7 +121,7 @@ fn check_denials(harness: &Harness, proxy: &ProxyProcess) {
         (header["code"].as_i64(), header["remark"].as_str().map(str::to_owned))
     };
     for account in [["without-group", SECRET], ["consumer", "wrong-secret"], ["unknown", SECRET]] {
-        let direct = send_back(&harness.cluster.broker, account);
+        let direct = send_back(&harness.cluster.broker(), account);
         assert_ne!(direct.0, Some(0), "{account:?}");
         assert_eq!(send_back(proxy_address, account), direct, "{account:?}");
     }

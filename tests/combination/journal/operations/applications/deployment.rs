@@ -67,7 +67,7 @@ impl Deployment {
         let mut servers = Servers::new(RELEASE_4);
         let address = format!("brokerIP1={}", network.brokers());
         let nodes = [BROKER_A, BROKER_B].map(|name| servers.add(name, &address));
-        servers.start(&nodes);
+        servers.start_brokers(&nodes);
         let dir = tempfile::Builder::new().prefix("applications").tempdir().unwrap();
         fs::write(dir.path().join("tokens"), format!("operators full {TOKEN}\n")).unwrap();
         let mount = |name: &&str| {
@@ -106,7 +106,7 @@ impl Deployment {
     }
 
     fn namesrv(&self) -> String {
-        self.servers.namesrv().replace("127.0.0.1", &self.network.brokers())
+        self.servers.namesrv.replace("127.0.0.1", &self.network.brokers())
     }
 
     pub(super) fn start(&mut self, side: Side) {
