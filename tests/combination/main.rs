@@ -58,8 +58,8 @@ mod stock;
 mod timeouts;
 
 use test_support::{
-    accounts, browser, child_guard, clock, cluster, fault, http, model, ports, process, seed,
-    tls as certificates, variable, wire,
+    accounts, browser, child_guard, clock, cluster, command, fault, http, model, ports, process,
+    seed, tls as certificates, variable, wire,
 };
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");

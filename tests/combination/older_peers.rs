@@ -14,7 +14,7 @@ use test_support::with_timeout;
 
 use crate::clock::{Clock, MINUTE};
 use crate::cluster::from_env;
-use crate::http::request;
+use crate::http::{Request, request};
 use crate::process::{ProxyProcess, Settings};
 
 async fn name_server(broker: &ScriptedPeer) -> ScriptedPeer {
@@ -53,16 +53,9 @@ async fn message(proxy: &ProxyProcess, id: &str) -> Value {
 
 /// Repeats the request until it is complete, which can take a while on a busy machine.
 async fn change(proxy: &ProxyProcess, method: &str, id: &str, body: &str) -> Value {
-    let path = format!("/api/v1/timers/{id}");
-    with_timeout(&format!("a complete result of {method} {path}"), async {
-        loop {
-            let mut response = request(&proxy.admin, method, &path, &[], body).await.json();
-            if response["complete"] == true {
-                return response["messages"][0].take();
-            }
-        }
-    })
-    .await
+    let request = Request::api(method, &format!("timers/{id}")).body(body);
+    let response = request.poll(&proxy.admin, |it| it.json()["complete"] == true).await;
+    response.json()["messages"][0].take()
 }
 
 async fn check(variable: &str) {
@@ -183,10 +176,9 @@ async fn an_upgrade_does_not_forget_an_attempt_from_before_the_clock_was_set_bac
         older.restart();
         clock.step(&mut timeline, 121 * MINUTE);
         if is_rescheduled {
-            let path = format!("/api/v1/timers/{attempted}");
-            let moved = || request(&older.admin, "PATCH", &path, &[], r#"{"due": "1s"}"#);
-            with_timeout("a reschedule", async { while !moved().await.body.contains("moved") {} })
-                .await;
+            let reschedule =
+                Request::api("PATCH", &format!("timers/{attempted}")).body(r#"{"due": "1s"}"#);
+            reschedule.poll(&older.admin, |it| it.body.contains("moved")).await;
         }
         with_timeout("the attempt", async {
             while [10, 310, 320].iter().all(|code| broker.requests_of(*code).is_empty()) {

@@ -8,9 +8,10 @@ use tempfile::TempDir;
 use crate::acl;
 use crate::child_guard::poll_until;
 use crate::cluster::STARTUP_TIMEOUT;
+use crate::command::Output;
 use crate::driver::{Client, Driver, Producer, Send};
 use crate::ports::ReservedPorts;
-use crate::proxy::{self, Output, Proxy};
+use crate::proxy::{self, Proxy};
 use crate::stock::{PROBE_TOPIC, Plan, Stock};
 
 /// A Java process whose commands run concurrently, so that many clusters can share it.

@@ -34,7 +34,7 @@ mod stock;
 
 use std::time::Duration;
 
-use test_support::{child_guard, cluster, driver, http, ports, process, variable, wire};
+use test_support::{child_guard, cluster, command, driver, http, ports, process, variable, wire};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
 

@@ -8,9 +8,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::child_guard::{now_ms, poll_until};
+use crate::command::{Output, binary_under_test};
 use crate::ports::ReservedPorts;
 use crate::process::{ProxyProcess, Settings};
-use crate::{acl, http, timeout, variable};
+use crate::{acl, http, timeout};
 
 const BROKER_PORTS: u16 = 8;
 
@@ -23,21 +24,12 @@ pub(crate) struct Proxy {
     _broker_ports: ReservedPorts,
 }
 
-/// The result of a command.
-#[derive(Debug)]
-pub(crate) struct Output {
-    pub(crate) succeeded: bool,
-    /// Standard output, followed by standard error.
-    pub(crate) text: String,
-    pub(crate) stdout: String,
-}
-
 impl Proxy {
     /// With `accounts`, the proxy gets `--acl file` and an account.
     pub(crate) fn start(namesrv: &str, accounts: Option<&str>, flags: &[&str]) -> Self {
         let dir = tempfile::Builder::new().prefix("conformance-proxy").tempdir().unwrap();
-        let mut settings = Settings::new(crate::BINARY, namesrv, dir.path()).flags(flags);
-        settings.binary = variable("BINARY").unwrap_or(settings.binary);
+        let mut settings =
+            Settings::new(binary_under_test(crate::BINARY), namesrv, dir.path()).flags(flags);
         let ports = ReservedPorts::new(BROKER_PORTS);
         settings.broker_ports = format!("{}-{}", ports.first, ports.first + BROKER_PORTS - 1);
         if let Some(accounts) = accounts {
@@ -127,9 +119,5 @@ fn outcomes(response: &Value) -> Vec<&str> {
 
 /// Runs the binary to its end.
 pub(crate) fn run(arguments: &[&str]) -> Output {
-    let binary: String = variable("BINARY").unwrap_or_else(|| crate::BINARY.into());
-    let output = Command::new(binary).args(arguments).env_clear().output().unwrap();
-    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-    let text = format!("{stdout}{}", String::from_utf8_lossy(&output.stderr));
-    Output { succeeded: output.status.success(), text, stdout }
+    Output::of(Command::new(binary_under_test(crate::BINARY)).args(arguments).env_clear())
 }

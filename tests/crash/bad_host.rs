@@ -10,10 +10,11 @@ use tempfile::TempDir;
 use crate::harness::{broker_endpoint, get, name_server, poll_until, settings};
 use crate::support::TEST_TIMEOUT;
 use crate::support::client::{RawClient, send_v2};
+use crate::support::command::binary_under_test;
+use crate::support::http::{Request, Response};
 use crate::support::peer::ScriptedPeer;
 use crate::support::process::ProxyProcess;
 use crate::support::tmpfs::Tmpfs;
-use crate::support::{http, variable};
 
 const DAY_MS: u32 = 86_400_000;
 /// Enough that the key index writes them as one file.
@@ -43,7 +44,7 @@ impl Host {
         let name_server = name_server(&broker.address()).await;
         let mut settings = settings(name_server.address(), dir.path()).flags(flags);
         settings.data_dir = data;
-        settings.binary = variable("BINARY").unwrap_or(settings.binary);
+        settings.binary = binary_under_test(crate::BINARY);
         let proxy = ProxyProcess::start(settings);
         let client = RawClient::connect(broker_endpoint(&proxy.namesrv).await).await;
         Self { proxy, client, broker, _name_server: name_server, _volume: volume, dir }
@@ -77,12 +78,10 @@ impl Host {
 
     /// Repeats a change by key until it has the expected outcome.
     async fn change(&self, method: &str, number: i32, body: &str, expected: &str) {
-        let path = format!("/api/v1/timers?topic=Orders&key=k{number}");
-        poll_until(&format!("{expected} for message {number}"), async || {
-            let response = http::request(&self.proxy.admin, method, &path, &[], body).await;
-            response.status == 200 && response.json()["messages"][0]["outcome"] == expected
-        })
-        .await;
+        let path = format!("timers?topic=Orders&key=k{number}");
+        let is_expected =
+            |it: &Response| it.status == 200 && it.json()["messages"][0]["outcome"] == expected;
+        Request::api(method, &path).body(body).poll(&self.proxy.admin, is_expected).await;
     }
 
     fn metric(&self, name: &str) -> u64 {

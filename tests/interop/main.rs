@@ -21,7 +21,8 @@ mod proxy;
 mod sockets;
 
 use test_support::{
-    browser, child_guard, clock, cluster, driver, fault, http, ports, process, tls as certificates,
+    browser, child_guard, clock, cluster, command, driver, fault, http, ports, process,
+    tls as certificates,
 };
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");

@@ -5,29 +5,22 @@ mod damage;
 mod page_size;
 mod reschedules;
 
-use std::path::PathBuf;
-use std::process::Command;
-
 use rocketmq_timer_proxy::clock::{Clock, SystemClock};
-use rocketmq_timer_proxy::remoting::command::Command as Request;
+use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::e2e::harness::{hold_all, namesrv_for};
+use crate::support::bytes;
 use crate::support::client::{RawClient, send_v2};
-use crate::support::http::{Response, request};
+use crate::support::command::{Output, binary_under_test};
+use crate::support::http::{Request, Response};
 use crate::support::peer::ScriptedPeer;
 use crate::support::process::{ProxyProcess, Settings};
-use crate::support::{bytes, variable};
 
-const MAX_ATTEMPTS: usize = 50;
 const MINUTE: i64 = 60_000;
 const DAY: i64 = 24 * 60 * MINUTE;
-
-fn binary() -> PathBuf {
-    variable("BINARY").unwrap_or_else(|| crate::BINARY.into())
-}
 
 /// A proxy process with its own cluster.
 struct Node {
@@ -38,18 +31,13 @@ struct Node {
     dir: TempDir,
 }
 
-struct Output {
-    stdout: String,
-    stderr: String,
-    code: Option<i32>,
-}
-
 impl Node {
     async fn start() -> Self {
         let broker = ScriptedPeer::broker().await;
         let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
         let dir = tempfile::tempdir().unwrap();
-        let settings = Settings::new(binary(), namesrv.address(), dir.path());
+        let settings =
+            Settings::new(binary_under_test(crate::BINARY), namesrv.address(), dir.path());
         crate::support::data_dir::create_small(&settings.data_dir);
         let process = ProxyProcess::start(settings);
         let start_ms = SystemClock::new().wall_ms();
@@ -59,7 +47,7 @@ impl Node {
     /// Holds each body with its delay. The message at position N has the key `kN`.
     async fn hold(&self, messages: impl Iterator<Item = (i64, String)>) {
         let mut namesrv = RawClient::connect(&self.process.namesrv).await;
-        let cluster = namesrv.call(Request::request(106, &[], bytes("")), 1).await;
+        let cluster = namesrv.call(Command::request(106, &[], bytes("")), 1).await;
         let (_, address) = broker_addresses(&cluster.body).unwrap().into_iter().next().unwrap();
         let sends = messages.enumerate().map(|(n, (delay_ms, body))| {
             let due_ms = self.start_ms + delay_ms;
@@ -81,14 +69,7 @@ impl Node {
     }
 
     fn run(&self, args: &[&str]) -> Output {
-        let mut command = Command::new(binary());
-        let output = command.args(args).args(["--admin", &self.process.admin]).output().unwrap();
-        let text = |bytes| String::from_utf8(bytes).unwrap();
-        Output {
-            stdout: text(output.stdout),
-            stderr: text(output.stderr),
-            code: output.status.code(),
-        }
+        self.process.run(args)
     }
 
     fn pending(&self) -> u64 {
@@ -100,15 +81,11 @@ impl Node {
 
 /// Repeats the request while the store is not ready for it.
 async fn call_api(admin: &str, method: &str, path: &str, body: &str) -> Response {
-    let path = format!("/api/v1/{path}");
-    for _ in 0..MAX_ATTEMPTS {
-        let response = request(admin, method, &path, &[], body).await;
+    let is_ready = |response: &Response| {
         let is_not_ready = ["is starting", "is busy"].iter().any(|it| response.body.contains(it));
-        if response.status != 503 || !is_not_ready {
-            return response;
-        }
-    }
-    panic!("{method} {path}: the store is not ready")
+        response.status != 503 || !is_not_ready
+    };
+    Request::api(method, path).body(body).poll(admin, is_ready).await
 }
 
 fn next_cursor(page: &Response) -> Option<String> {

@@ -12,9 +12,12 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
+use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::TEST_TIMEOUT;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Names, in lower case, and their values.
 pub type Headers = Vec<(String, String)>;
@@ -103,6 +106,33 @@ impl Request {
         }
         // A thread cannot run two runtimes.
         std::thread::scope(|scope| scope.spawn(send).join().unwrap())
+    }
+
+    /// Repeats the request until a response meets the condition. Panics on timeout.
+    pub async fn poll(&self, address: &str, is_done: impl Fn(&Response) -> bool) -> Response {
+        match self.try_poll(address, is_done).await {
+            Ok(response) => response,
+            Err(last) => panic!("{} {}: timed out with {last:?}", self.method, self.path),
+        }
+    }
+
+    /// Like [`Self::poll`], but a timeout returns the last response as the error.
+    pub async fn try_poll(
+        &self,
+        address: &str,
+        is_done: impl Fn(&Response) -> bool,
+    ) -> Result<Response, Response> {
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        loop {
+            let response = self.send(address).await.unwrap();
+            if is_done(&response) {
+                return Ok(response);
+            }
+            if Instant::now() > deadline {
+                return Err(response);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn exchange(&self, address: &str) -> Result<Response> {

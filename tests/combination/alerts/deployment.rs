@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::path::PathBuf;
-use std::process::Command;
 
 use tempfile::TempDir;
 
@@ -12,6 +11,7 @@ use crate::accounts::Sender;
 use crate::backend::Backend;
 use crate::child_guard::{now_ms, poll_until};
 use crate::client::{CLIENT_TIMEOUT, Client, Transactions, broker_address};
+use crate::command::binary_under_test;
 use crate::endpoint::Endpoint;
 use crate::fault::{Fault, FaultRelay};
 use crate::model::Model;
@@ -59,7 +59,7 @@ impl Deployment {
         let broker_link = FaultRelay::spawn(address);
         broker.advertise(broker_link.address());
         let dirs = NAMES.map(|_| tempfile::Builder::new().prefix("alerts").tempdir().unwrap());
-        let binary: PathBuf = crate::variable("BINARY").unwrap_or_else(|| crate::BINARY.into());
+        let binary = binary_under_test(crate::BINARY);
         let admin_ports = NAMES.map(|_| ReservedPorts::new(1));
         let settings = [A, B].map(|at| Settings {
             admin: admin_ports[at].address(),
@@ -172,10 +172,7 @@ impl Deployment {
 
     /// Runs an admin command, and returns all its output.
     pub(super) fn command(&self, at: usize, arguments: &[&str]) -> String {
-        let mut command = Command::new(&self.settings[at].binary);
-        command.args(arguments).args(["--admin", &self.settings[at].admin]);
-        let output = command.output().unwrap();
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+        self.settings[at].run(arguments).text()
     }
 
     pub(super) fn await_owner(&self, at: usize) {

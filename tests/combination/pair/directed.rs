@@ -9,7 +9,6 @@ mod operator;
 mod peers;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::process::Command;
 
 use serde_json::Value;
 
@@ -17,6 +16,7 @@ use super::interceptor::Mode;
 use super::step::{By, Evacuation, Fault};
 use super::{A, B, Pair, Peers, Side, TOPIC};
 use crate::child_guard::now_ms;
+use crate::command::Output;
 use crate::process::Settings;
 use crate::scenario::{HOUR, Kind, Message, MessageId, Property, Send};
 
@@ -37,13 +37,6 @@ fn check_with(peers: Peers, configure: impl Fn(Side, &mut Settings), test: impl 
         report.publish(name, ("peers", peers));
         panic!("{name} failed");
     }
-}
-
-#[derive(Debug)]
-struct Output {
-    code: Option<i32>,
-    stdout: String,
-    stderr: String,
 }
 
 impl Pair {
@@ -102,12 +95,7 @@ impl Pair {
     }
 
     fn cli(&mut self, at: Side, args: &[&str]) -> Output {
-        let process = &self.nodes[at].process;
-        let mut command = Command::new(&process.settings.binary);
-        let output = command.args(args).args(["--admin", &process.admin]).output().unwrap();
-        let [stdout, stderr] =
-            [output.stdout, output.stderr].map(|bytes| crate::wire::text(&bytes));
-        let output = Output { code: output.status.code(), stdout, stderr };
+        let output = self.nodes[at].process.run(args);
         self.trace(format!("  {at}: {args:?} -> {output:?}"));
         output
     }

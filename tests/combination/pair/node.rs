@@ -13,6 +13,7 @@ use super::interceptor::Interceptor;
 use crate::backend::Backend;
 use crate::child_guard::now_ms;
 use crate::client::{Client, Transactions};
+use crate::command::binary_under_test;
 use crate::endpoint::Endpoint;
 use crate::fault::FaultRelay;
 use crate::http::Request;
@@ -51,8 +52,8 @@ impl Node {
         broker.create_topic(TOPIC);
         broker.create_topic(crate::timeouts::TOPIC);
         let mut settings =
-            Settings::new(crate::BINARY, broker.namesrv(), dir.path()).flags(&["--scrub-rate=0B"]);
-        settings.binary = crate::variable("BINARY").unwrap_or(settings.binary);
+            Settings::new(binary_under_test(crate::BINARY), broker.namesrv(), dir.path())
+                .flags(&["--scrub-rate=0B"]);
         configure(&mut settings);
         create_store(&settings.data_dir, next_store());
         let process = ProxyProcess::start(settings);

@@ -85,7 +85,7 @@ fn a_renamed_broker_with_the_same_store_gets_its_messages() {
     let mut ledger = Ledger::new(&fixture, TOPIC);
     ledger.expect(&receipt.body, proxy.reschedule(&receipt.path(), 1, 1_000));
     let violations = ledger.violations();
-    assert!(violations.is_empty(), "{violations:?}\n{}", proxy.command(&["status"]).text);
+    assert!(violations.is_empty(), "{violations:?}\n{}", proxy.command(&["status"]).text());
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn replace_broker(before_due: impl Fn(&Fixture<'_>, &Proxy)) {
     fixture.stock.await_master(MASTER);
     let mut ledger = Ledger::new(&fixture, TOPIC);
     let remedy = format!("redirect {BROKER_NAME} {NEW_NAME}");
-    let status = || proxy.command(&["status"]).text;
+    let status = || proxy.command(&["status"]).text();
     let describe = || format!("`{remedy}` in the status: {}", status());
     poll_until(timeout(), describe, || {
         let names_remedy = status().contains(&remedy);
@@ -133,7 +133,7 @@ fn replace_broker(before_due: impl Fn(&Fixture<'_>, &Proxy)) {
 
     ledger.expect(&receipt.body, due_ms.max(now_ms()));
     let output = proxy.command(&["redirect", BROKER_NAME, NEW_NAME]);
-    assert!(output.succeeded, "{output:?}");
+    assert!(output.succeeded(), "{output:?}");
     ledger.audit();
 }
 
@@ -149,7 +149,7 @@ fn an_import_into_a_cluster_with_other_names_follows_redirects() {
         let producer = old.producer(proxy.namesrv());
         let receipt = hold(&mut Ledger::new(&old, TOPIC), &producer, "order", HOUR_MS);
         let export = proxy.command(&["export"]);
-        assert!(export.succeeded, "{export:?}");
+        assert!(export.succeeded(), "{export:?}");
         fs::write(&file, export.stdout).unwrap();
         receipt
     };
@@ -159,10 +159,10 @@ fn an_import_into_a_cluster_with_other_names_follows_redirects() {
     let proxy = new.proxy(&[]);
     let rejected = proxy.command(&["import", &file]);
     let remedy = format!("redirect {BROKER_NAME}");
-    assert!(!rejected.succeeded && rejected.text.contains(&remedy), "{rejected:?}");
+    assert!(!rejected.succeeded() && rejected.text().contains(&remedy), "{rejected:?}");
     for command in [&["redirect", BROKER_NAME, NEW_NAME][..], &["import", &file]] {
         let output = proxy.command(command);
-        assert!(output.succeeded, "{command:?}: {output:?}");
+        assert!(output.succeeded(), "{command:?}: {output:?}");
     }
 
     let due_ms = proxy.reschedule(&receipt.path(), 1, 2_000);

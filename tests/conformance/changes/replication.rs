@@ -33,7 +33,7 @@ fn replication_follows_in_sync_replicas_at_run_time() {
     let fixture = start(&java, "5.3.3:sync", STOCK_REPLICAS);
     let proxy = fixture.proxy(&OWNER);
     await_condition(&proxy, "journal-not-replicated", true);
-    let text = fixture.check(&OWNER).text;
+    let text = fixture.check(&OWNER).text();
     assert!(text.contains("inSyncReplicas=2"), "{text}");
 
     let change = b"totalReplicas=2\ninSyncReplicas=2\n";
@@ -81,13 +81,13 @@ fn replication_without_a_slave_fails_check_and_send() {
     let java = Java::start();
     let mut fixture = start(&java, "4.9.7:sync", "");
     let healthy = fixture.check(&OWNER);
-    assert!(healthy.succeeded && healthy.text.contains("its slave responds"), "{healthy:?}");
+    assert!(healthy.succeeded() && healthy.text().contains("its slave responds"), "{healthy:?}");
 
     fixture.stock.brokers[SLAVE].kill();
     let output = fixture.check(&OWNER);
-    assert!(!output.succeeded && output.text.contains("without a working slave"), "{output:?}");
+    assert!(!output.succeeded() && output.text().contains("without a working slave"), "{output:?}");
     let proxy = fixture.proxy(&OWNER);
     let output =
         proxy::run(&["send", "--namesrv", proxy.namesrv(), "--topic", TOPIC, "--delay=1h"]);
-    assert!(!output.succeeded && output.text.contains("(code 11)"), "{output:?}");
+    assert!(!output.succeeded() && output.text().contains("(code 11)"), "{output:?}");
 }

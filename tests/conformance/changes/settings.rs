@@ -52,11 +52,11 @@ fn status_and_check_show_delay_levels_that_differ() {
     ledger.audit();
 
     let names_both = |text: &str| text.contains(LEVELS_SETTING) && text.contains("--delay-levels");
-    let status = || proxy.command(&["status"]).text;
+    let status = || proxy.command(&["status"]).text();
     let describe = || format!("the difference in the status: {}", status());
     poll_until(timeout(), describe, || names_both(&status()).then_some(()));
 
-    let check = |levels: &str| fixture.check(&[&format!("--delay-levels={levels}")]).text;
+    let check = |levels: &str| fixture.check(&[&format!("--delay-levels={levels}")]).text();
     let differing = check("7s 8s");
     assert!(names_both(&differing), "{differing}");
     let matching = check(LEVELS);

@@ -45,7 +45,7 @@ fn a_deleted_topic_stays_deleted_and_its_messages_are_parked() {
     delete_topic(&fixture);
     proxy.reschedule(&format!("timers?topic={TOPIC}&key=order"), receipts.len(), 1_000);
     let parked = || proxy.api("GET", "parked", "");
-    let describe = || format!("parked messages: {}", proxy.command(&["status"]).text);
+    let describe = || format!("parked messages: {}", proxy.command(&["status"]).text());
     let parked = poll_until(timeout(), describe, || {
         let parked = parked();
         assert!(!broker_has_topic(&fixture), "a delivery has created the topic again");

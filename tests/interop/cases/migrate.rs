@@ -6,13 +6,14 @@ use serde_json::json;
 
 use crate::child_guard::now_ms;
 use crate::cluster::Cluster;
+use crate::command::Output;
 use crate::driver::{Consumer, Send};
 use crate::harness::{self, DueWindow, find};
 
 /// Returns whether the command succeeded, and all its output.
 fn run(arguments: &[&str]) -> (bool, String) {
-    let output = Command::new(crate::BINARY).args(arguments).output().unwrap();
-    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    let output = Output::of(Command::new(crate::BINARY).args(arguments));
+    (output.succeeded(), output.text())
 }
 
 #[test]

@@ -5,7 +5,8 @@ use std::process::Command;
 
 use tokio::runtime::Runtime;
 
-use super::{ENV_PREFIX, proxy, text};
+use super::{ENV_PREFIX, proxy};
+use crate::support::command::Output;
 use crate::support::peer::ScriptedPeer;
 use crate::support::process::{ProxyProcess, Settings};
 use crate::support::route::Routes;
@@ -98,9 +99,9 @@ impl Host {
 /// Asserts the exit code and a part of the output, and returns stdout followed by stderr.
 #[track_caller]
 pub(super) fn expect(command: &mut Command, code: i32, expected: &str) -> String {
-    let output = command.output().unwrap();
-    let printed = text(&output.stdout) + &text(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{command:?}: {printed}");
+    let output = Output::of(command);
+    let printed = output.text();
+    assert_eq!(output.code, Some(code), "{command:?}: {printed}");
     assert!(printed.contains(expected), "{command:?}: expected {expected:?} in {printed}");
     printed
 }

@@ -1,11 +1,7 @@
-//! A minimal client of the admin API.
+//! A short notation for requests to a proxy's admin API.
 
-use std::time::Duration;
-
-use tokio::time::{Instant, sleep};
-
+use crate::support::http::Request;
 pub(crate) use crate::support::http::Response;
-use crate::support::{TEST_TIMEOUT, http};
 
 /// Whether the proxy or a peer ran out of time, as they may on a loaded machine.
 pub(crate) fn is_transient(response: &Response) -> bool {
@@ -27,23 +23,25 @@ impl Admin {
         Self { address: self.address.clone(), header: header.split_once(": ") }
     }
 
-    /// Sends a request that is written as `METHOD PATH [BODY]`.
-    pub(crate) async fn call(&self, request: &str) -> Response {
-        let (method, rest) = request.split_once(' ').unwrap();
+    /// Reads a request that is written as `METHOD PATH [BODY]`.
+    fn parse(&self, text: &str) -> Request {
+        let (method, rest) = text.split_once(' ').unwrap();
         let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
-        http::request(&self.address, method, path, self.header.as_slice(), body).await
+        let request = Request::new(method, path).body(body);
+        match self.header {
+            Some((name, value)) => request.header(name, value),
+            None => request,
+        }
+    }
+
+    pub(crate) async fn call(&self, request: &str) -> Response {
+        self.parse(request).send(&self.address).await.unwrap()
     }
 
     /// Repeats a request until `done` or a timeout, and returns the last response.
     pub(crate) async fn poll(&self, request: &str, done: impl Fn(&Response) -> bool) -> Response {
-        let deadline = Instant::now() + TEST_TIMEOUT;
-        loop {
-            let response = self.call(request).await;
-            if done(&response) || Instant::now() > deadline {
-                return response;
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
+        let (Ok(last) | Err(last)) = self.parse(request).try_poll(&self.address, done).await;
+        last
     }
 
     /// Waits until the response contains `text`.

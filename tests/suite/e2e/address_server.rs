@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -13,8 +12,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::harness::{Proxy, TestClock, cluster_body, hold_all, namesrv_for, until};
 use super::timer_api::order;
+use crate::support::http::Request;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
-use crate::support::with_timeout;
 
 pub(crate) struct AddressServer {
     pub(crate) url: String,
@@ -73,16 +72,7 @@ async fn cluster() -> (ScriptedPeer, ScriptedPeer) {
 
 /// Waits until the response to `GET path` satisfies `done`.
 pub(super) async fn until_json(proxy: &Proxy, path: &str, done: impl Fn(&Value) -> bool) -> Value {
-    with_timeout(path, async {
-        loop {
-            let (_, body) = proxy.json(path).await;
-            if done(&body) {
-                return body;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await
+    Request::get(path).poll(&proxy.app.admin.to_string(), |it| done(&it.json())).await.json()
 }
 
 async fn until_warning(proxy: &Proxy, text: &str) -> Value {

@@ -1,22 +1,22 @@
 //! Helpers for tests that run the binary: those about signals, limits and crashes.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use serde_json::Value;
 
+use crate::support::bytes;
 use crate::support::client::RawClient;
-use crate::support::http::request;
+use crate::support::command::binary_under_test;
+use crate::support::http::Request;
 use crate::support::peer::ScriptedPeer;
 use crate::support::process::{ProxyProcess, Settings};
-use crate::support::{bytes, variable, with_timeout};
 
 /// For this build, or for the one in `ROCKETMQ_TIMER_PROXY_TEST_BINARY`.
 pub(super) fn settings(namesrv: &ScriptedPeer, dir: &Path) -> Settings {
-    let binary: PathBuf = variable("BINARY").unwrap_or_else(|| crate::BINARY.into());
-    Settings::new(binary, namesrv.address(), dir)
+    Settings::new(binary_under_test(crate::BINARY), namesrv.address(), dir)
 }
 
 /// The proxy's port for its only broker, and the name server connection that asked for it.
@@ -41,15 +41,8 @@ pub(super) async fn call_api(
     path: &str,
     body: &str,
 ) -> (u16, Value) {
-    with_timeout(path, async {
-        loop {
-            let response =
-                request(&proxy.admin, method, &format!("/api/v1/{path}"), &[], body).await;
-            if response.status != 503 {
-                let json = serde_json::from_str(&response.body);
-                return (response.status, json.unwrap_or_else(|_| response.body.into()));
-            }
-        }
-    })
-    .await
+    let request = Request::api(method, path).body(body);
+    let response = request.poll(&proxy.admin, |it| it.status != 503).await;
+    let json = serde_json::from_str(&response.body);
+    (response.status, json.unwrap_or_else(|_| response.body.into()))
 }

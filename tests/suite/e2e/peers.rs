@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::harness::{Proxy, TestClock, hold_all, namesrv_for};
 use super::timer_api::{order, outcomes, states};
 use crate::support::client::send_v2;
+use crate::support::http::{Request, Response};
 use crate::support::peer::ScriptedPeer;
 use crate::support::with_timeout;
 
@@ -38,16 +39,11 @@ pub(super) async fn until_peers_respond(
     path: &str,
     body: &str,
 ) -> Value {
-    with_timeout(&format!("all peers to respond to {method} {path}"), async {
-        loop {
-            let (status, response) = proxy.http_json(method, path, body).await;
-            if status != 503 && response["unanswered"].is_null() {
-                assert_eq!(status, 200, "{response}");
-                return response;
-            }
-        }
-    })
-    .await
+    let is_complete = |it: &Response| it.status != 503 && it.json()["unanswered"].is_null();
+    let request = Request::new(method, path).body(body);
+    let response = request.poll(&proxy.app.admin.to_string(), is_complete).await;
+    assert_eq!(response.status, 200, "{response:?}");
+    response.json()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,5 @@
 //! A proxy process with its own directory, whose file operations can fail.
 
-use std::path::PathBuf;
-
 use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 
@@ -11,9 +9,9 @@ use crate::e2e::harness::until;
 use crate::model_cluster::{QUEUE, TOPIC};
 use crate::producer::Producer;
 use crate::support::client::send_v2;
+use crate::support::command::binary_under_test;
 use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
-use crate::support::variable;
 
 const SEGMENT_BYTES: u64 = 32 << 10;
 
@@ -28,7 +26,7 @@ impl Node {
     /// Does not start the process.
     pub(super) fn new(cluster: &Model, selected: &str, fault: Fault) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let binary: PathBuf = variable("BINARY").unwrap_or_else(|| crate::BINARY.into());
+        let binary = binary_under_test(crate::BINARY);
         let mut settings = Settings::new(binary, cluster.namesrv_address(), dir.path());
         let id = rand::random::<u32>();
         let first = u64::from(id) << 10;

@@ -98,7 +98,7 @@ fn resend_with_an_account(site: &Site) {
                 &format!("--access-key={}", Account::Publisher.key()),
                 &format!("--secret-key-file={}", secret.display()),
             ]);
-            assert!(output.succeeded, "{}", output.text);
+            assert!(output.succeeded(), "{}", output.text());
         }
     }
 }

@@ -154,7 +154,7 @@ impl Site {
     /// The output of `status` at each running proxy.
     pub(super) fn describe(&self) -> String {
         let status =
-            |at| format!("\n=== status at {} ===\n{}", NAMES[at], self.run(at, &["status"]).text);
+            |at| format!("\n=== status at {} ===\n{}", NAMES[at], self.run(at, &["status"]).text());
         self.group.running().into_iter().map(status).collect()
     }
 }

@@ -37,9 +37,9 @@ fn an_older_backup_is_restored() {
             // The ledger shows if it restores a message that is pending or completed.
             site.await_that("an import that meets no cancel in progress", || {
                 let output = site.run(A, &["import", file.to_str().unwrap()]);
-                let is_busy = output.text.contains("another request is changing");
-                assert!(output.succeeded || is_busy, "{}", output.text);
-                output.succeeded
+                let is_busy = output.text().contains("another request is changing");
+                assert!(output.succeeded() || is_busy, "{}", output.text());
+                output.succeeded()
             });
         });
     }

@@ -67,7 +67,7 @@ fn retire(site: &Site, of: Side) {
     let outputs = owners.iter().map(|at| site.run(*at, &["journal", "--retire", NAMES[of]]));
     let outputs: Vec<_> = outputs.collect();
     // Only the last owner can complete it.
-    assert!(outputs.last().unwrap().succeeded, "{outputs:?}{}", site.describe());
+    assert!(outputs.last().unwrap().succeeded(), "{outputs:?}{}", site.describe());
 }
 
 #[test]

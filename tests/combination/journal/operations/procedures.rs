@@ -1,7 +1,7 @@
 //! The steps that the guide gives to an operator.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -11,29 +11,18 @@ use super::claims::rows;
 use super::{A, B, Disk, Site};
 use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::BrokerIndex;
+use crate::command::{Output, binary_under_test};
 use crate::journal::{NAMES, Side};
 use crate::runner::TIMEOUT;
 
 /// Added to the interval of `poll_until`, because a debug build is slow to report its status.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The result of a command.
-#[derive(Debug)]
-pub(super) struct Output {
-    pub(super) succeeded: bool,
-    pub(super) stdout: String,
-    /// Both streams.
-    pub(super) text: String,
-}
-
 /// Runs a command of the proxy's binary.
 pub(super) fn run(arguments: &[&str]) -> Output {
-    let mut command = Command::new(crate::variable("BINARY").unwrap_or(crate::BINARY.to_owned()));
-    command.args(arguments).arg("--settings=/dev/null").stdin(Stdio::null());
-    let output = command.output().unwrap();
-    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-    let text = format!("{stdout}{}", String::from_utf8_lossy(&output.stderr));
-    Output { succeeded: output.status.success(), stdout, text }
+    Output::of(
+        Command::new(binary_under_test(crate::BINARY)).args(arguments).arg("--settings=/dev/null"),
+    )
 }
 
 impl Site {
@@ -46,7 +35,7 @@ impl Site {
     #[track_caller]
     pub(super) fn command(&self, at: Side, arguments: &[&str]) -> String {
         let output = self.run(at, arguments);
-        assert!(output.succeeded, "{arguments:?}: {}{}", output.text, self.describe());
+        assert!(output.succeeded(), "{arguments:?}: {}{}", output.text(), self.describe());
         output.stdout
     }
 

@@ -19,6 +19,7 @@ use super::requests::{self, Failures, Request};
 use super::{PYTHON_ROUTE_REFRESH, ROUTE_REFRESH};
 use crate::child_guard::{ChildGuard, now_ms, poll_until, tail};
 use crate::cluster::{from_env, scratch_dir};
+use crate::command::binary_under_test;
 use crate::http;
 use crate::journal::operations::claims::rows;
 use crate::journal::operations::servers::{RELEASE_4, Servers};
@@ -81,7 +82,7 @@ impl Deployment {
             load_balancer: None,
             members: members.to_vec(),
             flags: vec!["--route-to-peer".to_owned()],
-            binary: crate::variable("BINARY").unwrap_or(crate::BINARY.into()),
+            binary: binary_under_test(crate::BINARY),
             servers,
             network,
             _disks: NAMES.iter().map(mount).collect(),
