@@ -218,8 +218,8 @@ impl App {
             tasks,
         };
         let descriptors = DescriptorMonitor::start(Arc::clone(&context), Arc::clone(&app.sessions));
-        app.tasks.spawn_boxed(descriptors.await.run());
-        app.tasks.spawn_boxed(Arc::clone(&app.requests).save_commits());
+        app.tasks.spawn_long_lived(descriptors.await.run());
+        app.tasks.spawn_long_lived(Arc::clone(&app.requests).save_commits());
         let (gate, status) = app.spawn_admin(admin, evacuator)?;
         app.spawn_reloaders();
         app.spawn_network(namesrv, due, gate, status).await?;
@@ -242,7 +242,7 @@ impl App {
         let AppContext { store, readiness, brokers, .. } = &*self.context;
         readiness.set(Latch::Recovered);
         let counted = store.clone();
-        self.tasks.spawn_boxed(async move {
+        self.tasks.spawn_long_lived(async move {
             while counted.init_due_histogram().await.is_err() {
                 tokio::time::sleep(COUNT_RETRY_DELAY).await;
             }
@@ -251,11 +251,11 @@ impl App {
         if brokers.cluster.bound().borrow().is_foreign() {
             // Check again: a data directory with no pending messages may change clusters.
             let cluster = brokers.cluster.clone();
-            self.tasks.spawn_boxed(async move { cluster.refresh().map(Ok).await });
+            self.tasks.spawn_long_lived(async move { cluster.refresh().map(Ok).await });
         }
         let context = Arc::clone(&self.context);
         let is_low = context.check_disk(false).await;
-        self.tasks.spawn_boxed(async move {
+        self.tasks.spawn_long_lived(async move {
             tokio::select! {
                 () = context.store.failed() => {}
                 () = context.watch_disk(is_low) => {}
@@ -320,7 +320,7 @@ impl App {
             Endpoints::try_start(disk.clone(), settings, offset, cluster.clone(), created)?;
         if let Some(consumers) = &self.sessions.extras.consumers {
             consumers.endpoints.get_or_init(|| endpoints.clone());
-            self.tasks.spawn_boxed(Arc::clone(consumers).resolve_hosts().map(Ok));
+            self.tasks.spawn_long_lived(Arc::clone(consumers).resolve_hosts().map(Ok));
         }
         endpoints.settled().await;
         self.spawn_dispatch(due, gate);
@@ -328,7 +328,8 @@ impl App {
         let (mut ports, senders): (Vec<_>, _) =
             namesrv.into_iter().map(|(listener, it)| ((listener, it.subscribe()), it)).unzip();
         if status.peers.is_enabled() {
-            self.tasks.spawn_boxed(peer_state::run(status, endpoints.clone(), senders).map(Ok));
+            self.tasks
+                .spawn_long_lived(peer_state::run(status, endpoints.clone(), senders).map(Ok));
         }
         let parts = facade::Parts {
             nameservers: context.brokers.nameservers.clone(),
@@ -343,7 +344,7 @@ impl App {
         };
         let handshake = context.handshake(&context.credentials.tls.clients);
         let descriptors = context.descriptors.clone();
-        self.drain_tasks.spawn_boxed(async move {
+        self.drain_tasks.spawn_long_lived(async move {
             peer_state::first_round(&mut ports).await;
             facade::run(ports, parts, handshake, descriptors).await;
             Ok(())
@@ -364,7 +365,7 @@ impl App {
             false => readiness.clear(latch),
         };
         update(&value.borrow_and_update());
-        self.tasks.spawn_boxed(async move {
+        self.tasks.spawn_long_lived(async move {
             while value.changed().await.is_ok() {
                 update(&value.borrow_and_update());
             }
@@ -375,7 +376,7 @@ impl App {
     /// Starts a listener for each new broker endpoint.
     fn spawn_sessions(&mut self, mut created: mpsc::Receiver<NewEndpoint>, host: Option<IpAddr>) {
         let sessions = Arc::clone(&self.sessions);
-        self.tasks.spawn_boxed(async move {
+        self.tasks.spawn_long_lived(async move {
             while let Some(endpoint) = created.recv().await {
                 session::listener::open(endpoint, host, &sessions);
             }
@@ -387,7 +388,7 @@ impl App {
         let context = &self.context;
         let cluster = context.brokers.cluster.clone();
         let pool = context.brokers.pool.clone();
-        self.tasks.spawn_boxed(pool.clone().follow(cluster.watch()).map(Ok));
+        self.tasks.spawn_long_lived(pool.clone().follow(cluster.watch()).map(Ok));
         let config = &context.settings.config;
         let mut lane_config = LaneConfig::new(config.park_after);
         lane_config.batches_after = lane_config.batches_after.filter(|_| config.storm_batches);
@@ -409,21 +410,21 @@ impl App {
         drop(context.services.overrides.controls.set(controls));
         let permits = context.journal.as_ref().map(|journal| journal.permits());
         let attempts = &context.services.timers.settings.attempts;
-        self.tasks.spawn_boxed(Arc::clone(attempts).run().map(Ok));
+        self.tasks.spawn_long_lived(Arc::clone(attempts).run().map(Ok));
         let disk = context.store.disk().clone();
         let (parked_lanes, save) =
             ParkedLanes::load(disk, &config.data_dir, context.clock.wall_ms());
-        self.tasks.spawn_boxed(save.map(Ok));
+        self.tasks.spawn_long_lived(save.map(Ok));
         let timers = Arc::clone(&context.services.timers);
         let expiry = Arc::new(ExpiryService::new(timers, context.metrics.expiry.clone()));
-        self.tasks.spawn_boxed(Arc::clone(&expiry).run_gauge_updates().map(Ok));
+        self.tasks.spawn_long_lived(Arc::clone(&expiry).run_gauge_updates().map(Ok));
         let (series, checker) = self.series_advancer();
-        self.tasks.spawn_boxed(checker.map(Ok));
-        self.tasks.spawn_boxed(context.store.clone().maintain_series_index().map(Ok));
+        self.tasks.spawn_long_lived(checker.map(Ok));
+        self.tasks.spawn_long_lived(context.store.clone().maintain_series_index().map(Ok));
         let dispatcher = dispatcher
             .with_services(SendChecks { expirer: expiry, series }, parked_lanes, &context.brokers)
             .with_gates(context.services.overrides.current(), gate, permits, Arc::clone(attempts));
-        self.drain_tasks.spawn_boxed(async move {
+        self.drain_tasks.spawn_long_lived(async move {
             // Refresh first: if the directory was copied, the saved brokers may belong to another
             // cluster. They are still used if no name server responds.
             drop(timeout(FIRST_REFRESH_TIMEOUT, cluster.refresh()).await);

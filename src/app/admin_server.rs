@@ -37,7 +37,7 @@ impl App {
         let (timers, peers) = (Arc::clone(&shared.timers), Arc::clone(&shared.peers));
         let renames = self.rename_detector()?;
         let missing_brokers = renames.missing_brokers();
-        self.tasks.spawn_boxed(renames.run().map(Ok));
+        self.tasks.spawn_long_lived(renames.run().map(Ok));
         let status = Arc::new(StatusService {
             timers: Arc::clone(&timers),
             overrides: Arc::clone(&shared.overrides),
@@ -60,7 +60,7 @@ impl App {
             settings: settings.clone(),
             journal: context.journal.clone(),
         });
-        self.tasks.spawn_boxed(TopicSampler(Arc::clone(&status)).run().map(Ok));
+        self.tasks.spawn_long_lived(TopicSampler(Arc::clone(&status)).run().map(Ok));
         let names = Arc::clone(self.requests.names());
         let importer = Arc::new(Importer::new(
             Arc::clone(&names),
@@ -71,9 +71,9 @@ impl App {
             context.journal.clone(),
             settings.adoption.mode == Mode::Observe,
         ));
-        self.tasks.spawn_boxed(Arc::clone(&importer).recover().map(Ok));
+        self.tasks.spawn_long_lived(Arc::clone(&importer).recover().map(Ok));
         let (evacuation, task) = evacuator.start(guard.clone());
-        self.tasks.spawn_boxed(task.map(Ok));
+        self.tasks.spawn_long_lived(task.map(Ok));
         self.final_steps.evacuation = Some(evacuation.clone());
         if peers.is_enabled() {
             self.spawn_peer_synchronization(guard.clone());
@@ -119,7 +119,7 @@ impl App {
         };
         let overrides = Arc::clone(&context.services.overrides);
         let cluster = context.brokers.cluster.clone();
-        self.tasks.spawn_boxed(async move {
+        self.tasks.spawn_long_lived(async move {
             // Peers are recognized by their brokers.
             drop(timeout(FIRST_REFRESH_TIMEOUT, cluster.refresh()).await);
             peers.synchronize(overrides, introduction, guard).map(Ok).await
@@ -132,7 +132,7 @@ impl App {
         let data_dir = &context.settings.config.data_dir;
         let files = Arc::new(SavedFiles::new(data_dir, context.store.clone(), Arc::clone(peers)));
         if peers.is_enabled() {
-            self.tasks.spawn_boxed(Arc::clone(&files).watch_copies().map(Ok));
+            self.tasks.spawn_long_lived(Arc::clone(&files).watch_copies().map(Ok));
         }
         self.final_steps.saved_files = Some(Arc::clone(&files));
         files
@@ -150,7 +150,7 @@ impl App {
             verifier: Arc::clone(&context.services.peers.verifier),
             conditions: context.services.setup_conditions.clone(),
         };
-        self.tasks.spawn_boxed(monitor.run().map(Ok));
+        self.tasks.spawn_long_lived(monitor.run().map(Ok));
     }
 
     fn spawn_reassigner(&mut self) {
@@ -163,7 +163,7 @@ impl App {
             new_topics: context.brokers.new_topics.clone(),
             owner: Transferred::owner(&self.admin.to_string(), Some(&context.services.peers.store)),
         };
-        self.tasks.spawn_boxed(reassigner.run().map(Ok));
+        self.tasks.spawn_long_lived(reassigner.run().map(Ok));
     }
 
     /// The returned gate opens when deliveries may start.
@@ -194,10 +194,11 @@ impl App {
         admin_state.handshake = context.handshake(&context.credentials.tls.admin);
         admin_state.descriptors = context.descriptors.clone();
         admin_state.api = Some(Arc::new(services));
-        self.tasks
-            .spawn_boxed(admin::serve(listener, admin_state, context.stopping.clone()).map(Ok));
+        self.tasks.spawn_long_lived(
+            admin::serve(listener, admin_state, context.stopping.clone()).map(Ok),
+        );
         if let Some(tokens) = tokens {
-            self.tasks.spawn_boxed(async move { tokens.watch().map(Ok).await });
+            self.tasks.spawn_long_lived(async move { tokens.watch().map(Ok).await });
         }
         Ok((guard.gate(), status))
     }

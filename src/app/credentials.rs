@@ -92,12 +92,12 @@ impl App {
     /// Keeps certificates, ACL files and the brokers' configurations up to date.
     pub(super) fn spawn_reloaders(&mut self) {
         let AppContext { settings, brokers, credentials, .. } = &*self.context;
-        self.tasks.spawn_boxed(credentials.tls.clone().watch_files(self.metrics.clone()));
-        self.tasks.spawn_boxed(credentials.acl.clone().watch_files());
+        self.tasks.spawn_long_lived(credentials.tls.clone().watch_files(self.metrics.clone()));
+        self.tasks.spawn_long_lived(credentials.acl.clone().watch_files());
         let new_topics = brokers.new_topics.clone();
-        self.tasks.spawn_boxed(new_topics.maintain(brokers.nameservers.clone()).map(Ok));
+        self.tasks.spawn_long_lived(new_topics.maintain(brokers.nameservers.clone()).map(Ok));
         let own_levels = settings.own_levels().map(Arc::from);
         let poll_settings = PollSettings { acl: credentials.acl.clone(), own_levels };
-        self.tasks.spawn_boxed(Arc::clone(brokers).poll(poll_settings));
+        self.tasks.spawn_long_lived(Arc::clone(brokers).poll(poll_settings));
     }
 }

@@ -43,7 +43,7 @@ pub(super) async fn name_servers(
     let own = OwnAddress { listen, advertise: config.advertise.clone() };
     let dir = &config.data_dir;
     let poller = AddressServerPoller::start(url, own, nameservers.clone(), disk, dir).await?;
-    tasks.spawn_boxed(poller.run().map(Ok));
+    tasks.spawn_long_lived(poller.run().map(Ok));
     Ok(nameservers)
 }
 

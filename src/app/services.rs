@@ -111,7 +111,7 @@ impl AppContext {
         let nameservers = self.brokers.nameservers.clone();
         let (ordered, order_refresh) =
             order::try_watch(store.disk().clone(), nameservers, OrderSettings::in_dir(data_dir))?;
-        tasks.spawn_boxed(order_refresh.map(Ok));
+        tasks.spawn_long_lived(order_refresh.map(Ok));
         let parts = session::SessionParts {
             clock: Arc::clone(&self.clock),
             policy: self.settings.config.policy.clone(),
@@ -185,7 +185,7 @@ impl AppContext {
         let (journal, task) =
             setup.start(data_dir, store, pool, Arc::clone(&self.brokers), parts)?;
         self.journal = Some(journal);
-        tasks.spawn_boxed(task);
+        tasks.spawn_long_lived(task);
         Ok(())
     }
 

@@ -47,7 +47,7 @@ use crate::config::failover::FailoverAfter;
 use crate::metrics::Metrics;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::{Due, LaneId, Lsn, Notice, OrderGate, Withdrawal};
-use crate::task::{JoinSetExt, spawn_boxed};
+use crate::task::{JoinSetExt, spawn_long_lived};
 use crate::upstream::broker_metadata::{BrokerRegistry, BrokersWithoutAcl};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
@@ -212,7 +212,7 @@ impl<S: Source> Dispatcher<S> {
     /// Delivers until [`Stage::Draining`], then waits briefly for outstanding responses. A panic in
     /// any dispatch task is returned as an error.
     pub async fn run(self) -> Result<(), DispatchError> {
-        AbortOnDropHandle::new(spawn_boxed(self.event_loop())).await.map_err(panic_error)?
+        AbortOnDropHandle::new(spawn_long_lived(self.event_loop())).await.map_err(panic_error)?
     }
 
     async fn event_loop(mut self) -> Result<(), DispatchError> {

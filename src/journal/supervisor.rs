@@ -85,14 +85,15 @@ impl Supervisor {
         let unloaded = unloaded.map(|queue| queue.lane_broker.clone()).collect();
         let Journal { roster, readiness, orphans, .. } = &*self.journal;
         let journal = self.journal();
-        self.tasks.spawn_boxed(sample(self.journal(), unloaded));
-        self.tasks.spawn_boxed(roster.clone().maintain());
-        self.tasks.spawn_boxed(Arc::clone(readiness).survey_peers());
-        self.tasks.spawn_boxed(watch_topic_routes(roster.clone()));
-        self.tasks.spawn_boxed(Arc::clone(orphans).watch_group());
-        self.tasks.spawn_boxed(Arc::clone(orphans).watch_topics(move || journal.is_starting()));
-        self.tasks.spawn_boxed(watch_files(self.journal()));
-        self.tasks.spawn_boxed(delete_unused_copies(self.journal()));
+        self.tasks.spawn_long_lived(sample(self.journal(), unloaded));
+        self.tasks.spawn_long_lived(roster.clone().maintain());
+        self.tasks.spawn_long_lived(Arc::clone(readiness).survey_peers());
+        self.tasks.spawn_long_lived(watch_topic_routes(roster.clone()));
+        self.tasks.spawn_long_lived(Arc::clone(orphans).watch_group());
+        self.tasks
+            .spawn_long_lived(Arc::clone(orphans).watch_topics(move || journal.is_starting()));
+        self.tasks.spawn_long_lived(watch_files(self.journal()));
+        self.tasks.spawn_long_lived(delete_unused_copies(self.journal()));
         let mut next_metrics = Duration::ZERO;
         loop {
             self.journal.context.fence.check();
@@ -132,7 +133,7 @@ impl Supervisor {
                 let queues = Arc::clone(&self.journal.queues);
                 queue.outbox.lock().set_recovered_end(log_end.0);
                 let worker = Worker::start(Arc::clone(context), queues, queue, state, log_end.0);
-                self.tasks.spawn_boxed(async { worker.await.run().await });
+                self.tasks.spawn_long_lived(async { worker.await.run().await });
             }
         }
     }

@@ -31,7 +31,7 @@ use crate::config::broker_map::BrokerMap;
 use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::remoting::route::{AddressMapper, BrokerId};
-use crate::task::spawn_boxed;
+use crate::task::spawn_long_lived;
 use crate::upstream::cluster::Cluster;
 
 /// A port pair is freed after this long without a route or a connection.
@@ -199,7 +199,7 @@ impl Endpoints {
             cluster: cluster.watch(),
             created,
         };
-        let task = AbortOnDropHandle::new(spawn_boxed(task.run(receiver)));
+        let task = AbortOnDropHandle::new(spawn_long_lived(task.run(receiver)));
         Self { bound, advertise, cluster, requests, _task: Arc::new(task) }
     }
 

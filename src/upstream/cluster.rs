@@ -31,7 +31,7 @@ use super::nameservers::NameServers;
 use crate::disk::Disk;
 use crate::disk::state_file::LoadError;
 use crate::remoting::route::BrokerId;
-use crate::task::spawn_boxed;
+use crate::task::spawn_long_lived;
 
 /// Settings for polling and persisting the broker table.
 #[derive(Debug, Clone)]
@@ -131,7 +131,7 @@ impl Cluster {
     ) -> Self {
         let (refresh_tx, refresh_rx) = mpsc::channel(16);
         let (reachable, binding) = (state.reachable.subscribe(), state.binding.subscribe());
-        let task = AbortOnDropHandle::new(spawn_boxed(task(refresh_rx)));
+        let task = AbortOnDropHandle::new(spawn_long_lived(task(refresh_rx)));
         Self { state, reachable, binding, refresh_tx, _task: Arc::new(task) }
     }
 

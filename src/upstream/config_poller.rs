@@ -46,7 +46,7 @@ impl BrokerRegistry {
     pub(crate) async fn poll(self: Arc<Self>, settings: PollSettings) -> anyhow::Result<()> {
         let (mut topology, mut without_acl) = (self.cluster.watch(), self.without_acl.subscribe());
         let (mut polled, mut pollers) = (BTreeSet::new(), JoinSet::new());
-        pollers.spawn_boxed(self.levels_in_effect.keep_saved());
+        pollers.spawn_long_lived(self.levels_in_effect.keep_saved());
         loop {
             let brokers: Vec<_> = topology.borrow_and_update().keys().cloned().collect();
             for master in brokers.into_iter().filter(|it| it.id == 0 && polled.insert(it.clone())) {
@@ -57,7 +57,7 @@ impl BrokerRegistry {
                     master,
                     settings: settings.clone(),
                 };
-                pollers.spawn_boxed(poller.run());
+                pollers.spawn_long_lived(poller.run());
             }
             tokio::select! {
                 _ = topology.changed() => {}

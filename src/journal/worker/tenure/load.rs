@@ -18,7 +18,7 @@ use crate::journal::view::QueueView;
 use crate::journal::worker::{Link, QueueContext};
 use crate::overrides::Overrides;
 use crate::sync::Mutex;
-use crate::task::spawn_boxed;
+use crate::task::spawn_long_lived;
 
 /// What a claim adds to the store.
 pub(super) struct LoadSource {
@@ -147,7 +147,7 @@ pub(super) fn start_load(link: &Link, source: LoadSource, previous: Option<&Entr
         base_ms,
         precedence: Mutex::new(precedence),
     };
-    let task = spawn_boxed(async move {
+    let task = spawn_long_lived(async move {
         let result = loader.run(overrides, requests).await;
         loader.queue.wakeup.notify_one();
         result
