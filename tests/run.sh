@@ -8,7 +8,7 @@ for part in report cache install jars go clients processes released; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"
 done
-for part in prepare groups selection; do
+for part in prepare groups selection stress; do
     # shellcheck source=/dev/null
     source "$ROOT/tests/scripts/lib/$part.sh"
 done
@@ -27,6 +27,7 @@ For each change (CI runs the first three):
                        the main paths with the timeouts of a release build.
   lint          2 min  Format, clippy, shellcheck, ESLint, ruff, the manual's links, and the library's
                        compatibility with the last release. "lint --write" also formats the console.
+  stress [FILTER]      Provokes races in these tests. Run it for those that you change. Has its own --help.
   --test NAME, --lib   Runs cargo test with these arguments: --test combination journal::
 
 Every night:
@@ -57,6 +58,10 @@ TEXT
 run_default() {
     prepare_main_paths
     build_tests --lib --bins --test suite --test allocations --test crash --test interop
+    run_default_groups
+}
+
+run_default_groups() {
     start_group unit memory --lib --bins -- --test-threads 3 "${EXTENDED_UNIT[@]/#/--skip=}"
     start_group suite memory --test suite -- --test-threads 6 "${SLOW_SUITE[@]/#/--skip=}" "${EXTENDED_SUITE[@]/#/--skip=}"
     start_group crash memory --test allocations --test crash -- --test-threads 1
@@ -71,6 +76,10 @@ run_rest() {
     ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN=1 start_group real-timeouts memory --test interop -- --test-threads 1 \
         "${REAL_TIMEOUTS[@]}"
     await_groups
+    run_remaining_groups
+}
+
+run_remaining_groups() {
     start_group interop disk --test interop -- --test-threads 2 \
         "${MAIN_PATHS[@]/#/--skip=}" "${EXTENDED_INTEROP[@]/#/--skip=}"
     start_group combination memory --test combination -- --test-threads 7 \
@@ -139,6 +148,7 @@ main() {
         -h | --help) usage && exit ;;
         aarch64 | conformance | examples | fuzz | kubernetes | lint | portable | soak | vm | walkthrough) exec "$ROOT/tests/scripts/$suite.sh" "${@:2}" ;;
         --all | --rest | clients | extended | interop | openapi) (($# == 1)) || usage_error "$suite takes no arguments" ;;
+        stress) [[ ${2:-} != @(-h|--help) ]] || { stress_usage && exit; } ;;
         '' | alerts | operations | -*) ;;
         *) usage_error "there is no suite $suite" ;;
     esac
@@ -160,6 +170,7 @@ main() {
             tests/scripts/lint.sh || record_failure lint
             report_totals
             ;;
+        stress) run_stress "${@:2}" ;;
         clients) run_clients ;;
         interop) run_interop ;;
         openapi) export_jars openapi; cargo_test --test interop -- --ignored generated_client ;;

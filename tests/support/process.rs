@@ -99,6 +99,7 @@ impl Settings {
             }
         }
         command.env_remove("RUST_LOG").stdin(Stdio::null());
+        command.envs(crate::seed::next_delay_seed());
         command.envs(self.env.clone());
         command.args(["serve", "--namesrv", &self.upstream, "--listen", &self.listen]);
         command.args(["--admin", &self.admin, "--broker-ports", &self.broker_ports]);

@@ -2,13 +2,15 @@
 # Runs groups of tests side by side, shows their progress, and adds up their results.
 # Needs report.sh, cache.sh and processes.sh.
 
-readonly GROUP_LOGS=$CACHE/logs/tests
+GROUP_LOGS=$CACHE/logs/tests
+# If set, a group runs only the tests for which "GROUP TEST" matches this regular expression.
+TEST_FILTER=''
 readonly PROGRESS_SECONDS=15
 # A group that prints nothing for this long has a test that hangs.
 readonly MAX_SILENT_MINUTES=10
 # The process id of each running group, by name.
 declare -A RUNNING_GROUPS=()
-STARTED_GROUPS=()
+STARTED_LOGS=()
 # Groups and other steps that have ended with an error.
 FAILED_STEPS=()
 
@@ -25,6 +27,11 @@ build_tests() {
 start_group() {
     local name=$1 medium=$2 files parent=${TMPDIR:-/tmp} free_kib
     shift 2
+    if [[ -n $TEST_FILTER ]]; then
+        filter_tests "$name" "$@"
+        ((${#FILTERED_ARGUMENTS[@]} > 0)) || return 0
+        set -- "${FILTERED_ARGUMENTS[@]}"
+    fi
     free_kib=$(df --output=avail /dev/shm 2>/dev/null | tail -n 1) || free_kib=0
     [[ $medium == disk ]] || ((free_kib < 8 << 20)) || parent=/dev/shm
     TMPDIR=$parent scratch_dir files
@@ -41,7 +48,24 @@ start_group() {
         >"$GROUP_LOGS/$name.log" 2>&1 </dev/null &
     set +m
     RUNNING_GROUPS[$name]=$!
-    STARTED_GROUPS+=("$name")
+    STARTED_LOGS+=("$GROUP_LOGS/$name.log")
+}
+
+# filter_tests GROUP ARGUMENT...: sets FILTERED_ARGUMENTS to arguments that run only the matching tests, if any.
+filter_tests() {
+    local group=$1 listed
+    local -a tests
+    shift
+    listed=$(unclaimed cargo test --quiet --locked "$@" --list) || fail "cannot list the tests of $group"
+    mapfile -t tests < <(sed -n "s/^\(.*\): test$/$group \1/p" <<<"$listed" | grep -E -- "$TEST_FILTER" | cut -d ' ' -f 2)
+    FILTERED_ARGUMENTS=()
+    ((${#tests[@]} > 0)) || return 0
+    # Keep the targets and the number of threads, which precede the group's own filters.
+    while [[ $1 != --test-threads ]]; do
+        FILTERED_ARGUMENTS+=("$1")
+        shift
+    done
+    FILTERED_ARGUMENTS+=("$1" "$2" --exact "${tests[@]}")
 }
 
 stop_groups() {
@@ -111,19 +135,19 @@ print_progress() {
     printf '\n'
 }
 
-# Prints the slowest tests, and the totals as the last line. Fails if anything has failed.
 report_totals() {
-    local name passed failed
-    local -a logs=()
-    for name in "${STARTED_GROUPS[@]}"; do
-        logs+=("$GROUP_LOGS/$name.log")
-    done
     say "The slowest tests, in seconds, while sharing the machine:"
-    sed -nE 's/^test (\S+) .*<([0-9]+)\.[0-9]+s>$/\2 \1/p' "${logs[@]}" | sort -rn |
+    sed -nE 's/^test (\S+) .*<([0-9]+)\.[0-9]+s>$/\2 \1/p' "${STARTED_LOGS[@]}" | sort -rn |
         awk 'NR <= 10 { printf "    %4d %s\n", $1, $2 }'
+    report_result
+}
+
+# Prints the totals as the last line. Fails if anything has failed.
+report_result() {
+    local passed failed
     say "Took $((SECONDS / 60)) min $((SECONDS % 60)) s"
     ((${#FAILED_STEPS[@]} == 0)) || say "Failed: ${FAILED_STEPS[*]}"
-    read -r passed failed < <(awk '/^test result:/ { p += $4; f += $6 } END { print p + 0, f + 0 }' "${logs[@]}")
+    read -r passed failed < <(awk '/^test result:/ { p += $4; f += $6 } END { print p + 0, f + 0 }' "${STARTED_LOGS[@]}")
     # A lint, or a test binary that crashes, reports no failed test.
     ((failed > 0)) || failed=${#FAILED_STEPS[@]}
     printf '%d passed, %d failed\n' "$passed" "$failed"
