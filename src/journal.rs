@@ -50,6 +50,7 @@ mod superseded;
 mod supervisor;
 mod tail;
 mod topic_routes;
+mod unfinished;
 mod unreachable_queues;
 mod unused_check;
 mod view;

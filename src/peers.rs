@@ -17,6 +17,7 @@ mod responses;
 mod scope;
 mod survey;
 mod sync;
+mod sync_schedule;
 mod verifier;
 
 use std::collections::BTreeMap;
@@ -42,6 +43,7 @@ pub(crate) use self::responses::{LOCAL, Responses};
 use self::scope::ScopeSource;
 pub(crate) use self::scope::{Extent, MissCheck, ScopeSnapshot};
 pub(crate) use self::survey::PeerSurvey;
+use self::sync_schedule::SyncSchedule;
 pub(crate) use self::verifier::PeerVerifier;
 #[cfg(test)]
 pub(crate) use self::{members::Member, owners::Owners};
@@ -83,6 +85,7 @@ pub(crate) struct Peers {
     suspects: DashMap<SocketAddr, Option<WrongServer>>,
     /// Why each peer gave no valid response in the last synchronization.
     failures: Mutex<BTreeMap<String, String>>,
+    sync_schedule: SyncSchedule,
     token: TokenSource,
     /// The source of the journal scope, and whether this proxy has `--standby-for`.
     journal: OnceLock<(ScopeSource, bool)>,
@@ -129,6 +132,7 @@ impl Peers {
             members,
             suspects: DashMap::new(),
             failures: Mutex::default(),
+            sync_schedule: SyncSchedule::new(),
             token,
             journal: OnceLock::new(),
             last_scopes: ArcSwap::default(),

@@ -59,6 +59,7 @@ mod set_aside;
 mod thread;
 mod topic_counts;
 mod totals;
+mod unfinished;
 mod withdrawn;
 mod writer;
 

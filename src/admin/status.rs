@@ -9,6 +9,7 @@ pub(super) mod health;
 mod listing;
 mod missing_brokers;
 mod send_conditions;
+mod unfinished;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use self::health::HealthHistory;
+pub(crate) use self::unfinished::WorkSource;
 use super::activity::ActivityLog;
 use super::readiness::Readiness;
 use crate::api::journal::JournalQueue;
@@ -81,6 +83,7 @@ pub(crate) struct StatusService {
     pub(crate) stopping: Stopping,
     pub(crate) settings: Settings,
     pub(crate) journal: Option<Arc<Journal>>,
+    pub(crate) work_sources: Vec<WorkSource>,
 }
 
 impl StatusService {
@@ -161,7 +164,9 @@ impl StatusService {
 
     /// The caller fills in the summary.
     pub(super) async fn status(&self) -> Result<Status, LookupError> {
-        Ok(self.status_of(&self.overview().await?))
+        // First, so that the other fields show the results of all work that is not listed.
+        let unfinished = Some(self.unfinished().await);
+        Ok(Status { unfinished, ..self.status_of(&self.overview().await?) })
     }
 
     pub(super) fn status_of(&self, overview: &Overview) -> Status {

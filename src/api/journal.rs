@@ -87,6 +87,9 @@ pub(crate) struct JournalQueue {
     /// For an owner, the age of the oldest change that is not journaled. For a standby, how long
     /// ago the queue ended at the position that it has reached; null until it has first caught up.
     pub(crate) lag_ms: Option<u64>,
+    /// The offset of the last entry that this proxy has written, or has applied to its copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) applied_offset: Option<u64>,
     /// Pending messages in this proxy's store. They are counted every 1 to 60 s.
     pub(crate) messages: u64,
     /// Those that the journal lacks, or that the broker has not confirmed with code 0.

@@ -4,6 +4,7 @@ mod codes;
 mod compat;
 mod conditions;
 mod summary;
+mod unfinished;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
@@ -13,6 +14,7 @@ use utoipa::{IntoParams, ToSchema};
 
 pub(crate) use self::codes::{ConditionCode, Severity};
 pub(crate) use self::conditions::{Condition, ConditionParams, consolidate};
+pub(crate) use self::unfinished::{Unfinished, Work};
 use super::journal::JournalQueue;
 use super::{Merge, combine, is_default};
 
@@ -90,6 +92,8 @@ pub(crate) struct Status {
     /// Everything that is wrong: causes before their effects, and then by severity. At most 50 for
     /// each code and proxy. Earlier releases do not have this field.
     pub(crate) conditions: Option<Vec<Condition>>,
+    /// The background work that is running or blocked. Releases up to 0.5.0 do not have this field.
+    pub(crate) unfinished: Option<Vec<Unfinished>>,
     pub(crate) causes: Vec<Cause>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) warnings: BTreeSet<String>,
@@ -164,6 +168,7 @@ impl Merge for Status {
         let conditions = self.conditions.get_or_insert_default();
         conditions.extend(other.conditions.into_iter().flatten());
         consolidate(conditions);
+        self.unfinished.get_or_insert_default().extend(other.unfinished.into_iter().flatten());
         self.causes.extend(other.causes);
         self.warnings.extend(other.warnings);
         self.name_servers.extend(other.name_servers);
@@ -177,6 +182,7 @@ impl Merge for Status {
             condition.proxies = vec![proxy.to_owned()];
         }
         self.conditions = Some(conditions);
+        self.unfinished.iter_mut().flatten().for_each(|it| it.proxy = Some(proxy.to_owned()));
         self.causes.iter_mut().for_each(|cause| cause.proxy = Some(proxy.to_owned()));
         self.journals.iter_mut().for_each(|it| it.proxy = Some(proxy.to_owned()));
     }

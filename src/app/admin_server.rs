@@ -13,10 +13,11 @@ use crate::admin;
 use crate::admin::audit_log::AuditLogger;
 use crate::admin::auth::{AccessPolicy, AuthState};
 use crate::admin::handlers::AdminServices;
-use crate::admin::status::StatusService;
+use crate::admin::status::{StatusService, WorkSource};
 use crate::admin::topic_sampler::TopicSampler;
 use crate::api::changes::Transferred;
 use crate::api::peers::Introduction;
+use crate::api::status::{Unfinished, Work};
 use crate::config::adoption::Mode;
 use crate::disk::state_file::LoadError;
 use crate::dispatch::renames::{RenameDetector, RenameParts};
@@ -38,6 +39,8 @@ impl App {
         let renames = self.rename_detector()?;
         let missing_brokers = renames.missing_brokers();
         self.tasks.spawn_long_lived(renames.run().map(Ok));
+        let names = Arc::clone(self.requests.names());
+        let importer = self.start_importer();
         let status = Arc::new(StatusService {
             timers: Arc::clone(&timers),
             overrides: Arc::clone(&shared.overrides),
@@ -59,19 +62,9 @@ impl App {
             stopping: context.stopping.clone(),
             settings: settings.clone(),
             journal: context.journal.clone(),
+            work_sources: self.work_sources(&importer, guard.gate()),
         });
         self.tasks.spawn_long_lived(TopicSampler(Arc::clone(&status)).run().map(Ok));
-        let names = Arc::clone(self.requests.names());
-        let importer = Arc::new(Importer::new(
-            Arc::clone(&names),
-            Arc::clone(&shared.handoff_files),
-            Arc::clone(&context.brokers),
-            Arc::clone(&shared.overrides),
-            Arc::clone(&peers),
-            context.journal.clone(),
-            settings.adoption.mode == Mode::Observe,
-        ));
-        self.tasks.spawn_long_lived(Arc::clone(&importer).recover().map(Ok));
         let (evacuation, task) = evacuator.start(guard.clone());
         self.tasks.spawn_long_lived(task.map(Ok));
         self.final_steps.evacuation = Some(evacuation.clone());
@@ -93,6 +86,41 @@ impl App {
             peers,
             auth: AuthState { access, audit },
         })
+    }
+
+    fn start_importer(&mut self) -> Arc<Importer> {
+        let context = &self.context;
+        let importer = Arc::new(Importer::new(
+            Arc::clone(self.requests.names()),
+            Arc::clone(&context.services.handoff_files),
+            Arc::clone(&context.brokers),
+            Arc::clone(&context.services.overrides),
+            Arc::clone(&context.services.peers),
+            context.journal.clone(),
+            context.settings.adoption.mode == Mode::Observe,
+        ));
+        self.tasks.spawn_long_lived(Arc::clone(&importer).recover().map(Ok));
+        importer
+    }
+
+    fn work_sources(&self, importer: &Arc<Importer>, gate: StartupGate) -> Vec<WorkSource> {
+        let importer = Arc::clone(importer);
+        let requests = Arc::clone(&self.requests);
+        let overrides = Arc::clone(&self.context.services.overrides);
+        let timers = Arc::clone(&self.context.services.timers);
+        let deliveries = move || {
+            if !gate.is_closed() {
+                return None;
+            }
+            let doubt = timers.in_doubt.load().as_ref().map(|it| it.cause.clone());
+            let save_error = overrides.save_error().map(|it| it.to_string());
+            Some(Unfinished::new(Work::Deliveries).blocked_by(save_error.or(doubt)))
+        };
+        vec![
+            Box::new(move || importer.unfinished()),
+            Box::new(move || requests.unfinished_commits()),
+            Box::new(deliveries),
+        ]
     }
 
     fn rename_detector(&self) -> Result<RenameDetector, LoadError> {

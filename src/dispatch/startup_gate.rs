@@ -17,7 +17,7 @@ impl StartupGuard {
 }
 
 impl StartupGate {
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.0.strong_count() > 0
     }
 }

@@ -61,6 +61,7 @@ impl<'a> QueueReport<'a> {
             owner: state.last_entry.owner.clone().filter(|_| !state.is_unused && !is_retired),
             replication: facts.map(|facts| facts.replication),
             lag_ms: self.lag().map(|lag| lag.as_millis().try_into().unwrap_or(u64::MAX)),
+            applied_offset: diagnostics.applied_offset,
             messages: totals.messages,
             unprotected: if is_retired { 0 } else { totals.selected },
             copies: queue.copies.load().as_ref().map_or(0, |copies| copies.len()),
@@ -232,7 +233,7 @@ impl<'a> QueueReport<'a> {
 }
 
 /// `None` if the wait needs no remedy, or if the queue's problem already includes one.
-fn explain_readiness_wait(queue: &Queue, wait: CopiesWait) -> Option<String> {
+pub(super) fn explain_readiness_wait(queue: &Queue, wait: CopiesWait) -> Option<String> {
     let Queue { journal, broker, .. } = queue;
     match wait {
         CopiesWait::Reading | CopiesWait::Rejected => None,
@@ -272,7 +273,7 @@ fn of_queue(code: ConditionCode, queue: &Queue) -> Condition {
     code.about(ConditionParams::of_queue(&queue.journal, &queue.broker))
 }
 
-fn explain_missing(queue: &Queue) -> String {
+pub(super) fn explain_missing(queue: &Queue) -> String {
     format!(
         "its messages are not recovered here: start the broker, or redirect it if it was renamed. \
          If it is lost for good and no proxy owns them, run `{}`, which sets the standbys' copies \

@@ -177,6 +177,15 @@ impl Outbox {
         self.changes.is_empty()
     }
 
+    /// The number of the latest change.
+    pub(super) fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
+    pub(super) fn has_changes_up_to(&self, number: u64) -> bool {
+        self.changes.front().is_some_and(|it| it.number <= number)
+    }
+
     /// The messages whose changes are not in the queue yet.
     pub(super) fn changed_ids(&self) -> Vec<TimerId> {
         self.changes.iter().flat_map(|change| &change.keys).map(|key| key.id).collect()

@@ -89,7 +89,7 @@ impl Readiness {
         !self.roster.context.host.has_been_ready && !self.has_started()
     }
 
-    fn awaits_survey(&self) -> bool {
+    pub(super) fn awaits_survey(&self) -> bool {
         self.is_new()
             && self.roster.context.parts.peers.is_enabled()
             && self.peer_responses.lock().is_none()

@@ -127,6 +127,15 @@ impl Roster {
         }
     }
 
+    /// Whether [`Self::maintain`] has nothing to list.
+    pub(super) fn is_current(&self) -> bool {
+        let parts = &self.context.parts;
+        let known = parts.overrides.snapshot();
+        let is_member = known.membership(&self.context.settings.name) == Some(Membership::Member);
+        let is_stopping = parts.stopping.stage() > Stage::Running;
+        (is_member || is_stopping) && self.unlisted_queues(&known).is_empty()
+    }
+
     fn unlisted_queues(&self, overrides: &Overrides) -> Vec<Arc<Queue>> {
         let mut queues = self.queues.all();
         queues.retain(|queue| {

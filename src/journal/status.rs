@@ -10,7 +10,7 @@ use crate::api::journal::{JournalQueue, Replication, Role};
 use crate::api::status::{Condition, ConditionCode, ConditionParams};
 
 const UNKNOWN_BROKER: &str = "*";
-const NOT_READ: &str = "no broker has a master, so the journal has not been read";
+pub(super) const NOT_READ: &str = "no broker has a master, so the journal has not been read";
 
 impl Journal {
     pub(crate) fn describe(&self) -> Vec<JournalQueue> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::Method;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::addresses::{LOAD_BALANCED_PROBLEM, parse_label};
 use super::compat::OutdatedPeers;
@@ -17,7 +17,7 @@ use super::resolution::Resolution;
 use super::{FanOut, Peers};
 use crate::api::client::Request;
 use crate::api::peers::Introduction;
-use crate::api::status::{Condition, ConditionCode, ConditionParams};
+use crate::api::status::{Condition, ConditionCode, ConditionParams, Unfinished, Work};
 use crate::api::{Merged, path};
 use crate::clock::since_boot;
 use crate::dispatch::override_store::OverrideStore;
@@ -25,7 +25,6 @@ use crate::dispatch::startup_gate::StartupGuard;
 use crate::net::dns;
 use crate::overrides::Overrides;
 
-const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 /// How often each address is sampled in the first round. Later rounds take one sample.
 const FIRST_SAMPLES: usize = 12;
 /// Short, because a silent peer must not delay the round. The next round samples again.
@@ -47,6 +46,7 @@ impl Peers {
         let mut outdated = OutdatedPeers::new();
         let mut moves = MoveDetector::default();
         loop {
+            let served = self.sync_schedule.begin();
             let resolution = Resolution::of(&self.names, dns::REFRESH_WAIT).await;
             let mut fan_out = self.fan_out();
             let ((others, mut errors), (), ()) = tokio::join!(
@@ -83,8 +83,13 @@ impl Peers {
                 last_push = (accepted.count() >= state.1.len()).then_some(state);
             }
             self.connections.close_expired();
-            sleep(SYNC_INTERVAL).await;
+            self.sync_schedule.finish_and_wait(served).await;
         }
+    }
+
+    /// Starts a synchronization at once, unless this process of a peer is already known.
+    pub(crate) fn synchronize_with(&self, process: &str) {
+        self.sync_schedule.on_introduction(process);
     }
 
     /// An entry of `unanswered` with its cause, which is empty for a peer that is silent or stopped.
@@ -159,6 +164,19 @@ impl Peers {
             ConditionCode::PeerUnreachable.about(params).with_detail(cause)
         };
         self.failures.lock().iter().map(condition).collect()
+    }
+
+    /// The synchronization that a start has made necessary, or else the peers that the last one has
+    /// not reached.
+    pub(crate) fn unfinished(&self) -> Vec<Unfinished> {
+        if self.is_enabled() && self.sync_schedule.is_requested() {
+            return vec![Unfinished::new(Work::PeerSync)];
+        }
+        let blocked = |(peer, cause): (&String, &String)| {
+            let cause = if cause.is_empty() { "it does not respond" } else { cause };
+            Unfinished::new(Work::PeerSync).about(peer).blocked_by(Some(cause.to_owned()))
+        };
+        self.failures.lock().iter().map(blocked).collect()
     }
 
     fn log_sync_error(&self, cause: &str) {

@@ -48,6 +48,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+use tokio::sync::SetOnce;
+
 pub(super) use self::cancel_files::{CancelBlocks, CancelFile, CancelHorizon, DAMAGED_CANCEL_FILE};
 use self::catalog::{Catalog, CheckpointDelta};
 pub(super) use self::checkpoint::{Checkpoint, FileState, unreferenced_files};
@@ -230,7 +232,7 @@ impl Far {
 
     /// Runs the far thread. After a failure that is not temporary the store rejects new holds, but
     /// messages in slot files are still delivered.
-    pub(super) fn run(mut self) {
+    pub(super) fn run(mut self, first_job: &SetOnce<()>) {
         enable_yielding();
         let _wait = wait_for_descriptors(&self.ctx.queue);
         loop {
@@ -245,6 +247,8 @@ impl Far {
             self.catalog.ownership.purged.expire(now);
             let outcome = self.run_next_job(now, status);
             self.finish_job(outcome);
+            // It fails after every later job.
+            let _set = first_job.set(());
             if self.failed || self.ctx.queue.poisoned().is_some() {
                 continue;
             }

@@ -40,6 +40,7 @@ use super::topic_counts::DueHistogram;
 use super::withdrawn::WithdrawnSet;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
+use crate::sync::Mutex;
 use crate::task::spawn_blocking;
 
 /// Limits the memory and scan size of a listing that encounters many unreadable records.
@@ -80,11 +81,15 @@ pub(super) struct Inner {
     pub(super) at_start: Arc<StateAtStart>,
 }
 
-/// The state left by earlier processes. Recovery sets each field once.
+/// The state left by earlier processes, and how far this one has processed it.
 #[derive(Default)]
 pub(super) struct StateAtStart {
     pub(super) log_end: SetOnce<Lsn>,
     pub(super) near_ms: SetOnce<EpochMs>,
+    /// Set when the far thread's first job has ended, even with an error.
+    pub(super) first_far_job: SetOnce<()>,
+    /// Why the last attempt to count the messages could not read them.
+    pub(super) count_error: Mutex<Option<String>>,
 }
 
 impl Drop for Inner {

@@ -324,7 +324,8 @@ impl Engine {
         let source = self.finder.files.clone();
         spawn("store-ahead", move || source.read_ahead(&prefetch_rx))?;
         spawn("store-wheel", move || timer.run(&*clock, &due, &prefetch_tx))?;
-        let mut threads = vec![spawn("store-far", move || far.run())?];
+        let at_start = Arc::clone(&self.at_start);
+        let mut threads = vec![spawn("store-far", move || far.run(&at_start.first_far_job))?];
         threads.push(spawn("store-loader", move || loader.run())?);
         threads.extend(self.start_background(scrub_stopped)?);
         Ok((writer, threads))

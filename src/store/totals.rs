@@ -32,7 +32,11 @@ impl Store {
             counts.by_topic.add_baseline(&histogram);
             Ok(())
         };
-        self.shared.finder.run_scan(count).await
+        let result = self.shared.finder.run_scan(count).await;
+        if let Err(err @ LookupError::Io(_)) = &result {
+            *self.shared.at_start.count_error.lock() = Some(err.to_string());
+        }
+        result
     }
 
     /// Returns each lane's pending count and its earliest and latest due time. Consistency and cost

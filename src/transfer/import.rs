@@ -18,6 +18,7 @@ use super::import_source::ImportSource;
 use super::known_outcome::{self, Known};
 use super::lines::MAX_IMPORT_LINES;
 use super::peer_check::PeerCheck;
+use crate::api::status::{Unfinished, Work};
 use crate::api::transfer::{ImportOutcome, ImportResult};
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
@@ -108,6 +109,16 @@ impl Importer {
             result = result.and(self.settled_receipt(source).await.map(drop));
         }
         result
+    }
+
+    /// `None` once [`Self::recover`] has succeeded.
+    pub(crate) fn unfinished(&self) -> Option<Unfinished> {
+        let work = Unfinished::new(Work::Handoffs);
+        match &*self.recovery.borrow() {
+            None => Some(work),
+            Some(Err(cause)) => Some(work.blocked_by(Some(cause.clone()))),
+            Some(Ok(())) => None,
+        }
     }
 
     /// Waits for [`Self::recover`], and fails unless it succeeded. Until then, a missing cancel

@@ -24,6 +24,8 @@ use super::pool::Pool;
 use super::reachability::Reachability;
 use super::signature_probe::VerifiedSenders;
 use super::topic_probe::{TopicCache, TopicProber};
+use crate::api::status::{Unfinished, Work};
+use crate::clock::since_boot;
 use crate::config::format_levels;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
@@ -173,6 +175,19 @@ impl BrokerRegistry {
             masters.insert(name, health);
         }
         masters
+    }
+
+    /// The masters whose configuration has not been read on the current connection.
+    pub(crate) fn unfinished(&self) -> Vec<Unfinished> {
+        let mut all = Vec::new();
+        for (name, cluster) in self.cluster.master_clusters() {
+            let metadata = self.get(&BrokerId { cluster, name: name.clone(), id: 0 });
+            if !metadata.config.peek().is_complete() {
+                let cause = metadata.reachability.lock().config_problem(since_boot());
+                all.push(Unfinished::new(Work::BrokerConfig).about(name).blocked_by(cause));
+            }
+        }
+        all
     }
 
     /// Whether a master, even one that is no longer listed, has accepted a connection.

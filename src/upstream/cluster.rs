@@ -144,6 +144,11 @@ impl Cluster {
         self.reachable.clone()
     }
 
+    /// Whether the first poll has updated the table, or has failed.
+    pub(crate) fn has_polled(&self) -> bool {
+        self.state.has_polled.load(Ordering::Acquire)
+    }
+
     /// Whether the name server in use last listed no broker, or none of the known masters. After a
     /// restart it knows no topic until a master has registered again (30 s).
     pub(crate) fn is_blank(&self) -> bool {

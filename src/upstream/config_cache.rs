@@ -35,7 +35,7 @@ impl ConfigState {
         }
     }
 
-    fn is_complete(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         matches!(self, Self::Current(config) if config.account != AccountStatus::Unknown)
     }
 }

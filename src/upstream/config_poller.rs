@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -125,7 +126,10 @@ impl ConfigPoller {
             let mut attempts = FuturesUnordered::new();
             let mut is_retry = false;
             let account = loop {
-                attempts.push(self.read_config(client, address, is_retry));
+                let attempt = self.read_config(client, address, is_retry).inspect(|account| {
+                    self.broker.reachability.lock().on_config_read(account.is_some());
+                });
+                attempts.push(attempt);
                 is_retry = true;
                 let mut results = attempts.by_ref().filter_map(std::future::ready);
                 tokio::select! {

@@ -13,6 +13,8 @@ pub(crate) struct Reachability {
     connect_error: Option<String>,
     /// When the first request since the last response was made.
     silent_since: Option<Duration>,
+    /// The last attempt to read the configuration has ended without it.
+    has_failed_read: bool,
 }
 
 impl Reachability {
@@ -20,6 +22,7 @@ impl Reachability {
         self.has_connected = false;
         self.connect_error = None;
         self.silent_since = None;
+        self.has_failed_read = false;
     }
 
     pub(super) fn on_connect(&mut self, error: Option<&UpstreamError>) {
@@ -40,6 +43,18 @@ impl Reachability {
         let is_silent = self.silent_since.is_some_and(|since| now >= since + SILENCE_LIMIT);
         let silence = || is_silent.then(|| "it does not respond to requests".to_owned());
         self.connect_error.clone().or_else(silence)
+    }
+
+    pub(super) fn on_config_read(&mut self, is_complete: bool) {
+        self.has_failed_read = !is_complete;
+    }
+
+    /// Why the configuration cannot be read at the moment.
+    pub(super) fn config_problem(&self, now: Duration) -> Option<String> {
+        match self.problem(now) {
+            None if self.has_failed_read => Some("it does not return its configuration".to_owned()),
+            problem => problem,
+        }
     }
 
     pub(super) fn has_ever_connected(&self) -> bool {

@@ -99,8 +99,10 @@ pub(crate) async fn introduce(
     }
     u64::from_str_radix(&introduction.store, 16).map_err(|err| Problem::of("store", err))?;
     parse_advertise(&introduction.host).map_err(|err| Problem::of("host", err))?;
+    let process = introduction.process.clone();
     let accepted = api.peers.accept_introduction(introduction, address).await;
     accepted.map_err(|err| Problem::forbidden(format!("{address}: {err}")))?;
+    api.peers.synchronize_with(&process);
     Ok(Json(PeerState::clone(&api.peers.own_state.load())))
 }
 

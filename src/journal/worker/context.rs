@@ -96,6 +96,12 @@ impl QueueContext {
         self.queue.state.update_standby(|it| it.caught_up_at = Some(caught_up_at));
     }
 
+    /// An owner calls it before it confirms the entry's changes, and a standby after it has
+    /// reported the entry's effects. A standby at its owner's offset is then known to be current.
+    pub(super) fn report_applied(&self, view: &QueueView) {
+        self.queue.diagnostics.lock().applied_offset = view.last.as_ref().map(|it| it.offset);
+    }
+
     /// Stops requests from searching the copies.
     pub(super) fn release_copies(&self) {
         self.queue.state.update_standby(|it| it.caught_up_at = None);

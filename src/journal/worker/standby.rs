@@ -102,6 +102,7 @@ impl Standby {
             };
             link.ctx.extend_fence(started);
             if !is_last {
+                link.ctx.report_applied(&cursor.view);
                 continue;
             }
             cursor.has_caught_up = true;
@@ -138,6 +139,7 @@ impl Standby {
                 let conflict = self.name_conflict(&link.ctx, cursor, watch.is_alive);
                 link.ctx.set_problem(conflict.or(watch.refusal.clone()));
             }
+            link.ctx.report_applied(&cursor.view);
             let is_running = link.ctx.journal.parts.stopping.stage() == Stage::Running;
             let wants_handback = obstacle.is_none() && is_owned_by_standby(&link.ctx, &cursor.view);
             if is_running && may_claim {

@@ -23,6 +23,7 @@ pub(super) struct PublishedState {
     pub(super) binding: watch::Sender<ClusterBinding>,
     pub(super) reachable: watch::Sender<bool>,
     pub(super) blank: AtomicBool,
+    pub(super) has_polled: AtomicBool,
     pub(super) known: Arc<KnownBrokers>,
 }
 
@@ -102,6 +103,7 @@ impl ClusterPoller {
                 }
             }
             self.poll().await;
+            self.published.has_polled.store(true, Ordering::Release);
             // Dropping the senders wakes the callers.
             waiting.clear();
         }

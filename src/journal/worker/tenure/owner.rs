@@ -198,6 +198,7 @@ impl Session {
             }
             let until_ms =
                 cursor.view.header().map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
+            link.ctx.report_applied(&cursor.view);
             let mut outbox = link.ctx.queue.outbox.lock();
             outbox.limit_due_times(until_ms);
             outbox.confirm(&Acknowledgment {

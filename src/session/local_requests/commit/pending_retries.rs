@@ -10,6 +10,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::saved_commit::{Progress, SavedCommit};
 use super::{Commit, TransactionKey, is_check_back};
+use crate::api::status::{Unfinished, Work};
 use crate::remoting::command::Command;
 use crate::session::local_requests::ext_number;
 use crate::sync::Mutex;
@@ -32,6 +33,8 @@ struct Retry {
     pending: Option<PendingCommit>,
     /// Tells transactions with one key apart. Unknown until the half message has been fetched.
     identity: Option<u64>,
+    /// Why the last retry of this process has failed.
+    failure: Option<String>,
 }
 
 type Entries = HashMap<TransactionKey, Vec<Retry>>;
@@ -91,7 +94,8 @@ impl OpenCommits {
         let cost = u32::try_from(saved.saved_len().max(MIN_COST_BYTES)).ok()?;
         let _permit = Arc::clone(&self.capacity).try_acquire_many_owned(cost).ok()?;
         let entry = Arc::new(offset_of(request));
-        let retry = Retry { token: Arc::clone(&entry), saved: Arc::new(saved), pending, identity };
+        let token = Arc::clone(&entry);
+        let retry = Retry { token, saved: Arc::new(saved), pending, identity, failure: None };
         self.push(&mut self.entries.lock(), key, retry);
         let registry = Arc::clone(self);
         Some(OpenCommit { registry, key: key.clone(), entry, is_suspended: false, _permit })
@@ -122,6 +126,16 @@ impl OpenCommits {
     pub(super) fn snapshot(&self) -> (u64, Vec<Arc<SavedCommit>>) {
         let all = self.entries.lock();
         (self.version(), all.values().flatten().map(|retry| Arc::clone(&retry.saved)).collect())
+    }
+
+    /// The commits are blocked once a retry of each has failed.
+    pub(super) fn unfinished(&self) -> Option<Unfinished> {
+        let all = self.entries.lock();
+        let mut retries = all.values().flatten();
+        let first = retries.next()?;
+        let has_untried = retries.any(|it| it.failure.is_none());
+        let cause = if has_untried { None } else { first.failure.clone() };
+        Some(Unfinished::new(Work::Commits).blocked_by(cause))
     }
 
     pub(super) fn keys(&self) -> Vec<TransactionKey> {
@@ -163,13 +177,14 @@ impl OpenCommits {
 }
 
 impl OpenCommit {
-    /// Records the progress of an attempt. Once the message is held, cancels no longer wait.
-    pub(super) fn record_progress(&self, commit: &mut Commit) {
+    /// Records the progress of a failed attempt. Once the message is held, cancels no longer wait.
+    pub(super) fn record_progress(&self, commit: &mut Commit, failure: &str) {
         let progress = commit.progress();
         let mut all = self.registry.entries.lock();
         let mut retries = all.get_mut(&self.key).into_iter().flatten();
         let Some(retry) = retries.find(|it| Arc::ptr_eq(&it.token, &self.entry)) else { return };
         retry.identity = commit.identity;
+        retry.failure = Some(failure.to_owned());
         let pending = retry.pending.take().map(|it| it.with_keys_of(commit.all_keys.take()));
         retry.pending = pending.or(commit.all_keys.take()).filter(|_| !commit.needs_rollback);
         if retry.saved.progress != progress {

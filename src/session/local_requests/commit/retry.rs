@@ -12,6 +12,7 @@ use super::pending_retries::OpenCommit;
 use super::saved_commit::SavedCommit;
 use super::{Commit, CommitError, Commits, is_check_back};
 use crate::admission::Admission;
+use crate::api::status::Unfinished;
 use crate::remoting::route::BrokerId;
 use crate::session::local_requests::{LocalRequests, RESPONSE_TIMEOUT};
 use crate::shutdown::Stage;
@@ -50,6 +51,10 @@ impl LocalRequests {
     pub(crate) async fn save_commits(self: Arc<Self>) -> anyhow::Result<()> {
         let Commits { file, set_aside, .. } = &self.commits;
         tokio::try_join!(file.keep_saved(), set_aside.run_gauge_updates()).map(drop)
+    }
+
+    pub(crate) fn unfinished_commits(&self) -> Option<Unfinished> {
+        self.commits.open.unfinished()
     }
 
     /// Waits for the retries to stop, and saves the commits that are still open. Returns their
@@ -115,7 +120,7 @@ impl LocalRequests {
             match result {
                 Ok(()) => return,
                 Err(CommitError::Retry(cause)) if started.elapsed() < RETRY_PERIOD => {
-                    open.record_progress(&mut commit);
+                    open.record_progress(&mut commit, &cause);
                     self.log_incomplete(&commit, &cause);
                 }
                 Err(CommitError::Retry(cause) | CommitError::Final { remark: cause, .. }) => {

@@ -1,7 +1,7 @@
 //! Formats the response of `status`.
 
-use super::{Render, Text, journal, nonzero};
-use crate::api::status::{Condition, ConditionCode, Status};
+use super::{Render, Text, journal, json_name, nonzero};
+use crate::api::status::{Condition, ConditionCode, Status, Unfinished};
 
 const MAX_EFFECTS: usize = 10;
 
@@ -27,7 +27,23 @@ impl Render for Status {
             text.line("");
             journal::render_queues(&self.journals, text);
         }
+        render_unfinished(self.unfinished.as_deref().unwrap_or_default(), text);
     }
+}
+
+fn render_unfinished(all: &[Unfinished], text: &mut Text) {
+    if all.is_empty() {
+        return;
+    }
+    text.line("");
+    text.table(all, |it| {
+        [
+            ("UNFINISHED", json_name(it.work)),
+            ("OF", it.subject.clone()),
+            ("PROXY", it.proxy.clone()),
+            ("BLOCKED BY", it.blocked_by.clone()),
+        ]
+    });
 }
 
 /// Each cause with its remedy, followed by its effects.
