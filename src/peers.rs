@@ -94,6 +94,8 @@ pub(crate) struct Peers {
     handover: Handover,
     /// Separate, because a list can miss an owner that a lookup does not need.
     list_handover: Handover,
+    /// Separate too, because only an import waits for a whole load.
+    import_handover: Handover,
     /// When a peer of release 0.3.0 or earlier has last responded.
     older_peer_at: Mutex<Option<Instant>>,
     /// What this proxy tells its peers.
@@ -138,6 +140,7 @@ impl Peers {
             last_scopes: ArcSwap::default(),
             handover: Handover::default(),
             list_handover: Handover::default(),
+            import_handover: Handover::default(),
             older_peer_at: Mutex::default(),
             own_state: ArcSwap::default(),
             states: ArcSwap::default(),

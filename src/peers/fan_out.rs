@@ -160,7 +160,7 @@ impl FanOut {
             return BTreeSet::from_iter(owners.unrecovered()).into_iter().collect();
         }
         missing = owners.missing(missing);
-        if matches!(self.extent, Some(Extent::Names | Extent::Overview)) {
+        if self.extent != Some(Extent::Cancels) {
             // A former owner still has its copies of the messages, and cannot change them.
             let changing = self.scopes.iter().flat_map(|it| it.changing.iter().chain(&it.unread));
             let absent = missing.iter().chain(changing).cloned().collect();

@@ -65,7 +65,11 @@ impl Peers {
     }
 
     pub(super) fn handover_of(&self, extent: Option<Extent>) -> &Handover {
-        if extent == Some(Extent::Overview) { &self.list_handover } else { &self.handover }
+        match extent {
+            Some(Extent::Overview) => &self.list_handover,
+            Some(Extent::AllMessages) => &self.import_handover,
+            Some(Extent::Names | Extent::Cancels) | None => &self.handover,
+        }
     }
 }
 

@@ -137,7 +137,7 @@ impl Importer {
         body: Bytes,
         source: ImportSource,
         lacks_cancels: bool,
-        mut peers: PeerCheck,
+        peers: PeerCheck,
     ) -> Result<Vec<ImportResult>, TransferError> {
         if self.observe_mode {
             return Err(TransferError::Conflict(
@@ -178,7 +178,7 @@ impl Importer {
                 }
                 _ if lines.is_empty() => {}
                 _ => {
-                    let known = self.find_known(&lines, source, Some(&mut peers)).await?;
+                    let known = self.find_known(&lines, source, Some(&peers)).await?;
                     self.hold_new(lines, known, &destinations, source, &mut results).await?;
                 }
             }
@@ -323,14 +323,16 @@ impl Importer {
         &self,
         lines: &[ImportLine],
         source: ImportSource,
-        peers: Option<&mut PeerCheck>,
+        peers: Option<&PeerCheck>,
     ) -> Result<Vec<Known>, TransferError> {
         let messages: Vec<_> = lines.iter().map(|(_, it)| MessageIdentity::of(it)).collect();
         let ignores_peers = peers.as_ref().is_some_and(|it| it.ignores_missing);
         // Ask the peers first. If this proxy takes over a journal meanwhile, the local search still
         // finds its messages.
         let at_peers = match (source, peers) {
-            (ImportSource::File { again }, Some(peers)) => Some(peers.ask(&messages, again).await),
+            (ImportSource::File { again }, Some(peers)) => {
+                Some(peers.ask(&self.peers, &messages, again).await)
+            }
             _ => None,
         };
         let mut known = known_outcome::find(&self.timers, &messages, source).await?;

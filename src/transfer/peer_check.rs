@@ -13,7 +13,7 @@ use super::lines::MAX_IMPORT_LINES;
 use crate::api::client::Request;
 use crate::api::path;
 use crate::api::transfer::{ImportCheck, ImportChecked, ImportOutcome};
-use crate::peers::FanOut;
+use crate::peers::{FanOut, Peers, Responses};
 use crate::store::Filter;
 use crate::timers::TimerService;
 
@@ -26,7 +26,8 @@ pub(crate) struct PeerCheck {
 impl PeerCheck {
     /// For each message, the outcome if a peer knows it.
     pub(super) async fn ask(
-        &mut self,
+        &self,
+        group: &Peers,
         messages: &[MessageIdentity],
         again: bool,
     ) -> Result<Vec<Option<ImportOutcome>>, TransferError> {
@@ -39,25 +40,47 @@ impl PeerCheck {
             messages: messages.iter().map(MessageIdentity::to_request).collect(),
         };
         let request = Request::new(Method::POST, path::IMPORT_CHECK).json(&body);
-        let responses = self.peers.gather(&request, async { Ok(nothing_known) }).await;
-
-        let mut missing: Vec<_> =
-            responses.unanswered.iter().map(|peer| format!("no response from {peer}")).collect();
-        missing.extend(responses.errors.iter().map(
-            |(peer, problem)| match problem.is_not_found() {
-                true => format!("{peer} runs an earlier release"),
-                false => format!("{peer}: {problem}"),
-            },
-        ));
-        let is_short = |(_, body): &&(_, ImportChecked)| body.outcomes.len() != messages.len();
-        let short = responses.bodies.iter().filter(is_short);
-        missing.extend(short.map(|(peer, _)| format!("{peer} gave an incomplete response")));
-        if !self.ignores_missing && !missing.is_empty() {
-            return Err(TransferError::PeersUnchecked(missing.join("; ")));
+        let ask_once = async || {
+            // A new one, because it would skip the peers that have not responded.
+            let mut peers = self.peers.clone();
+            let responses = peers.gather(&request, async { Ok(nothing_known.clone()) }).await;
+            let missing = explain_missing(&responses, messages.len());
+            (responses, missing)
+        };
+        let (mut responses, mut missing) = ask_once().await;
+        // The wait starts now, because a peer responds only when it has recovered its journal. That
+        // response still reports the recovery.
+        let wait = group.handover_wait_for(self.peers.extent());
+        while !self.ignores_missing && !missing.is_empty() {
+            if !wait.should_repeat().await {
+                return Err(TransferError::PeersUnchecked(missing.join("; ")));
+            }
+            (responses, missing) = ask_once().await;
         }
         let merged = responses.merge().map_err(|err| TransferError::PeersUnchecked(err.detail))?;
         Ok(merged.body.outcomes)
     }
+}
+
+/// One line for each peer or journal that has not given `count` outcomes.
+fn explain_missing(responses: &Responses<ImportChecked>, count: usize) -> Vec<String> {
+    let mut missing = Vec::new();
+    for peer in &responses.unanswered {
+        missing.push(format!("no response from {peer}"));
+    }
+    for (peer, problem) in &responses.errors {
+        if problem.is_not_found() {
+            missing.push(format!("{peer} runs an earlier release"));
+        } else {
+            missing.push(format!("{peer}: {problem}"));
+        }
+    }
+    for (peer, body) in &responses.bodies {
+        if body.outcomes.len() != count {
+            missing.push(format!("{peer} gave an incomplete response"));
+        }
+    }
+    missing
 }
 
 /// Responds to a peer's [`PeerCheck::ask`]. Changes nothing.

@@ -105,6 +105,10 @@ pub(crate) async fn check(State(api): Api, body: Bytes) -> Result<Json<ImportChe
     api.timers.store.load_all();
     if !request.again {
         api.importer.await_recovery().await?;
+        if let Some(journal) = &api.status.journal {
+            // The response's scope tells the peer whether an unfinished recovery matters.
+            drop(journal.await_recovery().await);
+        }
     }
     Ok(Json(transfer::check_import(&api.timers, &request).await?))
 }
