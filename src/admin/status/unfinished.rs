@@ -24,7 +24,8 @@ impl StatusService {
         all.extend(self.work_sources.iter().filter_map(|source| source()));
         let overrides = self.overrides.snapshot();
         // A removed broker stays in the broker table for a while.
-        let is_removed = |it: &Unfinished| it.subject.iter().any(|name| overrides.is_permanent(name));
+        let is_removed =
+            |it: &Unfinished| it.subject.iter().any(|name| overrides.is_permanent(name));
         all.extend(self.broker_registry.unfinished().into_iter().filter(|it| !is_removed(it)));
         if let Some(journal) = &self.journal {
             all.extend(journal.unfinished().await);
