@@ -108,10 +108,16 @@ pub(crate) enum Capability {
     AuthorizesSendBackByGroup,
 }
 
+/// The releases that have a capability.
+struct Support {
+    releases: RangeInclusive<i32>,
+    /// The releases that lack the capability with DLedger.
+    except_dledger: Option<RangeInclusive<i32>>,
+}
+
 impl Capability {
-    /// The releases that have the capability, and those of them that lack it with DLedger.
-    fn support(self) -> (RangeInclusive<i32>, Option<RangeInclusive<i32>>) {
-        match self {
+    fn support(self) -> Support {
+        let (releases, except_dledger) = match self {
             Self::Batches => (V4_3_0..=V4_9_8, Some(V4_5_0..=V4_8_0)),
             Self::AddsCluster => (V4_6_0..=NEWEST, None),
             Self::RemovesWait => (V4_9_1..=V4_9_8, None),
@@ -126,7 +132,8 @@ impl Capability {
             Self::DefaultsHeaderFlags => (V4_2_0..=V5_1_4, None),
             Self::AuthorizesSendBackByGroup => (V4_9_4..=NEWEST, None),
             Self::DefaultsMaxReconsumeTimes => (V4_9_3..=NEWEST, None),
-        }
+        };
+        Support { releases, except_dledger }
     }
 }
 
@@ -161,7 +168,7 @@ impl BrokerKind {
     }
 
     pub(crate) fn has(self, capability: Capability) -> bool {
-        let (releases, except_dledger) = capability.support();
+        let Support { releases, except_dledger } = capability.support();
         let is_exception = self.commit_log != CommitLog::Standard
             && except_dledger.is_some_and(|releases| releases.contains(&self.version));
         self.release().is_some() && releases.contains(&self.version) && !is_exception
