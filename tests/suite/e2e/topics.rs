@@ -214,7 +214,7 @@ async fn inconclusive_probe_does_not_reject_the_send() {
     let busy = Reply::code(2).remark("[REJECTREQUEST]system busy");
     let acl = "org.apache.rocketmq.acl.common.AclException: No accessKey is configured";
     let unsigned = Reply::code(1).remark(acl);
-    // The first response ends the retries of a probe, so those of the others must not get it.
+    // The ACL error ends the retries of a probe, so those of the others must not get it.
     let acts = [Act::Reply(unsigned), Act::Never, Act::Reset, Act::Reply(busy)];
     for (opaque, act) in (0..).zip(acts) {
         fake.set_probe_action(act);
