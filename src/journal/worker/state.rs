@@ -145,7 +145,7 @@ pub(in crate::journal) struct LastEntryState {
 
 impl LastEntryState {
     /// Records how far the entry's writer has journaled its store.
-    fn record_progress(&mut self, header: &EntryHeader, journal: &str) {
+    pub(super) fn record_progress(&mut self, header: &EntryHeader, journal: &str) {
         self.written_ms = Some(header.wall_ms);
         self.position = Some(OwnerPosition::of(header));
         self.lacks_backfill = !header.coverage.is_backfilled();
@@ -221,6 +221,8 @@ impl QueueState {
     pub(super) fn follow(&mut self, header: &EntryHeader, journal: &str) {
         self.last_entry.record_progress(header, journal);
         self.last_entry.replay_bytes = header.replay_bytes();
-        self.last_entry.owner = Some(header.writer.clone());
+        if self.last_entry.owner.as_ref() != Some(&header.writer) {
+            self.last_entry.owner = Some(header.writer.clone());
+        }
     }
 }

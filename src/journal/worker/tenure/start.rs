@@ -67,8 +67,9 @@ impl Tenure {
     ) -> anyhow::Result<Self> {
         ctx.queues.claims.fetch_add(1, Ordering::AcqRel);
         // Requests need this state before the tenure appends its next entry.
-        let is_lacking = last.header.lacks_messages_of(&ctx.queue.journal);
-        ctx.queue.state.update(|it| it.last_entry.lacks_proxy_messages = is_lacking);
+        ctx.queue
+            .state
+            .update(|it| it.last_entry.record_progress(&last.header, &ctx.queue.journal));
         let is_first_entry = last.header.sequence == 0;
         let unreplicated_from_ms = (!is_replicated && !is_first_entry).then_some(EpochMs::MIN);
         let mut tenure = Self::new(OwnerState {
