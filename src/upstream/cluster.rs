@@ -162,16 +162,28 @@ impl Cluster {
 
     /// Addresses of all masters, by broker name.
     pub(crate) fn masters(&self) -> BTreeMap<String, String> {
-        let table = self.state.table.borrow();
-        let masters = table.iter().filter(|(broker, _)| broker.id == 0);
-        masters.map(|(broker, address)| (broker.name.clone(), address.clone())).collect()
+        self.masters_by_name(|_, address| address.clone())
     }
 
     /// The cluster of each master, by broker name.
     pub(crate) fn master_clusters(&self) -> BTreeMap<String, String> {
-        let table = self.state.table.borrow();
-        let masters = table.keys().filter(|broker| broker.id == 0);
-        masters.map(|broker| (broker.name.clone(), broker.cluster.clone())).collect()
+        self.masters_by_name(|broker, _| broker.cluster.clone())
+    }
+
+    /// After a change of clusters, the table has the masters of both for a while. Of two with one
+    /// name, the bound cluster's counts.
+    fn masters_by_name(
+        &self,
+        value: impl Fn(&BrokerId, &String) -> String,
+    ) -> BTreeMap<String, String> {
+        let (table, binding) = (self.state.table.borrow(), self.state.binding.borrow());
+        let mut masters = BTreeMap::new();
+        for (broker, address) in table.iter().filter(|(broker, _)| broker.id == 0) {
+            if !masters.contains_key(&broker.name) || binding.refusal(&broker.cluster).is_none() {
+                masters.insert(broker.name.clone(), value(broker, address));
+            }
+        }
+        masters
     }
 
     /// Address of the master with this broker name, if held messages are bound to its cluster.
