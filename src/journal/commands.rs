@@ -44,6 +44,7 @@ impl Journal {
         if !self.wait_while(RETIRE_TIMEOUT, is_loading).await {
             bail!("the messages of {name} are being loaded. Repeat the command");
         }
+        self.await_forced_redirects(name).await;
         self.await_series_pass(name).await;
         // Another owner may have just retired its queue.
         let since = since_boot();
@@ -84,6 +85,16 @@ impl Journal {
             (None, Some(cause)) => bail!("this proxy's queues are retired, but {cause}"),
             (None, None) => Ok(()),
         }
+    }
+
+    /// A worker applies a forced redirect only after its next attempt to reach the broker.
+    async fn await_forced_redirects(&self, name: &str) {
+        let overrides = self.context.parts.overrides.snapshot();
+        let is_unapplied = |queue: &Queue| {
+            let is_waiting = queue.mode() == Mode::Journaled && queue.role() == Role::Waiting;
+            queue.journal == name && is_waiting && overrides.is_forced(&queue.broker)
+        };
+        self.wait_while(RETIRE_TIMEOUT, is_unapplied).await;
     }
 
     async fn await_series_pass(&self, name: &str) {
@@ -132,7 +143,9 @@ impl Journal {
         let is_free = self.context.is_unused(queue)
             || (has_no_master && queue.mode() == Mode::Local)
             || (has_left && totals.is_none() && queue.role() == Role::Waiting);
-        if !matches!(queue.role(), Role::Owner | Role::Retired | Role::Forced) && !is_free {
+        // The role of a forced queue is `Waiting` for a moment after each attempt to connect.
+        let is_forced = queue.mode() == Mode::Forced;
+        if !matches!(queue.role(), Role::Owner | Role::Retired) && !is_forced && !is_free {
             let cause = queue.unavailable();
             bail!("{cause}. For a broker that is gone, run `redirect --force` first");
         }
