@@ -38,11 +38,10 @@ pub(super) async fn run(
         let peers = status.peers.states();
         status.journal.iter().for_each(|journal| journal.update_encryption(&peers));
         let own = own_state(&status, &endpoints);
-        status.peers.own_state.store(Arc::new(own.clone()));
         has_served |= own.serving;
         let serves_soon =
             !has_served && status.journal.is_none() && started.elapsed() < SHORT_START.get();
-        let expected = PeerState { serving: own.serving || serves_soon, ..own };
+        let expected = PeerState { serving: own.serving || serves_soon, ..own.clone() };
         for port in &ports {
             port.send_if_modified(|routing| {
                 let before = routing.clone();
@@ -53,6 +52,8 @@ pub(super) async fn run(
                 *routing != before
             });
         }
+        // After the routing, because the status concludes from it that the routes are current.
+        status.peers.own_state.store(Arc::new(own));
         sleep(if peers.is_known { POLL_INTERVAL } else { FIRST_POLL_INTERVAL }).await;
     }
 }

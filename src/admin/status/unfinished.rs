@@ -30,6 +30,9 @@ impl StatusService {
         if let Some(journal) = &self.journal {
             all.extend(journal.unfinished().await);
         }
+        if self.peers.is_enabled() && !self.peers.own_state.load().serving && self.can_serve() {
+            all.push(Unfinished::new(Work::Routes));
+        }
         all
     }
 

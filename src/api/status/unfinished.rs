@@ -27,6 +27,8 @@ pub(crate) enum Work {
     BrokerConfig,
     /// Exchanging states and overrides with the peers.
     PeerSync,
+    /// Naming this proxy in its own routes, instead of a peer.
+    Routes,
     /// Listing this proxy and its journal queues in the roster.
     Roster,
     /// Reading a journal queue up to its end.
