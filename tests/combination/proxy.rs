@@ -98,11 +98,12 @@ impl Proxy {
         (proxy, timeline.unwrap_or_default())
     }
 
-    /// Restarts on new ports, because a parallel scenario may take the old ones.
+    /// Restarts on new ports, because a parallel scenario may take the old ones. The next step
+    /// meets the startup.
     pub(crate) fn restart(&mut self) {
         self.process.settings.listen = "127.0.0.1:0".into();
         self.process.settings.admin = "127.0.0.1:0".into();
-        self.process.restart();
+        self.process.restart_unsettled();
     }
 
     /// Leaves the process stopped.
@@ -137,11 +138,6 @@ impl Proxy {
             (404, _) => Some(Vec::new()),
             _ => None,
         }
-    }
-
-    /// Whether the messages of each topic have been counted, so that quotas apply.
-    pub(crate) fn has_counts(&self) -> bool {
-        matches!(self.http("GET", "/api/v1/topics", ""), Some((200, _)))
     }
 
     /// Cancels or reschedules one message. Returns the API's outcome, or `unknown` for a 404.

@@ -1,9 +1,9 @@
 //! Two proxies with journals, each the standby of the other.
 
 use serde_json::Value;
+use test_support::settle::{Goal, await_proxies};
 
-use crate::child_guard::poll_until;
-use crate::harness::{Harness, RECEIVE_TIMEOUT};
+use crate::harness::Harness;
 use crate::ports::ReservedPorts;
 use crate::process::Settings;
 use crate::proxy::ProxyProcess;
@@ -23,19 +23,8 @@ pub(crate) fn start_pair(
             settings
         })
     });
-    await_pair(&pair[1]);
+    await_proxies(&pair.each_ref().map(|it| it.admin_server()), Goal::Recovered);
     (pair, admins)
-}
-
-/// Waits until each proxy owns its journal and stands by for the other.
-pub(crate) fn await_pair(proxy: &ProxyProcess) {
-    let rows = || get_list(proxy, "/api/v1/journal", "journals");
-    let is_settled = |row: &&Value| {
-        let role = if row["name"] == row["journal"] { "owner" } else { "standby" };
-        row["role"] == role && row["owner"] == row["journal"]
-    };
-    let is_pair = || (rows().iter().filter(is_settled).count() == 4).then_some(());
-    poll_until(RECEIVE_TIMEOUT, || format!("a pair: {:?}", rows()), is_pair);
 }
 
 pub(crate) fn pending(proxy: &ProxyProcess, topic: &str) -> Vec<Value> {

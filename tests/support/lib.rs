@@ -32,6 +32,7 @@ pub mod releases;
 pub mod report;
 pub mod route;
 pub mod seed;
+pub mod settle;
 pub mod tls;
 pub mod tmpfs;
 pub mod wire;

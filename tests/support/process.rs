@@ -11,6 +11,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use crate::ports::ReservedPorts;
+use crate::settle::{AdminServer, Goal, await_proxies};
 
 const ANY_PORT: &str = "127.0.0.1:0";
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -71,6 +72,17 @@ impl Settings {
         self
     }
 
+    /// The first token in `--admin-token-file` that may read the status.
+    fn admin_token(&self) -> Option<String> {
+        let mut words = self.flags.iter().flat_map(|flag| flag.splitn(2, '='));
+        words.find(|word| *word == "--admin-token-file")?;
+        let tokens = std::fs::read_to_string(words.next()?).ok()?;
+        tokens.lines().find_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
+            [_, "read" | "full", token] => Some(token.to_owned()),
+            _ => None,
+        })
+    }
+
     /// Replaces port 0, because any socket can get an ephemeral port during a restart.
     fn reserve_ports(&mut self) -> Vec<ReservedPorts> {
         let mut ports = Vec::new();
@@ -125,15 +137,23 @@ pub struct ProxyProcess {
 }
 
 impl ProxyProcess {
-    /// Starts the proxy and waits until it is ready. The bound ports are saved in the settings, so
-    /// a restart reuses them.
+    /// Starts the proxy and waits until it has settled. The bound ports are saved in the settings,
+    /// so a restart reuses them.
+    #[track_caller]
     pub fn start(settings: Settings) -> Self {
+        let proxy = Self::start_unsettled(settings);
+        proxy.settle();
+        proxy
+    }
+
+    /// For a test of the startup. It waits only for the ready line.
+    pub fn start_unsettled(settings: Settings) -> Self {
         let mut proxy = Self::launch(settings);
         proxy.await_ready();
         proxy
     }
 
-    /// Like [`ProxyProcess::start`], but returns the log if the proxy exits with code 1 instead.
+    /// Like [`ProxyProcess::start_unsettled`], but returns the log if the proxy exits with code 1.
     pub fn try_start(settings: Settings) -> Result<Self, String> {
         let mut proxy = Self::launch(settings);
         match proxy.stdout.recv_timeout(READY_TIMEOUT) {
@@ -192,8 +212,25 @@ impl ProxyProcess {
         (self.namesrv, self.admin, self.ready_line) = (namesrv, admin, line);
     }
 
-    /// Kills and restarts the proxy with the same ports and data, and waits until it is ready.
+    /// Waits until the proxy has no unfinished work, except for what a fault blocks.
+    #[track_caller]
+    pub fn settle(&self) {
+        await_proxies(&[self.admin_server()], Goal::Settled);
+    }
+
+    pub fn admin_server(&self) -> AdminServer {
+        AdminServer { address: self.admin.clone(), token: self.settings.admin_token() }
+    }
+
+    /// Kills and restarts the proxy with the same ports and data, and waits until it has settled.
+    #[track_caller]
     pub fn restart(&mut self) {
+        self.restart_unsettled();
+        self.settle();
+    }
+
+    /// For a test of the startup. It waits only for the ready line.
+    pub fn restart_unsettled(&mut self) {
         self.kill();
         self.spawn();
         self.await_ready();
@@ -226,6 +263,12 @@ impl ProxyProcess {
         self.signal(Signal::STOP);
         let options = WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
         waitid(WaitId::Pid(Pid::from_child(&self.child)), options).expect("wait for the proxy");
+    }
+
+    /// Whether SIGSTOP has stopped the process.
+    pub fn is_frozen(&self) -> bool {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()));
+        status.is_ok_and(|text| text.contains("State:\tT"))
     }
 
     /// Waits for the process to exit, which is detected by its stdout closing.

@@ -85,7 +85,8 @@ impl Runner<'_> {
     /// Whether the send has a new delayed message for a topic that is certainly at its quota.
     fn exceeds_quota(&mut self, send: &Send) -> bool {
         let Some(quota) = self.setup.quota else { return false };
-        self.wait_for("the messages to be counted", |this| this.proxy.has_counts());
+        // Quotas apply once the messages are counted.
+        self.proxy.process.settle();
         let topic = self.scenario.topic_name(send.topic, 0);
         let later_ms = self.ledger.clock.now() + HOUR / 2;
         let counts = |entry: &&Entry| entry.sent.topic == topic && entry.is_pending(later_ms);

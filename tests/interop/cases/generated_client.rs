@@ -32,7 +32,8 @@ fn a_generated_java_client_cancels_a_message() {
     let topic = harness.topic("Generated", 1);
     let dir = tempfile::tempdir().unwrap();
     let tokens = dir.path().join("tokens");
-    std::fs::write(&tokens, format!("shop app {TOKEN} {topic}")).unwrap();
+    std::fs::write(&tokens, format!("shop app {TOKEN} {topic}\nviewer read token-of-the-viewer"))
+        .unwrap();
     let flags = ["--admin-token-file", tokens.to_str().unwrap()];
     let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &flags);
 

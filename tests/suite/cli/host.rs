@@ -10,6 +10,7 @@ use crate::support::command::Output;
 use crate::support::peer::ScriptedPeer;
 use crate::support::process::{ProxyProcess, Settings};
 use crate::support::route::Routes;
+use crate::support::settle::{AdminServer, Goal, await_proxies};
 
 pub(super) const TOKEN: &str = "9b2d4e8c7a615f30";
 
@@ -72,10 +73,19 @@ impl Host {
         self.set(name, self.path(file).to_str().unwrap());
     }
 
-    /// Starts a proxy on free ports, and writes them to the settings.
+    /// Starts a proxy on free ports, writes them to the settings, and waits until it has settled.
     pub(super) fn start(&self) -> ProxyProcess {
+        let proxy = self.start_unsettled();
+        // A proxy without tokens ignores it.
+        let admin = AdminServer { address: proxy.admin.clone(), token: Some(TOKEN.to_owned()) };
+        await_proxies(&[admin], Goal::Settled);
+        proxy
+    }
+
+    /// For a proxy whose status needs TLS or another token.
+    pub(super) fn start_unsettled(&self) -> ProxyProcess {
         let settings = Settings::new(crate::BINARY, &self.upstream, self.dir.path());
-        let proxy = ProxyProcess::start(
+        let proxy = ProxyProcess::start_unsettled(
             settings.flags(&["--settings", self.path("settings").to_str().unwrap()]),
         );
         self.set("LISTEN", &proxy.namesrv);

@@ -134,7 +134,7 @@ fn commands_accept_only_the_certificate_of_the_settings() {
     host.set("ADMIN_TLS", "required");
     host.set("TLS_CERT", own.cert.to_str().unwrap());
     host.set("TLS_KEY", own.key.to_str().unwrap());
-    let proxy = host.start();
+    let proxy = host.start_unsettled();
     host.expect("send --topic Orders --delay 1h", 0, "held until");
     host.expect(&format!("send --topic Orders --namesrv {}", proxy.namesrv), 1, "TLS");
     host.expect("list", 0, "Orders");
@@ -154,6 +154,6 @@ fn an_example_token_gets_a_warning() {
     let host = Host::with_tokens();
     assert!(!host.start().log().contains("example token"));
     host.write("tokens", "operators full change-me-to-something-long");
-    assert!(host.start().log().contains("line 1: anybody can know this example token"));
+    assert!(host.start_unsettled().log().contains("line 1: anybody can know this example token"));
     host.expect("check", 0, "example token");
 }

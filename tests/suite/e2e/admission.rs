@@ -20,7 +20,7 @@ async fn holds_for_unresponsive_broker_only_if_known_to_have_no_acl() {
     let broker = ScriptedPeer::start(|_| Act::Never).await;
     let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
     let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
-    proxy.ready().await;
+    proxy.ready_unsettled().await;
     let response = proxy.client().await.call(delayed(), 1).await;
     assert_eq!((response.header.code, proxy.held()), (2, 0));
 
@@ -34,7 +34,7 @@ async fn holds_for_unresponsive_broker_only_if_known_to_have_no_acl() {
     proxy.stop().await;
 
     let mut proxy = Proxy::start_in(dir, vec![namesrv.address()], TestClock::new()).await;
-    proxy.ready().await;
+    proxy.ready_unsettled().await;
     hold_all(&mut proxy.client().await, vec![delayed()]).await;
     let response = proxy.client().await.call(cancel("A1"), 1).await;
     assert_eq!(response.header.code, 2, "the broker may have enabled ACL meanwhile");
@@ -58,7 +58,6 @@ async fn cancels_message_held_before_its_topic_was_skipped() {
         })
         .await;
     proxy.ready().await;
-    until("the key index", || proxy.metrics.store_keys_ready.get() == 1).await;
     assert!(!is_from_proxy(&proxy.client().await.call(cancel("B2"), 1).await));
     assert!(is_from_proxy(&proxy.client().await.call(cancel("A1"), 1).await));
     assert_eq!(broker.requests_of(310).len(), 1);
@@ -73,7 +72,6 @@ async fn a_commit_on_the_port_of_a_promoted_follower_is_held() {
         namesrv_for(&[("broker-a", 0, &old.address()), ("broker-a", 1, &promoted.address())]).await;
     let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
     proxy.ready().await;
-    until("the key index", || proxy.metrics.store_keys_ready.get() == 1).await;
     let replicated = half("__STARTDELIVERTIME\u{1}1800000060000", "order");
     RawClient::connect(promoted.address()).await.call(replicated, 1).await;
 

@@ -57,6 +57,13 @@ pub(crate) async fn until_ready_reports(proxy: &Proxy, missing: &[&str]) {
     .await;
 }
 
+/// It may warn of the former cluster's broker, which stays in the broker table for a while.
+async fn assert_ready(proxy: &Proxy) {
+    proxy.settle().await;
+    let (status, ready) = proxy.json("/ready").await;
+    assert_eq!((status, &ready["missing"]), (200, &json!([])), "{ready}");
+}
+
 /// Creates a directory with one held message for `broker-old` in cluster `old`.
 async fn dir_bound_to_old_cluster(old: &RecordingBroker, clock: &TestClock) -> Arc<TempDir> {
     let dir = Arc::new(tempfile::tempdir().unwrap());
@@ -122,7 +129,7 @@ async fn empty_directory_binds_to_any_cluster() {
     let namesrv = start_namesrv(&[("new", &new.peer.address())]).await;
     let mut proxy = Proxy::start_in(dir, vec![namesrv.address()], clock.clone()).await;
     proxy.ready().await;
-    until_ready_reports(&proxy, &[]).await;
+    assert_ready(&proxy).await;
     let mut client = RawClient::connect(proxy.port_of("broker-new", 0)).await;
     hold_all(&mut client, vec![send_v2("Orders", 0, "DELAY\u{1}1", format!("{DUE}:more"))]).await;
     drop(client);
@@ -150,7 +157,7 @@ async fn adopt_store_permanently_rebinds_the_directory() {
     proxy.ready().await;
     let mut client = RawClient::connect(proxy.port_of("broker-old", 0)).await;
     hold_all(&mut client, vec![send_v2("Orders", 0, "DELAY\u{1}1", format!("{START}:more"))]).await;
-    until_ready_reports(&proxy, &[]).await;
+    assert_ready(&proxy).await;
     drop(client);
     proxy.stop().await;
 }
@@ -182,7 +189,7 @@ async fn same_name_at_other_addresses_is_another_cluster() {
     namesrv.script(move |_| Act::Reply(Reply::body(second.clone())));
     let mut proxy = Proxy::start_in(dir, servers, clock.clone()).await;
     proxy.ready().await;
-    until_ready_reports(&proxy, &[]).await;
+    assert_ready(&proxy).await;
     proxy.stop().await;
     assert_eq!((old.count(), new.count()), (1, 0));
 }

@@ -16,11 +16,12 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::sync::oneshot;
 
-use crate::compat::http::Admin;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 use crate::support::route::Routes;
+use crate::support::settle::{AdminServer, Goal, await_proxies};
 use crate::support::{bytes, data_dir, with_timeout};
 
 /// The initial wall time: a whole second, unrelated to the real clock.
@@ -173,10 +174,28 @@ impl Proxy {
         Arc::clone(&self.dir)
     }
 
-    /// Waits until holds are accepted, then discovers the broker ports as a client would.
+    /// Waits until the proxy has settled, and discovers the broker ports as a client would.
     pub(crate) async fn ready(&mut self) {
+        self.ready_unsettled().await;
+        self.settle().await;
+    }
+
+    /// For a test of the startup. It waits only until holds are accepted.
+    pub(crate) async fn ready_unsettled(&mut self) {
         with_timeout("recovery", self.app.ready()).await.unwrap();
         self.discover_ports().await;
+    }
+
+    /// Waits until the proxy has no unfinished work, except for what a fault blocks.
+    pub(crate) async fn settle(&self) {
+        let proxy = AdminServer { address: self.app.admin.to_string(), token: None };
+        // The proxy and its mock servers may need this thread.
+        let (done, settled) = oneshot::channel();
+        std::thread::spawn(move || {
+            await_proxies(&[proxy], Goal::Settled);
+            done.send(())
+        });
+        settled.await.expect("the proxy settles");
     }
 
     pub(crate) async fn discover_ports(&mut self) {
@@ -219,12 +238,6 @@ impl Proxy {
 
     pub(crate) async fn json(&self, path: &str) -> (u16, Value) {
         self.http_json("GET", path, "").await
-    }
-
-    /// Waits until the messages have been counted, which happens in the background after a start.
-    pub(crate) async fn counts(&self, path: &str) -> Value {
-        let response = Admin::at(&self.app.admin).ok(&format!("GET {path}")).await;
-        serde_json::from_str(&response.body).unwrap()
     }
 
     /// Like [`Proxy::http`], but parses the body as JSON.

@@ -82,7 +82,6 @@ async fn a_commit_on_a_full_disk_survives_a_crash() {
     client.call(half("TIMER_DELAY_SEC\u{1}2", "order"), 1).await;
     let reserved = || data.join("open-commits.reserve").metadata().map_or(0, |it| it.len());
     until("the reserve", || reserved() == 8 << 20).await;
-    until("the key index", || metric(&proxy, "store_keys_ready") == 1).await;
 
     let filler = data.join("filler");
     std::fs::write(&filler, vec![1; 64 << 20]).unwrap_err();

@@ -273,7 +273,7 @@ async fn bulk_cancel_by_list_and_by_time_range() {
         (400, &json!("line 3: contains a space; give one id or key per line"))
     );
 
-    let forecast = proxy.counts("/api/v1/forecast?step=1m&count=9").await;
+    let (_, forecast) = proxy.json("/api/v1/forecast?step=1m&count=9").await;
     let due: Vec<_> =
         forecast["bars"].as_array().unwrap().iter().map(|bar| bar["due"].clone()).collect();
     assert_eq!(due, [0, 0, 0, 1, 1, 1, 1, 1, 1]);

@@ -67,7 +67,7 @@ async fn finds_cancels_and_reschedules_messages_held_by_a_peer() {
     let next = page["next"].as_str().unwrap();
     let (_, page) = second.json(&format!("/api/v1/timers?topic=Orders&limit=2&after={next}")).await;
     assert_eq!(page["messages"][0]["uniqueKey"], "AC110007remind");
-    let topics = second.counts("/api/v1/topics").await;
+    let (_, topics) = second.json("/api/v1/topics").await;
     assert_eq!(
         (&topics["topics"][0]["pending"], topics["topics"].as_array().unwrap().len()),
         (&json!(3), 1)

@@ -440,9 +440,6 @@ async fn rejects_invalid_batches_and_half_messages_with_a_reason() {
         assert_eq!(response.serialize, encoding, "the response must use the request's encoding");
         fixture.assert_outcome(oneway(send), SendOutcome::Dropped, expected).await;
     }
-    // A send that waits for the broker's configuration is forwarded with another request id.
-    assert_eq!(fixture.client.call(signed(half(&future)), 4).await.header.code, 0);
-    fixture.relayed = fixture.broker.requests().len();
     // Without a future due time, they are relayed.
     for send in [
         as_batch(&[("KEYS\u{1}a", "one"), (&past, "two")]),

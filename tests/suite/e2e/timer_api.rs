@@ -207,7 +207,7 @@ async fn lists_pending_messages_by_page_and_counts_them_by_topic() {
     assert_eq!(states(&odd), ["pending"]);
     let (_, none) = proxy.http_json("GET", "/api/v1/timers?state=overdue", "").await;
     assert_eq!(none, json!({"messages": [], "next": null}));
-    let topics = proxy.counts("/api/v1/topics").await;
+    let (_, topics) = proxy.json("/api/v1/topics").await;
     let orders = &topics["topics"][0];
     assert_eq!(topics["topics"].as_array().unwrap().len(), 2);
     for (name, value) in [

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 51] = [
+const STORE: [&str; 52] = [
     "error",
     "message",
     "marks",
@@ -49,6 +49,7 @@ const STORE: [&str; 51] = [
     "completion_waiters",
     "handle",
     "totals",
+    "unfinished",
     "removal",
     "cancel_reschedule",
     "cancels",

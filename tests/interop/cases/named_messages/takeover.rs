@@ -1,9 +1,11 @@
 //! The retry helpers of all clients during one takeover, at the default lease and route refresh.
 
+use test_support::settle::{Goal, await_proxies};
+
 use crate::child_guard::now_ms;
 use crate::harness::{Harness, RECEIVE_TIMEOUT, find};
 use crate::http::blocking_request;
-use crate::pair::{await_pair, pending, start_pair};
+use crate::pair::{pending, start_pair};
 use crate::process::Settings;
 
 use super::recipes::{RecipeClient, Recipes};
@@ -37,7 +39,7 @@ fn helpers_outlast_a_takeover() {
     }
     standby.restart();
     runners.extend(start_clients(&standby.namesrv));
-    await_pair(&standby);
+    await_proxies(&[owner.admin_server(), standby.admin_server()], Goal::Recovered);
     let consumer = harness.direct_consumer(&topic);
     let unconfirmed = standby.metric("names_unconfirmed_total");
 
