@@ -14,6 +14,7 @@
 mod audit;
 mod directed;
 mod imports;
+mod lease;
 mod names;
 mod operations;
 mod producer;
@@ -28,7 +29,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
+use test_support::settle::{Goal, await_proxies};
 
+use self::lease::{DEFAULT_LEASE, LONG_LEASE, SHORT_LEASE, TimedTestPermit};
 use self::producer::Producer;
 use crate::accounts::Account;
 use crate::backend::Backend;
@@ -53,8 +56,6 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 const TOPIC: &str = "Orders";
 /// The producer group, and a key of every message.
 const GROUP: &str = "shop";
-const DEFAULT_LEASE: Duration = Duration::from_secs(5);
-const SHORT_LEASE: Duration = Duration::from_secs(2);
 
 fn journal_topic(side: Side) -> String {
     format!("RTP_JOURNAL_{}", NAMES[side])
@@ -67,7 +68,7 @@ fn copy_dir(from: &Path, to: &Path) {
 /// The timeouts of the proxies and their clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Timeouts {
-    /// No result depends on the speed of the machine.
+    /// A request does not time out on a busy machine. Leases are not lengthened.
     Long,
     /// As in production, for a test that lets them expire.
     Short,
@@ -113,6 +114,7 @@ struct Group {
     /// They make restarts quick, but limit the size of a message.
     has_small_segments: bool,
     stores: u64,
+    permit: Option<TimedTestPermit>,
 }
 
 impl Group {
@@ -125,6 +127,7 @@ impl Group {
             may_repeat_commits: false,
             has_small_segments: true,
             stores: 0,
+            permit: None,
         }
     }
 
@@ -140,27 +143,28 @@ impl Group {
         if self.members[A].settings.has_short_timeouts { CLIENT_TIMEOUT } else { TIMEOUT }
     }
 
-    /// Makes the proxies peers and each other's standby, and starts them.
+    /// Makes the proxies peers and each other's standby, starts them, and waits until they have
+    /// settled.
+    #[track_caller]
     fn start_pair(&mut self) {
-        self.start_unready_pair();
+        self.configure_pair();
+        self.start_both();
+    }
+
+    fn configure_pair(&mut self) {
         for (side, other) in [(A, B), (B, A)] {
-            self.await_journal_readiness(side);
-            // Readiness does not imply this: a standby may be ready before its peer's claim.
-            self.await_backfill(side, other);
+            let peers = self.members[other].endpoint.admin.clone();
+            self.set_flag(side, "--peers", &peers);
+            self.set_flag(side, "--standby-for", NAMES[other]);
         }
     }
 
-    fn start_unready_pair(&mut self) {
-        self.start_as_peer_of(A, B);
-        self.start_as_peer_of(B, A);
-        self.await_pair();
-    }
-
-    /// Starts a proxy as the peer and standby of `other`.
-    fn start_as_peer_of(&mut self, side: Side, other: Side) {
-        let peers = format!("--peers={}", self.members[other].endpoint.admin);
-        self.flags(side).extend([peers, format!("--standby-for={}", NAMES[other])]);
-        self.start(side);
+    /// Starts `b` before `a` can take its journal over, and waits until they have settled.
+    #[track_caller]
+    fn start_both(&mut self) {
+        self.start_unsettled(A);
+        self.start_unsettled(B);
+        self.settle();
     }
 
     fn flags(&mut self, side: Side) -> &mut Vec<String> {
@@ -196,14 +200,41 @@ impl Group {
         (0..self.members.len()).filter(|side| self.members[*side].process.is_some()).collect()
     }
 
-    /// Starts a proxy if it is down.
+    /// Starts a proxy if it is down, and waits until it has settled.
+    #[track_caller]
     fn start(&mut self, side: Side) {
+        self.start_unsettled(side);
+        self.process(side).settle();
+    }
+
+    /// For a test of the startup. It waits only for the ready line.
+    fn start_unsettled(&mut self, side: Side) {
         if self.has_small_segments && !self.data_dir(side).exists() {
             self.stores += 1;
             create_store(&self.data_dir(side), self.stores);
         }
         let Member { process, settings, .. } = &mut self.members[side];
-        process.get_or_insert_with(|| ProxyProcess::start(settings.clone()));
+        process.get_or_insert_with(|| ProxyProcess::start_unsettled(settings.clone()));
+    }
+
+    /// Waits until the running proxies have no unfinished work, except for what a fault blocks,
+    /// and until their standbys have caught up.
+    #[track_caller]
+    fn settle(&self) {
+        self.await_goal(Goal::Settled);
+    }
+
+    /// Like [`Self::settle`], after the last fault has ended: no work may remain blocked.
+    #[track_caller]
+    fn await_recovery(&self) {
+        self.await_goal(Goal::Recovered);
+    }
+
+    #[track_caller]
+    fn await_goal(&self, goal: Goal) {
+        let running = self.running().into_iter().map(|side| self.process(side));
+        let proxies = running.filter(|it| !it.is_frozen()).map(ProxyProcess::admin_server);
+        await_proxies(&Vec::from_iter(proxies), goal);
     }
 
     /// kill -9.
@@ -251,10 +282,17 @@ impl Group {
         body["journals"].as_array().cloned().unwrap_or_default()
     }
 
+    /// What the proxy `at` itself reports about the queues of one journal.
+    fn queues_of(&self, at: Side, journal: &str) -> Vec<Value> {
+        let mut queues = self.own_queues(at);
+        queues.retain(|it| it["journal"] == journal);
+        queues
+    }
+
     /// What the proxy `at` itself reports about the journal of `of` on the first broker.
     fn journal(&self, at: Side, of: Side) -> Value {
-        let is_wanted = |it: &Value| it["journal"] == NAMES[of] && it["broker"] != "broker-b";
-        self.own_queues(at).into_iter().find(is_wanted).unwrap_or_default()
+        let mut queues = self.queues_of(at, NAMES[of]).into_iter();
+        queues.find(|it| it["broker"] != "broker-b").unwrap_or_default()
     }
 
     #[track_caller]
@@ -274,48 +312,12 @@ impl Group {
         self.await_journal(at, of, |it| it["problems"].to_string().contains(text))
     }
 
-    /// Waits until each proxy owns its journal and follows the other's.
-    fn await_pair(&self) {
-        for (side, other) in [(A, B), (B, A)] {
-            self.await_owner(side, side);
-            self.await_journal(other, side, |it| it["role"] == "standby" && it["lagMs"].is_u64());
-        }
-    }
-
-    /// Waits until `standby` has read the backfill of each queue that `owner` can claim.
-    #[track_caller]
-    fn await_backfill(&self, owner: Side, standby: Side) {
-        let queues = |at| {
-            let mut queues = self.own_queues(at);
-            queues.retain(|it| it["journal"] == NAMES[owner]);
-            queues
-        };
-        let is_blocked = |it: &Value| it["role"] == "waiting" && it["problems"][0].is_string();
-        let has_read = |it: &Value| it["owner"] == NAMES[owner] && it["backfilling"] != true;
-        let is_done = || {
-            let (owned, followed) = (queues(owner), queues(standby));
-            let is_read = |queue: &Value| {
-                followed.iter().any(|it| it["broker"] == queue["broker"] && has_read(it))
-            };
-            let has_all = owned.iter().all(|it| is_read(it) || is_blocked(it));
-            (has_all && owned.iter().any(is_read)).then_some(())
-        };
-        poll_until(TIMEOUT, || format!("the backfill: {:?}", queues(standby)), is_done);
-    }
-
     fn waits_for_journal(&self, at: Side) -> bool {
         // A raised fence closes the connection.
         let ready = || self.members[at].endpoint.readiness();
         poll_until(TIMEOUT, || "/ready".into(), ready).json()["missing"]
             .to_string()
             .contains("journal")
-    }
-
-    /// A new directory must also have read its peers' queues to their ends.
-    #[track_caller]
-    fn await_journal_readiness(&self, at: Side) {
-        let is_ready = || (!self.waits_for_journal(at)).then_some(());
-        poll_until(TIMEOUT, || "the journal to be ready".into(), is_ready);
     }
 
     fn logs(&self) -> String {
@@ -338,10 +340,12 @@ impl Drop for Group {
 }
 
 /// A model broker with the topic, and two proxies that are not started yet.
-fn group_on_model(setup: Setup, timeouts: Timeouts) -> (Model, Group) {
+fn group_on_model(setup: Setup, timeouts: Timeouts, lease: Duration) -> (Model, Group) {
+    let permit = TimedTestPermit::acquire(lease);
     let broker = Model::start(setup);
     broker.create_topic(TOPIC);
-    let mut group = Group::new(&broker.namesrv(), SHORT_LEASE);
+    let mut group = Group::new(&broker.namesrv(), lease);
+    group.permit = permit;
     group.set_timeouts(timeouts);
     // A busy machine must not turn a code 0 into 11.
     (0..2).for_each(|side| group.flags(side).push("--journal-wait=2s".into()));

@@ -32,7 +32,8 @@ impl Group {
         for index in 0..producer.messages.len() {
             let message = &producer.messages[index];
             if message.promise == Promise::Arrives && message.due.earliest() > now_ms() + HOUR / 2 {
-                producer.reschedule(running[0], index, 100);
+                let outcome = producer.reschedule(running[0], index, 100);
+                assert_ne!(outcome, "undecided", "the reschedule of message {index}");
             }
         }
         // A broker sends its check-backs to a producer that has registered.

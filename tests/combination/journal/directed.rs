@@ -24,13 +24,15 @@ mod unreplicated_changes;
 mod upgrade;
 
 use std::process::Command;
-
-use serde_json::Value;
+use std::time::Duration;
 
 use super::producer::{Index, Producer};
-use super::{A, Group, Side, TOPIC, Timeouts, group_on_model};
+use super::{
+    A, DEFAULT_LEASE, Group, LONG_LEASE, SHORT_LEASE, Side, TOPIC, Timeouts, group_on_model,
+};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
+use crate::http::Response;
 use crate::model::Model;
 use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind, Setup};
@@ -46,34 +48,64 @@ struct Test {
 }
 
 impl Test {
+    /// Its leases do not run out. The proxies are not started yet.
     fn new(setup: Setup) -> Self {
-        Self::with_timeouts(setup, Timeouts::Long)
+        Self::with(setup, Timeouts::Long, LONG_LEASE)
     }
 
-    fn with_timeouts(setup: Setup, timeouts: Timeouts) -> Self {
-        let (broker, group) = group_on_model(setup, timeouts);
+    /// For a test that waits for a takeover or for heartbeats. The proxies are not started yet.
+    fn timed() -> Self {
+        Self::with(Setup::default(), Timeouts::Long, SHORT_LEASE)
+    }
+
+    /// Like [`Self::timed`], for a test whose lease must outlast a request that waits in vain.
+    fn with_default_lease() -> Self {
+        Self::with(Setup::default(), Timeouts::Long, DEFAULT_LEASE)
+    }
+
+    fn with(setup: Setup, timeouts: Timeouts, lease: Duration) -> Self {
+        let (broker, group) = group_on_model(setup, timeouts, lease);
         Self { producer: group.producer(), group, broker }
     }
 
     fn single() -> Self {
-        let mut this = Self::new(Setup::default());
-        this.start_owner();
-        this
+        Self::new(Setup::default()).into_single()
     }
 
-    fn with_large_messages() -> Self {
-        let mut this = Self::new(Setup::default());
-        this.group.has_small_segments = false;
-        this.start_owner();
-        this
+    fn timed_single() -> Self {
+        Self::timed().into_single()
     }
 
     fn pair() -> Self {
-        let mut this = Self::new(Setup::default());
-        this.group.start_pair();
-        this
+        Self::new(Setup::default()).into_pair()
     }
 
+    fn timed_pair() -> Self {
+        Self::timed().into_pair()
+    }
+
+    /// For a test that lets the timeouts of requests expire too.
+    fn pair_with_short_timeouts() -> Self {
+        Self::with(Setup::default(), Timeouts::Short, SHORT_LEASE).into_pair()
+    }
+
+    fn timed_with_large_messages() -> Self {
+        let mut this = Self::timed();
+        this.group.has_small_segments = false;
+        this.into_single()
+    }
+
+    fn into_single(mut self) -> Self {
+        self.start_owner();
+        self
+    }
+
+    fn into_pair(mut self) -> Self {
+        self.group.start_pair();
+        self
+    }
+
+    #[track_caller]
     fn start_owner(&mut self) {
         self.group.start(A);
         self.group.await_owner(A, A);
@@ -100,11 +132,12 @@ impl Test {
         self.send(A, OK)
     }
 
+    #[track_caller]
     fn state(&self, at: Side, index: Index) -> String {
         let path = format!("timers/{}", self.producer.messages[index].id);
-        let lookup = || Some(self.group.api(at, "GET", &path, "")).filter(|it| it.status != 503);
-        let found = poll_until(TIMEOUT, || "a lookup".into(), lookup).json();
-        found["messages"][0]["state"].as_str().unwrap_or_default().into()
+        let found = self.group.api(at, "GET", &path, "");
+        assert!(matches!(found.status, 200 | 404), "{found:?}");
+        found.json()["messages"][0]["state"].as_str().unwrap_or_default().into()
     }
 
     fn deliveries(&self, index: Index) -> usize {
@@ -115,32 +148,28 @@ impl Test {
     #[track_caller]
     fn deliver(&mut self, at: Side, index: Index) {
         assert_eq!(self.deliveries(index), 0);
-        self.producer.reschedule(at, index, 1);
+        assert_eq!(self.producer.reschedule(at, index, 1), "moved");
         let is_done = || self.deliveries(index) > 0 && self.state(at, index) == "delivered";
         poll_until(TIMEOUT, || "a delivery".into(), || is_done().then_some(()));
-        // The lag is also zero in the first millisecond of the tombstone's wait.
-        let mut polls = 0;
-        let is_journaled = || {
-            let journals = self.group.api(at, "GET", "journal", "").json()["journals"].take();
-            let is_behind = |it: &Value| it["role"] == "owner" && it["lagMs"] != 0;
-            polls += 1;
-            (polls > 1 && !journals.as_array()?.iter().any(is_behind)).then_some(())
-        };
-        poll_until(TIMEOUT, || "the tombstone".into(), is_journaled);
+        // Its tombstone may be in the outbox of either proxy.
+        self.group.settle();
     }
 
-    /// Repeats a command until it succeeds, because a proxy that has just started may refuse it.
     #[track_caller]
     fn run_command(&self, at: Side, line: &str) {
         let member = &self.group.members[at];
-        let run = || {
-            let mut command = Command::new(&member.settings.binary);
-            command.args(line.split(' ')).args(["--admin", &member.endpoint.admin]);
-            let output = command.output().unwrap();
-            assert_ne!(output.status.code(), Some(64), "{line}: {output:?}");
-            output
-        };
-        poll_until(TIMEOUT, || format!("{:?}", run()), || run().status.success().then_some(()));
+        let mut command = Command::new(&member.settings.binary);
+        command.args(line.split(' ')).args(["--admin", &member.endpoint.admin]);
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+
+    /// Makes one request, and requires status 200.
+    #[track_caller]
+    fn expect_ok(&self, at: Side, method: &str, path: &str, body: &str) -> Response {
+        let response = self.group.api(at, method, path, body);
+        assert_eq!(response.status, 200, "{method} {path}: {response:?}");
+        response
     }
 
     /// Runs the command with this start that `status` prints. Every mention must be the same.
@@ -156,6 +185,7 @@ impl Test {
 
     /// Delivers what is pending. No message may arrive twice.
     fn finish(mut self) {
+        self.group.settle();
         self.group.faults.clear();
         self.group.may_repeat_commits = false;
         let report = self.group.audit(self.producer, || self.broker.read_topic(TOPIC));

@@ -1,10 +1,9 @@
 //! Imports after a recovery from the journal.
 
 use super::producer::By;
-use super::{A, Group, SHORT_LEASE, TOPIC};
+use super::{A, SHORT_LEASE, TOPIC, Timeouts, group_on_model};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
-use crate::model::Model;
 use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind, Setup};
 
@@ -13,13 +12,8 @@ const DELIVERED: usize = 20;
 
 #[test]
 fn import_restores_nothing_that_completed_before_the_disk_was_lost() {
-    let broker = Model::start(Setup::default());
-    broker.create_topic(TOPIC);
-    let mut group = Group::new(&broker.namesrv(), SHORT_LEASE);
-    // A busy machine must not turn a code 0 into 11.
-    group.flags(A).push("--journal-wait=2s".into());
+    let (broker, mut group) = group_on_model(Setup::default(), Timeouts::Long, SHORT_LEASE);
     group.start(A);
-    group.await_owner(A, A);
     let endpoint = group.members[A].endpoint.clone();
     let mut producer = group.producer();
     for _ in 0..=CANCELLED + DELIVERED {
@@ -39,10 +33,7 @@ fn import_restores_nothing_that_completed_before_the_disk_was_lost() {
 
     group.lose(A);
     group.start(A);
-    group.await_owner(A, A);
-    let is_decided = |results: &Vec<String>| results.iter().all(|result| result != "undecided");
-    let import = || Some(endpoint.import(&export)).filter(is_decided);
-    assert_eq!(poll_until(TIMEOUT, || "an import".into(), import), vec!["known"; export.len()]);
+    assert_eq!(endpoint.import(&export), vec!["known"; export.len()]);
 
     let report = group.audit(producer, || broker.read_topic(TOPIC));
     assert!(report.violations.is_empty(), "{:#?}", report.violations);

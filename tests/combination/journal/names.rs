@@ -18,11 +18,12 @@ mod upgrade;
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
+use std::time::Duration;
 
 use serde_json::Value;
 
 use self::sender::{NamedSender, named};
-use super::{A, B, Group, Side, TOPIC, Timeouts, group_on_model};
+use super::{A, B, Group, LONG_LEASE, SHORT_LEASE, Side, TOPIC, Timeouts, group_on_model};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::model::Model;
@@ -42,9 +43,18 @@ struct Test {
 }
 
 impl Test {
-    /// Two proxies with journals, not started yet.
+    /// Two proxies with journals whose leases do not run out, not started yet.
     fn with_journals(setup: Setup) -> Self {
-        let (broker, group) = group_on_model(setup, Timeouts::Long);
+        Self::with_lease(setup, LONG_LEASE)
+    }
+
+    /// For a test that waits for a takeover or for heartbeats.
+    fn with_timed_journals(setup: Setup) -> Self {
+        Self::with_lease(setup, SHORT_LEASE)
+    }
+
+    fn with_lease(setup: Setup, lease: Duration) -> Self {
+        let (broker, group) = group_on_model(setup, Timeouts::Long, lease);
         Self { sender: NamedSender::new(&group), group, broker }
     }
 
@@ -77,18 +87,25 @@ impl Test {
         this
     }
 
-    fn start(&mut self, side: Side) {
-        self.group.start(side);
-        let has_index = || (self.metric(side, "store_keys_ready") == 1).then_some(());
-        poll_until(TIMEOUT, || "the key index".into(), has_index);
+    /// For a test that waits for a takeover or for heartbeats.
+    fn timed_pair() -> Self {
+        let mut this = Self::with_timed_journals(Setup::default());
+        this.group.start_pair();
+        this
     }
 
+    #[track_caller]
+    fn start(&mut self, side: Side) {
+        self.group.start(side);
+    }
+
+    #[track_caller]
     fn start_peers(&mut self) {
         for (side, other) in [(A, B), (B, A)] {
             let peers = format!("--peers={}", self.group.members[other].endpoint.admin);
             self.group.flags(side).push(peers);
-            self.start(side);
         }
+        self.group.start_both();
     }
 
     fn metric(&self, at: Side, name: &str) -> i64 {
@@ -99,18 +116,18 @@ impl Test {
         self.sender.send(at, Kind::Single, std::slice::from_ref(message))
     }
 
-    /// Repeats a send while its result is unconfirmed, as the guide says.
+    /// For a test with an active fault. Repeats a send while it is unconfirmed, as the guide says.
     #[track_caller]
-    fn confirm(&mut self, at: Side, kind: Kind, messages: &[Record]) -> Packet {
+    fn confirm_eventually(&mut self, at: Side, kind: Kind, messages: &[Record]) -> Packet {
         let is_final = |response: &Packet| !matches!(response.code, ..0 | BUSY | 10..=12);
         let send = || Some(self.sender.send(at, kind, messages)).filter(is_final);
         poll_until(TIMEOUT, || "a final response".into(), send)
     }
 
-    /// Like [`Self::confirm`], but requires code 0.
+    /// Sends a message once, and requires code 0.
     #[track_caller]
     fn accept(&mut self, at: Side, message: &Record) -> Packet {
-        let response = self.confirm(at, Kind::Single, std::slice::from_ref(message));
+        let response = self.send(at, message);
         assert_eq!(response.code, OK, "{response:?}");
         response
     }
@@ -123,18 +140,15 @@ impl Test {
         message
     }
 
-    /// The messages of a name, once the lookup is complete.
+    /// The messages of a name.
+    #[track_caller]
     fn lookup(&self, at: Side, name: &str) -> Vec<Value> {
-        let lookup = || {
-            let response =
-                self.group.api(at, "GET", &format!("timers?topic={TOPIC}&name={name}"), "");
-            match response.status {
-                200 => response.json()["messages"].as_array().cloned(),
-                404 => Some(Vec::new()),
-                _ => None,
-            }
-        };
-        poll_until(TIMEOUT, || "a lookup".into(), lookup)
+        let response = self.group.api(at, "GET", &format!("timers?topic={TOPIC}&name={name}"), "");
+        match response.status {
+            200 => response.json()["messages"].as_array().unwrap().clone(),
+            404 => Vec::new(),
+            _ => panic!("{response:?}"),
+        }
     }
 
     /// The state of a message, with the finer one for `cancelled`. Empty if it is unknown.
@@ -169,9 +183,8 @@ impl Test {
             let listed = self.group.api(at, "GET", "timers", "").json();
             for row in listed["messages"].as_array().unwrap() {
                 let path = format!("timers/{}", row["id"].as_str().unwrap());
-                let reschedule = || self.group.api(at, "PATCH", &path, r#"{"due": "0s"}"#);
-                let is_decided = || (reschedule().json()["complete"] == true).then_some(());
-                poll_until(TIMEOUT, || reschedule().body, is_decided);
+                let response = self.group.api(at, "PATCH", &path, r#"{"due": "0s"}"#);
+                assert_eq!(response.json()["complete"], true, "{response:?}");
             }
         }
         self.await_nothing_pending();

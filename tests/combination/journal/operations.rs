@@ -96,8 +96,8 @@ impl Site {
     }
 
     fn start_pair(&mut self) {
-        self.group.start(A);
-        self.group.start(B);
+        self.group.start_unsettled(A);
+        self.group.start_unsettled(B);
         self.await_standbys();
     }
 

@@ -170,22 +170,14 @@ impl Producer {
         self.trace(format!("{at:?}: {decision:?} {key} -> {code}"));
     }
 
-    /// Repeats a change while it is undecided, as a user does.
-    fn decide(&mut self, mut attempt: impl FnMut(&mut Self) -> String) -> String {
-        let decided = || Some(attempt(self)).filter(|outcome| outcome != "undecided");
-        poll_until(TIMEOUT, || "a decision".into(), decided)
-    }
-
-    pub(super) fn cancel(&mut self, at: Side, by: By, index: Index) -> String {
-        self.decide(|this| this.try_cancel(at, by, index))
-    }
-
-    pub(super) fn reschedule(&mut self, at: Side, index: Index, delay_ms: i64) -> String {
-        self.decide(|this| this.try_reschedule(at, index, delay_ms))
+    /// For a test with an active fault. Repeats the cancel while it is undecided, as a user does.
+    pub(super) fn cancel_eventually(&mut self, at: Side, by: By, index: Index) -> String {
+        let decided = || Some(self.cancel(at, by, index)).filter(|it| it != "undecided");
+        poll_until(TIMEOUT, || "a decided cancel".into(), decided)
     }
 
     /// Returns the API's outcome, or `unknown` for a 404.
-    pub(super) fn try_cancel(&mut self, at: Side, by: By, index: Index) -> String {
+    pub(super) fn cancel(&mut self, at: Side, by: By, index: Index) -> String {
         let message = &self.messages[index];
         let (handle, key) = (message.response.get("recallHandle"), message.record.key());
         let outcome = match by {
@@ -205,7 +197,7 @@ impl Producer {
         outcome
     }
 
-    pub(super) fn try_reschedule(&mut self, at: Side, index: Index, delay_ms: i64) -> String {
+    pub(super) fn reschedule(&mut self, at: Side, index: Index, delay_ms: i64) -> String {
         let (key, requested_ms) = (self.messages[index].record.key(), now_ms());
         let outcome = self.change(at, "PATCH", key, &format!(r#"{{"due": "{delay_ms}ms"}}"#));
         self.check_outcome(&format!("reschedule by {delay_ms}"), at, index, &outcome);
@@ -246,9 +238,9 @@ impl Producer {
         match (rng.random_range(0..20), recent) {
             (0..4, Some(index)) => {
                 let by = [By::Id, By::UniqueKey, By::RecallHandle][rng.random_range(0..3)];
-                self.try_cancel(at, by, index);
+                self.cancel(at, by, index);
             }
-            (4..6, Some(index)) => drop(self.try_reschedule(at, index, delay_ms)),
+            (4..6, Some(index)) => drop(self.reschedule(at, index, delay_ms)),
             (6..10, _) => {
                 let index = self.send(at, Kind::Half, delay_ms);
                 let is_committed = rng.random_ratio(4, 5);

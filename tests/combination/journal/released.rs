@@ -110,8 +110,7 @@ fn check_release(samples: &Path, format: u64) {
     // No other test uses this address, so the directory's own broker port is free.
     group.members[B].settings.listen = "127.31.9.4:0".to_owned();
 
-    group.start(A);
-    group.start(B);
+    group.start_both();
     assert_recovered(&group, A, 1);
     // After a takeover, its messages would be from the journal instead of the directory.
     assert_recovered(&group, B, 0);
@@ -145,11 +144,8 @@ fn assert_unknown_cancels(group: &mut Group, lines: &[String; 2]) {
                 poll_until(TIMEOUT, || "a compaction".into(), || is_done().then_some(()));
                 group.lose(side);
                 group.start(side);
-                group.await_owner(side, side);
             }
-            let import = || Some(group.api(side, "POST", "import", &lines[side]));
-            let import = || import().filter(|response| response.status == 200);
-            let result = poll_until(TIMEOUT, || "an import".into(), import).body;
+            let result = group.api(side, "POST", "import", &lines[side]).body;
             assert!(result.contains("may have been cancelled"), "{side}: {result}");
         }
     }

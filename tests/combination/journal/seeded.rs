@@ -142,7 +142,7 @@ fn run(scenario: &Scenario) -> Report {
             apply(group, &broker, step, &mut workload);
             trace.push((now_ms(), "the outage is over".into()));
         }
-        group.await_pair();
+        group.await_recovery();
         workload.take_turn(group);
     });
     let timeouts = workload.audit(&group, &broker);
@@ -168,7 +168,7 @@ fn run(scenario: &Scenario) -> Report {
 fn apply(group: &mut Group, broker: &Model, step: &Step, workload: &mut Workload) {
     if let Outage::Damage(..) = step.outage {
         // The guarantees cover damage only while the owner has its directory and the journal.
-        group.await_pair();
+        group.await_recovery();
     }
     for side in [A, B].into_iter().filter(|_| step.compacts) {
         group.api(side, "POST", &format!("journal/compact?name={}", NAMES[side]), "");
@@ -199,7 +199,7 @@ fn apply(group: &mut Group, broker: &Model, step: &Step, workload: &mut Workload
         }
         _ => {
             workload.take_turn(group);
-            [A, B].into_iter().for_each(|side| group.start(side));
+            [A, B].into_iter().for_each(|side| group.start_unsettled(side));
         }
     }
 }

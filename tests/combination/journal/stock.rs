@@ -69,7 +69,7 @@ fn lose_machines(name: &str, start: fn(&[&str]) -> ReplicaGroup, losses: usize) 
                 slowest = slowest.max(lost.elapsed());
             }
             group.start(side);
-            group.await_pair();
+            group.await_recovery();
         }
     });
     let master = || broker_address(&cluster.namesrv, TOPIC);

@@ -11,7 +11,7 @@ use crate::wire::response::BUSY;
 
 #[test]
 fn overrides_are_complete_once_the_silent_peer_is_taken_over() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let pause = format!("pauses?topic={TOPIC}");
     let rate = format!("rates?topic={TOPIC}");
     let requests = [
@@ -34,7 +34,7 @@ fn overrides_are_complete_once_the_silent_peer_is_taken_over() {
 
 #[test]
 fn a_cancel_is_decided_after_a_handback_although_no_history_has_the_message() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let [delivered, pending] = [(); 2].map(|()| test.hold());
     test.group.crash(A);
     test.group.await_owner(B, A);
@@ -44,7 +44,7 @@ fn a_cancel_is_decided_after_a_handback_although_no_history_has_the_message() {
     let is_compacted = || test.group.process(B).log().contains("journal compacted").then_some(());
     poll_until(TIMEOUT, || "a compaction".into(), is_compacted);
     test.group.start(A);
-    test.group.await_pair();
+    test.group.await_recovery();
     for at in [A, B] {
         assert_eq!(test.producer.cancel(at, By::Id, delivered), "delivered");
         assert_eq!(test.producer.cancel(at, By::Id, pending), "never");
@@ -60,7 +60,7 @@ fn a_cancel_is_decided_after_a_handback_although_no_history_has_the_message() {
 
 #[test]
 fn cancels_are_complete_while_a_peer_that_stopped_empty_is_down() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let [before_restart, after_restart] = [(); 2].map(|()| test.hold());
     assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 2);
     test.group.stop(B);
@@ -73,18 +73,19 @@ fn cancels_are_complete_while_a_peer_that_stopped_empty_is_down() {
 
 #[test]
 fn a_cancel_by_id_does_not_find_a_message_that_the_journal_lacks() {
-    let mut test = Test::pair();
+    let mut test = Test::with_default_lease().into_pair();
     let journaled = test.hold();
     assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 1);
     test.broker.inject(&[SEND], Fault::Reject(BUSY));
     let unjournaled = test.send(A, 11);
     test.group.crash(A);
     test.broker.heal();
+    test.group.await_owner(B, A);
     assert_eq!(test.producer.cancel(B, By::Id, journaled), "never");
     let path = format!("timers/{}", test.producer.messages[unjournaled].id);
     assert_eq!(test.group.api(B, "DELETE", &path, "").status, 404);
     test.group.start(A);
-    test.group.await_pair();
+    test.group.await_recovery();
     assert_eq!(test.producer.cancel(B, By::Id, unjournaled), "never");
     test.finish();
 }

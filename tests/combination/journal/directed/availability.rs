@@ -15,7 +15,7 @@ use crate::child_guard::poll_until;
 use crate::client::{Client, Transactions, broker_address, broker_address_for};
 use crate::fault::FaultRelay;
 use crate::journal::producer::By;
-use crate::journal::{A, B, Member, SHORT_LEASE, Side, TOPIC, Timeouts};
+use crate::journal::{A, B, Member, Side, TOPIC, Timeouts};
 use crate::ports::ReservedPorts;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Setup};
@@ -48,12 +48,8 @@ impl Test {
 
 #[test]
 fn a_standby_claims_at_once_after_a_graceful_stop() {
-    let mut test = Test::new(Setup::default());
-    for side in [A, B] {
-        // The takeover timeout exceeds that of the test.
-        test.group.set_flag(side, "--journal-lease", "60s");
-    }
-    test.group.start_pair();
+    // The takeover timeout exceeds that of the test.
+    let mut test = Test::pair();
     let held = test.hold();
     test.group.stop(A);
     test.group.await_owner(B, A);
@@ -62,10 +58,8 @@ fn a_standby_claims_at_once_after_a_graceful_stop() {
 
 #[test]
 fn a_standby_claims_at_once_during_the_backfill_after_a_handback() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::with_default_lease();
     test.group.has_small_segments = false;
-    // Longer than a send waits for the journal, so that the fence keeps the connection.
-    test.group.set_flag(A, "--journal-lease", "4s");
     test.group.start_pair();
     let held = test.hold();
     test.producer.body = Some(vec![7; 1_500_000]);
@@ -83,11 +77,11 @@ fn a_standby_claims_at_once_during_the_backfill_after_a_handback() {
     test.group.await_problem(A, A, "--journal-max-disk");
     test.group.stop(A);
     test.group.await_owner(B, A);
-    test.await_complete_cancel(held);
+    test.expect_complete_cancel(held);
 
     test.broker.configure(|it| it.disk_usage = 0.5);
     test.group.start(A);
-    test.group.await_pair();
+    test.group.await_recovery();
     test.group.await_journal(B, A, |it| it["copies"] == 1);
     assert_eq!(test.state(A, held), "cancelled");
 }
@@ -115,7 +109,7 @@ fn assert_complete_during(test: &mut Test, (method, path): (&str, &str), event: 
 #[test]
 fn lists_and_range_cancels_are_complete_while_a_peer_restarts() {
     for method in ["GET", "DELETE"] {
-        let mut test = Test::pair();
+        let mut test = Test::timed_pair();
         test.send(B, OK);
         let mut path = format!("timers?topic={TOPIC}&to=3h");
         if method == "DELETE" {
@@ -126,15 +120,14 @@ fn lists_and_range_cancels_are_complete_while_a_peer_restarts() {
         test.group.await_owner(B, A);
         assert_complete_during(&mut test, (method, &path), |test| {
             test.group.start(A);
-            test.group.await_pair();
+            test.group.await_recovery();
         });
     }
 }
 
 #[test]
 fn a_survivor_gives_final_results_before_and_after_its_peer_is_removed() {
-    let mut test = Test::with_timeouts(Setup::default(), Timeouts::Short);
-    test.group.start_pair();
+    let mut test = Test::pair_with_short_timeouts();
     let held = [(); 2].map(|()| test.hold());
     test.group.process(A).signal(Signal::STOP);
     test.group.await_owner(B, A);
@@ -172,7 +165,7 @@ fn a_lone_proxy_accepts_the_introduction_of_a_second() {
 
 #[test]
 fn a_takeover_without_a_slave_leaves_other_keys_decided() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     test.hold();
     test.broker.configure(|it| it.stored_code = 11);
     test.group.stop(A);
@@ -183,7 +176,7 @@ fn a_takeover_without_a_slave_leaves_other_keys_decided() {
 #[test]
 fn a_third_proxy_needs_no_restart_of_the_others() {
     let mut test = Test::new(Setup::default());
-    test.group.members.push(Member::new(C, &test.broker.namesrv(), SHORT_LEASE));
+    test.group.members.push(Member::new(C, &test.broker.namesrv(), test.group.lease));
     test.group.set_timeouts(Timeouts::Long);
     test.producer = test.group.producer();
     let [a, b, c] = [A, B, C].map(|side| test.group.members[side].endpoint.admin.clone());
@@ -195,13 +188,12 @@ fn a_third_proxy_needs_no_restart_of_the_others() {
             .flags(side)
             .extend([format!("--peers={peers}"), format!("--standby-for={names}")]);
     }
-    [A, B].into_iter().for_each(|side| test.group.start(side));
-    test.group.await_pair();
+    test.group.start_both();
     let held = test.hold();
     assert_eq!(test.producer.cancel(A, By::Id, held), "never");
 
     test.group.start(C);
-    test.group.await_owner(C, C);
+    test.group.await_recovery();
     let at_c = test.send(C, OK);
     assert_eq!(test.producer.cancel(B, By::Id, at_c), "never");
 }
@@ -210,7 +202,10 @@ fn a_third_proxy_needs_no_restart_of_the_others() {
 fn a_proxy_below_its_minimum_of_free_space_sends_its_clients_away() {
     let mut test = Test::new(Setup::default());
     test.group.members[A].settings.min_free = "1TiB".into();
-    test.group.start_unready_pair();
+    test.group.configure_pair();
+    // The pair cannot settle, because `a` has no room for copies.
+    test.group.start(A);
+    test.group.start(B);
     let mut connection = TcpStream::connect(&test.group.members[A].endpoint.namesrv).unwrap();
     // An idle connection would last for two minutes.
     connection.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -226,7 +221,7 @@ fn a_proxy_below_its_minimum_of_free_space_sends_its_clients_away() {
 #[test]
 fn all_proxies_give_a_go_client_the_same_serving_proxy() {
     for flag in ["--route-to-peer=false", "--route-to-peer"] {
-        let mut test = Test::new(Setup::default());
+        let mut test = Test::timed();
         [A, B].into_iter().for_each(|side| test.group.flags(side).push(flag.into()));
         test.group.start_pair();
         let common = || test.route_for_go(A).filter(|it| test.route_for_go(B).as_ref() == Some(it));
@@ -254,14 +249,14 @@ fn a_group_lists_a_consumer_that_has_moved_once() {
 
 #[test]
 fn a_group_gets_its_first_account_one_proxy_at_a_time() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     for side in [A, B] {
         test.send(side, OK);
         test.group.stop(side);
         test.group.await_owner(1 - side, side);
         test.group.use_account(side, Account::Proxy);
         test.group.start(side);
-        test.group.await_pair();
+        test.group.await_recovery();
         test.send(side, OK);
     }
     // Only encrypted entries remain for a proxy that has no peer to ask.
@@ -274,16 +269,15 @@ fn a_group_gets_its_first_account_one_proxy_at_a_time() {
     }
     test.group.lose(A);
     test.group.lose(B);
-    [A, B].into_iter().for_each(|side| test.group.start(side));
-    test.group.await_pair();
-    let status = || test.group.api(A, "GET", "status", "").json();
-    poll_until(TIMEOUT, || status().to_string(), || (status()["pending"] == 4).then_some(()));
+    test.group.start_both();
+    test.group.await_recovery();
+    assert_eq!(test.pending(A), 4);
     test.finish();
 }
 
 #[test]
 fn routes_name_a_peer_while_it_serves() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     test.group.flags(A).push("--route-to-peer".into());
     test.group.start_pair();
     let of_b = test.address_of(B);
@@ -295,7 +289,7 @@ fn routes_name_a_peer_while_it_serves() {
 
 #[test]
 fn the_first_route_of_a_starting_proxy_names_its_peer() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     test.group.flags(A).push("--route-to-peer".into());
     test.group.start_pair();
     // Its peers learn a little later that a proxy is ready.
@@ -313,7 +307,7 @@ fn the_first_route_of_a_starting_proxy_names_its_peer() {
 
 #[test]
 fn a_proxy_is_not_ready_while_only_its_peer_has_a_name_server() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     let links = [A, B].map(|side| {
         let link = FaultRelay::spawn(test.broker.namesrv());
         test.group.members[side].settings.upstream = link.address();
@@ -337,7 +331,7 @@ fn a_proxy_is_not_ready_while_only_its_peer_has_a_name_server() {
 
 #[test]
 fn a_crash_does_not_block_the_change_to_an_account() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let message = test.hold();
     test.group.stop(A);
     test.group.await_owner(B, A);
@@ -348,7 +342,7 @@ fn a_crash_does_not_block_the_change_to_an_account() {
     test.group.await_owner(A, B);
     test.deliver(A, message);
     test.group.start(B);
-    test.group.await_pair();
+    test.group.await_recovery();
 }
 
 fn write_request(client: &mut TcpStream, code: i32, language: &str) {
@@ -383,10 +377,6 @@ fn a_stop_ends_the_pending_requests_of_consumers() {
             }
             // The consumers must move long before it ends.
             test.group.flags(A).push("--lame-duck=1h".into());
-        }
-        for side in [A, B] {
-            // A lapsed lease would close the connections too.
-            test.group.set_flag(side, "--journal-lease", "20s");
         }
         test.group.start_pair();
         test.broker.inject(&[LITE_PULL], Fault::DropRequest);

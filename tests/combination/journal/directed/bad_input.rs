@@ -7,7 +7,7 @@ use crate::accounts::Account;
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Promise};
-use crate::journal::{A, B, Side, copy_dir};
+use crate::journal::{A, B, SHORT_LEASE, Side, Timeouts, copy_dir};
 use crate::model::{INJECTED, Model};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Kind, Setup};
@@ -22,7 +22,7 @@ fn entry_prefix(version: u16, offset: u64) -> Vec<u8> {
 
 #[test]
 fn missing_topic_and_asynchronous_broker_are_reported() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     test.broker.configure(|it| (it.creates_topics, it.role) = (false, "ASYNC_MASTER"));
     test.group.start(A);
     let state = test.group.await_problem(A, A, "mqadmin updateTopic");
@@ -42,7 +42,7 @@ fn missing_topic_and_asynchronous_broker_are_reported() {
 
 #[test]
 fn second_proxy_with_the_same_name_and_a_copied_directory_yields() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let [cancelled, _] = [(); 2].map(|()| test.hold());
     test.group.stop(A);
     copy_dir(&test.group.data_dir(A), &test.group.data_dir(B));
@@ -62,7 +62,7 @@ fn second_proxy_with_the_same_name_and_a_copied_directory_yields() {
 
 #[test]
 fn stale_directory_repeats_nothing_and_misses_nothing() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let [delivered, cancelled, _] = [(); 3].map(|()| test.hold());
     test.group.stop(A);
     let (live, backup) = (test.group.data_dir(A), test.group.members[A].dir.path().join("backup"));
@@ -85,7 +85,7 @@ fn stale_directory_repeats_nothing_and_misses_nothing() {
 
 #[test]
 fn foreign_and_replayed_entries_have_no_effect() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let [cancelled, _] = [(); 2].map(|()| test.hold());
     let earlier = test.broker.read_topic(JOURNAL_A);
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
@@ -104,25 +104,21 @@ fn foreign_and_replayed_entries_have_no_effect() {
 
 #[test]
 fn newer_entry_blocks_a_recovery_until_it_is_forced() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.hold();
     test.group.lose(A);
     test.broker.append(JOURNAL_A, |at| entry_prefix(2, at));
     test.group.start(A);
     let state = test.group.await_problem(A, A, "newer release (version 2)");
     assert_eq!((&state["role"], &state["messages"]), (&"standby".into(), &0.into()));
-    let member = &test.group.members[A];
-    let arguments = ["journal", "--force-takeover", "a", "--admin", &member.endpoint.admin];
-    let output =
-        std::process::Command::new(&member.settings.binary).args(arguments).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    test.run_command(A, "journal --force-takeover a");
     assert_eq!(test.group.await_owner(A, A)["incomplete"], true);
     test.finish();
 }
 
 #[test]
 fn forced_takeover_spares_a_queue_whose_broker_is_down() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     let other = Model::start(Setup::default());
     test.broker.add_broker(&other);
     test.start_owner();
@@ -146,7 +142,7 @@ fn forced_takeover_spares_a_queue_whose_broker_is_down() {
 
 #[test]
 fn expired_entries_are_reported_and_the_old_directory_keeps_its_messages() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let expired = test.hold();
     let offset = test.broker.end_offset(JOURNAL_A);
     test.hold();
@@ -171,7 +167,7 @@ fn expired_entries_are_reported_and_the_old_directory_keeps_its_messages() {
 
 #[test]
 fn running_owner_rewrites_what_the_broker_lost_or_deleted() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let cancelled = test.hold();
     let offset = test.broker.end_offset(JOURNAL_A);
     test.hold();
@@ -189,13 +185,13 @@ fn running_owner_rewrites_what_the_broker_lost_or_deleted() {
     test.replace_machine();
     test.group.await_journal(A, A, |it| it["messages"] == 2 && it["incomplete"].is_null());
     test.group.start(B);
-    test.group.await_pair();
+    test.group.await_recovery();
     test.finish();
 }
 
 #[test]
 fn standby_that_missed_the_lost_entries_does_not_take_over_from_a_running_owner() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.group.flags(B).push("--standby-for=a".into());
     test.group.start(B);
     let [cancelled, _kept] = [(); 2].map(|()| test.hold());
@@ -219,7 +215,7 @@ fn standby_that_missed_the_lost_entries_does_not_take_over_from_a_running_owner(
 
 #[test]
 fn loss_during_a_refill_keeps_the_old_entries_and_needs_an_operator() {
-    let mut test = Test::with_large_messages();
+    let mut test = Test::timed_with_large_messages();
     test.producer.body = Some(vec![7; 600_000]);
     test.hold();
     test.hold();
@@ -242,7 +238,7 @@ fn loss_during_a_refill_keeps_the_old_entries_and_needs_an_operator() {
 
 #[test]
 fn copy_that_takes_over_does_not_delete_the_unjournaled_messages_of_the_original() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.hold();
     test.group.stop(A);
     copy_dir(&test.group.data_dir(A), &test.group.data_dir(B));
@@ -272,7 +268,7 @@ fn copy_that_takes_over_does_not_delete_the_unjournaled_messages_of_the_original
 
 #[test]
 fn standby_saves_the_last_copies_when_the_broker_and_the_owner_lose_theirs() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     test.hold();
     test.group.await_journal(B, A, |it| it["copies"] == 1);
     test.group.process(A).signal(Signal::STOP);
@@ -282,14 +278,13 @@ fn standby_saves_the_last_copies_when_the_broker_and_the_owner_lose_theirs() {
     test.start_owner();
     test.group.await_problem(B, A, "messages may be missing");
     assert!(!test.group.api(A, "GET", "status", "").body.contains("no accepted message was lost"));
-    let import = || Some(test.group.api(A, "POST", "import", &set_aside(&test, B)).status);
-    poll_until(TIMEOUT, || "an import".into(), || import().filter(|status| *status == 200));
+    test.expect_ok(A, "POST", "import", &set_aside(&test, B));
     test.finish();
 }
 
 #[test]
 fn standby_that_saw_an_asynchronous_broker_lose_changes_needs_an_operator() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     test.broker.configure(|it| it.role = "ASYNC_MASTER");
     test.group.start_pair();
     test.hold();
@@ -304,14 +299,13 @@ fn standby_that_saw_an_asynchronous_broker_lose_changes_needs_an_operator() {
     assert_eq!(test.group.api(B, "POST", "journal/takeover?name=a", "").status, 200);
     test.group.await_owner(B, A);
     test.group.await_problem(B, A, "messages may be missing");
-    let import = || Some(test.group.api(B, "POST", "import", &set_aside(&test, B)).status);
-    poll_until(TIMEOUT, || "an import".into(), || import().filter(|status| *status == 200));
+    test.expect_ok(B, "POST", "import", &set_aside(&test, B));
     test.finish();
 }
 
 #[test]
 fn copy_of_a_running_directory_says_why_it_waits() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.hold();
     test.group.process(A).signal(Signal::STOP);
     copy_dir(&test.group.data_dir(A), &test.group.data_dir(B));
@@ -343,7 +337,8 @@ pub(super) fn set_aside(test: &Test, side: Side) -> String {
 
 #[test]
 fn entries_are_encrypted_and_need_their_secret() {
-    let mut test = Test::new(Setup { broker_acl: true, ..Setup::default() });
+    let setup = Setup { broker_acl: true, ..Setup::default() };
+    let mut test = Test::with(setup, Timeouts::Long, SHORT_LEASE);
     test.group.flags(A).push("--acl=probe".into());
     test.group.start(A);
     test.group.await_problem(A, A, "set --access-key and --secret-key-file");
@@ -375,7 +370,7 @@ fn entries_are_encrypted_and_need_their_secret() {
 
 #[test]
 fn plaintext_entries_never_gain_the_signature_of_an_account() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let unauthenticated = test.hold();
     test.group.lose(A);
     test.group.use_account(A, Account::Proxy);
@@ -390,7 +385,7 @@ fn plaintext_entries_never_gain_the_signature_of_an_account() {
 
 #[test]
 fn a_compaction_clears_the_warning_of_skipped_entries() {
-    let test = Test::pair();
+    let test = Test::timed_pair();
     test.broker.append(JOURNAL_A, |_| b"from another program".to_vec());
     for side in [A, B] {
         test.group.await_problem(side, A, "entries were skipped");

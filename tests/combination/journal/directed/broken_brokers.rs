@@ -20,7 +20,7 @@ fn broken_broker() -> Model {
 
 #[test]
 fn a_replacement_does_not_wait_for_a_broken_broker() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.hold();
     test.group.lose(A);
     let other = broken_broker();
@@ -31,7 +31,7 @@ fn a_replacement_does_not_wait_for_a_broken_broker() {
 
 #[test]
 fn a_broken_broker_that_never_had_the_journal_blocks_nothing() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     let other = broken_broker();
     test.broker.add_broker_without_topics(&other);
     test.start_owner();
@@ -42,7 +42,7 @@ fn a_broken_broker_that_never_had_the_journal_blocks_nothing() {
 
 #[test]
 fn a_standby_that_has_seen_the_owner_does_not_wait_for_a_broken_broker() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let other = broken_broker();
     test.broker.add_broker(&other);
     test.await_problem(B, "broker-b", "injected fault");
@@ -58,7 +58,7 @@ fn a_standby_that_has_seen_the_owner_does_not_wait_for_a_broken_broker() {
 /// A name server that has restarted while a master is down knows only the slave, and no topics.
 #[test]
 fn a_replacement_does_not_wait_for_a_lost_master() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.hold();
     test.group.lose(A);
     let slave = Model::start(Setup::default());
@@ -69,7 +69,7 @@ fn a_replacement_does_not_wait_for_a_lost_master() {
 
 #[test]
 fn after_a_restart_a_broken_broker_does_not_make_other_cancels_incomplete() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     let other = Model::start(Setup::default());
     test.broker.add_broker(&other);
     test.start_owner();
@@ -85,7 +85,7 @@ fn after_a_restart_a_broken_broker_does_not_make_other_cancels_incomplete() {
 
 /// Also returns `broker-b`, which stays healthy.
 fn pair_with_two_brokers() -> (Test, Model) {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     test.group.has_small_segments = false;
     let other = Model::start(Setup::default());
     test.broker.add_broker(&other);
@@ -102,7 +102,7 @@ fn a_returning_proxy_resumes_no_queue_while_a_standby_responds_for_it() {
     test.await_not_found(B);
     test.group.process(B).signal(Signal::STOP);
     test.broker.heal();
-    test.group.start(A);
+    test.group.start_unsettled(A);
     test.await_queue(A, "broker-a", |it| it["role"] == "owner");
     let queues = test.queues(A);
     assert!(queues.iter().all(|it| it["role"] == "owner" || it["role"] == "loading"), "{queues:?}");
@@ -119,7 +119,7 @@ fn an_outage_during_a_takeover_affects_only_the_messages_of_that_broker() {
     test.broker.inject(&[CONFIG, PULL, SEND], Fault::Reject(BUSY));
     test.await_problem(B, "broker-a", "injected fault");
     test.await_not_found(B);
-    assert_eq!(test.producer.try_cancel(B, By::Id, held[599]), "undecided");
+    assert_eq!(test.producer.cancel(B, By::Id, held[599]), "undecided");
     test.group.start(A);
     test.await_messages(A, "broker-b", 0);
     test.await_not_found(A);
@@ -147,7 +147,7 @@ fn a_broker_that_fails_between_a_release_and_the_claim_affects_only_its_messages
     test.broker.inject(&[PULL], Fault::Reject(BUSY));
     test.group.stop(A);
     test.await_not_found(B);
-    assert_eq!(test.producer.try_cancel(B, By::Id, held), "undecided");
+    assert_eq!(test.producer.cancel(B, By::Id, held), "undecided");
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn a_restart_during_an_outage_affects_only_the_messages_of_that_broker() {
     test.await_problem(B, "broker-a", "injected fault");
     let [unread, cancelled] = [(); 2].map(|()| test.hold());
     test.broker.inject(&[CONFIG, SEND], Fault::Reject(BUSY));
-    assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), "undecided");
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "undecided");
 
     for stopped in [A, B, A] {
         let running = A + B - stopped;
@@ -186,7 +186,7 @@ fn a_restart_during_an_outage_affects_only_the_messages_of_that_broker() {
         test.await_not_found(running);
         for held in [copied, unread, cancelled].into_iter().filter(|_| stopped == A) {
             for by in [By::Id, By::UniqueKey] {
-                assert_eq!(test.producer.try_cancel(running, by, held), "undecided");
+                assert_eq!(test.producer.cancel(running, by, held), "undecided");
             }
         }
         let bulk = format!("{}\nunknown", test.producer.messages[cancelled].id);
@@ -201,6 +201,7 @@ fn a_restart_during_an_outage_affects_only_the_messages_of_that_broker() {
         test.await_not_found(stopped);
     }
     test.broker.heal();
+    test.group.await_recovery();
     for held in [copied, unread] {
         assert_eq!(test.producer.cancel(B, By::Id, held), "never");
     }
@@ -208,7 +209,7 @@ fn a_restart_during_an_outage_affects_only_the_messages_of_that_broker() {
 
 #[test]
 fn an_older_copy_is_recognized_although_only_the_broken_broker_got_later_messages() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     let other = Model::start(Setup::default());
     test.broker.add_broker(&other);
     test.start_owner();

@@ -6,7 +6,7 @@ use super::Test;
 use crate::child_guard::poll_until;
 use crate::cluster::from_env;
 use crate::runner::TIMEOUT;
-use crate::scenario::{Decision, Fault, HOUR, Kind, Setup};
+use crate::scenario::{Decision, Fault, HOUR, Kind};
 use crate::wire::request::{END_TRANSACTION, PULL};
 use crate::wire::response::BUSY;
 
@@ -17,9 +17,8 @@ impl Test {
 
     /// Returns one line for each message.
     fn import(&self, at: usize, query: &str, file: &str) -> Vec<String> {
-        let path = format!("import{query}");
-        let import = || Some(self.group.api(at, "POST", &path, file)).filter(|it| it.status == 200);
-        poll_until(TIMEOUT, || "an import".into(), import).body.lines().map(Into::into).collect()
+        let response = self.expect_ok(at, "POST", &format!("import{query}"), file);
+        response.body.lines().map(Into::into).collect()
     }
 
     fn compact(&self) {
@@ -31,7 +30,7 @@ impl Test {
 
 #[test]
 fn a_cancel_survives_compactions_and_lost_disks() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let [plain, moved, _] = [(); 3].map(|()| test.hold());
     let export = test.export();
     assert_eq!(test.producer.reschedule(A, moved, 120_000), "moved");
@@ -53,7 +52,7 @@ fn a_cancel_survives_compactions_and_lost_disks() {
 
 #[test]
 fn a_message_that_was_due_before_the_base_needs_again() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let cancelled = test.hold();
     let mut line: serde_json::Value = serde_json::from_str(&test.export()).unwrap();
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
@@ -69,7 +68,7 @@ fn a_message_that_was_due_before_the_base_needs_again() {
 
 #[test]
 fn a_takeover_does_not_load_what_the_standby_has_cancelled() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     // Without --peers, its cancel does not reach the owner.
     test.group.flags(B).push("--standby-for=a".into());
     test.group.start(B);
@@ -91,7 +90,7 @@ fn a_takeover_does_not_load_what_the_standby_has_cancelled() {
 
 #[test]
 fn the_cancels_of_an_evacuated_proxy_survive_the_loss_of_the_targets_disk() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.group.start(B);
     test.group.await_owner(B, B);
     let cancelled = test.hold();
@@ -134,7 +133,7 @@ impl Test {
 
 #[test]
 fn a_cancelled_transaction_survives_compactions_and_lost_disks() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.cancel_open_transaction();
     test.replace_machine();
     test.compact();
@@ -145,7 +144,7 @@ fn a_cancelled_transaction_survives_compactions_and_lost_disks() {
 
 #[test]
 fn a_standby_without_peers_knows_a_cancelled_transaction_from_its_copies() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.cancel_open_transaction();
     test.group.flags(B).push("--standby-for=a".into());
     test.group.start(B);
@@ -156,7 +155,7 @@ fn a_standby_without_peers_knows_a_cancelled_transaction_from_its_copies() {
 
 /// Leaves a transaction open that `a`, of an earlier release, has cancelled. Stops `a`.
 fn cancel_at_earlier_release() -> Test {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     test.group.has_small_segments = false;
     for side in [A, B] {
         let peers = format!("--peers={}", test.group.members[1 - side].endpoint.admin);
@@ -201,7 +200,7 @@ fn a_commit_waits_after_an_upgraded_proxy_has_left_with_its_history() {
 
 #[test]
 fn a_restored_directory_does_not_deny_a_message_before_it_has_read_its_journal() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.hold();
     test.group.stop(A);
     let snapshot = test.group.members[A].dir.path().join("snapshot");
@@ -212,7 +211,7 @@ fn a_restored_directory_does_not_deny_a_message_before_it_has_read_its_journal()
     std::fs::rename(snapshot, test.group.data_dir(A)).unwrap();
 
     test.broker.inject(&[PULL], Fault::Reject(BUSY));
-    test.group.start(A);
+    test.group.start_unsettled(A);
     let path = format!("timers/{}", test.producer.messages[later].id);
     let is_undecided = || {
         let response = test.group.api(A, "DELETE", &path, "");
@@ -227,7 +226,7 @@ fn a_restored_directory_does_not_deny_a_message_before_it_has_read_its_journal()
 
 #[test]
 fn a_commit_waits_if_the_history_of_an_earlier_release_does_not_cover_it() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     test.group.has_small_segments = false;
     for side in [A, B] {
         let peers = format!("--peers={}", test.group.members[1 - side].endpoint.admin);

@@ -12,7 +12,7 @@ use crate::journal::producer::{By, Index};
 use crate::journal::{A, B, Side, TOPIC};
 use crate::process::{ProxyProcess, Settings};
 use crate::runner::TIMEOUT;
-use crate::scenario::{HOUR, Kind, Setup};
+use crate::scenario::{HOUR, Kind};
 
 /// About 30 pages. Each request waits for one or two.
 const BACKLOG_BATCHES: usize = 5_000;
@@ -39,7 +39,7 @@ impl Test {
     fn change_during_load(&mut self, at: Side, loading: Side, messages: [Index; 4]) -> bool {
         let [by_id, by_handle, by_key, rescheduled] = messages;
         self.group.await_journal(loading, A, |it| it["role"] == "loading" || it["role"] == "owner");
-        assert_eq!(self.producer.cancel(at, By::Id, by_id), "never");
+        assert_eq!(self.producer.cancel_eventually(at, By::Id, by_id), "never");
         let was_loading = self.group.journal(loading, A)["copies"] != 0;
         assert_eq!(self.producer.cancel(at, By::RecallHandle, by_handle), "never");
         assert_eq!(self.producer.reschedule(at, rescheduled, 2 * HOUR), "moved");
@@ -93,7 +93,7 @@ fn is_complete(body: &Value) -> bool {
 
 #[test]
 fn changes_are_decided_before_a_takeover_or_a_handback_has_loaded_everything() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     test.send_backlog(BACKLOG_BATCHES, HOUR * 3 / 4);
     let delivered = test.hold();
     test.deliver(A, delivered);
@@ -110,9 +110,9 @@ fn changes_are_decided_before_a_takeover_or_a_handback_has_loaded_everything() {
         assert_eq!(test.producer.cancel(B, By::Id, delivered), "delivered");
         test.group.await_owner(B, A);
 
-        test.group.start(A);
+        test.group.start_unsettled(A);
         during_handback |= test.change_during_load(B, A, second);
-        test.group.await_pair();
+        test.group.await_recovery();
         test.group.await_journal(B, A, |it| it["copies"] == pending - 6);
         assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], pending - 6);
         if during_takeover && during_handback {
@@ -125,7 +125,7 @@ fn changes_are_decided_before_a_takeover_or_a_handback_has_loaded_everything() {
 
 #[test]
 fn counts_lists_and_exports_are_complete_right_after_a_takeover() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     test.send_backlog(BACKLOG_BATCHES, HOUR * 3 / 4);
     let last = [(); 4].map(|()| test.hold());
     let pending = test.lose_owner();
@@ -139,7 +139,7 @@ fn counts_lists_and_exports_are_complete_right_after_a_takeover() {
 
 #[test]
 fn a_paused_load_is_counted_and_leaves_an_export_incomplete() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     test.group.flags(B).push("--near-memory=64KiB".into());
     test.group.start_pair();
     // They are due too soon to leave the memory.
@@ -167,7 +167,7 @@ fn a_paused_load_is_counted_and_leaves_an_export_incomplete() {
 
 #[test]
 fn an_evacuation_right_after_a_takeover_moves_every_message() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     test.send_backlog(BACKLOG_BATCHES / 4, HOUR * 3 / 4);
     let dir = tempfile::tempdir().unwrap();
     let settings = Settings::new(crate::BINARY, test.broker.namesrv(), dir.path());

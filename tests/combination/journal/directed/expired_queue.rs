@@ -6,7 +6,6 @@ use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Index};
 use crate::journal::{A, B};
 use crate::runner::TIMEOUT;
-use crate::scenario::Setup;
 
 fn expire_all(test: &Test) {
     test.broker.expire(JOURNAL_A, test.broker.end_offset(JOURNAL_A));
@@ -14,7 +13,7 @@ fn expire_all(test: &Test) {
 
 /// `a` waits for `b`, which had taken its two messages over. Returns the cancelled and the other.
 fn former_owner_returns_first() -> (Test, [Index; 2]) {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let [cancelled, kept] = [(); 2].map(|()| test.hold());
     test.group.crash(A);
     test.group.await_owner(B, A);
@@ -35,6 +34,7 @@ fn former_owner_returns_first() -> (Test, [Index; 2]) {
 fn a_former_owner_does_not_restore_what_its_successor_has_cancelled() {
     let (mut test, [cancelled, kept]) = former_owner_returns_first();
     test.group.start(B);
+    test.group.await_recovery();
     test.group.await_journal(A, A, |it| it["role"] == "owner" && it["messages"] == 1);
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
     test.deliver(A, kept);
@@ -43,20 +43,19 @@ fn a_former_owner_does_not_restore_what_its_successor_has_cancelled() {
 
 #[test]
 fn the_last_owner_refills_the_queue_once_its_peer_is_back() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     test.hold();
     test.group.crash(B);
     test.group.crash(A);
     expire_all(&test);
-    test.group.start(A);
-    test.group.start(B);
+    test.group.start_both();
     test.group.await_journal(A, A, |it| it["role"] == "owner" && it["unprotected"] == 0);
     test.finish();
 }
 
 #[test]
 fn entries_after_its_release_keep_a_proxy_without_peers_from_refilling() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     test.group.flags(B).push("--standby-for=a".into());
     test.group.start(B);
     test.start_owner();
@@ -78,7 +77,7 @@ fn an_empty_directory_does_not_start_a_queue_anew_whose_messages_a_peer_has() {
     test.group.lose(A);
     // So that b has not refilled the queue when a reads it.
     test.group.set_flag(B, "--journal-lease", "1m");
-    test.group.start(B);
+    test.group.start_unsettled(B);
     test.group.start(A);
     test.group.await_problem(A, A, "b had the messages last");
 }

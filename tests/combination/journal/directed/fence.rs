@@ -10,12 +10,11 @@ use super::{JOURNAL_A, Test};
 use crate::accounts::Sender;
 use crate::child_guard::poll_until;
 use crate::client::{Client, Transactions};
-use crate::journal::Timeouts;
 use crate::journal::producer::{Index, Promise};
 use crate::journal::{A, B, GROUP, Side, TOPIC};
 use crate::producer::send_request;
 use crate::runner::TIMEOUT;
-use crate::scenario::{Kind, Send, Setup};
+use crate::scenario::{Kind, Send};
 use crate::wire::response::OK;
 use crate::wire::{Packet, Record};
 
@@ -63,9 +62,9 @@ impl Test {
         self.group.api(B, "DELETE", &path, "").json()
     }
 
-    pub(super) fn await_complete_cancel(&self, index: Index) {
-        let cancel = || Some(self.cancel_at_b(index)).filter(|it| it["complete"] == true);
-        let response = poll_until(TIMEOUT, || "a complete cancel".into(), cancel);
+    pub(super) fn expect_complete_cancel(&self, index: Index) {
+        let response = self.cancel_at_b(index);
+        assert_eq!(response["complete"], true, "{response}");
         assert_eq!(response["messages"][0]["outcome"], "never", "{response}");
     }
 
@@ -93,8 +92,7 @@ impl Test {
 
 #[test]
 fn a_frozen_proxy_discards_the_sends_in_its_sockets() {
-    let mut test = Test::with_timeouts(Setup::default(), Timeouts::Short);
-    test.group.start_pair();
+    let mut test = Test::pair_with_short_timeouts();
     let address = test.group.members[A].endpoint.broker_address(TOPIC, None).unwrap();
     test.freeze();
     let [cancelled, kept, queued] = [(); 3].map(|()| test.send(B, OK));
@@ -104,11 +102,11 @@ fn a_frozen_proxy_discards_the_sends_in_its_sockets() {
     let late_client = Client::connect(&address, Transactions::default()).unwrap();
     late_client.write(&test.first_attempt(queued, |_| {}));
     test.group.await_owner(B, A);
-    test.await_complete_cancel(cancelled);
+    test.expect_complete_cancel(cancelled);
     test.producer.messages[cancelled].promise = Promise::Cancelled;
 
     test.group.process(A).signal(Signal::CONT);
-    test.group.await_pair();
+    test.group.await_recovery();
     assert_eq!(test.pending_in_group(A), 3);
     assert!(!test.has_set_aside(A));
     test.producer.disconnect();
@@ -126,17 +124,16 @@ fn write_cancel(test: &Test) -> TcpStream {
 
 #[test]
 fn an_abandoned_cancel_does_not_reach_a_later_message() {
-    let mut test = Test::with_timeouts(Setup::default(), Timeouts::Short);
-    test.group.start_pair();
+    let mut test = Test::pair_with_short_timeouts();
     test.freeze();
     let _still_open = write_cancel(&test);
     test.group.await_owner(B, A);
-    test.await_complete_cancel(0);
+    test.expect_complete_cancel(0);
     test.producer.messages[0].promise = Promise::Cancelled;
     let later = test.send(B, OK);
 
     test.group.process(A).signal(Signal::CONT);
-    test.group.await_pair();
+    test.group.await_recovery();
     assert_eq!(test.state(A, later), "pending");
     test.producer.disconnect();
     test.finish();
@@ -156,7 +153,7 @@ fn no_change_starts_for_a_caller_that_has_hung_up() {
 
 #[test]
 fn a_proxy_is_not_ready_while_its_standby_has_the_only_copies() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     test.return_without_handback();
     assert!(test.group.waits_for_journal(A));
 }

@@ -44,7 +44,7 @@ impl Test {
 #[test]
 fn a_proxy_that_returns_with_its_disk_keeps_its_messages() {
     for is_frozen in [false, true] {
-        let mut test = Test::pair();
+        let mut test = Test::timed_pair();
         test.send_backlog(BACKLOG_BATCHES, HOUR * 3 / 4);
         let [cancelled, rescheduled, delivered, untouched] = [(); 4].map(|()| test.hold());
         let pending = test.await_copies();
@@ -63,7 +63,7 @@ fn a_proxy_that_returns_with_its_disk_keeps_its_messages() {
             true => test.group.process(A).signal(Signal::CONT),
             false => test.group.start(A),
         }
-        test.group.await_pair();
+        test.group.await_recovery();
         let log = test.group.process(A).log();
         assert!(!log.contains(RELOAD), "{log}");
         test.await_pending_metric(A, pending - 2);
@@ -82,7 +82,7 @@ fn a_proxy_that_returns_with_its_disk_keeps_its_messages() {
 
 #[test]
 fn a_standby_that_restarts_after_a_takeover_has_every_message() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     test.send_backlog(BACKLOG_BATCHES, HOUR * 3 / 4);
     let cancelled = test.hold();
     let pending = test.await_copies();
@@ -99,7 +99,7 @@ fn a_standby_that_restarts_after_a_takeover_has_every_message() {
 #[test]
 fn a_forced_redirect_after_a_takeover_has_every_message_or_sets_it_aside() {
     for is_restarted in [false, true] {
-        let mut test = Test::quick();
+        let mut test = Test::timed();
         test.group.start_pair();
         test.send_backlog(BACKLOG_BATCHES, HOUR * 3 / 4);
         let last = test.hold();
@@ -111,8 +111,7 @@ fn a_forced_redirect_after_a_takeover_has_every_message_or_sets_it_aside() {
         }
         test.remove_first_broker();
         test.group.start(B);
-        let redirect = || (test.group.api(B, "PUT", FORCED, "").status == 200).then_some(());
-        poll_until(TIMEOUT, || "the redirect".into(), redirect);
+        test.expect_ok(B, "PUT", FORCED, "");
         if is_restarted {
             test.await_status(B, "import --again");
         } else {

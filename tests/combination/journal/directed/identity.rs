@@ -40,7 +40,7 @@ fn is_identity_check(line: &str) -> bool {
 impl Test {
     /// A broker that identifies itself as a stock one does.
     fn with_fingerprint() -> Self {
-        let this = Self::quick();
+        let this = Self::timed();
         this.broker.configure(|it| it.name_server = Some("production:9876"));
         this
     }
@@ -82,7 +82,7 @@ impl Test {
 #[test]
 fn another_clusters_broker_gets_nothing_at_the_address_of_a_killed_one() {
     for is_fingerprinted in [true, false] {
-        let mut test = if is_fingerprinted { Test::with_fingerprint() } else { Test::quick() };
+        let mut test = if is_fingerprinted { Test::with_fingerprint() } else { Test::timed() };
         let (other, pod) = (other_cluster(), FaultRelay::spawn(test.broker.address()));
         test.broker.advertise(pod.address());
         test.start_owner();
@@ -178,7 +178,7 @@ fn every_client_reaches_a_broker_whose_name_also_leads_to_a_stranger() {
 
 #[test]
 fn a_broker_that_only_the_second_name_server_lists_gets_clients() {
-    let (mut test, second) = (Test::quick(), Model::start(Setup::default()));
+    let (mut test, second) = (Test::timed(), Model::start(Setup::default()));
     let pod = FaultRelay::spawn(test.broker.address());
     test.broker.advertise(pod.address());
     second.advertise(pod.address());
@@ -194,7 +194,7 @@ fn a_broker_that_only_the_second_name_server_lists_gets_clients() {
 #[test]
 fn a_restarted_name_server_does_not_keep_clients_from_a_running_broker() {
     for is_fingerprinted in [true, false] {
-        let mut test = if is_fingerprinted { Test::with_fingerprint() } else { Test::quick() };
+        let mut test = if is_fingerprinted { Test::with_fingerprint() } else { Test::timed() };
         test.start_owner();
         test.hold();
         let port = broker_address(&test.group.members[A].endpoint.namesrv, TOPIC).unwrap();
@@ -234,7 +234,7 @@ fn proxies_of_two_clusters_do_not_become_peers() {
         }
         let message = test.hold();
         test.group.api(B, "PUT", "pauses?topic=Orders", r#"{"reason": "staging"}"#);
-        assert_ne!(test.producer.try_cancel(B, By::UniqueKey, message), "never");
+        assert_ne!(test.producer.cancel(B, By::UniqueKey, message), "never");
         assert!(!test.group.api(A, "GET", "topics", "").body.contains("staging"));
         assert_eq!(test.state(A, message), "pending");
         test.await_status(B, OTHER_CLUSTER);
@@ -245,7 +245,7 @@ fn proxies_of_two_clusters_do_not_become_peers() {
 
 #[test]
 fn an_older_stranger_is_no_peer_while_its_name_server_cannot_be_asked() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let (staging, namesrv) = (other_cluster(), ReservedPorts::new(1));
     let pod = FaultRelay::spawn_at(namesrv.address(), staging.namesrv());
     test.group.lose(B);
@@ -265,7 +265,7 @@ fn an_older_stranger_is_no_peer_while_its_name_server_cannot_be_asked() {
 
 #[test]
 fn an_older_stranger_that_could_not_be_reached_does_not_stay_a_peer() {
-    let (mut test, staging) = (Test::new(Setup::default()), other_cluster());
+    let (mut test, staging) = (Test::timed(), other_cluster());
     let [own, theirs] = [A, B].map(|side| test.group.members[side].endpoint.admin.clone());
     test.group.flags(A).push(format!("--peers={own}"));
     test.start_owner();

@@ -4,11 +4,8 @@ use std::process::Command;
 
 use super::{JOURNAL_A, Test};
 use crate::backend::Backend;
-use crate::child_guard::poll_until;
 use crate::journal::producer::By;
 use crate::journal::{A, B, copy_dir};
-use crate::runner::TIMEOUT;
-use crate::scenario::Setup;
 use crate::wire::response::OK;
 
 /// Returns the flags that it has removed.
@@ -27,7 +24,7 @@ fn startup_error(test: &Test) -> String {
 
 #[test]
 fn enabling_protects_earlier_messages_and_disabling_needs_a_retire() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     let journal_flags = remove_journal_flags(&mut test);
     test.group.start(A);
     test.hold();
@@ -46,8 +43,8 @@ fn enabling_protects_earlier_messages_and_disabling_needs_a_retire() {
     assert!(startup_error(&test).contains("belongs to the proxy named a"));
     remove_journal_flags(&mut test);
     test.group.flags(A).extend(journal_flags);
-    [A, B].into_iter().for_each(|side| test.group.start(side));
-    test.group.await_pair();
+    test.group.start_both();
+    test.group.await_recovery();
 
     assert_eq!(test.group.api(B, "POST", "journal/retire?name=a", "").status, 409);
     assert_eq!(test.group.api(A, "POST", "journal/retire?name=a", "").status, 200);
@@ -60,7 +57,7 @@ fn enabling_protects_earlier_messages_and_disabling_needs_a_retire() {
 
 #[test]
 fn a_backup_from_a_run_without_the_journal_does_not_start() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     let dir = test.group.data_dir(A);
     let backup = dir.with_extension("backup");
     // The second backup is of a directory whose journal was retired.
@@ -97,7 +94,7 @@ fn a_backup_from_a_run_without_the_journal_does_not_start() {
 
 #[test]
 fn a_directory_without_a_journal_does_not_join_one_whose_entries_have_expired() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.group.lose(A);
     let journal_flags = remove_journal_flags(&mut test);
     test.group.start(A);
@@ -110,7 +107,7 @@ fn a_directory_without_a_journal_does_not_join_one_whose_entries_have_expired() 
 
 #[test]
 fn compaction_waits_for_disk_space_and_shortens_the_replay() {
-    let mut test = Test::with_large_messages();
+    let mut test = Test::timed_with_large_messages();
     test.producer.body = Some(vec![7; 400_000]);
     let messages = [(); 8].map(|()| test.hold());
     for cancelled in &messages[..4] {
@@ -135,18 +132,16 @@ fn compaction_waits_for_disk_space_and_shortens_the_replay() {
 
 #[test]
 fn evacuated_and_imported_messages_follow_their_new_journal() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let [cancelled, _] = [(); 2].map(|()| test.hold());
     test.send(B, OK);
     let export = test.group.api(A, "GET", "export", "").body;
     let evacuate = format!("evacuate?to={}", test.group.members[B].endpoint.admin);
-    let is_empty =
-        || (test.group.api(A, "POST", &evacuate, "").json()["pending"] == 0).then_some(());
-    poll_until(TIMEOUT, || "the evacuation".into(), is_empty);
+    assert_eq!(test.expect_ok(A, "POST", &evacuate, "").json()["pending"], 0);
 
     [A, B].into_iter().for_each(|side| test.group.lose(side));
-    [A, B].into_iter().for_each(|side| test.group.start(side));
-    test.group.await_pair();
+    test.group.start_both();
+    test.group.await_recovery();
     test.group.await_journal(B, B, |it| it["messages"] == 3);
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
     let imported = test.group.api(B, "POST", "import", &export);
@@ -157,7 +152,7 @@ fn evacuated_and_imported_messages_follow_their_new_journal() {
 
 #[test]
 fn a_proxy_is_renamed_after_the_printed_retire() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.hold();
     test.group.stop(A);
     let old = remove_journal_flags(&mut test);
@@ -176,7 +171,7 @@ fn a_proxy_is_renamed_after_the_printed_retire() {
 
 #[test]
 fn a_journaled_directory_with_a_damaged_state_file_is_replaced_by_an_empty_one() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.start_owner();
     let [cancelled, _] = [(); 2].map(|()| test.hold());
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");

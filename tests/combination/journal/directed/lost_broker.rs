@@ -21,13 +21,10 @@ impl Test {
         poll_until(TIMEOUT, || roster().to_string(), is_listed);
     }
 
-    /// A proxy that has just started rejects the request until it has counted its messages.
     #[track_caller]
     fn drop_first_queue(&self, at: Side) {
         self.await_problem(at, "broker-a", "journal --drop a");
-        let request = || self.group.api(at, "POST", "journal/drop?name=a&broker=broker-a", "");
-        let is_dropped = || (request().status == 200).then_some(());
-        poll_until(TIMEOUT, || format!("the drop: {:?}", request()), is_dropped);
+        self.expect_ok(at, "POST", "journal/drop?name=a&broker=broker-a", "");
     }
 
     /// Follows the remedy of `journal-set-aside` for one message.
@@ -58,7 +55,7 @@ impl Test {
 #[test]
 fn a_former_owner_does_not_deliver_what_its_successor_had() {
     for (cancels, owner) in [(1, json!("b")), (2, Value::Null)] {
-        let mut test = Test::quick();
+        let mut test = Test::timed();
         test.group.start_pair();
         let messages = [(); 2].map(|()| test.hold());
         test.group.crash(A);
@@ -79,7 +76,7 @@ fn a_former_owner_does_not_deliver_what_its_successor_had() {
 
 #[test]
 fn a_former_owner_does_not_refill_a_queue_that_has_ended_since() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let cancelled = test.hold();
     test.group.crash(A);
     test.await_listed_owner(B, &json!("b"));
@@ -97,7 +94,7 @@ fn a_former_owner_does_not_refill_a_queue_that_has_ended_since() {
 #[test]
 fn a_standby_sets_its_copies_of_a_dropped_queue_aside() {
     for is_restarted in [false, true] {
-        let mut test = Test::pair();
+        let mut test = Test::timed_pair();
         test.hold();
         test.group.await_journal(B, A, |it| it["copies"] == 1);
         test.await_listed_owner(B, &json!("a"));
@@ -115,7 +112,7 @@ fn a_standby_sets_its_copies_of_a_dropped_queue_aside() {
 #[test]
 fn a_drop_at_the_standby_leaves_the_messages_with_their_running_owner() {
     for is_restarted in [false, true] {
-        let mut test = Test::pair();
+        let mut test = Test::timed_pair();
         test.hold();
         test.await_listed_owner(B, &json!("a"));
         test.remove_first_broker();
@@ -131,7 +128,7 @@ fn a_drop_at_the_standby_leaves_the_messages_with_their_running_owner() {
 
 #[test]
 fn a_drop_does_not_hide_the_successor_of_a_frozen_owner() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let [cancelled, pending] = [(); 2].map(|()| test.hold());
     test.group.process(A).signal(Signal::STOP);
     test.await_listed_owner(B, &json!("b"));
@@ -150,7 +147,7 @@ fn a_drop_does_not_hide_the_successor_of_a_frozen_owner() {
 
 #[test]
 fn the_copies_of_a_dropped_queue_survive_a_rolling_update_on_empty_disks() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.group.start_pair();
     let message = test.hold();
     test.group.await_journal(B, A, |it| it["copies"] == 1);
@@ -158,7 +155,8 @@ fn the_copies_of_a_dropped_queue_survive_a_rolling_update_on_empty_disks() {
     test.group.lose(A);
     test.group.start(A);
     test.drop_first_queue(A);
-    test.group.await_journal_readiness(A);
+    test.group.await_recovery();
+    assert!(!test.group.waits_for_journal(A));
     test.group.stop(B);
     assert!(set_aside(&test, A).contains(test.producer.messages[message].record.key()));
     test.await_status(A, "import --again");
@@ -166,7 +164,7 @@ fn the_copies_of_a_dropped_queue_survive_a_rolling_update_on_empty_disks() {
 
 #[test]
 fn another_broker_at_the_listed_address_grants_no_lease() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     let _other = test.start_with_two_brokers();
     let message = test.hold();
     test.group.stop(A);

@@ -7,9 +7,9 @@ use super::bad_input::set_aside;
 use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::from_env;
 use crate::journal::producer::Index;
-use crate::journal::{A, B, DEFAULT_LEASE, TOPIC};
+use crate::journal::{A, B, TOPIC};
 use crate::runner::TIMEOUT;
-use crate::scenario::{Fault, HOUR, Kind, Setup};
+use crate::scenario::{Fault, HOUR, Kind};
 use crate::wire::Packet;
 use crate::wire::request::SEND;
 use crate::wire::response::{BUSY, OK};
@@ -19,11 +19,7 @@ const UNREPLICATED: i32 = 11;
 impl Test {
     /// Its lease outlasts the sends of [`Self::crash_with_unjournaled`].
     fn pair_with_default_lease(binary_of_b: Option<&str>) -> Self {
-        let mut test = Self::new(Setup::default());
-        for side in [A, B] {
-            test.group.remove_flag(side, "--journal-lease");
-        }
-        test.group.lease = DEFAULT_LEASE;
+        let mut test = Self::with_default_lease();
         if let Some(variable) = binary_of_b {
             test.group.members[B].settings.binary = from_env(variable);
         }
@@ -45,11 +41,10 @@ impl Test {
         self.producer.messages[index].record.get("KEYS").split_once(' ').unwrap().1
     }
 
-    fn await_complete_change(&self, method: &str, index: Index, query: &str, body: &str) {
+    fn expect_complete_change(&self, method: &str, index: Index, query: &str, body: &str) {
         let path = format!("timers?topic={TOPIC}&key={}{query}", self.own_key(index));
-        let change = || self.group.api(B, method, &path, body).json();
-        let is_complete = || (change()["complete"] == true).then_some(());
-        poll_until(TIMEOUT, || format!("a complete change, not {}", change()), is_complete);
+        let response = self.expect_ok(B, method, &path, body);
+        assert_eq!(response.json()["complete"], true, "{response:?}");
     }
 
     /// `a` accepts the requests during its lease without journaling them, and is taken over.
@@ -71,10 +66,8 @@ impl Test {
 
     /// The state of the message with this unique key at `a`, once that has its queue back.
     fn after_return(&self, unique_key: &str) -> serde_json::Value {
-        self.group.await_pair();
-        let find = || self.group.api(A, "GET", &format!("timers/{unique_key}"), "");
-        let found = || Some(find()).filter(|it| it.status == 200);
-        poll_until(TIMEOUT, || find().body, found).json()["messages"][0].take()
+        self.group.await_recovery();
+        self.expect_ok(A, "GET", &format!("timers/{unique_key}"), "").json()["messages"][0].take()
     }
 }
 
@@ -94,12 +87,12 @@ fn every_change_reaches_a_proxy_that_was_down() {
     let requests = unjournaled.map(|(other, name, tag, _)| test.with_same_keys(other, name, tag));
     test.crash_with_unjournaled(requests.into());
 
-    test.await_complete_change("DELETE", cancelled, "&tag=tag", "");
-    test.await_complete_change("PATCH", moved, "&expect=1", r#"{"due": "10h"}"#);
-    test.await_complete_cancel(by_id);
+    test.expect_complete_change("DELETE", cancelled, "&tag=tag", "");
+    test.expect_complete_change("PATCH", moved, "&expect=1", r#"{"due": "10h"}"#);
+    test.expect_complete_cancel(by_id);
     let path = format!("timers/cancel?topic={TOPIC}");
-    let cancel = || test.group.api(B, "POST", &path, test.own_key(listed)).body;
-    poll_until(TIMEOUT, cancel, || cancel().starts_with("never").then_some(()));
+    let outcome = test.expect_ok(B, "POST", &path, test.own_key(listed)).body;
+    assert!(outcome.starts_with("never"), "{outcome}");
 
     test.group.start(A);
     for (_, name, _, state) in unjournaled {
@@ -116,11 +109,10 @@ fn a_change_that_finds_nothing_is_recorded_and_survives_the_loss_of_its_disk() {
     let kept = test.hold();
     let requests = ["cancelled", "kept"].map(|name| test.with_same_keys(kept, name, "tag"));
     test.crash_with_unjournaled(requests.into());
-    let cancel = || test.group.api(B, "DELETE", "timers/cancelled", "");
-    poll_until(TIMEOUT, || cancel().body, || (cancel().status == 404).then_some(()));
+    let response = test.group.api(B, "DELETE", "timers/cancelled", "");
+    assert_eq!(response.status, 404, "{response:?}");
     test.group.lose(B);
-    test.group.start(B);
-    test.group.start(A);
+    test.group.start_both();
     assert_eq!(test.after_return("cancelled")["state"], "cancelled");
     assert_eq!(test.after_return("kept")["state"], "pending");
 }
@@ -132,7 +124,7 @@ fn unjournaled_messages_are_set_aside_if_the_standby_records_no_changes() {
     let journaled = test.hold();
     test.crash_with_unjournaled(vec![test.with_same_keys(journaled, "unjournaled", "tag")]);
     test.group.start(A);
-    test.group.await_pair();
+    test.group.await_recovery();
     let saved = set_aside(&test, A);
     assert!(saved.contains("unjournaled"), "{saved}");
     assert_eq!(test.state(A, journaled), "pending");
@@ -140,7 +132,7 @@ fn unjournaled_messages_are_set_aside_if_the_standby_records_no_changes() {
 
 #[test]
 fn a_proxy_without_its_queue_delivers_its_new_messages() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     test.return_without_handback();
     let unjournaled = test.producer.send(A, Kind::Single, 3_000);
     assert_eq!(test.producer.messages[unjournaled].response.code, UNREPLICATED);

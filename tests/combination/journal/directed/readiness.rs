@@ -8,28 +8,13 @@ use crate::backend::Backend;
 use crate::cluster::from_env;
 use crate::journal::{A, B, Group, NAMES, Side, TOPIC, journal_topic};
 use crate::model::Model;
-use crate::scenario::Fault;
+use crate::scenario::{Fault, Setup};
 use crate::wire::request::CONFIG;
 use crate::wire::response::{BUSY, OK};
 
 const SILENT_PEER: &str = "does not respond";
 
 impl Test {
-    fn configure_pair(&mut self, flags: &[&str]) {
-        for (side, other) in [(A, B), (B, A)] {
-            let peers = format!("--peers={}", self.group.members[other].endpoint.admin);
-            let standby_for = format!("--standby-for={}", NAMES[other]);
-            self.group.flags(side).extend([peers, standby_for]);
-            self.group.flags(side).extend(flags.iter().map(ToString::to_string));
-        }
-    }
-
-    fn start_both(&mut self) {
-        self.group.start(A);
-        self.group.start(B);
-        self.group.await_pair();
-    }
-
     fn lose_store_of_broker(&self) {
         for topic in [A, B].map(journal_topic) {
             self.broker.truncate(&topic, 0);
@@ -45,7 +30,7 @@ impl Test {
     /// Leaves `a` with a message on `broker-a`, and `b` without its disk. The name server that
     /// both use after their next start does not list that broker.
     fn lose_standby_and_first_broker(&mut self) -> Model {
-        self.configure_pair(&[]);
+        self.group.configure_pair();
         let other = self.start_with_two_brokers();
         self.group.start(B);
         self.hold();
@@ -61,7 +46,7 @@ impl Test {
 
 #[test]
 fn a_new_standby_waits_for_a_frozen_owner_whose_broker_has_lost_its_store() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.group.start_pair();
     let message = test.hold();
     test.group.lose(B);
@@ -73,7 +58,8 @@ fn a_new_standby_waits_for_a_frozen_owner_whose_broker_has_lost_its_store() {
     assert!(test.group.waits_for_journal(B));
 
     test.group.process(A).signal(Signal::CONT);
-    test.group.await_journal_readiness(B);
+    test.group.await_recovery();
+    assert!(!test.group.waits_for_journal(B));
     assert_eq!(test.group.journal(B, A)["copies"], 1);
     test.group.lose(A);
     test.group.await_owner(B, A);
@@ -82,20 +68,21 @@ fn a_new_standby_waits_for_a_frozen_owner_whose_broker_has_lost_its_store() {
 
 #[test]
 fn the_first_proxy_of_an_installation_is_ready_before_its_peer_starts() {
-    let mut test = Test::quick();
-    test.configure_pair(&[]);
+    let mut test = Test::new(Setup::default());
+    test.group.configure_pair();
     test.start_owner();
-    test.group.await_journal_readiness(A);
+    assert!(!test.group.waits_for_journal(A));
     test.send(A, OK);
 }
 
 #[test]
 fn with_wait_for_peers_a_stopped_peer_delays_readiness_until_that_is_overruled() {
-    let mut test = Test::quick();
-    test.configure_pair(&["--wait-for-peers"]);
-    test.start_both();
-    test.group.await_journal_readiness(A);
-    test.group.await_journal_readiness(B);
+    let mut test = Test::timed();
+    for side in [A, B] {
+        test.group.flags(side).push("--wait-for-peers".into());
+    }
+    test.group.start_pair();
+    test.group.await_recovery();
     test.hold();
     test.group.lose(B);
     test.group.crash(A);
@@ -106,12 +93,13 @@ fn with_wait_for_peers_a_stopped_peer_delays_readiness_until_that_is_overruled()
     assert!(test.group.waits_for_journal(B));
 
     test.overrule_wait(B, A);
-    test.group.await_journal_readiness(B);
+    test.group.process(B).settle();
+    assert!(!test.group.waits_for_journal(B));
 }
 
 #[test]
 fn a_new_standby_waits_for_a_broker_without_a_master_while_its_peer_has_messages_for_it() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     let _other = test.lose_standby_and_first_broker();
     for _ in 0..2 {
         test.group.start(B);
@@ -121,14 +109,15 @@ fn a_new_standby_waits_for_a_broker_without_a_master_while_its_peer_has_messages
     }
     test.group.members[B].settings.upstream = test.broker.namesrv();
     test.group.start(B);
-    test.group.await_journal_readiness(B);
+    test.group.await_recovery();
+    assert!(!test.group.waits_for_journal(B));
     assert_eq!(test.group.journal(B, A)["copies"], 1);
 }
 
 #[test]
 fn the_printed_takeovers_end_the_wait_for_a_broker_without_a_master() {
     let start = "journal --force-takeover";
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     let _other = test.lose_standby_and_first_broker();
     test.group.await_owner(A, B);
     test.group.start(B);
@@ -138,27 +127,26 @@ fn the_printed_takeovers_end_the_wait_for_a_broker_without_a_master() {
         let problems = queue["problems"].to_string();
         test.run_command(B, problems.split('`').find(|it| it.starts_with(start)).unwrap());
     }
-    test.group.await_journal_readiness(B);
+    test.group.process(B).settle();
+    assert!(!test.group.waits_for_journal(B));
     assert_eq!(test.group.journal(A, A)["messages"], 1);
     assert_eq!(test.deliveries(0), 0);
 }
 
 #[test]
 fn two_new_directories_do_not_wait_for_a_broker_without_a_master() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     let _other = test.lose_standby_and_first_broker();
     test.group.lose(A);
+    test.group.start_both();
     for side in [A, B] {
-        test.group.start(side);
-    }
-    for side in [A, B] {
-        test.group.await_journal_readiness(side);
+        assert!(!test.group.waits_for_journal(side));
     }
 }
 
 #[test]
 fn a_new_directory_waits_while_its_peer_has_set_its_lost_messages_aside() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.group.start_pair();
     let message = test.send(B, OK);
     test.group.await_journal(A, B, |it| it["copies"] == 1);
@@ -167,7 +155,8 @@ fn a_new_directory_waits_while_its_peer_has_set_its_lost_messages_aside() {
     test.group.await_journal(A, B, |it| it["unrecovered"] == true);
     test.group.start(B);
     test.group.await_problem(B, B, "a peer has the messages in journal/set-aside/");
-    test.group.await_pair();
+    test.group.await_owner(A, A);
+    test.group.settle();
     assert!(test.group.waits_for_journal(B));
 
     test.group.crash(A);
@@ -175,16 +164,18 @@ fn a_new_directory_waits_while_its_peer_has_set_its_lost_messages_aside() {
     test.group.await_journal(B, A, |it| it["role"] == "owner" || it["unrecovered"] == true);
     assert!(test.group.waits_for_journal(B));
     test.group.start(A);
-    test.group.await_pair();
+    test.group.await_owner(A, A);
+    test.group.settle();
 
     test.restore_set_aside(A, message);
     test.run_remedy(B, "journal --acknowledge-loss b");
-    test.group.await_journal_readiness(B);
+    test.group.await_recovery();
+    assert!(!test.group.waits_for_journal(B));
     test.deliver(A, message);
 }
 
 fn pair_with_paused_backfill() -> Test {
-    with_paused_backfill(Test::quick())
+    with_paused_backfill(Test::timed())
 }
 
 fn with_paused_backfill(mut test: Test) -> Test {
@@ -198,11 +189,11 @@ fn with_paused_backfill(mut test: Test) -> Test {
     test.group.stop(A);
     *test.group.flags(A) = flags;
     test.broker.configure(|it| it.disk_usage = 0.87);
-    test.group.start_as_peer_of(A, B);
+    test.group.configure_pair();
     // A standby that finds the queue empty has no backfill to wait for.
-    test.group.await_owner(A, A);
-    test.group.start_as_peer_of(B, A);
-    test.group.await_pair();
+    test.group.start(A);
+    test.group.start(B);
+    test.group.settle();
     test.group.await_problem(B, A, "has not written all of its earlier messages");
     assert!(test.group.waits_for_journal(B));
     test
@@ -214,7 +205,8 @@ fn the_printed_command_ends_the_wait_for_the_backfill_of_a_lost_disk() {
     test.group.lose(A);
     test.group.await_owner(B, A);
     test.run_remedy(B, "journal --force-takeover a");
-    test.group.await_journal_readiness(B);
+    test.group.process(B).settle();
+    assert!(!test.group.waits_for_journal(B));
     assert!((0..4).all(|it| test.deliveries(it) == 0));
 }
 
@@ -230,8 +222,8 @@ fn a_new_standby_waits_for_the_backfill_of_its_peer() {
 
     test.group.process(A).signal(Signal::CONT);
     test.broker.configure(|it| it.disk_usage = 0.5);
-    test.group.await_journal_readiness(B);
-    test.group.await_pair();
+    test.group.await_recovery();
+    assert!(!test.group.waits_for_journal(B));
     test.group.await_journal(B, A, |it| it["copies"] == 4 && it["backfilling"].is_null());
 }
 
@@ -283,7 +275,8 @@ fn a_first_backfill_still_counts_after_a_restart_of_the_standby() {
 
     test.broker.configure(|it| it.disk_usage = 0.5);
     test.group.start(A);
-    test.group.await_journal_readiness(B);
+    test.group.await_recovery();
+    assert!(!test.group.waits_for_journal(B));
     test.group.await_journal(B, A, |it| it["copies"] == 4);
 }
 
@@ -294,14 +287,15 @@ fn removing_a_lost_proxy_ends_the_wait_for_its_backfill() {
     test.group.await_owner(B, A);
     assert!(test.group.waits_for_journal(B));
     assert_eq!(test.group.api(B, "DELETE", "peers?address=a", "").status, 200);
-    test.group.await_journal_readiness(B);
+    test.group.process(B).settle();
+    assert!(!test.group.waits_for_journal(B));
 }
 
 #[test]
 #[ignore = "./tests/run.sh operations"]
 fn a_standby_upgraded_from_0_4_0_waits_only_for_an_unfinished_backfill() {
     for (is_finished, status) in [(false, 503), (true, 200)] {
-        let mut test = Test::quick();
+        let mut test = Test::timed();
         let current = test.group.members[B].settings.binary.clone();
         for member in &mut test.group.members {
             member.settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_9BA2093D");
@@ -312,7 +306,8 @@ fn a_standby_upgraded_from_0_4_0_waits_only_for_an_unfinished_backfill() {
         if is_finished {
             test.broker.configure(|it| it.disk_usage = 0.5);
             test.group.start(A);
-            test.group.await_journal_readiness(B);
+            test.group.await_recovery();
+            assert!(!test.group.waits_for_journal(B));
             test.group.await_journal(B, A, |it| it["copies"] == 4);
             test.group.crash(A);
             test.group.await_owner(B, A);
@@ -326,7 +321,7 @@ fn a_standby_upgraded_from_0_4_0_waits_only_for_an_unfinished_backfill() {
 
 #[test]
 fn the_backfill_after_a_retire_counts_as_a_first_one() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.group.has_small_segments = false;
     test.group.start_pair();
     test.producer.body = Some(vec![7; 1_500_000]);

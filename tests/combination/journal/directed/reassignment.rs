@@ -41,7 +41,7 @@ impl Test {
 
 #[test]
 fn messages_and_cancels_survive_the_removal_of_their_broker_and_of_the_disk() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     let other = test.start_with_two_brokers();
     let [earlier, recalled, by_id, _kept] = [(); 4].map(|()| test.hold());
     let backup = test.group.api(A, "GET", "export", "").body;
@@ -59,9 +59,7 @@ fn messages_and_cancels_survive_the_removal_of_their_broker_and_of_the_disk() {
     test.group.members[A].settings.upstream = other.namesrv();
     test.group.start(A);
     test.await_messages(A, "broker-b", 2);
-    let import = || test.group.api(A, "POST", "import", &backup);
-    let imported =
-        poll_until(TIMEOUT, || import().body, || Some(import()).filter(|it| it.status == 200));
+    let imported = test.expect_ok(A, "POST", "import", &backup);
     assert_eq!(imported.body.matches("known").count(), 4, "{imported:?}");
     assert_eq!(test.pending(A), 2);
 }
@@ -69,7 +67,7 @@ fn messages_and_cancels_survive_the_removal_of_their_broker_and_of_the_disk() {
 #[test]
 fn an_interrupted_reassignment_neither_repeats_nor_restores_a_message() {
     for loses_disk in [false, true] {
-        let mut test = Test::quick();
+        let mut test = Test::timed();
         let other = test.start_with_two_brokers();
         let [cancelled, kept] = [(); 2].map(|()| test.hold());
         other.configure(|it| it.stored_code = 11);
@@ -91,7 +89,7 @@ fn an_interrupted_reassignment_neither_repeats_nor_restores_a_message() {
 
 #[test]
 fn messages_wait_for_the_target_and_can_be_reassigned_back() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     let other = test.start_with_two_brokers();
     let message = test.hold();
     other.inject(&[SEND], Fault::Reject(BUSY));
@@ -114,7 +112,7 @@ fn messages_wait_for_the_target_and_can_be_reassigned_back() {
 
 #[test]
 fn an_export_does_not_skip_a_reassigned_message() {
-    let mut test = Test::quick();
+    let mut test = Test::new(Setup::default());
     let _other = test.start_with_two_brokers();
     test.hold();
     test.hold();
@@ -130,7 +128,7 @@ fn an_export_does_not_skip_a_reassigned_message() {
 
 /// A pair in which `a` has stored a message's replacement, but cannot journal it.
 fn with_unjournaled_replacement() -> (Test, Model, Index) {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     let other = Model::start(Setup::default());
     other.create_topic(TOPIC);
     test.broker.add_broker(&other);
@@ -161,7 +159,7 @@ fn an_unjournaled_replacement_does_not_survive_a_cancel_at_the_standby() {
     test.group.crash(A);
     test.group.api(B, "DELETE", "redirects?from=broker-a", "");
     other.configure(|it| it.rejected_text = None);
-    assert_eq!(test.producer.cancel(B, By::Id, message), "never");
+    assert_eq!(test.producer.cancel_eventually(B, By::Id, message), "never");
 
     test.group.start(A);
     test.await_counts(0, 0);
@@ -171,7 +169,7 @@ fn an_unjournaled_replacement_does_not_survive_a_cancel_at_the_standby() {
 #[test]
 fn a_cancel_follows_a_message_that_was_reassigned_after_its_preview() {
     for history in ["--history=0s", "--history=1h"] {
-        let mut test = Test::quick();
+        let mut test = Test::new(Setup::default());
         test.group.flags(A).push(history.into());
         let _other = test.start_with_two_brokers();
         test.hold();
@@ -188,7 +186,7 @@ fn a_cancel_follows_a_message_that_was_reassigned_after_its_preview() {
 
 #[test]
 fn a_removed_broker_does_not_block_a_later_takeover() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     let other = Model::start(Setup::default());
     other.create_topic(TOPIC);
     test.broker.add_broker(&other);
@@ -218,7 +216,7 @@ fn a_removed_broker_does_not_block_a_later_takeover() {
 #[test]
 fn a_removed_broker_does_not_block_the_reschedule_of_its_former_messages() {
     for history in ["--history=0s", "--history=1h"] {
-        let mut test = Test::quick();
+        let mut test = Test::timed();
         test.group.flags(A).push(history.into());
         let other = test.start_with_two_brokers();
         test.producer.broker = Some("broker-b".into());
@@ -233,6 +231,6 @@ fn a_removed_broker_does_not_block_the_reschedule_of_its_former_messages() {
         // Code 0 shows that the target's queue is writable.
         test.producer.broker = None;
         test.hold();
-        assert_eq!(test.producer.try_reschedule(A, message, HOUR), "moved", "{history}");
+        assert_eq!(test.producer.reschedule(A, message, HOUR), "moved", "{history}");
     }
 }

@@ -16,10 +16,7 @@ use crate::wire::response::BUSY;
 impl Test {
     /// What the proxy `at` reports about the queues of `a`.
     pub(super) fn queues(&self, at: Side) -> Vec<Value> {
-        let body = self.group.api(at, "GET", "journal", "").json();
-        let mut queues = body["journals"].as_array().cloned().unwrap_or_default();
-        queues.retain(|it| it["journal"] == "a" && it["name"] == NAMES[at]);
-        queues
+        self.group.queues_of(at, NAMES[A])
     }
 
     #[track_caller]
@@ -62,9 +59,7 @@ impl Test {
 
     #[track_caller]
     pub(super) fn redirect(&self, from: &str, to: &str) {
-        let path = format!("redirects?from={from}&to={to}");
-        let is_set = || (self.group.api(A, "PUT", &path, "").status == 200).then_some(());
-        poll_until(TIMEOUT, || path.clone(), is_set);
+        self.expect_ok(A, "PUT", &format!("redirects?from={from}&to={to}"), "");
     }
 
     #[track_caller]
@@ -108,7 +103,7 @@ impl Test {
 
 #[test]
 fn a_renamed_brokers_queue_keeps_its_lease_and_its_standby() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let [delivered, cancelled, taken_over] = [(); 3].map(|()| test.hold());
     test.rename_and_await("broker-c");
     test.await_messages(A, "broker-a", 3);
@@ -132,7 +127,7 @@ fn a_renamed_brokers_queue_keeps_its_lease_and_its_standby() {
 
 #[test]
 fn a_former_name_that_returns_is_journaled_again() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.rename("broker-c");
     test.end_former_queue(A, "broker-c");
     test.await_messages(A, "broker-c", 0);
@@ -148,7 +143,7 @@ fn a_former_name_that_returns_is_journaled_again() {
 
 #[test]
 fn a_redirect_recovers_a_former_name_on_an_empty_directory() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let message = test.hold();
     test.lose_disk_and_rename("broker-c");
     test.redirect("broker-a", "broker-c");
@@ -160,7 +155,7 @@ fn a_redirect_recovers_a_former_name_on_an_empty_directory() {
 
 #[test]
 fn an_empty_directory_recovers_the_queue_of_a_name_that_was_given_up() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.hold_under_two_names();
     test.lose_disk_and_rename("broker-a");
     test.await_messages(A, "broker-c", 1);
@@ -170,7 +165,7 @@ fn an_empty_directory_recovers_the_queue_of_a_name_that_was_given_up() {
 
 #[test]
 fn another_store_grants_no_lease_until_the_redirect_is_forced() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let message = test.hold();
     let pause = format!("pauses?topic={TOPIC}");
     assert_eq!(test.group.api(A, "PUT", &pause, r#"{"for": "1h"}"#).status, 200);
@@ -193,10 +188,10 @@ fn another_store_grants_no_lease_until_the_redirect_is_forced() {
 
 #[test]
 fn an_import_for_another_broker_name_is_journaled_on_the_target() {
-    let mut source = Test::single();
+    let mut source = Test::timed_single();
     source.hold();
     let export = source.group.api(A, "GET", "export", "").body;
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     test.rename("broker-c");
     test.start_owner();
     assert_eq!(test.group.api(A, "PUT", "redirects?from=broker-a&to=broker-c", "").status, 200);
@@ -210,7 +205,7 @@ fn an_import_for_another_broker_name_is_journaled_on_the_target() {
 #[test]
 fn a_check_back_after_a_rename_does_not_restore_a_cancelled_transaction() {
     for at in [A, B] {
-        let mut test = Test::pair();
+        let mut test = Test::timed_pair();
         test.broker.inject(&[END_TRANSACTION], Fault::Reject(BUSY));
         let [kept, cancelled] = [(); 2].map(|()| test.producer.send(A, Kind::Half, HOUR));
         for index in [kept, cancelled] {
@@ -233,7 +228,7 @@ fn a_check_back_after_a_rename_does_not_restore_a_cancelled_transaction() {
 
 #[test]
 fn an_open_commit_completes_on_the_renamed_broker_without_a_check_back() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let index = test.producer.send(A, Kind::Half, HOUR);
     test.broker.exhaust_check_backs();
     test.broker.inject(&[VIEW], Fault::Reject(BUSY));
@@ -250,7 +245,7 @@ fn an_open_commit_completes_on_the_renamed_broker_without_a_check_back() {
 
 #[test]
 fn a_redirect_to_a_clone_grants_no_lease() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let [cancelled, _kept] = [(); 2].map(|()| test.hold());
     let restore_clone = test.broker.snapshot(JOURNAL_A);
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
@@ -265,7 +260,7 @@ fn a_redirect_to_a_clone_grants_no_lease() {
 
 #[test]
 fn a_queue_follows_the_rename_and_not_an_operators_redirect() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.hold();
     let other = Model::start(Setup::default());
     test.broker.add_broker(&other);
@@ -280,13 +275,13 @@ fn a_queue_follows_the_rename_and_not_an_operators_redirect() {
 
 #[test]
 fn a_backup_that_is_imported_during_a_recovery_restores_nothing() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let [cancelled, _kept] = [(); 2].map(|()| test.hold());
     let export = test.group.api(A, "GET", "export", "").body;
     test.rename_and_await("broker-c");
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
     test.group.lose(A);
-    test.group.start(A);
+    test.group.start_unsettled(A);
     let is_imported = || (test.group.api(A, "POST", "import", &export).status == 200).then_some(());
     poll_until(TIMEOUT, || "the import".into(), is_imported);
     test.await_messages(A, "broker-a", 1);
@@ -296,7 +291,7 @@ fn a_backup_that_is_imported_during_a_recovery_restores_nothing() {
 
 #[test]
 fn an_unreadable_entry_may_belong_to_a_former_name() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.group.stop(A);
     let newer_entry = |at: u64| [&b"RTPJ\0\x02"[..], &at.to_be_bytes()].concat();
     test.broker.append(JOURNAL_A, newer_entry);

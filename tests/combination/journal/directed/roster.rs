@@ -1,7 +1,5 @@
 //! A proxy notices the queues and journals whose messages it does not have.
 
-use std::time::Duration;
-
 use serde_json::Value;
 
 use super::{JOURNAL_A, Test};
@@ -21,16 +19,6 @@ const NOTHING_LOST: &str = "no accepted message was lost";
 const DROP: &str = "journal/drop?name=a&broker=broker-a";
 
 impl Test {
-    /// With the shortest lease, because these tests wait for several takeovers.
-    pub(super) fn quick() -> Self {
-        let mut this = Self::new(Setup::default());
-        this.group.lease = Duration::from_secs(1);
-        for side in [A, B] {
-            this.group.set_flag(side, "--journal-lease", "1s");
-        }
-        this
-    }
-
     pub(super) fn status(&self, at: Side) -> String {
         self.group.api(at, "GET", "status", "").body
     }
@@ -49,15 +37,6 @@ impl Test {
     pub(super) fn await_not_found(&self, at: Side) {
         let is_not_found = || (self.cancel_unknown(at) == 404).then_some(());
         poll_until(TIMEOUT, || format!("status 404; {}", self.status(at)), is_not_found);
-    }
-
-    /// Waits until the proxy `at` has this role for a queue of the journal `c`.
-    #[track_caller]
-    fn await_role_for_c(&self, at: Side, broker: &str, role: &str) {
-        let has_role =
-            |it: &Value| it["journal"] == "c" && it["broker"] == broker && it["role"] == role;
-        let find = || self.group.own_queues(at).into_iter().find(has_role);
-        poll_until(TIMEOUT, || format!("{role}: {:?}", self.group.own_queues(at)), find);
     }
 
     /// Starts `a` with the brokers `broker-a` and `broker-b`, and returns the second.
@@ -104,7 +83,7 @@ fn has_no_problems(queue: &Value) -> bool {
 
 #[test]
 fn a_proxy_that_cannot_read_its_queue_is_not_ready() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.start_owner();
     test.hold();
     test.group.lose(A);
@@ -115,12 +94,13 @@ fn a_proxy_that_cannot_read_its_queue_is_not_ready() {
     assert!(!test.status(A).contains(NOTHING_LOST));
     test.force_takeover();
     test.group.await_owner(A, A);
-    test.group.await_journal_readiness(A);
+    test.group.process(A).settle();
+    assert!(!test.group.waits_for_journal(A));
 }
 
 #[test]
 fn only_a_proxy_with_its_disk_is_ready_while_a_broker_is_down() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.start_owner();
     test.hold();
     for (has_disk, fault, waits) in [
@@ -138,16 +118,14 @@ fn only_a_proxy_with_its_disk_is_ready_while_a_broker_is_down() {
         test.group.start(A);
         test.await_queue(A, "broker-a", |it| !has_no_problems(it));
         assert_eq!(test.group.waits_for_journal(A), waits, "{has_disk} {fault:?}");
-        // The status makes no statement about losses until the key index is open.
-        let has_started = || Some(test.status(A)).filter(|it| !it.contains("a proxy is starting"));
-        let status = poll_until(TIMEOUT, || test.status(A), has_started);
+        let status = test.status(A);
         assert_eq!(status.contains(NOTHING_LOST), has_disk, "{fault:?}: {status}");
     }
 }
 
 #[test]
 fn an_empty_disk_reports_the_queue_of_an_unlisted_broker_until_it_returns() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     let other = test.start_with_two_brokers();
     let message = test.hold();
     test.group.lose(A);
@@ -156,9 +134,10 @@ fn an_empty_disk_reports_the_queue_of_an_unlisted_broker_until_it_returns() {
     test.group.start(A);
     test.await_messages(A, "broker-b", 0);
     test.await_problem(A, "broker-a", "journal --drop a --broker broker-a");
-    assert_eq!(test.producer.try_cancel(A, By::Id, message), "undecided");
+    assert_eq!(test.producer.cancel(A, By::Id, message), "undecided");
     assert!(!test.status(A).contains(NOTHING_LOST));
-    test.group.await_journal_readiness(A);
+    test.group.process(A).settle();
+    assert!(!test.group.waits_for_journal(A));
     assert_eq!(test.group.api(A, "POST", "journal/retire?name=a", "").status, 409);
 
     test.group.stop(A);
@@ -170,7 +149,7 @@ fn an_empty_disk_reports_the_queue_of_an_unlisted_broker_until_it_returns() {
 
 #[test]
 fn an_empty_disk_without_any_master_denies_no_message() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.broker.unregister();
     test.group.start(A);
     test.await_status(A, "the journal has not been read");
@@ -180,7 +159,7 @@ fn an_empty_disk_without_any_master_denies_no_message() {
 
 #[test]
 fn an_empty_queue_leaves_the_roster_with_its_broker() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     let other = test.start_with_two_brokers();
     test.remove_first_broker();
     test.await_messages(A, "broker-c", 0);
@@ -197,7 +176,7 @@ fn an_empty_queue_leaves_the_roster_with_its_broker() {
 
 #[test]
 fn the_queue_of_a_lost_broker_is_dropped_alone() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     let _other = test.start_with_two_brokers();
     test.hold();
     assert_eq!(test.group.api(A, "POST", DROP, "").status, 409);
@@ -223,7 +202,7 @@ fn the_queue_of_a_lost_broker_is_dropped_alone() {
 
 #[test]
 fn another_teams_cluster_does_not_matter() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     let foreign = Model::start(Setup { broker_acl: true, ..Setup::default() });
     test.broker.add_other_cluster(&foreign);
     test.group.start_pair();
@@ -231,20 +210,22 @@ fn another_teams_cluster_does_not_matter() {
     assert_eq!(test.producer.cancel(A, By::RecallHandle, recalled), "never");
     test.await_only_queue(A, "broker-a");
     test.await_not_found(A);
-    test.group.await_journal_readiness(A);
+    test.group.process(A).settle();
+    assert!(!test.group.waits_for_journal(A));
 
     test.group.await_journal(B, A, |it| it["copies"] == 1);
     test.group.lose(A);
+    test.group.await_owner(B, A);
     assert_eq!(test.producer.cancel(B, By::Id, taken_over), "never");
 }
 
 #[test]
 fn a_standby_adopts_the_journal_of_a_proxy_that_was_removed() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     let message = test.abandon_journal_of_b();
     test.group.set_flag(A, "--standby-for", "a");
     test.start_owner();
-    assert_ne!(test.producer.try_reschedule(A, message, 600_000), "unknown");
+    assert_ne!(test.producer.reschedule(A, message, 600_000), "unknown");
     test.group.await_journal(A, B, |it| it["role"] == "owner" && it["messages"] == 1);
     assert_eq!(test.group.api(A, "DELETE", "peers?address=b", "").status, 200);
     test.await_not_found(A);
@@ -257,7 +238,7 @@ fn a_standby_adopts_the_journal_of_a_proxy_that_was_removed() {
 
 #[test]
 fn a_proxy_that_is_no_standby_reports_a_journal_of_its_group_without_an_owner() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.abandon_journal_of_b();
     test.group.remove_flag(A, "--standby-for");
     test.start_owner();
@@ -266,7 +247,7 @@ fn a_proxy_that_is_no_standby_reports_a_journal_of_its_group_without_an_owner() 
     assert_eq!(test.cancel_unknown(A), 503);
     // That journal may have its first attempt.
     let retry = test.hold();
-    assert_eq!(test.producer.try_cancel(A, By::UniqueKey, retry), "undecided");
+    assert_eq!(test.producer.cancel(A, By::UniqueKey, retry), "undecided");
     test.run_remedy(A, "journal --drop");
     assert_eq!(test.producer.cancel(A, By::UniqueKey, retry), "never");
     test.await_not_found(A);
@@ -275,7 +256,8 @@ fn a_proxy_that_is_no_standby_reports_a_journal_of_its_group_without_an_owner() 
 
 /// `a` owns the queue of `c` on the first broker. `b` owns the other, and sees only its broker.
 fn with_two_owners() -> (Test, Model) {
-    let mut test = Test::quick();
+    // A busy machine must not make `a` take the queue of `b`.
+    let mut test = Test::with_default_lease();
     test.group.set_flag(A, "--name", "c");
     let other = Model::start(Setup::default());
     other.rename_broker("broker-b");
@@ -289,10 +271,10 @@ fn with_two_owners() -> (Test, Model) {
         let address = test.group.members[peer].endpoint.admin.clone();
         test.group.set_flag(side, "--peers", &address);
         test.group.set_flag(side, "--standby-for", "c");
-        // A busy machine must not make `a` take the queue of `b`.
-        test.group.set_flag(side, "--journal-lease", "3s");
         test.group.start(side);
-        test.await_role_for_c(side, broker, "owner");
+        let is_owner = |it: &Value| it["broker"] == broker && it["role"] == "owner";
+        let owned = || test.group.queues_of(side, "c").into_iter().find(is_owner);
+        poll_until(TIMEOUT, || format!("{:?}", test.group.queues_of(side, "c")), owned);
     }
     assert_eq!(test.group.api(A, "DELETE", "peers?address=c", "").status, 200);
     test.await_not_found(A);
@@ -305,7 +287,8 @@ fn a_journal_with_two_owners_is_retired_at_each() {
     let retire = |at| test.group.api(at, "POST", "journal/retire?name=c", "");
     let first = retire(A);
     assert!(first.body.contains("are retired, but b owns the journal c"), "{first:?}");
-    poll_until(TIMEOUT, || retire(B).body, || (retire(B).status == 200).then_some(()));
+    let second = retire(B);
+    assert_eq!(second.status, 200, "{second:?}");
 }
 
 #[test]
@@ -318,16 +301,10 @@ fn a_retire_sees_that_the_other_owner_has_just_retired() {
     test.group.members[B].settings.upstream = test.broker.namesrv();
     test.group.crash(A);
     test.group.crash(B);
-    test.group.start(A);
-    test.group.start(B);
-    for (side, broker, role) in [
-        (A, "broker-a", "owner"),
-        (A, "broker-b", "standby"),
-        (B, "broker-a", "standby"),
-        (B, "broker-b", "owner"),
-    ] {
-        test.await_role_for_c(side, broker, role);
-    }
+    test.group.start_both();
+    test.group.await_recovery();
+    let roles = |at| test.group.queues_of(at, "c").into_iter().map(|mut it| it["role"].take());
+    assert_eq!(Vec::from_iter(roles(A).chain(roles(B))), ["owner", "standby", "standby", "owner"]);
 
     let [first, second] = [A, B].map(|at| test.group.api(at, "POST", "journal/retire?name=c", ""));
     assert!(first.body.contains("are retired, but b owns the journal c"), "{first:?}");
@@ -336,13 +313,13 @@ fn a_retire_sees_that_the_other_owner_has_just_retired() {
 
 #[test]
 fn an_earlier_release_takes_over_a_queue_that_has_the_roster() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.group.members[B].settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
     test.group.start_pair();
     let message = test.hold();
     await_entry(&test.broker, JOURNAL_A, r#""roster""#);
-    // One heartbeat per 200 ms, so the peers have compared their overrides three times.
-    let end = test.broker.end_offset(JOURNAL_A) + 30;
+    // One heartbeat per 400 ms, so the peers have compared their overrides three times.
+    let end = test.broker.end_offset(JOURNAL_A) + 15;
     let has_passed = || (test.broker.end_offset(JOURNAL_A) > end).then_some(());
     poll_until(TIMEOUT, || "heartbeats".into(), has_passed);
     let pushes = test.group.process(B).log().matches("PUT /api/v1/overrides").count();
@@ -351,13 +328,14 @@ fn an_earlier_release_takes_over_a_queue_that_has_the_roster() {
     test.group.lose(A);
     test.await_messages(B, "broker-a", 1);
     test.start_owner();
+    test.group.await_recovery();
     test.deliver(A, message);
     test.finish();
 }
 
 #[test]
 fn a_journal_outside_the_roster_is_reported_and_never_adopted() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.group.start(B);
     test.group.await_owner(B, B);
     test.send(B, OK);
@@ -377,7 +355,7 @@ fn a_journal_outside_the_roster_is_reported_and_never_adopted() {
 
 #[test]
 fn an_evacuation_protects_the_messages_of_a_lost_journal() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     let other = Model::start(Setup::default());
     other.create_topic(TOPIC);
     test.broker.add_broker(&other);
@@ -392,9 +370,7 @@ fn an_evacuation_protects_the_messages_of_a_lost_journal() {
     assert_eq!(test.group.api(A, "PUT", forced, "").status, 200);
     test.await_problem(A, "broker-a", "only on this disk");
     let evacuate = format!("evacuate?to={}", test.group.members[B].endpoint.admin);
-    let attempt = || test.group.api(A, "POST", &evacuate, "");
-    let is_empty = || (attempt().json()["pending"] == 0).then_some(());
-    poll_until(TIMEOUT, || format!("{:?}", attempt()), is_empty);
+    assert_eq!(test.expect_ok(A, "POST", &evacuate, "").json()["pending"], 0);
 
     test.group.lose(A);
     test.group.lose(B);
@@ -407,7 +383,7 @@ fn an_evacuation_protects_the_messages_of_a_lost_journal() {
 
 #[test]
 fn a_loss_is_reported_on_a_new_disk_until_it_is_acknowledged() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.start_owner();
     test.hold();
     let offset = test.broker.end_offset(JOURNAL_A);
@@ -430,7 +406,7 @@ fn a_loss_is_reported_on_a_new_disk_until_it_is_acknowledged() {
 
 #[test]
 fn a_proxy_that_is_known_only_by_its_journal_is_not_waited_for() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.abandon_journal_of_b();
     test.start_owner();
     test.group.await_owner(A, B);
@@ -443,7 +419,7 @@ fn a_proxy_that_is_known_only_by_its_journal_is_not_waited_for() {
 
 #[test]
 fn a_forced_redirect_saves_the_messages_of_a_queue_that_cannot_be_dropped_or_retired() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.start_owner();
     let message = test.hold();
     test.remove_first_broker();

@@ -11,7 +11,7 @@ use crate::wire::response::BUSY;
 
 #[test]
 fn a_restarted_standby_needs_only_the_entries_since_its_stop() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let [kept, cancelled] = [(); 2].map(|()| test.hold());
     let last_hold = test.broker.end_offset(JOURNAL_A) - 1;
     test.hold();
@@ -36,7 +36,7 @@ fn a_restarted_standby_needs_only_the_entries_since_its_stop() {
 
 #[test]
 fn an_account_without_peers_does_not_trust_the_copies_of_an_unencrypted_journal() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     test.hold();
     test.group.await_journal(B, A, |it| it["copies"] == 1);
     test.group.stop(B);
@@ -50,7 +50,7 @@ fn an_account_without_peers_does_not_trust_the_copies_of_an_unencrypted_journal(
 #[test]
 fn damaged_copies_are_read_from_the_queue_again() {
     for extension in ["sst", "blob"] {
-        let mut test = Test::pair();
+        let mut test = Test::timed_pair();
         test.hold();
         test.group.await_journal(B, A, |it| it["copies"] == 1);
         test.group.stop(B);
@@ -76,7 +76,7 @@ fn damaged_copies_are_read_from_the_queue_again() {
 
 #[test]
 fn a_restart_does_not_lift_the_block_after_lost_entries() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.broker.configure(|it| it.role = "ASYNC_MASTER");
     test.group.start_pair();
     let cancelled = test.hold();
@@ -97,7 +97,7 @@ fn a_restart_does_not_lift_the_block_after_lost_entries() {
 
 #[test]
 fn a_new_standby_is_not_ready_while_only_its_peer_has_some_messages() {
-    let mut test = Test::quick();
+    let mut test = Test::timed();
     test.group.has_small_segments = false;
     test.group.start_pair();
     test.producer.body = Some(vec![7; 400_000]);
@@ -118,5 +118,6 @@ fn a_new_standby_is_not_ready_while_only_its_peer_has_some_messages() {
 
     test.broker.configure(|it| it.disk_usage = 0.5);
     test.group.await_journal(B, A, |it| it["copies"] == 4 && it["problems"][0].is_null());
-    test.group.await_journal_readiness(B);
+    test.group.await_recovery();
+    assert!(!test.group.waits_for_journal(B));
 }

@@ -16,7 +16,7 @@ use crate::wire::response::{BUSY, NO_SLAVE, OK, SLAVE_TIMEOUT};
 
 #[test]
 fn empty_disk_recovers_messages_history_and_pauses() {
-    let mut test = Test::with_large_messages();
+    let mut test = Test::timed_with_large_messages();
     let [delivered, cancelled, by_id, by_handle, paused] = [(); 5].map(|()| test.hold());
     test.producer.send(A, Kind::Batch, HOUR);
     // Four entries.
@@ -46,7 +46,7 @@ fn empty_disk_recovers_messages_history_and_pauses() {
 
 #[test]
 fn standby_takes_over_and_hands_back() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let [delivered, by_id, by_handle, later] = [(); 4].map(|()| test.hold());
     test.group.await_journal(B, A, |it| it["copies"] == 4);
     assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 4);
@@ -59,7 +59,7 @@ fn standby_takes_over_and_hands_back() {
 
     // Its directory still has all four.
     test.group.start(A);
-    test.group.await_pair();
+    test.group.await_recovery();
     test.group.await_journal(A, A, |it| it["messages"] == 1);
     test.group.await_journal(B, A, |it| it["messages"] == 0 && it["copies"] == 1);
     assert_eq!([delivered, by_id].map(|it| test.state(A, it)), ["delivered", "cancelled"]);
@@ -74,19 +74,19 @@ fn standby_takes_over_and_hands_back() {
 
 #[test]
 fn suspended_owner_delivers_nothing_that_its_standby_took() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     let messages = [(); 2].map(|()| test.producer.send(A, Kind::Single, 2_000));
     test.group.process(A).signal(Signal::STOP);
     let is_delivered = || messages.iter().all(|it| test.deliveries(*it) == 1).then_some(());
     poll_until(TIMEOUT, || "the standby's deliveries".into(), is_delivered);
     test.group.process(A).signal(Signal::CONT);
-    test.group.await_pair();
+    test.group.await_recovery();
     test.finish();
 }
 
 #[test]
 fn check_back_after_a_loss_does_not_restore_a_cancelled_transaction() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     test.broker.inject(&[END_TRANSACTION], Fault::Reject(BUSY));
     let [kept, cancelled] = [(); 2].map(|()| test.producer.send(A, Kind::Half, HOUR));
     for index in [kept, cancelled] {
@@ -106,12 +106,12 @@ fn check_back_after_a_loss_does_not_restore_a_cancelled_transaction() {
 
 #[test]
 fn commit_at_a_proxy_that_is_still_recovering_is_held_once() {
-    let mut test = Test::pair();
+    let mut test = Test::timed_pair();
     test.group.lose(A);
     test.group.await_owner(B, A);
     // Keeps the journal from being handed back.
     test.group.process(B).signal(Signal::STOP);
-    test.group.start(A);
+    test.group.start_unsettled(A);
     let half = test.producer.send(A, Kind::Half, HOUR);
     test.producer.end(Some(A), half, Decision::Commit);
     test.group.process(B).signal(Signal::CONT);
@@ -121,13 +121,13 @@ fn commit_at_a_proxy_that_is_still_recovering_is_held_once() {
         test.broker.open_halves().is_empty().then_some(())
     };
     poll_until(TIMEOUT, || "the rollback".into(), is_closed);
-    test.group.await_pair();
+    test.group.await_recovery();
     test.finish();
 }
 
 #[test]
 fn unreplicated_entries_keep_their_code_and_the_half_message() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let half = test.producer.send(A, Kind::Half, HOUR);
     test.broker.configure(|it| it.stored_code = SLAVE_TIMEOUT);
     test.send(A, SLAVE_TIMEOUT);
@@ -145,11 +145,11 @@ fn unreplicated_entries_keep_their_code_and_the_half_message() {
 
 #[test]
 fn unwritable_journal_decides_no_cancel_and_catches_up() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let first = test.hold();
     test.broker.inject(&[SEND], Fault::Reject(BUSY));
     let unprotected = test.send(A, NO_SLAVE);
-    assert_eq!(test.producer.try_cancel(A, By::Id, first), "undecided");
+    assert_eq!(test.producer.cancel(A, By::Id, first), "undecided");
     test.group.await_problem(A, A, "are not delivered");
     test.group.await_journal(A, A, |it| it["unprotected"] == 1);
 
@@ -163,7 +163,7 @@ fn unwritable_journal_decides_no_cancel_and_catches_up() {
 
 #[test]
 fn forced_redirect_promises_nothing_and_the_journal_catches_up() {
-    let (mut test, other) = (Test::new(Setup::default()), Model::start(Setup::default()));
+    let (mut test, other) = (Test::timed(), Model::start(Setup::default()));
     other.create_topic(TOPIC);
     test.broker.add_broker(&other);
     test.start_owner();
@@ -173,13 +173,13 @@ fn forced_redirect_promises_nothing_and_the_journal_catches_up() {
 
     let redirect = "redirects?from=broker-a&to=broker-b";
     assert!(test.group.api(A, "PUT", redirect, "").body.contains("add --force"));
-    assert_eq!(test.producer.try_cancel(A, By::Id, withdrawn), "undecided");
+    assert_eq!(test.producer.cancel(A, By::Id, withdrawn), "undecided");
     let forced = test.group.api(A, "PUT", &format!("{redirect}&force=true"), "");
     assert!(forced.body.contains("can deliver them again"), "{forced:?}");
     test.group.await_journal(A, A, |it| it["role"] == "forced");
-    assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), "maybe");
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "maybe");
     assert_eq!(test.producer.cancel(A, By::Id, withdrawn), "maybe");
-    assert_eq!(test.producer.try_reschedule(A, redirected, 1), "undecided");
+    assert_eq!(test.producer.reschedule(A, redirected, 1), "undecided");
     let is_delivered = || (test.state(A, redirected) == "delivered").then_some(());
     poll_until(TIMEOUT, || "the redirected message".into(), is_delivered);
     // The audit reads only the first broker.
@@ -201,7 +201,7 @@ fn forced_redirect_promises_nothing_and_the_journal_catches_up() {
 
 #[test]
 fn forced_redirect_applies_while_the_broker_leaves_an_entry_unanswered() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     let other = Model::start(Setup::default());
     test.broker.add_broker(&other);
     test.start_owner();
@@ -215,7 +215,7 @@ fn forced_redirect_applies_while_the_broker_leaves_an_entry_unanswered() {
     let hits = test.broker.fault_hits().len();
     let is_writing = || (test.broker.fault_hits().len() > hits).then_some(());
     poll_until(TIMEOUT, || "an entry".into(), is_writing);
-    assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), "maybe");
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "maybe");
 
     // The journal resumes although the redirect is still set.
     test.broker.heal();
@@ -225,7 +225,7 @@ fn forced_redirect_applies_while_the_broker_leaves_an_entry_unanswered() {
 #[test]
 fn the_remedy_for_a_corrupt_record_recovers_its_message() {
     const BODY: &[u8] = b"a body with a flipped bit";
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     test.producer.body = Some(BODY.to_vec());
     let corrupt = test.hold();
     test.producer.body = None;

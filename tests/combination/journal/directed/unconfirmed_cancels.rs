@@ -24,7 +24,7 @@ impl Test {
     /// The audit fails if the message arrives.
     #[track_caller]
     fn withdraw(&mut self, at: Side, by: By, index: Index) {
-        assert_eq!(self.producer.try_cancel(at, by, index), "undecided");
+        assert_eq!(self.producer.cancel(at, by, index), "undecided");
         self.producer.messages[index].promise = Promise::Cancelled;
     }
 
@@ -45,7 +45,7 @@ impl Test {
 
 #[test]
 fn every_kind_of_cancel_withdraws_while_the_journal_is_not_writable() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let near = [(); 3].map(|()| test.producer.send(A, Kind::Single, 60_000));
     let by_send = test.hold();
     let in_range = test.producer.send(A, Kind::Single, 2 * HOUR);
@@ -65,6 +65,7 @@ fn every_kind_of_cancel_withdraws_while_the_journal_is_not_writable() {
     assert_eq!(test.group.api(A, "DELETE", &range, "").status, 503);
 
     test.broker.heal();
+    test.group.await_recovery();
     for (by, index) in kinds.into_iter().zip(near).chain([(By::Id, in_range)]) {
         assert_eq!(test.producer.cancel(A, by, index), "never");
     }
@@ -77,7 +78,7 @@ fn every_kind_of_cancel_withdraws_while_the_journal_is_not_writable() {
 
 #[test]
 fn an_unconfirmed_cancel_reaches_the_journal_after_a_crash() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     let [unanswered, rejected, _] = [(); 3].map(|()| test.hold());
     // The lease is still valid.
     test.broker.inject(&[SEND], Fault::DropRequest);
@@ -106,7 +107,7 @@ fn an_unconfirmed_cancel_reaches_the_journal_after_a_crash() {
 
 #[test]
 fn a_handback_applies_the_cancels_that_a_takeover_has_undone() {
-    let mut test = Test::single();
+    let mut test = Test::timed_single();
     // Without --peers, only the journal connects the proxies.
     test.group.flags(B).push("--standby-for=a".into());
     test.group.start(B);
@@ -114,7 +115,7 @@ fn a_handback_applies_the_cancels_that_a_takeover_has_undone() {
     test.group.await_journal(B, A, |it| it["copies"] == 2);
     test.block_journal();
     test.withdraw(A, By::Id, withdrawn);
-    assert_eq!(test.producer.try_cancel(A, By::Id, delivered), "undecided");
+    assert_eq!(test.producer.cancel(A, By::Id, delivered), "undecided");
     test.group.crash(A);
     test.broker.heal();
     test.await_pending(B, 2);
@@ -131,7 +132,7 @@ fn a_handback_applies_the_cancels_that_a_takeover_has_undone() {
 
 #[test]
 fn a_range_cancel_is_incomplete_while_an_earlier_cancel_is_unconfirmed() {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     let other = Model::start(Setup::default());
     test.broker.add_broker(&other);
     other.create_topic(TOPIC);

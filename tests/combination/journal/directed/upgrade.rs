@@ -7,10 +7,9 @@ use crate::backend::Backend;
 use crate::cluster::from_env;
 use crate::journal::producer::Load;
 use crate::journal::{A, B, Group, Side, TOPIC};
-use crate::scenario::Setup;
 
 fn upgrade(stop: fn(&mut Group, Side)) {
-    let mut test = Test::new(Setup::default());
+    let mut test = Test::timed();
     for member in &mut test.group.members {
         member.settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
     }
@@ -26,7 +25,7 @@ fn upgrade(stop: fn(&mut Group, Side)) {
             group.await_owner(other, side);
             group.members[side].settings.binary = crate::BINARY.into();
             group.start(side);
-            group.await_pair();
+            group.await_recovery();
         }
     });
     let report = test.group.audit(producer, || test.broker.read_topic(TOPIC));

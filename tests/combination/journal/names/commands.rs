@@ -90,7 +90,7 @@ fn a_repeated_cancel_does_not_report_an_earlier_delivery_of_the_name() {
 fn a_lookup_has_the_pending_message_and_the_latest_completed_ones() {
     let mut test = Test::single(&[]);
     let batch: Vec<_> = (0..120).map(|_| named(NAME, "replace", HOUR)).collect();
-    assert_eq!(test.confirm(A, Kind::Batch, &batch).code, OK);
+    assert_eq!(test.sender.send(A, Kind::Batch, &batch).code, OK);
     let found = test.group.api(A, "GET", &format!("timers?name={NAME}"), "").json();
     let keys = found["messages"].as_array().unwrap().iter().map(|row| &row["uniqueKey"]);
     assert_eq!(Vec::from_iter(keys), Vec::from_iter(batch[19..].iter().map(|it| it.key())));

@@ -104,7 +104,7 @@ fn a_message_stays_pending_until_it_can_be_saved() {
 
 #[test]
 fn a_standby_knows_the_expiry_of_a_message_and_which_have_expired() {
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     let earlier = test.expire(A);
     test.await_state(A, &earlier, "expired");
     test.expect_exit(A, &["pause", TOPIC], 0);

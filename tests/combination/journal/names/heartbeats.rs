@@ -21,11 +21,11 @@ impl Test {
 
 #[test]
 fn a_recovery_reads_nothing_of_replaced_messages_whatever_their_due_times() {
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     let heartbeat = |number: i64| named(NAME, "replace", HOUR * (1 + number % 3));
     let heartbeats: Vec<_> = (0..1_000).map(heartbeat).collect();
     for batch in heartbeats.chunks(100) {
-        assert_eq!(test.confirm(A, Kind::Batch, batch).code, OK);
+        assert_eq!(test.sender.send(A, Kind::Batch, batch).code, OK);
     }
     // A cancel record has 86 bytes.
     let bytes = test.compact();
@@ -37,7 +37,7 @@ fn a_recovery_reads_nothing_of_replaced_messages_whatever_their_due_times() {
 
 #[test]
 fn an_import_skips_replaced_messages_however_their_successors_have_ended() {
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     let names = ["pending", "delivered", "cancelled", "cancelled-by-id"];
     for name in names {
         test.accept(A, &named(name, "replace", 90 * HOUR));
@@ -53,9 +53,8 @@ fn an_import_skips_replaced_messages_however_their_successors_have_ended() {
     test.compact();
     test.group.lose(B);
     test.group.lose(A);
-    test.start(A);
-    test.start(B);
-    test.group.await_pair();
+    test.group.start_both();
+    test.group.await_recovery();
     assert_eq!(test.group.members[B].endpoint.import(&exported), ["known"; 4]);
     test.finish(&[&later[0], &later[1]]);
 }
@@ -74,7 +73,7 @@ fn replaced_messages_have_a_history_of_their_own() {
 
 #[test]
 fn a_replace_outlasts_the_loss_of_its_tombstone_at_the_broker() {
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     test.apply(A, "replace");
     let offset = test.broker.end_offset(&journal_topic(A));
     let newest = test.apply(A, "replace");

@@ -109,7 +109,7 @@ fn a_cancel_is_undecided_during_a_delivery_attempt() {
 
     test.broker.close_stalled_connections();
     test.await_nothing_pending();
-    assert_eq!(test.confirm(A, Kind::Single, &cancel).code, OK, "as after a delivery");
+    assert_eq!(test.sender.send(A, Kind::Single, &cancel).code, OK, "as after a delivery");
 }
 
 #[test]
@@ -182,7 +182,11 @@ fn a_topic_that_is_not_held_is_relayed_unless_its_name_is_still_pending() {
         test.group.flags(A).push(flag.into());
         test.start(A);
         let replace = [named(NAME, "replace", 0)];
-        assert_response(&test.confirm(A, Kind::Single, &replace), ILLEGAL, "cancel the name first");
+        assert_response(
+            &test.sender.send(A, Kind::Single, &replace),
+            ILLEGAL,
+            "cancel the name first",
+        );
         test.apply(A, "cancel");
         assert_eq!(test.state(A, &held), "cancelled");
 
@@ -193,7 +197,7 @@ fn a_topic_that_is_not_held_is_relayed_unless_its_name_is_still_pending() {
 
 #[test]
 fn a_cancel_is_not_confirmed_until_the_slave_has_it() {
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     test.apply(A, "replace");
     test.broker.configure(|it| it.stored_code = 11);
     // The second one finds no pending message.
@@ -203,6 +207,6 @@ fn a_cancel_is_not_confirmed_until_the_slave_has_it() {
     }
     assert_eq!(test.send(A, &named("another", "cancel", 0)).code, OK);
     test.broker.configure(|it| it.stored_code = OK);
-    test.apply(A, "cancel");
+    assert_eq!(test.confirm_eventually(A, Kind::Single, &[named(NAME, "cancel", 0)]).code, OK);
     test.finish(&[]);
 }

@@ -120,7 +120,7 @@ fn replacing(old: String, new: String) -> Filter {
 
 /// A pair with two brokers. Only `a` reaches `broker-a` through the returned link.
 fn pair_with_link() -> (Test, FaultRelay, impl Sized) {
-    let mut test = Test::with_journals(Setup::default());
+    let mut test = Test::with_timed_journals(Setup::default());
     let other = Model::start(Setup::default());
     other.create_topic(TOPIC);
     test.broker.add_broker(&other);
@@ -146,7 +146,8 @@ fn a_cancel_that_a_cut_has_interrupted_is_confirmed_after_the_takeover() {
     link.switch(None);
     test.sender.send(B, Kind::Batch, &[NAME, "other"].map(|name| named(name, "cancel", 0)));
     test.group.await_owner(B, A);
-    test.apply(B, "cancel");
+    // `a` learns of the takeover in its next synchronization with `b`.
+    assert_eq!(test.confirm_eventually(B, Kind::Single, &[named(NAME, "cancel", 0)]).code, OK);
     let kept = if test.accept(B, &new).remark.contains("kept") { &old } else { &new };
 
     test.group.stop(A);
@@ -156,7 +157,7 @@ fn a_cancel_that_a_cut_has_interrupted_is_confirmed_after_the_takeover() {
     poll_until(TIMEOUT, || "the handback on broker-b".into(), owns_other);
     let last = test.apply(B, "replace");
     link.switch(Some(test.broker.address().to_string()));
-    test.group.await_pair();
+    test.group.await_recovery();
     test.finish(&[kept, &last]);
 }
 
@@ -179,8 +180,9 @@ fn a_proxy_that_is_cut_off_from_one_broker_does_not_answer_from_its_stale_copies
     test.await_state(B, &first, "delivered");
 
     let second = named(NAME, "keep", HOUR);
-    let response = test.accept(B, &second);
-    assert!(!response.remark.contains("kept"), "{response:?}");
+    // `a` learns of the takeover in its next synchronization with `b`.
+    let response = test.confirm_eventually(B, Kind::Single, std::slice::from_ref(&second));
+    assert!(response.code == OK && !response.remark.contains("kept"), "{response:?}");
     assert_eq!(test.state(B, &second), "pending");
     test.accept(B, &named("other", "cancel", 0));
     let ready = || test.group.members[A].endpoint.readiness();
@@ -190,6 +192,6 @@ fn a_proxy_that_is_cut_off_from_one_broker_does_not_answer_from_its_stale_copies
     poll_until(TIMEOUT, || status().to_string(), || (status()["pending"] == 1).then_some(()));
 
     link.switch(Some(test.broker.address().to_string()));
-    test.group.await_pair();
+    test.group.await_recovery();
     test.finish(&[&first, &second]);
 }

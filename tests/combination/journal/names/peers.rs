@@ -8,11 +8,10 @@ use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::clock::Clock;
 use crate::cluster::from_env;
-use crate::journal::{A, B, GROUP, Group, SHORT_LEASE, TOPIC};
+use crate::journal::{A, B, DEFAULT_LEASE, GROUP, Group, LONG_LEASE, TOPIC};
 use crate::producer::send_request;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, HOUR, Kind, Send, Setup};
-use crate::wire::Packet;
 use crate::wire::request::ALL_SENDS;
 use crate::wire::response::{BUSY, NOT_CANCELLED, OK, UNCONFIRMED};
 
@@ -94,19 +93,19 @@ fn a_peer_without_names_makes_every_result_unconfirmed() {
 
 #[test]
 fn a_standby_applies_names_to_the_messages_of_a_lost_proxy() {
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     test.apply(A, "replace");
     let old = test.apply(A, "replace");
     test.accept(A, &named("paid", "", HOUR));
     test.group.lose(A);
-    let kept = test.confirm(B, Kind::Single, &[named(NAME, "keep", HOUR)]);
+    let kept = test.confirm_eventually(B, Kind::Single, &[named(NAME, "keep", HOUR)]);
     assert_eq!(kept.code, OK);
     let newest = test.apply(B, "replace");
     assert_eq!(test.state(B, &old), "replaced");
     test.accept(B, &named("paid", "cancel", 0));
 
     test.start(A);
-    test.group.await_pair();
+    test.group.await_recovery();
     test.group.lose(B);
     test.group.await_owner(A, B);
     test.finish(&[&newest]);
@@ -114,12 +113,10 @@ fn a_standby_applies_names_to_the_messages_of_a_lost_proxy() {
 
 #[test]
 fn a_retried_replace_that_the_journal_has_missed_survives_a_takeover() {
-    let mut test = Test::with_journals(Setup::default()).with_short_timeouts();
+    let mut test = Test::with_lease(Setup::default(), DEFAULT_LEASE).with_short_timeouts();
     // Both attempts must fit into the lease.
     for side in [A, B] {
-        let flags = test.group.flags(side);
-        flags.retain(|flag| !flag.starts_with("--journal-"));
-        flags.extend(["--journal-wait=200ms", "--journal-lease=6s"].map(String::from));
+        test.group.set_flag(side, "--journal-wait", "200ms");
     }
     test.group.start_pair();
     let old = test.apply(A, "replace");
@@ -131,7 +128,7 @@ fn a_retried_replace_that_the_journal_has_missed_survives_a_takeover() {
     test.broker.heal();
     test.group.await_owner(B, A);
     test.start(A);
-    test.group.await_pair();
+    test.group.await_recovery();
     assert_eq!([&old, &newest].map(|it| test.state(A, it)), ["pending"; 2]);
     test.accept(A, &newest);
     test.finish(&[&newest]);
@@ -186,7 +183,7 @@ fn a_named_message_stays_at_its_source_while_a_peer_of_the_target_is_silent() {
 
 #[test]
 fn a_cancel_is_too_late_if_a_lost_proxy_may_have_sent_the_message() {
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     test.expect_exit(A, &["pause", TOPIC], 0);
     test.accept(A, &named(NAME, "replace", 0));
     // Its successor cannot rule out that it has sent the message.
@@ -194,13 +191,13 @@ fn a_cancel_is_too_late_if_a_lost_proxy_may_have_sent_the_message() {
     // Only the attempt that withdraws the message learns that, so it must not be undecided.
     test.group.await_owner(B, A);
     let cancel = [named(NAME, "cancel", 0)];
-    assert_eq!(test.confirm(B, Kind::Single, &cancel).code, NOT_CANCELLED);
-    assert_eq!(test.confirm(B, Kind::Single, &cancel).code, OK, "as after a delivery");
+    assert_eq!(test.sender.send(B, Kind::Single, &cancel).code, NOT_CANCELLED);
+    assert_eq!(test.sender.send(B, Kind::Single, &cancel).code, OK, "as after a delivery");
 }
 
 #[test]
 fn an_undecided_cancel_does_not_remove_what_a_standby_has_kept() {
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     let kept = test.apply(B, "replace");
     test.group.crash(B);
     assert_eq!(test.send(A, &named(NAME, "cancel", 0)).code, BUSY);
@@ -210,7 +207,7 @@ fn an_undecided_cancel_does_not_remove_what_a_standby_has_kept() {
     assert_response(&test.accept(B, &named(NAME, "keep", HOUR)), OK, "kept");
 
     test.group.process(A).signal(Signal::CONT);
-    test.group.await_pair();
+    test.group.await_recovery();
     test.finish(&[&kept]);
 }
 
@@ -231,11 +228,8 @@ fn an_import_skips_a_message_whose_name_has_a_later_one() {
 
 #[test]
 fn an_unconfirmed_cancel_does_not_remove_what_a_standby_has_kept() {
-    let mut test = Test::with_journals(Setup::default()).with_short_timeouts();
-    for side in [A, B] {
-        // The fence must come after the response.
-        test.group.remove_flag(side, "--journal-lease");
-    }
+    // The fence must come after the response.
+    let mut test = Test::with_lease(Setup::default(), DEFAULT_LEASE).with_short_timeouts();
     test.group.start_pair();
     let kept = test.apply(A, "replace");
     test.broker.inject(ALL_SENDS, Fault::DropRequest);
@@ -247,7 +241,7 @@ fn an_unconfirmed_cancel_does_not_remove_what_a_standby_has_kept() {
     assert_response(&test.accept(B, &named(NAME, "keep", HOUR)), OK, "kept");
 
     test.start(A);
-    test.group.await_pair();
+    test.group.await_recovery();
     assert_eq!(test.state(A, &kept), "pending");
     for (from, to) in [(A, B), (B, A)] {
         test.expect_exit(from, &["evacuate", "--to", &test.group.members[to].endpoint.admin], 0);
@@ -257,8 +251,8 @@ fn an_unconfirmed_cancel_does_not_remove_what_a_standby_has_kept() {
 
 #[test]
 fn an_evacuation_to_a_proxy_that_is_not_a_peer_outlasts_the_loss_of_its_source() {
-    let mut test = Test::journal_pair();
-    let mut others = Group::new(&test.broker.namesrv(), SHORT_LEASE);
+    let mut test = Test::timed_pair();
+    let mut others = Group::new(&test.broker.namesrv(), LONG_LEASE);
     others.flags(A).clear();
     others.stores = 100;
     others.start(A);
@@ -267,25 +261,20 @@ fn an_evacuation_to_a_proxy_that_is_not_a_peer_outlasts_the_loss_of_its_source()
     test.group.process(B).signal(Signal::STOP);
     assert!(test.expect_exit(A, &["evacuate", "--to", &target], 1).contains("every peer"));
     test.group.process(B).signal(Signal::CONT);
-    test.group.await_pair();
+    test.group.await_recovery();
     assert!(test.expect_exit(A, &["evacuate", "--to", &target], 0).contains("peers --remove"));
     let cancel = named(NAME, "cancel", 0);
-    let await_rejection = |test: &mut Test, at| {
-        let is_final = |it: &Packet| it.code == OK || it.remark.contains("which is not a peer");
-        let send = || Some(test.send(at, &cancel)).filter(is_final);
-        let response = poll_until(TIMEOUT, || "a response".into(), send);
-        assert_eq!(response.code, BUSY);
+    let expect_rejection = |test: &mut Test, at| {
+        assert_response(&test.send(at, &cancel), BUSY, "which is not a peer");
     };
     test.group.lose(A);
     test.group.await_owner(B, A);
-    await_rejection(&mut test, B);
+    expect_rejection(&mut test, B);
 
     test.group.lose(B);
-    for side in [A, B] {
-        test.start(side);
-    }
-    test.group.await_pair();
-    await_rejection(&mut test, A);
+    test.group.start_both();
+    test.group.await_recovery();
+    expect_rejection(&mut test, A);
     test.expect_exit(B, &["peers", "--remove", &target], 0);
     test.accept(A, &cancel);
 }

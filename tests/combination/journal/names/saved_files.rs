@@ -10,7 +10,7 @@ use crate::runner::TIMEOUT;
 
 #[test]
 fn expired_files_survive_a_rolling_update_on_empty_disks() {
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     let late = [A, B].map(|side| {
         let message = test.expire(side);
         test.await_state(side, &message, "expired");
@@ -21,7 +21,7 @@ fn expired_files_survive_a_rolling_update_on_empty_disks() {
         assert_eq!(test.expired_files(side), Vec::<PathBuf>::new());
         test.group.lose(side);
         test.start(side);
-        test.group.await_pair();
+        test.group.await_recovery();
     }
     for file in test.expired_files(A) {
         test.expect_exit(A, &["send", "--from", file.to_str().unwrap()], 0);
@@ -31,7 +31,7 @@ fn expired_files_survive_a_rolling_update_on_empty_disks() {
 
 #[test]
 fn an_expired_file_stays_if_no_peer_takes_it() {
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     let late = test.expire(A);
     test.await_state(A, &late, "expired");
     for query in ["kind=expired&name=../FORMAT.jsonl", "kind=timerlog&name=a.jsonl"] {
@@ -47,7 +47,7 @@ fn an_expired_file_stays_if_no_peer_takes_it() {
 #[test]
 fn a_stop_moves_every_file_of_every_kind() {
     const DIRS: [&str; 3] = ["expired", "journal/set-aside", "undecided-commits"];
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     for dir in DIRS.map(|dir| test.group.data_dir(A).join(dir)) {
         fs::create_dir_all(&dir).unwrap();
         for number in 0..50 {
@@ -63,7 +63,7 @@ fn a_stop_moves_every_file_of_every_kind() {
 
 #[test]
 fn the_copies_that_release_bbe34d13_has_kept_are_taken_over_once_their_peer_is_removed() {
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     let peers = || test.group.api(B, "GET", "peers", "").json();
     let store_of_a = || peers()["peers"][0]["store"].as_str().map(str::to_owned);
     let store = poll_until(TIMEOUT, || peers().to_string(), store_of_a);

@@ -253,7 +253,7 @@ impl Drop for StopOnDrop<'_> {
 
 fn run(scenario: &Scenario) -> Report {
     let is_pair = scenario.proxies > 1;
-    let create = if is_pair { Test::with_journals } else { Test::new };
+    let create = if is_pair { Test::with_timed_journals } else { Test::new };
     let mut test = create(Setup::default()).with_short_timeouts();
     if is_pair {
         test.group.start_pair();
@@ -326,14 +326,14 @@ fn apply(group: &mut Group, Step { lasts_ms, side, outage, .. }: &Step, expired:
     sleep(Duration::from_millis(*lasts_ms));
     match outage {
         Outage::Suspend => group.process(*side).signal(Signal::CONT),
-        _ => group.start(*side),
+        _ => group.start_unsettled(*side),
     }
 }
 
 /// Waits until every transaction has ended and every message has completed.
 fn settle(test: &mut Test) {
     if test.group.running() == [A, B] {
-        test.group.await_pair();
+        test.group.await_recovery();
     }
     let is_settled = || {
         test.sender.connect(A);

@@ -25,7 +25,7 @@ use crate::ledger::audit::DUE_TIMESTAMP;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, HOUR, Kind, Setup};
 use crate::wire::request::ALL_SENDS;
-use crate::wire::response::{BUSY, OK};
+use crate::wire::response::OK;
 use crate::wire::{Packet, Record};
 
 /// A registration. Its tag is its name.
@@ -47,8 +47,9 @@ pub(super) fn await_condition(what: &str, mut is_met: impl FnMut() -> bool) {
 impl Test {
     /// The series of a proxy and its peers.
     fn list_series(&self, at: Side) -> Vec<Value> {
-        let list = || self.group.api(at, "GET", "timers?state=series", "");
-        poll_until(TIMEOUT, || list().body, || list().json()["messages"].as_array().cloned())
+        let response = self.group.api(at, "GET", "timers?state=series", "");
+        assert_eq!(response.status, 200, "{response:?}");
+        response.json()["messages"].as_array().unwrap().clone()
     }
 
     /// What the broker has stored. Asserts that exactly the duplicates share a key.
@@ -125,12 +126,10 @@ impl Stepped {
         self.test.sender.send_as_born(at, Kind::Single, &[message])
     }
 
-    /// Repeats a send while it is unconfirmed, and requires code 0.
+    /// Sends a message once, and requires code 0.
     #[track_caller]
     fn accept(&mut self, at: Side, message: &Record) -> Packet {
-        let is_final = |it: &Packet| !matches!(it.code, ..0 | BUSY | 10..=12);
-        let send = || Some(self.send(at, message)).filter(is_final);
-        let response = poll_until(TIMEOUT, || "a final response".into(), send);
+        let response = self.send(at, message);
         assert_eq!(response.code, OK, "{response:?}");
         response
     }

@@ -153,7 +153,7 @@ fn a_cancel_is_confirmed_while_a_commit_is_open_and_outlasts_a_crash() {
 
 #[test]
 fn a_check_back_finds_the_floors_after_the_loss_of_all_disks() {
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     let names = ["cancelled", "replaced", "delivered", "untouched", NAME];
     let halves = names.map(|name| test.prepare(named(name, "replace", HOUR)));
     test.expect_exit(A, &["cancel", "--name", NAME, "--topic", TOPIC], 0);
@@ -170,9 +170,8 @@ fn a_check_back_finds_the_floors_after_the_loss_of_all_disks() {
     test.group.lose(A);
     test.group.lose(B);
     test.broker.heal();
-    test.start(A);
-    test.start(B);
-    test.group.await_pair();
+    test.group.start_both();
+    test.group.await_recovery();
     test.await_transactions();
     test.finish(&[&delivered, &replacement, &halves[3].0]);
 }
@@ -200,7 +199,7 @@ fn the_order_of_half_messages_and_cancels_does_not_depend_on_clocks() {
 #[test]
 fn half_messages_from_a_fast_clock_stay_earlier_after_a_restart_or_a_takeover() {
     for (is_taken_over, has_crashed) in [(false, false), (false, true), (true, false)] {
-        let mut test = Test::with_journals(Setup::default());
+        let mut test = Test::with_timed_journals(Setup::default());
         let (mut clock, mut timeline) = Clock::install(&mut test.group.members[A].settings, 0);
         let offset_ms = timeline.now() - now_ms();
         clock.step(&mut timeline, HOUR / 2 - offset_ms);
@@ -246,7 +245,7 @@ fn stamps_follow_a_steady_clock_after_a_restart() {
 
 #[test]
 fn a_cancel_covers_a_half_message_from_a_replaced_proxy() {
-    let mut test = Test::with_journals(Setup::default());
+    let mut test = Test::with_timed_journals(Setup::default());
     let (mut clock, mut timeline) = Clock::install(&mut test.group.members[A].settings, 0);
     let offset_ms = timeline.now() - now_ms();
     clock.step(&mut timeline, HOUR / 2 - offset_ms);
@@ -258,11 +257,11 @@ fn a_cancel_covers_a_half_message_from_a_replaced_proxy() {
     test.broker.inject(&[PULL], Fault::Reject(BUSY));
     test.start(A);
     let messages = [named(NAME, "replace", HOUR)];
-    let half = test.confirm(A, Kind::Half, &messages);
+    let half = test.sender.send(A, Kind::Half, &messages);
     test.apply(B, "cancel");
 
     test.broker.heal();
-    test.group.await_pair();
+    test.group.await_recovery();
     test.sender.end(A, &messages[0], &half, Decision::Commit);
     test.await_transactions();
     test.finish(&[]);

@@ -19,7 +19,7 @@ const RELEASE_0_3_0: &str = "ROCKETMQ_TIMER_PROXY_TEST_RELEASED_7D84E73D";
 #[test]
 #[ignore = "./tests/run.sh operations"]
 fn names_outlast_a_rolling_upgrade() {
-    let mut test = Test::with_journals(Setup::default());
+    let mut test = Test::with_timed_journals(Setup::default());
     let current = test.group.members[A].settings.binary.clone();
     for member in &mut test.group.members {
         member.settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_BBE34D13");
@@ -37,7 +37,7 @@ fn names_outlast_a_rolling_upgrade() {
     test.group.stop(A);
     test.group.members[A].settings.binary.clone_from(&current);
     test.start(A);
-    test.group.await_pair();
+    test.group.await_recovery();
     test.apply(A, "replace");
     test.apply(A, "replace");
     test.accept(A, &named("paid", "cancel", 0));
@@ -49,11 +49,11 @@ fn names_outlast_a_rolling_upgrade() {
     test.group.await_owner(B, A);
     assert_eq!(test.lookup(B, NAME).iter().filter(|row| row["state"] == "pending").count(), 1);
     test.start(A);
-    test.group.await_pair();
+    test.group.await_recovery();
     test.group.stop(B);
     test.group.members[B].settings.binary = current;
     test.start(B);
-    test.group.await_pair();
+    test.group.await_recovery();
     assert_response(&test.accept(A, &named("kept", "keep", HOUR)), OK, "kept");
     test.apply(B, "cancel");
     assert_eq!(test.group.members[A].endpoint.import(&exported), ["known"]);
@@ -141,7 +141,7 @@ fn release_0_3_0_as_a_standby_keeps_a_series_until_its_upgrade() {
 #[test]
 #[ignore = "./tests/run.sh operations"]
 fn series_skip_nothing_in_a_rolling_upgrade_from_0_4_0() {
-    let mut test = Test::with_journals(Setup::default());
+    let mut test = Test::with_timed_journals(Setup::default());
     let current = test.group.members[A].settings.binary.clone();
     for member in &mut test.group.members {
         member.settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_9BA2093D");
@@ -153,11 +153,11 @@ fn series_skip_nothing_in_a_rolling_upgrade_from_0_4_0() {
         test.group.stop(A);
         await_occurrence(&test);
         test.start(A);
-        test.group.await_pair();
+        test.group.await_recovery();
         test.group.stop(side);
         test.group.members[side].settings.binary.clone_from(&current);
         test.start(side);
-        test.group.await_pair();
+        test.group.await_recovery();
         test.accept(A, &series(NAME, "PT10S"));
         await_occurrence(&test);
         test.expect_exit(A, &["pause", TOPIC, "--name", "other"], (side == A).into());

@@ -36,7 +36,7 @@ fn the_servers_are_restarted() {
         let message = site.hold(A, BROKER_B, HOUR);
         site.stop_broker(1);
         site.stop(&[A, B], Disk::Empty);
-        [A, B].into_iter().for_each(|side| site.group.start(side));
+        [A, B].into_iter().for_each(|side| site.group.start_unsettled(side));
         site.await_that("the recovery of the other queues", || {
             [A, B].into_iter().all(|side| site.queue(side, side, BROKER_A)["role"] == "owner")
         });
@@ -56,7 +56,7 @@ fn the_servers_are_restarted() {
         site.await_traffic();
         site.stop(&[A], Disk::Empty);
         site.servers.start_namesrv();
-        site.group.start(A);
+        site.group.start_unsettled(A);
         (0..2).for_each(|node| site.servers.await_registration(node));
         site.await_standbys();
     });

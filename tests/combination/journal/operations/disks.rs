@@ -50,14 +50,14 @@ fn an_older_backup_is_restored() {
         let copy = site.group.members[A].dir.path().join("copy");
         site.stop(&[A], Disk::Kept);
         copy_dir(&site.group.data_dir(A), &copy);
-        site.group.start(A);
+        site.group.start_unsettled(A);
         site.await_standbys();
         assert_eq!(site.ledger.cancel(B, By::Id, cancelled), "never");
         site.hold_everywhere();
         site.await_traffic();
         site.stop(&[A], Disk::Empty);
         copy_dir(&copy, &site.group.data_dir(A));
-        site.group.start(A);
+        site.group.start_unsettled(A);
         site.await_standbys();
     });
 }
@@ -91,7 +91,7 @@ fn a_broker_with_a_nearly_full_disk_deletes_entries() {
                 delete_entries(site, full);
                 site.await_that("the alert", || site.has_condition(B, "journal-entries-expired"));
 
-                site.group.start(A);
+                site.group.start_unsettled(A);
                 let takeovers =
                     |site: &Site| site.group.logs().matches("journal taken over").count();
                 let explains = || {

@@ -24,7 +24,7 @@ fn scale(disk: Disk) {
     let mut site = Site::start();
     site.event(&format!("scale from two proxies to three, {disk:?}"), |site| {
         site.set_members(&[A, B, C]);
-        site.group.start(C);
+        site.group.start_unsettled(C);
         site.roll(disk);
     });
     site.event(&format!("scale from three proxies to two, {disk:?}"), |site| {

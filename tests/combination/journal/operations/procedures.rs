@@ -70,32 +70,21 @@ impl Site {
     /// Waits until each running proxy owns its queues, and its standbys are current.
     #[track_caller]
     pub(super) fn await_standbys(&self) {
-        let running = self.group.running();
-        self.await_that("an owner and current standbys for every queue", || {
+        // Until a proxy's next poll of the name server, a new broker is not among its work.
+        self.await_that("an owner for every queue", || {
             let brokers = self.servers.route();
-            let is_current = |at: &Side| {
-                let queues = self.group.own_queues(*at);
-                let has = |of: &Side, broker: &String| {
-                    let role = if of == at { "owner" } else { "standby" };
-                    let is_same =
-                        |it: &&Value| it["journal"] == NAMES[*of] && it["broker"] == *broker;
-                    queues
-                        .iter()
-                        .filter(is_same)
-                        .any(|it| it["role"] == role && it["lagMs"].is_u64())
-                };
-                let mut followed = running.iter().filter(|of| self.is_standby_for(*at, **of));
-                followed.all(|of| brokers.keys().all(|broker| has(of, broker)))
-            };
-            !brokers.is_empty() && running.iter().all(is_current)
+            let owns_all =
+                |at| brokers.keys().all(|broker| self.queue(at, at, broker)["role"] == "owner");
+            !brokers.is_empty() && self.group.running().into_iter().all(owns_all)
         });
+        self.group.settle();
     }
 
-    /// By the flags that `at` was started with. The list includes the proxy's own name.
-    fn is_standby_for(&self, at: Side, of: Side) -> bool {
-        let mut flags = self.group.process(at).settings.flags.iter();
-        let names = flags.find_map(|it| it.strip_prefix("--standby-for=")).unwrap();
-        names.split(',').any(|name| name == NAMES[of])
+    /// The work that `status` lists at a proxy and its peers. `None` if there is no list.
+    fn unfinished(&self, at: Side) -> Option<Vec<(Value, Value)>> {
+        let status = self.group.api(at, "GET", "status", "").json();
+        let name = |it: &Value| (it["work"].clone(), it["subject"].clone());
+        Some(status["unfinished"].as_array()?.iter().map(name).collect())
     }
 
     /// Waits until `at` owns every queue of the journal of `of`.
@@ -141,10 +130,15 @@ impl Site {
     /// Kubernetes does.
     pub(super) fn roll(&mut self, disk: Disk) {
         for side in [B, A] {
+            self.group.settle();
+            let earlier = self.unfinished(side).unwrap_or_default();
             self.stop(&[side], disk);
-            self.group.start(side);
+            self.group.start_unsettled(side);
             match disk {
-                Disk::Kept => self.await_standbys(),
+                Disk::Kept => self.await_that("the end of the unfinished work", || {
+                    let is_earlier = |work: &(Value, Value)| earlier.contains(work);
+                    self.unfinished(side).is_some_and(|all| all.iter().all(is_earlier))
+                }),
                 Disk::Empty => self.await_that("readiness", || self.is_ready(side)),
             }
         }

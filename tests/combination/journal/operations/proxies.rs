@@ -54,7 +54,7 @@ fn upgrade(disk: Disk) {
         for side in [B, A] {
             site.stop(&[side], disk);
             site.group.members[side].settings.binary = current.clone();
-            site.group.start(side);
+            site.group.start_unsettled(side);
             site.await_standbys();
             site.await_traffic();
         }
@@ -74,7 +74,7 @@ fn a_proxy_is_frozen() {
         site.await_takeover(B, A);
         for index in retries {
             // A cancel by key would wait in the socket too, and find the first attempt there.
-            assert_eq!(site.ledger.cancel(B, By::Id, index), "never");
+            assert_eq!(site.ledger.cancel_eventually(B, By::Id, index), "never");
         }
         site.group.process(A).signal(Signal::CONT);
         site.group.note_fault(start_ms);
@@ -87,7 +87,7 @@ fn a_proxy_is_frozen() {
         site.await_takeover(A, B);
         site.group.lose(B);
         site.group.note_fault(start_ms);
-        site.group.start(B);
+        site.group.start_unsettled(B);
         site.await_standbys();
     });
 }

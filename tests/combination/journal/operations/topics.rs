@@ -59,7 +59,7 @@ fn the_topic_and_a_setting_change() {
         site.await_that("two late messages", || site.status(A)["late"] == 2);
         assert!(site.servers.route().is_empty(), "a delivery has created the topic again");
         site.stop(&[A], Disk::Empty);
-        site.group.start(A);
+        site.group.start_unsettled(A);
         site.await_that("readiness", || site.is_ready(A));
         update_topic(site, QUEUES, QUEUES);
         site.start_traffic();

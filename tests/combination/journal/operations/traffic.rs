@@ -130,7 +130,7 @@ impl Application {
                 next_refresh = Instant::now() + ROUTE_INTERVAL;
             }
             if let Some((at, broker)) = self.targets.choose(&mut self.rng).cloned() {
-                self.retry_cancel(at);
+                self.recancel(at);
                 if phase == Phase::Running {
                     self.step(at, broker);
                 }
@@ -167,7 +167,7 @@ impl Application {
             }
             // After an undecided reschedule, the ledger would not know if a delay is still long.
             (5, Some(index)) if !is_long(self.producer.messages[index].due.earliest()) => {
-                self.producer.try_reschedule(at, index, short_ms);
+                self.producer.reschedule(at, index, short_ms);
             }
             (6..10, _) => self.send_transaction(at, delay_ms),
             (10, _) => self.send(at, Kind::Batch, delay_ms),
@@ -201,7 +201,7 @@ impl Application {
         }
     }
 
-    fn retry_cancel(&mut self, at: Side) {
+    fn recancel(&mut self, at: Side) {
         if let Some((_, index)) = self.undecided.pop_front_if(|(time, _)| *time <= Instant::now()) {
             // A recall needs the message's broker, which may be gone.
             self.cancel(at, By::UniqueKey, index);
@@ -210,7 +210,7 @@ impl Application {
 
     fn cancel(&mut self, at: Side, by: By, index: Index) {
         self.producer.broker = self.producer.messages[index].broker.clone();
-        let outcome = self.producer.try_cancel(at, by, index);
+        let outcome = self.producer.cancel(at, by, index);
         let message = &mut self.producer.messages[index];
         let is_held = message.response.code == OK && message.kind != Kind::Half;
         match &*outcome {

@@ -68,7 +68,7 @@ impl Damage {
             }
             Self::RunCopy => run_copy(group, side, moments),
         }
-        group.await_pair();
+        group.await_recovery();
         group.await_journal(1 - side, side, |it| it["problems"][0].is_null());
     }
 }
@@ -88,7 +88,7 @@ fn run_copy(group: &Group, side: Side, duration: Duration) {
         ..original.settings.clone()
     };
     take_snapshot(group, side, &settings.data_dir);
-    let copy = ProxyProcess::start(settings);
+    let copy = ProxyProcess::start_unsettled(settings);
     sleep(duration);
     drop(copy);
 }

@@ -27,7 +27,7 @@ fn a_series_leaves_a_closed_queue() {
 
 /// The sender uses `broker-b`, which is the returned model.
 fn with_second_broker() -> (Test, Model) {
-    let mut test = Test::with_journals(Setup::default()).with_short_timeouts();
+    let mut test = Test::with_timed_journals(Setup::default()).with_short_timeouts();
     let other = Model::start(Setup::default());
     other.create_topic(TOPIC);
     test.broker.add_broker(&other);
@@ -59,6 +59,7 @@ fn retried_registrations_deliver_the_occurrence_of_a_down_broker_once() {
         await_condition("the occurrence", || !test.occurrences(NAME).is_empty());
     }
     other.heal();
+    test.group.await_recovery();
     test.accept(A, &registration());
     await_condition(
         "one series that has advanced",
@@ -76,7 +77,7 @@ fn the_old_copy_of_a_series_ends_when_its_forced_broker_returns() {
     test.group.crash(A);
     test.start(A);
     let redirect = ["redirect", "broker-b", "broker-a", "--force"];
-    await_condition("the redirect", || test.run(A, &redirect).status.success());
+    test.expect_exit(A, &redirect, 0);
     let is_moved =
         |test: &Test| matches!(&test.list_series(A)[..], [it] if it["broker"] == "broker-a");
     await_condition("the reassignment", || is_moved(&test));

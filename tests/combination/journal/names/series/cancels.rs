@@ -1,6 +1,6 @@
 //! Every way to cancel a message ends a series.
 
-use super::{Stepped, await_condition};
+use super::Stepped;
 use crate::journal::names::sender::{named, unnamed};
 use crate::journal::{A, B, GROUP, Side, TOPIC};
 use crate::scenario::Fault;
@@ -85,8 +85,7 @@ fn cancel_by_every_route(mut run: Stepped, at: Side, third: fn(&mut Stepped, i64
         run.deliver(hour);
         run.deliver(hour + 1);
         third(&mut run, hour + 2);
-        let what = format!("a cancel by {route:?}");
-        await_condition(&what, || try_cancel(&mut run, at, route, &message, &receipt));
+        assert!(try_cancel(&mut run, at, route, &message, &receipt), "{route:?}");
         assert!(run.test.list_series(A).is_empty(), "{route:?}");
         run.test.broker.heal();
     }

@@ -94,7 +94,7 @@ fn measure_operations(group: &mut Group) {
     });
     timed("handback", |group| {
         group.start(A);
-        group.await_pair();
+        group.await_recovery();
     });
 }
 

@@ -20,7 +20,7 @@ pub(in crate::journal::names) fn await_occurrence(test: &Test) {
 }
 
 fn running_series() -> Test {
-    let mut test = Test::journal_pair();
+    let mut test = Test::timed_pair();
     test.accept(A, &series(NAME, "1s"));
     await_occurrence(&test);
     test
@@ -41,7 +41,7 @@ fn an_advance_that_the_journal_has_missed_causes_no_reload() {
     await_occurrence(&test);
 
     test.start(A);
-    test.group.await_pair();
+    test.group.await_recovery();
     await_occurrence(&test);
     await_condition("one series", || [A, B].map(|at| test.metric(at, "store_pending")) == [1, 0]);
     let log = test.group.process(A).log();
@@ -54,11 +54,11 @@ fn a_cancel_at_the_standby_outlasts_the_handback() {
     test.group.crash(A);
     test.group.await_owner(B, A);
     await_occurrence(&test);
-    let response = test.confirm(B, Kind::Single, &[named(NAME, "cancel", 0)]);
+    let response = test.sender.send(B, Kind::Single, &[named(NAME, "cancel", 0)]);
     assert!([OK, NOT_CANCELLED].contains(&response.code), "{response:?}");
     let delivered = test.delivered();
     test.start(A);
-    test.group.await_pair();
+    test.group.await_recovery();
     test.await_nothing_pending();
     assert_eq!(test.delivered(), delivered);
 }
@@ -66,7 +66,7 @@ fn a_cancel_at_the_standby_outlasts_the_handback() {
 #[test]
 fn a_range_cancel_covers_a_peer_that_has_stopped_since_its_preview() {
     for has_later_message in [false, true] {
-        let mut test = Test::journal_pair();
+        let mut test = Test::timed_pair();
         for (at, name) in [(A, "first"), (A, "second"), (B, "third")] {
             test.accept(at, &series(name, "1d"));
         }
@@ -88,7 +88,7 @@ fn a_range_cancel_covers_a_peer_that_has_stopped_since_its_preview() {
 #[test]
 fn a_range_cancel_covers_a_peer_that_has_returned_since_its_preview() {
     for stops_again in [false, true] {
-        let mut test = Test::journal_pair();
+        let mut test = Test::timed_pair();
         for (at, name) in [(A, "first"), (A, "second"), (B, "third")] {
             test.accept(at, &series(name, "1d"));
         }
@@ -98,7 +98,7 @@ fn a_range_cancel_covers_a_peer_that_has_returned_since_its_preview() {
         let preview = test.group.api(B, "DELETE", &range, "").json();
         assert_eq!(preview["count"], 3, "{preview}");
         test.group.start(A);
-        test.group.await_pair();
+        test.group.await_recovery();
         if stops_again {
             test.group.stop(A);
             test.group.await_owner(B, A);
@@ -117,7 +117,6 @@ pub(in crate::journal::names) fn check_older_peer(release: &str) {
     let mut test = Test::new(Setup::default());
     test.group.members[B].settings.binary = from_env(release);
     test.start_peers();
-    await_condition("the peer", || test.group.api(A, "GET", "timers?key=none", "").status == 404);
     assert_response(&test.send(A, &series(NAME, "1h")), ILLEGAL, "upgrade every proxy");
     assert_eq!(test.metric(A, "store_pending"), 0);
 }
@@ -129,8 +128,8 @@ pub(in crate::journal::names) fn series_at_older_standby(release: &str) -> Test 
     test.group.lose(B);
     test.group.members[B].settings.binary = from_env(release);
     test.group.start(B);
-    test.group.await_pair();
-    test.group.await_journal_readiness(B);
+    test.group.await_recovery();
+    assert!(!test.group.waits_for_journal(B));
     test.group.lose(A);
     test.group.await_owner(B, A);
     await_condition("a failed read", || test.group.process(B).log().contains("unknown version"));
@@ -161,7 +160,7 @@ fn the_series_of_a_removed_proxy_does_not_block_its_retirement() {
     test.group.stop(A);
     test.group.await_owner(B, A);
     test.expect_exit(B, &["peers", "--remove", "a"], 0);
-    await_condition("the retire", || test.run(B, &["journal", "--retire", "a"]).status.success());
+    test.expect_exit(B, &["journal", "--retire", "a"], 0);
     test.group.lose(B);
     test.start(B);
     await_occurrence(&test);
@@ -169,13 +168,13 @@ fn the_series_of_a_removed_proxy_does_not_block_its_retirement() {
 
 #[test]
 fn a_forced_redirect_moves_a_series_to_the_journal_of_the_target() {
-    let mut test = Test::with_journals(Setup::default());
+    let mut test = Test::with_timed_journals(Setup::default());
     test.start(A);
     test.group.await_owner(A, A);
     test.accept(A, &series(NAME, "300d"));
     test.broker.replace_with_new("broker-c");
     let redirect = ["redirect", "broker-a", "broker-c", "--force"];
-    await_condition("the redirect", || test.run(A, &redirect).status.success());
+    test.expect_exit(A, &redirect, 0);
     await_condition(
         "the reassignment",
         || matches!(&test.list_series(A)[..], [it] if it["broker"] == "broker-c"),
