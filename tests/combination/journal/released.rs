@@ -217,11 +217,9 @@ fn assert_delivery(group: &Group, cluster: &Cluster, messages: &[PendingMessage]
         earliest_ms.insert(content.key(), now.min(*due_ms));
         if now < *due_ms {
             let path = format!("timers/{id}");
-            let reschedule = || {
-                let response = group.api(*side, "PATCH", &path, r#"{"due": "1ms"}"#);
-                (response.status == 200 && !response.body.contains("undecided")).then_some(())
-            };
-            poll_until(TIMEOUT, || format!("a reschedule of {case}"), reschedule);
+            let response = group.api(*side, "PATCH", &path, r#"{"due": "1ms"}"#);
+            let is_decided = response.status == 200 && !response.body.contains("undecided");
+            assert!(is_decided, "{case}: {response:?}");
         }
     }
     for side in [A, B] {

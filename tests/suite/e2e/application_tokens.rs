@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::timer_api::{outcomes, states};
-use crate::compat::http::{Admin, Response, is_transient};
+use crate::compat::http::{Admin, Response};
 use crate::model_cluster;
 use crate::producer::Producer;
 use crate::support::client::send_v2;
@@ -51,7 +51,7 @@ impl Node {
     }
 
     async fn decided(&self, request: &str) -> Response {
-        self.shop.poll(request, |response| !is_transient(response)).await
+        self.shop.call(request).await
     }
 
     async fn pending(&self, topic: &str) -> Vec<Value> {

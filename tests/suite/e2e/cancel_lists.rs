@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rocketmq_timer_proxy::config::Settings;
 
 use super::harness::{Proxy, TestClock, hold_all, namesrv_for};
-use crate::compat::http::{Admin, is_transient};
+use crate::compat::http::Admin;
 use crate::support::client::send_v2;
 use crate::support::peer::ScriptedPeer;
 
@@ -46,14 +46,14 @@ async fn a_line_cancels_only_what_it_names() {
         ("", "d\0\r\0\n\0", 200, "never d\n", 1),
     ] {
         let request = format!("POST /api/v1/timers/cancel?topic=Orders{query} {list}");
-        let response = admin.poll(&request, |it| !is_transient(it)).await;
+        let response = admin.call(&request).await;
         assert!(
             response.status == status && response.body.contains(expected),
             "{list}: {response:?}"
         );
         owner.pending(pending).await;
     }
-    let without_topic = admin.poll("POST /api/v1/timers/cancel 7", |it| !is_transient(it)).await;
+    let without_topic = admin.call("POST /api/v1/timers/cancel 7").await;
     assert!(without_topic.body.contains("give the topic as well"), "{without_topic:?}");
     proxy.stop().await;
     owner.stop().await;

@@ -10,7 +10,7 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use tempfile::TempDir;
 
 use super::harness::{Proxy, START, TestClock, body_of, hold_all, namesrv_for, until};
-use super::peers::until_peers_respond;
+use super::peers::call_all_peers;
 use super::timer_api::{outcomes, run_cli};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer, without_acl};
@@ -71,18 +71,11 @@ impl Unconfirming {
     }
 }
 
-/// Repeats the request until every outcome is decided.
+/// Returns the outcome of each key.
 async fn cancel_all(proxy: &Proxy, keys: &[String]) -> Vec<String> {
-    with_timeout("decided outcomes", async {
-        loop {
-            let (status, text) =
-                proxy.http("POST", "/api/v1/timers/cancel", &keys.join("\n")).await;
-            if status == 200 && !text.contains("undecided") {
-                return text.lines().map(|it| it.split(' ').next().unwrap().to_owned()).collect();
-            }
-        }
-    })
-    .await
+    let (status, text) = proxy.http("POST", "/api/v1/timers/cancel", &keys.join("\n")).await;
+    assert_eq!(status, 200, "{text}");
+    text.lines().map(|it| it.split(' ').next().unwrap().to_owned()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -295,7 +288,7 @@ async fn a_range_is_incomplete_if_a_peer_missed_its_preview() {
 
     let peer = start(&|it| it.config.admin = address.parse().unwrap()).await;
     let confirm = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
-    let response = until_peers_respond(&proxy, "DELETE", &confirm, "").await;
+    let response = call_all_peers(&proxy, "DELETE", &confirm, "").await;
     assert_eq!(outcomes(&response), ["never"]);
     assert_eq!(response["complete"], false, "{response}");
     peer.pending(1).await;

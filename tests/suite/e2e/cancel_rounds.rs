@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::join_all;
 
 use super::harness::{hold_all, namesrv_for};
-use super::peers::{proxy, until_peers_respond};
+use super::peers::{call_all_peers, proxy};
 use super::timer_api::{order, outcomes};
 use crate::support::client::send_v2;
 use crate::support::fault::{Direction, FaultRelay};
@@ -42,7 +42,7 @@ async fn five_cancels_take_at_most_one_request_to_the_peer() {
         let sends = (start..64).step_by(2).map(|number| order(number, "close", 60_000));
         hold_all(&mut holder.client().await, sends.collect()).await;
     }
-    until_peers_respond(&first, "GET", "/api/v1/timers", "").await;
+    call_all_peers(&first, "GET", "/api/v1/timers", "").await;
     requests.store(0, Ordering::SeqCst);
 
     let cancel =

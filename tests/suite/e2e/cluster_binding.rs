@@ -214,7 +214,7 @@ async fn empty_or_extended_cluster_list_is_not_a_mismatch() {
         namesrv.script(move |_| Act::Reply(Reply::body(body.clone())));
         let mut proxy = Proxy::start_in(dir.clone(), servers.clone(), clock.clone()).await;
         proxy.ready().await;
-        until_ready_reports(&proxy, &[]).await;
+        assert_ready(&proxy).await;
         let mut client = RawClient::connect(proxy.port_of("broker-new", 0)).await;
         let due = clock.now() + 1_000;
         let send = send_v2("Orders", 0, "DELAY\u{1}1", format!("{due}:for new"));

@@ -10,9 +10,7 @@ use serde_json::{Value, json};
 use super::harness::{Proxy, TestClock, hold_all, namesrv_for};
 use super::timer_api::{order, outcomes, states};
 use crate::support::client::send_v2;
-use crate::support::http::{Request, Response};
 use crate::support::peer::ScriptedPeer;
-use crate::support::with_timeout;
 
 const BY_KEY: &str = "/api/v1/timers?topic=Orders&key=order-7";
 
@@ -32,18 +30,11 @@ pub(super) async fn proxy(namesrv: &ScriptedPeer, peers: Vec<String>) -> Proxy {
     proxy
 }
 
-/// Retries until all peers respond, which can take more than a second on a busy machine.
-pub(super) async fn until_peers_respond(
-    proxy: &Proxy,
-    method: &str,
-    path: &str,
-    body: &str,
-) -> Value {
-    let is_complete = |it: &Response| it.status != 503 && it.json()["unanswered"].is_null();
-    let request = Request::new(method, path).body(body);
-    let response = request.poll(&proxy.app.admin.to_string(), is_complete).await;
-    assert_eq!(response.status, 200, "{response:?}");
-    response.json()
+/// Makes one request, and requires a response from every peer.
+pub(super) async fn call_all_peers(proxy: &Proxy, method: &str, path: &str, body: &str) -> Value {
+    let (status, response) = proxy.http_json(method, path, body).await;
+    assert!(status == 200 && response["unanswered"].is_null(), "{status}: {response}");
+    response
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -75,24 +66,18 @@ async fn finds_cancels_and_reschedules_messages_held_by_a_peer() {
 
     let (status, none) = second.http_json("DELETE", &format!("{BY_KEY}&expect=1"), "").await;
     assert_eq!(status, 409, "{none}");
-    let both = until_peers_respond(&second, "DELETE", BY_KEY, "").await;
+    let both = call_all_peers(&second, "DELETE", BY_KEY, "").await;
     assert_eq!(outcomes(&both), ["never", "never"]);
     first.pending(1).await;
     second.pending(0).await;
     let keys = "AC110008close\nnobody\n";
-    let mut results = String::new();
-    with_timeout("a decided cancel", async {
-        while results.is_empty() || results.contains("undecided") {
-            results = second.http("POST", "/api/v1/timers/cancel", keys).await.1;
-        }
-    })
-    .await;
+    let (_, results) = second.http("POST", "/api/v1/timers/cancel", keys).await;
     assert_eq!(results, "never AC110008close\nunknown nobody\n");
     // Reschedule by the message id from the send response.
     let response = first.client().await.call(order(9, "close", 60_000), 1).await;
     let id = std::str::from_utf8(response.header.ext.get("msgId").unwrap()).unwrap().to_owned();
     let path = format!("/api/v1/timers/{id}");
-    let moved = until_peers_respond(&second, "PATCH", &path, r#"{"due": "2m"}"#).await;
+    let moved = call_all_peers(&second, "PATCH", &path, r#"{"due": "2m"}"#).await;
     assert_eq!((&moved["by"], outcomes(&moved)), (&json!("id"), vec!["moved"]));
 
     let admin = first.app.admin;
@@ -109,7 +94,7 @@ async fn the_limit_of_a_change_by_key_applies_to_the_total_of_all_proxies() {
     let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
     let peer = proxy(&namesrv, Vec::new()).await;
     let first = proxy(&namesrv, vec![peer.app.admin.to_string()]).await;
-    until_peers_respond(&first, "GET", "/api/v1/timers", "").await;
+    call_all_peers(&first, "GET", "/api/v1/timers", "").await;
     let cases = [(1, 0), (0, 1), (50, 50), (100, 1), (1, 100), (101, 0), (0, 101)];
     for (number, (here, there)) in (0..).zip(cases) {
         for (proxy, count) in [(&first, here), (&peer, there)] {
@@ -126,7 +111,7 @@ async fn the_limit_of_a_change_by_key_applies_to_the_total_of_all_proxies() {
             assert_eq!(pending, [here, there]);
             path += "&expect=101";
         }
-        let cancelled = until_peers_respond(&first, "DELETE", &path, "").await;
+        let cancelled = call_all_peers(&first, "DELETE", &path, "").await;
         assert_eq!(outcomes(&cancelled), vec!["never"; total as usize]);
         first.pending(0).await;
         peer.pending(0).await;

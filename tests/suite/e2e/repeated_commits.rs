@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 use super::harness::{Proxy, TestClock, create_data_dir, namesrv_for, until};
-use super::peers::until_peers_respond;
+use super::peers::call_all_peers;
 use super::timer_api::outcomes;
 use super::transactions::{
     BORN_MS, COMMIT, ROLLBACK, broker, commit, decisions, end_request, half,
@@ -79,11 +79,7 @@ impl Cancelled {
     /// Returns the response code, and whether the message was held again.
     async fn check_back(&self) -> (i32, bool) {
         let proxy = self.start().await;
-        let mut status = 503;
-        while status == 503 {
-            status = proxy.get("/api/v1/timers/A1").await.0;
-        }
-        assert_eq!(status, 404);
+        assert_eq!(proxy.get("/api/v1/timers/A1").await.0, 404);
         let code = commit(&mut proxy.client().await, 0, true).await.header.code;
         let is_held = proxy.metrics.store_accepted.get() > 0;
         proxy.stop().await;
@@ -220,7 +216,7 @@ async fn a_proxy_that_leaves_gives_its_cancelled_transactions_to_a_peer() {
     let mut client = first.client().await;
     client.call(half("TIMER_DELAY_SEC\u{1}60", "x"), 1).await;
     commit(&mut client, 0, false).await;
-    let cancelled = until_peers_respond(&first, "DELETE", "/api/v1/timers/A1", "").await;
+    let cancelled = call_all_peers(&first, "DELETE", "/api/v1/timers/A1", "").await;
     assert_eq!(outcomes(&cancelled), ["never"]);
     drop(client);
     first.stop().await;

@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 use super::harness::{
     Proxy, RecordingBroker, TestClock, cluster_body, hold_all, is_from_proxy, oneway, until,
 };
-use super::peers::until_peers_respond;
+use super::peers::call_all_peers;
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::ScriptedPeer;
 use crate::support::tls::{CertFiles, TestCa};
@@ -152,7 +152,7 @@ async fn admin_port_can_require_tls_from_operators_and_peers() {
         }
     };
     let (other, untrusted) = TlsFixture::start(as_peer(Some(authority.file.clone()))).await;
-    let all = until_peers_respond(&other.proxy, "GET", "/api/v1/timers", "").await;
+    let all = call_all_peers(&other.proxy, "GET", "/api/v1/timers", "").await;
     assert_eq!(all["messages"][0]["proxy"], admin);
     for ca in [None, Some(untrusted.file)] {
         let (other, _) = TlsFixture::start(as_peer(ca)).await;

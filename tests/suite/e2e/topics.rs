@@ -359,8 +359,7 @@ async fn delivery_of_an_imported_message_creates_its_topic() {
     source.stop().await;
 
     let target = new.proxy(&clock).await;
-    let import = async { while target.http("POST", "/api/v1/import", &export).await.0 == 503 {} };
-    with_timeout("the import", import).await;
+    assert_eq!(target.http("POST", "/api/v1/import", &export).await.0, 200);
     clock.advance(5_000);
     target.delivered(1).await;
     assert!(new.has("Moved"));

@@ -120,7 +120,7 @@ async fn an_import_waits_until_the_receipt_of_an_earlier_release_can_be_read() {
     let admin = Admin::at(&target.admin);
     admin.ok("GET /ready").await;
     let import = format!("POST /api/v1/import {file}");
-    let response = admin.poll(&import, |it| !it.body.contains("undecided")).await;
+    let response = admin.call(&import).await;
     assert!(response.status == 503 && response.body.contains("from-1.json"), "{response:?}");
     let check = admin.call(r#"POST /api/v1/import/check {"again": false, "messages": []}"#).await;
     assert_eq!(check.status, 503);
