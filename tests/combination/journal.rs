@@ -12,6 +12,7 @@
 //! named and expiring messages.
 
 mod audit;
+mod broker_relay;
 mod directed;
 mod imports;
 mod lease;

@@ -20,11 +20,14 @@ mod roster;
 mod standby_restart;
 mod takeover;
 mod unconfirmed_cancels;
+mod unfinished;
 mod unreplicated_changes;
 mod upgrade;
 
 use std::process::Command;
 use std::time::Duration;
+
+use test_support::command::Output;
 
 use super::producer::{Index, Producer};
 use super::{
@@ -155,13 +158,15 @@ impl Test {
         self.group.settle();
     }
 
+    /// Requires exit code 0, and returns the output.
     #[track_caller]
-    fn run_command(&self, at: Side, line: &str) {
+    fn run_command(&self, at: Side, line: &str) -> String {
         let member = &self.group.members[at];
         let mut command = Command::new(&member.settings.binary);
         command.args(line.split(' ')).args(["--admin", &member.endpoint.admin]);
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{line}: {output:?}");
+        let output = Output::of(&mut command);
+        assert!(output.succeeded(), "{line}: {}", output.text());
+        output.stdout
     }
 
     /// Makes one request, and requires status 200.

@@ -26,11 +26,6 @@ use crate::wire::{Packet, request, text};
 const C: Side = 2;
 
 impl Test {
-    fn await_status_of_unknown_key(&self, at: Side, status: u16) {
-        let cancel = || self.group.api(at, "DELETE", "timers?topic=Orders&key=unknown", "");
-        poll_until(TIMEOUT, || cancel().body, || (cancel().status == status).then_some(()));
-    }
-
     fn route_for_go(&self, at: Side) -> Option<String> {
         broker_address_for("GO", &self.group.members[at].endpoint.namesrv, TOPIC)
     }
@@ -131,12 +126,12 @@ fn a_survivor_gives_final_results_before_and_after_its_peer_is_removed() {
     let held = [(); 2].map(|()| test.hold());
     test.group.process(A).signal(Signal::STOP);
     test.group.await_owner(B, A);
-    test.await_status_of_unknown_key(B, 404);
+    test.expect_not_found(B);
 
     let removal = test.group.api(B, "DELETE", "peers?address=a", "");
     assert_eq!((removal.status, removal.json()["unanswered"].as_array()), (200, None));
     assert_eq!(test.producer.cancel(B, By::Id, held[0]), "never");
-    test.await_status_of_unknown_key(B, 404);
+    test.expect_not_found(B);
 
     test.group.lose(A);
     test.group.stop(B);
@@ -144,7 +139,7 @@ fn a_survivor_gives_final_results_before_and_after_its_peer_is_removed() {
     test.group.remove_flag(B, "--standby-for");
     test.group.start(B);
     assert_eq!(test.producer.cancel(B, By::Id, held[1]), "never");
-    test.await_status_of_unknown_key(B, 404);
+    test.expect_not_found(B);
 }
 
 #[test]
@@ -156,7 +151,7 @@ fn a_lone_proxy_accepts_the_introduction_of_a_second() {
     test.group.flags(B).extend([peers, "--standby-for=a,b".into()]);
     test.group.start(A);
     test.group.await_owner(A, A);
-    test.await_status_of_unknown_key(A, 404);
+    test.expect_not_found(A);
     test.group.start(B);
     test.group.await_owner(B, B);
     let at_b = test.send(B, OK);
@@ -170,7 +165,7 @@ fn a_takeover_without_a_slave_leaves_other_keys_decided() {
     test.broker.configure(|it| it.stored_code = 11);
     test.group.stop(A);
     test.group.await_owner(B, A);
-    test.await_status_of_unknown_key(B, 404);
+    test.expect_not_found(B);
 }
 
 #[test]

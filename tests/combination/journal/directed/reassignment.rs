@@ -210,7 +210,7 @@ fn a_removed_broker_does_not_block_a_later_takeover() {
     for message in [kept, moved] {
         assert_eq!(test.producer.cancel(B, By::UniqueKey, message), "never");
     }
-    test.await_not_found(B);
+    test.expect_not_found(B);
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! A broker that returns under a new name, and imports for a broker that the cluster never had.
 
+use std::time::Duration;
+
 use serde_json::Value;
+use test_support::fault::Fault as RelayFault;
 
 use super::{JOURNAL_A, Test};
 use crate::backend::Backend;
@@ -200,6 +203,28 @@ fn an_import_for_another_broker_name_is_journaled_on_the_target() {
     test.await_messages(A, "broker-c", 1);
     test.await_only_queue(A, "broker-c");
     assert_eq!(test.broker.read_topic(TOPIC).len(), 0);
+}
+
+#[test]
+fn an_import_right_after_a_redirect_waits_for_the_peer_to_look_for_the_former_name() {
+    let mut source = Test::single();
+    source.hold();
+    let export = source.expect_ok(A, "GET", "export", "").body;
+    drop(source);
+
+    let mut test = Test::new(Setup::default());
+    test.rename("broker-c");
+    // Peers recognize their cluster by a broker address that both see.
+    let other = Model::start(Setup::default());
+    test.broker.add_broker_without_topics(&other);
+    let (relay, _namesrv) = test.group.relay_broker(B, &test.broker);
+    test.group.start_pair();
+    // The peer's search takes several requests, and so outlasts that of the importer.
+    relay.blocking_set(RelayFault::DelayRequests(Duration::from_millis(500)));
+    test.redirect("broker-a", "broker-c");
+    let results = test.expect_ok(A, "POST", "import", &export).body;
+    assert!(results.starts_with("held"), "{results}");
+    assert_eq!(test.pending(A), 1);
 }
 
 #[test]

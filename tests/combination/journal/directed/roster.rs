@@ -33,6 +33,13 @@ impl Test {
         self.group.api(at, "DELETE", "timers/unknown", "").status
     }
 
+    /// A 404 shows that every owner has responded.
+    #[track_caller]
+    pub(super) fn expect_not_found(&self, at: Side) {
+        assert_eq!(self.cancel_unknown(at), 404, "{}", self.status(at));
+    }
+
+    /// Like [`Self::expect_not_found`], for a test with an active fault.
     #[track_caller]
     pub(super) fn await_not_found(&self, at: Side) {
         let is_not_found = || (self.cancel_unknown(at) == 404).then_some(());
@@ -168,7 +175,7 @@ fn an_empty_queue_leaves_the_roster_with_its_broker() {
 
     test.group.stop(A);
     test.group.start(A);
-    test.await_not_found(A);
+    test.expect_not_found(A);
     assert!(test.queues(A).iter().all(|it| it["broker"] != "broker-a"));
     assert_eq!(test.group.api(A, "POST", "journal/retire?name=a", "").status, 200);
     assert_eq!(test.group.data_dir(A).join("journal/owned").read_dir().unwrap().count(), 0);
@@ -209,7 +216,7 @@ fn another_teams_cluster_does_not_matter() {
     let [recalled, taken_over] = [(); 2].map(|()| test.hold());
     assert_eq!(test.producer.cancel(A, By::RecallHandle, recalled), "never");
     test.await_only_queue(A, "broker-a");
-    test.await_not_found(A);
+    test.expect_not_found(A);
     test.group.process(A).settle();
     assert!(!test.group.waits_for_journal(A));
 
@@ -228,7 +235,7 @@ fn a_standby_adopts_the_journal_of_a_proxy_that_was_removed() {
     assert_ne!(test.producer.reschedule(A, message, 600_000), "unknown");
     test.group.await_journal(A, B, |it| it["role"] == "owner" && it["messages"] == 1);
     assert_eq!(test.group.api(A, "DELETE", "peers?address=b", "").status, 200);
-    test.await_not_found(A);
+    test.expect_not_found(A);
     test.deliver(A, message);
     assert_eq!(test.group.api(A, "POST", "journal/retire?name=b", "").status, 200);
     let roster = test.group.api(A, "GET", "overrides", "").json()["roster"].take();
@@ -250,7 +257,7 @@ fn a_proxy_that_is_no_standby_reports_a_journal_of_its_group_without_an_owner() 
     assert_eq!(test.producer.cancel(A, By::UniqueKey, retry), "undecided");
     test.run_remedy(A, "journal --drop");
     assert_eq!(test.producer.cancel(A, By::UniqueKey, retry), "never");
-    test.await_not_found(A);
+    test.expect_not_found(A);
     assert_eq!(test.group.journal(A, B), Value::Null);
 }
 
@@ -277,7 +284,7 @@ fn with_two_owners() -> (Test, Model) {
         poll_until(TIMEOUT, || format!("{:?}", test.group.queues_of(side, "c")), owned);
     }
     assert_eq!(test.group.api(A, "DELETE", "peers?address=c", "").status, 200);
-    test.await_not_found(A);
+    test.expect_not_found(A);
     (test, other)
 }
 
@@ -410,11 +417,11 @@ fn a_proxy_that_is_known_only_by_its_journal_is_not_waited_for() {
     test.abandon_journal_of_b();
     test.start_owner();
     test.group.await_owner(A, B);
-    test.await_not_found(A);
+    test.expect_not_found(A);
     assert_eq!(test.group.api(A, "DELETE", "peers?address=b", "").status, 200);
     test.group.lose(A);
     test.start_owner();
-    test.await_not_found(A);
+    test.expect_not_found(A);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::cluster::port_of;
 use crate::dns::Dns;
-use crate::fault::{BlackHole, Direction, FaultRelay, Filter};
+use crate::fault::{BlackHole, FaultRelay};
 use crate::journal::{A, B, Side, TOPIC};
 use crate::model::Model;
 use crate::runner::TIMEOUT;
@@ -108,31 +108,13 @@ fn a_name_server_is_found_although_its_first_address_drops_packets() {
     test.apply(A, "replace");
 }
 
-/// Both texts must have the same length.
-fn replacing(old: String, new: String) -> Filter {
-    Box::new(move |chunk| {
-        let positions: Vec<_> = memchr::memmem::find_iter(chunk, &old).collect();
-        for at in positions {
-            chunk[at..][..new.len()].copy_from_slice(new.as_bytes());
-        }
-    })
-}
-
 /// A pair with two brokers. Only `a` reaches `broker-a` through the returned link.
 fn pair_with_link() -> (Test, FaultRelay, impl Sized) {
     let mut test = Test::with_timed_journals(Setup::default());
     let other = Model::start(Setup::default());
     other.create_topic(TOPIC);
     test.broker.add_broker(&other);
-    let link = FaultRelay::spawn(test.broker.address());
-    let namesrv = FaultRelay::spawn(test.broker.namesrv());
-    let (old, new) = (test.broker.address().to_string(), link.address());
-    assert_eq!(old.len(), new.len());
-    namesrv.set_filter(move |direction| match direction {
-        Direction::Requests => Box::new(|_| {}),
-        Direction::Responses => replacing(old.clone(), new.clone()),
-    });
-    test.group.members[A].settings.upstream = namesrv.address();
+    let (link, namesrv) = test.group.relay_broker(A, &test.broker);
     test.group.start_pair();
     (test, link, (other, namesrv))
 }
