@@ -47,6 +47,19 @@ fn assert_nothing_lost(world: &World) {
 }
 
 #[test]
+fn a_new_owner_shows_its_backfill_from_the_claim_on() {
+    let mut world = pair_with(10);
+    world.kill(A);
+    while world.process(B).app.journal.claims() < 2 {
+        assert!(!status(&world, B).backfilling && !world.has_failed());
+        world.tick();
+    }
+    let queue = status(&world, B);
+    assert_eq!(queue.role, Role::Standby, "the claim is its only entry");
+    assert!(queue.backfilling);
+}
+
+#[test]
 fn compaction_continues_after_a_busy_response() {
     let mut world = pair_with(60);
     let before = status(&world, A).compacted;
