@@ -8,8 +8,8 @@ use super::Checker;
 use super::scenario::{Proxy, message};
 use crate::compat::http::{Admin, Response};
 use crate::model_cluster;
-use crate::producer::Producer;
 use crate::support::model::Model;
+use crate::support::settle::{Goal, await_proxies};
 
 const READS: &[(&str, &str)] = &[
     ("journal", "GET /api/v1/journal"),
@@ -30,18 +30,14 @@ const REJECTED: &[(&str, &str)] = &[
 pub(super) async fn run(binary: &Path, checker: &mut Checker) {
     let cluster = model_cluster::start();
     let owner = Proxy::start(binary, &cluster, &["--journal", "--name=a"]);
-    await_journal(&owner.admin, "a", |it| it["role"] == "owner").await;
     let peers = format!("--peers={}", owner.process.admin);
     let flags = ["--journal", "--name=b", "--standby-for=a", &peers];
     let standby = Proxy::start(binary, &cluster, &flags);
-    await_journal(&standby.admin, "b", |it| it["role"] == "owner").await;
 
-    owner.admin.ok("GET /ready").await;
-    let mut producer = Producer::connect(&owner.process.namesrv).await;
     for name in ["A", "B"] {
-        producer.call(message("Orders", name, "3600000")).await;
+        owner.send(message("Orders", name, "3600000")).await;
     }
-    await_journal(&standby.admin, "a", |it| it["copies"] == 2 && it["lagMs"].is_u64()).await;
+    await_proxies(&[owner.process.admin_server(), standby.process.admin_server()], Goal::Settled);
     for (step, request) in READS {
         checker.read(&format!("{step} at the owner"), &owner.admin, request).await;
         checker.read(&format!("{step} at the standby"), &standby.admin, request).await;
@@ -54,7 +50,7 @@ pub(super) async fn run(binary: &Path, checker: &mut Checker) {
     checker.write("cancel", &standby.admin, "DELETE /api/v1/timers/B").await;
     // The response says when the previous pass started, so there must be one.
     let compact = "POST /api/v1/journal/compact?name=a";
-    owner.admin.ok(compact).await;
+    assert_eq!(owner.admin.call(compact).await.status, 200);
     await_journal(&owner.admin, "a", |it| it["compacted"].is_string()).await;
     checker.write("compact", &owner.admin, compact).await;
 

@@ -8,12 +8,13 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use tempfile::TempDir;
 
 use super::Checker;
-use crate::compat::http::{Admin, is_transient};
+use crate::compat::http::Admin;
 use crate::model_cluster;
 use crate::producer::Producer;
 use crate::support::client::send_v2;
 use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
+use crate::support::wire::response::OK;
 
 const READS: &[(&str, &str)] = &[
     ("live", "GET /live"),
@@ -85,6 +86,13 @@ impl Proxy {
         Self { admin: Admin::at(&process.admin), process, _dir: dir }
     }
 
+    /// Sends once, and expects success.
+    pub(super) async fn send(&self, request: Command) -> Command {
+        let response = Producer::connect(&self.process.namesrv).await.call_once(request).await;
+        assert_eq!(response.header.code, OK, "{response:?}");
+        response
+    }
+
     /// The proxy to query, followed by its peer if it has one.
     fn group(binary: &Path, cluster: &Model, has_peers: bool, flags: &[&str]) -> Vec<Self> {
         let last = Self::start(binary, cluster, flags);
@@ -105,7 +113,7 @@ pub(super) async fn run(binary: &Path, has_peers: bool, checker: &mut Checker) {
     for (step, request) in READS {
         checker.read(step, admin, request).await;
     }
-    let overrides = admin.ok("GET /api/v1/overrides").await.body;
+    let overrides = admin.call("GET /api/v1/overrides").await.body;
     checker.write("merge overrides", admin, &format!("PUT /api/v1/overrides {overrides}")).await;
     for (step, request) in WRITES {
         checker.write(step, admin, request).await;
@@ -134,10 +142,8 @@ pub(super) async fn run(binary: &Path, has_peers: bool, checker: &mut Checker) {
     }
     let observers = Proxy::group(binary, &cluster, has_peers, &["--mode", "observe"]);
     for proxy in &observers {
-        proxy.admin.ok("GET /ready").await;
-        let mut producer = Producer::connect(&proxy.process.namesrv).await;
-        producer.call(message("Orders", "A", "60000")).await;
-        producer.call(message("Orders", "B", "soon")).await;
+        proxy.send(message("Orders", "A", "60000")).await;
+        proxy.send(message("Orders", "B", "soon")).await;
     }
     checker.read("observed", &observers[0].admin, "GET /api/v1/observed").await;
     checker.read("ready with warnings", &observers[0].admin, "GET /ready").await;
@@ -155,11 +161,6 @@ pub(super) fn message(topic: &str, name: &str, delay_ms: &str) -> Command {
 async fn populate(proxies: &[Proxy], checker: &mut Checker) {
     const HOUR: &str = "3600000";
     let admin = &proxies[0].admin;
-    for proxy in proxies {
-        for path in ["/ready", "/api/v1/topics", "/api/v1/timers?key=x"] {
-            proxy.admin.poll(&format!("GET {path}"), |response| !is_transient(response)).await;
-        }
-    }
     checker.read("status when empty", admin, "GET /api/v1/status").await;
     let pause = r#"PUT /api/v1/pauses?topic=Paused {"for": "2h", "reason": "test"}"#;
     checker.write("pause", admin, pause).await;
@@ -167,16 +168,15 @@ async fn populate(proxies: &[Proxy], checker: &mut Checker) {
     let due = [("Orders", "DELIVERED"), ("Paused", "OVERDUE"), ("Rejected", "PARKED")];
     let mut last = None;
     for proxy in proxies {
-        let mut producer = Producer::connect(&proxy.process.namesrv).await;
         for (topic, name) in due {
-            producer.call(message(topic, name, "1")).await;
+            proxy.send(message(topic, name, "1")).await;
             // Without a later message, the topic's `nextDue` turns null at an unpredictable time.
-            producer.call(message(topic, "LATER", "7200000")).await;
+            proxy.send(message(topic, "LATER", "7200000")).await;
         }
         for name in ["A", "B", "C", "D", "BINARY"] {
-            last = Some(producer.call(message("Orders", name, HOUR)).await);
+            last = Some(proxy.send(message("Orders", name, HOUR)).await);
         }
-        producer.call(message("Bulk", "BULK", HOUR)).await;
+        proxy.send(message("Bulk", "BULK", HOUR)).await;
     }
     for proxy in proxies {
         let local = proxy.admin.with_header("x-timer-proxy-peer: 1");
@@ -205,8 +205,7 @@ async fn check_series_and_quotas(proxy: &Proxy, checker: &mut Checker) {
         "UNIQ_KEY\u{1}SERIES\u{2}SCHEDULE_NAME\u{1}job\u{2}SCHEDULE_MODE\u{1}repeat\u{2}\
          SCHEDULE_REPEAT\u{1}1d\u{2}__STARTDELIVERTIME\u{1}{start_ms}\u{2}"
     );
-    let mut producer = Producer::connect(&proxy.process.namesrv).await;
-    producer.call(send_v2("Orders", 0, &properties, "text")).await;
+    proxy.send(send_v2("Orders", 0, &properties, "text")).await;
     checker.write("run a series", admin, &format!(r#"PATCH {NAMED} {{"due": "0s"}}"#)).await;
     admin.wait_for(LIST, r#""outcome":"delivered""#).await;
     checker.write("pause a series", admin, &format!(r#"PUT {PAUSE} {{"for": "2h"}}"#)).await;
@@ -220,8 +219,6 @@ async fn check_series_and_quotas(proxy: &Proxy, checker: &mut Checker) {
 /// What proxies of different releases exchange during an upgrade.
 async fn check_transfers(admin: &Admin, other: &Proxy, checker: &mut Checker) {
     let page = checker.read("export", admin, "GET /api/v1/export?topic=Orders&limit=1").await;
-    other.admin.ok("GET /ready").await;
-    other.admin.poll("GET /api/v1/timers/D", |response| response.status == 404).await;
     let import = format!("POST /api/v1/import {}", page.body);
     checker.write("import", &other.admin, &import).await;
     checker.write("import again", &other.admin, &import).await;
