@@ -122,6 +122,8 @@ impl Supervisor {
         let version = context.parts.overrides.version();
         if self.overrides_version.replace(version) != Some(version) {
             self.journal.roster.add_former_queues();
+            // The journal changes the overrides itself too, as when the roster gains a queue.
+            self.journal.publish_overrides();
         }
         self.journal.roster.open_queues();
         for queue in self.journal.queues.all() {
