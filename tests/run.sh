@@ -80,11 +80,12 @@ run_rest() {
 }
 
 run_remaining_groups() {
+    # Alone, because a JVM could let the short leases of some of these tests run out.
+    start_group combination memory --test combination -- --test-threads 10 \
+        "${HEAVY_COMBINATION[@]/#/--skip=}" "${EXTENDED_COMBINATION[@]/#/--skip=}"
+    await_groups
     start_group interop disk --test interop -- --test-threads 2 \
         "${MAIN_PATHS[@]/#/--skip=}" "${EXTENDED_INTEROP[@]/#/--skip=}"
-    start_group combination memory --test combination -- --test-threads 7 \
-        "${HEAVY_COMBINATION[@]/#/--skip=}" "${EXTENDED_COMBINATION[@]/#/--skip=}"
-    await_groups 1
     start_group heavy-combination memory --test combination -- --test-threads 2 \
         "${HEAVY_COMBINATION[@]}" "${EXTENDED_COMBINATION[@]/#/--skip=}"
     await_groups 1
