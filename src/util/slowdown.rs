@@ -4,6 +4,8 @@
 //! build, `ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN` multiplies each [`RequestTimeout`] by the same
 //! factor, and background threads keep their normal priority. A release build ignores the variable.
 //! Leases, connections to brokers and the waits of a shutdown are not multiplied.
+//!
+//! `task/start_delay.rs` has the other variable of the tests.
 
 use std::sync::LazyLock;
 use std::time::Duration;

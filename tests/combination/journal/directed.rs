@@ -6,6 +6,7 @@ mod bad_input;
 mod broken_brokers;
 mod cancel_records;
 mod during_load;
+mod example;
 mod expired_queue;
 mod fence;
 mod handback;
