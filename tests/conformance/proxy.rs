@@ -62,8 +62,7 @@ impl Proxy {
         let process = self.process.get_mut().unwrap();
         process.kill();
         fs::remove_dir_all(&process.settings.data_dir).unwrap();
-        process.spawn();
-        process.await_ready();
+        process.start_again();
     }
 
     /// Calls `/api/v1/{path}` until it succeeds and its response meets the condition.

@@ -8,7 +8,6 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use tempfile::TempDir;
 
 use crate::harness::{broker_endpoint, get, name_server, poll_until, settings};
-use crate::support::TEST_TIMEOUT;
 use crate::support::client::{RawClient, send_v2};
 use crate::support::command::binary_under_test;
 use crate::support::http::{Request, Response};
@@ -84,10 +83,8 @@ impl Host {
         Request::api(method, &path).body(body).poll(&self.proxy.admin, is_expected).await;
     }
 
-    fn metric(&self, name: &str) -> u64 {
-        let metrics = self.proxy.admin_get("/metrics");
-        let prefix = format!("rocketmq_timer_proxy_{name} ");
-        metrics.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap().parse().unwrap()
+    fn metric(&self, name: &str) -> i64 {
+        self.proxy.find_metric(name).expect(name)
     }
 
     fn delivered(&self) -> Vec<i32> {
@@ -101,16 +98,13 @@ impl Host {
     /// Waits for exactly these deliveries, and for `pending` other messages.
     async fn assert_settles(&self, delivered: &[i32], pending: usize) {
         poll_until("the deliveries", async || self.delivered().len() >= delivered.len()).await;
-        poll_until("the count", async || self.metric("store_pending") == pending as u64).await;
+        poll_until("the count", async || self.metric("store_pending") == pending as i64).await;
         assert_eq!(self.delivered(), delivered);
         assert_eq!((self.metric("store_poisoned"), self.metric("store_damaged_total")), (0, 0));
     }
 
     async fn restart(&mut self) {
-        self.proxy.terminate();
-        assert_eq!(self.proxy.exit_within(TEST_TIMEOUT).code(), Some(0));
-        self.proxy.spawn();
-        self.proxy.await_ready();
+        self.proxy.restart_gracefully();
         self.client =
             RawClient::connect_when_open(broker_endpoint(&self.proxy.namesrv).await).await;
     }

@@ -18,7 +18,7 @@ use crate::support::seed::seed;
 /// Runs load, then kills the proxy while many messages are pending.
 async fn killed_with_messages_pending(seed: u64) -> Harness {
     let mut harness = Harness::start(seed, &[]).await;
-    harness.pause_deliveries().await;
+    harness.pause_deliveries();
     let load = harness.start_load();
     harness.await_accepted(200, 0).await;
     load.stop().await;
@@ -56,7 +56,7 @@ async fn restored_old_timerlog_is_detected_as_duplicates() {
     let backup = harness.scratch().join("aside");
     copy_files(&harness.log_dir(), &backup);
     harness.restart().await;
-    harness.resume_deliveries(&TOPICS).await;
+    harness.resume_deliveries(&TOPICS);
     harness.await_all_delivered().await;
     harness.ledger.verdict().assert_clean();
     // The ledger allows duplicates of what arrives just before a kill.

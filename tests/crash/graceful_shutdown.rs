@@ -37,7 +37,7 @@ async fn graceful_shutdown_causes_no_loss_or_duplicates() {
 async fn shutdown_during_a_burst_causes_no_loss_or_duplicates() {
     let mut harness = Harness::start(seed(), &[]).await;
     let mut client = RawClient::connect(broker_endpoint(&harness.proxy.namesrv).await).await;
-    harness.pause_deliveries().await;
+    harness.pause_deliveries();
     for _ in 0..BURST_SIZE {
         let plan = harness.ledger.next_delayed_by(1, 1);
         client.send(plan.request(), plan.number as i32).await;
@@ -46,7 +46,7 @@ async fn shutdown_during_a_burst_causes_no_loss_or_duplicates() {
         let response = client.response(number as i32).await;
         harness.ledger.record_response(number as u64, classify_response(&response));
     }
-    harness.resume_deliveries(&TOPICS[..1]).await;
+    harness.resume_deliveries(&TOPICS[..1]);
     let is_send = |code: i32| matches!(code, 10 | 310 | 320);
     harness
         .broker
@@ -60,7 +60,7 @@ async fn shutdown_during_a_burst_causes_no_loss_or_duplicates() {
     );
 
     harness.restart().await;
-    harness.resume_deliveries(&TOPICS[1..]).await;
+    harness.resume_deliveries(&TOPICS[1..]);
     harness.await_all_delivered().await;
     let verdict = harness.ledger.verdict();
     println!("stopped after {} arrivals: {verdict}", before.arrivals);

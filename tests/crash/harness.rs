@@ -121,22 +121,12 @@ impl Harness {
     }
 
     /// Keeps the held messages pending, also across restarts.
-    pub(crate) async fn pause_deliveries(&self) {
-        for topic in TOPICS {
-            self.change_pause("PUT", topic, r#"{"for": "1h"}"#).await;
-        }
+    pub(crate) fn pause_deliveries(&self) {
+        TOPICS.iter().for_each(|topic| self.proxy.pause(topic));
     }
 
-    pub(crate) async fn resume_deliveries(&self, topics: &[&str]) {
-        for topic in topics {
-            self.change_pause("DELETE", topic, "").await;
-        }
-    }
-
-    async fn change_pause(&self, method: &str, topic: &str, body: &str) {
-        let path = format!("/api/v1/pauses?topic={topic}");
-        let response = request(&self.proxy.admin, method, &path, &[], body).await;
-        assert_eq!(response.status, 200, "{response:?}");
+    pub(crate) fn resume_deliveries(&self, topics: &[&str]) {
+        topics.iter().for_each(|topic| self.proxy.resume(topic));
     }
 
     /// Waits until the ledger's clock has advanced this far.
@@ -158,8 +148,7 @@ impl Harness {
 
     /// Restarts the proxy on the same ports and directory. Clients reconnect once it is ready.
     pub(crate) async fn restart(&mut self) {
-        self.proxy.spawn();
-        self.proxy.await_ready();
+        self.proxy.start_again();
         self.publish_endpoint().await;
     }
 
@@ -173,10 +162,9 @@ impl Harness {
     /// Sends SIGTERM and asserts that the proxy exits with code 0, within its grace period.
     pub(crate) fn stop(&mut self) {
         self.endpoint.send_modify(|endpoint| endpoint.address = None);
-        self.proxy.terminate();
-        let status = self.proxy.exit_within(TEST_TIMEOUT);
+        self.proxy.stop();
         let log = self.proxy.log();
-        assert!(status.success() && !log.contains("grace period expired"), "{status}: {log}");
+        assert!(!log.contains("grace period expired"), "{log}");
         self.broker.clear_requests();
     }
 

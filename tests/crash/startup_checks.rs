@@ -112,7 +112,7 @@ async fn directory_of_newer_release_is_rejected_and_unchanged() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_another_cluster_waits_until_it_is_adopted() {
     let mut harness = Harness::start(4, &[]).await;
-    harness.pause_deliveries().await;
+    harness.pause_deliveries();
     let load = harness.start_load();
     harness.await_accepted(100, 0).await;
     harness.kill();
@@ -120,8 +120,7 @@ async fn a_directory_of_another_cluster_waits_until_it_is_adopted() {
     let cluster = Routes::single(&harness.broker.address()).cluster_body();
     let namesrv = ScriptedPeer::name_server("", &cluster.replace("DefaultCluster", "other")).await;
     harness.proxy.settings.upstream = namesrv.address();
-    harness.proxy.spawn();
-    harness.proxy.await_ready();
+    harness.proxy.start_again();
     let admin = harness.proxy.admin.clone();
     let missing = json!(["ownCluster"]);
     poll_until("the cluster mismatch", async || {
@@ -141,7 +140,7 @@ async fn a_directory_of_another_cluster_waits_until_it_is_adopted() {
 
     harness.proxy.settings.flags.push("--adopt-store".to_owned());
     harness.restart().await;
-    harness.resume_deliveries(&TOPICS).await;
+    harness.resume_deliveries(&TOPICS);
     harness.await_all_delivered().await;
     harness.ledger.verdict().assert_clean();
     assert_eq!(get(&harness.proxy.admin, "/ready").await.0, 200);

@@ -99,8 +99,7 @@ async fn held_messages_wait_for_a_cluster_that_is_down() {
     let pending = harness.ledger.verdict();
     assert!(pending.count(Violation::Lost) > 0, "some messages must still be pending: {pending}");
 
-    harness.proxy.spawn();
-    harness.proxy.await_ready();
+    harness.proxy.start_again();
     poll_until("both to be missed", async || {
         failed_ready_checks(&harness.proxy).await == ["nameServer", "broker"]
     })

@@ -1,20 +1,16 @@
 //! Runs the proxy binary with its own data directory and broker port range.
 
 use std::collections::BTreeSet;
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 use std::path::Path;
-use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::driver::Sent;
-use crate::http::blocking_request;
 use crate::ports::ReservedPorts;
 use crate::process::{self, Settings};
 use crate::sockets;
 
 const BROKER_PORTS: u16 = 8;
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A running proxy. It is killed on drop, and the end of its log is printed if the test failed.
 pub(crate) struct ProxyProcess {
@@ -44,14 +40,6 @@ impl ProxyProcess {
         (Self::start_with(upstream, &flags), ports)
     }
 
-    /// The pending messages, as lines of an export.
-    pub(crate) fn export(&self) -> Vec<serde_json::Value> {
-        self.admin_get("/api/v1/export")
-            .lines()
-            .map(|it| serde_json::from_str(it).unwrap())
-            .collect()
-    }
-
     /// Like [`ProxyProcess::start`], with modified process settings.
     pub(crate) fn start_configured(
         upstream: &str,
@@ -65,58 +53,13 @@ impl ProxyProcess {
         ProxyProcess { process: process::ProxyProcess::start(settings), broker_ports, _dir: dir }
     }
 
-    /// Kills the proxy with SIGKILL and restarts it with the same ports and data.
-    pub(crate) fn restart(&mut self) {
-        self.process.restart();
-    }
-
-    /// Kills the proxy with SIGKILL. [`ProxyProcess::restart`] starts it again.
-    pub(crate) fn kill(&mut self) {
-        self.process.kill();
-    }
-
-    /// Shuts the proxy down gracefully with SIGTERM.
-    pub(crate) fn stop(&mut self) {
-        self.process.terminate();
-        assert!(self.process.exit_within(SHUTDOWN_TIMEOUT).success());
-    }
-
-    /// Shuts the proxy down gracefully and restarts it with the same ports and data.
-    pub(crate) fn restart_gracefully(&mut self) {
-        self.stop();
-        self.process.spawn();
-        self.process.await_ready();
-    }
-
     /// Restarts the proxy gracefully with another binary and other flags.
     pub(crate) fn replace(&mut self, binary: &Path, flags: &[&str]) {
         self.stop();
         let settings = &mut self.process.settings;
         settings.binary = binary.to_owned();
         settings.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
-        self.process.spawn();
-        self.process.await_ready();
-    }
-
-    /// Holds back the deliveries of a topic, so that a slow test cannot be overtaken by them.
-    pub(crate) fn pause(&self, topic: &str) {
-        self.change("PUT", &format!("/api/v1/pauses?topic={topic}"), r#"{"for": "1h"}"#);
-    }
-
-    pub(crate) fn resume(&self, topic: &str) {
-        self.change("DELETE", &format!("/api/v1/pauses?topic={topic}"), "");
-    }
-
-    /// Reschedules a held message.
-    pub(crate) fn deliver_now(&self, held: &Sent) {
-        let path = format!("/api/v1/timers/{}", held.result().offset_msg_id);
-        self.change("PATCH", &path, r#"{"due": "0s"}"#);
-    }
-
-    /// Sends a request to the admin API, and requires status 200.
-    pub(crate) fn change(&self, method: &str, path: &str, body: &str) {
-        let response = blocking_request(&self.admin, method, path, body);
-        assert_eq!(response.status, 200, "{response:?}");
+        self.start_again();
     }
 
     /// The local ports of the proxy's open connections to loopback port `port`.
@@ -126,17 +69,6 @@ impl ProxyProcess {
             .filter(|socket| socket.remote == port)
             .map(|socket| socket.local)
             .collect()
-    }
-
-    /// The sum of a metric family over all labels, or 0 if `/metrics` does not list it.
-    pub(crate) fn metric(&self, family: &str) -> u64 {
-        let name = format!("rocketmq_timer_proxy_{family}");
-        self.admin_get("/metrics")
-            .lines()
-            .filter_map(|line| line.strip_prefix(&name))
-            .filter(|rest| rest.starts_with([' ', '{']))
-            .filter_map(|rest| rest.rsplit(' ').next()?.parse::<u64>().ok())
-            .sum()
     }
 
     /// Whether `port` is in the proxy's broker port range.
@@ -151,5 +83,11 @@ impl Deref for ProxyProcess {
 
     fn deref(&self) -> &Self::Target {
         &self.process
+    }
+}
+
+impl DerefMut for ProxyProcess {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.process
     }
 }

@@ -73,9 +73,7 @@ impl Node {
     }
 
     fn pending(&self) -> u64 {
-        let metrics = self.process.admin_get("/metrics");
-        let line = metrics.lines().find(|it| !it.starts_with('#') && it.contains("store_pending "));
-        line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
+        self.process.find_metric("store_pending").unwrap().cast_unsigned()
     }
 }
 

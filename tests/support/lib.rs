@@ -10,6 +10,7 @@
 )]
 
 pub mod accounts;
+mod admin;
 pub mod browser;
 #[expect(clippy::disallowed_methods, reason = "real processes run on the real clock")]
 pub mod child_guard;
@@ -33,6 +34,7 @@ pub mod report;
 pub mod route;
 pub mod seed;
 pub mod settle;
+mod shutdown;
 pub mod tls;
 pub mod tmpfs;
 pub mod wire;

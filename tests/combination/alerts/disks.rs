@@ -13,7 +13,6 @@ use crate::child_guard::poll_until;
 use crate::cluster::from_env;
 use crate::endpoint::Endpoint;
 use crate::model::Model;
-use crate::proxy::metric_of;
 use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind, Setup};
 
@@ -119,7 +118,7 @@ fn start_damaged(test: &mut Deployment) {
         }
     }
     test.start(A);
-    let damaged = || metric_of(test.proxy(A), "store_damaged_total").filter(|it| *it > 0);
+    let damaged = || test.proxy(A).find_metric("store_damaged_total").filter(|it| *it > 0);
     poll_until(TIMEOUT, || "the damage to be found".into(), damaged);
     test.monitor();
 }
@@ -136,8 +135,7 @@ fn corruption_before_the_first_scrape() {
     let target = test.proxies[B].take().unwrap();
     let output = test.command(A, &["evacuate", "--to", &target.admin]);
     assert_eq!(Endpoint::of(&target).api("GET", "status", "").json()["pending"], 3, "{output}");
-    test.proxy(A).terminate();
-    assert!(test.proxies[A].take().unwrap().exit_within(TIMEOUT).success());
+    test.proxies[A].take().unwrap().stop();
     test.settings[A].data_dir = test.path(A, "empty");
     test.start(A);
     test.expect_recovery();

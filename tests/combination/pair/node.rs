@@ -20,7 +20,6 @@ use crate::http::Request;
 use crate::model::Model;
 use crate::process::{ProxyProcess, Settings};
 use crate::proxy::{Timer, create_store};
-use crate::runner::TIMEOUT;
 use crate::scenario::Setup;
 use crate::wire::Record;
 
@@ -77,8 +76,7 @@ impl Node {
         if !self.running {
             self.process.settings.listen = "127.0.0.1:0".into();
             self.process.settings.admin = "127.0.0.1:0".into();
-            self.process.spawn();
-            self.process.await_ready();
+            self.process.start_again();
             self.relay.set_target(Some(self.process.admin.clone()));
             self.crashes.extend(self.killed_ms.take().map(|killed| killed..now_ms()));
             self.running = true;
@@ -104,11 +102,9 @@ impl Node {
 
     pub(super) fn stop_gracefully(&mut self) {
         self.client = None;
-        self.process.terminate();
-        let status = self.process.exit_within(TIMEOUT);
+        self.process.stop();
         self.relay.set_target(None);
         self.running = false;
-        assert!(status.success(), "{status}");
     }
 
     /// Restarts the proxy on an empty data directory.

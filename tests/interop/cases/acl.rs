@@ -86,7 +86,7 @@ fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
     assert_rejected(&wrong.send(&Send::new("Signed", "x")), 1, "still failed");
     let held = wrong.must_send(&timed(3_600_000));
     assert_held(&held, &proxy);
-    proxy.deliver_now(&held);
+    proxy.deliver_now(&held.result().offset_msg_id);
     // `--acl probe` detects it at send time, with one check per access key and client address.
     let probing = ProxyProcess::start_with(&cluster.namesrv, &["--acl", "probe"]);
     for (client, is_valid) in [(WRONG_SECRET_CLIENT, false), (VALID_CLIENT, true)] {

@@ -131,13 +131,13 @@ impl Run {
         let Some(id) = self.held_id(case) else { return false };
         let path = format!("/api/v1/timers/{id}");
         let found: Value = serde_json::from_str(&self.proxy.admin_get(&path)).unwrap();
-        self.proxy.change("PATCH", &path, r#"{"due": "0s"}"#);
+        self.proxy.expect_ok("PATCH", &path, r#"{"due": "0s"}"#);
         self.until(case, || self.has_line(&format!("received {case}\n")).then_some(()));
         !found["messages"][0][field].is_null()
     }
 
     fn held_id(&self, case: &str) -> Option<String> {
-        let held = self.proxy.export().into_iter().find(|it| it["body"] == case)?;
+        let held = self.proxy.export_json().into_iter().find(|it| it["body"] == case)?;
         held["id"].as_str().map(str::to_owned)
     }
 

@@ -92,7 +92,7 @@ fn a_forwarded_message_gets_its_new_time_and_not_its_old_level() {
                 .fold(send, |send, (name, value)| send.property(name, value)),
         );
     }
-    let forwarded = proxy.export().into_iter().filter(|it| it["body"] == "again");
+    let forwarded = proxy.export_json().into_iter().filter(|it| it["body"] == "again");
     assert_eq!(Vec::from_iter(forwarded.map(|it| it["dueMs"].clone())), [due_ms; 2]);
 }
 

@@ -30,7 +30,7 @@ fn messages_move_once_and_are_not_early() {
     let migrate = |to: &str, flags: &[&str]| {
         run(&[&["migrate", "--admin", &proxy.admin, "--to", to], flags].concat())
     };
-    let pending = || Vec::from_iter(proxy.export().iter().map(|it| it["body"].clone()));
+    let pending = || Vec::from_iter(proxy.export_json().iter().map(|it| it["body"].clone()));
     let in_hours =
         |topic, body, hours: i64| Send::new(topic, body).property("TIMER_DELAY_SEC", hours * 3_600);
     let series = Send::new(&topic, "series").property("SCHEDULE_NAME", "s");
@@ -60,7 +60,7 @@ fn messages_move_once_and_are_not_early() {
     let due_ms = now_ms() / 1_000 * 1_000 + 75_999;
     let near = Send::new(&topic, "near").property("__STARTDELIVERTIME", due_ms);
     producer.must_send(&near.property("TIMER_OUT_MS", 1).with("keys", "order-7"));
-    let mut saved = proxy.export().remove(0);
+    let mut saved = proxy.export_json().remove(0);
     for (flags, moved) in
         [(&["--confirm"][..], 2), (&["--confirm"], 0), (&["--confirm", "--as-plain"], 1)]
     {

@@ -192,7 +192,7 @@ fn check_deliveries(harness: &Harness, proxy: &ProxyProcess, recipes: &mut Recip
 /// Code 604: after a crash, a broker may have any message that was due.
 fn check_late_cancel(proxy: &mut ProxyProcess, recipes: &mut Recipes, topic: &str) {
     // The backlog keeps the last order pending for a minute.
-    proxy.change("PUT", &format!("/api/v1/rates?topic={topic}"), r#"{"perSecond": 1}"#);
+    proxy.expect_ok("PUT", &format!("/api/v1/rates?topic={topic}"), r#"{"perSecond": 1}"#);
     for number in 0..60 {
         recipes.must_send("orderPlaced", &number.to_string(), now_ms() - PAYMENT_TIMEOUT_MS);
     }

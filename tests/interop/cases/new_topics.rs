@@ -31,7 +31,7 @@ fn consumer_of_new_topic_joins_before_the_first_message_is_due() {
     poll_until(RECEIVE_TIMEOUT, || format!("a route for {topic}"), routed);
     let has_joined = || harness.cluster.has_consumer(&consumer.group()).then_some(());
     poll_until(RECEIVE_TIMEOUT, || "the consumer's heartbeat".to_owned(), has_joined);
-    proxy.deliver_now(&sent);
+    proxy.deliver_now(&sent.result().offset_msg_id);
     assert_eq!(consumer.messages(1, RECEIVE_TIMEOUT)[0].body.as_deref(), Some("first"));
     assert_eq!(harness.stored_count(&topic, 4), 1, "the topic probe was stored");
 }

@@ -61,7 +61,7 @@ fn timer_del_uniqkey_cancels_a_held_message() {
     let key = held.uniq_key.expect("a key");
     let delete = Send::new(&topic, "x").property("TIMER_DELIVER_MS", due);
     producer.must_send(&delete.property("TIMER_DEL_UNIQKEY", key));
-    proxy.deliver_now(&last);
+    proxy.deliver_now(&last.result().offset_msg_id);
 
     let is_empty = || (proxy.metric("store_pending") == 0).then_some(());
     poll_until(RECEIVE_TIMEOUT, || "an empty store".to_owned(), is_empty);

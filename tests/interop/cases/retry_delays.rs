@@ -102,9 +102,7 @@ fn check_held_retries(
 }
 
 fn held_retries(proxy: &ProxyProcess) -> u64 {
-    let name = r#"rocketmq_timer_proxy_intercept_held_total{why="retry"} "#;
-    let metrics = proxy.admin_get("/metrics");
-    metrics.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).unwrap_or(0)
+    proxy.metric(r#"intercept_held_total{why="retry"}"#)
 }
 
 /// Returns the description and the unique key of each message.

@@ -147,8 +147,7 @@ fn a_proxy_can_start_while_its_directory_is_checked() {
     std::thread::spawn(move || sender.send(File::create(path).unwrap()));
     let writer = opened.recv_timeout(TEST_TIMEOUT).unwrap();
     fs::remove_file(pipe).unwrap();
-    proxy.spawn();
-    proxy.await_ready();
+    proxy.start_again();
     drop(writer);
     let output = check.join().unwrap();
     assert!(!output.contains("steering.json"), "{output}");

@@ -10,7 +10,6 @@ use super::binary;
 use super::populate::State;
 use crate::compat::http::Admin;
 use crate::producer::Producer;
-use crate::support::TEST_TIMEOUT;
 use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
 
@@ -73,9 +72,7 @@ impl Run {
     }
 
     pub(super) async fn stop(mut self) {
-        self.process.terminate();
-        let status = spawn_blocking(move || self.process.exit_within(TEST_TIMEOUT));
-        assert!(status.await.unwrap().success());
+        spawn_blocking(move || self.process.stop()).await.unwrap();
     }
 
     pub(super) fn log(&self) -> String {

@@ -29,9 +29,7 @@ pub(super) async fn discover_broker(proxy: &ProxyProcess) -> (SocketAddr, RawCli
 
 /// The value of a series, named without the common prefix. 0 if there is none.
 pub(super) fn metric(proxy: &ProxyProcess, series: &str) -> u64 {
-    let prefix = format!("rocketmq_timer_proxy_{series} ");
-    let page = proxy.admin_get("/metrics");
-    page.lines().find_map(|line| line.strip_prefix(&prefix)).map_or(0, |it| it.parse().unwrap())
+    proxy.metric(series)
 }
 
 /// Repeats an admin request while it is undecided. Returns its status, and its body as JSON or text.

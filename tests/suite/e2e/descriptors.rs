@@ -210,10 +210,7 @@ impl Fixture {
         assert!(!log.contains("Too many open files"));
         self.proxy.admin_get("/ready");
         self.others.clear();
-        self.proxy.terminate();
-        assert!(self.proxy.exit_within(TEST_TIMEOUT).success());
-        self.proxy.spawn();
-        self.proxy.await_ready();
+        self.proxy.restart_gracefully();
         self.producer = RawClient::connect(discover_broker(&self.proxy).await.0).await;
         self.send_delayed().await;
         until("only far messages", || metric(&self.proxy, "store_pending") == self.rounds as u64)

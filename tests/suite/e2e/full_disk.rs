@@ -17,7 +17,7 @@ use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 use crate::support::process::{ProxyProcess, Settings};
 use crate::support::tmpfs::Tmpfs;
-use crate::support::{TEST_TIMEOUT, variable, with_timeout};
+use crate::support::{variable, with_timeout};
 
 const MINUTE: i64 = 60_000;
 const DAY: i64 = 24 * 60 * MINUTE;
@@ -191,12 +191,10 @@ async fn a_journal_owner_that_restarts_on_a_full_disk_delivers_and_cancels() {
         if is_crash {
             proxy.kill();
         } else {
-            proxy.terminate();
-            assert!(proxy.exit_within(TEST_TIMEOUT).success());
+            proxy.stop();
         }
         fill(&data);
-        proxy.spawn();
-        proxy.await_ready();
+        proxy.start_again();
         admin.wait_for("GET /api/v1/journal", r#""role":"owner""#).await;
         // A repeated delivery must be recorded before the next crash.
         admin.wait_for("GET /metrics", &format!("store_pending {}\n", 6 - 2 * round)).await;

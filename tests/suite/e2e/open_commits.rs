@@ -14,7 +14,7 @@ use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 use crate::support::process::ProxyProcess;
 use crate::support::tmpfs::Tmpfs;
-use crate::support::{TEST_TIMEOUT, with_timeout};
+use crate::support::with_timeout;
 
 const FILE: &str = "open-commits.json";
 
@@ -31,14 +31,10 @@ async fn connect(proxy: &ProxyProcess) -> RawClient {
 /// Starts the stopped proxy, and asserts that it completes the commit once.
 async fn expect_delivery(proxy: &mut ProxyProcess, broker: &ScriptedPeer) {
     proxy.settings.min_free = "0B".to_owned();
-    proxy.spawn();
-    proxy.await_ready();
+    proxy.start_again();
     until("the delivery", || deliveries(broker) > 0).await;
     until("no open commit", || metric(proxy, "transactions_open_commits") == 0).await;
-    proxy.terminate();
-    assert!(proxy.exit_within(TEST_TIMEOUT).success());
-    proxy.spawn();
-    proxy.await_ready();
+    proxy.restart_gracefully();
     assert_eq!(metric(proxy, "transactions_open_commits"), 0);
     assert_eq!(decisions(broker), [ROLLBACK]);
     assert_eq!(deliveries(broker), 1);
@@ -54,13 +50,10 @@ async fn a_commit_on_a_low_disk_survives_graceful_restarts() {
     proxy.settings.min_free = "1TiB".to_owned();
     proxy.restart();
     assert_eq!(commit(&mut connect(&proxy).await, 0, false).await.header.code, 2);
-    proxy.terminate();
-    assert!(proxy.exit_within(TEST_TIMEOUT).success());
+    proxy.stop();
     // The disk is still low.
-    proxy.spawn();
-    proxy.await_ready();
-    proxy.terminate();
-    assert!(proxy.exit_within(TEST_TIMEOUT).success());
+    proxy.start_again();
+    proxy.stop();
     expect_delivery(&mut proxy, &broker).await;
     assert_eq!(proxy.log().matches("open commits are saved").count(), 2);
 }

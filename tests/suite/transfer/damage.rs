@@ -141,7 +141,6 @@ async fn a_slot_that_is_set_aside() {
     for file in files(&node, "far", "cancels").iter().chain([&path]) {
         fs::remove_file(file).unwrap();
     }
-    node.process.spawn();
-    node.process.await_ready();
+    node.process.start_again();
     check(node, path.with_extension("release"), &[4, 5, 6]).await;
 }

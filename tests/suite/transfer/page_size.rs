@@ -42,8 +42,7 @@ async fn a_resumed_handoff_is_sent_in_several_requests() {
     assert_eq!(page.status, 504, "{page:?}");
     source.process.kill();
     relay.set(Fault::Pass).await;
-    source.process.spawn();
-    source.process.await_ready();
+    source.process.start_again();
     let evacuation = source.run(&["evacuate", "--to", &relay.address()]);
     assert_eq!(evacuation.code, Some(0), "{}", evacuation.stderr);
     assert_eq!((source.pending(), target.pending()), (0, MESSAGES as u64));

@@ -4,7 +4,6 @@ use super::check_with;
 use crate::pair::step::By;
 use crate::pair::{A, B, Pair, Peers, Side};
 use crate::process::Settings;
-use crate::proxy::metric_of;
 use crate::scenario::{HOUR, Kind, Message, MessageId, Property, Send};
 
 /// Enough to fill several timerlog segments, since compaction waits for their deletion.
@@ -16,7 +15,7 @@ const BATCH_SIZE: usize = 100;
 fn restart_until(pair: &mut Pair, side: Side, metric: &str, reached: impl Fn(i64) -> bool) {
     pair.kill(side);
     pair.nodes[side].start();
-    pair.wait_for(metric, |pair| reached(metric_of(&pair.nodes[side].process, metric).unwrap()));
+    pair.wait_for(metric, |pair| reached(pair.nodes[side].process.find_metric(metric).unwrap()));
 }
 
 /// Cancels all but every hundredth message. Returns the others once their file is compacted.

@@ -103,7 +103,7 @@ fn await_retry(proxy: &ProxyProcess, group: &Group, key: &str, count: usize) -> 
 
 fn deliver_now(proxy: &ProxyProcess, timer: &Value) {
     let path = format!("/api/v1/timers/{}", timer["id"].as_str().unwrap());
-    proxy.change("PATCH", &path, r#"{"due": "0s"}"#);
+    proxy.expect_ok("PATCH", &path, r#"{"due": "0s"}"#);
 }
 
 /// Both clients show the topic and the flag to the application.

@@ -13,7 +13,7 @@ use crate::support::accounts::Account;
 use crate::support::client::send_v2;
 use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
-use crate::support::{TEST_TIMEOUT, releases};
+use crate::support::releases;
 
 /// Name, delay property and value. Absolute times are given in seconds from the start.
 type Sample = (&'static str, &'static str, i64);
@@ -159,10 +159,7 @@ async fn record_setup(samples: &Samples, binary: &Path, setup: Setup) {
     for request in CHANGES {
         admin.ok(request).await;
     }
-    proxy.terminate();
-    assert!(proxy.exit_within(TEST_TIMEOUT).success());
-    proxy.spawn();
-    proxy.await_ready();
+    proxy.restart_gracefully();
     recorder.send(&proxy, LATE).await;
 
     samples.write(&setup.file("export.jsonl"), &run_command(&proxy, &["export"]));

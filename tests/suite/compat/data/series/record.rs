@@ -22,7 +22,7 @@ use crate::support::client::send_v2;
 use crate::support::data_dir::create_small;
 use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
-use crate::support::{TEST_TIMEOUT, releases};
+use crate::support::releases;
 
 const CANCELLED: &str = "far-advanced-cancelled";
 /// It is paused before its first occurrence, so that one is skipped.
@@ -98,10 +98,7 @@ async fn write_directory_and_export(samples: &Samples, binary: &Path) {
     let mut proxy = start_proxy(binary, &cluster, dir.path(), &[]);
     register(&cluster, &proxy, EARLY).await;
     until("a slot file", || data.join("far/0000000001.slot").exists()).await;
-    proxy.terminate();
-    assert!(proxy.exit_within(TEST_TIMEOUT).success());
-    proxy.spawn();
-    proxy.await_ready();
+    proxy.restart_gracefully();
     let messages = finish(&cluster, &proxy).await;
     samples.write(EXPORT, &run_command(&proxy, &["export"]));
     proxy.kill();
