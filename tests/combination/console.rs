@@ -12,7 +12,6 @@ mod series;
 mod translations;
 
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use crate::backend::Backend;
 use crate::browser::Browser;
@@ -21,7 +20,6 @@ use crate::client::{Client, Transactions};
 use crate::endpoint::Endpoint;
 use crate::http::{Request, Response};
 use crate::model::Model;
-use crate::ports::ReservedPorts;
 use crate::process::{ProxyProcess, Settings};
 use crate::producer::{record, send_request};
 use crate::runner::TIMEOUT;
@@ -44,8 +42,6 @@ struct Console {
     page: Browser,
     proxies: Vec<ProxyProcess>,
     brokers: [Model; 2],
-    _dirs: Vec<TempDir>,
-    _ports: Vec<ReservedPorts>,
 }
 
 impl Console {
@@ -71,27 +67,26 @@ impl Console {
         for broker in &brokers {
             [ORDERS, BILLS].into_iter().for_each(|topic| broker.create_topic(topic));
         }
-        let ports: Vec<_> = (0..count).map(|_| ReservedPorts::new(1)).collect();
-        let admins: Vec<_> = ports.iter().map(ReservedPorts::address).collect();
-        let start = |(admin, name): (&String, &str)| {
-            let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
-            let tokens = dir.path().join("tokens");
-            let lines = format!(
-                "ops full {FULL_TOKEN}\nguest read {READ_TOKEN}\nshop app {APP_TOKEN} {ORDERS}\n"
-            );
-            std::fs::write(&tokens, lines).unwrap();
-            let mut settings = Settings::new(crate::BINARY, brokers[0].namesrv(), dir.path());
-            settings.admin.clone_from(admin);
+        let mut all = Vec::new();
+        for name in &["a", "b"][..count] {
+            let mut settings = Settings::temporary(crate::BINARY, brokers[0].namesrv());
+            settings.reserve_ports();
             settings.flags.extend(flags.iter().map(|flag| flag.replace("NAME", name)));
-            settings
-                .flags
-                .extend(has_tokens.then(|| format!("--admin-token-file={}", tokens.display())));
-            settings.flags.extend((count > 1).then(|| format!("--peers={}", admins.join(","))));
-            (ProxyProcess::start(settings), dir)
-        };
-        let (proxies, dirs): (Vec<_>, _) = admins.iter().zip(["a", "b"]).map(start).unzip();
+            if has_tokens {
+                let tokens = format!(
+                    "ops full {FULL_TOKEN}\nguest read {READ_TOKEN}\nshop app {APP_TOKEN} {ORDERS}\n"
+                );
+                settings.set_file_flag("--admin-token-file", "tokens", &tokens);
+            }
+            all.push(settings);
+        }
+        let admins: Vec<_> = all.iter().map(|settings| settings.admin.clone()).collect();
+        if count > 1 {
+            all.iter_mut().for_each(|settings| settings.set_flag("--peers", &admins.join(",")));
+        }
+        let proxies = all.into_iter().map(ProxyProcess::start).collect();
         let page = Browser::open_in(language, &format!("http://{}/", admins[0]));
-        let this = Self { page, proxies, brokers, _dirs: dirs, _ports: ports };
+        let this = Self { page, proxies, brokers };
         // The key indexes open after the ready line.
         let is_open = || (this.api("GET", "timers?key=none", "").status == 404).then_some(());
         poll_until(TIMEOUT, || "the key indexes".into(), is_open);

@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use crate::accounts::{Account, acl_file};
 use crate::clock::{Clock, Timeline};
+use crate::command::binary_under_test;
 use crate::http::Request;
 use crate::process::{ProxyProcess, Settings};
 use crate::runner::TIMEOUT;
@@ -28,15 +28,12 @@ pub(crate) fn create_store(data_dir: &Path, number: u64) {
 
 /// The value of a metric without labels, if this binary has it.
 pub(crate) fn metric_of(process: &ProxyProcess, name: &str) -> Option<i64> {
-    let prefix = format!("rocketmq_timer_proxy_{name} ");
-    let metrics = process.admin_get("/metrics");
-    metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
+    process.find_metric(name)
 }
 
 pub(crate) struct Proxy {
     pub(crate) process: ProxyProcess,
     pub(crate) clock: Option<Clock>,
-    _dir: TempDir,
 }
 
 /// A message as the admin API lists it. Completed messages may lack their key.
@@ -58,19 +55,15 @@ impl Timer {
 impl Proxy {
     pub(crate) fn start(scenario: &Scenario, namesrv: &str) -> (Self, Timeline) {
         let setup = scenario.setup;
-        let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
-        let (path, key) = (dir.path().to_str().unwrap(), Account::Proxy.key());
-        let secret_file = format!("{path}/secret");
-        fs::write(&secret_file, Account::Proxy.secret()).unwrap();
-        fs::write(dir.path().join("plain_acl.yml"), acl_file()).unwrap();
+        let settings = Settings::temporary(binary_under_test(crate::BINARY), namesrv);
+        let dir = settings.dir.clone();
+        let path = dir.to_str().unwrap();
+        fs::write(dir.join("plain_acl.yml"), acl_file()).unwrap();
         let mut flags = vec!["--skip-topics", "*-skipped", "--scrub-rate", "0B"];
         match setup.acl {
             AclMode::None => {}
             AclMode::Probe => flags.extend(["--acl", "probe"]),
             AclMode::File => flags.extend(["--acl", "file", "--acl-dir", path]),
-        }
-        if setup.account {
-            flags.extend(["--access-key", &key, "--secret-key-file", &secret_file]);
         }
         if setup.observe {
             flags.extend(["--mode", "observe"]);
@@ -86,23 +79,22 @@ impl Proxy {
         if scenario.steps.iter().any(Step::is_send_back) {
             flags.extend(["--retry-delays", "*=1h"]);
         }
-        let mut settings = Settings::new(crate::BINARY, namesrv, dir.path()).flags(&flags);
+        let mut settings = settings.flags(&flags);
+        if setup.account {
+            settings.set_account(&Account::Proxy.key(), &Account::Proxy.secret());
+        }
         settings.has_short_timeouts = scenario.steps.iter().any(Step::causes_timeouts);
         let (clock, timeline) =
             setup.store.map(|store| Clock::install(&mut settings, store.time_of_day_ms)).unzip();
         create_store(&settings.data_dir, 0);
-        if let Some(binary) = crate::variable("BINARY") {
-            settings.binary = binary;
-        }
-        let proxy = Self { process: ProxyProcess::start(settings), clock, _dir: dir };
+        let proxy = Self { process: ProxyProcess::start(settings), clock };
         (proxy, timeline.unwrap_or_default())
     }
 
-    /// Restarts on new ports, because a parallel scenario may take the old ones. The next step
+    /// Restarts on new ports. The next step
     /// meets the startup.
     pub(crate) fn restart(&mut self) {
-        self.process.settings.listen = "127.0.0.1:0".into();
-        self.process.settings.admin = "127.0.0.1:0".into();
+        self.process.settings.change_ports();
         self.process.restart_unsettled();
     }
 
@@ -128,7 +120,7 @@ impl Proxy {
     }
 
     pub(crate) fn metric(&self, name: &str) -> Option<i64> {
-        metric_of(&self.process, name)
+        self.process.find_metric(name)
     }
 
     /// Held and completed messages with this key. `None` while the proxy cannot tell.

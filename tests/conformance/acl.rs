@@ -1,11 +1,11 @@
 //! The accounts of the ACL mode, and the settings that enable them at a broker and at a proxy.
 
 use std::fs;
-use std::path::Path;
 
 use serde_json::{Value, json};
 
 use crate::combination::Combination;
+use crate::process::Settings;
 use crate::stock::JOURNAL_TOPIC;
 
 const CLIENT_KEY: &str = "client-key";
@@ -59,17 +59,12 @@ pub(crate) fn broker_settings(combination: Combination) -> String {
     text
 }
 
-/// Writes the proxy's copy of the accounts and its secret to `dir`, and returns its flags.
-pub(crate) fn proxy_flags(dir: &Path, accounts: &str) -> Vec<String> {
-    let conf = dir.join("conf");
+/// Gives a proxy its copy of the accounts, and its own account.
+pub(crate) fn configure_proxy(settings: &mut Settings, accounts: &str) {
+    let conf = settings.dir.join("conf");
     fs::create_dir(&conf).unwrap();
     fs::write(conf.join("plain_acl.yml"), accounts).unwrap();
-    let secret = dir.join("secret");
-    fs::write(&secret, PROXY_SECRET).unwrap();
-    vec![
-        "--acl=file".to_owned(),
-        format!("--acl-dir={}", conf.display()),
-        format!("--access-key={PROXY_KEY}"),
-        format!("--secret-key-file={}", secret.display()),
-    ]
+    settings.set_flag("--acl", "file");
+    settings.set_flag("--acl-dir", conf.to_str().unwrap());
+    settings.set_account(PROXY_KEY, PROXY_SECRET);
 }

@@ -5,11 +5,9 @@ use std::process::Command;
 use std::sync::Mutex;
 
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use crate::child_guard::{now_ms, poll_until};
 use crate::command::{Output, binary_under_test};
-use crate::ports::ReservedPorts;
 use crate::process::{ProxyProcess, Settings};
 use crate::{acl, http, timeout};
 
@@ -20,25 +18,21 @@ pub(crate) struct Proxy {
     namesrv: String,
     admin: String,
     process: Mutex<ProxyProcess>,
-    _dir: TempDir,
-    _broker_ports: ReservedPorts,
 }
 
 impl Proxy {
     /// With `accounts`, the proxy gets `--acl file` and an account.
     pub(crate) fn start(namesrv: &str, accounts: Option<&str>, flags: &[&str]) -> Self {
-        let dir = tempfile::Builder::new().prefix("conformance-proxy").tempdir().unwrap();
         let mut settings =
-            Settings::new(binary_under_test(crate::BINARY), namesrv, dir.path()).flags(flags);
-        let ports = ReservedPorts::new(BROKER_PORTS);
-        settings.broker_ports = format!("{}-{}", ports.first, ports.first + BROKER_PORTS - 1);
+            Settings::temporary(binary_under_test(crate::BINARY), namesrv).flags(flags);
+        settings.reserve_broker_ports(BROKER_PORTS);
         if let Some(accounts) = accounts {
-            settings.flags.extend(acl::proxy_flags(dir.path(), accounts));
+            acl::configure_proxy(&mut settings, accounts);
         }
         let process = ProxyProcess::start(settings);
         let namesrv = process.namesrv.clone();
         let admin = process.admin.clone();
-        Self { namesrv, admin, process: Mutex::new(process), _dir: dir, _broker_ports: ports }
+        Self { namesrv, admin, process: Mutex::new(process) }
     }
 
     /// The name server address for clients.

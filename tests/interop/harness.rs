@@ -10,7 +10,8 @@ use serde_json::json;
 use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::{BROKER_NAME, Cluster, StockOptions, route};
 use crate::driver::{Client, Consumer, Driver, Message, Producer, Sent};
-use crate::proxy::ProxyProcess;
+use crate::process::ProxyProcess;
+use crate::proxy::start_proxy;
 
 /// How long to wait for a message after its due time. Not a performance target. It must exceed the
 /// 30 s heartbeat interval: if a 5.x consumer's first two heartbeats race, it may receive nothing
@@ -83,7 +84,7 @@ impl Harness {
     /// Starts a proxy in front of the cluster, and waits until it serves routes. The first one
     /// waits for the disk, and after 3 s a producer guesses its queues from `TBW102`.
     pub(crate) fn proxy(&self) -> ProxyProcess {
-        let proxy = ProxyProcess::start(&self.cluster.namesrv);
+        let proxy = start_proxy(&self.cluster.namesrv, &[]);
         let first_route = || route(&proxy.namesrv, "TBW102").filter(|it| it.contains(BROKER_NAME));
         poll_until(RECEIVE_TIMEOUT, || "the proxy's first route".into(), first_route);
         proxy
@@ -194,7 +195,10 @@ impl DueWindow {
 pub(crate) fn assert_held(sent: &Sent, proxy: &ProxyProcess) {
     let result = sent.result();
     let port = crate::cluster::port_of(&result.offset_id.address);
-    assert!(port.is_some_and(|port| proxy.owns_port(port)), "not a proxy port: {sent:?}");
+    assert!(
+        port.is_some_and(|port| proxy.settings.has_broker_port(port)),
+        "not a proxy port: {sent:?}"
+    );
     assert_ne!(result.offset_id.offset & (1 << 62), 0, "bit 62 is not set: {sent:?}");
     assert_eq!(result.offset_msg_id.len(), 32, "{sent:?}");
     assert_eq!(result.queue_offset, 0, "{sent:?}");

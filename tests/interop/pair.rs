@@ -5,8 +5,8 @@ use test_support::settle::{Goal, await_proxies};
 
 use crate::harness::Harness;
 use crate::ports::ReservedPorts;
-use crate::process::Settings;
-use crate::proxy::ProxyProcess;
+use crate::process::{ProxyProcess, Settings};
+use crate::proxy::proxy_settings;
 
 /// Returns the settled pair and its admin ports. The journals stay on the cluster.
 pub(crate) fn start_pair(
@@ -17,11 +17,10 @@ pub(crate) fn start_pair(
     let pair = [("a", 0, 1), ("b", 1, 0)].map(|(name, own, other)| {
         let peer = admins[other].address();
         let flags = ["--journal", "--name", name, "--standby-for", "a,b", "--peers", &peer];
-        ProxyProcess::start_configured(&harness.cluster.namesrv, |settings| {
-            let mut settings = change(Settings { admin: admins[own].address(), ..settings });
-            settings.flags.extend(flags.map(String::from));
-            settings
-        })
+        let settings = proxy_settings(&harness.cluster.namesrv);
+        let mut settings = change(Settings { admin: admins[own].address(), ..settings });
+        settings.flags.extend(flags.map(String::from));
+        ProxyProcess::start(settings)
     });
     await_proxies(&pair.each_ref().map(|it| it.admin_server()), Goal::Recovered);
     (pair, admins)

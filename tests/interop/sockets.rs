@@ -1,7 +1,9 @@
 //! Lists a process's TCP connections from `/proc`.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs;
+
+use crate::process::ProxyProcess;
 
 /// An established IPv4 connection. The ports identify it, because all traffic is on loopback.
 #[derive(Clone, Copy, Debug)]
@@ -11,6 +13,12 @@ pub(crate) struct Socket {
 }
 
 const ESTABLISHED: &str = "01";
+
+/// The local ports of the proxy's open connections to loopback port `port`.
+pub(crate) fn connections_to(proxy: &ProxyProcess, port: u16) -> BTreeSet<u16> {
+    let sockets = of_process(proxy.pid()).into_iter();
+    sockets.filter(|socket| socket.remote == port).map(|socket| socket.local).collect()
+}
 
 /// The established connections of process `pid`.
 pub(crate) fn of_process(pid: u32) -> Vec<Socket> {

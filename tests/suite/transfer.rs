@@ -9,7 +9,6 @@ use rocketmq_timer_proxy::clock::{Clock, SystemClock};
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use serde_json::Value;
-use tempfile::TempDir;
 
 use crate::e2e::harness::{hold_all, namesrv_for};
 use crate::support::bytes;
@@ -28,20 +27,17 @@ struct Node {
     /// Delays count from this time.
     start_ms: i64,
     _cluster: [ScriptedPeer; 2],
-    dir: TempDir,
 }
 
 impl Node {
     async fn start() -> Self {
         let broker = ScriptedPeer::broker().await;
         let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
-        let dir = tempfile::tempdir().unwrap();
-        let settings =
-            Settings::new(binary_under_test(crate::BINARY), namesrv.address(), dir.path());
+        let settings = Settings::temporary(binary_under_test(crate::BINARY), namesrv.address());
         crate::support::data_dir::create_small(&settings.data_dir);
         let process = ProxyProcess::start(settings);
         let start_ms = SystemClock::new().wall_ms();
-        Self { process, start_ms, _cluster: [broker, namesrv], dir }
+        Self { process, start_ms, _cluster: [broker, namesrv] }
     }
 
     /// Holds each body with its delay. The message at position N has the key `kN`.

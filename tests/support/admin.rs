@@ -8,6 +8,12 @@ use crate::process::ProxyProcess;
 const METRIC_PREFIX: &str = "rocketmq_timer_proxy_";
 
 impl ProxyProcess {
+    /// Sends a GET, requires status 200, and returns the body.
+    #[track_caller]
+    pub fn admin_get(&self, path: &str) -> String {
+        self.expect_ok("GET", path, "")
+    }
+
     /// Requires status 200, and returns the body.
     #[track_caller]
     pub fn expect_ok(&self, method: &str, path: &str, body: &str) -> String {

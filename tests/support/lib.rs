@@ -34,7 +34,6 @@ pub mod report;
 pub mod route;
 pub mod seed;
 pub mod settle;
-mod shutdown;
 pub mod tls;
 pub mod tmpfs;
 pub mod wire;

@@ -1,125 +1,21 @@
 //! Runs the proxy binary as a child process that can be killed, shut down gracefully and restarted.
 //! It uses only the command line and the ready line, not the library. All calls block.
 
-use std::ffi::OsString;
+mod settings;
+
 use std::fs::File;
 use std::io::{BufRead, BufReader};
-
-use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdout, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-use crate::ports::ReservedPorts;
+pub use self::settings::Settings;
+use crate::TEST_TIMEOUT;
 use crate::settle::{AdminServer, Goal, await_proxies};
 
-const ANY_PORT: &str = "127.0.0.1:0";
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How much of the proxy's log a failing test prints.
 const LOG_TAIL_BYTES: usize = 4000;
-/// The prefix of the environment variables that the proxy reads.
-const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
-/// `.cargo/config.toml` sets it.
-const SLOWDOWN_VARIABLE: &str = "ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN";
-
-/// Options for starting a proxy.
-#[derive(Debug, Clone)]
-pub struct Settings {
-    pub binary: PathBuf,
-    /// The upstream name servers (`--namesrv`).
-    pub upstream: String,
-    pub listen: String,
-    pub admin: String,
-    pub broker_ports: String,
-    pub data_dir: PathBuf,
-    /// Defaults to zero, so that tests need no spare disk space.
-    pub min_free: String,
-    /// The proxy's stderr is appended to this file.
-    pub log: PathBuf,
-    /// Additional command-line flags.
-    pub flags: Vec<String>,
-    /// Additional environment variables.
-    pub env: Vec<(&'static str, OsString)>,
-    /// The soft and hard open file limit. `None` inherits them.
-    pub open_files: Option<u64>,
-    /// Whether the proxy has the timeouts of a release build. By default they are longer, so that a
-    /// slow machine does not change a result. Only tests that let them expire need the short ones.
-    pub has_short_timeouts: bool,
-}
-
-impl Settings {
-    /// Uses free ports on 127.0.0.1 and keeps the data and the log in `dir`. Cargo gives the
-    /// path of this build's binary only to test targets.
-    pub fn new(binary: impl Into<PathBuf>, upstream: impl Into<String>, dir: &Path) -> Self {
-        Self {
-            binary: binary.into(),
-            upstream: upstream.into(),
-            listen: ANY_PORT.to_owned(),
-            admin: ANY_PORT.to_owned(),
-            broker_ports: "0".to_owned(),
-            data_dir: dir.join("data"),
-            min_free: "0B".to_owned(),
-            log: dir.join("stderr.log"),
-            flags: Vec::new(),
-            env: Vec::new(),
-            open_files: None,
-            has_short_timeouts: false,
-        }
-    }
-
-    pub fn flags(mut self, flags: &[&str]) -> Self {
-        self.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
-        self
-    }
-
-    /// The first token in `--admin-token-file` that may read the status.
-    fn admin_token(&self) -> Option<String> {
-        let mut words = self.flags.iter().flat_map(|flag| flag.splitn(2, '='));
-        words.find(|word| *word == "--admin-token-file")?;
-        let tokens = std::fs::read_to_string(words.next()?).ok()?;
-        tokens.lines().find_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
-            [_, "read" | "full", token] => Some(token.to_owned()),
-            _ => None,
-        })
-    }
-
-    /// Replaces port 0, because any socket can get an ephemeral port during a restart.
-    fn reserve_ports(&mut self) -> Vec<ReservedPorts> {
-        let mut ports = Vec::new();
-        for address in [&mut self.listen, &mut self.admin] {
-            if address == ANY_PORT {
-                let reserved = ReservedPorts::new(1);
-                *address = reserved.address();
-                ports.push(reserved);
-            }
-        }
-        ports
-    }
-
-    /// Builds the command, removing inherited environment variables that would affect the proxy.
-    pub fn command(&self) -> Command {
-        let mut command = Command::new(&self.binary);
-        if let Some(limit) = self.open_files {
-            command = Command::new("sh");
-            command.arg("-c").arg(format!(r#"ulimit -n {limit} && exec "$0" "$@""#));
-            command.arg(&self.binary);
-        }
-        for (name, _) in std::env::vars_os() {
-            let is_kept = name == SLOWDOWN_VARIABLE && !self.has_short_timeouts;
-            if name.to_string_lossy().starts_with(ENV_PREFIX) && !is_kept {
-                command.env_remove(name);
-            }
-        }
-        command.env_remove("RUST_LOG").stdin(Stdio::null());
-        command.envs(crate::seed::next_delay_seed());
-        command.envs(self.env.clone());
-        command.args(["serve", "--namesrv", &self.upstream, "--listen", &self.listen]);
-        command.args(["--admin", &self.admin, "--broker-ports", &self.broker_ports]);
-        command.args(["--min-free", &self.min_free]);
-        command.arg("--data-dir").arg(&self.data_dir).args(&self.flags);
-        command
-    }
-}
 
 /// A running proxy. Dropping it kills the process and, if the test is failing, prints the log tail.
 #[derive(Debug)]
@@ -133,7 +29,6 @@ pub struct ProxyProcess {
     pub settings: Settings,
     child: Child,
     stdout: Receiver<String>,
-    ports: Vec<ReservedPorts>,
 }
 
 impl ProxyProcess {
@@ -168,7 +63,7 @@ impl ProxyProcess {
     }
 
     fn launch(mut settings: Settings) -> Self {
-        let ports = settings.reserve_ports();
+        settings.reserve_ports();
         let (child, stdout) = spawn(&settings);
         Self {
             namesrv: settings.listen.clone(),
@@ -177,7 +72,6 @@ impl ProxyProcess {
             settings,
             child,
             stdout,
-            ports,
         }
     }
 
@@ -188,7 +82,7 @@ impl ProxyProcess {
 
     /// Starts a new process after the previous one has exited, without waiting until it is ready.
     pub fn spawn(&mut self) {
-        self.ports.extend(self.settings.reserve_ports());
+        self.settings.reserve_ports();
         (self.child, self.stdout) = spawn(&self.settings);
     }
 
@@ -232,19 +126,32 @@ impl ProxyProcess {
     /// For a test of the startup. It waits only for the ready line.
     pub fn restart_unsettled(&mut self) {
         self.kill();
+        self.start_again();
+    }
+
+    /// Starts a new process after the previous one has exited. It waits only for the ready line.
+    pub fn start_again(&mut self) {
         self.spawn();
         self.await_ready();
     }
 
-    pub fn pid(&self) -> u32 {
-        self.child.id()
+    /// Shuts the proxy down with SIGTERM, and requires exit code 0.
+    #[track_caller]
+    pub fn stop(&mut self) {
+        self.terminate();
+        let status = self.exit_within(TEST_TIMEOUT);
+        assert!(status.success(), "{status}");
     }
 
-    /// Sends a GET to the admin server, asserts status 200, and returns the body.
-    pub fn admin_get(&self, path: &str) -> String {
-        let response = super::http::blocking_request(&self.admin, "GET", path, "");
-        assert_eq!(response.status, 200, "{response:?}");
-        response.body
+    /// Stops the proxy and starts it again. It waits only for the ready line.
+    #[track_caller]
+    pub fn restart_gracefully(&mut self) {
+        self.stop();
+        self.start_again();
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.child.id()
     }
 
     /// Requests a graceful shutdown with SIGTERM.

@@ -3,8 +3,6 @@
 use std::cell::Cell;
 use std::path::PathBuf;
 
-use tempfile::TempDir;
-
 use super::prometheus::{Files, Prometheus};
 use super::{A, B, TOPICS};
 use crate::accounts::Sender;
@@ -15,7 +13,6 @@ use crate::command::binary_under_test;
 use crate::endpoint::Endpoint;
 use crate::fault::{Fault, FaultRelay};
 use crate::model::Model;
-use crate::ports::ReservedPorts;
 use crate::process::{ProxyProcess, Settings};
 use crate::producer::{record, send_request};
 use crate::proxy::create_store;
@@ -41,8 +38,6 @@ pub(super) struct Deployment {
     stores: u64,
     broker_link: FaultRelay,
     namesrv_link: FaultRelay,
-    dirs: [TempDir; 2],
-    _admin_ports: [ReservedPorts; 2],
 }
 
 impl Deployment {
@@ -58,13 +53,12 @@ impl Deployment {
         let address = broker_address(&broker.namesrv(), TOPICS[0]).unwrap();
         let broker_link = FaultRelay::spawn(address);
         broker.advertise(broker_link.address());
-        let dirs = NAMES.map(|_| tempfile::Builder::new().prefix("alerts").tempdir().unwrap());
-        let binary = binary_under_test(crate::BINARY);
-        let admin_ports = NAMES.map(|_| ReservedPorts::new(1));
-        let settings = [A, B].map(|at| Settings {
-            admin: admin_ports[at].address(),
-            has_short_timeouts: true,
-            ..Settings::new(&binary, namesrv_link.address(), dirs[at].path())
+        let settings = [A, B].map(|_| {
+            let mut settings =
+                Settings::temporary(binary_under_test(crate::BINARY), namesrv_link.address());
+            settings.has_short_timeouts = true;
+            settings.reserve_ports();
+            settings
         });
         Self {
             prometheus: None,
@@ -77,8 +71,6 @@ impl Deployment {
             stores: 0,
             broker_link,
             namesrv_link,
-            dirs,
-            _admin_ports: admin_ports,
         }
     }
 
@@ -119,7 +111,7 @@ impl Deployment {
 
     /// A path beside the data directory.
     pub(super) fn path(&self, at: usize, name: &str) -> PathBuf {
-        self.dirs[at].path().join(name)
+        self.settings[at].dir.join(name)
     }
 
     /// Kills the proxy first if it is running.

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tempfile::TempDir;
 
 use super::TOPIC;
 use super::interceptor::Interceptor;
@@ -36,7 +35,6 @@ pub(super) struct Node {
     /// From each kill -9 until the next process was ready, in wall-clock milliseconds.
     pub(super) crashes: Vec<Range<i64>>,
     killed_ms: Option<i64>,
-    _dir: TempDir,
 }
 
 impl Node {
@@ -45,14 +43,12 @@ impl Node {
         slave: &Model,
         configure: impl FnOnce(&mut Settings),
     ) -> Self {
-        let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
         let broker = Model::start(Setup::default());
         broker.add_slave(slave);
         broker.create_topic(TOPIC);
         broker.create_topic(crate::timeouts::TOPIC);
-        let mut settings =
-            Settings::new(binary_under_test(crate::BINARY), broker.namesrv(), dir.path())
-                .flags(&["--scrub-rate=0B"]);
+        let mut settings = Settings::temporary(binary_under_test(crate::BINARY), broker.namesrv())
+            .flags(&["--scrub-rate=0B"]);
         configure(&mut settings);
         create_store(&settings.data_dir, next_store());
         let process = ProxyProcess::start(settings);
@@ -67,15 +63,13 @@ impl Node {
             transactions: Transactions::default(),
             crashes: Vec::new(),
             killed_ms: None,
-            _dir: dir,
         }
     }
 
-    /// Starts the proxy if it is down, on new ports: a parallel scenario may have the old ones.
+    /// Starts the proxy if it is down, on new ports.
     pub(super) fn start(&mut self) {
         if !self.running {
-            self.process.settings.listen = "127.0.0.1:0".into();
-            self.process.settings.admin = "127.0.0.1:0".into();
+            self.process.settings.change_ports();
             self.process.start_again();
             self.relay.set_target(Some(self.process.admin.clone()));
             self.crashes.extend(self.killed_ms.take().map(|killed| killed..now_ms()));

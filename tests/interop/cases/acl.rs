@@ -8,7 +8,8 @@ use crate::driver::{Client, Consumer, Driver, Producer, Send, Sent};
 use crate::harness::{
     DueWindow, RECEIVE_TIMEOUT, assert_held, assert_held_until, assert_relayed, find,
 };
-use crate::proxy::ProxyProcess;
+use crate::process::ProxyProcess;
+use crate::proxy::start_proxy;
 
 const ACCOUNTS: &str = "
 accounts:
@@ -48,7 +49,7 @@ fn assert_rejected(sent: &Sent, code: i32, remark: &str) {
 #[test]
 fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
     let cluster = Cluster::start_with_acl("4.9.7", ACCOUNTS);
-    let proxy = ProxyProcess::start(&cluster.namesrv);
+    let proxy = start_proxy(&cluster.namesrv, &[]);
     let java = Driver::start(&cluster.scratch(), VALID_CLIENT);
     let producer = Producer::start(&java, &proxy.namesrv);
     // The first message makes the broker create the topic.
@@ -88,7 +89,7 @@ fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
     assert_held(&held, &proxy);
     proxy.deliver_now(&held.result().offset_msg_id);
     // `--acl probe` detects it at send time, with one check per access key and client address.
-    let probing = ProxyProcess::start_with(&cluster.namesrv, &["--acl", "probe"]);
+    let probing = start_proxy(&cluster.namesrv, &["--acl", "probe"]);
     for (client, is_valid) in [(WRONG_SECRET_CLIENT, false), (VALID_CLIENT, true)] {
         let java = Driver::start(&cluster.scratch(), client);
         let sent = Producer::start(&java, &probing.namesrv).send(&timed(3_600_000));
@@ -105,7 +106,7 @@ fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
 #[test]
 fn recall_requires_permission_to_send() {
     let cluster = Cluster::start_with_acl("4.9.7", ACCOUNTS);
-    let proxy = ProxyProcess::start(&cluster.namesrv);
+    let proxy = start_proxy(&cluster.namesrv, &[]);
     let owner = Driver::start(&cluster.scratch(), VALID_CLIENT_5_3_3);
     let owner = Producer::start(&owner, &proxy.namesrv);
     owner.must_send(&Send::new("Signed", "plain"));
@@ -139,7 +140,7 @@ fn proxy_signs_modified_messages_of_authorized_senders() {
     let conf = conf.display().to_string();
     let flags = ["--acl", "file", "--acl-dir", &conf, "--access-key", "timer-proxy"];
     let flags = [&flags[..], &["--secret-key-file", &secret]].concat();
-    let proxy = ProxyProcess::start_with(&cluster.namesrv, &flags);
+    let proxy = start_proxy(&cluster.namesrv, &flags);
     let java = Driver::start(&cluster.scratch(), VALID_CLIENT);
     let producer = Producer::start(&java, &proxy.namesrv);
     producer.must_send(&Send::new("Signed", "plain"));

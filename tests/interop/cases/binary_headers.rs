@@ -5,7 +5,7 @@ use crate::driver::{Client, Consumer, Producer, Send};
 use crate::fault::FaultRelay;
 use crate::frame_recorder;
 use crate::harness::{self, RECEIVE_TIMEOUT, assert_relayed, find};
-use crate::proxy::ProxyProcess;
+use crate::proxy::start_proxy;
 
 use super::delay_properties::{KINDS, assert_complete, check_arrivals, send_in_every_mode};
 use super::relative_delay::broker_address;
@@ -18,7 +18,7 @@ fn every_delay_property_works_with_binary_headers() {
     let harness = harness::lock();
     let java = harness.driver(Client::JAVA_4_9_7_BINARY);
     let topic = harness.topic("Binary", 4);
-    let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &["--advertise", RECORDER_HOST]);
+    let proxy = start_proxy(&harness.cluster.namesrv, &["--advertise", RECORDER_HOST]);
     let recorder_address =
         broker_address(&route(&proxy.namesrv, &topic).expect("a route"), RECORDER_HOST);
     let relay =

@@ -8,7 +8,8 @@ use crate::child_guard::now_ms;
 use crate::clock::{Clock, MINUTE, Timeline};
 use crate::driver::{Client, Consumer, Driver, Message, Producer, Send, Sent};
 use crate::harness::{self, Harness, RECEIVE_TIMEOUT, assert_held};
-use crate::proxy::ProxyProcess;
+use crate::process::ProxyProcess;
+use crate::proxy::proxy_settings;
 
 use super::message_fidelity::{
     COMPRESSED_BODY_BYTES, assert_filtered_alike, assert_same, by_key, variants,
@@ -122,16 +123,11 @@ fn assert_batching_preserves_messages(harness: &Harness, java: &Driver) {
 
 /// The clock starts at the real time.
 fn start_proxy_with_clock(harness: &Harness) -> (ProxyProcess, Clock, Timeline) {
-    let mut installed = None;
-    let proxy = ProxyProcess::start_configured(&harness.cluster.namesrv, |mut settings| {
-        let (mut clock, mut timeline) = Clock::install(&mut settings, 0);
-        let step_ms = now_ms() - timeline.now();
-        clock.step(&mut timeline, step_ms);
-        installed = Some((clock, timeline));
-        settings
-    });
-    let (clock, timeline) = installed.expect("the settings were changed");
-    (proxy, clock, timeline)
+    let mut settings = proxy_settings(&harness.cluster.namesrv);
+    let (mut clock, mut timeline) = Clock::install(&mut settings, 0);
+    let step_ms = now_ms() - timeline.now();
+    clock.step(&mut timeline, step_ms);
+    (ProxyProcess::start(settings), clock, timeline)
 }
 
 /// The original born timestamp, from a property that only batched messages carry.

@@ -8,7 +8,8 @@ use serde_json::Value;
 use crate::child_guard::{ChildGuard, poll_until};
 use crate::cluster::{JVM_FLAGS, dir_variable, from_env, scratch_dir};
 use crate::harness::{self, Harness, RECEIVE_TIMEOUT};
-use crate::proxy::ProxyProcess;
+use crate::process::ProxyProcess;
+use crate::proxy::{start_external_proxy, start_proxy};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/compatibility.md");
 const MARKERS: [&str; 2] = ["<!-- client results -->", "<!-- end of client results -->"];
@@ -78,10 +79,10 @@ fn the_table_is_current() {
 
 fn row(harness: &Harness, client: Client) -> String {
     let (namesrv, flags) = (&harness.cluster.namesrv, ["--retry-delays", "*=1h"]);
-    let proxy = ProxyProcess::start_with(namesrv, &flags);
+    let proxy = start_proxy(namesrv, &flags);
     let cases = [&HELD.map(|it| it.0)[..], &NAMED, &[FAIL]].concat();
     let run = Run::start(harness, client, &proxy.namesrv.clone(), proxy, &cases);
-    let (proxy, ports) = ProxyProcess::start_external(namesrv, &flags);
+    let (proxy, ports) = start_external_proxy(namesrv, &flags);
     let external = Run::start(harness, client, &ports.address(), proxy, &[FAIL]);
 
     run.until("the last send", || run.has_line(&format!("sent {FAIL} ")).then_some(()));

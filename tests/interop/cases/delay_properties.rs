@@ -10,7 +10,7 @@ use crate::harness::{
     self, DueWindow, Harness, RECEIVE_TIMEOUT, REGION, assert_held, assert_held_until,
     assert_relayed, find,
 };
-use crate::proxy::ProxyProcess;
+use crate::process::ProxyProcess;
 
 const MODES: [&str; 4] = ["sync", "async", "oneway", "selector"];
 

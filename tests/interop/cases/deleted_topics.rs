@@ -6,7 +6,7 @@ use crate::child_guard::{now_ms, poll_until};
 use crate::cluster;
 use crate::driver::Send;
 use crate::harness::{self, DueWindow, Harness, RECEIVE_TIMEOUT, find};
-use crate::proxy::ProxyProcess;
+use crate::proxy::start_proxy;
 
 const COUNT: i64 = 20;
 const DELAY_MS: i64 = 1_000;
@@ -21,7 +21,7 @@ fn unwritable_topics_lose_nothing_and_delay_no_other_topic() {
     let harness = harness::lock();
     let (good, read_only, deleted) =
         (harness.topic("Good", 1), harness.topic("Closed", 1), harness.topic("Gone", 1));
-    let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &["--park-after", "1s"]);
+    let proxy = start_proxy(&harness.cluster.namesrv, &["--park-after", "1s"]);
     let producer = harness.producer(&proxy.namesrv);
     let topics = [&good, &read_only, &deleted];
     topics.iter().for_each(|topic| proxy.pause(topic));

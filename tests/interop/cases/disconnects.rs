@@ -7,7 +7,7 @@ use crate::child_guard::poll_until;
 use crate::cluster::{BROKER_NAME, Cluster};
 use crate::driver::{LoadStats, Producer, SEND_TIMEOUT_MS, Send};
 use crate::harness::{self, RECEIVE_TIMEOUT};
-use crate::proxy::ProxyProcess;
+use crate::proxy::start_proxy;
 
 const THREADS: u32 = 8;
 /// Number of messages to send between two faults.
@@ -22,7 +22,7 @@ fn master_crash_does_not_stall_producers() {
     harness.driver.call_ok(&json!({
         "cmd": "topic.create", "namesrv": cluster.namesrv, "topic": topic, "queues": 4,
     }));
-    let proxy = ProxyProcess::start(&cluster.namesrv);
+    let proxy = start_proxy(&cluster.namesrv, &[]);
     let producers = [&proxy.namesrv, &cluster.namesrv]
         .map(|namesrv| Producer::start_with(&harness.driver, namesrv, &json!({"retries": 2})));
     let loads =

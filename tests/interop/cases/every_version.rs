@@ -11,7 +11,7 @@ use crate::child_guard::now_ms;
 use crate::cluster::from_env;
 use crate::driver::{Client, Message, Producer, Send, Sent};
 use crate::harness::{DueWindow, Harness, RECEIVE_TIMEOUT, find};
-use crate::proxy::ProxyProcess;
+use crate::process::ProxyProcess;
 
 /// Environment variable with space-separated broker versions.
 const BROKERS_VAR: &str = "ROCKETMQ_TIMER_PROXY_TEST_BROKERS";

@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::driver::Send;
 use crate::harness::{self, assert_held};
 use crate::http;
-use crate::proxy::ProxyProcess;
+use crate::proxy::start_proxy;
 
 const TOKEN: &str = "token-of-the-shop";
 const BUILD: &str = r#"
@@ -35,7 +35,7 @@ fn a_generated_java_client_cancels_a_message() {
     std::fs::write(&tokens, format!("shop app {TOKEN} {topic}\nviewer read token-of-the-viewer"))
         .unwrap();
     let flags = ["--admin-token-file", tokens.to_str().unwrap()];
-    let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &flags);
+    let proxy = start_proxy(&harness.cluster.namesrv, &flags);
 
     let headers = [("authorization", &*format!("Bearer {TOKEN}"))];
     let request = http::request(&proxy.admin, "GET", "/api/v1/openapi.json", &headers, "");

@@ -9,7 +9,8 @@ use test_support::wire::{Packet, Socket};
 use crate::child_guard::poll_until;
 use crate::cluster::{BROKER_NAME, Cluster, exchange, port_of, route};
 use crate::harness::RECEIVE_TIMEOUT;
-use crate::proxy::ProxyProcess;
+use crate::process::ProxyProcess;
+use crate::proxy::start_proxy;
 
 /// Whether a request on a new connection through the proxy reaches the broker.
 fn is_served(proxy: &ProxyProcess) -> bool {
@@ -24,8 +25,8 @@ fn is_served(proxy: &ProxyProcess) -> bool {
     exchange(&address, 38, r#"{"consumerGroup":"any"}"#).is_some()
 }
 
-fn start_proxy(namesrv: &str) -> ProxyProcess {
-    let proxy = ProxyProcess::start(namesrv);
+fn start_serving_proxy(namesrv: &str) -> ProxyProcess {
+    let proxy = start_proxy(namesrv, &[]);
     poll_until(RECEIVE_TIMEOUT, || "the broker".into(), || is_served(&proxy).then_some(()));
     let file = proxy.settings.data_dir.join("brokers.json");
     let is_saved = || std::fs::read_to_string(&file).ok().filter(|it| it.contains("nameServers"));
@@ -37,7 +38,7 @@ fn start_proxy(namesrv: &str) -> ProxyProcess {
 fn a_broker_may_respell_its_name_server_and_have_busy_admin_threads() {
     let mut cluster = Cluster::start("4.9.7");
     let namesrv = cluster.namesrv.clone();
-    let mut proxy = start_proxy(&namesrv);
+    let mut proxy = start_serving_proxy(&namesrv);
     proxy.stop();
     cluster.brokers[0].kill();
     let is_unlisted = || route(&namesrv, "TBW102").filter(|it| !it.contains(BROKER_NAME));

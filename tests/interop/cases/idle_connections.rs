@@ -8,6 +8,7 @@ use std::net::TcpStream;
 use crate::child_guard::poll_until;
 use crate::driver::Send;
 use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, find};
+use crate::sockets::connections_to;
 
 /// Longer than the broker's idle timeout of 120 s.
 const IDLE_MS: i64 = 132_000;
@@ -35,8 +36,8 @@ fn delivery_after_long_idle_needs_no_retry() {
     // The producer has stopped, so only the proxy's own connection remains.
     let connections = poll_until(
         RECEIVE_TIMEOUT,
-        || format!("one connection to the broker: {:?}", proxy.connections_to(port)),
-        || Some(proxy.connections_to(port)).filter(|connections| connections.len() == 1),
+        || format!("one connection to the broker: {:?}", connections_to(&proxy, port)),
+        || Some(connections_to(&proxy, port)).filter(|connections| connections.len() == 1),
     );
     drop(guard);
 
@@ -46,7 +47,7 @@ fn delivery_after_long_idle_needs_no_retry() {
     idle_socket.set_read_timeout(Some(RECEIVE_TIMEOUT)).expect("the read timeout is set");
     let read = idle_socket.read(&mut [0]);
     assert!(matches!(read, Ok(0)), "the broker did not close an idle connection: {read:?}");
-    assert_eq!(proxy.connections_to(port), connections, "the proxy reconnected");
+    assert_eq!(connections_to(&proxy, port), connections, "the proxy reconnected");
     assert_eq!(proxy.metric("dispatch_retries_total"), 0);
     assert_eq!(proxy.metric("dispatch_delivered_total"), 2);
 }

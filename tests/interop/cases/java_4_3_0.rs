@@ -7,6 +7,7 @@ use crate::child_guard::poll_until;
 use crate::cluster::route;
 use crate::driver::{Client, Consumer, Producer, Send};
 use crate::harness::{self, RECEIVE_TIMEOUT, assert_relayed, find};
+use crate::sockets::connections_to;
 
 use super::delay_properties::{assert_complete, check_arrivals, send_in_every_mode};
 
@@ -27,7 +28,7 @@ fn delays_work_over_vip_channel_with_auto_created_topic() {
 
     assert_relayed(&plain, &harness.cluster);
     assert_complete(&plain);
-    assert_eq!(proxy.connections_to(port - 2).len(), 1, "the VIP channel was not used");
+    assert_eq!(connections_to(&proxy, port - 2).len(), 1, "the VIP channel was not used");
     poll_until(
         RECEIVE_TIMEOUT,
         || format!("a route for {topic}"),

@@ -10,7 +10,7 @@ use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::Cluster;
 use crate::driver::{Consumer, Producer, Send};
 use crate::harness::{DueWindow, RECEIVE_TIMEOUT, assert_held_until, find};
-use crate::proxy::ProxyProcess;
+use crate::proxy::start_proxy;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
 
@@ -68,7 +68,7 @@ fn version_1_certificates_and_short_keys_work_unverified_and_name_their_remedy()
     let flags =
         ["--tls", "required", "--tls-cert", &cert, "--tls-key", &key, "--tls-client-ca", &ca];
     let flags = [&flags[..], &["--upstream-tls", "unverified"]].concat();
-    let proxy = ProxyProcess::start_with(&cluster.namesrv, &flags);
+    let proxy = start_proxy(&cluster.namesrv, &flags);
     let java = mutual_tls_client(&cluster, &ca, &shop);
     let log = || {
         assert!(!Producer::start(&java, &proxy.namesrv).send(&Send::new("Legacy", "rejected")).ok);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::child_guard::poll_until;
 use crate::driver::Send;
 use crate::harness::{self, assert_held};
-use crate::proxy::ProxyProcess;
+use crate::proxy::start_proxy;
 
 /// Per-topic metrics are sampled only every few seconds.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,7 +34,7 @@ fn alerts_and_dashboard_use_only_exported_metrics() {
     let harness = harness::lock();
     // The metrics of journal queues have no series without a journal.
     let flags = ["--journal", "--name", "monitored"];
-    let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &flags);
+    let proxy = start_proxy(&harness.cluster.namesrv, &flags);
     let is_owner = || (proxy.metric("journal_owned") > 0).then_some(());
     poll_until(METRICS_TIMEOUT, || "an owned journal".to_owned(), is_owner);
     let topic = harness.topic("Monitored", 1);

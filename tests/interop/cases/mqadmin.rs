@@ -31,7 +31,7 @@ fn mqadmin_sees_cluster_and_clients_through_the_proxy() {
     let row = row_with(&list, BROKER_NAME);
     let address = row.iter().find(|field| field.starts_with("127.0.0.1:")).expect("an address");
     let port = crate::cluster::port_of(address);
-    assert!(port.is_some_and(|port| proxy.owns_port(port)), "{list}");
+    assert!(port.is_some_and(|port| proxy.settings.has_broker_port(port)), "{list}");
     assert!(!list.contains(real_address), "{list}");
     assert!(row.contains(&"V4_9_7"), "the broker's version is missing: {list}");
 

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 use crate::child_guard::{now_ms, poll_until};
 use crate::harness::{self, Harness, RECEIVE_TIMEOUT, find};
-use crate::proxy::ProxyProcess;
+use crate::process::ProxyProcess;
+use crate::proxy::upgrade;
 
 use recipes::{RecipeClient, Recipes};
 
@@ -94,7 +95,7 @@ fn a_repeated_cancel_from_go_keeps_its_topic() {
     recipes.must_send("orderPlaced", "paid", now_ms());
     drop(recipes);
     peer.kill();
-    proxy.replace(Path::new(crate::BINARY), &["--peers", peer.admin.as_str()]);
+    upgrade(&mut proxy, &["--peers", peer.admin.as_str()]);
     let mut recipes =
         Recipes::start(RecipeClient::Go, &harness.cluster.scratch(), &proxy.namesrv, &topic);
     recipes.begin("orderPaid paid");
@@ -130,7 +131,7 @@ fn check_recipes(client: RecipeClient) {
 
     let mut peer = harness.proxy();
     peer.kill();
-    proxy.replace(Path::new(crate::BINARY), &["--peers", peer.admin.as_str()]);
+    upgrade(&mut proxy, &["--peers", peer.admin.as_str()]);
     check_due_message_is_sent_once(&proxy, &mut recipes);
     // The other helpers retry in the takeover test.
     if client == RecipeClient::Java("5.3.3") {

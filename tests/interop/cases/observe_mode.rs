@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::child_guard::now_ms;
 use crate::driver::Send;
 use crate::harness::{self, RECEIVE_TIMEOUT, assert_relayed, find};
-use crate::proxy::ProxyProcess;
+use crate::proxy::start_proxy;
 
 /// Runs a CLI command. Returns its combined stdout and stderr, and its exit code.
 fn run_cli(args: &[&str]) -> (String, Option<i32>) {
@@ -20,7 +20,7 @@ fn observe_mode_relays_all_and_reports_early_messages() {
     let harness = harness::lock();
     let topic = harness.topic("Adoption", 4);
     let namesrv = &harness.cluster.namesrv;
-    let proxy = ProxyProcess::start_with(namesrv, &["--mode", "observe"]);
+    let proxy = start_proxy(namesrv, &["--mode", "observe"]);
     let (producer, direct_consumer) =
         (harness.producer(&proxy.namesrv), harness.direct_consumer(&topic));
     let audit = || run_cli(&["audit", &topic, "--namesrv", namesrv, "--since", "10m"]);

@@ -7,7 +7,7 @@ use crate::cluster::route;
 use crate::driver::{Send, Sent};
 use crate::fault::{Fault, FaultRelay};
 use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, find};
-use crate::proxy::ProxyProcess;
+use crate::proxy::start_proxy;
 
 const LAG: Duration = Duration::from_millis(400);
 const LAG_MS: i64 = 400;
@@ -19,7 +19,7 @@ const SLOW_HOST: &str = "127.0.0.2";
 fn relative_delays_count_from_arrival() {
     let harness = harness::lock();
     let topic = harness.topic("Arrival", 1);
-    let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &["--advertise", SLOW_HOST]);
+    let proxy = start_proxy(&harness.cluster.namesrv, &["--advertise", SLOW_HOST]);
     let slow = broker_address(&route(&proxy.namesrv, &topic).expect("a route"), SLOW_HOST);
     let relay = FaultRelay::spawn_at(slow, format!("127.0.0.1:{}", slow.port()));
     relay.blocking_set(Fault::DelayRequests(LAG));

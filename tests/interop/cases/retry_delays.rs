@@ -16,7 +16,8 @@ use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::{Cluster, StockOptions, route};
 use crate::driver::{Client, Driver, Producer, Send};
 use crate::harness::{Harness, RECEIVE_TIMEOUT};
-use crate::proxy::ProxyProcess;
+use crate::process::ProxyProcess;
+use crate::proxy::{start_external_proxy, start_proxy};
 
 const MAX_RETRIES: usize = 3;
 /// The last delay repeats. Each is longer than the broker's, so that a relayed retry is early.
@@ -34,7 +35,7 @@ fn java_and_go_see_the_same_retries_as_directly() {
 #[test]
 fn an_external_orderly_go_consumer_writes_its_dead_letters_through_the_proxy() {
     let harness = crate::harness::lock();
-    let (proxy, ports) = ProxyProcess::start_external(&harness.cluster.namesrv, &DELAYS);
+    let (proxy, ports) = start_external_proxy(&harness.cluster.namesrv, &DELAYS);
     let (topic, group) = (harness.topic("Failing", 1), Group::create(&harness, "", "held"));
     let producer = harness.producer(&proxy.namesrv);
     let keys =
@@ -51,7 +52,7 @@ fn an_external_orderly_go_consumer_writes_its_dead_letters_through_the_proxy() {
 
 fn check_broker(broker: &str, client: Client) {
     let harness = start_harness(StockOptions::new(broker), client);
-    let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &DELAYS);
+    let proxy = start_proxy(&harness.cluster.namesrv, &DELAYS);
     check_held_retries(&harness, &proxy, broker, None);
 }
 

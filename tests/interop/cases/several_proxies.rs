@@ -8,15 +8,15 @@ use crate::cluster::from_env;
 use crate::driver::{Producer, Send};
 use crate::harness::{self, RECEIVE_TIMEOUT};
 use crate::ports::ReservedPorts;
-use crate::process::Settings;
-use crate::proxy::ProxyProcess;
+use crate::process::{ProxyProcess, Settings};
+use crate::proxy::{proxy_settings, start_proxy, upgrade};
 
 #[test]
 fn rolling_restart_of_two_proxies_fails_no_send() {
     let harness = harness::lock();
     let topic = harness.topic("LameDuck", 4);
-    let start_proxy = || ProxyProcess::start_with(&harness.cluster.namesrv, &["--lame-duck", "8s"]);
-    let (mut first, mut second) = (start_proxy(), start_proxy());
+    let start = || start_proxy(&harness.cluster.namesrv, &["--lame-duck", "8s"]);
+    let (mut first, mut second) = (start(), start());
     // Make the client connect to the first proxy.
     second.kill();
     let list = format!("{};{}", first.namesrv, second.namesrv);
@@ -51,8 +51,8 @@ fn two_proxies_of_the_last_release_are_upgraded_under_load() {
     let topic = harness.topic("Upgrade", 4);
     let released = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED");
     let start = || {
-        let released = |settings| Settings { binary: released.clone(), ..settings };
-        ProxyProcess::start_configured(&harness.cluster.namesrv, released)
+        let settings = proxy_settings(&harness.cluster.namesrv);
+        ProxyProcess::start(Settings { binary: released.clone(), ..settings })
     };
     let (mut first, mut second) = (start(), start());
     let list = format!("{};{}", first.namesrv, second.namesrv);
@@ -65,7 +65,7 @@ fn two_proxies_of_the_last_release_are_upgraded_under_load() {
     };
     await_progress();
     for proxy in [&mut first, &mut second] {
-        proxy.replace(crate::BINARY.as_ref(), &[]);
+        upgrade(proxy, &[]);
         await_progress();
     }
     let stats = load.stop();
@@ -80,7 +80,7 @@ fn client_leaves_a_proxy_that_has_no_name_server() {
     let harness = harness::lock();
     let topic = harness.topic("Deaf", 1);
     let unused = ReservedPorts::new(1);
-    let isolated = ProxyProcess::start(&unused.address());
+    let isolated = start_proxy(&unused.address(), &[]);
     let mut second = harness.proxy();
     second.kill();
     let list = format!("{};{}", isolated.namesrv, second.namesrv);

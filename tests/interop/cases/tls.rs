@@ -7,7 +7,7 @@ use crate::child_guard::now_ms;
 use crate::cluster::Cluster;
 use crate::driver::{Client, Consumer, Driver, Producer, Send};
 use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held_until, assert_relayed, find};
-use crate::proxy::ProxyProcess;
+use crate::proxy::start_proxy;
 
 /// With only `-Dtls.enable=true`, clients accept any certificate.
 const CLIENTS: [Client; 3] = [
@@ -24,7 +24,7 @@ fn tls_works_from_stock_clients_to_stock_servers() {
     let [cert, key] = [cert, key].map(|path| path.display().to_string());
     let flags = ["--tls", "required", "--tls-cert", &cert, "--tls-key", &key];
     let flags = [&flags[..], &["--upstream-tls", "unverified"]].concat();
-    let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &flags);
+    let proxy = start_proxy(&harness.cluster.namesrv, &flags);
     for client in CLIENTS {
         let java = harness.driver(client);
         let topic = harness.topic("Encrypted", 4);
@@ -79,8 +79,7 @@ fn mutual_tls_works_with_verified_certificates() {
     let to_clients =
         ["--tls", "required", "--tls-cert", &cert, "--tls-key", &key, "--tls-client-ca", &ca];
     let to_brokers = ["--upstream-tls", "on", "--upstream-tls-ca", &ca];
-    let proxy =
-        ProxyProcess::start_with(&cluster.namesrv, &[&to_clients[..], &to_brokers].concat());
+    let proxy = start_proxy(&cluster.namesrv, &[&to_clients[..], &to_brokers].concat());
 
     let java = mutual_tls_client(&cluster, &ca, &authority.issue("shop"));
     let producer = Producer::start(&java, &proxy.namesrv);

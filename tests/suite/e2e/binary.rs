@@ -27,11 +27,6 @@ pub(super) async fn discover_broker(proxy: &ProxyProcess) -> (SocketAddr, RawCli
     (address.parse().unwrap(), client)
 }
 
-/// The value of a series, named without the common prefix. 0 if there is none.
-pub(super) fn metric(proxy: &ProxyProcess, series: &str) -> u64 {
-    proxy.metric(series)
-}
-
 /// Repeats an admin request while it is undecided. Returns its status, and its body as JSON or text.
 pub(super) async fn call_api(
     proxy: &ProxyProcess,

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use super::binary::{discover_broker, metric, settings};
+use super::binary::{discover_broker, settings};
 use super::harness::{namesrv_for, until};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{ScriptedPeer, ack_sends};
@@ -213,7 +213,7 @@ impl Fixture {
         self.proxy.restart_gracefully();
         self.producer = RawClient::connect(discover_broker(&self.proxy).await.0).await;
         self.send_delayed().await;
-        until("only far messages", || metric(&self.proxy, "store_pending") == self.rounds as u64)
+        until("only far messages", || self.proxy.metric("store_pending") == self.rounds as u64)
             .await;
         assert!(self.deliveries.lock().unwrap().values().all(|count| *count == 1));
     }
@@ -232,9 +232,9 @@ impl Fixture {
         self.send_until_checkpoint().await;
         assert_eq!(self.clients(), self.promised());
         assert!(self.clients() >= documented_clients(self.proxy.settings.open_files.unwrap()));
-        assert_eq!(metric(&self.proxy, "session_max_clients"), self.clients());
+        assert_eq!(self.proxy.metric("session_max_clients"), self.clients());
         let over_limit =
-            |why| metric(&self.proxy, &format!("session_over_limit_total{{why=\"{why}\"}}"));
+            |why| self.proxy.metric(&format!("session_over_limit_total{{why=\"{why}\"}}"));
         let excess = clients - self.clients();
         assert_eq!(["namesrv", "broker", "shed"].map(over_limit), [excess, excess, 0]);
         assert!(over_limit("admin") > 0);
@@ -299,7 +299,7 @@ async fn a_growing_timerlog_takes_descriptors_from_the_newest_clients() {
     let newest = &mut fixture.others.last_mut().unwrap()[1];
     let read = timeout(TEST_TIMEOUT, newest.read(&mut [0])).await.unwrap();
     assert!(!matches!(read, Ok(1..)), "the newest client is still connected");
-    assert!(metric(&fixture.proxy, "session_over_limit_total{why=\"shed\"}") > 0);
+    assert!(fixture.proxy.metric("session_over_limit_total{why=\"shed\"}") > 0);
     fixture.others.truncate(fixture.promised() as usize - 1);
     fixture.use_every_connection().await;
 }

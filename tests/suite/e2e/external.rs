@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::binary::{discover_broker, metric, settings};
+use super::binary::{discover_broker, settings};
 use super::harness::{is_from_proxy, namesrv_for, until};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::ScriptedPeer;
@@ -131,10 +131,10 @@ async fn a_whitelist_applies_to_the_client_behind_a_listed_balancer() {
     unlisted.expect_closed().await;
     for why in ["no PROXY header", "a PROXY protocol header"] {
         let series = format!("session_rejected_total{{why=\"{why}\"}}");
-        until(why, || metric(&proxy, &series) == 1).await;
+        until(why, || proxy.metric(&series) == 1).await;
     }
     assert!(proxy.admin_get("/api/v1/status").contains(r#""code":"proxy-protocol""#));
-    assert_eq!(metric(&proxy, "store_pending"), 1);
+    assert_eq!(proxy.metric("store_pending"), 1);
     assert_eq!(allowed.call(cancel(), 2).await.header.code, 0);
 }
 

@@ -7,7 +7,7 @@ use rocketmq_timer_proxy::config::Settings;
 use rocketmq_timer_proxy::config::adoption::Mode;
 use tempfile::TempDir;
 
-use super::binary::{discover_broker, metric, settings};
+use super::binary::{discover_broker, settings};
 use super::harness::{Proxy, TestClock, create_data_dir, namesrv_for, until};
 use super::transactions::{ROLLBACK, broker, commit, decisions, encode_half, end_request, half};
 use crate::support::client::{RawClient, send_v2};
@@ -33,9 +33,9 @@ async fn expect_delivery(proxy: &mut ProxyProcess, broker: &ScriptedPeer) {
     proxy.settings.min_free = "0B".to_owned();
     proxy.start_again();
     until("the delivery", || deliveries(broker) > 0).await;
-    until("no open commit", || metric(proxy, "transactions_open_commits") == 0).await;
+    until("no open commit", || proxy.metric("transactions_open_commits") == 0).await;
     proxy.restart_gracefully();
-    assert_eq!(metric(proxy, "transactions_open_commits"), 0);
+    assert_eq!(proxy.metric("transactions_open_commits"), 0);
     assert_eq!(decisions(broker), [ROLLBACK]);
     assert_eq!(deliveries(broker), 1);
 }

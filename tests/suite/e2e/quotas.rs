@@ -3,7 +3,7 @@
 use rocketmq_timer_proxy::remoting::command::Command;
 use serde_json::json;
 
-use super::binary::{call_api, discover_broker, metric, settings};
+use super::binary::{call_api, discover_broker, settings};
 use super::harness::{is_from_proxy, namesrv_for, oneway, until};
 use super::transactions::{broker, commit, half};
 use crate::support::client::{RawClient, batch, send_v2};
@@ -60,8 +60,8 @@ async fn a_full_topic_rejects_only_new_messages() {
         assert_rejected(client, send).await;
     }
     client.send(oneway(delayed("Orders", "")), 2).await;
-    until("the drop", || metric(&proxy, r#"intercept_dropped_total{why="quota"}"#) == 1).await;
-    assert_eq!(metric(&proxy, r#"intercept_refused_total{why="quota"}"#), 5);
+    until("the drop", || proxy.metric(r#"intercept_dropped_total{why="quota"}"#) == 1).await;
+    assert_eq!(proxy.metric(r#"intercept_refused_total{why="quota"}"#), 5);
     for topic in ["Other", "Free", "Free"] {
         assert_held(client, delayed(topic, "")).await;
     }

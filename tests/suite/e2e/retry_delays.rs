@@ -7,7 +7,7 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::binary::{call_api, discover_broker, metric, settings};
+use super::binary::{call_api, discover_broker, settings};
 use super::harness::{namesrv_for, until};
 use super::transactions::{BORN_MS, encode_stored, log_offset, number_at};
 use crate::support::bytes;
@@ -81,7 +81,7 @@ impl Fixture {
     }
 
     fn relayed(&self, why: &str) -> u64 {
-        metric(&self.proxy, &format!("intercept_relayed_retries_total{{why=\"{why}\"}}"))
+        self.proxy.metric(&format!("intercept_relayed_retries_total{{why=\"{why}\"}}"))
     }
 }
 
@@ -134,7 +134,7 @@ async fn each_retry_has_its_delay_and_looks_like_the_brokers_own() {
             ("REAL_QID", "0"),
         ];
         assert_eq!(BTreeMap::from_iter(properties), expected.into());
-        until("its completion", || metric(&test.proxy, "store_pending") == 0).await;
+        until("its completion", || test.proxy.metric("store_pending") == 0).await;
     }
 }
 
@@ -162,7 +162,7 @@ async fn whatever_cannot_be_held_is_relayed() {
     }
     assert!(test.holds(failed(0)).await);
     assert!(!test.holds(failed(1)).await);
-    assert_eq!((test.relayed("quota"), metric(&test.proxy, "store_pending")), (1, 1));
+    assert_eq!((test.relayed("quota"), test.proxy.metric("store_pending")), (1, 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

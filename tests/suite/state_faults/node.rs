@@ -1,6 +1,5 @@
 //! A proxy process with its own directory, whose file operations can fail.
 
-use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 
 use super::injector::{Fault, Injector};
@@ -19,15 +18,13 @@ pub(super) struct Node {
     process: Option<ProxyProcess>,
     pub(super) settings: Settings,
     pub(super) injector: Injector,
-    _dir: TempDir,
 }
 
 impl Node {
     /// Does not start the process.
     pub(super) fn new(cluster: &Model, selected: &str, fault: Fault) -> Self {
-        let dir = tempfile::tempdir().unwrap();
         let binary = binary_under_test(crate::BINARY);
-        let mut settings = Settings::new(binary, cluster.namesrv_address(), dir.path());
+        let mut settings = Settings::temporary(binary, cluster.namesrv_address());
         let id = rand::random::<u32>();
         let first = u64::from(id) << 10;
         let format =
@@ -36,7 +33,7 @@ impl Node {
         std::fs::create_dir(&settings.data_dir).unwrap();
         std::fs::write(settings.data_dir.join("FORMAT"), format).unwrap();
         let injector = Injector::install(&mut settings, selected, fault);
-        Self { process: None, settings, injector, _dir: dir }
+        Self { process: None, settings, injector }
     }
 
     /// Kills the previous process. Returns the log if the new one exits.

@@ -25,7 +25,7 @@ async fn populated() -> Node {
 }
 
 fn files(node: &Node, dir: &str, extension: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(node.dir.path().join("data").join(dir)).unwrap();
+    let entries = fs::read_dir(node.process.settings.data_dir.join(dir)).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     paths.filter(|path| path.extension().is_some_and(|it| it == extension)).collect()
 }

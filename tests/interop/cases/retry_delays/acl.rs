@@ -12,7 +12,8 @@ use super::{DELAYS, MAX_RETRIES, check_held_retries, held_retries, start_harness
 use crate::cluster::{StockOptions, exchange};
 use crate::driver::{Client, Send};
 use crate::harness::Harness;
-use crate::proxy::ProxyProcess;
+use crate::process::ProxyProcess;
+use crate::proxy::start_proxy;
 
 const SECRET: &str = "6f1c0a0e5d7b4f0f";
 const ACCOUNTS: &str = "
@@ -47,7 +48,7 @@ pub(super) fn check_acl(broker: &str) {
     let harness = start_harness(options, OPERATOR);
     let start = |account| start_with_rules(&harness, account);
     check_denials(&harness, &start(Some("timer-proxy")));
-    let without_rules = ProxyProcess::start_with(&harness.cluster.namesrv, &DELAYS);
+    let without_rules = start_proxy(&harness.cluster.namesrv, &DELAYS);
     check_relayed(&harness, &[without_rules, start(None), start(Some("without-group"))]);
     check_held_retries(&harness, &start(Some("timer-proxy")), broker, Some(CONSUMER));
 }
@@ -77,7 +78,7 @@ fn start_with_rules(harness: &Harness, account: Option<&str>) -> ProxyProcess {
     if let Some(key) = account {
         flags.extend(["--access-key", key, "--secret-key-file", &secret_file]);
     }
-    ProxyProcess::start_with(&harness.cluster.namesrv, &flags)
+    start_proxy(&harness.cluster.namesrv, &flags)
 }
 
 /// The broker retries the message, and each proxy counts that.

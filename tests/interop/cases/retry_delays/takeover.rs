@@ -13,7 +13,7 @@ use crate::cluster::from_env;
 use crate::driver::Send;
 use crate::harness::{Harness, RECEIVE_TIMEOUT, assert_held};
 use crate::pair::{pending, start_pair};
-use crate::proxy::ProxyProcess;
+use crate::process::ProxyProcess;
 
 const FLAGS: [&str; 4] = ["--retry-delays", "held-*=1h 2h", "--max-pending", "Limited-*=2"];
 
