@@ -46,6 +46,8 @@ async fn shutdown_during_a_burst_causes_no_loss_or_duplicates() {
         let response = client.response(number as i32).await;
         harness.ledger.record_response(number as u64, classify_response(&response));
     }
+    // Deliveries go on until all sessions have ended, and an open one takes as long as the burst.
+    drop(client);
     harness.resume_deliveries(&TOPICS[..1]);
     let is_send = |code: i32| matches!(code, 10 | 310 | 320);
     harness
