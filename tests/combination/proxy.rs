@@ -26,11 +26,6 @@ pub(crate) fn create_store(data_dir: &Path, number: u64) {
     fs::write(data_dir.join("FORMAT"), format.to_string()).unwrap();
 }
 
-/// The value of a metric without labels, if this binary has it.
-pub(crate) fn metric_of(process: &ProxyProcess, name: &str) -> Option<i64> {
-    process.find_metric(name)
-}
-
 pub(crate) struct Proxy {
     pub(crate) process: ProxyProcess,
     pub(crate) clock: Option<Clock>,

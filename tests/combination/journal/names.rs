@@ -27,7 +27,6 @@ use super::{A, B, Group, LONG_LEASE, SHORT_LEASE, Side, TOPIC, Timeouts, group_o
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::model::Model;
-use crate::proxy::metric_of;
 use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind, Setup};
 use crate::wire::response::{BUSY, OK};
@@ -109,7 +108,7 @@ impl Test {
     }
 
     fn metric(&self, at: Side, name: &str) -> i64 {
-        metric_of(self.group.process(at), name).expect(name)
+        self.group.process(at).find_metric(name).expect(name)
     }
 
     fn send(&mut self, at: Side, message: &Record) -> Packet {

@@ -7,7 +7,6 @@ use super::lost_broker::FORCED;
 use crate::child_guard::poll_until;
 use crate::journal::producer::By;
 use crate::journal::{A, B, Side};
-use crate::proxy::metric_of;
 use crate::runner::TIMEOUT;
 use crate::scenario::HOUR;
 
@@ -35,7 +34,7 @@ impl Test {
     }
 
     fn await_pending_metric(&self, at: Side, count: u64) {
-        let pending = || metric_of(self.group.process(at), "store_pending").unwrap();
+        let pending = || self.group.process(at).find_metric("store_pending").unwrap();
         let is_exact = || (pending() == count as i64).then_some(());
         poll_until(TIMEOUT, || format!("{count}, not {}", pending()), is_exact);
     }

@@ -350,7 +350,7 @@ fn a_journal_outside_the_roster_is_reported_and_never_adopted() {
     test.group.set_flag(A, "--standby-for", "a");
     test.start_owner();
     test.group.await_problem(A, B, "If it belongs to this group");
-    let orphans = || crate::proxy::metric_of(test.group.process(A), "journal_orphans");
+    let orphans = || test.group.process(A).find_metric("journal_orphans");
     poll_until(TIMEOUT, || "the metric".into(), || (orphans() == Some(1)).then_some(()));
     assert_eq!(test.pending(A), 0);
     assert_eq!(test.cancel_unknown(A), 404);

@@ -13,7 +13,6 @@ use crate::clock::MINUTE;
 use crate::cluster::Cluster;
 use crate::journal::names::sender::NamedSender;
 use crate::journal::{A, B, DEFAULT_LEASE, Group, Side, TOPIC};
-use crate::proxy::metric_of;
 use crate::scenario::Kind;
 use crate::wire::Record;
 use crate::wire::response::OK;
@@ -54,7 +53,7 @@ fn usage(group: &Group, at: Side) -> (i64, i64) {
     let stat = read_proc(group, at, "stat");
     let fields = stat.rsplit_once(") ").unwrap().1.split(' ');
     let ticks: i64 = fields.skip(11).take(2).map(|it| it.parse::<i64>().unwrap()).sum();
-    (ticks * MICROS_PER_TICK, metric_of(group.process(at), "series_delivered_total").unwrap())
+    (ticks * MICROS_PER_TICK, group.process(at).find_metric("series_delivered_total").unwrap())
 }
 
 /// Returns the number of distinct occurrences that were due in `window`.
