@@ -182,7 +182,7 @@ impl BrokerRegistry {
         let mut all = Vec::new();
         for (name, cluster) in self.cluster.master_clusters() {
             let metadata = self.get(&BrokerId { cluster, name: name.clone(), id: 0 });
-            if !metadata.config.peek().is_complete() {
+            if !metadata.config.peek().is_fully_read() {
                 let cause = metadata.reachability.lock().config_problem(since_boot());
                 all.push(Unfinished::new(Work::BrokerConfig).about(name).blocked_by(cause));
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
-use super::broker_config::{AccountStatus, BrokerConfig};
+use super::broker_config::{AccountStatus, BrokerConfig, DelayLevels};
 use crate::util::slowdown::RequestTimeout;
 
 /// How long a request waits for a current value. Clients time out after 3 s.
@@ -37,6 +37,12 @@ impl ConfigState {
 
     pub(super) fn is_complete(&self) -> bool {
         matches!(self, Self::Current(config) if config.account != AccountStatus::Unknown)
+    }
+
+    /// Whether the value is complete and has the delay levels, which a fallback request lacks.
+    pub(super) fn is_fully_read(&self) -> bool {
+        let has_levels = self.value().is_some_and(|it| it.levels != DelayLevels::NotReadYet);
+        self.is_complete() && has_levels
     }
 }
 

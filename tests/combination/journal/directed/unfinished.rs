@@ -9,7 +9,7 @@ use crate::journal::{A, B, Side};
 use crate::model::INJECTED;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Setup};
-use crate::wire::request::{CONFIG, SEND};
+use crate::wire::request::{CONFIG, RUNTIME_INFO, SEND};
 use crate::wire::response::{BUSY, NO_SLAVE};
 
 impl Test {
@@ -49,7 +49,11 @@ fn work_is_blocked_by_a_missing_peer_or_a_failing_broker_until_that_ends() {
     let mut test = Test::new(Setup::default());
     test.group.configure_pair();
     test.broker.inject(&[CONFIG], Fault::Reject(BUSY));
+    test.broker.inject(&[RUNTIME_INFO], Fault::Slow(0));
     test.group.start(A);
+    // The response to the proxy's fallback request has only a part of the configuration.
+    let fallback = || test.broker.fault_hits().into_iter().find(|code| *code == RUNTIME_INFO);
+    poll_until(TIMEOUT, || "the fallback request".into(), fallback);
     let peer = test.group.members[B].endpoint.admin.clone();
     assert_eq!(test.blocked_by(A, "peer-sync", &peer), "it does not respond");
     assert!(test.blocked_by(A, "broker-config", "broker-a").contains("its configuration"));
