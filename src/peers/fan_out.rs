@@ -122,6 +122,7 @@ impl FanOut {
     ) -> Responses<T> {
         self.scopes.extend(own_scope.map(ScopeSnapshot::finish));
         let mut all = Responses::new(self.missing_responses(), self.has_peers());
+        all.silent.clone_from(&self.unanswered);
         all.unsearched = self.unsearched();
         for (address, response) in remote {
             all.push(

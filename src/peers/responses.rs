@@ -13,7 +13,10 @@ pub(crate) const LOCAL: &str = "here";
 pub(crate) struct Responses<T> {
     pub(crate) bodies: Vec<(String, T)>,
     pub(crate) errors: Vec<(String, Problem)>,
+    /// The peers and journals without which the result is incomplete.
     pub(crate) unanswered: Vec<String>,
+    /// Every peer that has not responded, also if the result does not need it.
+    pub(crate) silent: BTreeSet<String>,
     /// Why "not found" would be uncertain although every proxy has responded.
     pub(super) unsearched: Option<String>,
     has_peers: bool,
@@ -21,7 +24,14 @@ pub(crate) struct Responses<T> {
 
 impl<T: Merge> Responses<T> {
     pub(super) fn new(unanswered: Vec<String>, has_peers: bool) -> Self {
-        Self { bodies: Vec::new(), errors: Vec::new(), unanswered, unsearched: None, has_peers }
+        Self {
+            bodies: Vec::new(),
+            errors: Vec::new(),
+            unanswered,
+            silent: BTreeSet::new(),
+            unsearched: None,
+            has_peers,
+        }
     }
 
     pub(super) fn push(&mut self, proxy: String, response: Result<T, Problem>) {
@@ -43,9 +53,9 @@ impl<T: Merge> Responses<T> {
         self
     }
 
-    /// Keeps only the `silent` peers in `unanswered`, and drops journals that are changing owners.
-    pub(crate) fn retain_unanswered(mut self, silent: &BTreeSet<String>) -> Self {
-        self.unanswered.retain(|name| silent.contains(name));
+    /// Keeps only the silent peers in `unanswered`, and drops journals that are changing owners.
+    pub(crate) fn retain_silent_peers(mut self) -> Self {
+        self.unanswered.retain(|name| self.silent.contains(name));
         self
     }
 

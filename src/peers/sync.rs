@@ -173,8 +173,10 @@ impl Peers {
             return vec![Unfinished::new(Work::PeerSync)];
         }
         let blocked = |(peer, cause): (&String, &String)| {
-            let cause = if cause.is_empty() { "it does not respond" } else { cause };
-            Unfinished::new(Work::PeerSync).about(peer).blocked_by(Some(cause.to_owned()))
+            if cause.is_empty() {
+                return Unfinished::of_silent_peer(peer);
+            }
+            Unfinished::new(Work::PeerSync).about(peer).blocked_by(Some(cause.clone()))
         };
         self.failures.lock().iter().map(blocked).collect()
     }

@@ -174,8 +174,7 @@ impl ApiCall {
         local: impl Future<Output = Result<T, Problem>>,
     ) -> Responses<T> {
         let mut peers = self.peers.clone().for_messages(extent_of(&self.uri));
-        let responses = peers.gather(&self.request, local).await;
-        responses.retain_unanswered(peers.unanswered())
+        peers.gather(&self.request, local).await.retain_silent_peers()
     }
 }
 

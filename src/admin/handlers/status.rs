@@ -13,9 +13,11 @@ use crate::api::activity::Activity;
 use crate::api::problem::Problem;
 use crate::api::status::{
     Brokers, Config, Forecast, ForecastQuery, Late, LateQuery, Observations, Status, Topic, Topics,
+    Unfinished, Work,
 };
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::parse_duration;
+use crate::peers::{LOCAL, Responses};
 
 const DEFAULT_LATENESS: &str = "1m";
 
@@ -23,9 +25,36 @@ pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
     let all = call.gather_from_owners(async { Ok(api.status.status().await?) }).await;
     let excluded: Vec<_> =
         all.unanswered.iter().chain(all.errors.iter().map(|(proxy, _)| proxy)).cloned().collect();
+    let unreported = unreported_work(&all);
     let mut merged = all.merge()?;
     merged.body.says = merged.body.summary(&excluded);
+    let listed = merged.body.unfinished.get_or_insert_default();
+    for work in unreported {
+        if !listed.iter().any(|it| it.work == work.work && it.subject == work.subject) {
+            listed.push(work);
+        }
+    }
     Ok(Json(merged))
+}
+
+/// Stands in for the work of the proxies that gave no status, so that an empty list covers all.
+fn unreported_work(all: &Responses<Status>) -> Vec<Unfinished> {
+    let mut unreported = Vec::new();
+    for peer in &all.silent {
+        unreported.push(Unfinished::of_silent_peer(peer));
+    }
+    for (proxy, problem) in &all.errors {
+        let work = if proxy == LOCAL {
+            Unfinished::new(Work::Recovery)
+        } else {
+            Unfinished::new(Work::PeerSync).about(proxy)
+        };
+        unreported.push(work.blocked_by(Some(problem.to_string())));
+    }
+    for work in &mut unreported {
+        work.proxy = Some(LOCAL.to_owned());
+    }
+    unreported
 }
 
 pub(crate) async fn topics(State(api): Api, call: ApiCall) -> Reply<Topics> {

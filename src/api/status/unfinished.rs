@@ -68,6 +68,10 @@ impl Unfinished {
         Self { work, subject: None, blocked_by: None, proxy: None }
     }
 
+    pub(crate) fn of_silent_peer(peer: &str) -> Self {
+        Self::new(Work::PeerSync).about(peer).blocked_by(Some("it does not respond".to_owned()))
+    }
+
     pub(crate) fn about(self, subject: impl Into<String>) -> Self {
         Self { subject: Some(subject.into()), ..self }
     }

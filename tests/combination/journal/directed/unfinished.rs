@@ -70,6 +70,16 @@ fn work_is_blocked_by_a_missing_peer_or_a_failing_broker_until_that_ends() {
 }
 
 #[test]
+fn a_stopped_peer_is_listed_at_once_although_its_journal_is_taken_over() {
+    let mut test = Test::pair();
+    test.group.stop(A);
+    test.group.await_owner(B, A);
+    let peer = &test.group.members[A].endpoint.admin;
+    assert_eq!(test.blocked_by(B, "peer-sync", peer), "it does not respond");
+    assert_eq!(test.unfinished(B).iter().filter(|it| it["subject"] == **peer).count(), 1);
+}
+
+#[test]
 fn a_change_is_listed_until_the_broker_has_stored_it() {
     let mut test = Test::single();
     test.broker.inject(&[SEND], Fault::DropRequest);
