@@ -164,7 +164,7 @@ impl StatusService {
 
     /// The caller fills in the summary.
     pub(super) async fn status(&self) -> Result<Status, LookupError> {
-        // First, so that the other fields show the results of all work that is not listed.
+        // First, so that roles and conditions show the results of all work that is not listed.
         let unfinished = Some(self.unfinished().await);
         Ok(Status { unfinished, ..self.status_of(&self.overview().await?) })
     }

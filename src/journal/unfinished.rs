@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tokio::time::{Instant, sleep};
+
 use super::conditions::{explain_missing, explain_readiness_wait};
 use super::queue::Queue;
 use super::service::Journal;
@@ -11,6 +13,7 @@ use crate::api::status::{Unfinished, Work};
 
 /// Under load an outbox is rarely empty, so only changes that outlast this wait are reported.
 const APPEND_WAIT: Duration = Duration::from_millis(50);
+const APPEND_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Journal {
     /// At most one entry for each queue.
@@ -30,8 +33,12 @@ impl Journal {
                 None => {}
             }
         }
-        let is_awaited = |_: &Queue| owned.iter().any(|it| it.remain() && it.obstacle().is_none());
-        self.wait_while(APPEND_WAIT, is_awaited).await;
+        let deadline = Instant::now() + APPEND_WAIT;
+        for appends in &owned {
+            while appends.remain() && appends.obstacle().is_none() && Instant::now() < deadline {
+                sleep(APPEND_POLL_INTERVAL).await;
+            }
+        }
         for appends in owned.iter().filter(|it| it.remain()) {
             all.push(of_queue(Work::Append, appends.queue).blocked_by(appends.obstacle()));
         }

@@ -45,7 +45,9 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<Peer
     }
     // The periodic synchronization logs the error if saving keeps failing.
     drop(api.peers.members.save().await);
-    Ok(Json(PeerList { peers, local: api.status.status().await.ok().map(Into::into) }))
+    let overview = api.status.overview().await.ok();
+    let local = overview.map(|it| api.status.status_of(&it).into());
+    Ok(Json(PeerList { peers, local }))
 }
 
 pub(crate) async fn remove(State(api): Api, call: ApiCall) -> Reply<PeerRemoved> {

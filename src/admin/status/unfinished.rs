@@ -28,7 +28,10 @@ impl StatusService {
             |it: &Unfinished| it.subject.iter().any(|name| overrides.is_permanent(name));
         all.extend(self.broker_registry.unfinished().into_iter().filter(|it| !is_removed(it)));
         if let Some(journal) = &self.journal {
-            all.extend(journal.unfinished().await);
+            let mut work = journal.unfinished().await;
+            // The journal's first survey of the peers is a synchronization too.
+            work.retain(|it| !all.contains(it));
+            all.extend(work);
         }
         if self.peers.is_enabled() && !self.peers.own_state.load().serving && self.can_serve() {
             all.push(Unfinished::new(Work::Routes));
