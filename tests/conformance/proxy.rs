@@ -57,6 +57,7 @@ impl Proxy {
         process.kill();
         fs::remove_dir_all(&process.settings.data_dir).unwrap();
         process.start_again();
+        process.settle();
     }
 
     /// Calls `/api/v1/{path}` until it succeeds and its response meets the condition.
@@ -76,14 +77,18 @@ impl Proxy {
         })
     }
 
-    /// Calls `/api/v1/{path}` until it succeeds.
+    /// Calls `/api/v1/{path}` once, and requires status 200.
     pub(crate) fn api(&self, method: &str, path: &str, body: &str) -> Value {
-        self.await_api(method, path, body, |_| true)
+        let response =
+            http::blocking_request(&self.admin, method, &format!("/api/v1/{path}"), body);
+        assert_eq!(response.status, 200, "{method} {path}: {response:?}");
+        response.json()
     }
 
     /// Cancels the one message that `path` selects.
     pub(crate) fn cancel(&self, path: &str) {
-        let response = self.await_api("DELETE", path, "", |it| it["complete"] == true);
+        let response = self.api("DELETE", path, "");
+        assert_eq!(response["complete"], true, "{response}");
         assert_eq!(outcomes(&response), ["never"], "{response}");
     }
 
@@ -92,10 +97,10 @@ impl Proxy {
     pub(crate) fn reschedule(&self, path: &str, count: usize, delay_ms: i64) -> i64 {
         let earliest_ms = now_ms() + delay_ms;
         let body = json!({ "due": format!("{delay_ms}ms") }).to_string();
-        let response = self.await_api("PATCH", path, &body, |it| it["complete"] == true);
-        // An undecided attempt can take effect, so a repeated one may find the message delivered.
-        let has_moved = |outcome: &&str| ["moved", "maybe", "delivered"].contains(outcome);
-        assert_eq!(outcomes(&response).into_iter().filter(has_moved).count(), count, "{response}");
+        let response = self.api("PATCH", path, &body);
+        assert_eq!(response["complete"], true, "{response}");
+        let moved = outcomes(&response).into_iter().filter(|outcome| *outcome == "moved");
+        assert_eq!(moved.count(), count, "{response}");
         earliest_ms
     }
 

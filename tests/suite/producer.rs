@@ -6,10 +6,10 @@ use rocketmq_timer_proxy::remoting::route::broker_addresses;
 
 use crate::model_cluster::TOPIC;
 use crate::support::accounts::Account;
+use crate::support::bytes;
 use crate::support::client::RawClient;
 use crate::support::wire::response::{BUSY, OK, UNCONFIRMED};
 use crate::support::wire::{COMMIT, Packet, Record, request, text};
-use crate::support::{bytes, with_timeout};
 
 pub(crate) struct Producer {
     client: RawClient,
@@ -40,19 +40,11 @@ impl Producer {
         self.client.call(request, 1).await
     }
 
-    /// Expects success (or a slow flush), retrying while the proxy is busy.
+    /// Makes one request, and requires success or a slow flush.
     pub(crate) async fn call(&mut self, request: Command) -> Command {
-        with_timeout("a response other than busy", async {
-            loop {
-                let response = self.call_once(request.clone()).await;
-                match response.header.code {
-                    OK | UNCONFIRMED => return response,
-                    BUSY => tokio::time::sleep(std::time::Duration::from_millis(20)).await,
-                    _ => panic!("{request:?}: {response:?}"),
-                }
-            }
-        })
-        .await
+        let response = self.call_once(request.clone()).await;
+        assert!(matches!(response.header.code, OK | UNCONFIRMED), "{request:?}: {response:?}");
+        response
     }
 
     /// Commits a half message, or the copy that a check-back has stored.
@@ -60,7 +52,7 @@ impl Producer {
         self.call(commit_request(half)).await;
     }
 
-    /// Commits once, while the broker does not return its half messages.
+    /// Commits while a fault keeps the proxy from completing that.
     pub(crate) async fn leave_commit_open(&mut self, half: &Record) {
         let response = self.call_once(commit_request(half)).await;
         assert_eq!(response.header.code, BUSY, "{response:?}");

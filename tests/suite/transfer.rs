@@ -73,13 +73,8 @@ impl Node {
     }
 }
 
-/// Repeats the request while the store is not ready for it.
 async fn call_api(admin: &str, method: &str, path: &str, body: &str) -> Response {
-    let is_ready = |response: &Response| {
-        let is_not_ready = ["is starting", "is busy"].iter().any(|it| response.body.contains(it));
-        response.status != 503 || !is_not_ready
-    };
-    Request::api(method, path).body(body).poll(admin, is_ready).await
+    Request::api(method, path).body(body).send(admin).await.unwrap()
 }
 
 fn next_cursor(page: &Response) -> Option<String> {

@@ -1,5 +1,5 @@
 //! Waits until proxies have finished their background work, by the list `unfinished` of their
-//! status. All calls block.
+//! status.
 
 mod earlier_release;
 
@@ -36,6 +36,16 @@ struct Report {
 }
 
 impl AdminServer {
+    /// Waits on another thread, because the proxy and its mock servers may need this one.
+    pub async fn settle(self) {
+        let (done, settled) = tokio::sync::oneshot::channel();
+        std::thread::spawn(move || {
+            await_proxies(&[self], Goal::Settled);
+            done.send(())
+        });
+        settled.await.expect("the proxy settles");
+    }
+
     fn get(&self, path: &str) -> Result<Response, String> {
         let mut request = Request::get(path).local();
         if let Some(token) = &self.token {

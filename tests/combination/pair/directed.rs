@@ -72,11 +72,12 @@ impl Pair {
         self.wait_for("the due time to pass", |_| now_ms() > time);
     }
 
-    /// Repeats the request while the status is 503.
+    /// During a fault, it repeats the request while the status is 503.
     fn get(&mut self, at: Side, path: &str) -> Value {
         let mut json = Value::Null;
         self.wait_for(path, |this| {
             let response = this.api(at, "GET", path, "");
+            assert!(response.status != 503 || !this.is_healthy(), "{path}: {response:?}");
             json = response.json();
             response.status != 503
         });

@@ -2,7 +2,6 @@
 
 use super::{Context, DELAY_MS, HOUR_MS, flush, hold};
 use crate::ledger::Ledger;
-use crate::proxy::Proxy;
 use crate::results::Outcome;
 use crate::stock::JOURNAL_NAME;
 
@@ -11,10 +10,8 @@ const MESSAGES: usize = 5;
 /// Some messages come due around the loss. The others are certain to be pending then, and are
 /// rescheduled afterwards.
 pub(super) fn recovery_on_an_empty_disk(context: &Context<'_>, ledger: &mut Ledger<'_>) -> Outcome {
-    let flags =
-        ["--journal", "--name", JOURNAL_NAME, "--journal-lease=1s", "--journal-wait=2500ms"];
+    let flags = ["--journal", "--name", JOURNAL_NAME, "--journal-wait=2500ms"];
     let mut proxy = context.fixture.proxy(&flags);
-    await_ownership(&proxy);
     let producer = context.fixture.producer(proxy.namesrv());
     let cancelled = hold(ledger, &producer, "cancelled", HOUR_MS);
     let mut pending = Vec::new();
@@ -26,7 +23,6 @@ pub(super) fn recovery_on_an_empty_disk(context: &Context<'_>, ledger: &mut Ledg
     ledger.forbid(&cancelled.body);
 
     proxy.lose_disk();
-    await_ownership(&proxy);
     for receipt in pending {
         let due_ms = proxy.reschedule(&receipt.path(), 1, DELAY_MS);
         ledger.expect(&receipt.body, due_ms);
@@ -35,8 +31,4 @@ pub(super) fn recovery_on_an_empty_disk(context: &Context<'_>, ledger: &mut Ledg
     proxy.command(&["reschedule", &cancelled.sent.result().msg_id, "--due=0s"]);
     flush(ledger, &producer);
     Outcome::Passed
-}
-
-fn await_ownership(proxy: &Proxy) {
-    proxy.await_api("GET", "journal", "", |it| it["journals"][0]["role"] == "owner");
 }

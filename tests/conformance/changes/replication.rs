@@ -56,7 +56,6 @@ fn replication_by_stock_5_x_may_lose_entries_and_that_is_reported() {
         })
     };
     let producer = fixture.producer(owner.namesrv());
-    owner.await_api("GET", "journal", "", |it| it["journals"][0]["role"] == "owner");
     let cancelled = hold(&mut Ledger::new(&fixture, TOPIC), &producer, "cancelled", HOUR_MS);
     await_copies(1);
     fixture.stock.await_slave_copy(JOURNAL_TOPIC);

@@ -23,6 +23,7 @@ use crate::producer::Producer;
 use crate::support::accounts::{Account, acl_file};
 use crate::support::data_dir::replace_broker_address;
 use crate::support::model::{HALF_TOPIC, Model};
+use crate::support::settle::AdminServer;
 use crate::support::wire::{ROLLBACK, Record, decode_properties, encode_properties, text};
 use crate::support::with_timeout;
 
@@ -203,6 +204,7 @@ impl Replay {
         let mut app = App::start(settings, app_clock).await.unwrap();
         with_timeout("recovery", app.ready()).await.unwrap();
         let admin = Admin::at(&app.admin);
+        AdminServer { address: app.admin.to_string(), token: None }.settle().await;
         admin.ok("GET /ready").await;
         Self {
             setup,

@@ -3,7 +3,7 @@
 use crate::support::http::Request;
 pub(crate) use crate::support::http::Response;
 
-/// Whether the proxy or a peer ran out of time, as they may on a loaded machine.
+/// Whether the proxy or a peer was not ready, or ran out of time.
 pub(crate) fn is_transient(response: &Response) -> bool {
     let Response { status, body, .. } = response;
     *status == 503 || body.contains("undecided") || body.contains("unanswered")
@@ -51,9 +51,10 @@ impl Admin {
         response
     }
 
-    /// Expects status 200, retrying transient failures.
+    /// Makes one request, and requires a complete response with status 200.
     pub(crate) async fn ok(&self, request: &str) -> Response {
-        let response = self.poll(request, |response| !is_transient(response)).await;
+        let response = self.call(request).await;
+        assert!(!is_transient(&response), "{request}: {response:?}");
         assert_eq!(response.status, 200, "{request}: {response:?}");
         response
     }

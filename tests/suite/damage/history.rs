@@ -122,10 +122,9 @@ async fn a_repeated_commit_waits_for_an_hour() {
     Admin::at(&proxy.app.admin).wait_for("GET /api/v1/timers/new", ".hist is damaged").await;
     let earlier_ends = cluster.transaction_ends().len();
     let copy = cluster.check_back(&cluster.half_messages()[0]);
-    let commit = tokio::spawn(async move { producer.commit(&copy).await });
+    producer.leave_commit_open(&copy).await;
     Admin::at(&proxy.app.admin).wait_for("GET /metrics", "transactions_open_commits 1").await;
     assert_eq!(cluster.transaction_ends().len(), earlier_ends);
     clock.advance(HOUR);
-    commit.await.unwrap();
     until("the end of the transaction", || cluster.transaction_ends().len() > earlier_ends).await;
 }

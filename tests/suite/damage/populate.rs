@@ -168,7 +168,6 @@ impl Populated {
         run.stop().await;
         let run = self.start(&[]).await;
         run.metric("store_checkpoints", 2).await;
-        run.metric("store_keys_ready", 1).await;
         run
     }
 

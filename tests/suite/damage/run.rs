@@ -62,7 +62,8 @@ impl Run {
     ) -> Result<Self, String> {
         let mut settings = Settings::new(binary(), namesrv, dir).flags(flags);
         settings.flags.push("--scrub-rate=1GiB".to_owned());
-        let process = spawn_blocking(|| ProxyProcess::try_start(settings)).await.unwrap()?;
+        let start = || ProxyProcess::try_start(settings).inspect(ProxyProcess::settle);
+        let process = spawn_blocking(start).await.unwrap()?;
         Ok(Self { admin: Admin::at(&process.admin), process })
     }
 
@@ -115,7 +116,6 @@ impl Run {
     }
 
     pub(super) async fn observe(&self, expected: &BTreeMap<String, State>) -> Observed {
-        self.metric("store_keys_ready", 1).await;
         self.metric("store_scrubbed_at", 1).await;
         // Before any request, which might find what the proxy has not.
         let has_alert = self.metric("store_damaged", 0).await > 0;

@@ -27,7 +27,7 @@ pub(super) async fn discover_broker(proxy: &ProxyProcess) -> (SocketAddr, RawCli
     (address.parse().unwrap(), client)
 }
 
-/// Repeats an admin request while it is undecided. Returns its status, and its body as JSON or text.
+/// Makes an admin request. Returns its status, and its body as JSON or text.
 pub(super) async fn call_api(
     proxy: &ProxyProcess,
     method: &str,
@@ -35,7 +35,7 @@ pub(super) async fn call_api(
     body: &str,
 ) -> (u16, Value) {
     let request = Request::api(method, path).body(body);
-    let response = request.poll(&proxy.admin, |it| it.status != 503).await;
+    let response = request.send(&proxy.admin).await.unwrap();
     let json = serde_json::from_str(&response.body);
     (response.status, json.unwrap_or_else(|_| response.body.into()))
 }

@@ -16,12 +16,11 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use serde_json::Value;
 use tempfile::TempDir;
-use tokio::sync::oneshot;
 
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 use crate::support::route::Routes;
-use crate::support::settle::{AdminServer, Goal, await_proxies};
+use crate::support::settle::AdminServer;
 use crate::support::{bytes, data_dir, with_timeout};
 
 /// The initial wall time: a whole second, unrelated to the real clock.
@@ -188,14 +187,7 @@ impl Proxy {
 
     /// Waits until the proxy has no unfinished work, except for what a fault blocks.
     pub(crate) async fn settle(&self) {
-        let proxy = AdminServer { address: self.app.admin.to_string(), token: None };
-        // The proxy and its mock servers may need this thread.
-        let (done, settled) = oneshot::channel();
-        std::thread::spawn(move || {
-            await_proxies(&[proxy], Goal::Settled);
-            done.send(())
-        });
-        settled.await.expect("the proxy settles");
+        AdminServer { address: self.app.admin.to_string(), token: None }.settle().await;
     }
 
     pub(crate) async fn discover_ports(&mut self) {

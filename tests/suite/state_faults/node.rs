@@ -48,6 +48,7 @@ impl Node {
     /// Kills the previous process.
     pub(super) async fn start(&mut self) {
         self.try_start().await.unwrap();
+        self.process.as_ref().unwrap().admin_server().settle().await;
     }
 
     /// A read error fails a start. Then the fault ends, and the next start must succeed.
