@@ -81,7 +81,7 @@ run_rest() {
 
 run_remaining_groups() {
     # Alone, because a JVM could let the short leases of some of these tests run out.
-    start_group combination memory --test combination -- --test-threads 10 \
+    start_group combination memory --test combination -- --test-threads 14 \
         "${HEAVY_COMBINATION[@]/#/--skip=}" "${EXTENDED_COMBINATION[@]/#/--skip=}"
     await_groups
     start_group interop disk --test interop -- --test-threads 2 \

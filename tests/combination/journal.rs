@@ -29,19 +29,18 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
-use tempfile::TempDir;
 use test_support::settle::{Goal, await_proxies};
 
-use self::lease::{DEFAULT_LEASE, LONG_LEASE, SHORT_LEASE, TimedTestPermit};
+use self::lease::{DEFAULT_LEASE, LONG_LEASE, SHORT_LEASE};
 use self::producer::Producer;
 use crate::accounts::Account;
 use crate::backend::Backend;
 use crate::child_guard::{now_ms, poll_until};
 use crate::client::CLIENT_TIMEOUT;
+use crate::command::binary_under_test;
 use crate::endpoint::Endpoint;
 use crate::http::{Request, Response};
 use crate::model::Model;
-use crate::ports::ReservedPorts;
 use crate::process::{ProxyProcess, Settings};
 use crate::proxy::create_store;
 use crate::report::Report;
@@ -80,28 +79,26 @@ struct Member {
     endpoint: Endpoint,
     settings: Settings,
     process: Option<ProxyProcess>,
-    dir: TempDir,
-    _ports: [ReservedPorts; 2],
 }
 
 impl Member {
     fn new(side: Side, namesrv: &str, lease: Duration) -> Self {
-        let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
-        let ports = [(); 2].map(|()| ReservedPorts::new(1));
-        let [listen, admin] = ports.each_ref().map(ReservedPorts::address);
-        let endpoint = Endpoint {
-            namesrv: listen.clone(),
-            admin: admin.clone(),
-            data_dir: dir.path().join("data"),
-        };
         let name = format!("--name={}", NAMES[side]);
         let lease = format!("--journal-lease={}ms", lease.as_millis());
-        let mut settings =
-            Settings { listen, admin, ..Settings::new(crate::BINARY, namesrv, dir.path()) }
-                .flags(&["--scrub-rate=0B", "--journal", &name, &lease]);
+        let mut settings = Settings::temporary(binary_under_test(crate::BINARY), namesrv).flags(&[
+            "--scrub-rate=0B",
+            "--journal",
+            &name,
+            &lease,
+        ]);
         settings.has_short_timeouts = true;
-        settings.binary = crate::variable("BINARY").unwrap_or(settings.binary);
-        Self { endpoint, settings, process: None, dir, _ports: ports }
+        settings.reserve_ports();
+        let endpoint = Endpoint {
+            namesrv: settings.listen.clone(),
+            admin: settings.admin.clone(),
+            data_dir: settings.data_dir.clone(),
+        };
+        Self { endpoint, settings, process: None }
     }
 }
 
@@ -115,7 +112,6 @@ struct Group {
     /// They make restarts quick, but limit the size of a message.
     has_small_segments: bool,
     stores: u64,
-    permit: Option<TimedTestPermit>,
 }
 
 impl Group {
@@ -128,7 +124,6 @@ impl Group {
             may_repeat_commits: false,
             has_small_segments: true,
             stores: 0,
-            permit: None,
         }
     }
 
@@ -174,19 +169,15 @@ impl Group {
 
     /// It takes effect at the next start.
     fn set_flag(&mut self, side: Side, flag: &str, value: &str) {
-        self.remove_flag(side, flag);
-        self.flags(side).push(format!("{flag}={value}"));
+        self.members[side].settings.set_flag(flag, value);
     }
 
     fn remove_flag(&mut self, side: Side, flag: &str) {
-        self.flags(side).retain(|it| it.split('=').next() != Some(flag));
+        self.members[side].settings.remove_flag(flag);
     }
 
     fn use_account(&mut self, side: Side, account: Account) {
-        let file = self.members[side].dir.path().join("secret");
-        std::fs::write(&file, account.secret()).unwrap();
-        self.set_flag(side, "--access-key", &account.key());
-        self.set_flag(side, "--secret-key-file", file.to_str().unwrap());
+        self.members[side].settings.set_account(&account.key(), &account.secret());
     }
 
     fn data_dir(&self, side: Side) -> PathBuf {
@@ -255,10 +246,7 @@ impl Group {
     }
 
     fn stop(&mut self, side: Side) {
-        let mut process = self.members[side].process.take().expect("the proxy is running");
-        process.terminate();
-        let status = process.exit_within(TIMEOUT);
-        assert!(status.success(), "{status}");
+        self.members[side].process.take().expect("the proxy is running").stop();
     }
 
     /// Records a fault that ends now. The documented bound on duplicates starts a lease earlier.
@@ -342,11 +330,9 @@ impl Drop for Group {
 
 /// A model broker with the topic, and two proxies that are not started yet.
 fn group_on_model(setup: Setup, timeouts: Timeouts, lease: Duration) -> (Model, Group) {
-    let permit = TimedTestPermit::acquire(lease);
     let broker = Model::start(setup);
     broker.create_topic(TOPIC);
     let mut group = Group::new(&broker.namesrv(), lease);
-    group.permit = permit;
     group.set_timeouts(timeouts);
     // A busy machine must not turn a code 0 into 11.
     (0..2).for_each(|side| group.flags(side).push("--journal-wait=2s".into()));

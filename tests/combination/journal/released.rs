@@ -99,7 +99,7 @@ fn check_release(samples: &Path, format: u64) {
     let manifest: Manifest = serde_json::from_slice(&manifest).unwrap();
     let cluster = Cluster::start("4.9.7");
     let mut group = create_group(&cluster);
-    let unpacked = group.members[B].dir.path().to_owned();
+    let unpacked = group.members[B].settings.dir.clone();
     run(Command::new("tar").arg("-xzf").arg(samples.join(ARCHIVE)).current_dir(&unpacked));
     for topic in [A, B].map(journal_topic) {
         let entries = Record::decode_all(fs::read(unpacked.join(&topic)).unwrap().into());

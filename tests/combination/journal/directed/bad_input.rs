@@ -65,7 +65,8 @@ fn stale_directory_repeats_nothing_and_misses_nothing() {
     let mut test = Test::timed_single();
     let [delivered, cancelled, _] = [(); 3].map(|()| test.hold());
     test.group.stop(A);
-    let (live, backup) = (test.group.data_dir(A), test.group.members[A].dir.path().join("backup"));
+    let (live, backup) =
+        (test.group.data_dir(A), test.group.members[A].settings.dir.join("backup"));
     copy_dir(&live, &backup);
     test.start_owner();
     test.deliver(A, delivered);
@@ -148,7 +149,7 @@ fn expired_entries_are_reported_and_the_old_directory_keeps_its_messages() {
     test.hold();
     test.group.crash(A);
     test.broker.expire(JOURNAL_A, offset);
-    let (live, old) = (test.group.data_dir(A), test.group.members[A].dir.path().join("old"));
+    let (live, old) = (test.group.data_dir(A), test.group.members[A].settings.dir.join("old"));
     std::fs::rename(&live, &old).unwrap();
     test.start_owner();
     test.group.await_problem(A, A, "messages may be missing");
@@ -355,7 +356,7 @@ fn entries_are_encrypted_and_need_their_secret() {
 
     test.group.lose(A);
     test.group.use_account(A, Account::Operator);
-    let old_secrets = test.group.members[A].dir.path().join("old-secrets");
+    let old_secrets = test.group.members[A].settings.dir.join("old-secrets");
     std::fs::write(&old_secrets, "").unwrap();
     test.group.flags(A).push(format!("--journal-old-secrets={}", old_secrets.display()));
     test.group.start(A);

@@ -203,7 +203,7 @@ fn a_restored_directory_does_not_deny_a_message_before_it_has_read_its_journal()
     let mut test = Test::timed_single();
     test.hold();
     test.group.stop(A);
-    let snapshot = test.group.members[A].dir.path().join("snapshot");
+    let snapshot = test.group.members[A].settings.dir.join("snapshot");
     copy_dir(&test.group.data_dir(A), &snapshot);
     test.start_owner();
     let later = test.hold();

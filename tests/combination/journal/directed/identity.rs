@@ -306,7 +306,7 @@ fn a_web_server_gets_no_token() {
         }
     });
     let mut test = Test::new(Setup::default());
-    let [tokens, token] = ["tokens", "token"].map(|it| test.group.members[A].dir.path().join(it));
+    let [tokens, token] = ["tokens", "token"].map(|it| test.group.members[A].settings.dir.join(it));
     std::fs::write(&tokens, format!("operator full {TOKEN}\n")).unwrap();
     std::fs::write(&token, TOKEN).unwrap();
     let flags = [format!("--peers={address}"), format!("--admin-token-file={}", tokens.display())];

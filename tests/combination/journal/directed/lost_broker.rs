@@ -33,7 +33,7 @@ impl Test {
         self.await_status(at, "import --again");
         let saved = set_aside(self, at);
         let key = self.producer.messages[message].record.key();
-        let file = self.group.members[at].dir.path().join("needed");
+        let file = self.group.members[at].settings.dir.join("needed");
         std::fs::write(&file, saved.lines().find(|it| it.contains(key)).unwrap()).unwrap();
         self.run_command(at, &format!("import --again {}", file.display()));
         for entry in self.group.data_dir(at).join("journal/set-aside").read_dir().unwrap() {

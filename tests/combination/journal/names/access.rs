@@ -14,7 +14,7 @@ fn with_acl() -> Test {
 }
 
 fn use_acl_file(test: &mut Test) {
-    let dir = test.group.members[A].dir.path().to_owned();
+    let dir = test.group.members[A].settings.dir.clone();
     fs::write(dir.join("plain_acl.yml"), acl_file()).unwrap();
     test.group.flags(A).extend(["--acl=file".to_owned(), format!("--acl-dir={}", dir.display())]);
 }

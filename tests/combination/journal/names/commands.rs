@@ -108,7 +108,7 @@ fn a_lookup_has_the_pending_message_and_the_latest_completed_ones() {
 fn a_restored_export_does_not_replace_a_later_message() {
     let mut test = Test::single(&[]);
     test.apply(A, "replace");
-    let file = test.group.members[A].dir.path().join("export.jsonl");
+    let file = test.group.members[A].settings.dir.join("export.jsonl");
     std::fs::write(&file, test.run(A, &["export"]).stdout).unwrap();
     let newest = test.apply(A, "replace");
     let output = test.expect_exit(A, &["send", "--from", file.to_str().unwrap()], 0);
@@ -122,7 +122,7 @@ fn of_two_lines_with_one_name_the_later_send_is_restored() {
     test.apply(A, "replace");
     let older = test.run(A, &["export"]).stdout;
     let newest = test.apply(A, "replace");
-    let file = test.group.members[A].dir.path().join("export.jsonl");
+    let file = test.group.members[A].settings.dir.join("export.jsonl");
     std::fs::write(&file, [older, test.run(A, &["export"]).stdout].concat()).unwrap();
     test.group.lose(A);
     test.start(A);

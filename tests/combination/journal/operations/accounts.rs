@@ -68,7 +68,7 @@ fn acl_is_turned_on() {
 }
 
 fn file(site: &Site, side: Side, name: &str) -> PathBuf {
-    site.group.members[side].dir.path().join(name)
+    site.group.members[side].settings.dir.join(name)
 }
 
 /// The recommended setup: the brokers' rules and an account.

@@ -29,7 +29,7 @@ fn an_older_backup_is_restored() {
     for disk in DISKS {
         site.event(&format!("import an older export, {disk:?}"), |site| {
             let cancelled = site.hold(A, BROKER_A, HOUR);
-            let file = site.group.members[A].dir.path().join("export.jsonl");
+            let file = site.group.members[A].settings.dir.join("export.jsonl");
             fs::write(&file, site.command(A, &["export"])).unwrap();
             assert_eq!(site.ledger.cancel(B, By::Id, cancelled), "never");
             site.await_traffic();
@@ -47,7 +47,7 @@ fn an_older_backup_is_restored() {
     site.cancel_by = &[By::UniqueKey];
     site.event("start on an older copy of the data directory", |site| {
         let cancelled = site.hold(A, BROKER_A, HOUR);
-        let copy = site.group.members[A].dir.path().join("copy");
+        let copy = site.group.members[A].settings.dir.join("copy");
         site.stop(&[A], Disk::Kept);
         copy_dir(&site.group.data_dir(A), &copy);
         site.group.start_unsettled(A);

@@ -109,7 +109,7 @@ fn a_pair_moves_to_another_cluster() {
         // The open transactions of the old cluster must end there.
         site.quiesce();
         let files = [A, B].map(|side| {
-            let file = site.group.members[side].dir.path().join("export.jsonl");
+            let file = site.group.members[side].settings.dir.join("export.jsonl");
             fs::write(&file, site.command(side, &["export"])).unwrap();
             file.display().to_string()
         });

@@ -58,7 +58,7 @@ impl Damage {
                 await_complete_entry(broker, &topic, offset as u64);
             }
             Self::RestoreCopy => {
-                let snapshot = group.members[side].dir.path().join("snapshot");
+                let snapshot = group.members[side].settings.dir.join("snapshot");
                 take_snapshot(group, side, &snapshot);
                 sleep(moments);
                 group.lose(side);
@@ -84,7 +84,7 @@ fn run_copy(group: &Group, side: Side, duration: Duration) {
     let settings = Settings {
         listen: "127.0.0.1:0".into(),
         admin: "127.0.0.1:0".into(),
-        data_dir: original.dir.path().join("copy"),
+        data_dir: original.settings.dir.join("copy"),
         ..original.settings.clone()
     };
     take_snapshot(group, side, &settings.data_dir);

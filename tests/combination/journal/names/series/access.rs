@@ -13,7 +13,7 @@ use crate::wire::request::RECALL;
 use crate::wire::response::{ILLEGAL, OK};
 
 fn write_rules(test: &Test, rules: &str) {
-    let dir = test.group.members[A].dir.path();
+    let dir = test.group.members[A].settings.dir.clone();
     fs::write(dir.join("rules.new"), rules).unwrap();
     fs::rename(dir.join("rules.new"), dir.join("plain_acl.yml")).unwrap();
 }
@@ -26,7 +26,7 @@ fn start_on(test: Test, rules: &str) -> Stepped {
     let mut run = Stepped::new(test);
     write_rules(&run.test, rules);
     let group = &mut run.test.group;
-    let dir = format!("--acl-dir={}", group.members[A].dir.path().display());
+    let dir = format!("--acl-dir={}", group.members[A].settings.dir.display());
     group.flags(A).extend(["--acl=file".to_owned(), dir, "--park-after=1s".to_owned()]);
     group.use_account(A, Account::Proxy);
     run.test.start(A);

@@ -26,7 +26,7 @@ fn the_commands_register_show_and_restore_a_series() {
     assert_eq!(before["series"]["next"].as_array().unwrap().len(), 3);
     assert!(before["series"]["until"].is_string(), "{before}");
 
-    let file = test.group.members[A].dir.path().join("export.jsonl");
+    let file = test.group.members[A].settings.dir.join("export.jsonl");
     fs::write(&file, test.run(A, &["export"]).stdout).unwrap();
     assert!(fs::read_to_string(&file).unwrap().contains(r#""series":true"#));
     test.expect_exit(A, &["cancel", "--topic", TOPIC, "--name", NAME], 0);
