@@ -1,5 +1,8 @@
 //! Name server and broker outages.
 
+use std::sync::Arc;
+
+use rocketmq_timer_proxy::config::{BrokerPorts, Config};
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 
@@ -10,6 +13,7 @@ use crate::support::bytes;
 use crate::support::client::send_v2;
 use crate::support::fault::{Fault, FaultRelay};
 use crate::support::peer::ScriptedPeer;
+use crate::support::ports::ReservedPorts;
 use crate::support::route::Routes;
 
 fn route_request(topic: &str) -> Command {
@@ -24,15 +28,26 @@ async fn a_restart_without_name_servers_serves_routes_relays_and_holds() {
     let cluster = cluster_body(&[("broker-a", 0, &broker)], "");
     let mut namesrv =
         ScriptedPeer::name_server(&Routes::single(&broker).route_body(), &cluster).await;
-    let mut proxy = Proxy::start(namesrv.address(), clock.clone()).await;
-    proxy.ready().await;
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let name_servers = vec![namesrv.address()];
+    // Any socket can get an ephemeral port during the restart.
+    let ports = ReservedPorts::new(4);
+    let start = async || {
+        let use_ports = |config: &mut Config| {
+            config.broker_ports = BrokerPorts::Range(ports.first, ports.first + 3)
+        };
+        let mut proxy =
+            Proxy::with_config(Arc::clone(&dir), name_servers.clone(), clock.clone(), use_ports)
+                .await;
+        proxy.ready().await;
+        proxy
+    };
+    let proxy = start().await;
     let before = proxy.namesrv_client().await.call(route_request("T"), 1).await.body;
-    let dir = proxy.dir();
     namesrv.stop().await;
     proxy.stop().await;
 
-    let mut proxy = Proxy::start_in(dir, vec![namesrv.address()], clock.clone()).await;
-    proxy.ready().await;
+    let proxy = start().await;
     let response = proxy.namesrv_client().await.call(route_request("T"), 1).await;
     assert_eq!(response.body, before, "the route changed across the restart");
     let advertised = broker_addresses(&before).unwrap().into_values().next().unwrap();
