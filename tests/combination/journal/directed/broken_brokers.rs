@@ -5,9 +5,11 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use super::Test;
+use crate::child_guard::poll_until;
 use crate::journal::producer::By;
 use crate::journal::{A, B, copy_dir};
 use crate::model::Model;
+use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Setup};
 use crate::wire::request::{CONFIG, PULL, SEND};
 use crate::wire::response::BUSY;
@@ -85,28 +87,40 @@ fn after_a_restart_a_broken_broker_does_not_make_other_cancels_incomplete() {
 
 /// Also returns `broker-b`, which stays healthy.
 fn pair_with_two_brokers() -> (Test, Model) {
-    let mut test = Test::timed();
+    start_on_two_brokers(Test::timed())
+}
+
+fn start_on_two_brokers(mut test: Test) -> (Test, Model) {
     test.group.has_small_segments = false;
     let other = Model::start(Setup::default());
     test.broker.add_broker(&other);
     test.group.start_pair();
-    test.await_messages(A, "broker-b", 0);
     (test, other)
 }
 
 #[test]
 fn a_returning_proxy_resumes_no_queue_while_a_standby_responds_for_it() {
-    let (mut test, _other) = pair_with_two_brokers();
+    // The frozen standby's lease must outlast the start.
+    let (mut test, _other) = start_on_two_brokers(Test::new(Setup::default()));
     test.broker.inject(&[CONFIG, PULL, SEND], Fault::Reject(BUSY));
     test.group.stop(A);
     test.await_not_found(B);
     test.group.process(B).signal(Signal::STOP);
     test.broker.heal();
     test.group.start_unsettled(A);
+    test.await_queue(A, "broker-b", |it| it["role"] == "removing");
+    // A resume follows the first read that reaches the end of the queue.
+    test.broker.inject(&[PULL], Fault::Slow(0));
+    let earlier = test.broker.fault_hits().len();
+    let has_read_often = || (test.broker.fault_hits().len() >= earlier + 20).then_some(());
+    poll_until(TIMEOUT, || "reads of the queue".into(), has_read_often);
+    let queues = test.queues(A);
+    assert!(queues.iter().all(|it| it["role"] != "owner"), "{queues:?}");
+
+    test.group.process(B).signal(Signal::CONT);
     test.await_queue(A, "broker-a", |it| it["role"] == "owner");
     let queues = test.queues(A);
     assert!(queues.iter().all(|it| it["role"] == "owner" || it["role"] == "loading"), "{queues:?}");
-    test.group.process(B).signal(Signal::CONT);
 }
 
 #[test]
