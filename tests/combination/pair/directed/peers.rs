@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::check;
+use crate::endpoint::Endpoint;
 use crate::http::Request;
 use crate::pair::interceptor::Mode;
 use crate::pair::step::By;
@@ -134,9 +135,12 @@ fn an_unlisted_peer_is_remembered_until_it_is_removed() {
         pair.heal();
         assert_eq!(pair.cancel(A, By::Id, id), "never");
         pair.kill(B);
-        let address = pair.address(B);
-        assert!(pair.cli(A, &["peers"]).stdout.contains(&address));
-        pair.run(A, &["peers", "--remove", &address]);
+        // The restarted peer has introduced itself, possibly before it was reached via its relay.
+        let printed = pair.cli(A, &["peers"]).stdout;
+        let address = printed.split(' ').next().unwrap();
+        let addresses = [pair.address(B), Endpoint::of(&pair.nodes[B].process).admin];
+        assert!(addresses.iter().any(|it| it == address), "{printed}");
+        pair.run(A, &["peers", "--remove", address]);
         pair.kill(A);
         await_not_found(pair);
     });
