@@ -127,7 +127,12 @@ impl Importer {
         let mut attempts = self.recovery.subscribe();
         let latest = timeout(STORE_TIMEOUT, attempts.wait_for(Option::is_some)).await;
         let result = latest.ok().and_then(Result::ok).and_then(|it| it.clone());
-        result.ok_or(LookupError::NotReady)?.map_err(TransferError::ReceiptsUnchecked)
+        if result.ok_or(LookupError::NotReady)?.is_ok() {
+            return Ok(());
+        }
+        // An operator may have repaired the cause since the latest attempt.
+        let repeated = self.recover_receipts().await;
+        repeated.map_err(|err| TransferError::ReceiptsUnchecked(err.to_string()))
     }
 
     /// One result for each line that is not blank. Completes even if the caller gives up.
