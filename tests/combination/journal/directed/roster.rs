@@ -150,6 +150,7 @@ fn an_empty_disk_reports_the_queue_of_an_unlisted_broker_until_it_returns() {
     test.group.stop(A);
     test.group.members[A].settings.upstream = test.broker.namesrv();
     test.group.start(A);
+    test.group.await_recovery();
     assert_eq!(test.producer.cancel(A, By::Id, message), "never");
     test.await_status(A, NOTHING_LOST);
 }
