@@ -34,6 +34,8 @@ use crate::upstream::new_topics::NewTopics;
 const BATCH_MESSAGES: usize = 500;
 /// Messages whose due time is this close are left to be delivered.
 const DUE_MARGIN_MS: u64 = 5_000;
+/// How often a pass tries to reassign a series.
+const MAX_SERIES_ATTEMPTS: usize = 5;
 /// A pass scans every index, so the pause after it is a multiple of its duration.
 const PAUSE_FACTOR: u32 = 10;
 const MIN_PAUSE: Duration = Duration::from_millis(250);
@@ -85,10 +87,18 @@ impl Reassigner {
         let series = store.list_series(None, Some(reassignment.source()), None, usize::MAX).await?;
         store.count_ended_series(series.len());
         for batch in series.chunks(BATCH_MESSAGES) {
-            let records = try_join_all(batch.iter().map(|(_, id)| store.find_record(*id))).await?;
-            let mut records = Vec::from_iter(records.into_iter().flatten());
-            records.retain(|(_, it)| it.hold.lane.broker == reassignment.source());
-            self.reassign_page(records, reassignment, writable_topics).await?;
+            // A series that advances during an attempt has a new record, and needs another one.
+            for _ in 0..MAX_SERIES_ATTEMPTS {
+                let lookups = batch.iter().map(|(_, id)| store.find_record(*id));
+                let mut records =
+                    Vec::from_iter(try_join_all(lookups).await?.into_iter().flatten());
+                records.retain(|(_, it)| it.hold.lane.broker == reassignment.source());
+                if records.is_empty() {
+                    break;
+                }
+                self.reassign_page(records, reassignment, writable_topics).await?;
+                sleep(COMPLETION_POLL_INTERVAL).await;
+            }
         }
         Ok(())
     }
