@@ -132,7 +132,9 @@ impl Importer {
         }
         // An operator may have repaired the cause since the latest attempt.
         let repeated = self.recover_receipts().await;
-        repeated.map_err(|err| TransferError::ReceiptsUnchecked(err.to_string()))
+        repeated.map_err(|err| TransferError::ReceiptsUnchecked(err.to_string()))?;
+        self.recovery.send_replace(Some(Ok(())));
+        Ok(())
     }
 
     /// One result for each line that is not blank. Completes even if the caller gives up.
