@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"fmt"
+	"math/rand"
 	"os"
 	"strconv"
 	"strings"
@@ -42,6 +43,7 @@ func send(producer rocketmq.Producer, message *primitive.Message) (bool, error) 
 	}
 	topic := message.Topic
 	defer func() { message.Topic = topic }()
+	backoffMs := int64(1_000)
 	for {
 		// Each send puts the producer's namespace in front of the topic.
 		message.Topic = topic
@@ -60,10 +62,18 @@ func send(producer rocketmq.Producer, message *primitive.Message) (bool, error) 
 		case strings.HasPrefix(err.Error(), "CODE: 13,"), strings.HasPrefix(err.Error(), "CODE: 16,"):
 			return false, err
 		}
-		if time.Now().UnixMilli() > deadlineMs {
+		leftMs := deadlineMs - time.Now().UnixMilli()
+		if leftMs <= 0 {
 			return false, err
 		}
-		time.Sleep(time.Second)
+		waitMs := backoffMs/2 + rand.Int63n(backoffMs/2)
+		if waitMs > leftMs {
+			waitMs = leftMs
+		}
+		time.Sleep(time.Duration(waitMs) * time.Millisecond)
+		if backoffMs < 4_000 {
+			backoffMs *= 2
+		}
 	}
 }
 

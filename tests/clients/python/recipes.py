@@ -31,6 +31,7 @@ def send(body: str, properties: dict[str, str]) -> None:
             raise ValueError("set __STARTDELIVERTIME")
         # Any failed attempt may be held. Once it is due, every further one would arrive too.
         deadline = min(deadline, int(properties["__STARTDELIVERTIME"]) / 1000 - 5)
+    backoff = 1
     while True:
         message = Message(topic)
         message.set_body(body)
@@ -43,9 +44,11 @@ def send(body: str, properties: dict[str, str]) -> None:
                 return
             raise RocketMQException(f"unconfirmed: {status.name}")
         except RocketMQException:
-            if time.time() > deadline:
+            left = deadline - time.time()
+            if left <= 0:
                 raise
-        time.sleep(1)
+        time.sleep(min(left, backoff * random.uniform(0.5, 1)))
+        backoff = min(2 * backoff, 4)
 
 
 # END docs/guide/named-messages.md

@@ -67,7 +67,7 @@ public final class JavaRecipes {
         boolean needsDueTime = !"cancel".equals(mode) && !"repeat".equals(mode);
         Object dueMs = message.getUserProperty("__STARTDELIVERTIME");
         if (dueMs == null && needsDueTime) throw new IllegalArgumentException("set __STARTDELIVERTIME");
-        while (true) {
+        for (long backoffMs = 1_000; ; backoffMs = Math.min(2 * backoffMs, 4_000)) {
             Exception failure;
             try {
                 SendStatus status = producer.send(message).getSendStatus();
@@ -81,8 +81,9 @@ public final class JavaRecipes {
                 if (code == 13 || code == 16) throw e;
                 failure = e;
             }
-            if (System.currentTimeMillis() > deadlineMs) throw failure;
-            Thread.sleep(1_000);
+            long leftMs = deadlineMs - System.currentTimeMillis();
+            if (leftMs <= 0) throw failure;
+            Thread.sleep(Math.min(leftMs, (long) (backoffMs * (0.5 + Math.random() / 2))));
         }
     }
 

@@ -15,6 +15,8 @@ public class NamedSender {
     private static final long RETRY_MS = 45_000;
     /** Once a held message is due, every further attempt would arrive too. */
     private static final long DUE_MARGIN_MS = 5_000;
+    private static final long FIRST_BACKOFF_MS = 1_000;
+    private static final long MAX_BACKOFF_MS = 4_000;
     private static final int MESSAGE_ILLEGAL = 13;
     private static final int NO_PERMISSION = 16;
     private static final int TOO_LATE = 604;
@@ -32,7 +34,7 @@ public class NamedSender {
         if (dueMs == null && !message.getHeaders().containsKey("SCHEDULE_MODE")) {
             throw new IllegalArgumentException("set __STARTDELIVERTIME");
         }
-        while (true) {
+        for (long backoffMs = FIRST_BACKOFF_MS; ; backoffMs = Math.min(2 * backoffMs, MAX_BACKOFF_MS)) {
             RuntimeException failure;
             try {
                 SendStatus status = template.syncSend(topic, message).getSendStatus();
@@ -45,8 +47,10 @@ public class NamedSender {
                 if (code == MESSAGE_ILLEGAL || code == NO_PERMISSION) throw e;
                 failure = e;
             }
-            if (System.currentTimeMillis() > deadlineMs) throw failure;
-            Thread.sleep(1_000);
+            long leftMs = deadlineMs - System.currentTimeMillis();
+            if (leftMs <= 0) throw failure;
+            // The random part keeps many senders from retrying together.
+            Thread.sleep(Math.min(leftMs, (long) (backoffMs * (0.5 + Math.random() / 2))));
         }
     }
 
