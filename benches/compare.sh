@@ -13,6 +13,8 @@ for part in report cache install jars processes cluster static_build; do
 done
 # shellcheck source=/dev/null
 source "$ROOT/benches/orders.sh"
+# shellcheck source=/dev/null
+source "$ROOT/benches/overload.sh"
 # The command that runs the proxy, if any.
 LAUNCHER=()
 
@@ -26,7 +28,7 @@ readonly ROCKSDB_NAME="stock $ROCKSDB RocksDB"
 
 usage() {
     cat <<-TEXT
-		Usage: benches/compare.sh [--quick] [--long] [--only orders|cancel|journal] [--binary FILE] [--out FILE]
+		Usage: benches/compare.sh [--quick] [--long] [--only orders|cancel|journal|overload] [--binary FILE] [--out FILE]
 
 		Starts a stock RocketMQ $NEW with and without SYNC_FLUSH, and a stock $OLD behind the proxy, all on loopback. Runs the same
 		workloads against each in turn, and writes the results to docs/reference/benchmarks.md. Holds and
@@ -36,7 +38,8 @@ usage() {
 
 		  --quick         small sizes, 8 minutes: to see that it works, not for its figures
 		  --long          also run the order mix for 40 minutes; the whole run then needs 110 minutes and 30 GiB of disk space
-		  --only PART     measure only that part, and write its JSON report to --out, which is then required
+		  --only PART     measure only that part, and write its JSON report to --out, which is then required;
+		                  overload is measured only with this option
 		  --binary FILE   measure this binary instead of building the static one of the packages
 		  --out FILE      another file for the report
 		  --help          this text
@@ -58,6 +61,7 @@ main() {
     [[ -n $ONLY ]] || measure_unreplicated
     [[ $ONLY != ?(cancel) ]] || measure_cancels
     [[ $ONLY != ?(journal) ]] || measure_journal
+    [[ $ONLY != overload ]] || measure_overload
     if [[ -n $ONLY ]]; then
         cp "$SCRATCH/$ONLY.json" "$OUT"
     else
@@ -123,7 +127,7 @@ measure_journal() {
     measure journal journal "${JOURNAL[@]}" --target "$OLD_NAME pair=$PAIR_AT"
 }
 
-# shellcheck disable=SC2034 # orders.sh reads some of the variables
+# shellcheck disable=SC2034 # orders.sh and overload.sh read some of the variables
 parse_options() {
     OUT='' QUICK='' ONLY='' BINARY='' LONG='' MIX_DURATION=1m
     # Thirty pairs of 250 ms.
@@ -141,6 +145,7 @@ parse_options() {
     RELAY=("${pairs[@]}" --shapes 4x16)
     CANCEL=("${pairs[@]}" --pending 1000000 --body 64B)
     JOURNAL=("${HOLD[@]}" --pending 1000000)
+    OVERLOAD=(--pending 1000000)
     while (($#)); do
         case $1 in
             --quick)
@@ -157,10 +162,11 @@ parse_options() {
                 RELAY=(--quick)
                 CANCEL=(--quick)
                 JOURNAL=(--quick)
+                OVERLOAD=(--quick)
                 ;;
             --long) LONG=yes ;;
             --only)
-                [[ ${2:-} == @(orders|cancel|journal) ]] || usage_error "--only accepts only orders, cancel or journal"
+                [[ ${2:-} == @(orders|cancel|journal|overload) ]] || usage_error "--only accepts only orders, cancel, journal or overload"
                 ONLY=$2
                 shift
                 ;;

@@ -61,11 +61,11 @@ beside_busy_cpus() {
     stop_all
 }
 
-# start_journaled_pair: sets GROUP_AT to the proxy that gets the requests.
+# start_journaled_pair: sets GROUP_AT and GROUP_PEER_AT.
 start_journaled_pair() {
     local port
     free_ports port 2
     mkdir "$SCRATCH"/{a,b}
-    start_proxy b GROUP_AT "$PAIR_AT" "$((port + 1))" --journal --name b --standby-for a --peers "127.0.0.1:$port"
+    start_proxy b GROUP_PEER_AT "$PAIR_AT" "$((port + 1))" --journal --name b --standby-for a --peers "127.0.0.1:$port"
     start_proxy a GROUP_AT "$PAIR_AT" "$port" --journal --name a --standby-for b --peers "127.0.0.1:$((port + 1))"
 }

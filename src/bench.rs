@@ -49,7 +49,7 @@ pub use options::{Options, Part, Shape, Target};
 
 use cleanup::BenchResources;
 use environment::{BenchContext, PROXY};
-pub(crate) use options::{Mix, MixVariant};
+pub(crate) use options::{Mix, MixVariant, Overload, OverloadKind};
 use progress::Progress;
 use report::Case;
 pub(crate) use scenarios::Scenario;

@@ -22,6 +22,8 @@ use crate::sync::Mutex;
 
 /// The proxy's name in reports.
 pub(super) const PROXY: &str = "proxy";
+/// The name of the target behind a proxy, which gets only the direct sends.
+pub(super) const BYPASS: &str = "bypass";
 
 /// The scratch directory of the proxy, in scenarios that run one at a time.
 pub(super) const DATA_DIR: &str = "data";

@@ -1,7 +1,7 @@
 //! Timestamps of each message, indexed by message number: wall-clock nanoseconds, or 0 if unset.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicI64, AtomicUsize, Ordering};
 
 use super::sample::Sample;
 use super::traffic::message_number;
@@ -27,6 +27,7 @@ struct MessageTimes {
     sent: AtomicI64,
     /// Negated if the send was rejected.
     responded: AtomicI64,
+    code: AtomicI32,
     arrived: AtomicI64,
 }
 
@@ -56,7 +57,8 @@ impl TimingLedger {
     pub(super) fn record_response(&self, id: usize, code: i32, now: i64) {
         let Some(row) = self.rows.get(id) else { return };
         let (count, at) = if code == 0 { (&self.accepted, now) } else { (&self.rejected, -now) };
-        row.responded.store(at, Ordering::Relaxed);
+        row.code.store(code, Ordering::Relaxed);
+        row.responded.store(at, Ordering::Release);
         count.fetch_add(1, Ordering::Release);
     }
 
@@ -78,6 +80,13 @@ impl TimingLedger {
 
     pub(super) fn is_accepted(&self, id: usize) -> bool {
         self.rows.get(id).is_some_and(|row| row.responded.load(Ordering::Relaxed) > 0)
+    }
+
+    /// The code and the latency of a request that has a response.
+    pub(super) fn response(&self, id: usize) -> Option<(i32, i64)> {
+        let row = &self.rows[id];
+        let at = row.responded.load(Ordering::Acquire).abs();
+        (at > 0).then(|| (row.code.load(Ordering::Relaxed), at - row.sent.load(Ordering::Acquire)))
     }
 
     pub(super) fn is_sent(&self, id: usize) -> bool {
@@ -119,7 +128,7 @@ impl TimingLedger {
 
     /// The number of messages that arrived before they were due.
     pub(super) fn early_count(&self) -> usize {
-        self.lateness(|_| true).0.iter().filter(|late| **late < 0).count()
+        self.lateness(|_| true).count_below(0)
     }
 
     /// The number of repeated arrivals.
@@ -202,6 +211,14 @@ impl SortedTimes {
         self.0
             .get((last * q).round() as usize)
             .map_or(f64::NAN, |ns| *ns as f64 / NANOS_PER_MS as f64)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn count_below(&self, limit: i64) -> usize {
+        self.0.partition_point(|time| *time < limit)
     }
 
     pub(super) fn min_max(&self) -> Option<(i64, i64)> {

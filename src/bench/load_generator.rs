@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 
-pub(super) use self::send_templates::{SendTemplates, java_request};
+pub(super) use self::send_templates::{SendTemplates, java_request, write_digits};
 use super::blocking_client::BlockingConn;
 use super::ledger::TimingLedger;
 use super::options::Shape;

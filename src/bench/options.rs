@@ -152,6 +152,29 @@ pub(crate) enum MixVariant {
     Midnight,
 }
 
+/// The settings of the `overload` scenario.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Overload {
+    pub(crate) kind: OverloadKind,
+    /// Of a flood. A step of the search for the capacity takes half as long.
+    pub(crate) duration: Duration,
+    /// Orders per second. `None`: search for it.
+    pub(crate) capacity: Option<usize>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
+pub(crate) enum OverloadKind {
+    /// Named orders, of which nine in ten are cancelled by name.
+    #[default]
+    Named,
+    /// Holds without a name or a cancel.
+    Unnamed,
+    /// Like unnamed, in batches of 32.
+    Batches,
+    /// Holds with a key, of which nine in ten are cancelled over HTTP.
+    Http,
+}
+
 impl Mix {
     pub(super) fn orders(self, options: &Options) -> usize {
         (self.duration.as_secs_f64() * options.rate as f64) as usize

@@ -12,6 +12,7 @@ mod journal;
 mod mixed_bursts;
 mod names;
 mod orders;
+mod overload;
 mod pending;
 mod reclaim;
 mod relay;
@@ -24,7 +25,7 @@ use std::time::Duration;
 pub(super) use self::journal::check_target;
 use super::environment::BenchContext;
 use super::machine::{STOLEN, cpu_share};
-use super::options::{Mix, MixVariant, Options, Part};
+use super::options::{Mix, MixVariant, Options, Overload, Part};
 use super::pairs::{Ratio, STEAL};
 use super::report::{Case, figure_label, format_number};
 use super::sample::Sample;
@@ -44,6 +45,7 @@ pub(crate) enum Scenario {
     Journal,
     Names,
     Sustained,
+    Overload(Overload),
 }
 
 impl Scenario {
@@ -57,6 +59,7 @@ impl Scenario {
             Self::Journal,
             Self::Names,
             Self::Sustained,
+            Self::Overload(Overload::default()),
         ])
     }
 
@@ -70,6 +73,7 @@ impl Scenario {
             Self::Journal => "journal",
             Self::Names => "names",
             Self::Sustained => "sustained",
+            Self::Overload(_) => "overload",
         }
     }
 
@@ -85,6 +89,7 @@ impl Scenario {
             Self::Journal => "hold rate, standby lag and takeover with --journal; needs a --target",
             Self::Names => "replaces by name beside the hold rate, with many names and with one",
             Self::Sustained => "hold rate over --messages sends without a pause",
+            Self::Overload(_) => "the capacity, and what two and four times that load do to others",
         }
     }
 
@@ -101,6 +106,10 @@ impl Scenario {
             Self::Orders(Some(mix)) => {
                 let bulk_per_s = if mix.variant == MixVariant::Bulk { 20_000 } else { 0 };
                 options.pending + mix.orders(options) + bulk_per_s * mix.duration.as_secs() as usize
+            }
+            Self::Overload(plan) => {
+                let per_s = plan.capacity.unwrap_or(20_000);
+                options.pending + 5 * per_s * plan.duration.as_secs() as usize
             }
             Self::Cancel => cancel::peak_pending(options) + options.max_case_messages(),
             // Their history stays, and replaced messages are removed with a lag.
@@ -121,6 +130,7 @@ pub(super) fn measure(scenario: Scenario, bench: &BenchContext) -> anyhow::Resul
         Scenario::Journal => journal::measure(bench),
         Scenario::Names => names::measure(bench),
         Scenario::Sustained => hold::measure_sustained(bench),
+        Scenario::Overload(plan) => overload::measure(bench, plan),
         Scenario::Part(Part::Disk) => disk::measure(bench),
         Scenario::Part(Part::Hold) => {
             hold::measure(bench)?.into_iter().map(Ok).chain(batches::measure(bench)).collect()

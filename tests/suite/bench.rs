@@ -116,6 +116,29 @@ fn the_order_mix_cancels_and_delivers() {
 }
 
 #[test]
+fn the_overload_scenario_sends_each_kind_of_load() {
+    // Two seconds at 64 and at 128 orders a second. Cancels cover three quarters of that time.
+    for (load, orders) in [("named", 256), ("unnamed", 256), ("batches", 8), ("http", 256)] {
+        let dir = tempfile::tempdir().unwrap();
+        let output = Command::new(crate::BINARY)
+            .args(["bench", "overload", "--json", "--quick", "--load", load, "--capacity", "32"])
+            .args(["--pending", "40", "--data-dir"])
+            .arg(dir.path())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let [_, _, flood] = &rows(&report, "overload")[..] else { panic!("{report:#}") };
+        let figures = &flood["figures"];
+        let cancels = figures["requests"].as_u64().unwrap() - orders;
+        assert_eq!(cancels > 0, ["named", "http"].contains(&load), "{load}: {figures}");
+        for name in ["confirmed_p99_ms", "other_topic_p99_ms", "relayed_p99_ms", "late_p99_ms"] {
+            assert!(figures[name].is_object(), "{load}, {name}: {figures}");
+        }
+    }
+}
+
+#[test]
 fn the_names_scenario_leaves_one_message_for_each_name() {
     let dir = tempfile::tempdir().unwrap();
     let output = Command::new(crate::BINARY)

@@ -249,7 +249,7 @@ pub(in crate::bench) fn java_request(load: &Workload<'_>, properties: String) ->
     command
 }
 
-fn write_digits(digits: &mut [u8], mut number: usize) {
+pub(in crate::bench) fn write_digits(digits: &mut [u8], mut number: usize) {
     for digit in digits.iter_mut().rev() {
         *digit = b'0' + (number % 10) as u8;
         number /= 10;

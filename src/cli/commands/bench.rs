@@ -8,10 +8,15 @@ use std::time::Duration;
 use clap::builder::{PossibleValue, PossibleValuesParser, RangedU64ValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 
-use crate::bench::{Mix, MixVariant, Options, Part, Scenario, Shape, Target};
+use crate::bench::{
+    Mix, MixVariant, Options, Overload, OverloadKind, Part, Scenario, Shape, Target,
+};
 use crate::cli::ServeArgs;
 use crate::cli::value_parsers::{address, duration_within, size_within};
 use crate::config::Invalid;
+
+/// Bounds the memory of the overload scenario, which records each request.
+const MAX_FLOOD: Duration = Duration::from_mins(1);
 
 /// Benchmark the proxy on this machine.
 ///
@@ -92,7 +97,19 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "KIND")]
     mix: Option<MixVariant>,
 
-    /// Duration of the mix, 1s to 2h [default: 1m, or 2s with --quick].
+    /// The requests of the overload scenario. It searches for the highest rate, from --rate on, at
+    /// which all are confirmed with a p99 under 100 ms. Then it offers two and four times that rate,
+    /// beside 200 orders a second on another topic. With --target, the names have the same meaning
+    /// as for --mix, and all proxies among the targets share the load.
+    #[arg(long, value_name = "KIND", default_value = "named")]
+    load: OverloadKind,
+
+    /// Orders per second that the overload scenario takes as the capacity, instead of searching.
+    #[arg(long, value_name = "COUNT", value_parser = count(1..=250_000))]
+    capacity: Option<usize>,
+
+    /// Duration of the mix, 1s to 2h [default: 1m, or 2s with --quick]. Also of each flood in the
+    /// overload scenario, where at most 1m is used [default: 20s, or 2s with --quick].
     #[arg(long, value_name = "DURATION", value_parser = duration_within(("1s", "2h")))]
     duration: Option<Duration>,
 
@@ -105,7 +122,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "COUNT", value_parser = count(1..=10_000_000))]
     messages: Option<usize>,
 
-    /// Number of messages in the mix and the pending, cancel, reclaim and journal scenarios;
+    /// Number of messages in the mix and the pending, cancel, reclaim, overload and journal scenarios;
     /// journal also measures a takeover with a tenth of them. In pending, lookup, cancel, export
     /// and import are measured only with 200000 or more [default: 200000, or 20000 with --quick].
     #[arg(long, value_name = "COUNT", value_parser = count(1..=100_000_000))]
@@ -130,6 +147,11 @@ impl BenchArgs {
             if scenario == Scenario::Orders(None) && (self.mix.is_some() || self.duration.is_some())
             {
                 scenario = Scenario::Orders(Some(mix));
+            }
+            if let Scenario::Overload(plan) = &mut scenario {
+                let default = Duration::from_secs(by_size(20, 2) as u64);
+                let duration = self.duration.unwrap_or(default).min(MAX_FLOOD);
+                *plan = Overload { kind: self.load, duration, capacity: self.capacity };
             }
             if !scenarios.contains(&scenario) {
                 scenarios.push(scenario);

@@ -13,7 +13,7 @@ use anyhow::ensure;
 
 use super::schedule::{Kind, Request, requests};
 use crate::bench::blocking_client::{BlockingConn, find_master};
-use crate::bench::environment::{BenchContext, DATA_DIR, PROXY, Subject, TOPIC};
+use crate::bench::environment::{BYPASS, BenchContext, DATA_DIR, PROXY, Subject, TOPIC};
 use crate::bench::ledger::NANOS_PER_MS;
 use crate::bench::load_generator::{SendTemplates, Workload};
 use crate::bench::options::{Mix, MixVariant, Shape, Target};
@@ -29,8 +29,6 @@ const DAY_MS: EpochMs = 86_400_000;
 const MAX_DELAY: Duration = Duration::from_hours(360 * 24);
 /// Stock brokers accept delays of up to three days.
 const MAX_STOCK_DELAY: Duration = Duration::from_hours(48);
-/// The name of the target that gets only the direct sends.
-const BYPASS: &str = "bypass";
 const CONNECTIONS: usize = 4;
 const FILL_STEP: usize = 20_000;
 /// A message that is later than this at the end of the run counts as missing.

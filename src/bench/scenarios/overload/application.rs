@@ -1,0 +1,132 @@
+//! An application that sends streams of requests at fixed rates, whatever the responses.
+//!
+//! The requests of each millisecond go out in one write per connection, which keeps the generator's
+//! CPU time low. A latency counts from the time for which its request was scheduled.
+
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::thread;
+use std::time::Duration;
+
+use super::batch_template::BatchTemplate;
+use super::http_canceller::HttpCanceller;
+use crate::bench::blocking_client::BlockingConn;
+use crate::bench::ledger::{NANOS_PER_MS, TimingLedger};
+use crate::bench::load_generator::{SendTemplates, Workload};
+
+const TICK: Duration = Duration::from_millis(1);
+/// A generator that is behind writes at most this many requests of a stream at a time.
+const MAX_REQUESTS_PER_WRITE: usize = 256;
+/// Longer than a client's timeout.
+const RESPONSE_WAIT_NS: i64 = 4_000 * NANOS_PER_MS;
+
+/// When the requests of a stream are sent. Times are those of the ledger.
+#[derive(Debug, Clone)]
+pub(super) struct Schedule {
+    /// The requests' rows in the ledger.
+    pub(super) ids: Range<usize>,
+    pub(super) period: Range<i64>,
+}
+
+pub(super) enum Sender<'a> {
+    Single(SendTemplates),
+    Batch(BatchTemplate),
+    Http(&'a HttpCanceller),
+}
+
+pub(super) struct Stream<'a> {
+    pub(super) schedule: Schedule,
+    pub(super) sender: Sender<'a>,
+    /// Its requests take turns on these connections.
+    pub(super) connections: Range<usize>,
+    /// The time from a request to its message's due time.
+    pub(super) delay_ns: i64,
+    /// Set for cancels: an id minus this is the id of the order.
+    pub(super) order_offset: Option<usize>,
+    /// The next request.
+    pub(super) next: usize,
+}
+
+pub(super) struct Application<'a> {
+    pub(super) addresses: Vec<SocketAddr>,
+    pub(super) streams: Vec<Stream<'a>>,
+}
+
+impl Schedule {
+    pub(super) fn time_of(&self, id: usize) -> i64 {
+        let length = i128::from(self.period.end - self.period.start);
+        let offset = length * (id - self.ids.start) as i128 / self.ids.len() as i128;
+        self.period.start + offset as i64
+    }
+}
+
+impl Application<'_> {
+    /// Returns when every request has a response or has timed out. `load` provides the ledger.
+    pub(super) fn run(mut self, load: &Workload<'_>) -> anyhow::Result<()> {
+        load.run_open_loop(self.addresses.clone().into_iter(), |conns| {
+            self.send(conns, &load.ledger)?;
+            self.await_responses(&load.ledger);
+            Ok(0)
+        })
+    }
+
+    fn send(&mut self, conns: &mut [BlockingConn], ledger: &TimingLedger) -> anyhow::Result<()> {
+        let mut buffers = vec![Vec::new(); conns.len()];
+        while self.streams.iter().any(|it| it.next < it.schedule.ids.end) {
+            let now = ledger.now();
+            let mut is_behind = false;
+            for stream in &mut self.streams {
+                is_behind |= stream.render_due(now, ledger, &mut buffers);
+            }
+            for (conn, buffer) in conns.iter_mut().zip(&mut buffers) {
+                conn.write(buffer)?;
+                buffer.clear();
+            }
+            if !is_behind {
+                thread::sleep(TICK);
+            }
+        }
+        Ok(())
+    }
+
+    fn await_responses(&self, ledger: &TimingLedger) {
+        let deadline = ledger.now() + RESPONSE_WAIT_NS;
+        for id in self.streams.iter().flat_map(|it| it.schedule.ids.clone()) {
+            while ledger.is_sent(id) && ledger.response(id).is_none() && ledger.now() < deadline {
+                thread::sleep(TICK);
+            }
+        }
+    }
+}
+
+impl Stream<'_> {
+    /// Returns whether further requests are due.
+    fn render_due(&mut self, now: i64, ledger: &TimingLedger, buffers: &mut [Vec<u8>]) -> bool {
+        for _ in 0..MAX_REQUESTS_PER_WRITE {
+            let id = self.next;
+            if id == self.schedule.ids.end || self.schedule.time_of(id) > now {
+                return false;
+            }
+            self.next += 1;
+            self.render(id, ledger, buffers);
+        }
+        true
+    }
+
+    fn render(&mut self, id: usize, ledger: &TimingLedger, buffers: &mut [Vec<u8>]) {
+        let order = self.order_offset.map(|offset| id - offset);
+        // An application cancels nine orders in ten, and only those that were accepted.
+        if order.is_some_and(|order| order.is_multiple_of(10) || !ledger.is_accepted(order)) {
+            return;
+        }
+        let at = self.schedule.time_of(id);
+        let due_ms = (at + self.delay_ns) / NANOS_PER_MS;
+        let frame = match &mut self.sender {
+            Sender::Single(templates) => templates.render(id, due_ms),
+            Sender::Batch(template) => template.render(id),
+            Sender::Http(canceller) => return canceller.cancel(id, order.unwrap_or(id), at),
+        };
+        ledger.record_send(id, due_ms, at);
+        buffers[self.connections.start + id % self.connections.len()].extend_from_slice(frame);
+    }
+}

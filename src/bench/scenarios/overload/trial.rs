@@ -1,0 +1,349 @@
+//! One run at a fixed rate: the main application, a second one on another topic, and the results.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::System;
+use super::application::{Application, Schedule, Sender, Stream};
+use super::batch_template::{BATCH_SIZE, BatchTemplate};
+use super::http_canceller::HttpCanceller;
+use crate::bench::environment::BenchContext;
+use crate::bench::ledger::{NANOS_PER_MS, SortedTimes, TimingLedger};
+use crate::bench::load_generator::{SendTemplates, Workload};
+use crate::bench::options::{Overload, OverloadKind};
+use crate::bench::process::{IDLE_WINDOW, cpu_us, cpu_us_when_idle, memory_mib};
+use crate::bench::sample::Sample;
+use crate::bench::traffic::Traffic;
+use crate::clock::SystemClock;
+use crate::disk::run_parallel;
+use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
+
+const SECOND_NS: i64 = 1_000 * NANOS_PER_MS;
+const CONNECTIONS_PER_PROXY: usize = 4;
+const OTHER_ORDERS_PER_SEC: usize = 200;
+const PROBES_PER_SEC: usize = 100;
+const ORDER_TIMEOUT_NS: i64 = 30 * 60 * SECOND_NS;
+const PROBE_DELAY_NS: i64 = SECOND_NS;
+const CLIENT_TIMEOUT_NS: i64 = 3 * SECOND_NS;
+const MAX_SUSTAINED_P99_MS: f64 = 100.0;
+/// After a flood, half the capacity is offered for twice this time. The second half is measured.
+const RECOVERY_NS: i64 = 2 * SECOND_NS;
+/// Orders and cancels. In a flood, their ratio varies, because cancels are rejected last.
+const CONFIRMED_REQUESTS: &str = "confirmed_requests_per_s";
+
+pub(super) struct Trial {
+    pub(super) sample: Sample,
+    pub(super) is_sustained: bool,
+}
+
+/// The rows and times of all streams. A cancel's row is that of its order plus `rows`.
+struct Timetable {
+    orders: Schedule,
+    /// Orders after the flood.
+    recovery: Schedule,
+    /// Sends without a delay on the connections of `orders`.
+    relayed: Schedule,
+    other_orders: Schedule,
+    /// Holds of the other application that become due during the run.
+    deliveries: Schedule,
+    direct: Schedule,
+    rows: usize,
+    /// The time from an order to its cancel.
+    cancel_after_ns: i64,
+}
+
+/// How the requests of some streams have ended.
+struct Outcomes {
+    confirmed: SortedTimes,
+    rejected: SortedTimes,
+    /// Requests with another code, or without a response in time. They may have taken effect.
+    unconfirmed: usize,
+}
+
+impl Trial {
+    pub(super) fn steady(
+        bench: &BenchContext,
+        plan: Overload,
+        system: &mut System<'_>,
+        rate: usize,
+    ) -> anyhow::Result<Self> {
+        Run::new(bench, Overload { duration: plan.duration / 2, ..plan }, rate, 0).execute(system)
+    }
+
+    pub(super) fn flood(
+        bench: &BenchContext,
+        plan: Overload,
+        system: &mut System<'_>,
+        rate: usize,
+        (capacity, at_capacity): (usize, &Sample),
+    ) -> anyhow::Result<Sample> {
+        let sample = Run::new(bench, plan, rate, capacity / 2).execute(system)?.sample;
+        let rates = sample.get(CONFIRMED_REQUESTS).zip(at_capacity.get(CONFIRMED_REQUESTS));
+        Ok(sample.measured("share_of_capacity", rates.map(|(flood, usual)| flood / usual)))
+    }
+}
+
+struct Run<'a> {
+    bench: &'a BenchContext,
+    plan: Overload,
+    rate: usize,
+    recovery_rate: usize,
+}
+
+impl<'a> Run<'a> {
+    fn new(bench: &'a BenchContext, plan: Overload, rate: usize, recovery_rate: usize) -> Self {
+        Self { bench, plan, rate, recovery_rate }
+    }
+
+    fn orders_per_request(&self) -> usize {
+        if self.plan.kind == OverloadKind::Batches { BATCH_SIZE } else { 1 }
+    }
+
+    fn execute(&self, system: &mut System<'_>) -> anyhow::Result<Trial> {
+        let (topic, _) = system.new_topic(self.bench, "orders")?;
+        let (other_topic, stored_topic) = system.new_topic(self.bench, "other")?;
+        let total_cpu_us = |system: &System<'_>| -> Option<f64> {
+            system.processes.iter().map(|id| cpu_us_when_idle(*id, IDLE_WINDOW)).sum()
+        };
+        let cpu_before = total_cpu_us(system);
+        let ledger = Arc::new(TimingLedger::new(2 * self.timetable(0).rows));
+        self.bench.stub.set_ledger(&ledger);
+        let times = self.timetable(SystemClock::new().wall_ns() + 100 * NANOS_PER_MS);
+        let load = Workload {
+            topic: &topic,
+            first_number: system.take_numbers(ledger.len() * self.orders_per_request()),
+            ledger: Arc::clone(&ledger),
+            ..self.bench.workload(system.direct, 0)
+        };
+        let other_load = Workload { topic: &other_topic, ledger: Arc::clone(&ledger), ..load };
+        let admin = system.admin.filter(|_| self.plan.kind == OverloadKind::Http);
+        let canceller = admin.map(|admin| HttpCanceller::start(admin, &load));
+        let applications = [
+            self.main_application(system, &times, &load, canceller.as_ref())?,
+            other_application(system, &times, &other_load)?,
+        ];
+        let generator_before = cpu_us(std::process::id());
+        run_parallel(applications.map(|application| || application.run(&load)))?;
+        canceller.map(HttpCanceller::finish).transpose()?;
+        let generator_us = cpu_us(std::process::id()).zip(generator_before).map(|(a, b)| a - b);
+        let took_us = (ledger.now() - times.orders.period.start) as f64 / 1e3;
+        let memory: Option<f64> = system.processes.iter().map(|id| memory_mib(*id)).sum();
+        let used_us = total_cpu_us(system).zip(cpu_before).map(|(now, before)| now - before);
+        stored_topic.map(|topic| topic.read_arrivals(&ledger)).transpose()?;
+        let accepted = [&times.orders, &times.recovery].map(|it| it.ids.clone());
+        let accepted = accepted.into_iter().flatten().filter(|id| ledger.is_accepted(*id)).count();
+        let accepted = (accepted * self.orders_per_request()) as f64;
+        let Trial { sample, is_sustained } = self.results(&times, &ledger);
+        let sample = sample
+            .measured("cpu_us_per_order", used_us.map(|total| total / accepted))
+            .measured("generator_cores", generator_us.map(|total| total / took_us))
+            .measured("memory_mib", memory);
+        Ok(Trial { sample, is_sustained })
+    }
+
+    fn timetable(&self, start: i64) -> Timetable {
+        let end = start + self.plan.duration.as_nanos() as i64;
+        let mut rows = 0;
+        let mut schedule = |rate: usize, per_request: usize, period: Range<i64>| {
+            let length = Duration::from_nanos((period.end - period.start).max(0).unsigned_abs());
+            let first = rows;
+            rows += (rate as f64 * length.as_secs_f64() / per_request as f64).ceil() as usize;
+            Schedule { ids: first..rows, period }
+        };
+        let per_request = self.orders_per_request();
+        Timetable {
+            orders: schedule(self.rate, per_request, start..end),
+            recovery: schedule(self.recovery_rate, per_request, end..end + 2 * RECOVERY_NS),
+            relayed: schedule(PROBES_PER_SEC, 1, start..end),
+            other_orders: schedule(OTHER_ORDERS_PER_SEC, 1, start..end),
+            deliveries: schedule(PROBES_PER_SEC, 1, start..end - PROBE_DELAY_NS),
+            direct: schedule(PROBES_PER_SEC, 1, start..end),
+            rows,
+            cancel_after_ns: (end - start) / 4,
+        }
+    }
+
+    fn main_application<'c>(
+        &self,
+        system: &System<'_>,
+        times: &Timetable,
+        load: &Workload<'_>,
+        canceller: Option<&'c HttpCanceller>,
+    ) -> anyhow::Result<Application<'c>> {
+        let addresses = system.brokers.repeat(CONNECTIONS_PER_PROXY);
+        let all = 0..addresses.len();
+        let mut streams = vec![plain_stream(&times.relayed, load, all.clone())?];
+        for orders in [&times.orders, &times.recovery] {
+            let sender = match self.plan.kind {
+                OverloadKind::Named => times.order_sender(system, load)?,
+                OverloadKind::Unnamed | OverloadKind::Http => sender(load, Traffic::Keyed, true)?,
+                OverloadKind::Batches => {
+                    Sender::Batch(BatchTemplate::new(load, ORDER_TIMEOUT_NS / NANOS_PER_MS)?)
+                }
+            };
+            streams.push(stream(orders, sender, all.clone(), ORDER_TIMEOUT_NS));
+        }
+        if let Some(canceller) = canceller {
+            streams.push(times.cancel_stream(&times.orders, Sender::Http(canceller), all));
+        } else if self.plan.kind == OverloadKind::Named {
+            let sender = times.cancel_sender(system, load)?;
+            streams.push(times.cancel_stream(&times.orders, sender, all));
+        }
+        Ok(Application { addresses, streams })
+    }
+
+    fn results(&self, times: &Timetable, ledger: &TimingLedger) -> Trial {
+        let with_cancels =
+            |orders: &Schedule| orders.ids.clone().chain(times.cancels_of(orders).ids);
+        let main = Outcomes::of(ledger, with_cancels(&times.orders));
+        let other = Outcomes::of(ledger, with_cancels(&times.other_orders));
+        // Before the first cancel, an order is cheaper.
+        let Range { start, end } = times.orders.period;
+        let steady = start + times.cancel_after_ns..end;
+        let steady_orders = Outcomes::of(ledger, ids_from(&times.orders, steady.start));
+        let seconds = (steady.end - steady.start) as f64 / SECOND_NS as f64;
+        let confirmed = steady_orders.confirmed.len() * self.orders_per_request();
+        let cancels = Outcomes::of(ledger, times.cancels_of(&times.orders).ids);
+        let requests = steady_orders.confirmed.len() + cancels.confirmed.len();
+        let recovered = Outcomes::of(ledger, ids_from(&times.recovery, end + RECOVERY_NS));
+        let p99_of = |it: &Schedule| ledger.latencies(it.ids.clone()).quantile_ms(0.99);
+        let lateness_of = |it: &Schedule| ledger.lateness(|id| it.ids.contains(&id));
+        let missing =
+            times.deliveries.ids.clone().filter(|id| {
+                ledger.is_missing(*id, (ledger.now() - CLIENT_TIMEOUT_NS) / NANOS_PER_MS)
+            });
+        let p99_ms = main.confirmed.quantile_ms(0.99);
+        let sample = Sample::default()
+            .measured("offered_per_s", self.rate as f64)
+            .measured("confirmed_per_s", confirmed as f64 / seconds)
+            .measured(CONFIRMED_REQUESTS, requests as f64 / seconds)
+            .measured("confirmed_p99_ms", p99_ms)
+            .measured("rejected_most_ms", main.rejected.quantile_ms(1.0))
+            .measured("other_topic_p99_ms", other.confirmed.quantile_ms(0.99))
+            .measured("relayed_p99_ms", p99_of(&times.relayed))
+            .measured("direct_p99_ms", p99_of(&times.direct))
+            .measured("late_p99_ms", lateness_of(&times.deliveries).quantile_ms(0.99))
+            .measured("direct_late_p99_ms", lateness_of(&times.direct).quantile_ms(0.99))
+            .measured("recovered_p99_ms", recovered.confirmed.quantile_ms(0.99))
+            .counted("requests", main.confirmed.len() + main.failed())
+            .counted("refused", main.rejected.len())
+            .counted("unconfirmed", main.unconfirmed)
+            .counted("other_topic_failed", other.failed())
+            .counted("failed_after_recovery", recovered.failed())
+            .counted("early", lateness_of(&times.deliveries).count_below(0))
+            .counted("missing", missing.count());
+        Trial { sample, is_sustained: main.failed() == 0 && p99_ms < MAX_SUSTAINED_P99_MS }
+    }
+}
+
+fn other_application<'c>(
+    system: &System<'_>,
+    times: &Timetable,
+    load: &Workload<'_>,
+) -> anyhow::Result<Application<'c>> {
+    let proxies = 0..system.brokers.len();
+    let direct = proxies.end..proxies.end + 1;
+    let (orders, cancels) = (times.order_sender(system, load)?, times.cancel_sender(system, load)?);
+    let deliveries = sender(load, Traffic::Keyed, true)?;
+    let streams = vec![
+        stream(&times.other_orders, orders, proxies.clone(), ORDER_TIMEOUT_NS),
+        times.cancel_stream(&times.other_orders, cancels, proxies.clone()),
+        stream(&times.deliveries, deliveries, proxies, PROBE_DELAY_NS),
+        plain_stream(&times.direct, load, direct)?,
+    ];
+    Ok(Application { addresses: [&system.brokers[..], &[system.direct]].concat(), streams })
+}
+
+impl Timetable {
+    fn order_sender<'c>(
+        &self,
+        system: &System<'_>,
+        load: &Workload<'_>,
+    ) -> anyhow::Result<Sender<'c>> {
+        let named = Traffic::Named { names: self.rows };
+        sender(load, if system.has_names { named } else { Traffic::Keyed }, true)
+    }
+
+    fn cancel_sender<'c>(
+        &self,
+        system: &System<'_>,
+        load: &Workload<'_>,
+    ) -> anyhow::Result<Sender<'c>> {
+        if system.has_names {
+            sender(load, Traffic::NamedCancels { names: self.rows }, false)
+        } else {
+            sender(load, Traffic::OrderCancels { orders: self.rows }, true)
+        }
+    }
+
+    /// The cancels end with the orders, so the last orders stay pending.
+    fn cancels_of(&self, orders: &Schedule) -> Schedule {
+        let Range { start, end } = orders.period;
+        let first_uncancelled = ids_from(orders, end - self.cancel_after_ns).start;
+        let ids = self.rows + orders.ids.start..self.rows + first_uncancelled;
+        Schedule { ids, period: start + self.cancel_after_ns..end }
+    }
+
+    fn cancel_stream<'c>(
+        &self,
+        orders: &Schedule,
+        sender: Sender<'c>,
+        connections: Range<usize>,
+    ) -> Stream<'c> {
+        let delay_ns = ORDER_TIMEOUT_NS - self.cancel_after_ns;
+        let cancels = stream(&self.cancels_of(orders), sender, connections, delay_ns);
+        Stream { order_offset: Some(self.rows), ..cancels }
+    }
+}
+
+fn sender<'c>(load: &Workload<'_>, traffic: Traffic, delayed: bool) -> anyhow::Result<Sender<'c>> {
+    let load = Workload { traffic, delayed, ledger: Arc::default(), ..*load };
+    SendTemplates::new(&load).map(Sender::Single)
+}
+
+fn stream<'c>(
+    schedule: &Schedule,
+    sender: Sender<'c>,
+    connections: Range<usize>,
+    delay_ns: i64,
+) -> Stream<'c> {
+    let next = schedule.ids.start;
+    Stream { schedule: schedule.clone(), sender, connections, delay_ns, order_offset: None, next }
+}
+
+fn plain_stream<'c>(
+    schedule: &Schedule,
+    load: &Workload<'_>,
+    connections: Range<usize>,
+) -> anyhow::Result<Stream<'c>> {
+    Ok(stream(schedule, sender(load, Traffic::Keyed, false)?, connections, 0))
+}
+
+/// The requests that are scheduled for `time` or later.
+fn ids_from(schedule: &Schedule, time: i64) -> Range<usize> {
+    let first = schedule.ids.clone().find(|id| schedule.time_of(*id) >= time);
+    first.unwrap_or(schedule.ids.end)..schedule.ids.end
+}
+
+impl Outcomes {
+    fn of(ledger: &TimingLedger, ids: impl Iterator<Item = usize>) -> Self {
+        let (mut confirmed, mut rejected, mut unconfirmed) = (Vec::new(), Vec::new(), 0);
+        for id in ids.filter(|id| ledger.is_sent(*id)) {
+            match ledger.response(id) {
+                Some((SUCCESS, latency)) if latency <= CLIENT_TIMEOUT_NS => confirmed.push(latency),
+                Some((SYSTEM_BUSY, latency)) => rejected.push(latency),
+                _ => unconfirmed += 1,
+            }
+        }
+        Self {
+            confirmed: SortedTimes::new(confirmed.into_iter()),
+            rejected: SortedTimes::new(rejected.into_iter()),
+            unconfirmed,
+        }
+    }
+
+    fn failed(&self) -> usize {
+        self.rejected.len() + self.unconfirmed
+    }
+}
