@@ -17,6 +17,7 @@
 //! - [`namesrv`]: the name server port, route rewriting and broker endpoints.
 //! - [`session`]: relays client connections; handles recalls, queries and commits locally.
 //! - [`intercept`]: decides whether to relay, hold or reject a send, and builds its record.
+//! - `overload`: the request gate, which bounds the work in progress and is fair between topics.
 //! - `admission`: scope, authorization and broker limits, for every request that is not relayed.
 //! - [`store`]: the timerlog, timing wheel, slot files, key index and history; no protocol code.
 //! - [`dispatch`]: delivers due messages per lane, with retries, failover and overrides.
@@ -86,6 +87,7 @@ pub mod metrics;
 mod names;
 pub mod namesrv;
 mod net;
+mod overload;
 mod overrides;
 mod peers;
 pub mod remoting;

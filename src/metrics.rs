@@ -1,5 +1,6 @@
 //! All metrics of the process, named `rocketmq_timer_proxy_<layer>_<noun>_<unit>`.
 
+pub(crate) mod gate;
 pub(crate) mod health;
 pub(crate) mod journal;
 pub(crate) mod schedule;
@@ -14,6 +15,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
+use self::gate::GateMetrics;
 use self::health::HealthMetrics;
 use self::journal::JournalMetrics;
 use self::schedule::{ExpiryMetrics, NameMetrics, SeriesMetrics};
@@ -90,6 +92,9 @@ pub mod why {
     pub const SIGNATURE: &str = "signature";
     /// The broker has not responded, so the request cannot be authorized; the client may retry.
     pub(crate) const UNAVAILABLE: &str = "unavailable";
+
+    /// The request could not start in time, because the proxy is offered more than its capacity.
+    pub(crate) const OVERLOADED: &str = "overloaded";
 
     /// P21: the topic has reached its `--max-pending`.
     pub(crate) const QUOTA: &str = "quota";
@@ -217,8 +222,9 @@ metric_table! {
         /// (the message is malformed, or exceeds `maxMessageSize` or another limit), `signature`
         /// (the ACL signature is missing or would be invalid at delivery), `unavailable` (the
         /// broker's ACL setting, delay levels or size limit is unknown), `quota` (the topic has
-        /// reached its `--max-pending`).
-        pub intercept_refused: ByWhy = zeroed(&[&why::REFUSED, &why::BY_BROKER, &[why::QUOTA]]),
+        /// reached its `--max-pending`), `overloaded` (the proxy is offered more than its capacity).
+        pub intercept_refused: ByWhy =
+            zeroed(&[&why::REFUSED, &why::BY_BROKER, &[why::QUOTA, why::OVERLOADED]]),
         /// Sends relayed to the broker although they have a delay property. Label `why`: `past`
         /// (already due, or a delay of 0), `bad_level` (`DELAY` is not a number; the broker returns
         /// code 1), `levels_off` (`--delay-levels off`, or a one-way send while the broker's levels
@@ -370,6 +376,7 @@ metric_table! {
     other fields {
         /// Gauges for the topics with the highest lateness or the most messages.
         pub topics: TopicMetrics = TopicMetrics::register,
+        pub(crate) gate: GateMetrics = GateMetrics::register,
         pub(crate) names: NameMetrics = NameMetrics::register,
         pub(crate) expiry: ExpiryMetrics = ExpiryMetrics::register,
         pub(crate) series: SeriesMetrics = SeriesMetrics::register,

@@ -23,6 +23,7 @@ mod failover;
 mod frame_tracker;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod gate;
 mod handler;
 mod hold;
 mod in_flight;
@@ -65,6 +66,7 @@ use crate::net::descriptor_budget::{ClientPort, DescriptorBudget};
 use crate::net::fence::{Fence, FenceToken};
 use crate::net::handshake::Handshake;
 use crate::net::tls::UpstreamConnector;
+use crate::overload::RequestGate;
 use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
 use crate::session::local_requests::LocalRequests;
@@ -129,6 +131,7 @@ pub struct SessionShared {
     parts: SessionParts,
     pub(crate) extras: SessionExtras,
     gate: ConnectionGate,
+    pub(crate) request_gate: Arc<RequestGate>,
     /// Only counts the listeners, which also belong to `tasks`.
     listeners: TaskTracker,
     tasks: TaskTracker,
@@ -193,6 +196,7 @@ impl SessionShared {
         );
         Arc::new(Self {
             gate,
+            request_gate: RequestGate::new(parts.metrics.gate.clone()),
             listeners: TaskTracker::new(),
             tasks: TaskTracker::new(),
             log: LogLimiter::default(),

@@ -23,12 +23,14 @@ use axum::response::{IntoResponse, Response};
 use tokio::time::timeout;
 
 use super::audit_log::{AuditKind, AuditLogger};
+use super::gate;
 use super::listener::ClientAddress;
 use super::tokens::{Permission, Tokens, parse_topics};
 use crate::api::access::AuditEntry;
 use crate::api::header;
 use crate::api::problem::Problem;
 use crate::net::fence::FenceToken;
+use crate::overload::RequestGate;
 use crate::peers::SHORT_TIMEOUT;
 use crate::util::background::run_compute_heavy;
 use crate::util::slowdown::RequestTimeout;
@@ -48,6 +50,8 @@ pub(super) struct RoutePolicy {
     pub(super) audit_kind: AuditKind,
     /// Whether a fence aborts a running request, which could otherwise affect later messages.
     pub(super) is_fenced: bool,
+    /// Whether a request waits at the request gate, unless it comes from a peer.
+    pub(super) is_gated: bool,
     /// How long the route waits for a peer that is alive.
     pub(super) peer_timeout: RequestTimeout,
     pub(super) has_query: bool,
@@ -59,6 +63,7 @@ impl RoutePolicy {
         allows_applications: false,
         audit_kind: AuditKind::Operators,
         is_fenced: false,
+        is_gated: false,
         peer_timeout: SHORT_TIMEOUT,
         has_query: false,
     };
@@ -128,6 +133,7 @@ impl AccessPolicy {
 pub(crate) struct AuthState {
     pub(crate) access: AccessPolicy,
     pub(crate) audit: AuditLogger,
+    pub(crate) gate: Arc<RequestGate>,
 }
 
 /// The authenticated caller: the name of a token, or `loopback`.
@@ -151,6 +157,10 @@ pub(super) async fn authorize(
             Err(problem) => return problem.into_response(),
         };
     let (mut parts, body) = request.into_parts();
+    let gate_permit = match gate::enter(&auth.gate, route.is_gated, &parts).await {
+        Ok(permit) => permit,
+        Err(busy) => return gate::rejection(busy),
+    };
     parts.extensions.insert(Principal(Arc::clone(&principal)));
     let is_application = matches!(permission, Permission::Application(_));
     parts.extensions.insert(permission);
@@ -181,6 +191,7 @@ pub(super) async fn authorize(
             Some(fence) => fence.guard(run).await,
             None => Some(run.await),
         };
+        drop(gate_permit);
         let mut response =
             response.unwrap_or_else(|| StatusCode::SERVICE_UNAVAILABLE.into_response());
         let status = response.status().as_u16();

@@ -118,6 +118,11 @@ impl Route {
         self
     }
 
+    pub(super) fn gated(mut self) -> Self {
+        self.policy.is_gated = true;
+        self
+    }
+
     pub(super) fn public(self) -> Self {
         Self { is_public: true, ..self }
     }

@@ -52,7 +52,7 @@ const TEXT: &str = "text/plain";
 
 pub(super) fn table() -> Vec<Route> {
     let groups = [
-        ("messages", message_routes().into_iter().map(Route::fenced).collect()),
+        ("messages", message_routes().into_iter().map(Route::fenced).map(Route::gated).collect()),
         ("peers", peer_routes().into_iter().map(Route::fenced).collect()),
         ("transfers", transfer_routes()),
         ("status", status_routes()),

@@ -39,6 +39,7 @@ use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::metrics::health::FailedSend;
+use crate::overload::RequestGate;
 use crate::peers::Peers;
 use crate::shutdown::Stopping;
 use crate::store::{LookupError, TopicCount};
@@ -73,6 +74,7 @@ pub(crate) struct StatusService {
     pub(crate) closed_brokers: watch::Receiver<BTreeSet<String>>,
     pub(crate) last_failed_send: watch::Receiver<Option<FailedSend>>,
     pub(crate) client_problems: Arc<ClientProblems>,
+    pub(crate) request_gate: Arc<RequestGate>,
     /// What the checks of the settings have found.
     pub(crate) setup_conditions: watch::Receiver<Vec<Condition>>,
     pub(crate) health_history: Mutex<HealthHistory>,

@@ -122,7 +122,7 @@ async fn stats_reflect_metrics() {
         assert_eq!(stats[field], value, "{field}");
     }
     for (family, counted, all) in [
-        ("refused", "seconds", 10),
+        ("refused", "seconds", 11),
         ("relayed", "past", 10),
         ("dropped", "batch", 7),
         ("held", "__STARTDELIVERTIME", 5),

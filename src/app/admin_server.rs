@@ -53,6 +53,7 @@ impl App {
             closed_brokers: self.sessions.closed_brokers(),
             last_failed_send: self.sessions.last_failed_send(),
             client_problems: Arc::clone(&self.sessions.problems),
+            request_gate: Arc::clone(&self.sessions.request_gate),
             setup_conditions: shared.setup_conditions.subscribe(),
             health_history: Default::default(),
             peers: Arc::clone(&peers),
@@ -84,7 +85,7 @@ impl App {
             saved_files,
             status,
             peers,
-            auth: AuthState { access, audit },
+            auth: AuthState { access, audit, gate: Arc::clone(&self.sessions.request_gate) },
         })
     }
 

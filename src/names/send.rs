@@ -115,6 +115,11 @@ impl Member {
 }
 
 impl NamedSend {
+    /// For a one-way send that has waited. Its producer does not time out and send it again.
+    pub(crate) fn restart_timeouts(&mut self) {
+        self.started = Instant::now();
+    }
+
     /// A `keep` must not replace a message that an incomplete search has missed.
     fn check_keeps(&self, found: &[NameResult]) -> anyhow::Result<()> {
         let mut missed = self.found_for_keeps(found).filter(|it| it.current().is_none());

@@ -95,6 +95,7 @@ impl Session {
             shared: Arc::clone(&shared),
             port: Arc::clone(&port),
             host: port.host.unwrap_or(local.ip()),
+            client_ip: peer.ip().to_canonical().to_string().into(),
             responses: Arc::clone(&responses),
             admission,
             sequencer: Default::default(),

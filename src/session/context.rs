@@ -30,6 +30,8 @@ pub(super) struct RequestContext {
     pub(super) port: Arc<BrokerPort>,
     /// The IP address in the ids of held messages.
     pub(super) host: IpAddr,
+    /// The client's IP address.
+    pub(super) client_ip: Arc<str>,
     pub(super) responses: Arc<ResponseQueue>,
     pub(super) admission: Arc<Admission>,
     pub(super) sequencer: Sequencer,
@@ -77,7 +79,7 @@ impl RequestContext {
                 let detail = format_args!("most recently from client {}", self.admission.client);
                 let topic = topic_of(request);
                 self.shared.problems.report(ConditionCode::QuotaExceeded, topic, why, &detail);
-            } else if *code == SYSTEM_BUSY {
+            } else if *code == SYSTEM_BUSY && *why != crate::metrics::why::OVERLOADED {
                 self.shared.record_failed_send(why, remark.clone());
             }
         }

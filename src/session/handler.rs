@@ -1,7 +1,8 @@
-//! Handles the requests that [`super::inbound`] decodes: classify, admit, execute, respond.
+//! Handles the requests that [`super::inbound`] decodes: classify, pass the request gate, admit,
+//! execute, respond.
 //!
-//! If admission needs only cached data, all of this happens inside the read loop. Otherwise the
-//! request continues in its own task, and the connection keeps relaying.
+//! If the gate has room and admission needs only cached data, all of this happens inside the read
+//! loop. Otherwise the request continues elsewhere, and the connection keeps relaying.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,6 +37,17 @@ pub(super) enum Forward {
     Unchanged,
     /// A half message with a delay: this request, or else the original frame.
     DelayedHalf(Option<Command>),
+}
+
+/// A request that goes to the broker after all.
+pub(super) type Forwarded = (Forward, Command, Reservation);
+
+/// A request that the proxy handles itself, before any work.
+pub(super) struct ClassifiedRequest {
+    pub(super) request: Command,
+    pub(super) intent: Intent,
+    pub(super) send_time: Option<SendTime>,
+    pub(super) reservation: Reservation,
 }
 
 /// A request that has passed through admission.
@@ -78,32 +90,45 @@ impl RequestContext {
                 return None;
             }
         };
-        let topic = topic_of(&request).clone();
         // Estimate the send time now: the connection may be drained before admission finishes.
         let may_be_held = matches!(intent, Intent::Hold(_) | Intent::AwaitLevels { .. });
         let send_time = may_be_held.then(|| self.send_time(&request, arrival)).flatten();
+        let classified = ClassifiedRequest { request, intent, send_time, reservation };
+        let (forward, ..) = self.start(self.pass_gate(classified, arrival)?)?;
+        Some(forward)
+    }
+
+    /// Starts a request that has passed the gate. Hands it back if it goes to the broker at once.
+    pub(super) fn start(self: &Arc<Self>, classified: ClassifiedRequest) -> Option<Forwarded> {
+        let ClassifiedRequest { request, intent, send_time, reservation } = classified;
+        let topic = topic_of(&request).clone();
         let mut deciding = Box::pin(Arc::clone(self).decide(request, intent, send_time));
         if self.sequencer.is_idle(&topic)
             && let Poll::Ready(decided) =
                 deciding.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {
-            return self.execute(decided, reservation).map(|(forward, ..)| forward);
+            return self.execute(decided, reservation);
         }
         let (position, this) = (self.sequencer.enqueue(&topic), Arc::clone(self));
         self.spawn(async move {
             let Some(decided) = this.fence.guard(deciding).await else { return };
             let executed = this.sequencer.run(position, || this.execute(decided, reservation));
-            let Some((forward, original, reservation)) = executed.await else { return };
-            let request = match forward {
-                Forward::DelayedHalf(Some(changed)) => changed,
-                Forward::DelayedHalf(None) | Forward::Unchanged => original,
-            };
-            // The read loop has moved on, so this goes over the proxy's own connection.
-            this.respond_later(request, reservation, |request| async move {
-                (request.forward().await, None)
-            });
+            if let Some(forwarded) = executed.await {
+                this.forward_later(forwarded);
+            }
         });
         None
+    }
+
+    /// The read loop has moved on, so the request goes over the proxy's own connection.
+    pub(super) fn forward_later(self: &Arc<Self>, (forward, original, reservation): Forwarded) {
+        let request = match forward {
+            Forward::DelayedHalf(Some(changed)) => changed,
+            Forward::DelayedHalf(None) | Forward::Unchanged => original,
+        };
+        self.respond_later(request, reservation, |request| async move {
+            (request.forward().await, None)
+        });
     }
 
     async fn decide(
@@ -241,7 +266,7 @@ impl RequestContext {
         self: &Arc<Self>,
         AdmissionDecision { request, intent, result }: AdmissionDecision,
         reservation: Reservation,
-    ) -> Option<(Forward, Command, Reservation)> {
+    ) -> Option<Forwarded> {
         match (result, intent) {
             (Err(rejection), _) => self.reject(&request, &rejection, reservation),
             (Ok(None), _) | (Ok(Some(_)), Intent::AwaitLevels { .. }) => {

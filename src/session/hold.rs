@@ -35,7 +35,7 @@ pub(super) struct ValidatedMessages {
     /// Guards that make cancels wait until these messages are queued. May be empty.
     pub(super) announced: Vec<PendingCommit>,
     /// The send's position among the requests with the same names. `None` if it has no name.
-    named: Option<Box<NamedSend>>,
+    pub(super) named: Option<Box<NamedSend>>,
 }
 
 enum SendContents {
@@ -71,6 +71,21 @@ impl ValidatedMessages {
             SendContents::Batch { held, .. } => held,
         };
         members.iter().filter_map(|member| member.schedule.naming.as_ref())
+    }
+
+    /// The number of messages and cancels.
+    pub(super) fn count(&self) -> usize {
+        match &self.contents {
+            SendContents::Single { .. } => 1,
+            SendContents::Batch { held, cancels } => held.len() + cancels.len(),
+        }
+    }
+
+    pub(super) fn only_cancels(&self) -> bool {
+        match &self.contents {
+            SendContents::Single { .. } => false,
+            SendContents::Batch { held, .. } => held.iter().all(cancels_name),
+        }
     }
 
     /// Whether a member has `TIMER_DEL_UNIQKEY`.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::poll_immediate;
 use tokio::io::AsyncReadExt;
+use tokio::task::coop::{consume_budget, unconstrained};
 use tokio::time::{Instant, timeout_at};
 
 use super::buffer_pool::{CHUNK_BYTES, Chunk, read_now};
@@ -39,6 +40,9 @@ const FRAME_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a halt, a session still serves waiting requests for this many reads. Without a limit, a
 /// client that keeps sending would keep it open.
 const MAX_READS_AFTER_HALT: usize = 16;
+/// What a read with decoded frames takes from Tokio's scheduling budget of 128. Charging each frame
+/// would let a flood wait in the socket, behind the tasks of the admitted requests.
+const DECODED_CHUNK_COST: usize = 8;
 
 /// The direction from client to broker.
 pub(super) struct Inbound<'a> {
@@ -174,7 +178,8 @@ impl<'a> Inbound<'a> {
                 }
                 Ok(InboundStep::Buffer(prefix)) => {
                     self.flush(chunk, &mut relayed).await?;
-                    return self.buffer_frame(prefix, rest).await;
+                    // Boxed, or this future would use memory for the whole connection.
+                    return Box::pin(self.buffer_frame(prefix, rest)).await;
                 }
                 Ok(InboundStep::Decode(prefix)) => {
                     let len = prefix.frame_len();
@@ -208,6 +213,11 @@ impl<'a> Inbound<'a> {
             at += len;
         };
         self.flush(chunk, &mut relayed).await?;
+        if arrival.is_some() && result.is_ok() {
+            for _ in 0..DECODED_CHUNK_COST {
+                consume_budget().await;
+            }
+        }
         result
     }
 
@@ -273,7 +283,7 @@ impl<'a> Inbound<'a> {
         chunk: &Chunk,
         relayed: &mut usize,
     ) -> Result<Reservation, CloseReason> {
-        let mut reservation = pin!(reserve(self.session, len));
+        let mut reservation = pin!(unconstrained(reserve(self.session, len)));
         if let Some(ready) = poll_immediate(reservation.as_mut()).await {
             return Ok(ready);
         }

@@ -3,19 +3,23 @@
 //! Permits bound the queue: a frame takes one before it is decoded, and releases it once its
 //! response is written. An empty queue has no buffer allocated.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::intercept::hold::PendingResponse;
+use crate::overload::GatePermit;
 use crate::store::{HoldCallback, HoldError, Outcome};
 use crate::sync::Mutex;
 use crate::util::budget::BudgetPermit;
 
 /// The limit per connection. When it is reached, reading stops until responses are written.
 pub(super) const MAX_PENDING_RESPONSES: usize = 4096;
+/// Requests that have waited at the request gate have this limit instead. It exceeds what the gate
+/// can queue, so that it stops only a client that does not read its responses.
+const MAX_OVERFLOW_RESPONSES: usize = 65_536;
 
 /// Responses waiting to be written.
 #[derive(Debug)]
@@ -25,6 +29,7 @@ pub(super) struct ResponseQueue {
     drained: AtomicBool,
     notify: Notify,
     permits: Arc<Semaphore>,
+    overflow_permits: OnceLock<Arc<Semaphore>>,
 }
 
 /// A response and its permit, which is released on drop.
@@ -49,6 +54,14 @@ pub(super) enum ResponseContent {
 #[derive(Debug)]
 pub(super) struct ResponsePermit {
     _permit: Option<OwnedSemaphorePermit>,
+    /// Released when the response is queued, so that a slow client holds no capacity of the proxy.
+    gate: Option<GatePermit>,
+}
+
+impl ResponsePermit {
+    pub(super) fn attach(&mut self, gate: GatePermit) {
+        self.gate = Some(gate);
+    }
 }
 
 /// What decoding a frame reserves: its bytes in the memory budget, and a permit for its response.
@@ -65,6 +78,7 @@ impl ResponseQueue {
             drained: AtomicBool::new(false),
             notify: Notify::new(),
             permits: Arc::new(Semaphore::new(MAX_PENDING_RESPONSES)),
+            overflow_permits: OnceLock::new(),
         })
     }
 
@@ -72,11 +86,21 @@ impl ResponseQueue {
     pub(super) async fn permit(&self) -> ResponsePermit {
         let permit = Arc::clone(&self.permits).acquire_owned().await;
         // The semaphore is never closed.
-        ResponsePermit { _permit: permit.ok() }
+        ResponsePermit { _permit: permit.ok(), gate: None }
+    }
+
+    /// Makes room for a further request, so that reading continues while this one waits at the gate.
+    pub(super) fn move_to_overflow(&self, permit: &mut ResponsePermit) {
+        let permits =
+            self.overflow_permits.get_or_init(|| Arc::new(Semaphore::new(MAX_OVERFLOW_RESPONSES)));
+        if let Ok(overflow) = Arc::clone(permits).try_acquire_owned() {
+            permit._permit = Some(overflow);
+        }
     }
 
     /// Queues a response. May be called from any thread.
-    pub(super) fn push(&self, content: ResponseContent, permit: ResponsePermit) {
+    pub(super) fn push(&self, content: ResponseContent, mut permit: ResponsePermit) {
+        drop(permit.gate.take());
         let queued = QueuedResponse { content, _permit: permit };
         let mut responses = self.responses.lock();
         responses.push(queued);
@@ -125,7 +149,7 @@ impl ResponseQueue {
     pub(super) fn expects_more(&self) -> bool {
         let queued = self.responses.lock();
         queued.first().is_some_and(|it| matches!(it.content, ResponseContent::Frame { .. }))
-            && MAX_PENDING_RESPONSES - self.permits.available_permits() > 2 * queued.len()
+            && self.outstanding() > 2 * queued.len()
     }
 
     /// Removes and returns all queued responses.
@@ -152,8 +176,13 @@ impl ResponseQueue {
 
     /// Whether [`Self::drain`] was called and every response has been written.
     pub(super) fn is_drained(&self) -> bool {
-        self.drained.load(Ordering::Acquire)
-            && self.permits.available_permits() == MAX_PENDING_RESPONSES
+        self.drained.load(Ordering::Acquire) && self.outstanding() == 0
+    }
+
+    fn outstanding(&self) -> usize {
+        let overflow = self.overflow_permits.get();
+        let in_overflow = overflow.map_or(0, |it| MAX_OVERFLOW_RESPONSES - it.available_permits());
+        MAX_PENDING_RESPONSES - self.permits.available_permits() + in_overflow
     }
 }
 

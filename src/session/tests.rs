@@ -3,6 +3,7 @@
 mod closing;
 mod holds;
 mod malformed_input;
+mod overload;
 mod relay;
 
 use std::io::ErrorKind;

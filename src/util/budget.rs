@@ -23,12 +23,19 @@ pub struct Budget {
 /// Bytes reserved from the budget, released on drop.
 #[derive(Debug)]
 pub struct BudgetPermit {
-    _all: Option<OwnedSemaphorePermit>,
+    all: Option<OwnedSemaphorePermit>,
     _large: Option<OwnedSemaphorePermit>,
 }
 
 /// The name in release 0.1.0.
 pub use BudgetPermit as Spent;
+
+impl BudgetPermit {
+    /// The reserved bytes, rounded up to 1 KiB.
+    pub(crate) fn bytes(&self) -> usize {
+        self.all.as_ref().map_or(0, OwnedSemaphorePermit::num_permits) * PERMIT_BYTES
+    }
+}
 
 impl Budget {
     /// A budget of `bytes`.
@@ -39,11 +46,11 @@ impl Budget {
     /// Waits until `bytes` are free, and reserves them. A request above the limit is capped to it.
     pub async fn take(&self, bytes: usize) -> BudgetPermit {
         if bytes <= MAX_SMALL_BYTES {
-            return BudgetPermit { _all: self.all.take(bytes).await, _large: None };
+            return BudgetPermit { all: self.all.take(bytes).await, _large: None };
         }
         let bytes = bytes.min(self.large.total * PERMIT_BYTES);
         let large = self.large.take(bytes).await;
-        BudgetPermit { _all: self.all.take(bytes).await, _large: large }
+        BudgetPermit { all: self.all.take(bytes).await, _large: large }
     }
 
     /// Reserved bytes, with each reservation rounded up to 1 KiB.

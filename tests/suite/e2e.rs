@@ -33,6 +33,7 @@ mod open_commits;
 mod ordered;
 mod other_broker_names;
 mod outage;
+mod overload;
 mod overrides;
 mod past_due_order;
 mod peers;

@@ -228,6 +228,14 @@ groups:
           summary: "{{ $labels.instance }}: delayed sends time out because the disk is slow"
           description: >-
             Reduce the other load on that disk, or move the data directory to a faster one.
+      - alert: TimerProxyOverloaded
+        expr: rocketmq_timer_proxy:cause{code="overloaded"}
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }}: requests are rejected because the proxy is overloaded"
+          description: >-
+            `status` names the topics and clients. Slow them down, give the proxy more CPU or a
+            faster disk, or add a proxy.
       - alert: TimerProxyMemoryFull
         expr: rocketmq_timer_proxy:cause{code="memory-full"}
         for: 1m

@@ -16,6 +16,7 @@ const SEND_FAILURES = [
   "store-failed",
   "disk-full",
   "disk-slow",
+  "overloaded",
   "memory-full",
   "sends-rejected",
   "wrong-cluster",

@@ -46,6 +46,10 @@ export const zhConditions = {
     title: "磁盘过慢，延时消息发送超时",
     remedy: "请降低该磁盘的其他负载，或将数据目录迁移到更快的磁盘。",
   },
+  overloaded: {
+    title: "定时代理过载，请求被拒绝",
+    remedy: "请降低所列生产者的发送速率，为定时代理增加 CPU 或换用更快的磁盘，或增加定时代理。其他主题不受影响。",
+  },
   "memory-full": {
     title: "--near-memory 已满，延时消息的发送被拒绝",
     remedy: "请调大 --near-memory 后重启定时代理，或增加定时代理。",

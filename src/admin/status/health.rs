@@ -102,6 +102,7 @@ impl StatusService {
         all.extend(self.store_conditions());
         let failed_send = self.last_failure();
         all.extend(self.send_condition(failed_send.as_ref()));
+        all.extend(self.request_gate.condition());
         let problems = self.client_problems.conditions().into_iter();
         all.extend(problems.filter(|(it, age)| !has_room_again(it, *age, topics)).map(|it| it.0));
         all.extend(topics.iter().filter_map(quota_condition));

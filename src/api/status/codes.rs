@@ -133,6 +133,12 @@ condition_codes! {
         title: "Delayed sends time out because the disk is slow",
         remedy: "Reduce the other load on that disk, or move the data directory to a faster one.",
     }
+    Overloaded = "overloaded" {
+        severity: Page,
+        title: "Requests are rejected because the proxy is overloaded",
+        remedy: "Slow down the named producers, give the proxy more CPU or a faster disk, or add a \
+             proxy. Other topics are not affected.",
+    }
     MemoryFull = "memory-full" {
         severity: Page,
         title: "Delayed sends are rejected because --near-memory is full",

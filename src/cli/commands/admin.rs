@@ -62,8 +62,9 @@ impl AdminCommand {
         let mut response = proxy.send(self.request.clone()).await?;
         for fallback in &self.fallbacks {
             // 503 means that a peer did not respond. The argument may still match as a key or name.
-            let may_match =
-                response.0.status() == StatusCode::SERVICE_UNAVAILABLE && self.is_lookup_by_id;
+            let may_match = response.0.status() == StatusCode::SERVICE_UNAVAILABLE
+                && self.is_lookup_by_id
+                && !is_rejected_at_gate(&response);
             if response.0.status() == StatusCode::NOT_FOUND || may_match {
                 response = proxy.send(fallback.clone()).await?;
             }
@@ -75,7 +76,11 @@ impl AdminCommand {
     async fn check_postponement(&self, proxy: &AdminOptions) -> anyhow::Result<Option<Problem>> {
         let Some((lookup, delay)) = self.postponement.as_deref() else { return Ok(None) };
         let due_ms = parse_time(delay, SystemClock::new().wall_ms())?;
-        let found = lookup.send(proxy).await?.json::<Messages>().unwrap_or_default();
+        let response = lookup.send(proxy).await?;
+        if is_rejected_at_gate(&response) {
+            return Ok(response.json::<Messages>().err());
+        }
+        let found = response.json::<Messages>().unwrap_or_default();
         let later = found.messages.iter().find(|it| it.ended.is_none() && it.due_ms > Some(due_ms));
         Ok(later.and_then(|it| it.due.as_ref()).map(|due| {
             let plain = delay.trim_start_matches('+');
@@ -87,6 +92,11 @@ impl AdminCommand {
             Problem::of("--due", cause)
         }))
     }
+}
+
+/// Such a response says nothing about the message.
+fn is_rejected_at_gate(response: &Response) -> bool {
+    response.0.headers().contains_key(hyper::header::RETRY_AFTER)
 }
 
 pub(crate) async fn run(proxy: &AdminOptions, command: &AdminCommand) -> anyhow::Result<ExitCode> {

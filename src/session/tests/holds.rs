@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::metrics::count;
-use crate::session::response_queue::MAX_PENDING_RESPONSES;
 
 async fn write(stream: &mut TcpStream, bytes: &[u8]) {
     stream.write_all(bytes).await.unwrap();
@@ -214,41 +213,6 @@ async fn exhausted_budget_does_not_block_relayed_frames() {
     let mut client = CommandReader::new(client);
     for opaque in 0..3 {
         assert_eq!(client.next().await.header.opaque, opaque);
-    }
-}
-
-#[tokio::test]
-async fn pending_responses_per_client_are_bounded() {
-    let mut harness = Harness::new().await;
-    let (client, mut broker) = harness.connect_pair().await;
-    let (read, mut write) = client.into_split();
-    let total = MAX_PENDING_RESPONSES + 10;
-    let writer = tokio::spawn(async move {
-        for opaque in 0..total {
-            write.write_all(&delayed_send(opaque as i32, b"x")).await.unwrap();
-        }
-        write.write_all(&plain_send(-1, b"last")).await.unwrap();
-        write
-    });
-    let mut callbacks = vec![];
-    for _ in 0..MAX_PENDING_RESPONSES {
-        callbacks.push(harness.next_hold().await.1);
-    }
-    assert!(harness.holds.try_recv().is_err(), "the response limit was exceeded");
-    let mut client = CommandReader::new(read.reunite(writer.await.unwrap()).unwrap());
-    for callback in callbacks.drain(..10) {
-        callback(Ok(TimerId(1)));
-    }
-    for opaque in 0..10 {
-        assert_eq!(client.next().await.header.opaque, opaque);
-    }
-    expect_bytes(&mut broker, &plain_send(-1, b"last")).await;
-    for _ in 0..10 {
-        callbacks.push(harness.next_hold().await.1);
-    }
-    callbacks.into_iter().for_each(|callback| callback(Ok(TimerId(1))));
-    for opaque in 10..total {
-        assert_eq!(client.next().await.header.opaque, opaque as i32);
     }
 }
 

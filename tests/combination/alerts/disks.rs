@@ -3,18 +3,24 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::thread;
+use std::time::Duration;
 
 use test_support::tmpfs::Tmpfs;
 
-use super::deployment::Deployment;
+use super::deployment::{Deployment, GROUP};
 use super::{A, B, TOPICS};
 use crate::backend::Backend;
-use crate::child_guard::poll_until;
+use crate::child_guard::{now_ms, poll_until};
+use crate::client::{Client, Transactions};
 use crate::cluster::from_env;
 use crate::endpoint::Endpoint;
 use crate::model::Model;
+use crate::producer::{record, send_request};
 use crate::runner::TIMEOUT;
-use crate::scenario::{HOUR, Kind, Setup};
+use crate::scenario::{HOUR, Kind, Message, Property, Send, Setup};
+use crate::wire::response::OK;
 
 const DISK_FULL: &str = "TimerProxyDiskFull page disk-full";
 
@@ -45,6 +51,36 @@ fn failed_sync() {
     test.await_series(r#"rocketmq_timer_proxy_store_failed_sends_total{why="disk_error"} > 45"#);
     fs::remove_file(marker).unwrap();
     test.start(A);
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/run.sh alerts"]
+fn more_sends_than_the_disk_can_write() {
+    let mut test = Deployment::new();
+    let marker = install_fault(&mut test, "TEST_WRITE_IS_SLOW");
+    let mut test = test.single();
+    test.hold_everywhere(HOUR);
+    fs::write(&marker, "").unwrap();
+    let address = Endpoint::of(test.proxy(A)).broker_address(TOPICS[0], None).unwrap();
+    let client = Client::connect(&address, Transactions::default()).unwrap();
+    let (stop, stopped) = channel::<()>();
+    let flood = thread::spawn(move || {
+        let message = Message::Delayed(Property::DelayMs, HOUR);
+        let send = Send::new(Kind::Single, &[message]);
+        let mut ids = 1_000..;
+        while stopped.recv_timeout(Duration::from_millis(100)) == Err(RecvTimeoutError::Timeout) {
+            for id in ids.by_ref().take(100) {
+                let records = [record(GROUP, TOPICS[0], &send, id, message, now_ms())];
+                client.write(&send_request(GROUP, &send, &records));
+            }
+        }
+    });
+    test.expect("TimerProxyOverloaded page overloaded");
+    test.await_status(A, &format!("for the topics {} (", TOPICS[0]));
+    assert_eq!(test.send(A, TOPICS[1], Kind::Single, HOUR).unwrap().code, OK);
+    drop(stop);
+    flood.join().unwrap();
     test.expect_recovery();
 }
 

@@ -22,6 +22,14 @@ int fdatasync(int file) {
     return syscall(SYS_fdatasync, file);
 }
 
+/* 100 KB/s. The larger writes prepare a segment. */
+ssize_t pwrite64(int file, const void *buffer, size_t length, off64_t offset) {
+    if (length < 256 * 1024 && has_marker("TEST_WRITE_IS_SLOW")) {
+        usleep(10 * length);
+    }
+    return syscall(SYS_pwrite64, file, buffer, length, offset);
+}
+
 ssize_t pread64(int file, void *buffer, size_t length, off64_t offset) {
     while (has_marker("TEST_READ_HANGS")) {
         sleep(1);

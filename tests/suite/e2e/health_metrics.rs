@@ -129,7 +129,7 @@ fn assert_reasons(stats: &Value) {
     );
     let refused = json!({
         "over_max_delay": 1, "unreadable": 2, "seconds": 1, "batch": 0, "half": 1, "topic": 0,
-        "illegal": 0, "signature": 0, "unavailable": 0, "quota": 0,
+        "illegal": 0, "signature": 0, "unavailable": 0, "quota": 0, "overloaded": 0,
     });
     assert_eq!(stats["refused"], refused);
     let dropped = json!({

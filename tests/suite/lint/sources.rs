@@ -14,6 +14,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("util", &["clock", "config", "disk", "sync"]),
     ("net", &["clock", "config", "metrics", "sync", "task", "util"]),
     ("api", &["config", "net", "sync", "task"]),
+    ("overload", &[]),
     ("remoting", &[]),
     ("acl", &["config", "remoting", "task", "util"]),
     ("overrides", &[]),
@@ -49,6 +50,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "session",
         &[
             "admission",
+            "overload",
             "remoting",
             "store",
             "intercept",
@@ -63,6 +65,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "admin",
         &[
+            "overload",
             "overrides",
             "remoting",
             "store",

@@ -1,0 +1,225 @@
+//! The requests that wait at the gate. Topics are served in turn, by cost, and each one in order of
+//! arrival.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::util::slowdown::RequestTimeout;
+
+/// Clients time out after 3 s, and an admitted request must have the time to finish.
+pub(super) const MAX_HOLD_WAIT: RequestTimeout = RequestTimeout::from_millis(900);
+/// Longer, so that the holds in front of a cancel are rejected before it is.
+pub(super) const MAX_CHANGE_WAIT: RequestTimeout = RequestTimeout::from_millis(1_200);
+/// Half of the budget for frames. When that is used up, no connection can be read.
+pub(super) const MAX_WAITING_BYTES: usize = 32 << 20;
+/// A topic's rate is known once it has had waiting requests for this long.
+const MIN_RATE_PERIOD: RequestTimeout = RequestTimeout::from_millis(300);
+/// A topic counts as overloaded for this long after a rejection.
+const OVERLOAD_PERIOD: RequestTimeout = RequestTimeout::from_secs(1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequestKind {
+    Hold,
+    /// A cancel, reschedule or lookup.
+    Change,
+    /// Its sender cannot be told of a rejection, so it waits without a limit.
+    OneWay,
+}
+
+pub(crate) struct WaitingRequest {
+    /// Empty if the request names none.
+    pub(crate) topic: Bytes,
+    /// The client's IP address.
+    pub(crate) client: Arc<str>,
+    pub(crate) kind: RequestKind,
+    pub(crate) cost: usize,
+    /// Its share of the budget for frames.
+    pub(crate) bytes: usize,
+    /// The estimated time from its send to its arrival.
+    pub(crate) age: Duration,
+}
+
+pub(super) struct Queued<T> {
+    pub(super) request: WaitingRequest,
+    pub(super) payload: T,
+    pub(super) since: Instant,
+    /// The position in the order of arrival.
+    number: u64,
+}
+
+pub(super) struct FairQueue<T> {
+    /// A topic stays until its next turn after it has become empty.
+    topics: HashMap<Bytes, TopicQueue<T>>,
+    /// The keys of `topics`. The first has the next turn.
+    turns: VecDeque<Bytes>,
+    next_number: u64,
+    len: usize,
+    bytes: usize,
+}
+
+struct TopicQueue<T> {
+    /// Indexed by [`RequestKind`], so that each is in the order of its deadlines.
+    by_kind: [VecDeque<Queued<T>>; 3],
+    cost: usize,
+    bytes: usize,
+    /// The turns to skip, because the last request cost more than one.
+    debt: usize,
+    created: Instant,
+    served_cost: usize,
+    rejected_at: Option<Instant>,
+}
+
+impl RequestKind {
+    const ALL: [Self; 3] = [Self::Hold, Self::Change, Self::OneWay];
+
+    fn max_wait(self) -> Duration {
+        match self {
+            Self::Hold => MAX_HOLD_WAIT.get(),
+            Self::Change => MAX_CHANGE_WAIT.get(),
+            Self::OneWay => Duration::MAX,
+        }
+    }
+}
+
+impl<T> Default for FairQueue<T> {
+    fn default() -> Self {
+        Self { topics: HashMap::new(), turns: VecDeque::new(), next_number: 0, len: 0, bytes: 0 }
+    }
+}
+
+impl<T> FairQueue<T> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Hands a hold back if it is rejected at once.
+    pub(super) fn push(
+        &mut self,
+        request: WaitingRequest,
+        payload: T,
+        now: Instant,
+    ) -> Result<(), Queued<T>> {
+        if self.is_empty() {
+            self.topics.clear();
+            self.turns.clear();
+        }
+        let queued = Queued { request, payload, since: now, number: self.next_number };
+        let request = &queued.request;
+        let fair_bytes = self.bytes / self.topics.len().max(1);
+        let topic = self.topics.entry(request.topic.clone()).or_insert_with(|| {
+            self.turns.push_back(request.topic.clone());
+            TopicQueue::new(now)
+        });
+        let is_full = self.bytes >= MAX_WAITING_BYTES && topic.bytes >= fair_bytes;
+        if request.kind == RequestKind::Hold && topic.must_reject(request.age, is_full, now) {
+            topic.rejected_at = Some(now);
+            return Err(queued);
+        }
+        self.next_number += 1;
+        self.len += 1;
+        self.bytes += request.bytes;
+        topic.cost += request.cost;
+        topic.bytes += request.bytes;
+        topic.by_kind[request.kind as usize].push_back(queued);
+        Ok(())
+    }
+
+    /// Removes the request whose turn it is.
+    pub(super) fn pop(&mut self) -> Option<Queued<T>> {
+        while !self.is_empty() {
+            let name = self.turns.pop_front()?;
+            let topic = self.topics.get_mut(&name)?;
+            if topic.debt > 0 && !self.turns.is_empty() {
+                topic.debt -= 1;
+                self.turns.push_back(name);
+                continue;
+            }
+            let Some(queued) = topic.pop_oldest() else {
+                self.topics.remove(&name);
+                continue;
+            };
+            self.turns.push_back(name);
+            self.len -= 1;
+            self.bytes -= queued.request.bytes;
+            return Some(queued);
+        }
+        None
+    }
+
+    /// Removes the requests that have waited for too long.
+    pub(super) fn remove_overdue(&mut self, now: Instant, mut removed: impl FnMut(Queued<T>)) {
+        for topic in self.topics.values_mut() {
+            while let Some(queued) = topic.pop_overdue(now) {
+                self.len -= 1;
+                self.bytes -= queued.request.bytes;
+                removed(queued);
+            }
+        }
+    }
+}
+
+impl<T> TopicQueue<T> {
+    fn new(now: Instant) -> Self {
+        Self {
+            by_kind: Default::default(),
+            cost: 0,
+            bytes: 0,
+            debt: 0,
+            created: now,
+            served_cost: 0,
+            rejected_at: None,
+        }
+    }
+
+    /// Until the topic is overloaded, a full queue only slows its senders down, as a bulk sender
+    /// expects. From then on, the queue is kept short, so that it drains soon after the flood.
+    fn must_reject(&self, age: Duration, is_full: bool, now: Instant) -> bool {
+        let is_overloaded =
+            self.rejected_at.is_some_and(|at| now.duration_since(at) < OVERLOAD_PERIOD.get());
+        match (is_overloaded, is_full) {
+            (false, false) => false,
+            (false, true) => self.takes_longer_than(MAX_HOLD_WAIT.get().saturating_sub(age), now),
+            (true, false) => self.takes_longer_than(MAX_HOLD_WAIT.get() / 2, now),
+            (true, true) => true,
+        }
+    }
+
+    /// Whether the waiting requests are known to need more than this time.
+    fn takes_longer_than(&self, time: Duration, now: Instant) -> bool {
+        let elapsed = now.duration_since(self.created);
+        let rate = self.served_cost as f64 / elapsed.as_secs_f64();
+        elapsed >= MIN_RATE_PERIOD.get() && self.cost as f64 > rate * time.as_secs_f64()
+    }
+
+    fn pop_oldest(&mut self) -> Option<Queued<T>> {
+        let first_number = |kind: &RequestKind| {
+            self.by_kind[*kind as usize].front().map_or(u64::MAX, |first| first.number)
+        };
+        let kind = RequestKind::ALL.into_iter().min_by_key(first_number)?;
+        let queued = self.pop_first(kind)?;
+        self.debt = queued.request.cost - 1;
+        self.served_cost += queued.request.cost;
+        Some(queued)
+    }
+
+    fn pop_overdue(&mut self, now: Instant) -> Option<Queued<T>> {
+        let is_overdue = |kind: &RequestKind| {
+            let first = self.by_kind[*kind as usize].front();
+            first.is_some_and(|first| now.duration_since(first.since) >= kind.max_wait())
+        };
+        let kind = RequestKind::ALL.into_iter().find(is_overdue)?;
+        self.rejected_at = Some(now);
+        self.pop_first(kind)
+    }
+
+    fn pop_first(&mut self, kind: RequestKind) -> Option<Queued<T>> {
+        let queued = self.by_kind[kind as usize].pop_front()?;
+        self.cost -= queued.request.cost;
+        self.bytes -= queued.request.bytes;
+        Some(queued)
+    }
+}

@@ -1,0 +1,81 @@
+//! The work that the gate has admitted and that has not finished.
+//!
+//! A request that takes far longer than the target is waiting for something, such as a frozen broker
+//! or a handback. It is set aside: it no longer counts toward the limit, so that others can start.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// No more is set aside beyond this many times the limit. That covers a handback.
+pub(super) const SET_ASIDE_FACTOR: usize = 20;
+
+/// Sums of costs.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Usage {
+    pub(super) active: usize,
+    pub(super) set_aside: usize,
+}
+
+impl Usage {
+    pub(super) fn total(self) -> usize {
+        self.active + self.set_aside
+    }
+}
+
+/// One admitted request.
+pub(super) struct Entry {
+    number: u64,
+    pub(super) cost: usize,
+    pub(super) started: Instant,
+}
+
+#[derive(Default)]
+pub(super) struct RunningWork {
+    /// The start and cost of each request from the oldest active one on. A finished one costs zero.
+    recent: VecDeque<(Instant, usize)>,
+    /// The number of the first request in `recent`.
+    first: u64,
+    usage: Usage,
+}
+
+impl RunningWork {
+    pub(super) fn usage(&self) -> Usage {
+        self.usage
+    }
+
+    pub(super) fn start(&mut self, cost: usize, now: Instant) -> Entry {
+        assert!(cost > 0);
+        let number = self.first + self.recent.len() as u64;
+        self.recent.push_back((now, cost));
+        self.usage.active += cost;
+        Entry { number, cost, started: now }
+    }
+
+    pub(super) fn finish(&mut self, entry: &Entry) {
+        let Some(at) = entry.number.checked_sub(self.first) else {
+            self.usage.set_aside -= entry.cost;
+            return;
+        };
+        self.recent[at as usize].1 = 0;
+        self.usage.active -= entry.cost;
+        while self.recent.pop_front_if(|(_, cost)| *cost == 0).is_some() {
+            self.first += 1;
+        }
+    }
+
+    pub(super) fn set_aside_slow(&mut self, slow_after: Duration, limit: usize, now: Instant) {
+        while let Some(&(started, cost)) = self.recent.front() {
+            let is_slow = now.duration_since(started) >= slow_after;
+            let fits = self.usage.set_aside < SET_ASIDE_FACTOR * limit;
+            if cost > 0 && !(is_slow && fits) {
+                return;
+            }
+            self.recent.pop_front();
+            self.first += 1;
+            self.usage.active -= cost;
+            self.usage.set_aside += cost;
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Passes a client's request through the request gate. The connection is read while it waits.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::classify::Intent;
+use super::context::RequestContext;
+use super::handler::{ClassifiedRequest, Forward};
+use crate::admission::{Rejection, topic_of};
+use crate::clock::{EpochMs, since_boot};
+use crate::metrics::why;
+use crate::names::NamedSend;
+use crate::overload::{Busy, GatePermit, RequestKind, WaitingRequest, cost_of};
+use crate::remoting::code::response::SYSTEM_BUSY;
+use crate::shutdown::Stage;
+
+impl RequestContext {
+    /// Hands the request back if it may start at once.
+    pub(super) fn pass_gate(
+        self: &Arc<Self>,
+        mut classified: ClassifiedRequest,
+        arrival: EpochMs,
+    ) -> Option<ClassifiedRequest> {
+        let gate = &self.shared.request_gate;
+        let cost = classified.cost();
+        if let Some(permit) = gate.try_enter(cost) {
+            classified.reservation.permit.attach(permit);
+            return Some(classified);
+        }
+        let age_ms = classified.send_time.map_or(0, |it| arrival.abs_diff(it.sent_ms));
+        let waiting = WaitingRequest {
+            topic: topic_of(&classified.request).clone(),
+            client: Arc::clone(&self.client_ip),
+            kind: classified.kind(),
+            cost,
+            bytes: classified.reservation.budget.bytes(),
+            age: Duration::from_millis(age_ms),
+        };
+        // A one-way sender can only be slowed down, by not reading its connection.
+        if waiting.kind != RequestKind::OneWay {
+            self.responses.move_to_overflow(&mut classified.reservation.permit);
+        }
+        let (this, queued_at) = (Arc::clone(self), since_boot());
+        // A graceful shutdown waits for the request, even if its client has disconnected.
+        let task = self.shared.tasks.token();
+        let resume = move |result| {
+            this.resume(classified, queued_at, result);
+            drop(task);
+        };
+        gate.enqueue(waiting, Box::new(resume));
+        None
+    }
+
+    fn resume(
+        self: &Arc<Self>,
+        mut classified: ClassifiedRequest,
+        queued_at: Duration,
+        mut result: Result<GatePermit, Busy>,
+    ) {
+        if self.fence.is_fenced() || self.shared.parts.stopping.stage() == Stage::Cut {
+            result = Err(Busy::Stalled);
+        }
+        match result {
+            Ok(permit) => classified.reservation.permit.attach(permit),
+            Err(_) if matches!(classified.intent, Intent::HoldForOrder(_)) => {
+                self.count_relayed(why::PAST);
+                let ClassifiedRequest { request, reservation, .. } = classified;
+                return self.forward_later((Forward::Unchanged, request, reservation));
+            }
+            Err(busy) => {
+                let rejection = Rejection::new(SYSTEM_BUSY, busy.why(), busy.to_string());
+                return self.reject(&classified.request, &rejection, classified.reservation);
+            }
+        }
+        if let Some(time) = &mut classified.send_time {
+            time.exclude_wait_since(queued_at);
+        }
+        if classified.request.is_oneway()
+            && let Some(send) = classified.named_send()
+        {
+            send.restart_timeouts();
+        }
+        if let Some(forwarded) = self.start(classified) {
+            self.forward_later(forwarded);
+        }
+    }
+}
+
+impl ClassifiedRequest {
+    fn cost(&self) -> usize {
+        let messages = match &self.intent {
+            Intent::Hold(messages)
+            | Intent::HoldForOrder(messages)
+            | Intent::CheckNames(messages) => messages.count(),
+            Intent::Prepare { .. } | Intent::AwaitLevels { .. } | Intent::Cancel | Intent::Read => {
+                1
+            }
+        };
+        cost_of(messages, self.request.body.len())
+    }
+
+    fn kind(&self) -> RequestKind {
+        match &self.intent {
+            _ if self.request.is_oneway() => RequestKind::OneWay,
+            Intent::Cancel | Intent::Read => RequestKind::Change,
+            Intent::Hold(messages) | Intent::CheckNames(messages) if messages.only_cancels() => {
+                RequestKind::Change
+            }
+            _ => RequestKind::Hold,
+        }
+    }
+
+    fn named_send(&mut self) -> Option<&mut NamedSend> {
+        match &mut self.intent {
+            Intent::Hold(messages)
+            | Intent::HoldForOrder(messages)
+            | Intent::CheckNames(messages) => messages.named.as_deref_mut(),
+            Intent::Prepare { named, .. } => named.as_deref_mut(),
+            Intent::AwaitLevels { .. } | Intent::Cancel | Intent::Read => None,
+        }
+    }
+}
