@@ -111,7 +111,8 @@ impl App {
         let timers = Arc::clone(&self.context.services.timers);
         let deliveries = move || {
             if !gate.is_closed() {
-                return None;
+                let is_starting = timers.settings.attempts.is_starting();
+                return is_starting.then(|| Unfinished::new(Work::Deliveries));
             }
             let doubt = timers.in_doubt.load().as_ref().map(|it| it.cause.clone());
             let save_error = overrides.save_error().map(|it| it.to_string());

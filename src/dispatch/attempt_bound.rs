@@ -9,8 +9,8 @@ mod state_file;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -45,6 +45,8 @@ pub(crate) struct AttemptBound {
     /// The saved clock offset. The bound on disk is the time since boot plus this offset.
     recorded_offset_ms: AtomicI64,
     write_requested: Notify,
+    /// Whether no write has been attempted since the recovery.
+    is_starting: AtomicBool,
     /// Whether the final write at shutdown has started. The lock serializes the writes.
     is_closed: Mutex<bool>,
 }
@@ -68,6 +70,7 @@ impl AttemptBound {
             reached_ms: AtomicI64::new(EpochMs::MIN),
             recorded_offset_ms: AtomicI64::new(i64::MIN),
             write_requested: Notify::new(),
+            is_starting: AtomicBool::new(true),
             is_closed: Mutex::new(false),
         })
     }
@@ -106,6 +109,11 @@ impl AttemptBound {
         self.clock.wall_ms().max(self.reached_ms.load(SeqCst)).max(previous_ms)
     }
 
+    /// After a crash in this state, a cancel may report `maybe` for a message that was not due.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.is_starting.load(SeqCst)
+    }
+
     /// Keeps the file up to date.
     pub(crate) async fn run(self: Arc<Self>) {
         // Until the file has the end of the log, the earlier bounds apply to new records too.
@@ -119,7 +127,11 @@ impl AttemptBound {
     async fn write_repeatedly(self: &Arc<Self>) {
         let mut is_failing = false;
         loop {
+            let is_recovered = self.store.recovered_end().is_some();
             let result = self.write(false).await;
+            if is_recovered {
+                self.is_starting.store(false, SeqCst);
+            }
             if let Some(err) = result.as_ref().err().filter(|_| !is_failing) {
                 tracing::warn!(%err, "cannot write {}", self.file.display());
             }
