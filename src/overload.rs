@@ -175,7 +175,7 @@ impl RequestGate {
         if state.running.usage().total() == 0 {
             state.progressed_at = now;
         }
-        let load = state.limit.on_start(state.running.usage(), cost, now);
+        let load = state.limit.on_start(state.running.usage(), cost, state.is_serving, now);
         let entry = state.running.start(cost, now);
         GatePermit { gate: Arc::clone(self), entry, load }
     }

@@ -27,6 +27,7 @@ pub(super) const MAX_LATENCY: RequestTimeout = RequestTimeout::from_millis(900);
 const MIN_PAUSE: RequestTimeout = RequestTimeout::from_millis(30);
 /// Up to this latency, a paused request raises the limit, because more can share a slow sync.
 const PAUSED_TARGET: RequestTimeout = RequestTimeout::from_millis(300);
+const CONGESTED_PAUSED_TARGET: RequestTimeout = RequestTimeout::from_millis(600);
 /// How much a request counts that was stuck while much later ones met the target.
 const STUCK_WEIGHT: f64 = 0.125;
 /// The limit changes by at most this fraction while as much work as it allows finishes.
@@ -49,12 +50,14 @@ pub(super) struct Load {
 pub(super) struct ConcurrencyLimit {
     limit: f64,
     base_latency: Duration,
-    /// The average latency, without the requests that a pause has delayed.
+    /// The average latency. It normally leaves out the requests that a pause has delayed.
     usual_latency: Duration,
     last_slow_finish: Instant,
     last_pause_end: Instant,
     /// The latest start of a request that has met the target.
     last_timely_start: Instant,
+    /// Whether a request has exceeded [`MAX_LATENCY`] since one last started without waiting.
+    is_congested: bool,
     period_start: Instant,
     /// The most active work in this period.
     peak: usize,
@@ -69,6 +72,7 @@ impl ConcurrencyLimit {
             last_slow_finish: now,
             last_pause_end: now,
             last_timely_start: now,
+            is_congested: false,
             period_start: now,
             peak: 0,
         }
@@ -85,8 +89,15 @@ impl ConcurrencyLimit {
     }
 
     /// `usage` does not include the request.
-    pub(super) fn on_start(&mut self, usage: Usage, cost: usize, now: Instant) -> Load {
+    pub(super) fn on_start(
+        &mut self,
+        usage: Usage,
+        cost: usize,
+        has_waited: bool,
+        now: Instant,
+    ) -> Load {
         self.end_period(now);
+        self.is_congested &= has_waited;
         self.peak = self.peak.max(usage.active + cost);
         Load {
             is_idle: usage.total() == 0,
@@ -125,12 +136,24 @@ impl ConcurrencyLimit {
         if latency <= target {
             self.last_timely_start = self.last_timely_start.max(started);
         } else if latency <= MAX_LATENCY.get() && started < self.last_pause_end {
-            return (1.0 - latency.div_duration_f64(PAUSED_TARGET.get())).max(0.0);
+            return self.judge_paused(latency);
         } else if latency > MAX_LATENCY.get() && started + latency / 2 < self.last_timely_start {
             return -STUCK_WEIGHT;
         }
+        self.is_congested |= latency > MAX_LATENCY.get();
         add_sample(&mut self.usual_latency, latency.min(MAX_LATENCY.get()));
         (1.0 - latency.div_duration_f64(target)).max(-1.0)
+    }
+
+    /// Under congestion, a pause may be a write that grows with the load. Its requests then count as
+    /// usual, so that they are not set aside, and only the limit admits more.
+    fn judge_paused(&mut self, latency: Duration) -> f64 {
+        let mut target = PAUSED_TARGET;
+        if self.is_congested {
+            add_sample(&mut self.usual_latency, latency);
+            target = CONGESTED_PAUSED_TARGET;
+        }
+        (1.0 - latency.div_duration_f64(target.get())).max(0.0)
     }
 
     /// A limit that cheap requests have reached must not admit a later flood of costly ones.

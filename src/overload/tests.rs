@@ -289,6 +289,27 @@ async fn requests_that_are_stuck_do_not_hold_up_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn writes_that_grow_with_the_load_stay_within_the_timeouts() {
+    let mut test = Test::new();
+    let (mut writing, mut write_end) = (Vec::new(), 0);
+    let mut waiting = Vec::new();
+    for step in 0..30_000 {
+        advance(STEP.get()).await;
+        test.offer("flood", Hold);
+        waiting.extend(test.take_decisions().await.into_iter().filter(|it| it.result.is_ok()));
+        if step < write_end {
+            continue;
+        }
+        // Each write takes all that has been admitted, at a quarter of the offered rate.
+        for finished in std::mem::replace(&mut writing, std::mem::take(&mut waiting)) {
+            let latency = finished.decided.elapsed();
+            assert!(step < 10_000 || latency < 1_500 * STEP.get(), "{step}: {latency:?}");
+        }
+        write_end = step + 4 * writing.len();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_large_batch_does_not_stop_other_topics() {
     let mut test = Test::new();
     test.offer_sized("batches", Hold, 16_384, 1_024);
