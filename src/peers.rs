@@ -212,9 +212,10 @@ impl Peers {
         Some(snapshot)
     }
 
-    /// Whether a peer has reported in the last round that it owns this queue.
-    pub(crate) fn is_owned_by_peer(&self, journal: &str, queue: u64) -> bool {
-        self.last_scopes.load().iter().any(|scope| scope.owns(journal, queue))
+    /// Whether a peer has reported in the last round that it owns this queue. `None` if its report
+    /// does not tell.
+    pub(crate) fn is_owned_by_peer(&self, journal: &str, queue: u64) -> Option<bool> {
+        scope::has_owner(&self.last_scopes.load(), journal, queue)
     }
 
     pub(crate) fn set_last_scopes(&self, scopes: Vec<JournalScope>) {

@@ -83,9 +83,11 @@ impl Journal {
             *outbox.mode() == Mode::Journaled && outbox.lease_period().is_none()
         };
         let peers = &self.context.parts.peers;
-        queue
-            .superseded
-            .set(has_lost_lease && peers.is_owned_by_peer(&queue.journal, queue.hash()));
+        if !has_lost_lease {
+            queue.superseded.set(false);
+        } else if let Some(is_owned) = peers.is_owned_by_peer(&queue.journal, queue.hash()) {
+            queue.superseded.set(is_owned);
+        }
     }
 
     /// Whether a standby may be confirming changes without this proxy.

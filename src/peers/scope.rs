@@ -44,3 +44,34 @@ impl ScopeSnapshot {
         self.checks.iter().any(|(_, has_missed)| has_missed())
     }
 }
+
+/// Whether one of these proxies owns the queue. `None` if that is unknown: a response that overlaps
+/// the handback of one queue lists none of the journal's queues.
+pub(super) fn has_owner(scopes: &[JournalScope], journal: &str, queue: u64) -> Option<bool> {
+    let omits_queues =
+        |it: &JournalScope| it.changing.contains(journal) && !it.shared.contains_key(journal);
+    if scopes.iter().any(|scope| scope.owns(journal, queue)) {
+        Some(true)
+    } else if scopes.iter().any(omits_queues) {
+        None
+    } else {
+        Some(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_that_overlaps_a_handback_does_not_deny_the_other_queues() {
+        let owner_after = |has_missed: bool| {
+            let scope = JournalScope { owned: ["a".to_owned()].into(), ..JournalScope::default() };
+            let check: MissCheck = Box::new(move || has_missed);
+            let scopes = [ScopeSnapshot { scope, checks: vec![("a".to_owned(), check)] }.finish()];
+            ["a", "c"].map(|journal| has_owner(&scopes, journal, 1))
+        };
+        assert_eq!(owner_after(false), [Some(true), Some(false)]);
+        assert_eq!(owner_after(true), [None, Some(false)]);
+    }
+}
