@@ -42,3 +42,36 @@ fn client_of(request: &Parts) -> Arc<str> {
         None => Arc::default(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use axum::http::{Request, StatusCode};
+
+    use super::*;
+    use crate::metrics::Metrics;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_gate_rejects_only_the_gated_requests_of_users() {
+        let gate = RequestGate::new(Metrics::new().gate);
+        let mut stalled = Vec::new();
+        for _ in 0..100 {
+            stalled.extend(std::iter::from_fn(|| gate.try_enter(1)));
+            tokio::time::advance(Duration::from_secs(10)).await;
+        }
+        let request = || Request::delete("/v1/timers?name=1&topic=%25RETRY%25shop");
+        let [user, peer] = [request(), request().header(header::PEER, "1")]
+            .map(|request| request.body(()).unwrap().into_parts().0);
+        assert_eq!(topic_of(&user), "%RETRY%shop");
+
+        assert!(matches!(enter(&gate, false, &user).await, Ok(None)));
+        assert!(matches!(enter(&gate, true, &peer).await, Ok(None)));
+        let response = rejection(enter(&gate, true, &user).await.unwrap_err());
+        assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(response.headers()[RETRY_AFTER], "1");
+
+        drop(stalled);
+        assert!(matches!(enter(&gate, true, &user).await, Ok(Some(_))));
+    }
+}
