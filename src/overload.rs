@@ -119,6 +119,25 @@ impl RequestGate {
         })
     }
 
+    /// Whether a topic may be overloaded. Otherwise [`Self::check_hold`] can be skipped.
+    pub(crate) fn may_reject(&self) -> bool {
+        self.state.lock().queue.may_reject()
+    }
+
+    /// Rejects a new hold that [`Self::enqueue`] would reject at once, or that has arrived too late.
+    /// Call it before any costly preparation, because most of a flood ends here.
+    pub(crate) fn check_hold(&self, topic: &[u8], client: &str, age: Duration) -> Result<(), Busy> {
+        let mut state = self.state.lock();
+        let now = Instant::now();
+        if !state.queue.rejects_hold(topic, age, now) {
+            return Ok(());
+        }
+        let busy = state.cause_of_rejection(now);
+        drop(state);
+        self.count_rejection(topic, client, busy);
+        Err(busy)
+    }
+
     /// Admits a request that need not wait.
     pub(crate) fn try_enter(self: &Arc<Self>, cost: usize) -> Option<GatePermit> {
         let mut state = self.state.lock();
@@ -181,11 +200,15 @@ impl RequestGate {
     }
 
     fn reject(&self, Queued { request, payload: resume, .. }: Queued<Resume>, busy: Busy) {
+        self.count_rejection(&request.topic, &request.client, busy);
+        resume(Err(busy));
+    }
+
+    fn count_rejection(&self, topic: &[u8], client: &str, busy: Busy) {
         if busy == Busy::Overloaded {
             self.metrics.rejected.inc();
-            self.rejections.lock().record(&request.topic, &request.client, since_boot());
+            self.rejections.lock().record(topic, client, since_boot());
         }
-        resume(Err(busy));
     }
 
     /// Runs until the queue is empty.
@@ -246,7 +269,8 @@ impl State {
     }
 
     fn cause_of_rejection(&self, now: Instant) -> Busy {
-        if now.duration_since(self.progressed_at) > MAX_LATENCY.get() {
+        let has_work = self.running.usage().total() > 0;
+        if has_work && now.duration_since(self.progressed_at) > MAX_LATENCY.get() {
             Busy::Stalled
         } else {
             Busy::Overloaded

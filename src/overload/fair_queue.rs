@@ -56,6 +56,7 @@ pub(super) struct FairQueue<T> {
     topics: HashMap<Bytes, TopicQueue<T>>,
     /// The keys of `topics`. The first has the next turn.
     turns: VecDeque<Bytes>,
+    overloaded: OverloadedTopics,
     next_number: u64,
     len: usize,
     bytes: usize,
@@ -70,8 +71,12 @@ struct TopicQueue<T> {
     debt: usize,
     created: Instant,
     served_cost: usize,
-    rejected_at: Option<Instant>,
 }
+
+/// The time of each topic's last rejection. An entry outlasts the topic's queue, which is empty while
+/// all new holds arrive too late.
+#[derive(Default)]
+struct OverloadedTopics(HashMap<Box<[u8]>, Instant>);
 
 impl RequestKind {
     const ALL: [Self; 3] = [Self::Hold, Self::Change, Self::OneWay];
@@ -87,13 +92,47 @@ impl RequestKind {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        Self { topics: HashMap::new(), turns: VecDeque::new(), next_number: 0, len: 0, bytes: 0 }
+        Self {
+            topics: HashMap::new(),
+            turns: VecDeque::new(),
+            overloaded: OverloadedTopics::default(),
+            next_number: 0,
+            len: 0,
+            bytes: 0,
+        }
     }
 }
 
 impl<T> FairQueue<T> {
     pub(super) fn is_empty(&self) -> bool {
         self.len == 0
+    }
+
+    /// Whether [`Self::rejects_hold`] can be true for any topic.
+    pub(super) fn may_reject(&self) -> bool {
+        self.bytes >= MAX_WAITING_BYTES || !self.overloaded.0.is_empty()
+    }
+
+    /// Decides whether a new hold is rejected at once. If so, its topic counts as overloaded.
+    ///
+    /// Until then, a full queue only slows its senders down, as a bulk sender expects. From then on,
+    /// the queue is kept short, so that it drains soon after the flood.
+    pub(super) fn rejects_hold(&mut self, topic: &[u8], age: Duration, now: Instant) -> bool {
+        let max_wait = MAX_HOLD_WAIT.get();
+        let queue = self.topics.get(topic);
+        let is_full = self.bytes >= MAX_WAITING_BYTES
+            && queue.is_some_and(|it| it.bytes >= self.bytes / self.topics.len());
+        let takes_longer_than = |time| queue.is_some_and(|it| it.takes_longer_than(time, now));
+        let is_rejected = match (self.overloaded.contains(topic, now), is_full) {
+            (false, false) => false,
+            (false, true) => takes_longer_than(max_wait.saturating_sub(age)),
+            (true, false) => age > max_wait || takes_longer_than(max_wait / 2),
+            (true, true) => true,
+        };
+        if is_rejected {
+            self.overloaded.insert(topic, now);
+        }
+        is_rejected
     }
 
     /// Hands a hold back if it is rejected at once.
@@ -109,16 +148,14 @@ impl<T> FairQueue<T> {
         }
         let queued = Queued { request, payload, since: now, number: self.next_number };
         let request = &queued.request;
-        let fair_bytes = self.bytes / self.topics.len().max(1);
+        if request.kind == RequestKind::Hold && self.rejects_hold(&request.topic, request.age, now)
+        {
+            return Err(queued);
+        }
         let topic = self.topics.entry(request.topic.clone()).or_insert_with(|| {
             self.turns.push_back(request.topic.clone());
             TopicQueue::new(now)
         });
-        let is_full = self.bytes >= MAX_WAITING_BYTES && topic.bytes >= fair_bytes;
-        if request.kind == RequestKind::Hold && topic.must_reject(request.age, is_full, now) {
-            topic.rejected_at = Some(now);
-            return Err(queued);
-        }
         self.next_number += 1;
         self.len += 1;
         self.bytes += request.bytes;
@@ -152,8 +189,10 @@ impl<T> FairQueue<T> {
 
     /// Removes the requests that have waited for too long.
     pub(super) fn remove_overdue(&mut self, now: Instant, mut removed: impl FnMut(Queued<T>)) {
+        self.overloaded.remove_expired(now);
         for topic in self.topics.values_mut() {
             while let Some(queued) = topic.pop_overdue(now) {
+                self.overloaded.insert(&queued.request.topic, now);
                 self.len -= 1;
                 self.bytes -= queued.request.bytes;
                 removed(queued);
@@ -171,20 +210,6 @@ impl<T> TopicQueue<T> {
             debt: 0,
             created: now,
             served_cost: 0,
-            rejected_at: None,
-        }
-    }
-
-    /// Until the topic is overloaded, a full queue only slows its senders down, as a bulk sender
-    /// expects. From then on, the queue is kept short, so that it drains soon after the flood.
-    fn must_reject(&self, age: Duration, is_full: bool, now: Instant) -> bool {
-        let is_overloaded =
-            self.rejected_at.is_some_and(|at| now.duration_since(at) < OVERLOAD_PERIOD.get());
-        match (is_overloaded, is_full) {
-            (false, false) => false,
-            (false, true) => self.takes_longer_than(MAX_HOLD_WAIT.get().saturating_sub(age), now),
-            (true, false) => self.takes_longer_than(MAX_HOLD_WAIT.get() / 2, now),
-            (true, true) => true,
         }
     }
 
@@ -212,7 +237,6 @@ impl<T> TopicQueue<T> {
             first.is_some_and(|first| now.duration_since(first.since) >= kind.max_wait())
         };
         let kind = RequestKind::ALL.into_iter().find(is_overdue)?;
-        self.rejected_at = Some(now);
         self.pop_first(kind)
     }
 
@@ -221,5 +245,27 @@ impl<T> TopicQueue<T> {
         self.cost -= queued.request.cost;
         self.bytes -= queued.request.bytes;
         Some(queued)
+    }
+}
+
+impl OverloadedTopics {
+    fn insert(&mut self, topic: &[u8], now: Instant) {
+        match self.0.get_mut(topic) {
+            Some(rejected_at) => *rejected_at = now,
+            None => _ = self.0.insert(topic.into(), now),
+        }
+    }
+
+    fn contains(&mut self, topic: &[u8], now: Instant) -> bool {
+        let Some(rejected_at) = self.0.get(topic) else { return false };
+        let is_recent = now.duration_since(*rejected_at) < OVERLOAD_PERIOD.get();
+        if !is_recent {
+            self.remove_expired(now);
+        }
+        is_recent
+    }
+
+    fn remove_expired(&mut self, now: Instant) {
+        self.0.retain(|_, rejected_at| now.duration_since(*rejected_at) < OVERLOAD_PERIOD.get());
     }
 }

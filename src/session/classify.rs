@@ -152,6 +152,7 @@ impl RequestContext {
                 return Err(Rejection { code, why, remark });
             }
             (Decision::Hold { due_ms, kind }, HoldScope::Held) => {
+                self.check_overload(send, arrival)?;
                 if due_ms <= arrival {
                     report_early_date(send, &self.admission.client, &self.shared.problems);
                 }

@@ -6,15 +6,30 @@ use std::time::Duration;
 use super::classify::Intent;
 use super::context::RequestContext;
 use super::handler::{ClassifiedRequest, Forward};
+use super::late_sends::SendTime;
 use crate::admission::{Rejection, topic_of};
 use crate::clock::{EpochMs, since_boot};
 use crate::metrics::why;
 use crate::names::NamedSend;
 use crate::overload::{Busy, GatePermit, RequestKind, WaitingRequest, cost_of};
 use crate::remoting::code::response::SYSTEM_BUSY;
+use crate::remoting::command::Command;
+use crate::remoting::scan::may_have_cancel;
+use crate::remoting::send::Send;
 use crate::shutdown::Stage;
 
 impl RequestContext {
+    /// Rejects a send that is to be held before its messages are validated, if its topic is
+    /// overloaded.
+    pub(super) fn check_overload(&self, send: &Command, arrival: EpochMs) -> Result<(), Rejection> {
+        let gate = &self.shared.request_gate;
+        if !gate.may_reject() || send.is_oneway() || may_cancel(send) {
+            return Ok(());
+        }
+        let age = age_of(self.send_time(send, arrival), arrival);
+        gate.check_hold(topic_of(send), &self.client_ip, age).map_err(Rejection::from)
+    }
+
     /// Hands the request back if it may start at once.
     pub(super) fn pass_gate(
         self: &Arc<Self>,
@@ -27,14 +42,13 @@ impl RequestContext {
             classified.reservation.permit.attach(permit);
             return Some(classified);
         }
-        let age_ms = classified.send_time.map_or(0, |it| arrival.abs_diff(it.sent_ms));
         let waiting = WaitingRequest {
             topic: topic_of(&classified.request).clone(),
             client: Arc::clone(&self.client_ip),
             kind: classified.kind(),
             cost,
             bytes: classified.reservation.budget.bytes(),
-            age: Duration::from_millis(age_ms),
+            age: age_of(classified.send_time, arrival),
         };
         // A one-way sender can only be slowed down, by not reading its connection.
         if waiting.kind != RequestKind::OneWay {
@@ -68,8 +82,7 @@ impl RequestContext {
                 return self.forward_later((Forward::Unchanged, request, reservation));
             }
             Err(busy) => {
-                let rejection = Rejection::new(SYSTEM_BUSY, busy.why(), busy.to_string());
-                return self.reject(&classified.request, &rejection, classified.reservation);
+                return self.reject(&classified.request, &busy.into(), classified.reservation);
             }
         }
         if let Some(time) = &mut classified.send_time {
@@ -84,6 +97,22 @@ impl RequestContext {
             self.forward_later(forwarded);
         }
     }
+}
+
+impl From<Busy> for Rejection {
+    fn from(busy: Busy) -> Self {
+        Self::new(SYSTEM_BUSY, busy.why(), busy.to_string())
+    }
+}
+
+fn age_of(time: Option<SendTime>, arrival: EpochMs) -> Duration {
+    Duration::from_millis(time.map_or(0, |it| arrival.abs_diff(it.sent_ms)))
+}
+
+/// Whether a send that is to be held may consist of cancels, which are rejected last.
+fn may_cancel(send: &Command) -> bool {
+    let is_batch = Send::of(&send.header).is_some_and(|it| it.is_batch());
+    may_have_cancel(send.header.properties().bytes()) || (is_batch && may_have_cancel(&send.body))
 }
 
 impl ClassifiedRequest {
