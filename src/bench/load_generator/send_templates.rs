@@ -79,6 +79,16 @@ impl SendTemplates {
 
     /// Returns the frame for message `id`, which is also written to the start of the body.
     pub(in crate::bench) fn render(&mut self, id: usize, due_ms: EpochMs) -> &[u8] {
+        self.render_at(id, self.clock.wall_ms(), due_ms)
+    }
+
+    /// Like [`Self::render`], for a message that its application has sent at `born_ms`.
+    pub(in crate::bench) fn render_at(
+        &mut self,
+        id: usize,
+        born_ms: EpochMs,
+        due_ms: EpochMs,
+    ) -> &[u8] {
         let index = xxhash_rust::xxh3::xxh3_64(&id.to_le_bytes()) as usize % self.templates.len();
         let other_topic = self.other_topic.as_mut().filter(|_| is_for_other_topic(id));
         let (topic, queue) = match self.traffic {
@@ -104,7 +114,7 @@ impl SendTemplates {
             (&template.key, number),
             (&template.name, name),
             (&template.due, (due_ms + self.clock_offset_ms) as usize),
-            (&template.born, (self.clock.wall_ms() + self.clock_offset_ms) as usize),
+            (&template.born, (born_ms + self.clock_offset_ms) as usize),
         ] {
             write_digits(&mut template.frame[digits.clone()], value);
         }

@@ -122,8 +122,8 @@ impl Stream<'_> {
         let at = self.schedule.time_of(id);
         let due_ms = (at + self.delay_ns) / NANOS_PER_MS;
         let frame = match &mut self.sender {
-            Sender::Single(templates) => templates.render(id, due_ms),
-            Sender::Batch(template) => template.render(id),
+            Sender::Single(templates) => templates.render_at(id, at / NANOS_PER_MS, due_ms),
+            Sender::Batch(template) => template.render(id, at / NANOS_PER_MS),
             Sender::Http(canceller) => return canceller.cancel(id, order.unwrap_or(id), at),
         };
         ledger.record_send(id, due_ms, at);

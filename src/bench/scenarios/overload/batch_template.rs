@@ -8,7 +8,7 @@ use memchr::memmem::find_iter;
 use crate::bench::load_generator::{
     FIRST_OPAQUE, Workload, java_request, unique_key, write_digits,
 };
-use crate::clock::{Clock, SystemClock};
+use crate::clock::EpochMs;
 use crate::remoting::batch::put_entry;
 use crate::remoting::code::request::SEND_BATCH_MESSAGE;
 use crate::remoting::send::SendField;
@@ -24,7 +24,6 @@ pub(super) struct BatchTemplate {
     /// The number in each message's unique key.
     numbers: Vec<Range<usize>>,
     first_number: usize,
-    clock: SystemClock,
 }
 
 impl BatchTemplate {
@@ -55,13 +54,12 @@ impl BatchTemplate {
             numbers: last_digits(&key, NUMBER_DIGITS),
             frame,
             first_number: load.first_number,
-            clock: SystemClock::new(),
         })
     }
 
-    pub(super) fn render(&mut self, id: usize) -> &[u8] {
+    pub(super) fn render(&mut self, id: usize, born_ms: EpochMs) -> &[u8] {
         write_digits(&mut self.frame[self.opaque.clone()], FIRST_OPAQUE + id);
-        write_digits(&mut self.frame[self.born.clone()], self.clock.wall_ms() as usize);
+        write_digits(&mut self.frame[self.born.clone()], born_ms as usize);
         for (member, digits) in self.numbers.iter().enumerate() {
             let number = self.first_number + id * BATCH_SIZE + member;
             write_digits(&mut self.frame[digits.clone()], number);
