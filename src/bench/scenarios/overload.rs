@@ -4,6 +4,7 @@
 
 mod application;
 mod batch_template;
+mod core_split;
 mod http_canceller;
 mod trial;
 
@@ -12,6 +13,7 @@ use std::path::Path;
 
 use anyhow::ensure;
 
+use self::core_split::CoreSplit;
 use self::trial::Trial;
 use crate::bench::blocking_client::find_master;
 use crate::bench::cluster::TempTopic;
@@ -81,6 +83,11 @@ fn measure_system(
         "--load http needs a proxy that the benchmark starts; leave out --target"
     );
     system.fill(bench)?;
+    // A group also needs its brokers, so its rates are low and the generator hardly matters.
+    let _split = match system.processes[..] {
+        [process] => CoreSplit::apply(process)?,
+        _ => None,
+    };
     let (capacity, sample) = match plan.capacity {
         Some(rate) => (rate, Trial::steady(bench, plan, system, rate)?.sample),
         None => search_capacity(bench, plan, system)?,

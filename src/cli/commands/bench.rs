@@ -99,8 +99,9 @@ pub(crate) struct BenchArgs {
 
     /// The requests of the overload scenario. It searches for the highest rate, from --rate on, at
     /// which all are confirmed with a p99 under 100 ms. Then it offers two and four times that rate,
-    /// beside 200 orders a second on another topic. With --target, the names have the same meaning
-    /// as for --mix, and all proxies among the targets share the load.
+    /// beside 200 orders a second on another topic. A single proxy or broker gets half of the cores,
+    /// and the load generator gets the others. With --target, the names have the same meaning as for
+    /// --mix, and all proxies among the targets share the load.
     #[arg(long, value_name = "KIND", default_value = "named")]
     load: OverloadKind,
 

@@ -1,0 +1,59 @@
+//! Gives the process under test its own cores. A flood would otherwise cost it the CPU time that the
+//! generator needs to send the flood.
+
+use std::fs;
+
+use anyhow::Context;
+use rustix::io::Errno;
+use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
+
+/// Both processes get all cores back when it is dropped.
+pub(super) struct CoreSplit {
+    process: u32,
+    all: CpuSet,
+}
+
+impl CoreSplit {
+    /// Restricts `process` to half of the cores, and this process to the others. `None` if there is
+    /// only one.
+    pub(super) fn apply(process: u32) -> anyhow::Result<Option<Self>> {
+        let all = sched_getaffinity(None)?;
+        let cores = Vec::from_iter((0..CpuSet::MAX_CPU).filter(|core| all.is_set(*core)));
+        if cores.len() < 2 {
+            return Ok(None);
+        }
+        let split = Self { process, all };
+        let (generator, subject) = cores.split_at(cores.len() / 2);
+        restrict(process, &set_of(subject))?;
+        restrict(std::process::id(), &set_of(generator))?;
+        Ok(Some(split))
+    }
+}
+
+impl Drop for CoreSplit {
+    fn drop(&mut self) {
+        for process in [self.process, std::process::id()] {
+            let _may_have_exited = restrict(process, &self.all);
+        }
+    }
+}
+
+fn set_of(cores: &[usize]) -> CpuSet {
+    let mut set = CpuSet::new();
+    cores.iter().for_each(|core| set.set(*core));
+    set
+}
+
+/// Later threads inherit the restriction.
+fn restrict(process: u32, cores: &CpuSet) -> anyhow::Result<()> {
+    let context = || format!("cannot set the cores of process {process}");
+    for entry in fs::read_dir(format!("/proc/{process}/task")).with_context(context)? {
+        let id = entry?.file_name().to_string_lossy().parse()?;
+        let thread = Pid::from_raw(id).with_context(context)?;
+        match sched_setaffinity(Some(thread), cores) {
+            Ok(()) | Err(Errno::SRCH) => {}
+            Err(err) => return Err(err).with_context(context),
+        }
+    }
+    Ok(())
+}
