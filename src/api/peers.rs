@@ -111,6 +111,12 @@ pub(crate) struct PeerState {
 }
 
 impl PeerState {
+    /// False for the default state, which a proxy returns early in its startup. Its missing fields
+    /// mean nothing.
+    pub(crate) fn is_published(&self) -> bool {
+        !self.store.is_empty()
+    }
+
     /// The proxy as external clients see it, if they can reach it.
     pub(crate) fn for_external_clients(&self) -> Option<Self> {
         let ExternalAddress { host, port_offset } = self.external.clone()?;
@@ -141,7 +147,7 @@ pub(crate) struct PeerStates {
     pub(crate) moved_hosts: Vec<String>,
     /// A peer has advertised a host name, in this round or an earlier one.
     pub(crate) has_host_names: bool,
-    /// Whether every peer has responded.
+    /// Whether every peer has responded, and none with an unpublished state.
     pub(crate) is_complete: bool,
     /// False until the first round has ended.
     pub(crate) is_known: bool,

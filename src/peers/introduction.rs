@@ -47,11 +47,12 @@ impl Peers {
             Vec::from_iter(states.iter().map(|(it, at)| (it.host.as_str(), at.as_str())));
         // A shared name is that of a load balancer.
         hosts.retain(|(host, _)| *host != introduction.host);
+        let are_published = states.iter().all(|(state, _)| state.is_published());
         self.states.store(Arc::new(PeerStates {
             moved_hosts: moves.update(&hosts, since_boot()),
             has_host_names: moves.has_seen_names(),
             responses: states.into_iter().map(|(state, _)| state).collect(),
-            is_complete: fan_out.unanswered().is_empty(),
+            is_complete: are_published && fan_out.unanswered().is_empty(),
             is_known: true,
         }));
     }
@@ -200,11 +201,20 @@ mod tests {
     }
 
     async fn start_peer(store: &'static str, process: &'static str) -> SocketAddr {
+        start_peer_with_state(store, process, PeerState::default()).await
+    }
+
+    async fn start_peer_with_state(
+        store: &'static str,
+        process: &'static str,
+        state: PeerState,
+    ) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let headers = [(header::STORE, store), (header::PROCESS, process)];
         let respond = async move || (headers, axum::Json(Live::default()));
-        let router = axum::Router::new().fallback(respond);
+        let introduce = axum::routing::post(async move || (headers, axum::Json(state)));
+        let router = axum::Router::new().route(path::INTRODUCTION, introduce).fallback(respond);
         tokio::spawn(axum::serve(listener, router).into_future());
         address
     }
@@ -249,6 +259,25 @@ mod tests {
     async fn a_restarted_peer_is_found_when_another_proxy_has_its_old_address() {
         let (old, new) = (start_peer("c", "other").await, start_peer("b", "restarted").await);
         assert_eq!(candidates_after_restart(old, new).await, [old, new]);
+    }
+
+    #[tokio::test]
+    async fn a_round_is_incomplete_while_a_peer_has_not_published_its_state() {
+        let published = PeerState { store: "b".to_owned(), ..<_>::default() };
+        for (state, is_complete) in [(published, true), (PeerState::default(), false)] {
+            let address = start_peer_with_state("b", "first", state).await;
+            let (dir, name) = (tempfile::tempdir().unwrap(), address.to_string());
+            let peers = Arc::new(Peers { names: vec![name.clone()], ..peers_of("pod", &dir) });
+            peers.members.insert("b", &"first".to_owned(), Member { address, name, journal: None });
+            let [store, process, admin, host] =
+                ["a", "own", "127.0.0.1:1", "pod"].map(String::from);
+            let introduction = Introduction { store, process, admin, host };
+
+            peers.introduce(&introduction, &mut <_>::default(), &mut <_>::default()).await;
+
+            assert_eq!(peers.states().responses.len(), 1);
+            assert_eq!(peers.states().is_complete, is_complete);
+        }
     }
 
     #[tokio::test(start_paused = true)]
