@@ -237,6 +237,8 @@ start_proxy() {
     started "$pid"
     IFS= read -r -t 60 -u "$stdout" line || fail "the proxy did not get ready"
     [[ $line =~ ^ready\ namesrv=([0-9.:]+)\  ]] || fail "not the ready line expected: $line"
+    # A launcher runs the proxy as its only child.
+    ((${#LAUNCHER[@]} == 0)) || pid=$(tr -d ' ' <"/proc/$pid/task/$pid/children")
     printf -v "$2" '%s@%d' "${BASH_REMATCH[1]}" "$pid"
 }
 
