@@ -121,7 +121,7 @@ impl RequestGate {
 
     /// Whether a topic may be overloaded. Otherwise [`Self::check_hold`] can be skipped.
     pub(crate) fn may_reject(&self) -> bool {
-        self.state.lock().queue.may_reject()
+        self.state.lock().queue.may_reject(Instant::now())
     }
 
     /// Rejects a new hold that [`Self::enqueue`] would reject at once, or that has arrived too late.

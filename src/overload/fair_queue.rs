@@ -73,8 +73,8 @@ struct TopicQueue<T> {
     served_cost: usize,
 }
 
-/// The time of each topic's last rejection. An entry outlasts the topic's queue, which is empty while
-/// all new holds arrive too late.
+/// The time of each topic's last rejection. An entry outlasts the topic's queue, which can be empty
+/// for a moment during a flood.
 #[derive(Default)]
 struct OverloadedTopics(HashMap<Box<[u8]>, Instant>);
 
@@ -109,8 +109,8 @@ impl<T> FairQueue<T> {
     }
 
     /// Whether [`Self::rejects_hold`] can be true for any topic.
-    pub(super) fn may_reject(&self) -> bool {
-        self.bytes >= MAX_WAITING_BYTES || !self.overloaded.0.is_empty()
+    pub(super) fn may_reject(&mut self, now: Instant) -> bool {
+        self.bytes >= MAX_WAITING_BYTES || self.overloaded.has_any(now)
     }
 
     /// Decides whether a new hold is rejected at once. If so, its topic counts as overloaded.
@@ -123,10 +123,12 @@ impl<T> FairQueue<T> {
         let is_full = self.bytes >= MAX_WAITING_BYTES
             && queue.is_some_and(|it| it.bytes >= self.bytes / self.topics.len());
         let takes_longer_than = |time| queue.is_some_and(|it| it.takes_longer_than(time, now));
+        // A slow link or a clock step also makes holds late, so their age alone proves no overload.
+        let is_too_late = age > max_wait && queue.is_some_and(|it| it.cost > 0);
         let is_rejected = match (self.overloaded.contains(topic, now), is_full) {
             (false, false) => false,
             (false, true) => takes_longer_than(max_wait.saturating_sub(age)),
-            (true, false) => age > max_wait || takes_longer_than(max_wait / 2),
+            (true, false) => is_too_late || takes_longer_than(max_wait / 2),
             (true, true) => true,
         };
         if is_rejected {
@@ -256,16 +258,23 @@ impl OverloadedTopics {
         }
     }
 
-    fn contains(&mut self, topic: &[u8], now: Instant) -> bool {
-        let Some(rejected_at) = self.0.get(topic) else { return false };
-        let is_recent = now.duration_since(*rejected_at) < OVERLOAD_PERIOD.get();
-        if !is_recent {
-            self.remove_expired(now);
+    fn contains(&self, topic: &[u8], now: Instant) -> bool {
+        self.0.get(topic).is_some_and(|rejected_at| is_recent(*rejected_at, now))
+    }
+
+    fn has_any(&mut self, now: Instant) -> bool {
+        let has_any = self.0.values().any(|rejected_at| is_recent(*rejected_at, now));
+        if !has_any {
+            self.0.clear();
         }
-        is_recent
+        has_any
     }
 
     fn remove_expired(&mut self, now: Instant) {
-        self.0.retain(|_, rejected_at| now.duration_since(*rejected_at) < OVERLOAD_PERIOD.get());
+        self.0.retain(|_, rejected_at| is_recent(*rejected_at, now));
     }
+}
+
+fn is_recent(rejected_at: Instant, now: Instant) -> bool {
+    now.duration_since(rejected_at) < OVERLOAD_PERIOD.get()
 }

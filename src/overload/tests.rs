@@ -162,7 +162,7 @@ async fn a_full_queue_rejects_only_the_holds_of_an_overloaded_topic() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_hold_is_rejected_only_while_its_topic_is_overloaded() {
+async fn a_late_hold_is_rejected_only_if_it_would_wait_at_an_overloaded_topic() {
     let mut test = Test::new();
     let late = 2 * MAX_HOLD_WAIT.get();
     let stalled = test.stall().await;
@@ -172,16 +172,21 @@ async fn a_late_hold_is_rejected_only_while_its_topic_is_overloaded() {
     assert!(test.take_decisions().await[0].result.is_err());
     drop(stalled);
 
-    let check = |topic: &str, age| test.gate.check_hold(topic.as_bytes(), "10.0.0.1", age);
-    for _ in 0..5 {
-        assert!(test.gate.may_reject());
-        assert_eq!(check("flood", late), Err(Busy::Overloaded));
-        assert_eq!([check("flood", Duration::ZERO), check("other", late)], [Ok(()); 2]);
-        advance(MAX_HOLD_WAIT.get()).await;
-    }
-    advance(MAX_HOLD_WAIT.get()).await;
+    let gate = Arc::clone(&test.gate);
+    let check = |topic: &str, age| gate.check_hold(topic.as_bytes(), "10.0.0.1", age);
+    let filled = test.fill();
+    test.offer("flood", Hold);
+    test.offer("other", Hold);
+    assert!(gate.may_reject());
+    assert_eq!(check("flood", late), Err(Busy::Overloaded));
+    assert_eq!([check("flood", Duration::ZERO), check("other", late)], [Ok(()); 2]);
+
+    drop(filled);
+    assert_eq!(test.take_decisions().await.len(), 2);
+    assert!(gate.may_reject());
     assert_eq!(check("flood", late), Ok(()));
-    assert!(!test.gate.may_reject());
+    advance(late).await;
+    assert!(!gate.may_reject());
 }
 
 /// Work that takes a fixed time and then queues for a resource of a fixed capacity.
