@@ -467,7 +467,8 @@ fn a_slot_larger_than_memory_is_delivered_during_a_checkpoint() {
     fixture.clock.set_wall(NOW + HOUR - MINUTE);
     fixture.await_far_thread();
     gate.block("store-far");
-    fixture.clock.set_wall(NOW + HOUR);
+    // The near boundary advances, which always causes a checkpoint.
+    fixture.clock.set_wall(NOW + HOUR + 10 * MINUTE);
     wait_until("the checkpoint", || gate.blocked_at().is_some());
     let mut dues = Vec::new();
     assert_eq!(cancel(&mut fixture, &mut dues, pending.pop_last().unwrap()), DONE);
