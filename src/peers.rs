@@ -26,7 +26,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use dashmap::DashMap;
 use hyper::Method;
 use rand::Rng;
@@ -98,8 +98,8 @@ pub(crate) struct Peers {
     import_handover: Handover,
     /// When a peer of release 0.3.0 or earlier has last responded.
     older_peer_at: Mutex<Option<Instant>>,
-    /// What this proxy tells its peers.
-    pub(crate) own_state: ArcSwap<PeerState>,
+    /// What this proxy tells its peers. `None` early in its startup.
+    pub(crate) own_state: ArcSwapOption<PeerState>,
     states: ArcSwap<PeerStates>,
     log: LogLimiter,
 }
@@ -142,7 +142,7 @@ impl Peers {
             list_handover: Handover::default(),
             import_handover: Handover::default(),
             older_peer_at: Mutex::default(),
-            own_state: ArcSwap::default(),
+            own_state: ArcSwapOption::empty(),
             states: ArcSwap::default(),
             log: LogLimiter::default(),
         })

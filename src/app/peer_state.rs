@@ -53,7 +53,7 @@ pub(super) async fn run(
             });
         }
         // After the routing, because the status concludes from it that the routes are current.
-        status.peers.own_state.store(Arc::new(own));
+        status.peers.own_state.store(Some(Arc::new(own)));
         sleep(if peers.is_known { POLL_INTERVAL } else { FIRST_POLL_INTERVAL }).await;
     }
 }

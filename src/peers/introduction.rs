@@ -64,7 +64,8 @@ impl Peers {
     /// Waits until this proxy's clients could switch to any peer.
     pub(crate) async fn await_name_caches(&self) {
         let (deadline, earlier) = (since_boot() + NAME_CACHE_TIME, self.states());
-        let has_own_name = self.own_state.load().host.parse::<IpAddr>().is_err();
+        let Some(own) = self.own_state.load_full() else { return };
+        let has_own_name = own.host.parse::<IpAddr>().is_err();
         if !self.is_enabled() || !(has_own_name || earlier.has_host_names) {
             return;
         }
@@ -88,7 +89,8 @@ impl Peers {
 
     /// Whether a peer advertises the same address, so that a load balancer must be in front of both.
     pub(crate) fn shares_address(&self) -> bool {
-        let (own, peers) = (self.own_state.load(), self.states.load());
+        let Some(own) = self.own_state.load_full() else { return false };
+        let peers = self.states.load();
         let overlap = |own: &PeerState, peer: &PeerState| {
             let is_own = |port| own.ports.iter().any(|it| it.port == port);
             own.host == peer.host && peer.ports.iter().any(|it| is_own(it.port))
@@ -196,7 +198,8 @@ mod tests {
         let (disk, network) = Default::default();
         let peers =
             Peers::new(names, admin, &disk, dir.path(), 1, network, Box::new(|| None)).unwrap();
-        peers.own_state.store(Arc::new(PeerState { host: host.to_owned(), ..<_>::default() }));
+        let own = PeerState { host: host.to_owned(), ..<_>::default() };
+        peers.own_state.store(Some(Arc::new(own)));
         peers
     }
 

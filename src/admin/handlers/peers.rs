@@ -105,7 +105,7 @@ pub(crate) async fn introduce(
     let accepted = api.peers.accept_introduction(introduction, address).await;
     accepted.map_err(|err| Problem::forbidden(format!("{address}: {err}")))?;
     api.peers.synchronize_with(&process);
-    Ok(Json(PeerState::clone(&api.peers.own_state.load())))
+    Ok(Json(api.peers.own_state.load().as_deref().cloned().unwrap_or_default()))
 }
 
 fn write_error(file: &str) -> impl Fn(std::io::Error) -> Problem {

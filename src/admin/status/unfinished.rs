@@ -33,7 +33,8 @@ impl StatusService {
             work.retain(|it| !all.contains(it));
             all.extend(work);
         }
-        if self.peers.is_enabled() && !self.peers.own_state.load().serving && self.can_serve() {
+        let is_announced = self.peers.own_state.load().as_ref().is_some_and(|own| own.serving);
+        if self.peers.is_enabled() && !is_announced && self.can_serve() {
             all.push(Unfinished::new(Work::Routes));
         }
         all
