@@ -7,22 +7,26 @@ use anyhow::Context;
 use rustix::io::Errno;
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
-/// Both processes get all cores back when it is dropped.
+/// Both processes get their cores back when it is dropped.
 pub(super) struct CoreSplit {
-    process: u32,
-    all: CpuSet,
+    former_cores: [(u32, CpuSet); 2],
 }
 
 impl CoreSplit {
     /// Restricts `process` to half of the cores, and this process to the others. `None` if there is
-    /// only one.
+    /// only one, or if `process` belongs to another user.
     pub(super) fn apply(process: u32) -> anyhow::Result<Option<Self>> {
         let all = sched_getaffinity(None)?;
         let cores = Vec::from_iter((0..CpuSet::MAX_CPU).filter(|core| all.is_set(*core)));
         if cores.len() < 2 {
             return Ok(None);
         }
-        let split = Self { process, all };
+        let id = Pid::from_raw(process.try_into()?).context("0 is no process id")?;
+        let former = sched_getaffinity(Some(id))?;
+        if sched_setaffinity(Some(id), &former) == Err(Errno::PERM) {
+            return Ok(None);
+        }
+        let split = Self { former_cores: [(process, former), (std::process::id(), all)] };
         let (generator, subject) = cores.split_at(cores.len() / 2);
         restrict(process, &set_of(subject))?;
         restrict(std::process::id(), &set_of(generator))?;
@@ -32,8 +36,8 @@ impl CoreSplit {
 
 impl Drop for CoreSplit {
     fn drop(&mut self) {
-        for process in [self.process, std::process::id()] {
-            let _may_have_exited = restrict(process, &self.all);
+        for (process, cores) in &self.former_cores {
+            let _may_have_exited = restrict(*process, cores);
         }
     }
 }
