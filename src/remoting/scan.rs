@@ -118,13 +118,6 @@ pub(crate) fn may_have_schedule(properties: &[u8]) -> bool {
     has_name(&SCHEDULE_STEM, &SCHEDULE_SUFFIXES, properties, false)
 }
 
-/// Whether a property string or a batch body may cancel a message, by name or by unique key.
-pub(crate) fn may_have_cancel(bytes: &[u8]) -> bool {
-    static MARKERS: LazyLock<[Finder<'static>; 2]> =
-        LazyLock::new(|| ["SCHEDULE_MODE\u{1}cancel", "TIMER_DEL_UNIQKEY"].map(Finder::new));
-    MARKERS.iter().any(|marker| marker.find(bytes).is_some())
-}
-
 /// Whether `bytes` contain the name of a property that can make the proxy hold a message.
 fn has_delay_name(bytes: &[u8], json: bool) -> bool {
     has_name(&DELAY_STEM, &DELAY_SUFFIXES, bytes, json)

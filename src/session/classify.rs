@@ -62,10 +62,12 @@ pub(super) enum RequestClass {
 }
 
 impl RequestContext {
+    /// `before_hold` can reject a send that is to be held, before its messages are validated.
     pub(super) fn classify(
         &self,
         request: &Command,
         arrival: EpochMs,
+        before_hold: impl FnOnce() -> Result<(), Rejection>,
     ) -> Result<RequestClass, Rejection> {
         let (broker, send) = (&self.port.broker, Send::of(&request.header));
         let scope = self.admission.scope(topic_of(request));
@@ -106,7 +108,7 @@ impl RequestContext {
                 return Ok(RequestClass::SendBack(send_back));
             }
         }
-        self.classify_send(request, scope, arrival)
+        self.classify_send(request, scope, arrival, before_hold)
     }
 
     fn classify_send(
@@ -114,6 +116,7 @@ impl RequestContext {
         send: &Command,
         scope: HoldScope,
         arrival: EpochMs,
+        before_hold: impl FnOnce() -> Result<(), Rejection>,
     ) -> Result<RequestClass, Rejection> {
         if scope != HoldScope::Skipped {
             report_misspellings(send, &self.admission.client, &self.shared.problems);
@@ -152,7 +155,7 @@ impl RequestContext {
                 return Err(Rejection { code, why, remark });
             }
             (Decision::Hold { due_ms, kind }, HoldScope::Held) => {
-                self.check_overload(send, arrival)?;
+                before_hold()?;
                 if due_ms <= arrival {
                     report_early_date(send, &self.admission.client, &self.shared.problems);
                 }

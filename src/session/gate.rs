@@ -9,24 +9,29 @@ use super::handler::{ClassifiedRequest, Forward};
 use super::late_sends::SendTime;
 use crate::admission::{Rejection, topic_of};
 use crate::clock::{EpochMs, since_boot};
+use crate::intercept::schedule::may_have_cancel;
 use crate::metrics::why;
 use crate::names::NamedSend;
 use crate::overload::{Busy, GatePermit, RequestKind, WaitingRequest, cost_of};
 use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
-use crate::remoting::scan::may_have_cancel;
 use crate::remoting::send::Send;
 use crate::shutdown::Stage;
 
 impl RequestContext {
     /// Rejects a send that is to be held before its messages are validated, if its topic is
     /// overloaded.
-    pub(super) fn check_overload(&self, send: &Command, arrival: EpochMs) -> Result<(), Rejection> {
+    pub(super) fn check_overload(
+        &self,
+        send: &Command,
+        arrival: EpochMs,
+        send_time: impl FnOnce() -> Option<SendTime>,
+    ) -> Result<(), Rejection> {
         let gate = &self.shared.request_gate;
         if !gate.may_reject() || send.is_oneway() || may_cancel(send) {
             return Ok(());
         }
-        let age = age_of(self.send_time(send, arrival), arrival);
+        let age = age_of(send_time(), arrival);
         gate.check_hold(topic_of(send), &self.client_ip, age).map_err(Rejection::from)
     }
 

@@ -4,6 +4,7 @@
 //! If the gate has room and admission needs only cached data, all of this happens inside the read
 //! loop. Otherwise the request continues elsewhere, and the connection keeps relaying.
 
+use std::cell::OnceCell;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -66,7 +67,10 @@ impl RequestContext {
         arrival: EpochMs,
         reservation: Reservation,
     ) -> Option<Forward> {
-        let intent = match self.classify(&request, arrival) {
+        let estimate = OnceCell::new();
+        let send_time = || *estimate.get_or_init(|| self.send_time(&request, arrival));
+        let check_overload = || self.check_overload(&request, arrival, send_time);
+        let intent = match self.classify(&request, arrival, check_overload) {
             Ok(RequestClass::Admit(intent)) => intent,
             Ok(RequestClass::Relay) => return Some(Forward::Unchanged),
             Ok(RequestClass::EndTransaction) => {
@@ -92,7 +96,7 @@ impl RequestContext {
         };
         // Estimate the send time now: the connection may be drained before admission finishes.
         let may_be_held = matches!(intent, Intent::Hold(_) | Intent::AwaitLevels { .. });
-        let send_time = may_be_held.then(|| self.send_time(&request, arrival)).flatten();
+        let send_time = if may_be_held { send_time() } else { None };
         let classified = ClassifiedRequest { request, intent, send_time, reservation };
         let (forward, ..) = self.start(self.pass_gate(classified, arrival)?)?;
         Some(forward)
@@ -173,7 +177,8 @@ impl RequestContext {
         let is_single =
             SendView::of(&send.header).is_some_and(|it| !it.is_batch()) && !is_half(send);
         match self.admission.policy(&self.shared.parts.policy) {
-            Ok(_) => self.classify(send, arrival),
+            // The send has already passed the request gate.
+            Ok(_) => self.classify(send, arrival, || Ok(())),
             // Rejecting a one-way send would lose it, so let the broker apply its own table.
             Err(_) if send.is_oneway() && is_single => {
                 self.count_relayed(why::LEVELS_OFF);

@@ -82,14 +82,3 @@ fn detects_batches_in_any_spelling() {
         assert!(!may_be_batch(RocketMq, header), "{header:?}");
     }
 }
-
-#[test]
-fn finds_both_kinds_of_cancel() {
-    for (properties, is_cancel) in [
-        ("SCHEDULE_NAME\u{1}a\u{2}SCHEDULE_MODE\u{1}cancel", true),
-        ("TIMER_DEL_UNIQKEY\u{1}orders+AC11\u{2}", true),
-        ("SCHEDULE_NAME\u{1}cancel\u{2}SCHEDULE_MODE\u{1}replace", false),
-    ] {
-        assert_eq!(may_have_cancel(properties.as_bytes()), is_cancel, "{properties:?}");
-    }
-}
