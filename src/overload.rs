@@ -121,11 +121,11 @@ impl RequestGate {
 
     /// Whether a topic may be overloaded. Otherwise [`Self::check_hold`] can be skipped.
     pub(crate) fn may_reject(&self) -> bool {
-        self.state.lock().queue.may_reject(Instant::now())
+        self.state.lock().queue.may_reject()
     }
 
-    /// Rejects a new hold that [`Self::enqueue`] would reject at once, or that has arrived too late.
-    /// Call it before any costly preparation, because most of a flood ends here.
+    /// Rejects a new hold that [`Self::enqueue`] would reject at once. Call it before any costly
+    /// preparation, because most of a flood ends here.
     pub(crate) fn check_hold(&self, topic: &[u8], client: &str, age: Duration) -> Result<(), Busy> {
         let mut state = self.state.lock();
         let now = Instant::now();
@@ -269,8 +269,7 @@ impl State {
     }
 
     fn cause_of_rejection(&self, now: Instant) -> Busy {
-        let has_work = self.running.usage().total() > 0;
-        if has_work && now.duration_since(self.progressed_at) > MAX_LATENCY.get() {
+        if now.duration_since(self.progressed_at) > MAX_LATENCY.get() {
             Busy::Stalled
         } else {
             Busy::Overloaded

@@ -76,7 +76,11 @@ struct TopicQueue<T> {
 /// The time of each topic's last rejection. An entry outlasts the topic's queue, which can be empty
 /// for a moment during a flood.
 #[derive(Default)]
-struct OverloadedTopics(HashMap<Box<[u8]>, Instant>);
+struct OverloadedTopics {
+    rejected_at: HashMap<Box<[u8]>, Instant>,
+    /// No entry expires earlier. `None` if there is none.
+    next_expiry: Option<Instant>,
+}
 
 impl RequestKind {
     const ALL: [Self; 3] = [Self::Hold, Self::Change, Self::OneWay];
@@ -109,8 +113,8 @@ impl<T> FairQueue<T> {
     }
 
     /// Whether [`Self::rejects_hold`] can be true for any topic.
-    pub(super) fn may_reject(&mut self, now: Instant) -> bool {
-        self.bytes >= MAX_WAITING_BYTES || self.overloaded.has_any(now)
+    pub(super) fn may_reject(&self) -> bool {
+        self.bytes >= MAX_WAITING_BYTES || !self.overloaded.rejected_at.is_empty()
     }
 
     /// Decides whether a new hold is rejected at once. If so, its topic counts as overloaded.
@@ -191,7 +195,6 @@ impl<T> FairQueue<T> {
 
     /// Removes the requests that have waited for too long.
     pub(super) fn remove_overdue(&mut self, now: Instant, mut removed: impl FnMut(Queued<T>)) {
-        self.overloaded.remove_expired(now);
         for topic in self.topics.values_mut() {
             while let Some(queued) = topic.pop_overdue(now) {
                 self.overloaded.insert(&queued.request.topic, now);
@@ -252,29 +255,25 @@ impl<T> TopicQueue<T> {
 
 impl OverloadedTopics {
     fn insert(&mut self, topic: &[u8], now: Instant) {
-        match self.0.get_mut(topic) {
+        self.remove_expired(now);
+        match self.rejected_at.get_mut(topic) {
             Some(rejected_at) => *rejected_at = now,
-            None => _ = self.0.insert(topic.into(), now),
+            None => _ = self.rejected_at.insert(topic.into(), now),
         }
+        self.next_expiry.get_or_insert(now + OVERLOAD_PERIOD.get());
     }
 
-    fn contains(&self, topic: &[u8], now: Instant) -> bool {
-        self.0.get(topic).is_some_and(|rejected_at| is_recent(*rejected_at, now))
-    }
-
-    fn has_any(&mut self, now: Instant) -> bool {
-        let has_any = self.0.values().any(|rejected_at| is_recent(*rejected_at, now));
-        if !has_any {
-            self.0.clear();
-        }
-        has_any
+    fn contains(&mut self, topic: &[u8], now: Instant) -> bool {
+        self.remove_expired(now);
+        self.rejected_at.contains_key(topic)
     }
 
     fn remove_expired(&mut self, now: Instant) {
-        self.0.retain(|_, rejected_at| is_recent(*rejected_at, now));
+        if self.next_expiry.is_none_or(|expiry| now < expiry) {
+            return;
+        }
+        let period = OVERLOAD_PERIOD.get();
+        self.rejected_at.retain(|_, rejected_at| now < *rejected_at + period);
+        self.next_expiry = self.rejected_at.values().min().map(|oldest| *oldest + period);
     }
-}
-
-fn is_recent(rejected_at: Instant, now: Instant) -> bool {
-    now.duration_since(rejected_at) < OVERLOAD_PERIOD.get()
 }

@@ -186,6 +186,7 @@ async fn a_late_hold_is_rejected_only_if_it_would_wait_at_an_overloaded_topic() 
     assert!(gate.may_reject());
     assert_eq!(check("flood", late), Ok(()));
     advance(late).await;
+    assert_eq!(check("other", late), Ok(()));
     assert!(!gate.may_reject());
 }
 
