@@ -36,8 +36,11 @@ pub(super) struct Route {
     /// Whether the route needs no authorization.
     is_public: bool,
     operation: Operation,
-    schemas: Vec<(String, RefOr<Schema>)>,
+    /// Add the schemas that `operation` refers to. They are large, so they are built only on request.
+    schemas: Vec<fn(&mut NamedSchemas)>,
 }
+
+type NamedSchemas = Vec<(String, RefOr<Schema>)>;
 
 impl Route {
     pub(super) fn new<T: 'static>(
@@ -170,10 +173,11 @@ impl Route {
         Merged<T>: ToSchema,
     {
         self.reference::<T>();
-        Merged::<T>::schemas(&mut self.schemas);
-        let name = format!("{}Response", T::name());
-        self.schemas.push((name.clone(), Merged::<T>::schema()));
-        self.response("200", JSON, Ref::from_schema_name(name).into())
+        self.schemas.push(|all| {
+            Merged::<T>::schemas(all);
+            all.push((response_name::<T>(), Merged::<T>::schema()));
+        });
+        self.response("200", JSON, Ref::from_schema_name(response_name::<T>()).into())
     }
 
     pub(super) fn returns_text(self, content_type: &str) -> Self {
@@ -181,8 +185,10 @@ impl Route {
     }
 
     fn reference<T: ToSchema>(&mut self) -> RefOr<Schema> {
-        T::schemas(&mut self.schemas);
-        self.schemas.push((T::name().into(), T::schema()));
+        self.schemas.push(|all| {
+            T::schemas(all);
+            all.push((T::name().into(), T::schema()));
+        });
         Ref::from_schema_name(T::name()).into()
     }
 
@@ -216,6 +222,10 @@ impl Route {
     }
 }
 
+fn response_name<T: ToSchema>() -> String {
+    format!("{}Response", T::name())
+}
+
 /// Every handler rejects an empty value.
 fn forbid_empty(parameter: &mut Parameter) {
     if let Some(RefOr::T(Schema::Object(schema))) = &mut parameter.schema
@@ -228,12 +238,14 @@ fn forbid_empty(parameter: &mut Parameter) {
 
 pub(super) fn openapi(routes: Vec<Route>) -> OpenApi {
     let mut paths = Paths::new();
-    let mut components = Components::new();
+    let mut schemas = NamedSchemas::new();
     for mut route in routes.into_iter().filter(|route| !route.is_public) {
         route.operation.parameters.iter_mut().flatten().for_each(forbid_empty);
         paths.add_path_operation(route.path, vec![route.method], route.operation);
-        components.schemas.extend(route.schemas);
+        route.schemas.into_iter().for_each(|add| add(&mut schemas));
     }
+    let mut components = Components::new();
+    components.schemas.extend(schemas);
     components
         .add_security_scheme("token", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
     let mut document = OpenApi::new(Info::new(env!("CARGO_PKG_NAME"), "1"), paths);
