@@ -116,9 +116,19 @@ fn the_order_mix_cancels_and_delivers() {
 }
 
 #[test]
-fn the_overload_scenario_sends_each_kind_of_load() {
+fn the_overload_scenario_sends_named_orders() {
+    assert_overload_scenario_sends(&[("named", 256)]);
+}
+
+#[test]
+fn the_overload_scenario_sends_the_other_loads() {
+    assert_overload_scenario_sends(&[("unnamed", 256), ("batches", 8), ("http", 256)]);
+}
+
+/// Takes each kind of load with the number of its requests that are not cancels.
+fn assert_overload_scenario_sends(loads: &[(&str, u64)]) {
     // Two seconds at 64 and at 128 orders a second. Cancels cover three quarters of that time.
-    for (load, orders) in [("named", 256), ("unnamed", 256), ("batches", 8), ("http", 256)] {
+    for &(load, orders) in loads {
         let dir = tempfile::tempdir().unwrap();
         let output = Command::new(crate::BINARY)
             .args(["bench", "overload", "--json", "--quick", "--load", load, "--capacity", "32"])

@@ -173,21 +173,29 @@ fn assert_recovers(images: &[CrashImage], kind: &str) {
     }
 }
 
+fn assert_all_recover(CrashImages { killed, power_loss }: CrashImages) {
+    assert_recovers(&killed, "killed");
+    assert_recovers(&power_loss, "power loss");
+}
+
 #[test]
 fn no_crash_at_any_operation_loses_a_message() {
-    for workload in [all_levels_workload, compaction_workload, slot_compaction_workload] {
-        let CrashImages { killed, power_loss } = record_crash_images(workload, |recorder| recorder);
-        assert_recovers(&killed, "killed");
-        assert_recovers(&power_loss, "power loss");
-    }
+    assert_all_recover(record_crash_images(all_levels_workload, |recorder| recorder));
+}
+
+#[test]
+fn no_crash_during_a_log_compaction_loses_a_message() {
+    assert_all_recover(record_crash_images(compaction_workload, |recorder| recorder));
+}
+
+#[test]
+fn no_crash_during_a_slot_compaction_loses_a_message() {
+    assert_all_recover(record_crash_images(slot_compaction_workload, |recorder| recorder));
 }
 
 #[test]
 fn no_crash_on_a_disk_that_is_often_full_loses_a_message() {
-    let CrashImages { killed, power_loss } =
-        record_crash_images(full_disk_workload, CrashRecorder::often_full);
-    assert_recovers(&killed, "killed");
-    assert_recovers(&power_loss, "power loss");
+    assert_all_recover(record_crash_images(full_disk_workload, CrashRecorder::often_full));
 }
 
 /// Proves that the crash tests can detect a missing sync.

@@ -47,6 +47,7 @@ readonly EXTENDED_SUITE=(
     bench::optional_scenarios
     bench::the_cancel_scenario
     bench::the_names_scenario
+    bench::the_overload_scenario_sends_the_other_loads
     damage::no_damaged_file
     damage::remedies::a_remedy_for_a_state_file
 )
@@ -69,6 +70,8 @@ readonly EXTENDED_INTEROP=(
     migrate::
     named_messages::watchdog::
     several_proxies::client_leaves
+    # It runs Maven.
+    spring_example::its_junit_tests_pass
     # Shorter tests cover these features.
     acl::recall_requires
     acl::send_that_would_fail
@@ -81,6 +84,7 @@ readonly EXTENDED_INTEROP=(
 
 readonly EXTENDED_COMBINATION=(
     # Directed tests and the simulation cover these features.
+    journal::seeded::random_outages
     names_keep_their_promises_on_a_pair
     pair::seeded::
     random::store_faults
@@ -91,6 +95,7 @@ readonly EXTENDED_COMBINATION=(
     during_load::a_paused_load
     during_load::an_evacuation
     fills_the_body
+    import_does_not_restore_cancelled_messages_after_compaction
     handback::a_forced_redirect
     # Details of the console.
     console::conditions::dead_broker
