@@ -13,6 +13,7 @@
 
 mod broker_port;
 mod buffer_pool;
+mod bulk_sender;
 mod cancel;
 mod classify;
 mod compat;

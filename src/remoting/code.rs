@@ -40,6 +40,8 @@ pub mod request {
     pub(crate) const GET_BROKER_CONFIG: i32 = 26;
     /// GET_BROKER_RUNTIME_INFO: has no side effects.
     pub const GET_BROKER_RUNTIME_INFO: i32 = 28;
+    /// Every client sends it periodically, whatever else it does.
+    pub(crate) const HEART_BEAT: i32 = 34;
     /// A send-back: a consumer asks for a later retry of a message.
     pub(crate) const CONSUMER_SEND_MSG_BACK: i32 = 36;
     /// END_TRANSACTION.

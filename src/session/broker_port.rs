@@ -15,6 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use super::BrokerEndpoint;
+use super::bulk_sender::BulkSenderSlot;
 use crate::namesrv::endpoints::{LISTEN_BACKLOG, bind};
 use crate::net::dns;
 use crate::net::stream::MaybeTlsStream;
@@ -34,6 +35,7 @@ pub(super) struct BrokerPort {
     endpoint: BrokerEndpoint,
     probe_requested: Notify,
     state: watch::Sender<ProbeState>,
+    pub(super) bulk_sender: BulkSenderSlot,
 }
 
 #[derive(Debug, Default)]
@@ -44,7 +46,12 @@ struct ProbeState {
 
 impl BrokerPort {
     pub(super) fn new(endpoint: BrokerEndpoint) -> Self {
-        Self { endpoint, probe_requested: Notify::new(), state: watch::Sender::default() }
+        Self {
+            endpoint,
+            probe_requested: Notify::new(),
+            state: watch::Sender::default(),
+            bulk_sender: BulkSenderSlot::default(),
+        }
     }
 
     /// Requests a probe and waits for it. If the broker refuses connections, the port is closed by

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::broker_port::BrokerPort;
+use super::bulk_sender::ConnectionTraffic;
 use super::consumer::Consumer;
 use super::context::RequestContext;
 use super::failover::Failover;
@@ -101,6 +102,7 @@ impl Session {
             sequencer: Default::default(),
             fence: shared.fence_token(),
             producer_clock: Mutex::new(ProducerClock::new(accepted_at)),
+            traffic: Mutex::new(ConnectionTraffic::new(peer)),
         });
         let SessionExtras { requests, consumers, .. } = &shared.extras;
         Self {
@@ -156,7 +158,12 @@ impl Session {
 
     /// Tracks a request until the broker responds.
     pub(super) fn track_request(&self, peek: HeaderPeek, half_key: Option<KeyHash>) {
-        self.in_flight.on_request(peek, self.last_read_ms.load(Ordering::Relaxed), half_key);
+        let read_ms = self.last_read_ms.load(Ordering::Relaxed);
+        self.in_flight.on_request(peek, read_ms, half_key);
+        if peek.code != request::HEART_BEAT {
+            let read_at = self.opened_at + Duration::from_millis(read_ms);
+            self.context.traffic.lock().record_other(read_at);
+        }
         self.failover.iter().for_each(|it| it.on_request(peek));
     }
 

@@ -9,6 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::SessionShared;
 use super::broker_port::BrokerPort;
+use super::bulk_sender::ConnectionTraffic;
 use super::producer_clock::ProducerClock;
 use super::response_queue::{Reservation, ResponseContent, ResponsePermit, ResponseQueue};
 use super::sequencer::Sequencer;
@@ -37,6 +38,7 @@ pub(super) struct RequestContext {
     pub(super) sequencer: Sequencer,
     pub(super) fence: FenceToken,
     pub(super) producer_clock: Mutex<ProducerClock>,
+    pub(super) traffic: Mutex<ConnectionTraffic>,
 }
 
 /// A response, and a permit to keep until it is written.

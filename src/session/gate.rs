@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::classify::Intent;
 use super::context::RequestContext;
 use super::handler::{ClassifiedRequest, Forward};
@@ -47,16 +49,20 @@ impl RequestContext {
             classified.reservation.permit.attach(permit);
             return Some(classified);
         }
+        let topic = topic_of(&classified.request).clone();
+        // Without a send time, the gate could not tell how long throttling has delayed the request.
+        let is_throttled = self.is_bulk_sender(&topic) && classified.send_time.is_some();
         let waiting = WaitingRequest {
-            topic: topic_of(&classified.request).clone(),
+            topic,
             client: Arc::clone(&self.client_ip),
             kind: classified.kind(),
             cost,
             bytes: classified.reservation.budget.bytes(),
             age: age_of(classified.send_time, arrival),
+            is_throttled,
         };
         // A one-way sender can only be slowed down, by not reading its connection.
-        if waiting.kind != RequestKind::OneWay {
+        if waiting.kind != RequestKind::OneWay && !is_throttled {
             self.responses.move_to_overflow(&mut classified.reservation.permit);
         }
         let (this, queued_at) = (Arc::clone(self), since_boot());
@@ -68,6 +74,11 @@ impl RequestContext {
         };
         gate.enqueue(waiting, Box::new(resume));
         None
+    }
+
+    fn is_bulk_sender(&self, topic: &[u8]) -> bool {
+        let depth = self.responses.outstanding();
+        self.traffic.lock().record_waiting(topic, depth, &self.port.bulk_sender, Instant::now())
     }
 
     fn resume(

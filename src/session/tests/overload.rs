@@ -1,6 +1,7 @@
 //! A flood of delayed sends while the store confirms none of them.
 
 use super::*;
+use crate::session::bulk_sender::MIN_DEPTH;
 use crate::session::response_queue::MAX_PENDING_RESPONSES;
 use crate::util::slowdown::RequestTimeout;
 
@@ -28,6 +29,8 @@ async fn the_excess_is_rejected_with_nothing_stored_and_relaying_continues() {
     let mut harness = Harness::new().await;
     let (client, mut broker) = harness.connect_pair().await;
     let mut client = CommandReader::new(client);
+    client.stream.write_all(&plain_send(-2, b"first")).await.unwrap();
+    expect_bytes(&mut broker, &plain_send(-2, b"first")).await;
     let flood = Vec::from_iter((0..FLOOD).map(|number| numbered_send(number).encode()));
     client.stream.write_all(&flood.concat()).await.unwrap();
     client.stream.write_all(&plain_send(-1, b"last")).await.unwrap();
@@ -60,6 +63,32 @@ async fn the_excess_is_rejected_with_nothing_stored_and_relaying_continues() {
     }
     assert!(harness.holds.try_recv().is_err());
     assert_eq!(harness.budget.used(), 0);
+}
+
+#[tokio::test]
+async fn a_bulk_sender_is_read_only_as_fast_as_it_is_served() {
+    const SENDS: usize = 2 * FLOOD;
+    let mut harness = Harness::new().await;
+    let (client, _broker) = harness.connect_pair().await;
+    // A paused clock does not advance while a blocking task runs.
+    tokio::time::pause();
+    let (_stops_the_clock, ended) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || ended.recv_timeout(Duration::from_secs(120)));
+    let (mut responses, mut requests) = client.into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut responses, &mut tokio::io::sink()).await });
+    let writer = tokio::spawn(async move {
+        let sends = Vec::from_iter((0..SENDS).map(|number| numbered_send(number).encode()));
+        requests.write_all(&sends.concat()).await.unwrap();
+        requests
+    });
+    for number in 0..SENDS {
+        let (hold, callback) = harness.next_hold().await;
+        assert_eq!(number_of(&hold), number);
+        tokio::task::yield_now().await;
+        assert!(harness.budget.used() <= (MIN_DEPTH + MAX_PENDING_RESPONSES) * 1_024);
+        callback(Ok(TimerId(1)));
+    }
+    drop(writer.await.unwrap());
 }
 
 #[tokio::test]
