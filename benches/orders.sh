@@ -61,10 +61,12 @@ beside_busy_cpus() {
     stop_all
 }
 
-# start_journaled_pair: sets GROUP_AT and GROUP_PEER_AT.
+# start_journaled_pair: sets GROUP_AT, GROUP_PEER_AT and GROUP_ADMIN.
 start_journaled_pair() {
     local port
     free_ports port 2
+    # shellcheck disable=SC2034 # overload.sh reads it
+    GROUP_ADMIN=127.0.0.1:$port
     mkdir "$SCRATCH"/{a,b}
     start_proxy b GROUP_PEER_AT "$PAIR_AT" "$((port + 1))" --journal --name b --standby-for a --peers "127.0.0.1:$port"
     start_proxy a GROUP_AT "$PAIR_AT" "$port" --journal --name a --standby-for b --peers "127.0.0.1:$((port + 1))"

@@ -1,28 +1,53 @@
 # shellcheck shell=bash
 # The capacity of several setups, and two and four times that load. Part of compare.sh; needs orders.sh.
 
-# measure_overload: writes overload.json, with three rows for each setup.
+# measure_overload: writes overload.json. A setup has three rows for each kind of flood, and a row of
+# the order mix at its highest sustained rate.
 measure_overload() {
-    local load
+    local load pair="journaled pair on $OLD_NAME"
     cc -O2 -o "$SCRATCH/slow_disk" "$ROOT/benches/slow_disk.c"
-    for load in named unnamed batches http; do
+    measure_proxy "local disk"
+    on_disk "${CLOUD_DISK[@]}" measure_proxy "5 ms per sync"
+    on_disk "${SLOW_CLOUD_DISK[@]}" measure_proxy "10 ms per sync"
+    on_disk "${HARD_DISK[@]}" measure_proxy "hard disk"
+    measure_pair "$pair, local disk" named
+    measure_pair "$pair, 5 ms per sync" named on_disk "${CLOUD_DISK[@]}"
+    measure_rocksdb_broker
+    for load in unnamed batches http; do
         measure_flood "local disk" "$load"
+        measure_pair "$pair, local disk" "$load"
     done
-    on_disk "${CLOUD_DISK[@]}" measure_flood "5 ms per sync" named
-    on_disk "${HARD_DISK[@]}" measure_flood "hard disk" named
+    jq --slurp '.[0] + {parts: {overload: map(.parts.overload[]?), orders: map(.parts.orders[]?)}}' \
+        "$SCRATCH/floods.json" >"$SCRATCH/overload.json"
+}
 
-    for load in named unnamed batches; do
-        start_replicated_broker
-        start_journaled_pair
-        measure_pair_flood "journaled pair on $OLD_NAME, local disk" "$load"
-    done
+# measure_proxy SETUP
+measure_proxy() {
+    measure_flood "$1" named
+    search_sustained_rate "$1" "${OVERLOAD[@]}"
+}
+
+# measure_pair SETUP LOAD [WRAPPER...]: the wrapper starts the proxies.
+measure_pair() {
     start_replicated_broker
-    on_disk "${CLOUD_DISK[@]}" start_journaled_pair
-    measure_pair_flood "journaled pair on $OLD_NAME, 5 ms per sync" named
+    "${@:3}" start_journaled_pair
+    local -a targets=(--target "proxy pair=$GROUP_AT" --target "proxy peer=$GROUP_PEER_AT" --target "bypass=$PAIR_AT")
+    measure_flood "$1" "$2" "${targets[@]}" --target-admin "$GROUP_ADMIN"
+    # The floods have left more than --pending messages.
+    [[ $2 != named ]] || search_sustained_rate "$1" "${targets[@]}"
+    stop_all
+    rm -rf "${SCRATCH:?}"/{a,b}
+}
+
+measure_rocksdb_broker() {
     start_rocksdb_broker
     measure_flood "$ROCKSDB_NAME, local disk" named --target "$ROCKSDB_NAME=$ROCKSDB_AT"
     stop_all
-    jq --slurp '.[0] + {parts: {overload: map(.parts.overload[])}}' "$SCRATCH/floods.json" >"$SCRATCH/overload.json"
+    # A flood leaves the broker with a backlog.
+    start_rocksdb_broker
+    bench orders --mix usual --rate 4000 --duration 15s --target "$ROCKSDB_NAME=$ROCKSDB_AT" >>"$SCRATCH/warm.log" 2>&1
+    search_sustained_rate "$ROCKSDB_NAME, local disk" --target "$ROCKSDB_NAME=$ROCKSDB_AT"
+    stop_all
 }
 
 # measure_flood SETUP LOAD [ARGUMENT...]
@@ -33,9 +58,28 @@ measure_flood() {
         >>"$SCRATCH/floods.json"
 }
 
-# measure_pair_flood SETUP LOAD: also removes the pair, whose messages would burden the next run.
-measure_pair_flood() {
-    measure_flood "$1" "$2" --target "proxy pair=$GROUP_AT" --target "proxy b=$GROUP_PEER_AT" --target "bypass=$PAIR_AT"
-    stop_all
-    rm -rf "${SCRATCH:?}"/{a,b}
+# search_sustained_rate SETUP [ARGUMENT...]: the highest rate of the order mix without a rejection, and with
+# a p99 under 100 ms. Starts at the capacity of the last flood, and steps up or down until the result changes.
+search_sustained_rate() {
+    local rate has_failed=''
+    rate=$(jq '.parts.overload[0].figures.offered_per_s.median' "$SCRATCH/flood.json")
+    : >"$SCRATCH/best-mix.json"
+    while [[ -z $has_failed || ! -s $SCRATCH/best-mix.json ]]; do
+        ((rate > 0)) || fail "$1 sustains no rate"
+        measure mix orders --mix usual --rate "$rate" --body 512B --duration "$MIX_DURATION" "${@:2}"
+        if is_sustained "$SCRATCH/mix.json"; then
+            jq --arg setup "$1" '.parts.orders[].setup = $setup' "$SCRATCH/mix.json" >"$SCRATCH/best-mix.json"
+            rate=$((rate * 5 / 4))
+        else
+            has_failed=yes
+            rate=$((rate * 4 / 5))
+        fi
+    done
+    cat "$SCRATCH/best-mix.json" >>"$SCRATCH/floods.json"
+}
+
+# is_sustained REPORT
+is_sustained() {
+    jq --exit-status '.parts.orders[0].figures
+        | .refused + .refused_cancels == 0 and .hold_p99_ms.median < 100 and .cancel_p99_ms.median < 100' "$1" >/dev/null
 }

@@ -22,6 +22,8 @@ use crate::sync::Mutex;
 
 /// The proxy's name in reports.
 pub(super) const PROXY: &str = "proxy";
+/// The name of a target that shares the load with another proxy.
+pub(super) const PROXY_PEER: &str = "proxy peer";
 /// The name of the target behind a proxy, which gets only the direct sends.
 pub(super) const BYPASS: &str = "bypass";
 

@@ -160,6 +160,8 @@ pub(crate) struct Overload {
     pub(crate) duration: Duration,
     /// Orders per second. `None`: search for it.
     pub(crate) capacity: Option<usize>,
+    /// The admin API of a proxy among the targets.
+    pub(crate) target_admin: Option<SocketAddr>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]

@@ -67,7 +67,10 @@ pub(super) fn measure(bench: &BenchContext, plan: Overload) -> anyhow::Result<Ve
             add(System::start(bench, name, &binary)?)?;
         }
     }
-    for system in System::of_targets(&bench.options.targets)? {
+    for mut system in System::of_targets(&bench.options.targets)? {
+        if system.has_names {
+            system.admin = plan.target_admin;
+        }
         add(system)?;
     }
     Ok(cases)
@@ -80,7 +83,7 @@ fn measure_system(
 ) -> anyhow::Result<Vec<Sample>> {
     ensure!(
         plan.kind != OverloadKind::Http || system.admin.is_some(),
-        "--load http needs a proxy that the benchmark starts; leave out --target"
+        "--load http needs a proxy's admin API; name it with --target-admin"
     );
     system.fill(bench)?;
     // A group also needs its brokers, so its rates are low and the generator hardly matters.

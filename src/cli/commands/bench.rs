@@ -94,6 +94,7 @@ pub(crate) struct BenchArgs {
     /// 40 s, and the others are delivered. With --target, only the targets are measured; those
     /// whose NAME does not start with "proxy" get cancels by unique key. One named "bypass" is the
     /// cluster behind a proxy, and gets only the direct sends that lateness is compared with.
+    /// One named "proxy peer" gets half of a proxy's load.
     #[arg(long, value_name = "KIND")]
     mix: Option<MixVariant>,
 
@@ -104,6 +105,10 @@ pub(crate) struct BenchArgs {
     /// --mix, and all proxies among the targets share the load.
     #[arg(long, value_name = "KIND", default_value = "named")]
     load: OverloadKind,
+
+    /// The admin API of a proxy among the targets, which --load http sends its cancels to.
+    #[arg(long, value_name = "IP:PORT", value_parser = address, requires = "targets")]
+    target_admin: Option<SocketAddr>,
 
     /// Orders per second that the overload scenario takes as the capacity, instead of searching.
     #[arg(long, value_name = "COUNT", value_parser = count(1..=250_000))]
@@ -152,7 +157,12 @@ impl BenchArgs {
             if let Scenario::Overload(plan) = &mut scenario {
                 let default = Duration::from_secs(by_size(20, 2) as u64);
                 let duration = self.duration.unwrap_or(default).min(MAX_FLOOD);
-                *plan = Overload { kind: self.load, duration, capacity: self.capacity };
+                *plan = Overload {
+                    kind: self.load,
+                    duration,
+                    capacity: self.capacity,
+                    target_admin: self.target_admin,
+                };
             }
             if !scenarios.contains(&scenario) {
                 scenarios.push(scenario);

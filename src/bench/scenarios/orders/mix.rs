@@ -13,7 +13,9 @@ use anyhow::ensure;
 
 use super::schedule::{Kind, Request, requests};
 use crate::bench::blocking_client::{BlockingConn, find_master};
-use crate::bench::environment::{BYPASS, BenchContext, DATA_DIR, PROXY, Subject, TOPIC};
+use crate::bench::environment::{
+    BYPASS, BenchContext, DATA_DIR, PROXY, PROXY_PEER, Subject, TOPIC,
+};
 use crate::bench::ledger::NANOS_PER_MS;
 use crate::bench::load_generator::{SendTemplates, Workload};
 use crate::bench::options::{Mix, MixVariant, Shape, Target};
@@ -47,7 +49,7 @@ pub(super) fn measure(bench: &BenchContext, mix: Mix) -> anyhow::Result<Vec<Case
     let mut subjects = bench.subjects();
     // A target has a real broker, so a proxy with the stub broker would be no comparison.
     subjects.retain(|(_, it)| matches!(it, Subject::Target(_)) || bench.options.targets.is_empty());
-    subjects.retain(|(name, _)| name != BYPASS);
+    subjects.retain(|(name, _)| name != BYPASS && name != PROXY_PEER);
     let run = |subject: &mut Subject| match subject {
         Subject::Target(target) => run_target(bench, mix, target),
         Subject::Build(binary, _) => run_build(bench, mix, binary),
@@ -59,11 +61,20 @@ fn run_target(bench: &BenchContext, mix: Mix, target: &Target) -> anyhow::Result
     let topic = bench.create_topic(target)?;
     let mut run = Run::new(bench, mix, topic.broker, &topic.name);
     run.has_names = target.name.starts_with(PROXY);
-    let bypass = bench.options.targets.iter().find(|it| it.name == BYPASS && run.has_names);
-    let direct = bypass.map_or(Ok(topic.broker), |it| find_master(it.namesrv))?;
-    let end_ms = run.send(&[topic.broker], direct)?;
+    let named = |name| bench.options.targets.iter().find(|it| it.name == name && run.has_names);
+    let direct = named(BYPASS).map_or(Ok(topic.broker), |it| find_master(it.namesrv))?;
+    let (mut brokers, mut processes) = (vec![topic.broker], vec![target.process]);
+    if let Some(peer) = named(PROXY_PEER) {
+        brokers.push(find_master(peer.namesrv)?);
+        processes.push(peer.process);
+    }
+    let total_cpu_us = || processes.iter().map(|id| cpu_us((*id)?)).sum::<Option<f64>>();
+    let cpu_before = total_cpu_us();
+    let end_ms = run.send(&brokers, direct)?;
+    let used_us = total_cpu_us().zip(cpu_before).map(|(now, before)| now - before);
     topic.read_arrivals(&run.load.ledger)?;
-    run.results(end_ms)
+    let us_per_order = used_us.map(|total| total / run.orders as f64);
+    Ok(run.results(end_ms)?.measured("cpu_us_per_order", us_per_order))
 }
 
 fn run_build(bench: &BenchContext, mix: Mix, binary: &Path) -> anyhow::Result<Sample> {
