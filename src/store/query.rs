@@ -5,6 +5,7 @@
 //! owns it.
 
 pub(super) mod bulk_lookup;
+mod hash_filter;
 pub(super) mod history;
 pub(super) mod key_index;
 pub(super) mod key_progress;

@@ -1,12 +1,14 @@
 //! In-memory indexes from key hash to offset for timerlog segments. Built on the first lookup,
 //! because most stores are never queried.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 
+use super::hash_filter::HashFilter;
 use crate::store::log::segment::SegmentSeq;
 use crate::store::log::segment_index::SegmentContents;
 use crate::store::log::segments::Segments;
@@ -23,10 +25,11 @@ fn short_hash(hash: u64) -> u32 {
     (hash.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32
 }
 
-/// The index of a sealed segment. Uses 8 bytes per key and 4 per message.
+/// The index of a sealed segment. Uses 10 bytes per key and 4 per message.
 #[derive(Debug, Default)]
 pub(crate) struct SealedKeyIndex {
     pub(crate) topics: Vec<Bytes>,
+    filter: HashFilter,
     /// Sorted pairs of short hash and offset.
     offsets: Vec<(u32, u32)>,
     /// For each range of hashes, its first position in `offsets`. A search of the whole list would
@@ -51,7 +54,13 @@ impl SealedKeyIndex {
         let start_of =
             |bucket| offsets.partition_point(|(hash, _)| bucket_of(*hash, count) < bucket);
         let buckets = (0..=count).map(start_of).collect();
-        Self { topics: topics(contents, 0), offsets, buckets, messages }
+        let filter = HashFilter::of(offsets.iter().map(|(hash, _)| *hash));
+        Self { topics: topics(contents, 0), filter, offsets, buckets, messages }
+    }
+
+    /// If false, [`Self::find`] would find nothing. Much faster than that.
+    pub(crate) fn may_contain(&self, hashes: &[u64]) -> bool {
+        hashes.iter().any(|hash| self.filter.may_contain(short_hash(*hash)))
     }
 
     /// Returns the offsets of the first `limit` messages at or after `from` that may match
@@ -100,15 +109,22 @@ fn contains(sorted: &[u32], offset: u64) -> bool {
 /// Caches the indexes of the sealed segments that have been searched.
 #[derive(Debug, Default)]
 pub(crate) struct SealedIndexCache {
-    indexes: Mutex<HashMap<SegmentSeq, Arc<SealedKeyIndex>>>,
+    indexes: ArcSwap<SealedIndexes>,
     /// Serializes builds. Concurrent lookups need the same index, and a build may read a whole
     /// segment.
     building: Mutex<()>,
 }
 
+type SealedIndexes = BTreeMap<SegmentSeq, Arc<SealedKeyIndex>>;
+
 impl SealedIndexCache {
+    /// For searching many segments without a lock.
+    pub(crate) fn snapshot(&self) -> Arc<SealedIndexes> {
+        self.indexes.load_full()
+    }
+
     fn get(&self, seq: SegmentSeq) -> Option<Arc<SealedKeyIndex>> {
-        self.indexes.lock().get(&seq).cloned()
+        self.indexes.load().get(&seq).cloned()
     }
 
     /// After a build, evicts the indexes of removed segments.
@@ -126,9 +142,10 @@ impl SealedIndexCache {
             return Ok(index);
         }
         let index = Arc::new(build()?);
-        let mut indexes = self.indexes.lock();
-        indexes.retain(|seq, _| exists(*seq));
-        indexes.insert(seq, Arc::clone(&index));
+        let mut all = SealedIndexes::clone(&self.snapshot());
+        all.retain(|seq, _| exists(*seq));
+        all.insert(seq, Arc::clone(&index));
+        self.indexes.store(Arc::new(all));
         Ok(index)
     }
 }

@@ -32,8 +32,13 @@ impl Finder {
     pub(super) fn find_in_log(&self, id: TimerId) -> Result<Option<(Lsn, Held)>, LookupError> {
         let first = self.log_position(Lsn(id.0));
         let is_rescheduled = |segment: &Segment| segment.rescheduled.load(Ordering::Acquire);
-        let later =
-            self.log_candidates(&|_| vec![id.0].into(), Lsn(0), usize::MAX, is_rescheduled)?;
+        let hashes = [id.0];
+        let later = self.log_candidates(
+            &|_| Cow::Borrowed(&hashes[..]),
+            Lsn(0),
+            usize::MAX,
+            is_rescheduled,
+        )?;
         for record in later.records.iter().rev().chain(&first) {
             let held = self.read_in_log(record, OnCorrupt::Fail)?;
             if let Some(held) = held.filter(|held| held.id == id) {
@@ -67,7 +72,11 @@ impl Finder {
             let mut active = self.active_index.find(&self.files.segments, hashes, start, limit);
             let mut records = Vec::new();
             let numbers = self.files.segments.numbers().into_iter();
+            let sealed = self.sealed_indexes.snapshot();
             for seq in numbers.filter(|seq| (first_seq..=active.seq).contains(seq)) {
+                if sealed.get(&seq).is_some_and(|it| !it.may_contain(&hashes(&it.topics))) {
+                    continue;
+                }
                 let Some(segment) = self.files.segments.get(seq).filter(|it| include(it)) else {
                     continue;
                 };
