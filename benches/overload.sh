@@ -1,6 +1,8 @@
 # shellcheck shell=bash
 # The capacity of several setups, and two and four times that load. Part of compare.sh; needs orders.sh.
 
+readonly MAX_MIX_RATE=100000
+
 # measure_overload: writes overload.json. A setup has three rows for each kind of flood, and a row of
 # the order mix at its highest sustained rate.
 measure_overload() {
@@ -43,7 +45,7 @@ measure_rocksdb_broker() {
     start_rocksdb_broker
     measure_flood "$ROCKSDB_NAME, local disk" named --target "$ROCKSDB_NAME=$ROCKSDB_AT"
     stop_all
-    # A flood leaves the broker with a backlog.
+    # A flood leaves the broker with a backlog. An empty store favours it.
     start_rocksdb_broker
     bench orders --mix usual --rate 4000 --duration 15s --target "$ROCKSDB_NAME=$ROCKSDB_AT" >>"$SCRATCH/warm.log" 2>&1
     search_sustained_rate "$ROCKSDB_NAME, local disk" --target "$ROCKSDB_NAME=$ROCKSDB_AT"
@@ -62,11 +64,13 @@ measure_flood() {
 # a p99 under 100 ms. Starts at the capacity of the last flood, and steps up or down until the result changes.
 search_sustained_rate() {
     local rate has_failed=''
-    rate=$(jq '.parts.overload[0].figures.offered_per_s.median' "$SCRATCH/flood.json")
+    rate=$(jq '.parts.overload[0].figures.offered_per_s.median | floor' "$SCRATCH/flood.json")
     : >"$SCRATCH/best-mix.json"
     while [[ -z $has_failed || ! -s $SCRATCH/best-mix.json ]]; do
-        ((rate > 0)) || fail "$1 sustains no rate"
-        measure mix orders --mix usual --rate "$rate" --body 512B --duration "$MIX_DURATION" "${@:2}"
+        ((rate > 0 && rate <= MAX_MIX_RATE)) || fail "$1 sustains no rate, or more than the mix can send"
+        say "Order mix: $1, $rate orders a second"
+        sync --file-system "$SCRATCH"
+        bench orders --mix usual --rate "$rate" --body 512B --duration "$MIX_DURATION" --json "${@:2}" >"$SCRATCH/mix.json"
         if is_sustained "$SCRATCH/mix.json"; then
             jq --arg setup "$1" '.parts.orders[].setup = $setup' "$SCRATCH/mix.json" >"$SCRATCH/best-mix.json"
             rate=$((rate * 5 / 4))
@@ -76,10 +80,11 @@ search_sustained_rate() {
         fi
     done
     cat "$SCRATCH/best-mix.json" >>"$SCRATCH/floods.json"
+    cp "$SCRATCH/floods.json" "$CACHE/logs/bench-floods.json"
 }
 
 # is_sustained REPORT
 is_sustained() {
     jq --exit-status '.parts.orders[0].figures
-        | .refused + .refused_cancels == 0 and .hold_p99_ms.median < 100 and .cancel_p99_ms.median < 100' "$1" >/dev/null
+        | .refused + .refused_cancels + .missing == 0 and .hold_p99_ms.median < 100 and .cancel_p99_ms.median < 100' "$1" >/dev/null
 }
