@@ -178,15 +178,8 @@ impl RequestGate {
         }
         let (topic, client) = describe();
         let kind = RequestKind::Change;
-        let request = WaitingRequest {
-            topic,
-            client,
-            kind,
-            cost: 1,
-            bytes: 0,
-            age: Duration::ZERO,
-            is_throttled: false,
-        };
+        let request =
+            WaitingRequest { topic, client, kind, cost: 1, bytes: 0, age: Duration::ZERO };
         let (sender, receiver) = oneshot::channel();
         self.enqueue(request, Box::new(|result| drop(sender.send(result))));
         receiver.await.unwrap_or(Err(Busy::Stalled))

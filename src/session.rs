@@ -13,7 +13,6 @@
 
 mod broker_port;
 mod buffer_pool;
-mod bulk_sender;
 mod cancel;
 mod classify;
 mod compat;
@@ -36,10 +35,12 @@ mod mixed_batch;
 mod named_send;
 mod outbound;
 mod producer_clock;
+mod read_backlog;
 mod relay;
 mod response_queue;
 mod sequencer;
 mod store_host;
+mod throttle;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -13,9 +13,7 @@ use crate::util::slowdown::RequestTimeout;
 /// Clients time out after 3 s, and an admitted request must have the time to finish.
 pub(super) const MAX_HOLD_WAIT: RequestTimeout = RequestTimeout::from_millis(900);
 /// Longer, so that the holds in front of a cancel are rejected before it is.
-pub(super) const MAX_CHANGE_WAIT: RequestTimeout = RequestTimeout::from_millis(1_200);
-/// The limit from the send to the start for a request of a throttled connection.
-pub(super) const MAX_THROTTLED_WAIT: RequestTimeout = RequestTimeout::from_millis(2_400);
+pub(super) const MAX_CHANGE_WAIT: RequestTimeout = RequestTimeout::from_millis(1_100);
 /// Half of the budget for frames. When that is used up, no connection can be read.
 pub(super) const MAX_WAITING_BYTES: usize = 32 << 20;
 /// A topic's rate is known once it has had waiting requests for this long.
@@ -43,8 +41,6 @@ pub(crate) struct WaitingRequest {
     pub(crate) bytes: usize,
     /// The estimated time from its send to its arrival.
     pub(crate) age: Duration,
-    /// Its connection is read only as fast as it is served, so its age is part of its wait.
-    pub(crate) is_throttled: bool,
 }
 
 pub(super) struct Queued<T> {
@@ -145,7 +141,7 @@ impl<T> FairQueue<T> {
         is_rejected
     }
 
-    /// Hands the request back if it is rejected at once.
+    /// Hands a hold back if it is rejected at once.
     pub(super) fn push(
         &mut self,
         request: WaitingRequest,
@@ -158,10 +154,6 @@ impl<T> FairQueue<T> {
         }
         let queued = Queued { request, payload, since: now, number: self.next_number };
         let request = &queued.request;
-        if request.is_throttled && self.is_too_far_behind(request, now) {
-            self.overloaded.insert(&request.topic, now);
-            return Err(queued);
-        }
         if request.kind == RequestKind::Hold && self.rejects_hold(&request.topic, request.age, now)
         {
             return Err(queued);
@@ -177,11 +169,6 @@ impl<T> FairQueue<T> {
         topic.bytes += request.bytes;
         topic.by_kind[request.kind as usize].push_back(queued);
         Ok(())
-    }
-
-    fn is_too_far_behind(&self, request: &WaitingRequest, now: Instant) -> bool {
-        let remaining = MAX_THROTTLED_WAIT.get().saturating_sub(request.age);
-        self.topics.get(&request.topic).is_some_and(|it| it.takes_longer_than(remaining, now))
     }
 
     /// Removes the request whose turn it is.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use tokio::time::{advance, sleep};
 
-use super::fair_queue::{MAX_CHANGE_WAIT, MAX_HOLD_WAIT, MAX_THROTTLED_WAIT, MAX_WAITING_BYTES};
+use super::fair_queue::{MAX_CHANGE_WAIT, MAX_HOLD_WAIT, MAX_WAITING_BYTES};
 use super::limit::IDLE_LIMIT;
 use super::running::SET_ASIDE_FACTOR;
 use super::*;
@@ -66,10 +66,8 @@ impl Test {
             return number;
         }
         let (topic, client, age) = (topic.into(), "10.0.0.1".into(), Duration::ZERO);
-        self.gate.enqueue(
-            WaitingRequest { topic, client, kind, cost, bytes, age, is_throttled: false },
-            Box::new(record),
-        );
+        self.gate
+            .enqueue(WaitingRequest { topic, client, kind, cost, bytes, age }, Box::new(record));
         number
     }
 
@@ -190,31 +188,6 @@ async fn a_late_hold_is_rejected_only_if_it_would_wait_at_an_overloaded_topic() 
     advance(late).await;
     assert_eq!(check("other", late), Ok(()));
     assert!(!gate.may_reject());
-}
-
-#[test]
-fn a_throttled_sender_is_rejected_only_when_it_would_time_out() {
-    let (mut queue, start) = (FairQueue::default(), Instant::now());
-    let request = |age| WaitingRequest {
-        topic: "bulk".into(),
-        client: "10.0.0.1".into(),
-        kind: Hold,
-        cost: 1,
-        bytes: 1_024,
-        age,
-        is_throttled: true,
-    };
-    for _ in 0..200 {
-        assert!(queue.push(request(Duration::ZERO), (), start).is_ok());
-    }
-    // Half of them are served in this time, so a new request would wait for as long.
-    let wait = 400 * STEP.get();
-    (0..100).for_each(|_| assert!(queue.pop().is_some()));
-    let max_age = MAX_THROTTLED_WAIT.get() - wait;
-    assert!(queue.push(request(max_age - 10 * STEP.get()), (), start + wait).is_ok());
-    assert!(!queue.may_reject());
-    assert!(queue.push(request(max_age + 10 * STEP.get()), (), start + wait).is_err());
-    assert!(queue.rejects_hold(b"bulk", max_age / 2, start + wait));
 }
 
 /// Work that takes a fixed time and then queues for a resource of a fixed capacity.

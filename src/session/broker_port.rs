@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use super::BrokerEndpoint;
-use super::bulk_sender::BulkSenderSlot;
+use super::throttle::LastDeepPipeline;
 use crate::namesrv::endpoints::{LISTEN_BACKLOG, bind};
 use crate::net::dns;
 use crate::net::stream::MaybeTlsStream;
@@ -35,7 +35,7 @@ pub(super) struct BrokerPort {
     endpoint: BrokerEndpoint,
     probe_requested: Notify,
     state: watch::Sender<ProbeState>,
-    pub(super) bulk_sender: BulkSenderSlot,
+    pub(super) last_deep_pipeline: LastDeepPipeline,
 }
 
 #[derive(Debug, Default)]
@@ -50,7 +50,7 @@ impl BrokerPort {
             endpoint,
             probe_requested: Notify::new(),
             state: watch::Sender::default(),
-            bulk_sender: BulkSenderSlot::default(),
+            last_deep_pipeline: LastDeepPipeline::default(),
         }
     }
 

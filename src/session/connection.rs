@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::broker_port::BrokerPort;
-use super::bulk_sender::ConnectionTraffic;
 use super::consumer::Consumer;
 use super::context::RequestContext;
 use super::failover::Failover;
@@ -22,6 +21,7 @@ use super::frame_tracker::RawHeader;
 use super::in_flight::InFlightRequests;
 use super::producer_clock::ProducerClock;
 use super::response_queue::ResponseQueue;
+use super::throttle::Throttle;
 use super::{SessionExtras, SessionShared};
 use crate::remoting::code::{request, response};
 use crate::remoting::header::Header;
@@ -102,7 +102,8 @@ impl Session {
             sequencer: Default::default(),
             fence: shared.fence_token(),
             producer_clock: Mutex::new(ProducerClock::new(accepted_at)),
-            traffic: Mutex::new(ConnectionTraffic::new(peer)),
+            throttle: Throttle::new(peer),
+            has_backlog: false.into(),
         });
         let SessionExtras { requests, consumers, .. } = &shared.extras;
         Self {
@@ -162,7 +163,7 @@ impl Session {
         self.in_flight.on_request(peek, read_ms, half_key);
         if peek.code != request::HEART_BEAT {
             let read_at = self.opened_at + Duration::from_millis(read_ms);
-            self.context.traffic.lock().record_other(read_at);
+            self.context.throttle.on_other_traffic(read_at);
         }
         self.failover.iter().for_each(|it| it.on_request(peek));
     }

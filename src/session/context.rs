@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -9,10 +10,10 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::SessionShared;
 use super::broker_port::BrokerPort;
-use super::bulk_sender::ConnectionTraffic;
 use super::producer_clock::ProducerClock;
 use super::response_queue::{Reservation, ResponseContent, ResponsePermit, ResponseQueue};
 use super::sequencer::Sequencer;
+use super::throttle::Throttle;
 use crate::admission::{Admission, Rejection, topic_of};
 use crate::api::status::ConditionCode;
 use crate::intercept::hold::PendingResponse;
@@ -38,7 +39,9 @@ pub(super) struct RequestContext {
     pub(super) sequencer: Sequencer,
     pub(super) fence: FenceToken,
     pub(super) producer_clock: Mutex<ProducerClock>,
-    pub(super) traffic: Mutex<ConnectionTraffic>,
+    pub(super) throttle: Throttle,
+    /// Whether requests have been waiting in the socket for some time.
+    pub(super) has_backlog: AtomicBool,
 }
 
 /// A response, and a permit to keep until it is written.

@@ -1,6 +1,7 @@
 //! Passes a client's request through the request gate. The connection is read while it waits.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -9,6 +10,7 @@ use super::classify::Intent;
 use super::context::RequestContext;
 use super::handler::{ClassifiedRequest, Forward};
 use super::late_sends::SendTime;
+use super::throttle::Waiting;
 use crate::admission::{Rejection, topic_of};
 use crate::clock::{EpochMs, since_boot};
 use crate::intercept::schedule::may_have_cancel;
@@ -34,7 +36,7 @@ impl RequestContext {
             return Ok(());
         }
         let age = age_of(send_time(), arrival);
-        gate.check_hold(topic_of(send), &self.client_ip, age).map_err(Rejection::from)
+        gate.check_hold(topic_of(send), &self.client_ip, age).map_err(|busy| self.rejection(busy))
     }
 
     /// Hands the request back if it may start at once.
@@ -45,40 +47,40 @@ impl RequestContext {
     ) -> Option<ClassifiedRequest> {
         let gate = &self.shared.request_gate;
         let cost = classified.cost();
-        if let Some(permit) = gate.try_enter(cost) {
+        // Starting requests here would slow the reading down, and hide the overload from the gate.
+        if !self.has_backlog.load(Ordering::Relaxed)
+            && let Some(permit) = gate.try_enter(cost)
+        {
             classified.reservation.permit.attach(permit);
             return Some(classified);
         }
-        let topic = topic_of(&classified.request).clone();
-        // Without a send time, the gate could not tell how long throttling has delayed the request.
-        let is_throttled = self.is_bulk_sender(&topic) && classified.send_time.is_some();
         let waiting = WaitingRequest {
-            topic,
+            topic: topic_of(&classified.request).clone(),
             client: Arc::clone(&self.client_ip),
             kind: classified.kind(),
             cost,
             bytes: classified.reservation.budget.bytes(),
             age: age_of(classified.send_time, arrival),
-            is_throttled,
         };
+        let send_time =
+            classified.send_time.or_else(|| self.send_time(&classified.request, arrival));
+        let age = send_time.is_some().then(|| age_of(send_time, arrival));
+        let port = &self.port.last_deep_pipeline;
+        self.throttle.on_wait(&Waiting { topic: &waiting.topic, cost, age }, port, Instant::now());
         // A one-way sender can only be slowed down, by not reading its connection.
-        if waiting.kind != RequestKind::OneWay && !is_throttled {
+        if waiting.kind != RequestKind::OneWay {
             self.responses.move_to_overflow(&mut classified.reservation.permit);
         }
         let (this, queued_at) = (Arc::clone(self), since_boot());
         // A graceful shutdown waits for the request, even if its client has disconnected.
         let task = self.shared.tasks.token();
         let resume = move |result| {
+            this.throttle.on_wait_end(cost);
             this.resume(classified, queued_at, result);
             drop(task);
         };
         gate.enqueue(waiting, Box::new(resume));
         None
-    }
-
-    fn is_bulk_sender(&self, topic: &[u8]) -> bool {
-        let depth = self.responses.outstanding();
-        self.traffic.lock().record_waiting(topic, depth, &self.port.bulk_sender, Instant::now())
     }
 
     fn resume(
@@ -98,7 +100,8 @@ impl RequestContext {
                 return self.forward_later((Forward::Unchanged, request, reservation));
             }
             Err(busy) => {
-                return self.reject(&classified.request, &busy.into(), classified.reservation);
+                let rejection = self.rejection(busy);
+                return self.reject(&classified.request, &rejection, classified.reservation);
             }
         }
         if let Some(time) = &mut classified.send_time {
@@ -113,11 +116,10 @@ impl RequestContext {
             self.forward_later(forwarded);
         }
     }
-}
 
-impl From<Busy> for Rejection {
-    fn from(busy: Busy) -> Self {
-        Self::new(SYSTEM_BUSY, busy.why(), busy.to_string())
+    fn rejection(&self, busy: Busy) -> Rejection {
+        self.throttle.on_rejection(Instant::now());
+        Rejection::new(SYSTEM_BUSY, busy.why(), busy.to_string())
     }
 }
 

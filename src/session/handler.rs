@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use futures_util::FutureExt;
+use tokio::time::Instant;
 
 use super::classify::{Intent, RequestClass};
 use super::context::{LocalResponse, RequestContext};
@@ -70,7 +71,11 @@ impl RequestContext {
         let estimate = OnceCell::new();
         let send_time = || *estimate.get_or_init(|| self.send_time(&request, arrival));
         let check_overload = || self.check_overload(&request, arrival, send_time);
-        let intent = match self.classify(&request, arrival, check_overload) {
+        let class = self.classify(&request, arrival, check_overload);
+        if class.as_ref().is_ok_and(|class| !matches!(class, RequestClass::Admit(_))) {
+            self.throttle.on_other_traffic(Instant::now());
+        }
+        let intent = match class {
             Ok(RequestClass::Admit(intent)) => intent,
             Ok(RequestClass::Relay) => return Some(Forward::Unchanged),
             Ok(RequestClass::EndTransaction) => {

@@ -6,17 +6,19 @@
 
 use std::io;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::poll_immediate;
 use tokio::io::AsyncReadExt;
-use tokio::task::coop::{consume_budget, unconstrained};
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
 use super::buffer_pool::{CHUNK_BYTES, Chunk, read_now};
 use super::connection::{CloseReason, Session};
 use super::handler::Forward;
+use super::read_backlog::ReadBacklog;
 use super::response_queue::Reservation;
 use crate::admission::Rejection;
 use crate::clock::EpochMs;
@@ -40,9 +42,6 @@ const FRAME_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a halt, a session still serves waiting requests for this many reads. Without a limit, a
 /// client that keeps sending would keep it open.
 const MAX_READS_AFTER_HALT: usize = 16;
-/// What a read with decoded frames takes from Tokio's scheduling budget of 128. Charging each frame
-/// would let a flood wait in the socket, behind the tasks of the admitted requests.
-const DECODED_CHUNK_COST: usize = 8;
 
 /// The direction from client to broker.
 pub(super) struct Inbound<'a> {
@@ -57,6 +56,7 @@ pub(super) struct Inbound<'a> {
     partial: Vec<u8>,
     /// Whether this connection has sent a valid frame prefix.
     has_valid_prefix: bool,
+    backlog: Option<ReadBacklog>,
 }
 
 /// The next action for the buffered bytes.
@@ -93,6 +93,7 @@ impl<'a> Inbound<'a> {
             discard_remaining: 0,
             partial: Vec::new(),
             has_valid_prefix: false,
+            backlog: None,
         }
     }
 
@@ -135,7 +136,10 @@ impl<'a> Inbound<'a> {
         };
         let into = chunk.get_mut(partial_len..end).unwrap_or_default();
         let n = match read_now(&mut self.client, into).await {
-            None => return Ok(()),
+            None => {
+                self.end_backlog();
+                return Ok(());
+            }
             Some(read) => check_client_read(read)?,
         };
         self.session.record_activity();
@@ -143,7 +147,27 @@ impl<'a> Inbound<'a> {
             start.copy_from_slice(&self.partial);
         }
         self.partial = Vec::new();
-        self.process_chunk(&mut chunk, partial_len + n).await
+        self.process_chunk(&mut chunk, partial_len + n).await?;
+        drop(chunk);
+        if partial_len + n == CHUNK_BYTES {
+            self.extend_backlog().await;
+        } else {
+            self.end_backlog();
+        }
+        Ok(())
+    }
+
+    async fn extend_backlog(&mut self) {
+        let now = Instant::now();
+        let backlog = self.backlog.get_or_insert(ReadBacklog::new(now));
+        self.session.context.has_backlog.store(backlog.is_lasting(now), Ordering::Relaxed);
+        backlog.end_turn_if_due(now).await;
+    }
+
+    fn end_backlog(&mut self) {
+        if self.backlog.take().is_some() {
+            self.session.context.has_backlog.store(false, Ordering::Relaxed);
+        }
     }
 
     /// Bytes to the end of the current prefix, header or body. This limits the reads of a session's
@@ -213,11 +237,6 @@ impl<'a> Inbound<'a> {
             at += len;
         };
         self.flush(chunk, &mut relayed).await?;
-        if arrival.is_some() && result.is_ok() {
-            for _ in 0..DECODED_CHUNK_COST {
-                consume_budget().await;
-            }
-        }
         result
     }
 
@@ -283,6 +302,7 @@ impl<'a> Inbound<'a> {
         chunk: &Chunk,
         relayed: &mut usize,
     ) -> Result<Reservation, CloseReason> {
+        // Yielding for each frame would let a flood wait in the socket, behind the admitted requests.
         let mut reservation = pin!(unconstrained(reserve(self.session, len)));
         if let Some(ready) = poll_immediate(reservation.as_mut()).await {
             return Ok(ready);
@@ -450,6 +470,7 @@ fn stub_request(peek: HeaderPeek, serialize: SerializeType) -> Command {
 
 /// Takes the permit first, so that a client that does not read its responses holds no budget.
 async fn reserve(session: &Session, len: usize) -> Reservation {
+    session.context.throttle.ready().await;
     let permit = session.responses.permit().await;
     let budget = session.shared.parts.budget.take(len).await;
     Reservation { budget, permit }

@@ -179,8 +179,7 @@ impl ResponseQueue {
         self.drained.load(Ordering::Acquire) && self.outstanding() == 0
     }
 
-    /// The number of requests whose response has not been written.
-    pub(super) fn outstanding(&self) -> usize {
+    fn outstanding(&self) -> usize {
         let overflow = self.overflow_permits.get();
         let in_overflow = overflow.map_or(0, |it| MAX_OVERFLOW_RESPONSES - it.available_permits());
         MAX_PENDING_RESPONSES - self.permits.available_permits() + in_overflow

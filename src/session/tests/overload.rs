@@ -1,8 +1,8 @@
 //! A flood of delayed sends while the store confirms none of them.
 
 use super::*;
-use crate::session::bulk_sender::MIN_DEPTH;
 use crate::session::response_queue::MAX_PENDING_RESPONSES;
+use crate::session::throttle::DEEP_COST;
 use crate::util::slowdown::RequestTimeout;
 
 /// Exceeds what the gate admits while nothing finishes, and the limit of a connection.
@@ -67,7 +67,6 @@ async fn the_excess_is_rejected_with_nothing_stored_and_relaying_continues() {
 
 #[tokio::test]
 async fn a_bulk_sender_is_read_only_as_fast_as_it_is_served() {
-    const SENDS: usize = 2 * FLOOD;
     let mut harness = Harness::new().await;
     let (client, _broker) = harness.connect_pair().await;
     // A paused clock does not advance while a blocking task runs.
@@ -77,15 +76,16 @@ async fn a_bulk_sender_is_read_only_as_fast_as_it_is_served() {
     let (mut responses, mut requests) = client.into_split();
     tokio::spawn(async move { tokio::io::copy(&mut responses, &mut tokio::io::sink()).await });
     let writer = tokio::spawn(async move {
-        let sends = Vec::from_iter((0..SENDS).map(|number| numbered_send(number).encode()));
+        let sends = Vec::from_iter((0..FLOOD).map(|number| numbered_send(number).encode()));
         requests.write_all(&sends.concat()).await.unwrap();
         requests
     });
-    for number in 0..SENDS {
+    for number in 0..FLOOD {
         let (hold, callback) = harness.next_hold().await;
         assert_eq!(number_of(&hold), number);
         tokio::task::yield_now().await;
-        assert!(harness.budget.used() <= (MIN_DEPTH + MAX_PENDING_RESPONSES) * 1_024);
+        let admitted = harness.holds.len() + 1;
+        assert!(harness.budget.used() <= (admitted + DEEP_COST) * 1_024);
         callback(Ok(TimerId(1)));
     }
     drop(writer.await.unwrap());
