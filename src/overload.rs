@@ -194,6 +194,9 @@ impl RequestGate {
         if state.running.usage().total() == 0 {
             state.progressed_at = now;
         }
+        if state.is_serving && state.queue.may_reject() {
+            state.limit.on_overload();
+        }
         let load = state.limit.on_start(state.running.usage(), cost, state.is_serving, now);
         let entry = state.running.start(cost, now);
         GatePermit { gate: Arc::clone(self), entry, load }
@@ -282,7 +285,7 @@ impl Drop for GatePermit {
         let now = Instant::now();
         let latency = now.duration_since(self.entry.started);
         let mut state = self.gate.state.lock();
-        state.running.finish(&self.entry);
+        state.running.finish(&self.entry, now);
         let usage = state.running.usage();
         state.limit.on_finish(&self.entry, self.load, usage, now);
         if latency <= MAX_LATENCY.get() {

@@ -20,23 +20,25 @@ pub(super) const IDLE_LIMIT: usize = 256;
 /// The target is this much above twice the base latency.
 const QUEUEING_TARGET: RequestTimeout = RequestTimeout::from_millis(20);
 const MIN_SLOW_AFTER: RequestTimeout = RequestTimeout::from_millis(60);
-const MAX_BASE_LATENCY: RequestTimeout = RequestTimeout::from_millis(150);
+/// A first request can be slow for reasons that no later one has.
+const MAX_FIRST_BASE_LATENCY: RequestTimeout = RequestTimeout::from_millis(150);
+const MAX_BASE_LATENCY: RequestTimeout = RequestTimeout::from_millis(400);
 /// A slower request comes close to its timeouts, so it lowers the limit whatever the cause.
 pub(super) const MAX_LATENCY: RequestTimeout = RequestTimeout::from_millis(900);
 /// A pause is a time of this length in which only very quick requests finish.
 const MIN_PAUSE: RequestTimeout = RequestTimeout::from_millis(30);
 /// Up to this latency, a paused request raises the limit, because more can share a slow sync.
 const PAUSED_TARGET: RequestTimeout = RequestTimeout::from_millis(300);
-const CONGESTED_PAUSED_TARGET: RequestTimeout = RequestTimeout::from_millis(600);
 /// How much a request counts that was stuck while much later ones met the target.
 const STUCK_WEIGHT: f64 = 0.125;
 /// The limit changes by at most this fraction while as much work as it allows finishes.
 const GAIN: f64 = 0.5;
 /// The weight of a new sample in a moving average.
 const SAMPLE_WEIGHT: f64 = 0.125;
-/// Once in this period, an unused limit and an unconfirmed base latency are reduced.
+/// A quicker request was probably rejected, for example by a quota, and has not met the disk.
+const MIN_WORK_TIME: Duration = Duration::from_millis(1);
+/// Once in this period, an unused limit is reduced.
 const PERIOD: RequestTimeout = RequestTimeout::from_secs(1);
-const BASE_DECAY: f64 = 0.97;
 
 /// How busy the proxy was when a request started.
 #[derive(Debug, Clone, Copy)]
@@ -47,16 +49,26 @@ pub(super) struct Load {
     is_near_limit: bool,
 }
 
+/// The latencies of consecutive requests, until as much work as the limit allows has finished.
+#[derive(Default)]
+struct Window {
+    cost: usize,
+    requests: u32,
+    total_latency: Duration,
+}
+
 pub(super) struct ConcurrencyLimit {
     limit: f64,
     base_latency: Duration,
+    window: Window,
     /// The average latency. It normally leaves out the requests that a pause has delayed.
     usual_latency: Duration,
     last_slow_finish: Instant,
     last_pause_end: Instant,
     /// The latest start of a request that has met the target.
     last_timely_start: Instant,
-    /// Whether a request has exceeded [`MAX_LATENCY`] since one last started without waiting.
+    /// Whether a topic has been overloaded, or a request has exceeded [`MAX_LATENCY`], since one last
+    /// started without waiting. A pause may then be a round that grows with the load.
     is_congested: bool,
     period_start: Instant,
     /// The most active work in this period.
@@ -68,6 +80,7 @@ impl ConcurrencyLimit {
         Self {
             limit: IDLE_LIMIT as f64,
             base_latency: Duration::ZERO,
+            window: Window::default(),
             usual_latency: Duration::ZERO,
             last_slow_finish: now,
             last_pause_end: now,
@@ -86,6 +99,10 @@ impl ConcurrencyLimit {
     /// The time after which a request is taken to be waiting, not working.
     pub(super) fn slow_after(&self) -> Duration {
         MIN_SLOW_AFTER.get().max(2 * self.usual_latency)
+    }
+
+    pub(super) fn on_overload(&mut self) {
+        self.is_congested = true;
     }
 
     /// `usage` does not include the request.
@@ -109,12 +126,16 @@ impl ConcurrencyLimit {
     /// `usage` no longer includes the request.
     pub(super) fn on_finish(&mut self, entry: &Entry, load: Load, usage: Usage, now: Instant) {
         let latency = now.duration_since(entry.started);
-        let base_sample = latency.min(MAX_BASE_LATENCY.get());
         if load.is_idle && self.base_latency.is_zero() {
             // A proxy may be busy from its first request on.
-            self.base_latency = base_sample;
+            self.base_latency = latency.min(MAX_FIRST_BASE_LATENCY.get());
         } else if load.is_light && usage.total() < MIN_LIMIT {
-            add_sample(&mut self.base_latency, base_sample);
+            add_sample(&mut self.base_latency, latency.min(MAX_BASE_LATENCY.get()));
+        }
+        // A busy proxy cannot measure its base latency, but its requests are at least that slow.
+        let window_length = self.get().max(IDLE_LIMIT);
+        if let Some(average) = self.window.add(entry.cost, latency, window_length) {
+            self.base_latency = self.base_latency.min(average);
         }
         let headroom = self.judge(entry.started, now);
         let change = GAIN * headroom * (entry.cost as f64).min(self.limit);
@@ -133,27 +154,17 @@ impl ConcurrencyLimit {
             }
             self.last_slow_finish = now;
         }
+        let was_paused = started < self.last_pause_end && !self.is_congested;
         if latency <= target {
             self.last_timely_start = self.last_timely_start.max(started);
-        } else if latency <= MAX_LATENCY.get() && started < self.last_pause_end {
-            return self.judge_paused(latency);
+        } else if was_paused && latency <= MAX_LATENCY.get() {
+            return (1.0 - latency.div_duration_f64(PAUSED_TARGET.get())).max(0.0);
         } else if latency > MAX_LATENCY.get() && started + latency / 2 < self.last_timely_start {
             return -STUCK_WEIGHT;
         }
         self.is_congested |= latency > MAX_LATENCY.get();
         add_sample(&mut self.usual_latency, latency.min(MAX_LATENCY.get()));
         (1.0 - latency.div_duration_f64(target)).max(-1.0)
-    }
-
-    /// Under congestion, a pause may be a write that grows with the load. Its requests then count as
-    /// usual, so that they are not set aside, and only the limit admits more.
-    fn judge_paused(&mut self, latency: Duration) -> f64 {
-        let mut target = PAUSED_TARGET;
-        if self.is_congested {
-            add_sample(&mut self.usual_latency, latency);
-            target = CONGESTED_PAUSED_TARGET;
-        }
-        (1.0 - latency.div_duration_f64(target.get())).max(0.0)
     }
 
     /// A limit that cheap requests have reached must not admit a later flood of costly ones.
@@ -165,9 +176,25 @@ impl ConcurrencyLimit {
         let was_idle = elapsed >= 2 * PERIOD.get();
         let needed = if was_idle { 0 } else { 2 * self.peak };
         self.limit = self.limit.min(needed.max(IDLE_LIMIT) as f64);
-        self.base_latency = self.base_latency.mul_f64(BASE_DECAY);
         self.period_start = now;
         self.peak = 0;
+    }
+}
+
+impl Window {
+    /// Returns the average latency when the window is complete, and starts the next.
+    fn add(&mut self, cost: usize, latency: Duration, length: usize) -> Option<Duration> {
+        if latency < MIN_WORK_TIME {
+            return None;
+        }
+        self.cost += cost;
+        self.requests += 1;
+        self.total_latency += latency;
+        if self.cost < length {
+            return None;
+        }
+        let complete = std::mem::take(self);
+        Some(complete.total_latency / complete.requests)
     }
 }
 

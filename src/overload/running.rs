@@ -1,13 +1,18 @@
 //! The work that the gate has admitted and that has not finished.
 //!
-//! A request that takes far longer than the target is waiting for something, such as a frozen broker
-//! or a handback. It is set aside: it no longer counts toward the limit, so that others can start.
+//! A slow request is waiting for something, such as a frozen broker or a handback, if later ones have
+//! overtaken it or none finishes at all. It is set aside: it no longer counts toward the limit, so
+//! that others can start.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::util::slowdown::RequestTimeout;
+
+/// Requests that share rounds finish together, so a shorter silence can be caused by their number.
+const MIN_SILENCE: RequestTimeout = RequestTimeout::from_millis(150);
 /// No more is set aside beyond this many times the limit. That covers a handback.
 pub(super) const SET_ASIDE_FACTOR: usize = 20;
 
@@ -38,6 +43,9 @@ pub(super) struct RunningWork {
     /// The number of the first request in `recent`.
     first: u64,
     usage: Usage,
+    last_finish: Option<Instant>,
+    /// The latest start of a request that has finished.
+    last_finished_start: Option<Instant>,
 }
 
 impl RunningWork {
@@ -53,7 +61,9 @@ impl RunningWork {
         Entry { number, cost, started: now }
     }
 
-    pub(super) fn finish(&mut self, entry: &Entry) {
+    pub(super) fn finish(&mut self, entry: &Entry, now: Instant) {
+        self.last_finish = Some(now);
+        self.last_finished_start = self.last_finished_start.max(Some(entry.started));
         let Some(at) = entry.number.checked_sub(self.first) else {
             self.usage.set_aside -= entry.cost;
             return;
@@ -66,8 +76,11 @@ impl RunningWork {
     }
 
     pub(super) fn set_aside_slow(&mut self, slow_after: Duration, limit: usize, now: Instant) {
+        let silence = slow_after.max(MIN_SILENCE.get());
+        let is_silent = self.last_finish.is_none_or(|at| now >= at + silence);
         while let Some(&(started, cost)) = self.recent.front() {
-            let is_slow = now.duration_since(started) >= slow_after;
+            let is_overtaken = self.last_finished_start > Some(started + slow_after / 2);
+            let is_slow = now.duration_since(started) >= slow_after && (is_silent || is_overtaken);
             let fits = self.usage.set_aside < SET_ASIDE_FACTOR * limit;
             if cost > 0 && !(is_slow && fits) {
                 return;

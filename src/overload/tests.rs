@@ -283,6 +283,25 @@ async fn a_deep_pipeline_is_served_on_a_slow_disk() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_disk_keeps_its_capacity_under_a_long_load() {
+    let mut model = Model::new(100, 2.0);
+    model.run(36_000, &[("orders", 1.5)]).await;
+    let slowest = model.finished.iter().map(|it| it.2).max();
+    assert_eq!((model.rejected.len(), slowest), (0, Some(100)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_target_falls_when_a_busy_proxy_becomes_quicker() {
+    let mut model = Model::new(150, 5.0);
+    model.run(500, &[("flood", 1.5)]).await;
+    model.base_steps = 30;
+    model.run(1_000, &[("flood", 1.5)]).await;
+    model.run(2_000, &[("flood", 20.0)]).await;
+    let slowest = model.finished.iter().map(|it| it.1).max().unwrap();
+    assert!(slowest < 150, "{slowest}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn slow_syncs_within_the_capacity_reject_nothing() {
     for sync_steps in [20, 50, 150, 400] {
         let mut model = Model::new(2, 10.0);
@@ -359,4 +378,77 @@ async fn a_pause_within_the_capacity_rejects_nothing() {
     model.run(2_000, &rates).await;
     assert_eq!(model.rejected.len(), 0);
     assert!(model.finished.last().unwrap().2 <= 10);
+}
+
+/// Work that finishes in rounds, as in a pair whose CPUs are busy. A round takes all requests that
+/// are ready, and each request needs three.
+struct RoundModel {
+    test: Test,
+    stages: [Vec<Decision>; 3],
+    admitted: Vec<Decision>,
+    round_end: usize,
+}
+
+/// How the requests of a flood and of another topic have fared, in steps.
+#[derive(Debug, Default)]
+struct FloodResult {
+    finished: usize,
+    other_latencies: Vec<u32>,
+    other_rejected: usize,
+}
+
+impl RoundModel {
+    /// A round takes `overhead` steps, and one more for every `capacity` requests that begin in it.
+    async fn run(overhead: usize, capacity: f64, multiple: f64, steps: usize) -> FloodResult {
+        let (stages, admitted, round_end) = Default::default();
+        let mut model = Self { test: Test::new(), stages, admitted, round_end };
+        let mut result = FloodResult::default();
+        for step in 0..steps {
+            advance(STEP.get()).await;
+            let flood = if step < 1_000 { 0.0 } else { multiple * capacity };
+            for (topic, rate) in [("flood", flood), ("other", 0.1)] {
+                let total = |step: usize| (step as f64 * rate) as usize;
+                (total(step)..total(step + 1)).for_each(|_| _ = model.test.offer(topic, Hold));
+            }
+            for decision in model.test.take_decisions().await {
+                match decision.result {
+                    Ok(_) => model.admitted.push(decision),
+                    Err(_) => result.other_rejected += usize::from(decision.topic == "other"),
+                }
+            }
+            if step >= model.round_end {
+                model.end_round(&mut result);
+                let requests: usize = model.stages.iter().map(Vec::len).sum();
+                model.round_end = step + overhead + (requests as f64 / capacity / 3.0) as usize;
+            }
+        }
+        result
+    }
+
+    fn end_round(&mut self, result: &mut FloodResult) {
+        self.stages.rotate_right(1);
+        let admitted = std::mem::take(&mut self.admitted);
+        for finished in std::mem::replace(&mut self.stages[0], admitted) {
+            result.finished += 1;
+            if finished.topic == "other" {
+                let latency = finished.arrived.elapsed().div_duration_f64(STEP.get());
+                result.other_latencies.push(latency as u32);
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rounds_that_grow_with_a_flood_are_not_taken_for_pauses() {
+    for (overhead, capacity, multiple) in [(5, 4.0, 4.0), (10, 1.0, 2.0), (10, 1.0, 4.0)] {
+        let mut result = RoundModel::run(overhead, capacity, multiple, 7_000).await;
+        let case = format!("{overhead}, {capacity}, {multiple}");
+        assert_eq!(result.other_rejected, 0, "{case}");
+        result.other_latencies.sort_unstable();
+        let [median, slowest] =
+            [result.other_latencies.len() / 2, result.other_latencies.len() - 1]
+                .map(|at| result.other_latencies[at]);
+        assert!(median < 200 && slowest < 500, "{case}: {median}, {slowest}");
+        assert!(result.finished as f64 > 0.6 * capacity * 6_000.0, "{case}: {}", result.finished);
+    }
 }
