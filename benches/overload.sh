@@ -71,6 +71,7 @@ search_sustained_rate() {
         say "Order mix: $1, $rate orders a second"
         sync --file-system "$SCRATCH"
         bench orders --mix usual --rate "$rate" --body 512B --duration "$MIX_DURATION" --json "${@:2}" >"$SCRATCH/mix.json"
+        jq --exit-status '.bars[0].met' "$SCRATCH/mix.json" >/dev/null || fail "a proxy delivered a message early"
         if is_sustained "$SCRATCH/mix.json"; then
             jq --arg setup "$1" '.parts.orders[].setup = $setup' "$SCRATCH/mix.json" >"$SCRATCH/best-mix.json"
             rate=$((rate * 5 / 4))
