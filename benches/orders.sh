@@ -38,10 +38,15 @@ measure_mix() {
     cp "$SCRATCH/mixes.json" "$CACHE/logs/bench-mixes.json"
 }
 
-# measure_warm_mix SETUP RATE TARGET [ARGUMENT...]: after the broker's JVM has compiled the code for this load.
+# measure_warm_mix SETUP RATE TARGET [ARGUMENT...]
 measure_warm_mix() {
-    bench orders --mix usual --rate "$2" --duration 15s --target "$3" >>"$SCRATCH/warm.log" 2>&1
+    warm_up_for_orders "$2" --target "$3"
     measure_mix "$1" usual "$2" --target "$3" "${@:4}"
+}
+
+# warm_up_for_orders RATE ARGUMENT...: lets the broker's JVM compile the code for this load.
+warm_up_for_orders() {
+    bench orders --mix usual --rate "$1" --duration 15s "${@:2}" >>"$SCRATCH/warm.log" 2>&1
 }
 
 # on_disk MILLISECONDS IOPS MB_PER_S COMMAND...: slows the disks of the proxies that the command starts.

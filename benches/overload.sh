@@ -34,6 +34,7 @@ measure_pair() {
     start_replicated_broker
     "${@:3}" start_journaled_pair
     local -a targets=(--target "proxy pair=$GROUP_AT" --target "proxy peer=$GROUP_PEER_AT" --target "bypass=$PAIR_AT")
+    warm_up_for_orders 1000 "${targets[@]}"
     measure_flood "$1" "$2" "${targets[@]}" --target-admin "$GROUP_ADMIN"
     # The floods have left more than --pending messages.
     [[ $2 != named ]] || search_sustained_rate "$1" "${targets[@]}"
@@ -43,11 +44,12 @@ measure_pair() {
 
 measure_rocksdb_broker() {
     start_rocksdb_broker
+    warm_up_for_orders 4000 --target "$ROCKSDB_NAME=$ROCKSDB_AT"
     measure_flood "$ROCKSDB_NAME, local disk" named --target "$ROCKSDB_NAME=$ROCKSDB_AT"
     stop_all
     # A flood leaves the broker with a backlog. An empty store favours it.
     start_rocksdb_broker
-    bench orders --mix usual --rate 4000 --duration 15s --target "$ROCKSDB_NAME=$ROCKSDB_AT" >>"$SCRATCH/warm.log" 2>&1
+    warm_up_for_orders 4000 --target "$ROCKSDB_NAME=$ROCKSDB_AT"
     search_sustained_rate "$ROCKSDB_NAME, local disk" --target "$ROCKSDB_NAME=$ROCKSDB_AT"
     stop_all
 }
