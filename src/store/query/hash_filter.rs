@@ -13,7 +13,7 @@ impl HashFilter {
     pub(super) fn of(hashes: impl ExactSizeIterator<Item = u32>) -> Self {
         let mut filter = Self { words: vec![0; hashes.len().div_ceil(HASHES_PER_WORD)] };
         for hash in hashes {
-            let at = filter.word_of(hash);
+            let at = bucket_of(hash, filter.words.len());
             filter.words[at] |= bits_of(hash);
         }
         filter
@@ -21,12 +21,13 @@ impl HashFilter {
 
     pub(super) fn may_contain(&self, hash: u32) -> bool {
         let bits = bits_of(hash);
-        self.words.get(self.word_of(hash)).is_some_and(|word| word & bits == bits)
+        self.words.get(bucket_of(hash, self.words.len())).is_some_and(|word| word & bits == bits)
     }
+}
 
-    fn word_of(&self, hash: u32) -> usize {
-        ((u64::from(hash) * self.words.len() as u64) >> 32) as usize
-    }
+/// Divides the hashes into ranges of equal size.
+pub(super) fn bucket_of(hash: u32, buckets: usize) -> usize {
+    ((u64::from(hash) * buckets as u64) >> 32) as usize
 }
 
 /// Four bits, chosen independently of the word.

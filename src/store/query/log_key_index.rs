@@ -8,7 +8,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 
-use super::hash_filter::HashFilter;
+use super::hash_filter::{HashFilter, bucket_of};
 use crate::store::log::segment::SegmentSeq;
 use crate::store::log::segment_index::SegmentContents;
 use crate::store::log::segments::Segments;
@@ -87,10 +87,6 @@ impl SealedKeyIndex {
             _ => &[],
         }
     }
-}
-
-fn bucket_of(hash: u32, buckets: usize) -> usize {
-    ((u64::from(hash) * buckets as u64) >> 32) as usize
 }
 
 /// Merges sorted lists of distinct offsets, up to `limit`.
