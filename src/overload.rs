@@ -28,7 +28,7 @@ use tokio::time::{Instant, timeout};
 
 use self::fair_queue::{FairQueue, Queued};
 pub(crate) use self::fair_queue::{RequestKind, WaitingRequest};
-use self::limit::{ConcurrencyLimit, Load, MAX_LATENCY};
+use self::limit::{ConcurrencyLimit, Load, MAX_LATENCY, QueueState};
 use self::rejections::RecentRejections;
 use self::running::{Entry, RunningWork};
 use crate::api::status::Condition;
@@ -178,8 +178,7 @@ impl RequestGate {
         }
         let (topic, client) = describe();
         let kind = RequestKind::Change;
-        let request =
-            WaitingRequest { topic, client, kind, cost: 1, bytes: 0, age: Duration::ZERO };
+        let request = WaitingRequest { topic, client, kind, cost: 1, bytes: 0, age: None };
         let (sender, receiver) = oneshot::channel();
         self.enqueue(request, Box::new(|result| drop(sender.send(result))));
         receiver.await.unwrap_or(Err(Busy::Stalled))
@@ -194,10 +193,8 @@ impl RequestGate {
         if state.running.usage().total() == 0 {
             state.progressed_at = now;
         }
-        if state.is_serving && state.queue.may_reject() {
-            state.limit.on_overload();
-        }
-        let load = state.limit.on_start(state.running.usage(), cost, state.is_serving, now);
+        let queue = state.queue_state(now);
+        let load = state.limit.on_start(state.running.usage(), cost, queue, now);
         let entry = state.running.start(cost, now);
         GatePermit { gate: Arc::clone(self), entry, load }
     }
@@ -269,6 +266,16 @@ impl State {
             self.running.set_aside_slow(self.limit.slow_after(), limit, now);
         }
         self.running.usage().active < limit
+    }
+
+    fn queue_state(&mut self, now: Instant) -> QueueState {
+        if !self.is_serving {
+            QueueState::Empty
+        } else if self.queue.is_overloaded(now) {
+            QueueState::Overloaded
+        } else {
+            QueueState::Waiting
+        }
     }
 
     fn cause_of_rejection(&self, now: Instant) -> Busy {

@@ -39,8 +39,8 @@ pub(crate) struct WaitingRequest {
     pub(crate) cost: usize,
     /// Its share of the budget for frames.
     pub(crate) bytes: usize,
-    /// The estimated time from its send to its arrival.
-    pub(crate) age: Duration,
+    /// The estimated time from its send to its arrival, if it is a send that expects a response.
+    pub(crate) age: Option<Duration>,
 }
 
 pub(super) struct Queued<T> {
@@ -117,6 +117,12 @@ impl<T> FairQueue<T> {
         self.bytes >= MAX_WAITING_BYTES || !self.overloaded.rejected_at.is_empty()
     }
 
+    /// Whether the queue is full, or a topic has had a rejection recently.
+    pub(super) fn is_overloaded(&mut self, now: Instant) -> bool {
+        self.overloaded.remove_expired(now);
+        self.may_reject()
+    }
+
     /// Decides whether a new hold is rejected at once. If so, its topic counts as overloaded.
     ///
     /// Until then, a full queue only slows its senders down, as a bulk sender expects. From then on,
@@ -154,8 +160,8 @@ impl<T> FairQueue<T> {
         }
         let queued = Queued { request, payload, since: now, number: self.next_number };
         let request = &queued.request;
-        if request.kind == RequestKind::Hold && self.rejects_hold(&request.topic, request.age, now)
-        {
+        let age = request.age.unwrap_or_default();
+        if request.kind == RequestKind::Hold && self.rejects_hold(&request.topic, age, now) {
             return Err(queued);
         }
         let topic = self.topics.entry(request.topic.clone()).or_insert_with(|| {

@@ -40,6 +40,14 @@ const MIN_WORK_TIME: Duration = Duration::from_millis(1);
 /// Once in this period, an unused limit is reduced.
 const PERIOD: RequestTimeout = RequestTimeout::from_secs(1);
 
+/// The gate's queue when a request starts.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum QueueState {
+    Empty,
+    Waiting,
+    Overloaded,
+}
+
 /// How busy the proxy was when a request started.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Load {
@@ -101,20 +109,20 @@ impl ConcurrencyLimit {
         MIN_SLOW_AFTER.get().max(2 * self.usual_latency)
     }
 
-    pub(super) fn on_overload(&mut self) {
-        self.is_congested = true;
-    }
-
     /// `usage` does not include the request.
     pub(super) fn on_start(
         &mut self,
         usage: Usage,
         cost: usize,
-        has_waited: bool,
+        queue: QueueState,
         now: Instant,
     ) -> Load {
         self.end_period(now);
-        self.is_congested &= has_waited;
+        match queue {
+            QueueState::Empty => self.is_congested = false,
+            QueueState::Waiting => {}
+            QueueState::Overloaded => self.is_congested = true,
+        }
         self.peak = self.peak.max(usage.active + cost);
         Load {
             is_idle: usage.total() == 0,

@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 use crate::util::slowdown::RequestTimeout;
 
-/// Requests that share rounds finish together, so a shorter silence can be caused by their number.
-const MIN_SILENCE: RequestTimeout = RequestTimeout::from_millis(150);
+/// Requests are stalled if none finishes for this long. Those that share rounds finish together, so
+/// a shorter gap can be caused by their number.
+const MIN_STALL: RequestTimeout = RequestTimeout::from_millis(150);
 /// No more is set aside beyond this many times the limit. That covers a handback.
 pub(super) const SET_ASIDE_FACTOR: usize = 20;
 
@@ -76,11 +77,11 @@ impl RunningWork {
     }
 
     pub(super) fn set_aside_slow(&mut self, slow_after: Duration, limit: usize, now: Instant) {
-        let silence = slow_after.max(MIN_SILENCE.get());
-        let is_silent = self.last_finish.is_none_or(|at| now >= at + silence);
+        let stalled_after = slow_after.max(MIN_STALL.get());
+        let is_stalled = self.last_finish.is_none_or(|at| now >= at + stalled_after);
         while let Some(&(started, cost)) = self.recent.front() {
             let is_overtaken = self.last_finished_start > Some(started + slow_after / 2);
-            let is_slow = now.duration_since(started) >= slow_after && (is_silent || is_overtaken);
+            let is_slow = now.duration_since(started) >= slow_after && (is_stalled || is_overtaken);
             let fits = self.usage.set_aside < SET_ASIDE_FACTOR * limit;
             if cost > 0 && !(is_slow && fits) {
                 return;

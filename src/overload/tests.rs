@@ -65,10 +65,18 @@ impl Test {
             record(Ok(permit));
             return number;
         }
-        let (topic, client, age) = (topic.into(), "10.0.0.1".into(), Duration::ZERO);
+        let (topic, client, age) = (topic.into(), "10.0.0.1".into(), None);
         self.gate
             .enqueue(WaitingRequest { topic, client, kind, cost, bytes, age }, Box::new(record));
         number
+    }
+
+    /// Offers the holds that each topic's rate per step has due in this step.
+    fn offer_at_rates(&mut self, step: usize, rates: &[(&'static str, f64)]) {
+        for (topic, rate) in rates {
+            let total = |step: usize| (step as f64 * rate) as usize;
+            (total(step)..total(step + 1)).for_each(|_| _ = self.offer(topic, Hold));
+        }
     }
 
     /// Lets the gate act without letting time pass.
@@ -190,6 +198,23 @@ async fn a_late_hold_is_rejected_only_if_it_would_wait_at_an_overloaded_topic() 
     assert!(!gate.may_reject());
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_overload_expires_while_only_cancels_arrive() {
+    let mut test = Test::new();
+    let stalled = test.stall().await;
+    test.offer("flood", Hold);
+    sleep(MAX_CHANGE_WAIT.get()).await;
+    assert!(test.take_decisions().await[0].result.is_err());
+    drop(stalled);
+
+    advance(2 * MAX_HOLD_WAIT.get()).await;
+    let running = test.fill();
+    test.offer("flood", Change);
+    drop(running);
+    assert!(test.take_decisions().await[0].result.is_ok());
+    assert!(!test.gate.may_reject());
+}
+
 /// Work that takes a fixed time and then queues for a resource of a fixed capacity.
 struct Model {
     test: Test,
@@ -235,10 +260,7 @@ impl Model {
     async fn run(&mut self, steps: usize, rates: &[(&'static str, f64)]) {
         self.finished.clear();
         for step in 0..steps {
-            for (topic, rate) in rates {
-                let total = |step: usize| (step as f64 * rate) as usize;
-                (total(step)..total(step + 1)).for_each(|_| _ = self.test.offer(topic, Hold));
-            }
+            self.test.offer_at_rates(step, rates);
             self.step().await;
         }
     }
@@ -406,10 +428,7 @@ impl RoundModel {
         for step in 0..steps {
             advance(STEP.get()).await;
             let flood = if step < 1_000 { 0.0 } else { multiple * capacity };
-            for (topic, rate) in [("flood", flood), ("other", 0.1)] {
-                let total = |step: usize| (step as f64 * rate) as usize;
-                (total(step)..total(step + 1)).for_each(|_| _ = model.test.offer(topic, Hold));
-            }
+            model.test.offer_at_rates(step, &[("flood", flood), ("other", 0.1)]);
             for decision in model.test.take_decisions().await {
                 match decision.result {
                     Ok(_) => model.admitted.push(decision),

@@ -103,7 +103,6 @@ impl Session {
             fence: shared.fence_token(),
             producer_clock: Mutex::new(ProducerClock::new(accepted_at)),
             throttle: Throttle::new(peer),
-            has_backlog: false.into(),
         });
         let SessionExtras { requests, consumers, .. } = &shared.extras;
         Self {

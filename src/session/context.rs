@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -40,8 +39,6 @@ pub(super) struct RequestContext {
     pub(super) fence: FenceToken,
     pub(super) producer_clock: Mutex<ProducerClock>,
     pub(super) throttle: Throttle,
-    /// Whether requests have been waiting in the socket for some time.
-    pub(super) has_backlog: AtomicBool,
 }
 
 /// A response, and a permit to keep until it is written.

@@ -1,7 +1,6 @@
 //! Passes a client's request through the request gate. The connection is read while it waits.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -10,7 +9,6 @@ use super::classify::Intent;
 use super::context::RequestContext;
 use super::handler::{ClassifiedRequest, Forward};
 use super::late_sends::SendTime;
-use super::throttle::Waiting;
 use crate::admission::{Rejection, topic_of};
 use crate::clock::{EpochMs, since_boot};
 use crate::intercept::schedule::may_have_cancel;
@@ -35,7 +33,7 @@ impl RequestContext {
         if !gate.may_reject() || send.is_oneway() || may_cancel(send) {
             return Ok(());
         }
-        let age = age_of(send_time(), arrival);
+        let age = age_of(send_time(), arrival).unwrap_or_default();
         gate.check_hold(topic_of(send), &self.client_ip, age).map_err(|busy| self.rejection(busy))
     }
 
@@ -44,29 +42,26 @@ impl RequestContext {
         self: &Arc<Self>,
         mut classified: ClassifiedRequest,
         arrival: EpochMs,
+        has_backlog: bool,
     ) -> Option<ClassifiedRequest> {
         let gate = &self.shared.request_gate;
         let cost = classified.cost();
         // Starting requests here would slow the reading down, and hide the overload from the gate.
-        if !self.has_backlog.load(Ordering::Relaxed)
-            && let Some(permit) = gate.try_enter(cost)
-        {
+        if !has_backlog && let Some(permit) = gate.try_enter(cost) {
             classified.reservation.permit.attach(permit);
             return Some(classified);
         }
+        let send_time =
+            classified.send_time.or_else(|| self.send_time(&classified.request, arrival));
         let waiting = WaitingRequest {
             topic: topic_of(&classified.request).clone(),
             client: Arc::clone(&self.client_ip),
             kind: classified.kind(),
             cost,
             bytes: classified.reservation.budget.bytes(),
-            age: age_of(classified.send_time, arrival),
+            age: age_of(send_time, arrival),
         };
-        let send_time =
-            classified.send_time.or_else(|| self.send_time(&classified.request, arrival));
-        let age = send_time.is_some().then(|| age_of(send_time, arrival));
-        let port = &self.port.last_deep_pipeline;
-        self.throttle.on_wait(&Waiting { topic: &waiting.topic, cost, age }, port, Instant::now());
+        self.throttle.on_wait(&waiting, &self.port.last_deep_pipeline, Instant::now());
         // A one-way sender can only be slowed down, by not reading its connection.
         if waiting.kind != RequestKind::OneWay {
             self.responses.move_to_overflow(&mut classified.reservation.permit);
@@ -123,8 +118,8 @@ impl RequestContext {
     }
 }
 
-fn age_of(time: Option<SendTime>, arrival: EpochMs) -> Duration {
-    Duration::from_millis(time.map_or(0, |it| arrival.abs_diff(it.sent_ms)))
+fn age_of(time: Option<SendTime>, arrival: EpochMs) -> Option<Duration> {
+    time.map(|it| Duration::from_millis(arrival.abs_diff(it.sent_ms)))
 }
 
 /// Whether a send that is to be held may consist of cancels, which are rejected last.

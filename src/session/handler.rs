@@ -61,18 +61,21 @@ struct AdmissionDecision {
 }
 
 impl RequestContext {
-    /// Returns what the caller has to write to the broker, if anything.
+    /// Returns what the caller has to write to the broker, if anything. `has_backlog` says whether
+    /// requests have been waiting in the socket for some time.
     pub(super) fn handle(
         self: &Arc<Self>,
         request: Command,
         arrival: EpochMs,
         reservation: Reservation,
+        has_backlog: bool,
     ) -> Option<Forward> {
         let estimate = OnceCell::new();
         let send_time = || *estimate.get_or_init(|| self.send_time(&request, arrival));
         let check_overload = || self.check_overload(&request, arrival, send_time);
         let class = self.classify(&request, arrival, check_overload);
-        if class.as_ref().is_ok_and(|class| !matches!(class, RequestClass::Admit(_))) {
+        // The session reports relayed requests itself.
+        if !matches!(class, Ok(RequestClass::Admit(_) | RequestClass::Relay) | Err(_)) {
             self.throttle.on_other_traffic(Instant::now());
         }
         let intent = match class {
@@ -103,7 +106,7 @@ impl RequestContext {
         let may_be_held = matches!(intent, Intent::Hold(_) | Intent::AwaitLevels { .. });
         let send_time = if may_be_held { send_time() } else { None };
         let classified = ClassifiedRequest { request, intent, send_time, reservation };
-        let (forward, ..) = self.start(self.pass_gate(classified, arrival)?)?;
+        let (forward, ..) = self.start(self.pass_gate(classified, arrival, has_backlog)?)?;
         Some(forward)
     }
 

@@ -6,7 +6,6 @@
 
 use std::io;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -137,7 +136,7 @@ impl<'a> Inbound<'a> {
         let into = chunk.get_mut(partial_len..end).unwrap_or_default();
         let n = match read_now(&mut self.client, into).await {
             None => {
-                self.end_backlog();
+                self.backlog = None;
                 return Ok(());
             }
             Some(read) => check_client_read(read)?,
@@ -150,24 +149,12 @@ impl<'a> Inbound<'a> {
         self.process_chunk(&mut chunk, partial_len + n).await?;
         drop(chunk);
         if partial_len + n == CHUNK_BYTES {
-            self.extend_backlog().await;
+            let now = Instant::now();
+            self.backlog.get_or_insert(ReadBacklog::new(now)).extend(now).await;
         } else {
-            self.end_backlog();
+            self.backlog = None;
         }
         Ok(())
-    }
-
-    async fn extend_backlog(&mut self) {
-        let now = Instant::now();
-        let backlog = self.backlog.get_or_insert(ReadBacklog::new(now));
-        self.session.context.has_backlog.store(backlog.is_lasting(now), Ordering::Relaxed);
-        backlog.end_turn_if_due(now).await;
-    }
-
-    fn end_backlog(&mut self) {
-        if self.backlog.take().is_some() {
-            self.session.context.has_backlog.store(false, Ordering::Relaxed);
-        }
     }
 
     /// Bytes to the end of the current prefix, header or body. This limits the reads of a session's
@@ -371,8 +358,9 @@ impl<'a> Inbound<'a> {
         let peek = HeaderPeek::parse(frame.serialize(), frame.header());
         let context = &self.session.context;
         let is_safe = |peek: HeaderPeek| local_requests::is_safe_to_relay(peek.code);
+        let has_backlog = self.backlog.is_some_and(ReadBacklog::is_lasting);
         let forward = match Command::decode(&frame) {
-            Ok(command) => context.handle(command, arrival, reservation),
+            Ok(command) => context.handle(command, arrival, reservation, has_backlog),
             Err(_) if peek.is_some_and(is_safe) || context.admission.is_observe_mode() => {
                 Some(Forward::Unchanged)
             }

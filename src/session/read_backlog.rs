@@ -8,35 +8,38 @@ use crate::task::spawn_boxed;
 use crate::util::slowdown::RequestTimeout;
 
 /// How long a session reads without letting the other tasks run.
-const TURN: Duration = Duration::from_millis(8);
+const TIME_SLICE: Duration = Duration::from_millis(8);
 /// A shorter backlog is a burst, or the window of a pipeline.
 const MIN_LASTING: RequestTimeout = RequestTimeout::from_millis(50);
 
 /// A series of reads that have each filled the buffer.
 #[derive(Clone, Copy)]
 pub(super) struct ReadBacklog {
-    since: Instant,
-    turn_start: Instant,
+    first_read: Instant,
+    last_read: Instant,
+    slice_start: Instant,
 }
 
 impl ReadBacklog {
     pub(super) fn new(now: Instant) -> Self {
-        Self { since: now, turn_start: now }
+        Self { first_read: now, last_read: now, slice_start: now }
     }
 
-    pub(super) fn is_lasting(&self, now: Instant) -> bool {
-        now.duration_since(self.since) >= MIN_LASTING.get()
+    pub(super) fn is_lasting(self) -> bool {
+        self.last_read.duration_since(self.first_read) >= MIN_LASTING.get()
     }
 
-    /// If the turn is over, waits until the runtime has checked its sockets and timers.
-    pub(super) async fn end_turn_if_due(&mut self, now: Instant) {
-        if now.duration_since(self.turn_start) < TURN {
+    /// Adds a read. If the time slice is over, waits until the runtime has checked its sockets and
+    /// timers.
+    pub(super) async fn extend(&mut self, now: Instant) {
+        self.last_read = now;
+        if now.duration_since(self.slice_start) < TIME_SLICE {
             return;
         }
         // A yield in this task would end early, because each of its responses wakes it. While a task
-        // is ready, Tokio checks only after 61 polls, which would be as many turns.
+        // is ready, Tokio checks only after 61 polls, which would be as many time slices.
         drop(spawn_boxed(tokio::task::yield_now()).await);
-        self.turn_start = Instant::now();
+        self.slice_start = Instant::now();
     }
 }
 
@@ -60,13 +63,13 @@ mod tests {
             });
             let start = Instant::now();
             let mut backlog = ReadBacklog::new(start);
-            let mut turns = pin!(async {
-                backlog.end_turn_if_due(start + TURN).await;
-                backlog.end_turn_if_due(Instant::now() + TURN).await;
+            let mut reads = pin!(async {
+                backlog.extend(start + TIME_SLICE).await;
+                backlog.extend(Instant::now() + TIME_SLICE).await;
             });
             poll_fn(|cx| {
                 cx.waker().wake_by_ref();
-                turns.as_mut().poll(cx)
+                reads.as_mut().poll(cx)
             })
             .await;
             has_run.load(Ordering::Relaxed)

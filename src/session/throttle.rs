@@ -5,12 +5,12 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::overload::WaitingRequest;
 use crate::sync::Mutex;
 use crate::util::slowdown::RequestTimeout;
 
@@ -40,14 +40,6 @@ struct State {
     /// The hash of the topic of the last of them.
     topic: Option<u64>,
     exempt_until: Option<Instant>,
-}
-
-/// A request that has to wait at the gate.
-pub(super) struct Waiting<'a> {
-    pub(super) topic: &'a [u8],
-    pub(super) cost: usize,
-    /// The time since it was sent, if it is a send that expects a response.
-    pub(super) age: Option<Duration>,
 }
 
 /// The connection that has most recently had a deep pipeline at a broker's port, and when.
@@ -80,10 +72,10 @@ impl Throttle {
         }
     }
 
-    pub(super) fn on_wait(&self, request: &Waiting<'_>, port: &LastDeepPipeline, now: Instant) {
+    pub(super) fn on_wait(&self, request: &WaitingRequest, port: &LastDeepPipeline, now: Instant) {
         let mut state = self.state.lock();
         state.waiting_cost += request.cost;
-        let topic = xxh3_64(request.topic);
+        let topic = xxh3_64(&request.topic);
         let has_other_topic = state.topic.replace(topic).is_some_and(|last| last != topic);
         let is_late = request.age.is_none_or(|age| age > MAX_AGE.get());
         let is_deep = state.waiting_cost >= DEEP_COST;
@@ -122,11 +114,17 @@ impl LastDeepPipeline {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::overload::RequestKind;
 
-    const DEEP: Waiting<'_> = Waiting { topic: b"a", cost: DEEP_COST, age: Some(Duration::ZERO) };
+    fn deep() -> WaitingRequest {
+        let (topic, client, age) = ("a".into(), "10.0.0.1".into(), Some(Duration::ZERO));
+        WaitingRequest { topic, client, kind: RequestKind::Hold, cost: DEEP_COST, bytes: 0, age }
+    }
 
     fn connection(port: u16) -> Throttle {
         Throttle::new(([10, 0, 0, 1], port).into())
@@ -139,10 +137,10 @@ mod tests {
     #[test]
     fn a_deep_pipeline_is_read_again_when_half_of_it_has_started() {
         let (throttle, port, now) = (connection(1), Default::default(), Instant::now());
-        throttle.on_wait(&Waiting { cost: DEEP_COST - 1, ..DEEP }, &port, now);
+        throttle.on_wait(&WaitingRequest { cost: DEEP_COST - 1, ..deep() }, &port, now);
         assert!(is_read(&throttle));
         throttle.on_rejection(now);
-        throttle.on_wait(&Waiting { cost: 1, ..DEEP }, &port, now);
+        throttle.on_wait(&WaitingRequest { cost: 1, ..deep() }, &port, now);
         throttle.on_wait_end(DEEP_COST / 2 - 1);
         assert!(!is_read(&throttle));
         throttle.on_wait_end(1);
@@ -153,17 +151,17 @@ mod tests {
     fn any_other_connection_is_read_until_its_rejections_have_ended() {
         let signs: [fn(&Throttle, &LastDeepPipeline, Instant); 5] = [
             |it, _, now| it.on_other_traffic(now),
-            |it, port, now| it.on_wait(&Waiting { topic: b"b", ..DEEP }, port, now),
-            |it, port, now| it.on_wait(&Waiting { age: None, ..DEEP }, port, now),
+            |it, port, now| it.on_wait(&WaitingRequest { topic: "b".into(), ..deep() }, port, now),
+            |it, port, now| it.on_wait(&WaitingRequest { age: None, ..deep() }, port, now),
             |it, port, now| {
-                it.on_wait(&Waiting { age: Some(2 * MAX_AGE.get()), ..DEEP }, port, now)
+                it.on_wait(&WaitingRequest { age: Some(2 * MAX_AGE.get()), ..deep() }, port, now)
             },
-            |_, port, now| connection(2).on_wait(&DEEP, port, now),
+            |_, port, now| connection(2).on_wait(&deep(), port, now),
         ];
         for (number, sign) in signs.into_iter().enumerate() {
             let (throttle, port, start) = (connection(1), Default::default(), Instant::now());
             let is_read_at = |now| {
-                throttle.on_wait(&DEEP, &port, now);
+                throttle.on_wait(&deep(), &port, now);
                 is_read(&throttle)
             };
             sign(&throttle, &port, start);
