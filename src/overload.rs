@@ -27,7 +27,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
 use self::fair_queue::{FairQueue, Queued};
-pub(crate) use self::fair_queue::{RequestKind, WaitingRequest};
+pub(crate) use self::fair_queue::{MAX_CHANGE_WAIT, RequestKind, WaitingRequest};
 use self::limit::{ConcurrencyLimit, Load, MAX_LATENCY, QueueState};
 use self::rejections::RecentRejections;
 use self::running::{Entry, RunningWork};
@@ -98,7 +98,8 @@ struct State {
 pub(crate) struct GatePermit {
     gate: Arc<RequestGate>,
     entry: Entry,
-    load: Load,
+    /// `None` if the request's latency says nothing about the load.
+    load: Option<Load>,
 }
 
 impl RequestGate {
@@ -196,7 +197,7 @@ impl RequestGate {
         let queue = state.queue_state(now);
         let load = state.limit.on_start(state.running.usage(), cost, queue, now);
         let entry = state.running.start(cost, now);
-        GatePermit { gate: Arc::clone(self), entry, load }
+        GatePermit { gate: Arc::clone(self), entry, load: Some(load) }
     }
 
     fn reject(&self, Queued { request, payload: resume, .. }: Queued<Resume>, busy: Busy) {
@@ -278,6 +279,14 @@ impl State {
         }
     }
 
+    fn record_finish(&mut self, entry: &Entry, load: Load, now: Instant) {
+        self.running.record_finish(entry, now);
+        self.limit.on_finish(entry, load, self.running.usage(), now);
+        if now.duration_since(entry.started) <= MAX_LATENCY.get() {
+            self.progressed_at = now;
+        }
+    }
+
     fn cause_of_rejection(&self, now: Instant) -> Busy {
         if now.duration_since(self.progressed_at) > MAX_LATENCY.get() {
             Busy::Stalled
@@ -287,16 +296,21 @@ impl State {
     }
 }
 
+impl GatePermit {
+    /// For a request that has started no work, such as one over a quota. Its speed must not raise
+    /// the limit for the others.
+    pub(crate) fn release_unused(mut self) {
+        self.load = None;
+    }
+}
+
 impl Drop for GatePermit {
     fn drop(&mut self) {
         let now = Instant::now();
-        let latency = now.duration_since(self.entry.started);
         let mut state = self.gate.state.lock();
-        state.running.finish(&self.entry, now);
-        let usage = state.running.usage();
-        state.limit.on_finish(&self.entry, self.load, usage, now);
-        if latency <= MAX_LATENCY.get() {
-            state.progressed_at = now;
+        state.running.remove(&self.entry);
+        if let Some(load) = self.load {
+            state.record_finish(&self.entry, load, now);
         }
         let is_serving = state.is_serving;
         self.gate.metrics.limit.set(state.limit.get() as i64);

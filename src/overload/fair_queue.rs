@@ -13,8 +13,8 @@ use crate::util::slowdown::RequestTimeout;
 /// Clients time out after 3 s, and an admitted request must have the time to finish.
 pub(super) const MAX_HOLD_WAIT: RequestTimeout = RequestTimeout::from_millis(900);
 /// Longer, so that the holds in front of a cancel are rejected before it is.
-pub(super) const MAX_CHANGE_WAIT: RequestTimeout = RequestTimeout::from_millis(1_100);
-/// Half of the budget for frames. When that is used up, no connection can be read.
+pub(crate) const MAX_CHANGE_WAIT: RequestTimeout = RequestTimeout::from_millis(1_100);
+/// Half of the default budget for frames. When that is used up, no connection can be read.
 pub(super) const MAX_WAITING_BYTES: usize = 32 << 20;
 /// A topic's rate is known once it has had waiting requests for this long.
 const MIN_RATE_PERIOD: RequestTimeout = RequestTimeout::from_millis(300);

@@ -35,7 +35,7 @@ const STUCK_WEIGHT: f64 = 0.125;
 const GAIN: f64 = 0.5;
 /// The weight of a new sample in a moving average.
 const SAMPLE_WEIGHT: f64 = 0.125;
-/// A quicker request was probably rejected, for example by a quota, and has not met the disk.
+/// A quicker request has probably not met the disk.
 const MIN_WORK_TIME: Duration = Duration::from_millis(1);
 /// Once in this period, an unused limit is reduced.
 const PERIOD: RequestTimeout = RequestTimeout::from_secs(1);
@@ -145,7 +145,7 @@ impl ConcurrencyLimit {
         if let Some(average) = self.window.add(entry.cost, latency, window_length) {
             self.base_latency = self.base_latency.min(average);
         }
-        let headroom = self.judge(entry.started, now);
+        let headroom = self.headroom(entry.started, now);
         let change = GAIN * headroom * (entry.cost as f64).min(self.limit);
         if load.is_near_limit || (change > 0.0 && self.get() < IDLE_LIMIT) {
             self.limit = (self.limit + change).max(MIN_LIMIT as f64);
@@ -153,7 +153,7 @@ impl ConcurrencyLimit {
     }
 
     /// Says how far a finished request suggests raising the limit, from -1 to 1.
-    fn judge(&mut self, started: Instant, now: Instant) -> f64 {
+    fn headroom(&mut self, started: Instant, now: Instant) -> f64 {
         let latency = now.duration_since(started);
         let target = QUEUEING_TARGET.get() + 2 * self.base_latency;
         if latency > target / 2 {

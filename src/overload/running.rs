@@ -5,6 +5,7 @@
 //! that others can start.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -14,7 +15,7 @@ use crate::util::slowdown::RequestTimeout;
 /// Requests are stalled if none finishes for this long. Those that share rounds finish together, so
 /// a shorter gap can be caused by their number.
 const MIN_STALL: RequestTimeout = RequestTimeout::from_millis(150);
-/// No more is set aside beyond this many times the limit. That covers a handback.
+/// At most this multiple of the limit is set aside. That covers a handback.
 pub(super) const SET_ASIDE_FACTOR: usize = 20;
 
 /// Sums of costs.
@@ -44,9 +45,8 @@ pub(super) struct RunningWork {
     /// The number of the first request in `recent`.
     first: u64,
     usage: Usage,
-    last_finish: Option<Instant>,
-    /// The latest start of a request that has finished.
-    last_finished_start: Option<Instant>,
+    /// Of the finished requests, the one that started last. An older one may only have timed out.
+    newest_finished: Option<Range<Instant>>,
 }
 
 impl RunningWork {
@@ -62,9 +62,13 @@ impl RunningWork {
         Entry { number, cost, started: now }
     }
 
-    pub(super) fn finish(&mut self, entry: &Entry, now: Instant) {
-        self.last_finish = Some(now);
-        self.last_finished_start = self.last_finished_start.max(Some(entry.started));
+    pub(super) fn record_finish(&mut self, entry: &Entry, now: Instant) {
+        if self.newest_finished.as_ref().is_none_or(|newest| newest.start <= entry.started) {
+            self.newest_finished = Some(entry.started..now);
+        }
+    }
+
+    pub(super) fn remove(&mut self, entry: &Entry) {
         let Some(at) = entry.number.checked_sub(self.first) else {
             self.usage.set_aside -= entry.cost;
             return;
@@ -78,9 +82,10 @@ impl RunningWork {
 
     pub(super) fn set_aside_slow(&mut self, slow_after: Duration, limit: usize, now: Instant) {
         let stalled_after = slow_after.max(MIN_STALL.get());
-        let is_stalled = self.last_finish.is_none_or(|at| now >= at + stalled_after);
+        let newest = self.newest_finished.as_ref();
+        let is_stalled = newest.is_none_or(|it| now >= it.end + stalled_after);
         while let Some(&(started, cost)) = self.recent.front() {
-            let is_overtaken = self.last_finished_start > Some(started + slow_after / 2);
+            let is_overtaken = newest.is_some_and(|it| it.start > started + slow_after / 2);
             let is_slow = now.duration_since(started) >= slow_after && (is_stalled || is_overtaken);
             let fits = self.usage.set_aside < SET_ASIDE_FACTOR * limit;
             if cost > 0 && !(is_slow && fits) {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use tokio::time::{advance, sleep};
 
-use super::fair_queue::{MAX_CHANGE_WAIT, MAX_HOLD_WAIT, MAX_WAITING_BYTES};
+use super::fair_queue::{MAX_HOLD_WAIT, MAX_WAITING_BYTES};
 use super::limit::IDLE_LIMIT;
 use super::running::SET_ASIDE_FACTOR;
 use super::*;
@@ -356,6 +356,39 @@ async fn requests_that_are_stuck_do_not_hold_up_the_others() {
         while stuck.pop_front_if(|it| it.decided.elapsed() >= 1_000 * STEP.get()).is_some() {}
     }
     assert_eq!(model.rejected.len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn timeouts_of_stuck_requests_do_not_hide_a_stall() {
+    let mut test = Test::new();
+    let mut stuck = VecDeque::new();
+    for _ in 0..100 {
+        advance(10 * STEP.get()).await;
+        stuck.push_back(test.gate.try_enter(1).unwrap());
+        drop(test.gate.try_enter(1));
+    }
+    let mut burst = test.fill();
+    for _ in 0..20 {
+        advance(10 * STEP.get()).await;
+        stuck.pop_front();
+        burst.extend(test.fill());
+    }
+    assert!(burst.len() > 3 * IDLE_LIMIT / 2, "the burst was not set aside: {}", burst.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_that_start_no_work_do_not_raise_the_limit() {
+    let mut model = Model::new(30, 0.5);
+    let mut slowest = 0;
+    for _ in 0..5_000 {
+        model.run(1, &[("flood", 2.0), ("over quota", 4.0)]).await;
+        slowest = model.finished.iter().map(|it| it.1).fold(slowest, u32::max);
+        let (flood, unused): (_, VecDeque<_>) =
+            model.running.drain(..).partition(|it| it.topic == "flood");
+        model.running = flood;
+        unused.into_iter().for_each(|it| it.result.unwrap().release_unused());
+    }
+    assert!(slowest < 900, "{slowest}");
 }
 
 #[tokio::test(start_paused = true)]

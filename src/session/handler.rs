@@ -60,6 +60,13 @@ struct AdmissionDecision {
     result: Result<Option<Admitted>, Rejection>,
 }
 
+impl AdmissionDecision {
+    /// False if the request is rejected, or goes to the broker.
+    fn starts_work(&self) -> bool {
+        matches!(self.result, Ok(Some(_))) && !matches!(self.intent, Intent::Prepare { .. })
+    }
+}
+
 impl RequestContext {
     /// Returns what the caller has to write to the broker, if anything. `has_backlog` says whether
     /// requests have been waiting in the socket for some time.
@@ -75,7 +82,10 @@ impl RequestContext {
         let check_overload = || self.check_overload(&request, arrival, send_time);
         let class = self.classify(&request, arrival, check_overload);
         // The session reports relayed requests itself.
-        if !matches!(class, Ok(RequestClass::Admit(_) | RequestClass::Relay) | Err(_)) {
+        if let Ok(
+            RequestClass::EndTransaction | RequestClass::ConsumerList | RequestClass::SendBack(_),
+        ) = class
+        {
             self.throttle.on_other_traffic(Instant::now());
         }
         let intent = match class {
@@ -112,13 +122,18 @@ impl RequestContext {
 
     /// Starts a request that has passed the gate. Hands it back if it goes to the broker at once.
     pub(super) fn start(self: &Arc<Self>, classified: ClassifiedRequest) -> Option<Forwarded> {
-        let ClassifiedRequest { request, intent, send_time, reservation } = classified;
+        let ClassifiedRequest { request, intent, send_time, mut reservation } = classified;
         let topic = topic_of(&request).clone();
         let mut deciding = Box::pin(Arc::clone(self).decide(request, intent, send_time));
         if self.sequencer.is_idle(&topic)
             && let Poll::Ready(decided) =
                 deciding.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {
+            if !decided.starts_work()
+                && let Some(permit) = reservation.permit.detach()
+            {
+                permit.release_unused();
+            }
             return self.execute(decided, reservation);
         }
         let (position, this) = (self.sequencer.enqueue(&topic), Arc::clone(self));

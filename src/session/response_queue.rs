@@ -17,8 +17,9 @@ use crate::util::budget::BudgetPermit;
 
 /// The limit per connection. When it is reached, reading stops until responses are written.
 pub(super) const MAX_PENDING_RESPONSES: usize = 4096;
-/// Requests that have waited at the request gate have this limit instead. It exceeds what the gate
-/// can queue, so that it stops only a client that does not read its responses.
+/// Requests that have waited at the request gate have this limit instead. It exceeds what the
+/// default budget for frames can hold, so that it stops only a client that does not read its
+/// responses.
 const MAX_OVERFLOW_RESPONSES: usize = 65_536;
 
 /// Responses waiting to be written.
@@ -62,6 +63,10 @@ impl ResponsePermit {
     pub(super) fn attach(&mut self, gate: GatePermit) {
         self.gate = Some(gate);
     }
+
+    pub(super) fn detach(&mut self) -> Option<GatePermit> {
+        self.gate.take()
+    }
 }
 
 /// What decoding a frame reserves: its bytes in the memory budget, and a permit for its response.
@@ -100,7 +105,7 @@ impl ResponseQueue {
 
     /// Queues a response. May be called from any thread.
     pub(super) fn push(&self, content: ResponseContent, mut permit: ResponsePermit) {
-        drop(permit.gate.take());
+        drop(permit.detach());
         let queued = QueuedResponse { content, _permit: permit };
         let mut responses = self.responses.lock();
         responses.push(queued);
