@@ -14,7 +14,7 @@ use crate::overload::{Busy, GatePermit, RequestGate};
 
 const RETRY_AFTER_SECONDS: &str = "1";
 
-/// `None` if the request needs no permit. That of a peer has been admitted there.
+/// `None` if the request needs no permit. A peer's request was already admitted by that peer.
 pub(super) async fn enter(
     gate: &Arc<RequestGate>,
     is_gated: bool,

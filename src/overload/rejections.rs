@@ -7,7 +7,7 @@ use crate::api::status::{Condition, ConditionCode, Severity};
 
 /// An overload has ended once nothing was rejected for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(30);
-/// A shorter overload is no page, because producers retry.
+/// A shorter overload does not page, because producers retry.
 const PAGE_AFTER: Duration = Duration::from_secs(30);
 /// Further topics or clients are counted only in the total.
 const MAX_COUNTED: usize = 10_000;

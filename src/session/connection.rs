@@ -23,6 +23,7 @@ use super::producer_clock::ProducerClock;
 use super::response_queue::ResponseQueue;
 use super::throttle::Throttle;
 use super::{SessionExtras, SessionShared};
+use crate::overload::MAX_CHANGE_WAIT;
 use crate::remoting::code::{request, response};
 use crate::remoting::header::Header;
 use crate::remoting::header_peek::HeaderPeek;
@@ -92,6 +93,7 @@ impl Session {
     ) -> Self {
         let (client, responses) = (peer.to_string(), ResponseQueue::new());
         let admission = Arc::new(shared.admission(port.broker.clone(), client.clone()));
+        let masters = shared.extras.brokers.as_ref().map_or(1, |it| it.master_count());
         let context = Arc::new(RequestContext {
             shared: Arc::clone(&shared),
             port: Arc::clone(&port),
@@ -102,7 +104,7 @@ impl Session {
             sequencer: Default::default(),
             fence: shared.fence_token(),
             producer_clock: Mutex::new(ProducerClock::new(accepted_at)),
-            throttle: Throttle::new(peer),
+            throttle: Throttle::new(masters),
         });
         let SessionExtras { requests, consumers, .. } = &shared.extras;
         Self {
@@ -223,13 +225,20 @@ impl Session {
         }
     }
 
-    /// Waits until [`CLOSE_GRACE`] after a halt. Never returns during shutdown, which has its own
-    /// timeout.
+    /// Waits until [`CLOSE_GRACE`] after a halt, or after the end of the waits at the request gate.
+    /// Never returns during shutdown, which has its own timeout.
     pub(super) async fn grace_expired(&self) {
         self.halted().await;
-        match self.shared.parts.stopping.stage() {
-            Stage::Draining | Stage::Cut => pending().await,
-            _ => sleep(CLOSE_GRACE).await,
+        if self.is_shutting_down() {
+            return pending().await;
         }
+        if self.context.throttle.has_waiting() {
+            sleep(MAX_CHANGE_WAIT.get()).await;
+        }
+        sleep(CLOSE_GRACE).await;
+    }
+
+    pub(super) fn is_shutting_down(&self) -> bool {
+        matches!(self.shared.parts.stopping.stage(), Stage::Draining | Stage::Cut)
     }
 }

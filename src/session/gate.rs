@@ -1,4 +1,5 @@
-//! Passes a client's request through the request gate. The connection is read while it waits.
+//! Passes a client's request through the request gate. The connection is read while it waits,
+//! unless it is throttled.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,24 +54,22 @@ impl RequestContext {
         }
         let send_time =
             classified.send_time.or_else(|| self.send_time(&classified.request, arrival));
+        let kind = classified.kind();
         let waiting = WaitingRequest {
             topic: topic_of(&classified.request).clone(),
             client: Arc::clone(&self.client_ip),
-            kind: classified.kind(),
+            kind,
             cost,
             bytes: classified.reservation.budget.bytes(),
             age: age_of(send_time, arrival),
         };
         self.throttle.on_wait(&waiting, &self.port.last_deep_pipeline, Instant::now());
-        // A one-way sender can only be slowed down, by not reading its connection.
-        if waiting.kind != RequestKind::OneWay {
-            self.responses.move_to_overflow(&mut classified.reservation.permit);
-        }
+        self.responses.move_to_overflow(&mut classified.reservation.permit);
         let (this, queued_at) = (Arc::clone(self), since_boot());
         // A graceful shutdown waits for the request, even if its client has disconnected.
         let task = self.shared.tasks.token();
         let resume = move |result| {
-            this.throttle.on_wait_end(cost);
+            this.throttle.on_wait_end(kind, cost);
             this.resume(classified, queued_at, result);
             drop(task);
         };

@@ -18,7 +18,7 @@ use super::buffer_pool::{CHUNK_BYTES, Chunk, read_now};
 use super::connection::{CloseReason, Session};
 use super::handler::Forward;
 use super::read_backlog::ReadBacklog;
-use super::response_queue::Reservation;
+use super::response_queue::{MAX_PENDING_RESPONSES, Reservation};
 use crate::admission::Rejection;
 use crate::clock::EpochMs;
 use crate::intercept::mistakes::{batch_has_misspelling, intended_name};
@@ -56,6 +56,8 @@ pub(super) struct Inbound<'a> {
     /// Whether this connection has sent a valid frame prefix.
     has_valid_prefix: bool,
     backlog: Option<ReadBacklog>,
+    /// The number of frames that the last read has decoded.
+    decoded: usize,
 }
 
 /// The next action for the buffered bytes.
@@ -93,6 +95,7 @@ impl<'a> Inbound<'a> {
             partial: Vec::new(),
             has_valid_prefix: false,
             backlog: None,
+            decoded: 0,
         }
     }
 
@@ -103,6 +106,7 @@ impl<'a> Inbound<'a> {
         let mut halted = pin!(self.session.halted());
         let mut is_last_frame = false;
         let mut reads_after_halt = 0;
+        let mut pipeline_after_halt = 0;
         loop {
             if is_last_frame && self.is_at_boundary() {
                 return Ok(());
@@ -115,10 +119,25 @@ impl<'a> Inbound<'a> {
                     continue;
                 }
             }
+            self.decoded = 0;
             self.read(is_last_frame).await?;
-            reads_after_halt += usize::from(self.session.is_halted());
+            if !self.session.is_halted() {
+                continue;
+            }
+            if pipeline_after_halt < MAX_PENDING_RESPONSES && self.is_draining_pipeline() {
+                pipeline_after_halt += self.decoded;
+            } else {
+                reads_after_halt += 1;
+            }
             is_last_frame |= reads_after_halt >= MAX_READS_AFTER_HALT;
         }
+    }
+
+    /// Whether the last read served a pipeline that the throttle has kept in the socket. A shutdown
+    /// serves as much of it as an unthrottled connection would have in flight.
+    fn is_draining_pipeline(&self) -> bool {
+        let session = self.session;
+        self.decoded > 0 && session.is_shutting_down() && session.context.throttle.has_paused()
     }
 
     fn is_at_boundary(&self) -> bool {
@@ -356,6 +375,7 @@ impl<'a> Inbound<'a> {
         let frame = Frame::take(&mut bytes).map_err(unreadable_error)?;
         let frame = frame.ok_or_else(|| unreadable_error("incomplete frame"))?;
         let peek = HeaderPeek::parse(frame.serialize(), frame.header());
+        self.decoded += 1;
         let context = &self.session.context;
         let is_safe = |peek: HeaderPeek| local_requests::is_safe_to_relay(peek.code);
         let has_backlog = self.backlog.is_some_and(ReadBacklog::is_lasting);

@@ -34,8 +34,8 @@ impl SendTime {
         since_boot() >= self.covered_from
     }
 
-    /// The request gate keeps the order of a topic, so the changes that it has admitted during
-    /// this send's wait had arrived before the send. A send that arrived late stays late.
+    /// The request gate keeps the order of a topic, so the topic's changes that it has admitted
+    /// during this send's wait had arrived before the send. A send that arrived late stays late.
     pub(super) fn exclude_wait_since(&mut self, queued_at: Duration) {
         if queued_at < self.covered_from {
             self.covered_from += since_boot().saturating_sub(queued_at);

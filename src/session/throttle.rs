@@ -1,33 +1,39 @@
-//! Slows a bulk sender down: a connection with a deep pipeline for one topic, and no other traffic.
+//! Stops reading a connection whose requests wait at the request gate and should not be rejected.
 //!
-//! Such a sender writes as fast as it is read, so reading ahead would only get its requests rejected.
-//! Any other connection is read while its requests wait at the request gate.
+//! - A one-way sender cannot be told of a rejection.
+//! - A bulk sender has a deep pipeline for one topic, and no other traffic. It writes as fast as it is
+//!   read, so reading ahead would only get its requests rejected.
+//!
+//! Any other connection is read while its requests wait, so that its relayed requests pass.
 
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::overload::WaitingRequest;
+use crate::overload::{RequestKind, WaitingRequest};
 use crate::sync::Mutex;
 use crate::util::slowdown::RequestTimeout;
 
-/// A pipeline is deep if its waiting requests have this cost.
+/// A producer's pipeline is deep if its waiting requests have this cost, over all brokers.
 pub(super) const DEEP_COST: usize = 512;
+/// With less, a connection would be paused and resumed for almost every request.
+const MIN_DEEP_COST: usize = 16;
 /// An older request shows that its sender cannot slow down. It can still wait at the gate and finish
 /// before its client's timeout.
 const MAX_AGE: RequestTimeout = RequestTimeout::from_millis(1_800);
-/// A connection is not throttled for this long after a sign that it is no bulk sender.
+/// For this long, a sign counts that a connection is not a bulk sender.
 const EXEMPT_PERIOD: RequestTimeout = RequestTimeout::from_secs(10);
-/// Two deep pipelines within this time count as a flood.
-const CONCURRENT_PERIOD: RequestTimeout = RequestTimeout::from_secs(1);
 
 /// Decides whether one connection is read.
 pub(super) struct Throttle {
-    client: SocketAddr,
+    /// This connection's share of [`DEEP_COST`].
+    deep_cost: usize,
     state: Mutex<State>,
+    /// Of the connection's requests that wait at the gate. Changes only while `state` is locked.
+    waiting_cost: Arc<AtomicUsize>,
     /// Changes only while `state` is locked.
     is_paused: AtomicBool,
     resumed: Notify,
@@ -35,21 +41,25 @@ pub(super) struct Throttle {
 
 #[derive(Default)]
 struct State {
-    /// Of the connection's requests that wait at the gate.
-    waiting_cost: usize,
-    /// The hash of the topic of the last of them.
-    topic: Option<u64>,
+    /// The part of the waiting cost that is due to one-way sends.
+    one_way_cost: usize,
+    /// The hash of the topic of the last request that had to wait, and when that was.
+    last_topic: Option<(u64, Instant)>,
     exempt_until: Option<Instant>,
+    is_bulk_sender: bool,
+    has_paused: bool,
 }
 
-/// The connection that has most recently had a deep pipeline at a broker's port, and when.
+/// The waiting cost of the connection that has most recently had a deep pipeline at a broker's port.
 #[derive(Debug, Default)]
-pub(super) struct LastDeepPipeline(Mutex<Option<(SocketAddr, Instant)>>);
+pub(super) struct LastDeepPipeline(Mutex<Arc<AtomicUsize>>);
 
 impl Throttle {
-    pub(super) fn new(client: SocketAddr) -> Self {
-        let (state, is_paused, resumed) = Default::default();
-        Self { client, state, is_paused, resumed }
+    /// A producer spreads its pipeline over the `masters`.
+    pub(super) fn new(masters: usize) -> Self {
+        let deep_cost = (DEEP_COST / masters.max(1)).max(MIN_DEEP_COST);
+        let (state, waiting_cost, is_paused, resumed) = Default::default();
+        Self { deep_cost, state, waiting_cost, is_paused, resumed }
     }
 
     /// Waits until the next request may be read.
@@ -57,6 +67,15 @@ impl Throttle {
         while self.is_paused.load(Ordering::Acquire) {
             self.resumed.notified().await;
         }
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        self.waiting_cost.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether the connection has ever been paused.
+    pub(super) fn has_paused(&self) -> bool {
+        self.state.lock().has_paused
     }
 
     /// Records a request that does not pass the gate, and that throttling would delay.
@@ -74,22 +93,34 @@ impl Throttle {
 
     pub(super) fn on_wait(&self, request: &WaitingRequest, port: &LastDeepPipeline, now: Instant) {
         let mut state = self.state.lock();
-        state.waiting_cost += request.cost;
-        let topic = xxh3_64(&request.topic);
-        let has_other_topic = state.topic.replace(topic).is_some_and(|last| last != topic);
+        let cost = self.waiting_cost.fetch_add(request.cost, Ordering::Relaxed) + request.cost;
+        if request.kind == RequestKind::OneWay {
+            state.one_way_cost += request.cost;
+        }
+        let has_other_topic = state.record_topic(&request.topic, now);
         let is_late = request.age.is_none_or(|age| age > MAX_AGE.get());
-        let is_deep = state.waiting_cost >= DEEP_COST;
-        let is_one_of_several = is_deep && !port.record_and_is_alone(self.client, now);
+        let is_deep = cost >= self.deep_cost;
+        let is_one_of_several = is_deep && !port.record_and_is_alone(self);
         if has_other_topic || is_late || is_one_of_several {
             state.exempt(now);
         }
-        self.is_paused.store(is_deep && !state.is_exempt(now), Ordering::Release);
+        state.is_bulk_sender = !state.is_exempt(now);
+        if (state.is_bulk_sender && is_deep) || state.one_way_cost >= DEEP_COST {
+            state.has_paused = true;
+            self.is_paused.store(true, Ordering::Release);
+        }
     }
 
-    pub(super) fn on_wait_end(&self, cost: usize) {
+    /// Reading resumes at half of the cost that has paused it.
+    pub(super) fn on_wait_end(&self, kind: RequestKind, cost: usize) {
         let mut state = self.state.lock();
-        state.waiting_cost -= cost;
-        if state.waiting_cost <= DEEP_COST / 2 && self.is_paused.swap(false, Ordering::AcqRel) {
+        let remaining = self.waiting_cost.fetch_sub(cost, Ordering::Relaxed) - cost;
+        if kind == RequestKind::OneWay {
+            state.one_way_cost -= cost;
+        }
+        let is_deep = state.is_bulk_sender && remaining > self.deep_cost / 2;
+        let may_resume = !is_deep && state.one_way_cost <= DEEP_COST / 2;
+        if may_resume && self.is_paused.swap(false, Ordering::AcqRel) {
             self.resumed.notify_one();
         }
     }
@@ -103,12 +134,23 @@ impl State {
     fn is_exempt(&self, now: Instant) -> bool {
         self.exempt_until.is_some_and(|until| now < until)
     }
+
+    /// Returns whether a request of another topic has waited recently.
+    fn record_topic(&mut self, topic: &[u8], now: Instant) -> bool {
+        let hash = xxh3_64(topic);
+        let last = self.last_topic.replace((hash, now));
+        last.is_some_and(|(other, at)| other != hash && now < at + EXEMPT_PERIOD.get())
+    }
 }
 
 impl LastDeepPipeline {
-    fn record_and_is_alone(&self, client: SocketAddr, now: Instant) -> bool {
-        let last = self.0.lock().replace((client, now));
-        last.is_none_or(|(other, at)| other == client || now >= at + CONCURRENT_PERIOD.get())
+    fn record_and_is_alone(&self, connection: &Throttle) -> bool {
+        let mut last = self.0.lock();
+        if Arc::ptr_eq(&last, &connection.waiting_cost) {
+            return true;
+        }
+        let other = std::mem::replace(&mut *last, Arc::clone(&connection.waiting_cost));
+        other.load(Ordering::Relaxed) < connection.deep_cost / 2
     }
 }
 
@@ -119,15 +161,11 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::overload::RequestKind;
+    use crate::overload::RequestKind::{Hold, OneWay};
 
     fn deep() -> WaitingRequest {
         let (topic, client, age) = ("a".into(), "10.0.0.1".into(), Some(Duration::ZERO));
-        WaitingRequest { topic, client, kind: RequestKind::Hold, cost: DEEP_COST, bytes: 0, age }
-    }
-
-    fn connection(port: u16) -> Throttle {
-        Throttle::new(([10, 0, 0, 1], port).into())
+        WaitingRequest { topic, client, kind: Hold, cost: DEEP_COST, bytes: 0, age }
     }
 
     fn is_read(throttle: &Throttle) -> bool {
@@ -136,30 +174,66 @@ mod tests {
 
     #[test]
     fn a_deep_pipeline_is_read_again_when_half_of_it_has_started() {
-        let (throttle, port, now) = (connection(1), Default::default(), Instant::now());
-        throttle.on_wait(&WaitingRequest { cost: DEEP_COST - 1, ..deep() }, &port, now);
+        for masters in [1, 8, 32] {
+            let (throttle, port, now) =
+                (Throttle::new(masters), Default::default(), Instant::now());
+            let share = DEEP_COST / masters;
+            throttle.on_wait(&WaitingRequest { cost: share - 1, ..deep() }, &port, now);
+            assert!(is_read(&throttle));
+            throttle.on_rejection(now);
+            throttle.on_wait(&WaitingRequest { cost: 1, ..deep() }, &port, now);
+            throttle.on_wait_end(Hold, share / 2 - 1);
+            assert!(!is_read(&throttle));
+            throttle.on_wait_end(Hold, 1);
+            assert!(is_read(&throttle));
+        }
+    }
+
+    #[test]
+    fn one_way_sends_pause_any_connection() {
+        let (throttle, port, now) = (Throttle::new(1), Default::default(), Instant::now());
+        let one_way = |cost| WaitingRequest { kind: OneWay, cost, age: None, ..deep() };
+        throttle.on_other_traffic(now);
+        throttle.on_wait(&deep(), &port, now);
+        throttle.on_wait(&one_way(DEEP_COST - 1), &port, now);
         assert!(is_read(&throttle));
-        throttle.on_rejection(now);
-        throttle.on_wait(&WaitingRequest { cost: 1, ..deep() }, &port, now);
-        throttle.on_wait_end(DEEP_COST / 2 - 1);
+        throttle.on_wait(&one_way(1), &port, now);
         assert!(!is_read(&throttle));
-        throttle.on_wait_end(1);
+        throttle.on_wait_end(OneWay, DEEP_COST / 2);
         assert!(is_read(&throttle));
+    }
+
+    #[test]
+    fn a_finished_job_does_not_exempt_the_next() {
+        let (first, port, now) = (Throttle::new(1), Default::default(), Instant::now());
+        first.on_wait(&deep(), &port, now);
+        first.on_wait_end(Hold, DEEP_COST);
+
+        let reconnected = Throttle::new(1);
+        reconnected.on_wait(&deep(), &port, now);
+        assert!(!is_read(&reconnected));
+        reconnected.on_wait_end(Hold, DEEP_COST);
+
+        let other_topic = WaitingRequest { topic: "b".into(), ..deep() };
+        first.on_wait(&other_topic, &port, now + EXEMPT_PERIOD.get());
+        assert!(!is_read(&first));
     }
 
     #[test]
     fn any_other_connection_is_read_until_its_rejections_have_ended() {
         let signs: [fn(&Throttle, &LastDeepPipeline, Instant); 5] = [
             |it, _, now| it.on_other_traffic(now),
-            |it, port, now| it.on_wait(&WaitingRequest { topic: "b".into(), ..deep() }, port, now),
+            |it, port, now| {
+                it.on_wait(&WaitingRequest { topic: "b".into(), cost: 1, ..deep() }, port, now)
+            },
             |it, port, now| it.on_wait(&WaitingRequest { age: None, ..deep() }, port, now),
             |it, port, now| {
                 it.on_wait(&WaitingRequest { age: Some(2 * MAX_AGE.get()), ..deep() }, port, now)
             },
-            |_, port, now| connection(2).on_wait(&deep(), port, now),
+            |_, port, now| Throttle::new(1).on_wait(&deep(), port, now),
         ];
         for (number, sign) in signs.into_iter().enumerate() {
-            let (throttle, port, start) = (connection(1), Default::default(), Instant::now());
+            let (throttle, port, start) = (Throttle::new(1), Default::default(), Instant::now());
             let is_read_at = |now| {
                 throttle.on_wait(&deep(), &port, now);
                 is_read(&throttle)

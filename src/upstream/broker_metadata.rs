@@ -153,6 +153,11 @@ impl BrokerRegistry {
         named.find_map(|(_, metadata)| metadata.config.current())
     }
 
+    /// How many masters the proxy has used or checked.
+    pub(crate) fn master_count(&self) -> usize {
+        self.by_master.lock().len()
+    }
+
     /// The masters by name. `own_levels` is `--delay-levels`, if given.
     pub(crate) fn health(&self, own_levels: Option<&[i64]>) -> BTreeMap<String, MasterHealth> {
         let mut masters = BTreeMap::new();

@@ -38,7 +38,7 @@ async fn reset_propagates_in_both_directions() {
 }
 
 /// Connects a client and relays one frame, so that its session is known to be running.
-async fn established_pair(harness: &Harness) -> (TcpStream, TcpStream) {
+pub(super) async fn established_pair(harness: &Harness) -> (TcpStream, TcpStream) {
     let (mut client, mut broker) = harness.connect_pair().await;
     client.write_all(&plain_send(1, b"x")).await.unwrap();
     expect_bytes(&mut broker, &plain_send(1, b"x")).await;

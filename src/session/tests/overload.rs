@@ -1,8 +1,9 @@
 //! A flood of delayed sends while the store confirms none of them.
 
 use super::*;
-use crate::session::response_queue::MAX_PENDING_RESPONSES;
+use crate::session::connection::CLOSE_GRACE;
 use crate::session::throttle::DEEP_COST;
+use crate::shutdown::Stage;
 use crate::util::slowdown::RequestTimeout;
 
 /// Exceeds what the gate admits while nothing finishes, and the limit of a connection.
@@ -18,10 +19,32 @@ fn number_of(hold: &Hold) -> usize {
     std::str::from_utf8(&hold.body).unwrap().parse().unwrap()
 }
 
+/// Until the result is dropped. A paused clock does not advance while a blocking task runs.
+fn stop_the_clock() -> std::sync::mpsc::Sender<()> {
+    tokio::time::pause();
+    let (guard, dropped) = std::sync::mpsc::channel();
+    tokio::task::spawn_blocking(move || dropped.recv_timeout(Duration::from_secs(120)));
+    guard
+}
+
 async fn skip_long_wait() {
     tokio::time::pause();
     tokio::time::advance(LONG_WAIT.get()).await;
     tokio::time::resume();
+}
+
+/// The sends that have been read and not admitted. Each takes 1 KiB of the budget.
+fn waiting(harness: &Harness) -> usize {
+    harness.budget.used() / 1_024 - harness.holds.len()
+}
+
+async fn await_waiting(harness: &Harness, count: usize) {
+    let reached = async {
+        while waiting(harness) < count {
+            tokio::task::yield_now().await;
+        }
+    };
+    with_timeout("sends that wait at the gate", reached).await;
 }
 
 #[tokio::test]
@@ -69,10 +92,7 @@ async fn the_excess_is_rejected_with_nothing_stored_and_relaying_continues() {
 async fn a_bulk_sender_is_read_only_as_fast_as_it_is_served() {
     let mut harness = Harness::new().await;
     let (client, _broker) = harness.connect_pair().await;
-    // A paused clock does not advance while a blocking task runs.
-    tokio::time::pause();
-    let (_stops_the_clock, ended) = std::sync::mpsc::channel::<()>();
-    tokio::task::spawn_blocking(move || ended.recv_timeout(Duration::from_secs(120)));
+    let _clock = stop_the_clock();
     let (mut responses, mut requests) = client.into_split();
     tokio::spawn(async move { tokio::io::copy(&mut responses, &mut tokio::io::sink()).await });
     let writer = tokio::spawn(async move {
@@ -101,9 +121,58 @@ async fn a_shutdown_waits_for_the_sends_of_a_client_that_has_disconnected() {
     drop(client);
     expect_closed(&mut broker).await;
 
-    harness.stop.enter(crate::shutdown::Stage::Draining);
+    harness.stop.enter(Stage::Draining);
     with_timeout("the end of the sessions", harness.shared.ended()).await;
     assert_eq!(harness.holds.len(), SENDS);
+}
+
+#[tokio::test]
+async fn a_shutdown_serves_a_throttled_pipeline() {
+    const SENDS: usize = 4_000;
+    let mut harness = Harness::new().await;
+    let (client, _broker) = harness.connect_pair().await;
+    let _clock = stop_the_clock();
+    let (mut responses, mut requests) = client.into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut responses, &mut tokio::io::sink()).await });
+    let writer = tokio::spawn(async move {
+        let sends = Vec::from_iter((0..SENDS).map(|it| delayed_send(it as i32, &[0; 600])));
+        requests.write_all(&sends.concat()).await.unwrap();
+        requests
+    });
+    await_waiting(&harness, DEEP_COST).await;
+
+    harness.stop.enter(Stage::Draining);
+    for number in 0..SENDS {
+        tokio::select! {
+            hold = harness.holds.recv() => hold.unwrap().1(Outcome::Held(TimerId(1))),
+            () = harness.shared.ended() => panic!("only {number} sends were served"),
+        }
+    }
+    drop(writer.await.unwrap());
+}
+
+#[tokio::test]
+async fn waiting_sends_get_responses_after_the_broker_disconnects() {
+    const SENDS: usize = 600;
+    let mut harness = Harness::new().await;
+    let (client, broker) = harness.connect_pair().await;
+    let mut client = CommandReader::new(client);
+    let _clock = stop_the_clock();
+    let sends = Vec::from_iter((0..SENDS).map(|number| numbered_send(number).encode()));
+    client.stream.write_all(&sends.concat()).await.unwrap();
+    while harness.budget.used() < SENDS * 1_024 {
+        tokio::task::yield_now().await;
+    }
+
+    drop(broker);
+    super::closing::established_pair(&harness).await;
+    tokio::time::advance(2 * CLOSE_GRACE).await;
+    for number in 0..SENDS {
+        let (_, callback) = harness.next_hold().await;
+        callback(Ok(TimerId(1)));
+        let response = client.next().await;
+        assert_eq!((response.header.opaque as usize, response.header.code), (number, 0));
+    }
 }
 
 #[tokio::test]
@@ -116,14 +185,9 @@ async fn one_way_sends_wait_with_their_connection_and_none_is_dropped() {
         client.write_all(&plain_send(-1, b"last")).await.unwrap();
         client
     });
-    let limit_reached = async {
-        while harness.budget.used() < MAX_PENDING_RESPONSES * 1_024 {
-            tokio::task::yield_now().await;
-        }
-    };
-    with_timeout("the limit of the connection", limit_reached).await;
+    await_waiting(&harness, DEEP_COST).await;
     skip_long_wait().await;
-    assert_eq!(harness.budget.used(), MAX_PENDING_RESPONSES * 1_024);
+    assert!(waiting(&harness) <= DEEP_COST);
 
     for number in 0..FLOOD {
         let (hold, callback) = harness.next_hold().await;
