@@ -225,17 +225,18 @@ impl Session {
         }
     }
 
-    /// Waits until [`CLOSE_GRACE`] after a halt, or after the end of the waits at the request gate.
+    /// Waits until [`CLOSE_GRACE`] after a halt, and longer if requests wait at the request gate.
     /// Never returns during shutdown, which has its own timeout.
     pub(super) async fn grace_expired(&self) {
         self.halted().await;
         if self.is_shutting_down() {
             return pending().await;
         }
+        let mut grace = CLOSE_GRACE;
         if self.context.throttle.has_waiting() {
-            sleep(MAX_CHANGE_WAIT.get()).await;
+            grace += MAX_CHANGE_WAIT.get();
         }
-        sleep(CLOSE_GRACE).await;
+        sleep(grace).await;
     }
 
     pub(super) fn is_shutting_down(&self) -> bool {

@@ -166,7 +166,7 @@ async fn waiting_sends_get_responses_after_the_broker_disconnects() {
 
     drop(broker);
     super::closing::established_pair(&harness).await;
-    tokio::time::advance(2 * CLOSE_GRACE).await;
+    tokio::time::advance(CLOSE_GRACE * 5 / 4).await;
     for number in 0..SENDS {
         let (_, callback) = harness.next_hold().await;
         callback(Ok(TimerId(1)));
