@@ -146,7 +146,7 @@ impl RequestGate {
         if state.is_serving || !state.has_room(now) {
             return None;
         }
-        let permit = self.admit(&mut state, cost, now);
+        let permit = self.admit(&mut state, cost, None, now);
         drop(state);
         self.metrics.wait_seconds.observe(0.0);
         Some(permit)
@@ -157,6 +157,7 @@ impl RequestGate {
     pub(crate) fn enqueue(self: &Arc<Self>, request: WaitingRequest, resume: Resume) {
         let mut state = self.state.lock();
         let now = Instant::now();
+        let may_start = state.running.is_within_reserve(&request.topic, false);
         if let Err(rejected) = state.queue.push(request, resume, now) {
             let busy = state.cause_of_rejection(now);
             drop(state);
@@ -166,6 +167,8 @@ impl RequestGate {
         drop(state);
         if !was_serving {
             spawn_boxed(Arc::clone(self).serve_queue());
+        } else if may_start {
+            self.has_room.notify_one();
         }
     }
 
@@ -190,13 +193,20 @@ impl RequestGate {
         self.rejections.lock().condition(since_boot())
     }
 
-    fn admit(self: &Arc<Self>, state: &mut State, cost: usize, now: Instant) -> GatePermit {
+    /// `topic` is that of a request that has waited.
+    fn admit(
+        self: &Arc<Self>,
+        state: &mut State,
+        cost: usize,
+        topic: Option<&[u8]>,
+        now: Instant,
+    ) -> GatePermit {
         if state.running.usage().total() == 0 {
             state.progressed_at = now;
         }
         let queue = state.queue_state(now);
         let load = state.limit.on_start(state.running.usage(), cost, queue, now);
-        let entry = state.running.start(cost, now);
+        let entry = state.running.start(cost, topic, now);
         GatePermit { gate: Arc::clone(self), entry, load: Some(load) }
     }
 
@@ -249,11 +259,9 @@ impl RequestGate {
         let busy = state.cause_of_rejection(now);
         state.queue.remove_overdue(now, |overdue| group.push((overdue, Err(busy))));
         for _ in 0..MAX_GROUP {
-            if !state.has_room(now) {
-                break;
-            }
-            let Some(queued) = state.queue.pop() else { break };
-            let permit = self.admit(&mut state, queued.request.cost, now);
+            let Some(queued) = state.pop_next(now) else { break };
+            let WaitingRequest { topic, cost, .. } = &queued.request;
+            let permit = self.admit(&mut state, *cost, Some(topic), now);
             group.push((queued, Ok(permit)));
         }
         true
@@ -267,6 +275,14 @@ impl State {
             self.running.set_aside_slow(self.limit.slow_after(), limit, now);
         }
         self.running.usage().active < limit
+    }
+
+    /// Removes the next waiting request that may start.
+    fn pop_next(&mut self, now: Instant) -> Option<Queued<Resume>> {
+        let has_room = self.has_room(now);
+        self.queue.pop(|topic, only_others_overloaded| {
+            has_room || self.running.is_within_reserve(topic, only_others_overloaded)
+        })
     }
 
     fn queue_state(&mut self, now: Instant) -> QueueState {

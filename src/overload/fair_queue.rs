@@ -177,10 +177,19 @@ impl<T> FairQueue<T> {
         Ok(())
     }
 
-    /// Removes the request whose turn it is.
-    pub(super) fn pop(&mut self) -> Option<Queued<T>> {
-        while !self.is_empty() {
+    /// Removes the request whose turn it is, among the topics that may start one. `may_start` gets a
+    /// topic, and whether only other topics are overloaded.
+    pub(super) fn pop(&mut self, may_start: impl Fn(&[u8], bool) -> bool) -> Option<Queued<T>> {
+        let mut skipped = 0;
+        while !self.is_empty() && skipped < self.turns.len() {
             let name = self.turns.pop_front()?;
+            let overloaded = &self.overloaded.rejected_at;
+            if !may_start(&name, !overloaded.is_empty() && !overloaded.contains_key(&*name)) {
+                skipped += 1;
+                self.turns.push_back(name);
+                continue;
+            }
+            skipped = 0;
             let topic = self.topics.get_mut(&name)?;
             if topic.debt > 0 && !self.turns.is_empty() {
                 topic.debt -= 1;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::running::{Entry, Usage};
+use super::running::{Entry, TOTAL_RESERVE, Usage};
 use crate::util::slowdown::RequestTimeout;
 
 const MIN_LIMIT: usize = 16;
@@ -19,6 +19,8 @@ const MIN_LIMIT: usize = 16;
 pub(super) const IDLE_LIMIT: usize = 256;
 /// The target is this much above twice the base latency.
 const QUEUEING_TARGET: RequestTimeout = RequestTimeout::from_millis(20);
+/// The part of a latency at the minimum limit that is put down to the topics' reserves.
+const QUEUEING_AT_MINIMUM: RequestTimeout = RequestTimeout::from_millis(60);
 const MIN_SLOW_AFTER: RequestTimeout = RequestTimeout::from_millis(60);
 /// A first request can be slow for reasons that no later one has.
 const MAX_FIRST_BASE_LATENCY: RequestTimeout = RequestTimeout::from_millis(150);
@@ -53,6 +55,8 @@ pub(super) enum QueueState {
 pub(super) struct Load {
     is_idle: bool,
     is_light: bool,
+    /// Whether the limit was so low that the topics' reserves decided the work in progress.
+    is_at_minimum: bool,
     /// Whether the limit was at least half used. Otherwise the latency says nothing about it.
     is_near_limit: bool,
 }
@@ -63,6 +67,7 @@ struct Window {
     cost: usize,
     requests: u32,
     total_latency: Duration,
+    was_above_minimum: bool,
 }
 
 pub(super) struct ConcurrencyLimit {
@@ -127,6 +132,7 @@ impl ConcurrencyLimit {
         Load {
             is_idle: usage.total() == 0,
             is_light: usage.total() < MIN_LIMIT,
+            is_at_minimum: self.get() < 2 * MIN_LIMIT && usage.total() <= TOTAL_RESERVE,
             is_near_limit: 2 * (usage.total() + cost) >= self.get(),
         }
     }
@@ -140,15 +146,26 @@ impl ConcurrencyLimit {
         } else if load.is_light && usage.total() < MIN_LIMIT {
             add_sample(&mut self.base_latency, latency.min(MAX_BASE_LATENCY.get()));
         }
-        // A busy proxy cannot measure its base latency, but its requests are at least that slow.
         let window_length = self.get().max(IDLE_LIMIT);
-        if let Some(average) = self.window.add(entry.cost, latency, window_length) {
-            self.base_latency = self.base_latency.min(average);
+        if let Some(window) = self.window.add(entry.cost, latency, load, window_length) {
+            self.correct_base_latency(&window);
         }
         let headroom = self.headroom(entry.started, now);
         let change = GAIN * headroom * (entry.cost as f64).min(self.limit);
         if load.is_near_limit || (change > 0.0 && self.get() < IDLE_LIMIT) {
             self.limit = (self.limit + change).max(MIN_LIMIT as f64);
+        }
+    }
+
+    /// A busy proxy cannot measure its base latency, but its requests are at least that slow. If they
+    /// are slow even at the minimum limit, most of that is base latency.
+    fn correct_base_latency(&mut self, window: &Window) {
+        let average = window.total_latency / window.requests;
+        self.base_latency = self.base_latency.min(average);
+        if !window.was_above_minimum {
+            let least =
+                average.saturating_sub(QUEUEING_AT_MINIMUM.get()).min(MAX_BASE_LATENCY.get());
+            self.base_latency = self.base_latency.max(least);
         }
     }
 
@@ -190,19 +207,16 @@ impl ConcurrencyLimit {
 }
 
 impl Window {
-    /// Returns the average latency when the window is complete, and starts the next.
-    fn add(&mut self, cost: usize, latency: Duration, length: usize) -> Option<Duration> {
+    /// Returns the window when it is complete, and starts the next.
+    fn add(&mut self, cost: usize, latency: Duration, load: Load, length: usize) -> Option<Self> {
         if latency < MIN_WORK_TIME {
             return None;
         }
         self.cost += cost;
         self.requests += 1;
         self.total_latency += latency;
-        if self.cost < length {
-            return None;
-        }
-        let complete = std::mem::take(self);
-        Some(complete.total_latency / complete.requests)
+        self.was_above_minimum |= !load.is_at_minimum;
+        (self.cost >= length).then(|| std::mem::take(self))
     }
 }
 

@@ -4,11 +4,13 @@
 //! overtaken it or none finishes at all. It is set aside: it no longer counts toward the limit, so
 //! that others can start.
 
-use std::collections::VecDeque;
+use std::collections::hash_map::Entry::Occupied;
+use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::util::slowdown::RequestTimeout;
 
@@ -17,6 +19,11 @@ use crate::util::slowdown::RequestTimeout;
 const MIN_STALL: RequestTimeout = RequestTimeout::from_millis(150);
 /// At most this multiple of the limit is set aside. That covers a handback.
 pub(super) const SET_ASIDE_FACTOR: usize = 20;
+/// Topics may have about this much work in progress beyond the limit, in equal shares. On a busy host,
+/// a flood lowers the limit below what the other topics need.
+pub(super) const TOTAL_RESERVE: usize = 250;
+/// The most that one topic gets, unless another one is overloaded. It keeps syncs and rounds shared.
+pub(super) const TOPIC_RESERVE: usize = 64;
 
 /// Sums of costs.
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,6 +43,8 @@ pub(super) struct Entry {
     number: u64,
     pub(super) cost: usize,
     pub(super) started: Instant,
+    /// The hash of its topic, if it has waited.
+    topic: Option<u64>,
 }
 
 #[derive(Default)]
@@ -45,6 +54,8 @@ pub(super) struct RunningWork {
     /// The number of the first request in `recent`.
     first: u64,
     usage: Usage,
+    /// The cost of the requests that have waited, by the hash of their topic.
+    by_topic: HashMap<u64, usize>,
     /// Of the finished requests, the one that started last. An older one may only have timed out.
     newest_finished: Option<Range<Instant>>,
 }
@@ -54,12 +65,25 @@ impl RunningWork {
         self.usage
     }
 
-    pub(super) fn start(&mut self, cost: usize, now: Instant) -> Entry {
+    /// Whether the topic may start a request beyond the limit.
+    pub(super) fn is_within_reserve(&self, topic: &[u8], only_others_overloaded: bool) -> bool {
+        let cost = self.by_topic.get(&xxh3_64(topic));
+        let other_topics = self.by_topic.len() - usize::from(cost.is_some());
+        let share = TOTAL_RESERVE / other_topics.max(1);
+        let reserve = if only_others_overloaded { share } else { share.min(TOPIC_RESERVE) };
+        cost.copied().unwrap_or(0) < reserve
+    }
+
+    pub(super) fn start(&mut self, cost: usize, topic: Option<&[u8]>, now: Instant) -> Entry {
         assert!(cost > 0);
+        let topic = topic.map(xxh3_64);
+        if let Some(topic) = topic {
+            *self.by_topic.entry(topic).or_default() += cost;
+        }
         let number = self.first + self.recent.len() as u64;
         self.recent.push_back((now, cost));
         self.usage.active += cost;
-        Entry { number, cost, started: now }
+        Entry { number, cost, started: now, topic }
     }
 
     pub(super) fn record_finish(&mut self, entry: &Entry, now: Instant) {
@@ -69,6 +93,12 @@ impl RunningWork {
     }
 
     pub(super) fn remove(&mut self, entry: &Entry) {
+        if let Some(Occupied(mut cost)) = entry.topic.map(|topic| self.by_topic.entry(topic)) {
+            *cost.get_mut() -= entry.cost;
+            if *cost.get() == 0 {
+                cost.remove();
+            }
+        }
         let Some(at) = entry.number.checked_sub(self.first) else {
             self.usage.set_aside -= entry.cost;
             return;

@@ -2,11 +2,13 @@
 
 use std::collections::VecDeque;
 
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use tokio::time::{advance, sleep};
 
 use super::fair_queue::{MAX_HOLD_WAIT, MAX_WAITING_BYTES};
 use super::limit::IDLE_LIMIT;
-use super::running::SET_ASIDE_FACTOR;
+use super::running::{SET_ASIDE_FACTOR, TOPIC_RESERVE};
 use super::*;
 use crate::metrics::Metrics;
 use crate::util::slowdown::RequestTimeout;
@@ -38,9 +40,16 @@ impl Test {
         Self { gate, decisions: Arc::default(), next_number: 0 }
     }
 
-    /// Uses up the limit with requests that have just started.
+    /// Uses up the limit with requests that have just started. They have so many topics that no
+    /// reserve is left.
     fn fill(&self) -> Vec<GatePermit> {
-        std::iter::from_fn(|| self.gate.try_enter(1)).collect()
+        let (mut state, now) = (self.gate.state.lock(), Instant::now());
+        let mut permits = Vec::new();
+        while state.has_room(now) {
+            let topic = permits.len().to_be_bytes();
+            permits.push(self.gate.admit(&mut state, 1, Some(&topic), now));
+        }
+        permits
     }
 
     fn offer(&mut self, topic: &'static str, kind: RequestKind) -> usize {
@@ -120,6 +129,20 @@ async fn topics_take_turns_and_each_keeps_its_order() {
     running.clear();
     let expected = [flood[0], other[0], flood[1], other[1], flood[2], flood[3], flood[4]];
     assert_eq!(numbers(&test.take_decisions().await), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_topic_has_a_reserve_beyond_the_limit() {
+    let mut test = Test::new();
+    let _running = Vec::from_iter(std::iter::from_fn(|| test.gate.try_enter(1)));
+    (0..1_000).for_each(|_| _ = test.offer("flood", Hold));
+    let mut flood = test.take_decisions().await;
+    assert_eq!(flood.len(), TOPIC_RESERVE);
+
+    let other = test.offer("other", Hold);
+    assert_eq!(numbers(&test.take_decisions().await), [other]);
+    flood.pop();
+    assert_eq!(numbers(&test.take_decisions().await), [TOPIC_RESERVE]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -453,8 +476,14 @@ struct FloodResult {
 }
 
 impl RoundModel {
-    /// A round takes `overhead` steps, and one more for every `capacity` requests that begin in it.
-    async fn run(overhead: usize, capacity: f64, multiple: f64, steps: usize) -> FloodResult {
+    /// A round takes the `overhead` of its first step, and one more step for every `capacity` requests
+    /// that begin in it.
+    async fn run(
+        mut overhead: impl FnMut(usize) -> usize,
+        capacity: f64,
+        multiple: f64,
+        steps: usize,
+    ) -> FloodResult {
         let (stages, admitted, round_end) = Default::default();
         let mut model = Self { test: Test::new(), stages, admitted, round_end };
         let mut result = FloodResult::default();
@@ -471,7 +500,8 @@ impl RoundModel {
             if step >= model.round_end {
                 model.end_round(&mut result);
                 let requests: usize = model.stages.iter().map(Vec::len).sum();
-                model.round_end = step + overhead + (requests as f64 / capacity / 3.0) as usize;
+                model.round_end =
+                    step + overhead(step) + (requests as f64 / capacity / 3.0) as usize;
             }
         }
         result
@@ -493,7 +523,7 @@ impl RoundModel {
 #[tokio::test(start_paused = true)]
 async fn rounds_that_grow_with_a_flood_are_not_taken_for_pauses() {
     for (overhead, capacity, multiple) in [(5, 4.0, 4.0), (10, 1.0, 2.0), (10, 1.0, 4.0)] {
-        let mut result = RoundModel::run(overhead, capacity, multiple, 7_000).await;
+        let mut result = RoundModel::run(|_| overhead, capacity, multiple, 7_000).await;
         let case = format!("{overhead}, {capacity}, {multiple}");
         assert_eq!(result.other_rejected, 0, "{case}");
         result.other_latencies.sort_unstable();
@@ -503,4 +533,25 @@ async fn rounds_that_grow_with_a_flood_are_not_taken_for_pauses() {
         assert!(median < 200 && slowest < 500, "{case}: {median}, {slowest}");
         assert!(result.finished as f64 > 0.6 * capacity * 6_000.0, "{case}: {}", result.finished);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_host_that_becomes_busy_in_a_flood_still_serves_other_topics() {
+    for seed in 0..4 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let overhead = |step| match step {
+            ..1_000 => 5,
+            _ if rng.random_ratio(1, 25) => 400,
+            _ => rng.random_range(20..120),
+        };
+        let result = RoundModel::run(overhead, 2.0, 2.0, 10_000).await;
+        assert_eq!(result.other_rejected, 0, "{seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_limit_rises_again_on_a_host_that_stays_busy() {
+    let result = RoundModel::run(|step| if step < 1_000 { 2 } else { 60 }, 2.0, 2.0, 16_000).await;
+    // The reserve alone would give 7,700.
+    assert!(result.finished > 11_000, "{}", result.finished);
 }
