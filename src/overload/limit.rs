@@ -18,7 +18,7 @@ const MIN_LIMIT: usize = 16;
 /// The limit of a proxy that is not busy.
 pub(super) const IDLE_LIMIT: usize = 256;
 /// The target is this much above twice the base latency.
-const QUEUEING_TARGET: RequestTimeout = RequestTimeout::from_millis(20);
+const QUEUEING_TARGET: RequestTimeout = RequestTimeout::from_millis(10);
 /// The part of a latency at the minimum limit that is put down to the topics' reserves.
 const QUEUEING_AT_MINIMUM: RequestTimeout = RequestTimeout::from_millis(60);
 const MIN_SLOW_AFTER: RequestTimeout = RequestTimeout::from_millis(60);
