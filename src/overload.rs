@@ -157,7 +157,7 @@ impl RequestGate {
     pub(crate) fn enqueue(self: &Arc<Self>, request: WaitingRequest, resume: Resume) {
         let mut state = self.state.lock();
         let now = Instant::now();
-        let may_start = state.running.is_within_reserve(&request.topic, false);
+        let may_start = state.running.is_within_reserve(&request, false);
         if let Err(rejected) = state.queue.push(request, resume, now) {
             let busy = state.cause_of_rejection(now);
             drop(state);
@@ -280,8 +280,8 @@ impl State {
     /// Removes the next waiting request that may start.
     fn pop_next(&mut self, now: Instant) -> Option<Queued<Resume>> {
         let has_room = self.has_room(now);
-        self.queue.pop(|topic, only_others_overloaded| {
-            has_room || self.running.is_within_reserve(topic, only_others_overloaded)
+        self.queue.pop(|request, only_others_overloaded| {
+            has_room || self.running.is_within_reserve(request, only_others_overloaded)
         })
     }
 
@@ -313,9 +313,9 @@ impl State {
 }
 
 impl GatePermit {
-    /// For a request that has started no work, such as one over a quota. Its speed must not raise
-    /// the limit for the others.
-    pub(crate) fn release_unused(mut self) {
+    /// For a request that starts no work here, such as one over a quota. Its speed must not raise the
+    /// limit for the others.
+    pub(crate) fn ignore_latency(&mut self) {
         self.load = None;
     }
 }

@@ -177,21 +177,25 @@ impl<T> FairQueue<T> {
         Ok(())
     }
 
-    /// Removes the request whose turn it is, among the topics that may start one. `may_start` gets a
-    /// topic, and whether only other topics are overloaded.
-    pub(super) fn pop(&mut self, may_start: impl Fn(&[u8], bool) -> bool) -> Option<Queued<T>> {
+    /// Removes the request whose turn it is, among those that may start. `may_start` gets a topic's
+    /// oldest request, and whether only other topics are overloaded.
+    pub(super) fn pop(
+        &mut self,
+        may_start: impl Fn(&WaitingRequest, bool) -> bool,
+    ) -> Option<Queued<T>> {
         let mut skipped = 0;
         while !self.is_empty() && skipped < self.turns.len() {
             let name = self.turns.pop_front()?;
+            let topic = self.topics.get_mut(&name)?;
             let overloaded = &self.overloaded.rejected_at;
-            if !may_start(&name, !overloaded.is_empty() && !overloaded.contains_key(&*name)) {
+            let only_others_overloaded = !overloaded.is_empty() && !overloaded.contains_key(&*name);
+            if topic.oldest().is_some_and(|it| !may_start(&it.request, only_others_overloaded)) {
                 skipped += 1;
                 self.turns.push_back(name);
                 continue;
             }
-            skipped = 0;
-            let topic = self.topics.get_mut(&name)?;
-            if topic.debt > 0 && !self.turns.is_empty() {
+            let is_alone = std::mem::take(&mut skipped) == self.turns.len();
+            if topic.debt > 0 && !is_alone {
                 topic.debt -= 1;
                 self.turns.push_back(name);
                 continue;
@@ -240,11 +244,12 @@ impl<T> TopicQueue<T> {
         elapsed >= MIN_RATE_PERIOD.get() && self.cost as f64 > rate * time.as_secs_f64()
     }
 
+    fn oldest(&self) -> Option<&Queued<T>> {
+        self.by_kind.iter().filter_map(VecDeque::front).min_by_key(|first| first.number)
+    }
+
     fn pop_oldest(&mut self) -> Option<Queued<T>> {
-        let first_number = |kind: &RequestKind| {
-            self.by_kind[*kind as usize].front().map_or(u64::MAX, |first| first.number)
-        };
-        let kind = RequestKind::ALL.into_iter().min_by_key(first_number)?;
+        let kind = self.oldest()?.request.kind;
         let queued = self.pop_first(kind)?;
         self.debt = queued.request.cost - 1;
         self.served_cost += queued.request.cost;

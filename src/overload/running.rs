@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::WaitingRequest;
 use crate::util::slowdown::RequestTimeout;
 
 /// Requests are stalled if none finishes for this long. Those that share rounds finish together, so
@@ -65,13 +66,17 @@ impl RunningWork {
         self.usage
     }
 
-    /// Whether the topic may start a request beyond the limit.
-    pub(super) fn is_within_reserve(&self, topic: &[u8], only_others_overloaded: bool) -> bool {
-        let cost = self.by_topic.get(&xxh3_64(topic));
+    /// Whether the request may start beyond the limit.
+    pub(super) fn is_within_reserve(
+        &self,
+        request: &WaitingRequest,
+        only_others_overloaded: bool,
+    ) -> bool {
+        let cost = self.by_topic.get(&xxh3_64(&request.topic));
         let other_topics = self.by_topic.len() - usize::from(cost.is_some());
         let share = TOTAL_RESERVE / other_topics.max(1);
         let reserve = if only_others_overloaded { share } else { share.min(TOPIC_RESERVE) };
-        cost.copied().unwrap_or(0) < reserve
+        cost.copied().unwrap_or(0) + request.cost <= reserve
     }
 
     pub(super) fn start(&mut self, cost: usize, topic: Option<&[u8]>, now: Instant) -> Entry {

@@ -139,6 +139,7 @@ async fn each_topic_has_a_reserve_beyond_the_limit() {
     let mut flood = test.take_decisions().await;
     assert_eq!(flood.len(), TOPIC_RESERVE);
 
+    test.offer_sized("batches", Hold, TOPIC_RESERVE + 1, 1_024);
     let other = test.offer("other", Hold);
     assert_eq!(numbers(&test.take_decisions().await), [other]);
     flood.pop();
@@ -383,7 +384,7 @@ async fn requests_that_are_stuck_do_not_hold_up_the_others() {
 
 #[tokio::test(start_paused = true)]
 async fn timeouts_of_stuck_requests_do_not_hide_a_stall() {
-    let mut test = Test::new();
+    let test = Test::new();
     let mut stuck = VecDeque::new();
     for _ in 0..100 {
         advance(10 * STEP.get()).await;
@@ -409,7 +410,7 @@ async fn requests_that_start_no_work_do_not_raise_the_limit() {
         let (flood, unused): (_, VecDeque<_>) =
             model.running.drain(..).partition(|it| it.topic == "flood");
         model.running = flood;
-        unused.into_iter().for_each(|it| it.result.unwrap().release_unused());
+        unused.into_iter().for_each(|it| it.result.unwrap().ignore_latency());
     }
     assert!(slowest < 900, "{slowest}");
 }

@@ -34,7 +34,7 @@ use crate::sync::Mutex;
 
 /// Closes a session that is idle in both directions. A live broker closes it after 120 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(150);
-/// Time for in-flight requests after one side closes, so that the session ends within a second.
+/// Time for in-flight requests after one side closes, so that the session ends promptly.
 pub(super) const CLOSE_GRACE: Duration = Duration::from_millis(500);
 
 /// The state that both directions share.
@@ -232,11 +232,11 @@ impl Session {
         if self.is_shutting_down() {
             return pending().await;
         }
-        let mut grace = CLOSE_GRACE;
-        if self.context.throttle.has_waiting() {
-            grace += MAX_CHANGE_WAIT.get();
+        let had_waiting = self.context.throttle.has_waiting();
+        sleep(CLOSE_GRACE).await;
+        if had_waiting || self.context.throttle.has_waiting() {
+            sleep(MAX_CHANGE_WAIT.get()).await;
         }
-        sleep(grace).await;
     }
 
     pub(super) fn is_shutting_down(&self) -> bool {

@@ -129,10 +129,8 @@ impl RequestContext {
             && let Poll::Ready(decided) =
                 deciding.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {
-            if !decided.starts_work()
-                && let Some(permit) = reservation.permit.detach()
-            {
-                permit.release_unused();
+            if !decided.starts_work() {
+                reservation.permit.ignore_latency();
             }
             return self.execute(decided, reservation);
         }

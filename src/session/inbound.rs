@@ -39,7 +39,7 @@ use crate::session::local_requests;
 /// has timed out, and other frames may be waiting for the budget.
 const FRAME_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a halt, a session still serves waiting requests for this many reads. Without a limit, a
-/// client that keeps sending would keep it open.
+/// client that keeps sending would keep it open. Reads that drain a throttled pipeline do not count.
 const MAX_READS_AFTER_HALT: usize = 16;
 
 /// The direction from client to broker.
@@ -55,7 +55,8 @@ pub(super) struct Inbound<'a> {
     partial: Vec<u8>,
     /// Whether this connection has sent a valid frame prefix.
     has_valid_prefix: bool,
-    backlog: Option<ReadBacklog>,
+    /// Boxed, because most connections never have one.
+    backlog: Option<Box<ReadBacklog>>,
     /// The number of frames that the last read has decoded.
     decoded: usize,
 }
@@ -169,7 +170,7 @@ impl<'a> Inbound<'a> {
         drop(chunk);
         if partial_len + n == CHUNK_BYTES {
             let now = Instant::now();
-            self.backlog.get_or_insert(ReadBacklog::new(now)).extend(now).await;
+            self.backlog.get_or_insert_with(|| Box::new(ReadBacklog::new(now))).extend(now).await;
         } else {
             self.backlog = None;
         }
@@ -378,7 +379,7 @@ impl<'a> Inbound<'a> {
         self.decoded += 1;
         let context = &self.session.context;
         let is_safe = |peek: HeaderPeek| local_requests::is_safe_to_relay(peek.code);
-        let has_backlog = self.backlog.is_some_and(ReadBacklog::is_lasting);
+        let has_backlog = self.backlog.as_deref().is_some_and(ReadBacklog::is_lasting);
         let forward = match Command::decode(&frame) {
             Ok(command) => context.handle(command, arrival, reservation, has_backlog),
             Err(_) if peek.is_some_and(is_safe) || context.admission.is_observe_mode() => {

@@ -13,7 +13,6 @@ const TIME_SLICE: Duration = Duration::from_millis(8);
 const MIN_LASTING: RequestTimeout = RequestTimeout::from_millis(50);
 
 /// A series of reads that have each filled the buffer.
-#[derive(Clone, Copy)]
 pub(super) struct ReadBacklog {
     first_read: Instant,
     last_read: Instant,
@@ -25,7 +24,7 @@ impl ReadBacklog {
         Self { first_read: now, last_read: now, slice_start: now }
     }
 
-    pub(super) fn is_lasting(self) -> bool {
+    pub(super) fn is_lasting(&self) -> bool {
         self.last_read.duration_since(self.first_read) >= MIN_LASTING.get()
     }
 

@@ -64,8 +64,8 @@ impl ResponsePermit {
         self.gate = Some(gate);
     }
 
-    pub(super) fn detach(&mut self) -> Option<GatePermit> {
-        self.gate.take()
+    pub(super) fn ignore_latency(&mut self) {
+        self.gate.iter_mut().for_each(GatePermit::ignore_latency);
     }
 }
 
@@ -105,7 +105,7 @@ impl ResponseQueue {
 
     /// Queues a response. May be called from any thread.
     pub(super) fn push(&self, content: ResponseContent, mut permit: ResponsePermit) {
-        drop(permit.detach());
+        drop(permit.gate.take());
         let queued = QueuedResponse { content, _permit: permit };
         let mut responses = self.responses.lock();
         responses.push(queued);

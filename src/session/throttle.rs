@@ -24,7 +24,7 @@ const MIN_DEEP_COST: usize = 16;
 /// An older request shows that its sender cannot slow down. It can still wait at the gate and finish
 /// before its client's timeout.
 const MAX_AGE: RequestTimeout = RequestTimeout::from_millis(1_800);
-/// For this long, a sign counts that a connection is not a bulk sender.
+/// How long a connection stays exempt after a sign that it is not a bulk sender.
 const EXEMPT_PERIOD: RequestTimeout = RequestTimeout::from_secs(10);
 
 /// Decides whether one connection is read.
@@ -98,10 +98,10 @@ impl Throttle {
             state.one_way_cost += request.cost;
         }
         let has_other_topic = state.record_topic(&request.topic, now);
-        let is_late = request.age.is_none_or(|age| age > MAX_AGE.get());
+        let cannot_slow_down = request.age.is_none_or(|age| age > MAX_AGE.get());
         let is_deep = cost >= self.deep_cost;
         let is_one_of_several = is_deep && !port.record_and_is_alone(self);
-        if has_other_topic || is_late || is_one_of_several {
+        if has_other_topic || cannot_slow_down || is_one_of_several {
             state.exempt(now);
         }
         state.is_bulk_sender = !state.is_exempt(now);

@@ -1,6 +1,7 @@
 //! A flood of delayed sends while the store confirms none of them.
 
 use super::*;
+use crate::clock::since_boot;
 use crate::session::connection::CLOSE_GRACE;
 use crate::session::throttle::DEEP_COST;
 use crate::shutdown::Stage;
@@ -38,13 +39,13 @@ fn waiting(harness: &Harness) -> usize {
     harness.budget.used() / 1_024 - harness.holds.len()
 }
 
-async fn await_waiting(harness: &Harness, count: usize) {
-    let reached = async {
-        while waiting(harness) < count {
-            tokio::task::yield_now().await;
-        }
-    };
-    with_timeout("sends that wait at the gate", reached).await;
+/// Uses the real time, because some tests stop the runtime's clock.
+async fn await_read(harness: &Harness, sends: usize) {
+    let start = since_boot();
+    while harness.budget.used() < sends * 1_024 {
+        assert!(since_boot() < start + Duration::from_secs(120), "{sends} sends were not read");
+        tokio::task::yield_now().await;
+    }
 }
 
 #[tokio::test]
@@ -139,7 +140,7 @@ async fn a_shutdown_serves_a_throttled_pipeline() {
         requests.write_all(&sends.concat()).await.unwrap();
         requests
     });
-    await_waiting(&harness, DEEP_COST).await;
+    await_read(&harness, DEEP_COST).await;
 
     harness.stop.enter(Stage::Draining);
     for number in 0..SENDS {
@@ -160,12 +161,10 @@ async fn waiting_sends_get_responses_after_the_broker_disconnects() {
     let _clock = stop_the_clock();
     let sends = Vec::from_iter((0..SENDS).map(|number| numbered_send(number).encode()));
     client.stream.write_all(&sends.concat()).await.unwrap();
-    while harness.budget.used() < SENDS * 1_024 {
-        tokio::task::yield_now().await;
-    }
+    await_read(&harness, SENDS).await;
 
     drop(broker);
-    super::closing::established_pair(&harness).await;
+    closing::established_pair(&harness).await;
     tokio::time::advance(CLOSE_GRACE * 5 / 4).await;
     for number in 0..SENDS {
         let (_, callback) = harness.next_hold().await;
@@ -185,7 +184,7 @@ async fn one_way_sends_wait_with_their_connection_and_none_is_dropped() {
         client.write_all(&plain_send(-1, b"last")).await.unwrap();
         client
     });
-    await_waiting(&harness, DEEP_COST).await;
+    await_read(&harness, DEEP_COST).await;
     skip_long_wait().await;
     assert!(waiting(&harness) <= DEEP_COST);
 
