@@ -172,20 +172,38 @@ impl RequestGate {
         }
     }
 
-    /// Admits a request of the admin API, whose caller has a task.
-    pub(crate) async fn enter(
+    /// Like [`Self::enqueue`], for a request of the admin API. It is rejected early if `displaced`
+    /// returns.
+    pub(crate) async fn wait(
         self: &Arc<Self>,
-        describe: impl FnOnce() -> (Bytes, Arc<str>),
+        topic: Bytes,
+        client: Arc<str>,
+        displaced: impl Future<Output = ()>,
     ) -> Result<GatePermit, Busy> {
-        if let Some(permit) = self.try_enter(1) {
-            return Ok(permit);
+        let request = WaitingRequest {
+            topic: topic.clone(),
+            client: Arc::clone(&client),
+            kind: RequestKind::Change,
+            cost: 1,
+            bytes: 0,
+            age: None,
+        };
+        let (sender, receiver) = oneshot::channel::<Result<GatePermit, Busy>>();
+        let resume = move |result| {
+            if let Err(Ok(mut unused)) = sender.send(result) {
+                unused.ignore_latency();
+            }
+        };
+        self.enqueue(request, Box::new(resume));
+        tokio::select! {
+            biased;
+            result = receiver => result.unwrap_or(Err(Busy::Stalled)),
+            () = displaced => {
+                let busy = self.state.lock().cause_of_rejection(Instant::now());
+                self.count_rejection(&topic, &client, busy);
+                Err(busy)
+            }
         }
-        let (topic, client) = describe();
-        let kind = RequestKind::Change;
-        let request = WaitingRequest { topic, client, kind, cost: 1, bytes: 0, age: None };
-        let (sender, receiver) = oneshot::channel();
-        self.enqueue(request, Box::new(|result| drop(sender.send(result))));
-        receiver.await.unwrap_or(Err(Busy::Stalled))
     }
 
     /// The condition of a proxy that has rejected requests recently because of their number.

@@ -1,5 +1,6 @@
 //! Passes the users' requests for messages through the request gate.
 
+use std::future::pending;
 use std::sync::Arc;
 
 use axum::http::header::RETRY_AFTER;
@@ -7,7 +8,7 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 
-use super::listener::ClientAddress;
+use super::listener::{ClientAddress, RequestConnection};
 use crate::api::header;
 use crate::api::problem::Problem;
 use crate::overload::{Busy, GatePermit, RequestGate};
@@ -23,7 +24,16 @@ pub(super) async fn enter(
     if !is_gated || request.headers.contains_key(header::PEER) {
         return Ok(None);
     }
-    gate.enter(|| (topic_of(request), client_of(request))).await.map(Some)
+    if let Some(permit) = gate.try_enter(1) {
+        return Ok(Some(permit));
+    }
+    let (topic, client) = (topic_of(request), client_of(request));
+    let Some(connection) = request.extensions.get::<RequestConnection>() else {
+        return gate.wait(topic, client, pending()).await.map(Some);
+    };
+    let result = gate.wait(topic, client, connection.displaced_from_gate()).await;
+    connection.leave_gate();
+    result.map(Some)
 }
 
 pub(super) fn rejection(busy: Busy) -> Response {

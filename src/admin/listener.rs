@@ -1,7 +1,8 @@
 //! Accepts the connections of the admin port, with or without TLS, and serves HTTP on each.
 //!
-//! Their number is limited. At the limit, a new connection replaces the one that has been idle the
-//! longest, so idle connections can neither use up the descriptors nor lock out a probe.
+//! Their number is limited. At the limit, a new connection replaces the one that has been idle, or
+//! has waited at the request gate, the longest. So neither idle connections nor a flood can use up the
+//! descriptors, or lock out a peer or a probe.
 
 mod connections;
 
@@ -21,8 +22,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
+pub(super) use self::connections::RequestConnection;
 use self::connections::{Connection, Connections};
 use super::ServerOptions;
+use crate::api::header;
 use crate::clock::since_boot;
 use crate::metrics::{Why, why};
 use crate::net::accept::accept_unfenced;
@@ -105,6 +108,8 @@ impl AdminListener {
         let service = service_fn(|mut request: Request<Incoming>| {
             request.extensions_mut().insert(ClientAddress(peer));
             request.extensions_mut().insert(fence.clone());
+            let is_from_peer = request.headers().contains_key(header::PEER);
+            request.extensions_mut().insert(connection.for_request(is_from_peer));
             connection.track(router.call(request))
         });
         let mut http = pin!(http1::Builder::new().serve_connection(TokioIo::new(stream), service));

@@ -1,17 +1,22 @@
 //! The open connections of the admin port, and the choice of one to close.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use slab::Slab;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::sync::Mutex;
+use crate::util::slowdown::RequestTimeout;
 
 /// The time that a new connection has for its first request before it may be closed.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(250);
+/// The time that a request may wait at the request gate before it has to make room.
+const GATE_GRACE: RequestTimeout = RequestTimeout::from_millis(100);
 /// The time that an evicted connection has to finish its request, and then to send the response.
 const REQUEST_GRACE: Duration = Duration::from_secs(60);
 const RESPONSE_GRACE: Duration = Duration::from_secs(5);
@@ -30,6 +35,24 @@ struct Usage {
     /// The phase, and when it began.
     phase: watch::Sender<(Phase, Instant)>,
     evicted: CancellationToken,
+    /// Like `evicted`, but only for lack of room, not for a shutdown.
+    displaced: CancellationToken,
+    is_peer: AtomicBool,
+}
+
+/// A request extension: the request's connection.
+#[derive(Clone)]
+pub(crate) struct RequestConnection(Arc<Usage>);
+
+/// The greatest is evicted first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// Its next request could meet the close, and that would fail a user's request at the peer.
+    IdlePeer(Duration),
+    /// The newest request ranks highest, to spare long-running ones.
+    Busy(Reverse<Duration>),
+    /// It is idle or waits at the request gate, so it can close at once.
+    Inactive(Duration),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +60,7 @@ enum Phase {
     /// No request has arrived yet.
     New,
     Handling,
+    AtGate,
     /// The last response may still be on its way.
     Idle,
 }
@@ -56,28 +80,22 @@ impl Connections {
 
     pub(super) fn add(&self) -> Connection {
         let phase = watch::Sender::new((Phase::New, Instant::now()));
-        let usage = Arc::new(Usage { phase, evicted: CancellationToken::new() });
+        let (evicted, displaced, is_peer) = Default::default();
+        let usage = Arc::new(Usage { phase, evicted, displaced, is_peer });
         let number = self.0.open.lock().insert(Arc::clone(&usage));
         Connection { shared: Arc::clone(&self.0), number, usage }
     }
 
-    /// Evicts the connection that has been idle the longest. If none is idle, evicts the one with
-    /// the newest request, to spare long-running ones. Returns whether it evicted any.
+    /// Evicts the connection with the greatest [`Rank`]. Returns whether it evicted any.
     pub(super) fn evict_one(&self) -> bool {
         let open = self.0.open.lock();
         let now = Instant::now();
         let candidates = open.iter().filter(|(_, usage)| !usage.evicted.is_cancelled());
-        let ranked = candidates.filter_map(|(_, usage)| {
-            let (phase, since) = *usage.phase.borrow();
-            let age = now.saturating_duration_since(since);
-            match phase {
-                Phase::New if age < FIRST_REQUEST_GRACE => None,
-                Phase::New | Phase::Idle => Some(((true, age), usage)),
-                Phase::Handling => Some(((false, Duration::MAX - age), usage)),
-            }
-        });
-        let chosen = ranked.max_by_key(|(rank, _)| *rank);
-        chosen.inspect(|(_, usage)| usage.evicted.cancel()).is_some()
+        let ranked = candidates.filter_map(|(_, usage)| Some((usage.rank(now)?, usage)));
+        let Some((_, chosen)) = ranked.max_by(|a, b| a.0.cmp(&b.0)) else { return false };
+        chosen.evicted.cancel();
+        chosen.displaced.cancel();
+        true
     }
 
     /// May also return for a connection that closed earlier.
@@ -92,7 +110,42 @@ impl Drop for Connections {
     }
 }
 
+impl Usage {
+    /// `None` if the connection must not be evicted yet.
+    fn rank(&self, now: Instant) -> Option<Rank> {
+        let (phase, since) = *self.phase.borrow();
+        let age = now.saturating_duration_since(since);
+        match phase {
+            Phase::New if age < FIRST_REQUEST_GRACE => None,
+            Phase::Idle if self.is_peer.load(Ordering::Relaxed) => Some(Rank::IdlePeer(age)),
+            Phase::AtGate if age >= GATE_GRACE.get() => Some(Rank::Inactive(age)),
+            Phase::New | Phase::Idle => Some(Rank::Inactive(age)),
+            Phase::AtGate | Phase::Handling => Some(Rank::Busy(Reverse(age))),
+        }
+    }
+}
+
+impl RequestConnection {
+    /// Marks the request as waiting at the request gate. Returns when it has to give up its wait,
+    /// because the port is full. A flood would otherwise keep peers and probes from connecting.
+    pub(crate) async fn displaced_from_gate(&self) {
+        let since = Instant::now();
+        self.0.phase.send_replace((Phase::AtGate, since));
+        self.0.displaced.cancelled().await;
+        sleep_until(since + GATE_GRACE.get()).await;
+    }
+
+    pub(crate) fn leave_gate(&self) {
+        self.0.phase.send_replace((Phase::Handling, Instant::now()));
+    }
+}
+
 impl Connection {
+    pub(super) fn for_request(&self, is_from_peer: bool) -> RequestConnection {
+        self.usage.is_peer.fetch_or(is_from_peer, Ordering::Relaxed);
+        RequestConnection(Arc::clone(&self.usage))
+    }
+
     /// Marks the connection as busy until `handler` has produced its response.
     pub(super) fn track<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> + use<F> {
         let usage = Arc::clone(&self.usage);
@@ -131,6 +184,7 @@ impl Drop for Connection {
 #[cfg(test)]
 mod tests {
     use std::future::{pending, ready};
+    use std::pin::pin;
 
     use tokio::time::advance;
 
@@ -157,6 +211,35 @@ mod tests {
         assert!(!connections.evict_one());
         drop(silent);
         assert_eq!(connections.count(), 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_waits_at_the_gate_makes_room_before_a_peer() {
+        let connections = Connections::default();
+        let [peer, busy, waiting] = [(); 3].map(|()| connections.add());
+        drop(peer.for_request(true));
+        peer.track(ready(())).await;
+        let _handlers = [&busy, &waiting].map(|it| it.track(pending::<()>()));
+        let request = waiting.for_request(false);
+        let mut displaced = pin!(request.displaced_from_gate());
+        assert!(timeout(GATE_GRACE.get(), &mut displaced).await.is_err());
+
+        assert!(connections.evict_one());
+        timeout(GATE_GRACE.get() / 2, displaced).await.unwrap();
+        for next in [&busy, &peer] {
+            assert!(!next.usage.evicted.is_cancelled());
+            assert!(connections.evict_one());
+            assert!(next.usage.evicted.is_cancelled());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shutdown_lets_a_request_wait_at_the_gate() {
+        let connections = Connections::default();
+        let connection = connections.add();
+        let request = connection.for_request(false);
+        drop(connections);
+        assert!(timeout(REQUEST_GRACE, request.displaced_from_gate()).await.is_err());
     }
 
     #[tokio::test(start_paused = true)]
