@@ -37,9 +37,10 @@ usage() {
 		a quiet machine. Elsewhere each ratio has an interval, and noise only widens it.
 
 		  --quick         small sizes, 8 minutes: to see that it works, not for its figures
-		  --long          also run the order mix for 40 minutes; the whole run then needs 110 minutes and 30 GiB of disk space
-		  --only PART     measure only that part, and write its JSON report to --out, which is then required;
-		                  overload is measured only with this option
+		  --long          with --only overload: run the order mix with ten million pending for 40 minutes instead of 12
+		  --only PART     measure only that part, and write its JSON report to --out, which is then required
+		  --only overload measure the capacity and overload instead, and write docs/reference/capacity-benchmarks.md;
+		                  needs 80 minutes and 30 GiB of disk space
 		  --binary FILE   measure this binary instead of building the static one of the packages
 		  --out FILE      another file for the report
 		  --help          this text
@@ -61,12 +62,14 @@ main() {
     [[ -n $ONLY ]] || measure_unreplicated
     [[ $ONLY != ?(cancel) ]] || measure_cancels
     [[ $ONLY != ?(journal) ]] || measure_journal
-    [[ $ONLY != overload ]] || measure_overload
-    if [[ -n $ONLY ]]; then
+    if [[ $ONLY == overload ]]; then
+        measure_overload
+        jq --slurp --raw-output -L "$ROOT/benches" --from-file "$ROOT/benches/overload.jq" "$SCRATCH/floods.json" >"$OUT"
+    elif [[ -n $ONLY ]]; then
         cp "$SCRATCH/$ONLY.json" "$OUT"
     else
         local chart=${OUT%.md}.svg reports=("$SCRATCH"/{orders,sustained,hold,journal,storm,mixed,relay,cancel,pending,names}.json)
-        jq --slurp --raw-output --arg chart "${chart##*/}" --from-file "$ROOT/benches/report.jq" "${reports[@]}" >"$OUT"
+        jq --slurp --raw-output -L "$ROOT/benches" --arg chart "${chart##*/}" --from-file "$ROOT/benches/report.jq" "${reports[@]}" >"$OUT"
         jq --slurp --raw-output --from-file "$ROOT/benches/chart.jq" "${reports[@]}" >"$chart"
     fi
     say "Written to $OUT, in $(seconds_since "$BEGAN_MS") s"
@@ -146,6 +149,8 @@ parse_options() {
     CANCEL=("${pairs[@]}" --pending 1000000 --body 64B)
     JOURNAL=("${HOLD[@]}" --pending 1000000)
     OVERLOAD=(--pending 1000000)
+    FLOOD=(--duration 12s)
+    MIDNIGHT=(--pending 10000000 --duration 12m)
     while (($#)); do
         case $1 in
             --quick)
@@ -163,6 +168,8 @@ parse_options() {
                 CANCEL=(--quick)
                 JOURNAL=(--quick)
                 OVERLOAD=(--quick)
+                FLOOD=()
+                MIDNIGHT=(--quick --duration 3s)
                 ;;
             --long) LONG=yes ;;
             --only)
@@ -188,6 +195,11 @@ parse_options() {
         esac
         shift
     done
+    if [[ -n $LONG ]]; then
+        [[ $ONLY == overload ]] || usage_error "--long needs --only overload"
+        MIDNIGHT=(--pending 10000000 --duration 40m)
+    fi
+    [[ $ONLY != overload ]] || OUT=${OUT:-$ROOT/docs/reference/capacity-benchmarks.md}
     [[ -z $ONLY || -n $OUT ]] || usage_error "--only needs --out"
     OUT=${OUT:-$ROOT/docs/reference/benchmarks.md}
 }

@@ -25,7 +25,6 @@ measure_orders() {
     start_rocksdb_broker
     measure_warm_mix "$ROCKSDB_NAME, local disk" 2000 "$ROCKSDB_NAME=$ROCKSDB_AT"
     stop_all
-    [[ -z $LONG ]] || measure_mix "local disk, 10,000,000 pending, across midnight" midnight 2000 --pending 10000000 --duration 40m
     jq --slurp '.[0] + {parts: {orders: map(.parts.orders[])}}' "$SCRATCH/mixes.json" >"$SCRATCH/orders.json"
 }
 

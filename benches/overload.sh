@@ -3,24 +3,23 @@
 
 readonly MAX_MIX_RATE=100000
 
-# measure_overload: writes overload.json. A setup has three rows for each kind of flood, and a row of
+# measure_overload: writes floods.json. A setup has three rows for each kind of flood, and a row of
 # the order mix at its highest sustained rate.
 measure_overload() {
-    local load pair="journaled pair on $OLD_NAME"
+    local load
     cc -O2 -o "$SCRATCH/slow_disk" "$ROOT/benches/slow_disk.c"
     measure_proxy "local disk"
     on_disk "${CLOUD_DISK[@]}" measure_proxy "5 ms per sync"
     on_disk "${SLOW_CLOUD_DISK[@]}" measure_proxy "10 ms per sync"
     on_disk "${HARD_DISK[@]}" measure_proxy "hard disk"
-    measure_pair "$pair, local disk" named
-    measure_pair "$pair, 5 ms per sync" named on_disk "${CLOUD_DISK[@]}"
+    measure_pair named
     measure_rocksdb_broker
     for load in unnamed batches http; do
         measure_flood "local disk" "$load"
-        measure_pair "$pair, local disk" "$load"
+        measure_pair "$load"
     done
-    jq --slurp '.[0] + {parts: {overload: map(.parts.overload[]?), orders: map(.parts.orders[]?)}}' \
-        "$SCRATCH/floods.json" >"$SCRATCH/overload.json"
+    measure_midnight
+    cp "$SCRATCH/floods.json" "$CACHE/logs/bench-floods.json"
 }
 
 # measure_proxy SETUP
@@ -29,15 +28,16 @@ measure_proxy() {
     search_sustained_rate "$1" "${OVERLOAD[@]}"
 }
 
-# measure_pair SETUP LOAD [WRAPPER...]: the wrapper starts the proxies.
+# measure_pair LOAD
 measure_pair() {
+    local setup="journaled pair on $OLD_NAME, 5 ms per sync"
     start_replicated_broker
-    "${@:3}" start_journaled_pair
+    on_disk "${CLOUD_DISK[@]}" start_journaled_pair
     local -a targets=(--target "proxy pair=$GROUP_AT" --target "proxy peer=$GROUP_PEER_AT" --target "bypass=$PAIR_AT")
     warm_up_for_orders 1000 "${targets[@]}"
-    measure_flood "$1" "$2" "${targets[@]}" --target-admin "$GROUP_ADMIN"
+    measure_flood "$setup" "$1" "${targets[@]}" --target-admin "$GROUP_ADMIN"
     # The floods have left more than --pending messages.
-    [[ $2 != named ]] || search_sustained_rate "$1" "${targets[@]}"
+    [[ $1 != named ]] || search_sustained_rate "$setup" "${targets[@]}"
     stop_all
     rm -rf "${SCRATCH:?}"/{a,b}
 }
@@ -54,10 +54,15 @@ measure_rocksdb_broker() {
     stop_all
 }
 
+measure_midnight() {
+    measure mix orders --mix midnight --rate 2000 --body 512B "${MIDNIGHT[@]}"
+    jq '.parts |= {midnight: .orders}' "$SCRATCH/mix.json" >>"$SCRATCH/floods.json"
+}
+
 # measure_flood SETUP LOAD [ARGUMENT...]
 measure_flood() {
     say "Overload: $1, $2"
-    measure flood overload --load "$2" --body 512B "${OVERLOAD[@]}" "${@:3}"
+    measure flood overload --load "$2" --body 512B "${OVERLOAD[@]}" "${FLOOD[@]}" "${@:3}"
     jq --arg setup "$1" --arg load "$2" '.parts.overload[] += {setup: $setup, load: $load}' "$SCRATCH/flood.json" \
         >>"$SCRATCH/floods.json"
 }

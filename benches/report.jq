@@ -1,15 +1,7 @@
 # Formats several `bench --json` reports of one machine as docs/reference/benchmarks.md. Called by compare.sh.
 
-def commas: tostring | if length > 3 then (.[:-3] | commas) + "," + .[-3:] else . end;
-def places($n): . * pow(10; $n) | round / pow(10; $n);
-def short:
-    if . == null then "–"
-    elif . < 0 then "-" + (-. | short)
-    elif . >= 1000 then round | commas
-    elif . >= 100 then round | tostring
-    elif . >= 10 then places(1) | tostring
-    elif . >= 1 then places(2) | tostring
-    else places(3) | tostring end;
+include "format";
+
 def distinct: reduce .[] as $item ([]; if index([$item]) then . else . + [$item] end);
 
 # One figure of a scenario, with a row per case and a column per subject.
@@ -33,18 +25,16 @@ def ratios:
     "";
 
 def orders:
-    def times($name): [.[$name + ("_p50", "_p99", "_p999", "_most") + "_ms"].median | if . >= 10 then round else places(1) end | short] | join(" / ");
     "## Steady order timeouts", "",
     "Named orders of 512 bytes arrive at a fixed rate. Nine in ten are cancelled after 2 to 40 s, and the others are delivered.",
     "A row has a stub broker unless it names a stock one, and starts empty unless it names pending messages.",
     "Times are in milliseconds: p50 / p99 / p99.9 / maximum.", "",
     "| Setup | Load | Refused | Holds | Cancels | Control | p99 lateness; of a direct send |", "|---|---|---|---|---|---|---|",
     (.[] | "| \(.setup) | \(.case | sub(" orders a second"; "/s")) | " + (.figures
-        | "\(.refused + .refused_cancels | short) | \(times("hold")) | \(times("cancel")) | \(times("control")) | \([.late_p99_ms, .direct_late_p99_ms | .median | places(1) | short] | join("; ")) |")),
+        | "\(.refused + .refused_cancels | short) | \(times("hold")) | \(times("cancel")) | \(times("control")) | \(lateness) |")),
     "",
     "- The control is one hold without a name for every four orders, on the same connections. It is due in 30 minutes.",
     "- Of the cancelled orders, 20% are due in 4 minutes, 70% in 30 minutes and 10% within a year. In a wide mix, half are due in 4 minutes and half within a year.",
-    "- In a run of over 4 minutes, one order in twenty is slow. It is cancelled after seven eighths of its timeout, or delivered after 4 minutes.",
     "- Cancels that would fall after the end of a run are not sent. So a run of 60 s cancels only six orders in ten.",
     "- A latency counts from the time for which the request was scheduled. Each row is one run.",
     "- With the stub broker, the proxy's clock is set so that a checkpoint falls into the middle of the run.",
@@ -104,6 +94,7 @@ def journal:
 | (map(.bars[]) | distinct) as $bars
 | .[0]
 | "# Benchmarks", "",
+  "The [capacity benchmarks](capacity-benchmarks.md) have the highest rates, overload and ten million pending messages.", "",
   ($parts.orders | orders),
   "## Ratios", "",
   "![Each ratio of the next table, with its interval](\($chart))", "",
@@ -125,8 +116,8 @@ def journal:
   "- At the peak rate, a cancel is slower than at a stock 5.5.0, which neither looks the message up nor syncs before it responds.",
   "- Plain sends are slower than on a direct connection, because they take one more hop.", "",
   "## Method", "",
-  "`benches/compare.sh --long` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`.", "",
-  "- Machine: \(.machine.cpu), \(.machine.cores) cores, \(.machine.memory_mib / 1024 | round) GiB, Linux \(.machine.kernel). Brokers, proxy and load generator share it, over loopback.",
+  "`benches/compare.sh` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`.", "",
+  "- Machine: \(machine). Brokers, proxy and load generator share it, over loopback.",
   "- \"proxy\" is the static binary of the packages, version \(.version), with `--flush sync`, no scrubbing and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
   "- \"stock 5.3.3\" has the default flush mode, so it acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers have a heap of 2 GiB and commit log files of 64 MiB, and are warmed up first.",
   "- Subjects take turns, and each round reverses their order. A turn lasts 250 ms, or one burst. The next one begins when the subject is idle, or after 2 s. So these rates are peak rates, and periodic work can fall into another subject's turn.",

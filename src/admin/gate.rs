@@ -77,7 +77,14 @@ mod tests {
 
         assert!(matches!(enter(&gate, false, &user).await, Ok(None)));
         assert!(matches!(enter(&gate, true, &peer).await, Ok(None)));
-        let response = rejection(enter(&gate, true, &user).await.unwrap_err());
+        // The topic's reserve is used up first.
+        let response = loop {
+            match enter(&gate, true, &user).await {
+                Ok(permit) => stalled.push(permit.unwrap()),
+                Err(busy) => break rejection(busy),
+            }
+            assert!(stalled.len() < 10_000);
+        };
         assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(response.headers()[RETRY_AFTER], "1");
 

@@ -156,7 +156,7 @@ async fn a_displaced_request_is_rejected_at_once_and_keeps_no_permit() {
 
     drop(running);
     test.take_decisions().await;
-    assert_eq!(test.fill().len(), IDLE_LIMIT);
+    assert_eq!(test.gate.state.lock().running.usage().total(), 0);
 }
 
 #[tokio::test(start_paused = true)]
