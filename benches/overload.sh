@@ -2,6 +2,7 @@
 # The capacity of several setups, and two and four times that load. Part of compare.sh; needs orders.sh.
 
 readonly MAX_MIX_RATE=100000
+MAX_P99_MS=100
 
 # measure_overload: writes floods.json. A setup has three rows for each kind of flood, and a row of
 # the order mix at its highest sustained rate.
@@ -11,7 +12,8 @@ measure_overload() {
     measure_proxy "local disk"
     on_disk "${CLOUD_DISK[@]}" measure_proxy "5 ms per sync"
     on_disk "${SLOW_CLOUD_DISK[@]}" measure_proxy "10 ms per sync"
-    on_disk "${HARD_DISK[@]}" measure_proxy "hard disk"
+    # A checkpoint takes a hard disk over 100 ms, at any rate.
+    MAX_P99_MS=150 on_disk "${HARD_DISK[@]}" measure_proxy "hard disk"
     measure_pair named
     measure_rocksdb_broker
     for load in unnamed batches http; do
@@ -68,7 +70,7 @@ measure_flood() {
 }
 
 # search_sustained_rate SETUP [ARGUMENT...]: the highest rate of the order mix without a rejection, and with
-# a p99 under 100 ms. Starts at the capacity of the last flood, and steps up or down until the result changes.
+# a p99 under MAX_P99_MS. Starts at the capacity of the last flood, and steps up or down until the result changes.
 search_sustained_rate() {
     local rate has_failed=''
     rate=$(jq '.parts.overload[0].figures.offered_per_s.median | floor' "$SCRATCH/flood.json")
@@ -93,6 +95,6 @@ search_sustained_rate() {
 
 # is_sustained REPORT
 is_sustained() {
-    jq --exit-status '.parts.orders[0].figures
-        | .refused + .refused_cancels + .missing == 0 and .hold_p99_ms.median < 100 and .cancel_p99_ms.median < 100' "$1" >/dev/null
+    jq --exit-status --argjson most "$MAX_P99_MS" '.parts.orders[0].figures
+        | .refused + .refused_cancels + .missing == 0 and .hold_p99_ms.median < $most and .cancel_p99_ms.median < $most' "$1" >/dev/null
 }

@@ -1,0 +1,46 @@
+# Formats the reports of overload.sh as docs/reference/capacity-benchmarks.md. Called by compare.sh.
+
+include "format";
+
+def mixes:
+    "| Setup | Load | Holds | Cancels | p99 lateness; of a direct send | CPU per order, ms |", "|---|---|---|---|---|---|",
+    (.[] | "| \(.setup) | \(.case | sub(" orders a second"; "/s")) | " + (.figures
+        | "\(times("hold")) | \(times("cancel")) | \(lateness) | \(.cpu_us_per_order.median | if . then . / 1000 | places(2) else . end | short) |")),
+    "";
+
+def floods:
+    def ms($name): .[$name + "_ms"].median | if . then round else . end | short;
+    "| Setup | Requests | Orders offered per second | Share of the capacity | Unconfirmed | Slowest rejection | Other topic: failed; p99 | p99 of a relayed send; of a direct one | p99 lateness; of a direct send | p99 after the flood |",
+    "|---|---|---|---|---|---|---|---|---|---|",
+    (.[] | select(.figures.share_of_capacity)
+        | "| \(.setup) | \(.load) | \(.case[:1]) x \(.figures.offered_per_s.median / (.case[:1] | tonumber) | short) | " + (.figures
+            | "\(.share_of_capacity.median | places(2)) | \(.unconfirmed | short) | \(ms("rejected_most")) | \(.other_topic_failed | short); \(ms("other_topic_p99"))"
+              + " | \(ms("relayed_p99")); \(ms("direct_p99")) | \(ms("late_p99")); \(ms("direct_late_p99")) | \(ms("recovered_p99")) |")),
+    "";
+
+"# Capacity benchmarks", "",
+"Each row is one run. Times are in milliseconds.",
+"A setup has one proxy and a stub broker, unless it names a stock broker.", "",
+"## Sustained rates", "",
+"These are the highest rates of the [order mix](benchmarks.md#steady-order-timeouts) without a rejection, and with a p99 under 100 ms.",
+"A hard disk is allowed 150 ms. The search moves in steps of a quarter. A proxy has at least a million messages pending.",
+"Holds and cancels show p50 / p99 / p99.9 / maximum.", "",
+(map(.parts.orders[]?) | mixes),
+"## Ten million pending", "",
+"The run crosses midnight UTC, when the proxy splits a day's file.",
+"One order in twenty is slow. It is cancelled after seven eighths of its timeout, or delivered after 4 minutes.", "",
+(map(.parts.midnight[]? | .setup = "local disk") | mixes),
+"## Overload", "",
+"One topic is offered two and four times the capacity, and another topic gets 200 orders a second.", "",
+(map(.parts.overload[]?) | floods),
+"- Here the capacity is the highest rate that meets the same conditions for 6 s. A flood lasts 12 s.",
+"- A single proxy or broker has half of the cores, and the load generator has the others. A pair shares all cores with its brokers.",
+"- `named` is orders with cancels by name, and `http` has cancels over HTTP. `unnamed` and `batches` have no cancels.",
+"- The share counts confirmed holds and cancels. It exceeds 1 where the p99, not the CPU, has ended the search.",
+"- A rejection takes CPU time too, so a flood of cheap requests lowers the share most.",
+"- `http` uses 512 connections, which is more than a pair's admin port [accepts](resources.md#at-the-limit).",
+"- An unconfirmed request got neither code 0 within 3 s nor code 2. It may have been stored.",
+"- Relayed sends use the flood's connections. The last column starts 2 s after the flood, at half the capacity.", "",
+"## Method", "",
+"`benches/compare.sh --only overload` measures these setups and more, and writes this page. The disks and brokers are those of the [other benchmarks](benchmarks.md).",
+(.[0] | "The machine is \(machine). Brokers, proxies and load generator share it, over loopback.")
