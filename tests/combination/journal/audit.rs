@@ -33,7 +33,8 @@ impl Group {
             let message = &producer.messages[index];
             if message.promise == Promise::Arrives && message.due.earliest() > now_ms() + HOUR / 2 {
                 let outcome = producer.reschedule(running[0], index, 100);
-                assert_ne!(outcome, "undecided", "the reschedule of message {index}");
+                let status = || self.api(running[0], "GET", "status", "").body;
+                assert_ne!(outcome, "undecided", "the reschedule of message {index}: {}", status());
             }
         }
         // A broker sends its check-backs to a producer that has registered.

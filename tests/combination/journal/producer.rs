@@ -210,7 +210,12 @@ impl Producer {
         let response = self.endpoints[at].api(method, &format!("timers/{name}"), body);
         let json = response.json();
         let outcome = outcome::of_response(response.status, &json);
-        outcome.unwrap_or_else(|| panic!("{method} {name}: {response:?}")).into()
+        let outcome = outcome.unwrap_or_else(|| panic!("{method} {name}: {response:?}"));
+        if outcome == "undecided" {
+            // Shown if the test fails.
+            eprintln!("{}: {method} {name}: {}", now_ms(), response.body);
+        }
+        outcome.into()
     }
 
     /// An acknowledged message that is not due yet is neither unknown nor delivered. A later one
