@@ -107,7 +107,7 @@ async fn all_messages_arrive_despite_periodic_failures() {
     assert!(counted[0] > 0 && counted[0] <= *rejected, "{counted:?}");
     assert!(counted[1] > 0 && counted[1] <= *busy, "{counted:?}");
     assert!(harness.retries("closed") > 0);
-    harness.assert_idle(u64::try_from(COUNT).unwrap());
+    harness.assert_idle(u64::try_from(COUNT).unwrap()).await;
 }
 
 /// Without disconnects every response arrives, so the metrics are exact.
@@ -138,7 +138,7 @@ async fn retry_metrics_count_every_failed_send() {
     let (sends, [rejected, busy]) = *sends.lock().unwrap();
     assert_eq!([harness.retries("refused"), harness.retries("busy")], [rejected, busy]);
     assert_eq!(u64::try_from(sends - COUNT).unwrap(), rejected + busy);
-    harness.assert_idle(1_000);
+    harness.assert_idle(1_000).await;
 }
 
 /// No message is lost during the outage, and recovery needs no restart.
@@ -164,7 +164,7 @@ async fn delivers_all_after_refused_and_half_open_connections() {
     // Count only sends; the broker may also have received probes.
     let stored: HashSet<_> = bodies(&broker.requests_of(310)).into_iter().collect();
     assert_eq!(stored.len(), COUNT * 3);
-    harness.assert_idle(1_200);
+    harness.assert_idle(1_200).await;
 }
 
 /// Codes 10, 11 and 12 mean that the message was stored.
@@ -182,7 +182,7 @@ async fn unconfirmed_flush_is_counted_and_not_retried() {
         assert_eq!(count(&harness.metrics.dispatch_stored_less, code), 100);
     }
     assert_eq!(broker.requests().len(), 300);
-    harness.assert_idle(300);
+    harness.assert_idle(300).await;
 }
 
 /// Covers brokers that never respond, drop packets, refuse connections or are unknown.
@@ -241,7 +241,7 @@ async fn backoff_ends_when_broker_recovers() {
     // The other broker appears in the cluster.
     harness.add_broker("b", broker.address());
     harness.store.until_completed(81).await;
-    harness.assert_idle(81);
+    harness.assert_idle(81).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -277,7 +277,7 @@ async fn rejected_topic_is_parked_without_blocking_others() {
     assert_eq!(harness.controls.redrive().await, 20);
     harness.store.until_completed(520).await;
     assert_eq!(broker.requests().len(), attempts + 20);
-    harness.assert_idle(520);
+    harness.assert_idle(520).await;
 }
 
 /// The layout of a poison message and the healthy messages around it.
@@ -359,7 +359,7 @@ async fn broker_that_always_disconnects_parks_nothing() {
     broker.script(|_| Act::Reply(Reply::stored(0, 0)));
     harness.store.until_completed(400).await;
     assert_eq!(harness.retries("hung_up"), 0);
-    harness.assert_idle(400);
+    harness.assert_idle(400).await;
 }
 
 // === Time ===

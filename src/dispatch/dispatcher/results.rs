@@ -57,7 +57,6 @@ impl<S: Source> Dispatcher<S> {
     fn on_attempt_done(&mut self, broker: BrokerIndex, job: SendJob, outcome: SendOutcome) {
         let (id, lsn) = (job.attempt.due.lane, job.attempt.due.lsn);
         let now = self.parts.clock.monotonic();
-        self.parts.metrics.dispatch_in_flight.dec();
         let state = &mut self.brokers[broker];
         state.in_flight = state.in_flight.saturating_sub(1);
         if job.is_counted {
@@ -115,6 +114,8 @@ impl<S: Source> Dispatcher<S> {
         self.finish_attempt(lsn);
         self.mark_ready(id);
         self.update_lane(id);
+        // Last, so that a value of zero shows that the lanes are up to date.
+        self.parts.metrics.dispatch_in_flight.dec();
     }
 
     fn on_judgement(

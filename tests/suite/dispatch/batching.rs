@@ -69,7 +69,7 @@ async fn late_messages_are_batched_in_order() {
     }
     assert!(queues.len() == 4 && queues.values().all(|numbers| numbers.is_sorted()));
     assert_eq!(bodies(&broker.requests()).len(), 2_000, "no duplicates");
-    harness.assert_idle(2_000);
+    harness.assert_idle(2_000).await;
 }
 
 /// Makes `count` messages of one queue due together, each with a born time of its own.
@@ -154,7 +154,7 @@ async fn broker_without_batch_support_gets_plain_sends() {
         harness.make_due(hold_overdue(&harness, 4, 2_000));
         harness.store.until_completed(2_000).await;
         assert!(!broker.requests_of(320).is_empty());
-        harness.assert_idle(2_000);
+        harness.assert_idle(2_000).await;
     }
 }
 
@@ -199,7 +199,7 @@ async fn a_busy_broker_gets_smaller_batches() {
     harness.store.until_completed(1_000).await;
     let sizes = broker.requests_of(320).into_iter().map(|seen| seen.bodies().len());
     assert!(sizes.filter(|size| (2..=16).contains(size)).count() > 5);
-    harness.assert_idle(1_000);
+    harness.assert_idle(1_000).await;
 }
 
 /// A burst in many lanes must not starve another lane of the same broker.

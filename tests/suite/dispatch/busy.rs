@@ -45,7 +45,7 @@ async fn first_accepted_message_wakes_all_lanes() {
         harness.make_due(vec![harness.store.hold(&send(300, 0), "a", past())]);
         harness.store.until_completed(601).await;
         assert_eq!(attempts(), 300);
-        harness.assert_idle(601);
+        harness.assert_idle(601).await;
     }
 }
 

@@ -42,7 +42,7 @@ async fn quorum_timeout_counts_as_possible_duplicate() {
             "{code} {remark}"
         );
         assert_eq!(harness.metrics.dispatch_failed_over.get(), 0);
-        harness.assert_idle(3);
+        harness.assert_idle(3).await;
     }
 }
 
@@ -73,6 +73,6 @@ async fn batch_rejection_is_detected_once_for_all_lanes() {
         harness.make_due(due.collect());
         harness.store.until_completed(208).await;
         assert_eq!(broker.requests_of(320).len(), rejected);
-        harness.assert_idle(208);
+        harness.assert_idle(208).await;
     }
 }

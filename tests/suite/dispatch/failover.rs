@@ -123,7 +123,7 @@ async fn fails_over_only_after_the_delay() {
     harness.make_due(vec![harness.store.hold(&send(1, 200), "a", past())]);
     harness.store.until_completed(201).await;
     assert!(now() < start + AFTER, "waited again");
-    harness.assert_idle(201);
+    harness.assert_idle(201).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -144,7 +144,7 @@ async fn fails_back_when_home_broker_recovers() {
     harness.make_due(fill(&harness.store, "a", 100));
     harness.store.until_completed(count + 100).await;
     assert_eq!(sends(&cluster.b).len(), before, "all messages go to the home broker");
-    harness.assert_idle(count as u64 + 100);
+    harness.assert_idle(count as u64 + 100).await;
 }
 
 /// The lane never closes, because one message stays in flight at the failover target.
@@ -167,7 +167,7 @@ async fn lane_with_message_in_flight_also_fails_back() {
     assert_eq!(cluster.a.requests()[0].code(), 28, "the probe comes first");
     cluster.b.respond(&pending[0], &Reply::stored(1, 0));
     harness.store.until_completed(20).await;
-    harness.assert_idle(20);
+    harness.assert_idle(20).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -188,7 +188,7 @@ async fn an_ordered_lane_waits_for_its_broker() {
     let expected: Vec<_> = (0..10).map(|n| n.to_string()).collect();
     assert_eq!(bodies(&sends(&cluster.a)), expected);
     assert_eq!(harness.metrics.dispatch_failed_over.get(), 10);
-    harness.assert_idle(20);
+    harness.assert_idle(20).await;
 }
 
 /// Failover can be disabled per topic or globally.
@@ -210,7 +210,7 @@ async fn disabled_failover_never_switches_brokers() {
         assert_eq!(sends(&cluster.b).len(), usize::from(other_topics));
         cluster.to_a.set(Fault::Pass).await;
         harness.store.until_completed(21).await;
-        harness.assert_idle(21);
+        harness.assert_idle(21).await;
     }
 }
 
@@ -229,7 +229,7 @@ async fn failed_target_is_replaced_by_the_next() {
     harness.store.until_completed(80).await;
     assert_eq!(sorted(bodies(&sends(&c))), (0..80).collect::<Vec<_>>());
     assert_eq!(harness.metrics.dispatch_failed_over.get(), 80);
-    harness.assert_idle(80);
+    harness.assert_idle(80).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -250,7 +250,7 @@ async fn fails_over_at_deadline_even_during_backoff() {
     assert!(first >= start + 100, "{} ms", first - start);
     assert_eq!(sorted(bodies(&sends(&cluster.b))), (0..40).collect::<Vec<_>>());
     assert_eq!(cluster.name_server.requests_of(105).len(), 1, "one route lookup per topic");
-    harness.assert_idle(40);
+    harness.assert_idle(40).await;
 }
 
 /// The failover target has fewer queues than the cached route lists.
@@ -274,7 +274,7 @@ async fn remaps_queue_missing_on_failover_target() {
     let stored = sends(&cluster.b);
     assert_eq!(stored.iter().filter(|seen| seen.ext("e") == "1").count(), 20);
     assert!(stored.iter().all(|seen| matches!(seen.ext("e").as_str(), "1" | "3")));
-    harness.assert_idle(20);
+    harness.assert_idle(20).await;
 }
 
 // === Possible duplicates ===
@@ -295,7 +295,7 @@ async fn unconfirmed_send_counts_as_possible_duplicate() {
     assert_eq!(sorted(bodies(&sends(&cluster.b))), [0, 1, 2, 3, 4]);
     assert_eq!(harness.metrics.dispatch_possible_duplicates.get(), 3);
     assert_eq!(harness.metrics.dispatch_failed_over.get(), 5);
-    harness.assert_idle(5);
+    harness.assert_idle(5).await;
 }
 
 /// An error response proves that the message was not stored. The home broker still responds to
@@ -316,7 +316,7 @@ async fn error_response_is_not_a_possible_duplicate() {
     assert_eq!(harness.metrics.dispatch_possible_duplicates.get(), 0);
     assert_eq!(harness.metrics.dispatch_failed_over.get(), 100);
     assert_eq!(harness.retries("timeout") + harness.retries("closed"), 0);
-    harness.assert_idle(100);
+    harness.assert_idle(100).await;
 }
 
 // === Write permission ===
@@ -350,7 +350,7 @@ async fn unwritable_home_fails_over_immediately() {
     perm.store(6, Ordering::SeqCst);
     let count = deliver_until(&harness, count + 50, || sends(&cluster.a).len() > before).await;
     assert_eq!(harness.metrics.dispatch_possible_duplicates.get(), 0);
-    harness.assert_idle(count as u64);
+    harness.assert_idle(count as u64).await;
 }
 
 /// `brokerPermission=4` and `wipeWritePerm` only change the route.
@@ -372,7 +372,7 @@ async fn drained_home_without_failover_gets_its_messages() {
         }
         assert_eq!((sends(&cluster.a).len(), sends(&cluster.b).len()), (count, 0));
         assert_eq!(harness.metrics.dispatch_unwritable.get(), 0);
-        harness.assert_idle(count as u64);
+        harness.assert_idle(count as u64).await;
     }
 }
 
@@ -399,7 +399,7 @@ async fn home_that_enforces_its_permission_blocks_the_lane_and_alerts() {
     sent.dedup();
     assert_eq!(sent, Vec::from_iter((0..10).map(|n| n.to_string())));
     assert_eq!((sends(&cluster.b).len(), unwritable.get()), (0, 0));
-    harness.assert_idle(10);
+    harness.assert_idle(10).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -130,10 +130,12 @@ impl Harness {
     }
 
     /// Asserts that the metrics show `delivered` messages and no backlog.
-    pub(super) fn assert_idle(&self, delivered: u64) {
+    pub(super) async fn assert_idle(&self, delivered: u64) {
+        // The dispatcher updates this gauge last.
+        let is_done = || self.metrics.dispatch_in_flight.get() == 0;
+        crate::support::with_timeout("no delivery in flight", super::until(is_done)).await;
         assert_eq!(self.metrics.dispatch_delivered.get(), delivered);
         assert_eq!(self.metrics.dispatch_overdue.get(), 0);
-        assert_eq!(self.metrics.dispatch_in_flight.get(), 0);
         assert_eq!(self.metrics.dispatch_parked.get(), 0);
     }
 }

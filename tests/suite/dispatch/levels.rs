@@ -55,7 +55,7 @@ async fn every_message_keeps_its_level() {
     assert!(sends.iter().all(|seen| seen.ext("heldUntilDueByTimerProxy") == "true"));
     assert_eq!(broker.requests().len(), 3);
     assert_eq!(broker.requests_of(GET_BROKER_CONFIG).len(), 1, "read once per connection");
-    harness.assert_idle(3);
+    harness.assert_idle(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,7 +70,7 @@ async fn batch_rejection_is_remembered() {
     assert_eq!(broker.requests_of(320).len(), 1);
     let plain = broker.requests_of(310);
     assert_eq!(plain.iter().flat_map(levels).collect::<Vec<_>>(), [0; 20]);
-    harness.assert_idle(20);
+    harness.assert_idle(20).await;
 }
 
 /// 4.8.0 loses batches with DLedger, and a 5.x broker has timers of its own.
@@ -148,5 +148,5 @@ async fn message_keeps_its_level_after_topic_rejection() {
     harness.store.until_completed(1).await;
     assert!(broker.requests_of(310).is_empty());
     assert_eq!(levels(broker.requests().last().unwrap()), [5]);
-    harness.assert_idle(1);
+    harness.assert_idle(1).await;
 }

@@ -78,7 +78,7 @@ async fn messages_follow_a_moved_topic_and_return() {
         harness.make_due((0..20).map(|n| harness.store.hold(&send(6, n), "a", past())).collect());
         harness.store.until_completed(count + 20).await;
         assert_eq!(sends(&cluster.b).len(), before);
-        harness.assert_idle(count as u64 + 20);
+        harness.assert_idle(count as u64 + 20).await;
     }
 }
 
@@ -98,7 +98,7 @@ async fn parked_messages_follow_a_moved_topic() {
         cluster.set_route(&["b"]);
         harness.store.until_completed(14).await;
         assert_eq!(sends(&cluster.b).len(), 14);
-        harness.assert_idle(14);
+        harness.assert_idle(14).await;
     }
 }
 
@@ -116,7 +116,7 @@ async fn messages_parked_for_other_reasons_also_follow() {
     harness.make_due(vec![harness.store.hold(&send(1, 3), "a", past())]);
     harness.store.until_completed(4).await;
     assert_eq!(sends(&cluster.b).len(), 4);
-    harness.assert_idle(4);
+    harness.assert_idle(4).await;
 }
 
 /// A route also omits brokers that are down, which does not mean that the topic was removed.
@@ -133,7 +133,7 @@ async fn unreachable_broker_is_not_treated_as_a_topic_move() {
     harness.add_broker("a", restarted.address());
     harness.store.until_completed(10).await;
     assert_eq!(sends(&restarted).len(), 10);
-    harness.assert_idle(10);
+    harness.assert_idle(10).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -156,5 +156,5 @@ async fn parked_messages_are_retried_once_topic_is_accepted() {
     // One accepted message in any queue is enough.
     harness.make_due(vec![hold_forbidden(7)]);
     harness.store.until_completed(7).await;
-    harness.assert_idle(7);
+    harness.assert_idle(7).await;
 }

@@ -77,7 +77,7 @@ async fn retried_first_message_is_still_stored_first() {
     assert_eq!(*stored.lock().unwrap(), [2, 0, 1]);
     let sent: Vec<_> = broker.requests_of(310).iter().map(number).collect();
     assert_eq!(sent.iter().filter(|number| **number == 1).count(), 1, "{sent:?}");
-    harness.assert_idle(3);
+    harness.assert_idle(3).await;
 }
 
 /// Mixes busy, unavailable and rejection responses throughout the lane.
@@ -104,7 +104,7 @@ async fn order_is_preserved_through_all_failure_kinds() {
     }
     harness.store.until_completed(COUNT).await;
     assert_eq!(*stored.lock().unwrap(), (0..COUNT).collect::<Vec<_>>());
-    harness.assert_idle(COUNT as u64);
+    harness.assert_idle(COUNT as u64).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

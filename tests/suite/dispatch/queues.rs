@@ -35,7 +35,7 @@ async fn topic_named_busy_is_not_mistaken_for_overload() {
     harness.store.until_completed(1).await;
     assert_eq!(broker.requests().last().unwrap().ext("e"), "3");
     assert_eq!(harness.retries("busy"), 0);
-    harness.assert_idle(1);
+    harness.assert_idle(1).await;
 }
 
 /// All messages of a removed queue go to the same remaining queue.
@@ -73,7 +73,7 @@ async fn removed_queue_is_remapped() {
     assert!(lookups.len() <= 3, "{}", lookups.len());
     assert_eq!(lookups[0].ext("topic"), "Orders");
     assert_eq!(harness.retries("queue"), stored["6"] + stored["7"]);
-    harness.assert_idle(80);
+    harness.assert_idle(80).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -49,5 +49,5 @@ async fn spilled_messages_are_delivered_before_later_ones() {
     completed[3..5].sort_unstable();
     completed[5..].sort_unstable();
     assert_eq!(completed, due);
-    harness.assert_idle(10);
+    harness.assert_idle(10).await;
 }

@@ -246,7 +246,7 @@ impl Proxy {
         let m = &self.metrics;
         let idle = || m.dispatch_overdue.get() == 0 && m.dispatch_in_flight.get() == 0;
         let what = format!("{total} messages delivered and none overdue");
-        until(&what, || idle() && m.dispatch_delivered.get() >= total).await;
+        until(&what, || m.dispatch_delivered.get() >= total && idle()).await;
         assert_eq!(m.dispatch_delivered.get(), total);
     }
 
