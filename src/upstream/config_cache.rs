@@ -48,6 +48,8 @@ impl ConfigState {
 
 struct ConfigEntry {
     state: ConfigState,
+    /// False while the name servers list no master, so that no value can be read.
+    has_master: bool,
     /// Requests that can use a last known value share one deadline, so that a broker that stays
     /// silent delays only the first of them.
     deadline: OnceLock<Instant>,
@@ -71,6 +73,7 @@ impl ConfigCache {
         let state = last_known.map_or(ConfigState::Unknown, ConfigState::LastKnown);
         let entry = watch::Sender::new(ConfigEntry {
             state,
+            has_master: true,
             deadline: OnceLock::new(),
             requested: Instant::now(),
             reread_deadline: OnceLock::new(),
@@ -90,7 +93,7 @@ impl ConfigCache {
         }
     }
 
-    /// The state, after a short wait if it is not current.
+    /// The state, after a short wait if it is not current and the broker has a master.
     pub(crate) async fn get(&self) -> ConfigState {
         let deadline = {
             let (entry, new_deadline) =
@@ -104,8 +107,8 @@ impl ConfigCache {
         self.refresh_needed.notify_one();
         if Instant::now() < deadline {
             let mut changes = self.entry.subscribe();
-            let complete = changes.wait_for(|entry| entry.state.is_complete());
-            drop(Box::pin(timeout_at(deadline, complete)).await);
+            let decided = changes.wait_for(|entry| entry.state.is_complete() || !entry.has_master);
+            drop(Box::pin(timeout_at(deadline, decided)).await);
         }
         self.peek()
     }
@@ -127,6 +130,10 @@ impl ConfigCache {
             drop(timeout_at(now + REREAD_TIMEOUT.get(), changes.wait_for(is_recent)).await);
         }
         self.peek()
+    }
+
+    pub(super) fn set_has_master(&self, has_master: bool) {
+        self.entry.send_modify(|entry| entry.has_master = has_master);
     }
 
     pub(super) fn set(&self, config: BrokerConfig, requested: Instant) {
@@ -168,5 +175,18 @@ mod tests {
         assert_eq!(cache.get().await, last_known);
         assert_eq!(cache.current(), None);
         assert_eq!(cache.get().now_or_never(), Some(last_known), "later ones do not");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_stops_waiting_when_its_broker_leaves_the_cluster() {
+        let cache = ConfigCache::new(Some(Arc::default()));
+        let start = Instant::now();
+        let (state, ()) = tokio::join!(cache.get(), async { cache.set_has_master(false) });
+        assert!(matches!(state, ConfigState::LastKnown(_)));
+        assert_eq!(start.elapsed(), Duration::ZERO);
+
+        cache.set_has_master(true);
+        cache.get().await;
+        assert!(start.elapsed() >= WAIT_TIMEOUT.get());
     }
 }

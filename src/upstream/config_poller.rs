@@ -84,6 +84,7 @@ impl ConfigPoller {
         loop {
             let address = topology.borrow_and_update().get(&self.master).cloned();
             self.broker.reachability.lock().on_address_change();
+            self.broker.config.set_has_master(address.is_some());
             let poll = async {
                 match &address {
                     Some(address) => self.poll_address(address).await,
