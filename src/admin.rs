@@ -8,7 +8,7 @@ pub(crate) mod audit_log;
 pub(crate) mod auth;
 mod compat;
 mod console;
-mod gate;
+pub(crate) mod gate;
 pub(crate) mod handlers;
 mod listener;
 pub mod readiness;

@@ -172,22 +172,14 @@ impl RequestGate {
         }
     }
 
-    /// Like [`Self::enqueue`], for a request of the admin API. It is rejected early if `displaced`
-    /// returns.
+    /// Like [`Self::enqueue`], for a request of the admin API.
     pub(crate) async fn wait(
         self: &Arc<Self>,
         topic: Bytes,
         client: Arc<str>,
-        displaced: impl Future<Output = ()>,
     ) -> Result<GatePermit, Busy> {
-        let request = WaitingRequest {
-            topic: topic.clone(),
-            client: Arc::clone(&client),
-            kind: RequestKind::Change,
-            cost: 1,
-            bytes: 0,
-            age: None,
-        };
+        let kind = RequestKind::Change;
+        let request = WaitingRequest { topic, client, kind, cost: 1, bytes: 0, age: None };
         let (sender, receiver) = oneshot::channel::<Result<GatePermit, Busy>>();
         let resume = move |result| {
             if let Err(Ok(mut unused)) = sender.send(result) {
@@ -195,15 +187,18 @@ impl RequestGate {
             }
         };
         self.enqueue(request, Box::new(resume));
-        tokio::select! {
-            biased;
-            result = receiver => result.unwrap_or(Err(Busy::Stalled)),
-            () = displaced => {
-                let busy = self.state.lock().cause_of_rejection(Instant::now());
-                self.count_rejection(&topic, &client, busy);
-                Err(busy)
-            }
-        }
+        receiver.await.unwrap_or(Err(Busy::Stalled))
+    }
+
+    /// Rejects a request that has no room to wait. Its topic then counts as overloaded.
+    pub(crate) fn reject_at_once(&self, topic: &[u8], client: &str) -> Busy {
+        let mut state = self.state.lock();
+        let now = Instant::now();
+        state.queue.set_overloaded(topic, now);
+        let busy = state.cause_of_rejection(now);
+        drop(state);
+        self.count_rejection(topic, client, busy);
+        busy
     }
 
     /// The condition of a proxy that has rejected requests recently because of their number.

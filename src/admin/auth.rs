@@ -23,14 +23,13 @@ use axum::response::{IntoResponse, Response};
 use tokio::time::timeout;
 
 use super::audit_log::{AuditKind, AuditLogger};
-use super::gate;
+use super::gate::{self, AdminGate};
 use super::listener::ClientAddress;
 use super::tokens::{Permission, Tokens, parse_topics};
 use crate::api::access::AuditEntry;
 use crate::api::header;
 use crate::api::problem::Problem;
 use crate::net::fence::FenceToken;
-use crate::overload::RequestGate;
 use crate::peers::SHORT_TIMEOUT;
 use crate::util::background::run_compute_heavy;
 use crate::util::slowdown::RequestTimeout;
@@ -133,7 +132,7 @@ impl AccessPolicy {
 pub(crate) struct AuthState {
     pub(crate) access: AccessPolicy,
     pub(crate) audit: AuditLogger,
-    pub(crate) gate: Arc<RequestGate>,
+    pub(crate) gate: Arc<AdminGate>,
 }
 
 /// The authenticated caller: the name of a token, or `loopback`.
@@ -157,7 +156,7 @@ pub(super) async fn authorize(
             Err(problem) => return problem.into_response(),
         };
     let (mut parts, body) = request.into_parts();
-    let gate_permit = match gate::enter(&auth.gate, route.is_gated, &parts).await {
+    let gate_permit = match auth.gate.enter(route.is_gated, &parts).await {
         Ok(permit) => permit,
         Err(busy) => return gate::rejection(busy),
     };

@@ -1,6 +1,6 @@
 //! Passes the users' requests for messages through the request gate.
 
-use std::future::pending;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use axum::http::header::RETRY_AFTER;
@@ -8,32 +8,85 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 
-use super::listener::{ClientAddress, RequestConnection};
+use super::listener::ClientAddress;
 use crate::api::header;
 use crate::api::problem::Problem;
+use crate::net::descriptor_budget::DescriptorBudget;
 use crate::overload::{Busy, GatePermit, RequestGate};
+use crate::sync::Mutex;
 
 const RETRY_AFTER_SECONDS: &str = "1";
 
-/// `None` if the request needs no permit. A peer's request was already admitted by that peer.
-pub(super) async fn enter(
-    gate: &Arc<RequestGate>,
-    is_gated: bool,
-    request: &Parts,
-) -> Result<Option<GatePermit>, Busy> {
-    if !is_gated || request.headers.contains_key(header::PEER) {
-        return Ok(None);
+/// A waiting request keeps its connection, and peers and probes use the same port. So only a part of
+/// the port's connections may wait.
+pub(crate) struct AdminGate {
+    gate: Arc<RequestGate>,
+    descriptors: DescriptorBudget,
+    waiting: Mutex<WaitingCounts>,
+}
+
+#[derive(Default)]
+struct WaitingCounts {
+    by_topic: HashMap<Bytes, usize>,
+    total: usize,
+}
+
+/// Counts a request as waiting until it is dropped.
+struct WaitGuard<'a> {
+    counts: &'a Mutex<WaitingCounts>,
+    topic: Bytes,
+}
+
+impl AdminGate {
+    pub(crate) fn new(gate: Arc<RequestGate>, descriptors: DescriptorBudget) -> Arc<Self> {
+        Arc::new(Self { gate, descriptors, waiting: Mutex::default() })
     }
-    if let Some(permit) = gate.try_enter(1) {
-        return Ok(Some(permit));
+
+    /// `None` if the request needs no permit. A peer's request was already admitted by that peer.
+    pub(super) async fn enter(
+        &self,
+        is_gated: bool,
+        request: &Parts,
+    ) -> Result<Option<GatePermit>, Busy> {
+        if !is_gated || request.headers.contains_key(header::PEER) {
+            return Ok(None);
+        }
+        if let Some(permit) = self.gate.try_enter(1) {
+            return Ok(Some(permit));
+        }
+        let (topic, client) = (topic_of(request), client_of(request));
+        let Some(_waiting) = self.start_waiting(&topic) else {
+            return Err(self.gate.reject_at_once(&topic, &client));
+        };
+        self.gate.wait(topic, client).await.map(Some)
     }
-    let (topic, client) = (topic_of(request), client_of(request));
-    let Some(connection) = request.extensions.get::<RequestConnection>() else {
-        return gate.wait(topic, client, pending()).await.map(Some);
-    };
-    let result = gate.wait(topic, client, connection.displaced_from_gate()).await;
-    connection.leave_gate();
-    result.map(Some)
+
+    /// Any request may wait in half of the connections. A further quarter is for the topics that have
+    /// less than the mean.
+    fn start_waiting(&self, topic: &Bytes) -> Option<WaitGuard<'_>> {
+        let connections = self.descriptors.admin_connections();
+        let mut counts = self.waiting.lock();
+        let of_topic = counts.by_topic.get(topic).copied().unwrap_or(0);
+        let is_below_mean = of_topic * counts.by_topic.len() < counts.total;
+        let limit = if is_below_mean { connections * 3 / 4 } else { connections / 2 };
+        if counts.total >= limit {
+            return None;
+        }
+        counts.total += 1;
+        counts.by_topic.insert(topic.clone(), of_topic + 1);
+        Some(WaitGuard { counts: &self.waiting, topic: topic.clone() })
+    }
+}
+
+impl Drop for WaitGuard<'_> {
+    fn drop(&mut self) {
+        let mut counts = self.counts.lock();
+        counts.total -= 1;
+        match counts.by_topic.get_mut(&self.topic) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(counts.by_topic.remove(&self.topic)),
+        }
+    }
 }
 
 pub(super) fn rejection(busy: Busy) -> Response {
@@ -61,6 +114,22 @@ mod tests {
 
     use super::*;
     use crate::metrics::Metrics;
+    use crate::net::descriptor_budget::Shares;
+
+    #[test]
+    fn a_flood_leaves_connections_for_other_topics_and_for_peers() {
+        let descriptors = DescriptorBudget::default();
+        descriptors.set_shares(Shares { admin_connections: 100, ..Shares::default() });
+        let gate = AdminGate::new(RequestGate::new(Metrics::new().gate), descriptors);
+        let fill = |topic: &'static str| {
+            Vec::from_iter(std::iter::from_fn(|| gate.start_waiting(&topic.into())))
+        };
+        let (flood, other) = (fill("flood"), fill("other"));
+        assert_eq!([flood.len(), other.len(), fill("third").len()], [50, 25, 0]);
+        drop((flood, other));
+        assert!(gate.waiting.lock().by_topic.is_empty());
+        assert_eq!(fill("third").len(), 50);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_full_gate_rejects_only_the_gated_requests_of_users() {
@@ -70,16 +139,17 @@ mod tests {
             stalled.extend(std::iter::from_fn(|| gate.try_enter(1)));
             tokio::time::advance(Duration::from_secs(10)).await;
         }
+        let gate = AdminGate::new(gate, DescriptorBudget::default());
         let request = || Request::delete("/v1/timers?name=1&topic=%25RETRY%25shop");
         let [user, peer] = [request(), request().header(header::PEER, "1")]
             .map(|request| request.body(()).unwrap().into_parts().0);
         assert_eq!(topic_of(&user), "%RETRY%shop");
 
-        assert!(matches!(enter(&gate, false, &user).await, Ok(None)));
-        assert!(matches!(enter(&gate, true, &peer).await, Ok(None)));
+        assert!(matches!(gate.enter(false, &user).await, Ok(None)));
+        assert!(matches!(gate.enter(true, &peer).await, Ok(None)));
         // The topic's reserve is used up first.
         let response = loop {
-            match enter(&gate, true, &user).await {
+            match gate.enter(true, &user).await {
                 Ok(permit) => stalled.push(permit.unwrap()),
                 Err(busy) => break rejection(busy),
             }
@@ -89,6 +159,6 @@ mod tests {
         assert_eq!(response.headers()[RETRY_AFTER], "1");
 
         drop(stalled);
-        assert!(matches!(enter(&gate, true, &user).await, Ok(Some(_))));
+        assert!(matches!(gate.enter(true, &user).await, Ok(Some(_))));
     }
 }

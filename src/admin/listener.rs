@@ -1,8 +1,8 @@
 //! Accepts the connections of the admin port, with or without TLS, and serves HTTP on each.
 //!
-//! Their number is limited. At the limit, a new connection replaces the one that has been idle, or
-//! has waited at the request gate, the longest. So neither idle connections nor a flood can use up the
-//! descriptors, or lock out a peer or a probe.
+//! Their number is limited. Near the limit, a connection closes after its response. At the limit, a
+//! new connection replaces the one that has been idle the longest. So neither idle connections nor a
+//! flood can use up the descriptors, or lock out a peer or a probe.
 
 mod connections;
 
@@ -12,8 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use futures_util::TryFutureExt;
 use hyper::Request;
 use hyper::body::Incoming;
+use hyper::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
@@ -22,10 +24,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-pub(super) use self::connections::RequestConnection;
 use self::connections::{Connection, Connections};
 use super::ServerOptions;
-use crate::api::header;
+use crate::api::{header, path};
 use crate::clock::since_boot;
 use crate::metrics::{Why, why};
 use crate::net::accept::accept_unfenced;
@@ -64,11 +65,11 @@ impl AdminListener {
         let mut token = fence.token();
         loop {
             let (socket, peer) = accept_unfenced(&listener, &mut token, failed).await;
+            self.make_room(&connections).await;
             // The caller has given up. Running its cancel now could affect a later message.
             if has_hung_up(&socket) {
                 continue;
             }
-            self.make_room(&connections).await;
             let serve = Arc::clone(&self).serve(socket, peer, connections.add(), token.clone());
             let token = token.clone();
             spawn_boxed(async move { token.guard(serve).await });
@@ -109,8 +110,19 @@ impl AdminListener {
             request.extensions_mut().insert(ClientAddress(peer));
             request.extensions_mut().insert(fence.clone());
             let is_from_peer = request.headers().contains_key(header::PEER);
-            request.extensions_mut().insert(connection.for_request(is_from_peer));
-            connection.track(router.call(request))
+            if is_from_peer {
+                connection.set_peer();
+            }
+            // A client sends `/live` to verify the connection for its next request.
+            let may_close = !is_from_peer && request.uri().path() != path::LIVE;
+            let open_count = connection.open_count();
+            let nearly_full = self.options.descriptors.admin_connections() * 3 / 4;
+            connection.track(router.call(request)).map_ok(move |mut response| {
+                if may_close && open_count() > nearly_full {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                response
+            })
         });
         let mut http = pin!(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
         // An error means that the client has left or sent invalid HTTP, which hyper responds to.

@@ -12,6 +12,7 @@ use super::{App, FIRST_REFRESH_TIMEOUT};
 use crate::admin;
 use crate::admin::audit_log::AuditLogger;
 use crate::admin::auth::{AccessPolicy, AuthState};
+use crate::admin::gate::AdminGate;
 use crate::admin::handlers::AdminServices;
 use crate::admin::status::{StatusService, WorkSource};
 use crate::admin::topic_sampler::TopicSampler;
@@ -76,6 +77,8 @@ impl App {
         let audit = AuditLogger::in_dir(&settings.config.data_dir, Arc::clone(&context.clock));
         let saved_files = self.start_saved_files();
         let cancels = Arc::clone(self.requests.cancels());
+        let request_gate = Arc::clone(&self.sessions.request_gate);
+        let gate = AdminGate::new(request_gate, context.descriptors.clone());
         Ok(AdminServices {
             timers,
             cancels,
@@ -85,7 +88,7 @@ impl App {
             saved_files,
             status,
             peers,
-            auth: AuthState { access, audit, gate: Arc::clone(&self.sessions.request_gate) },
+            auth: AuthState { access, audit, gate },
         })
     }
 

@@ -123,6 +123,10 @@ impl<T> FairQueue<T> {
         self.may_reject()
     }
 
+    pub(super) fn set_overloaded(&mut self, topic: &[u8], now: Instant) {
+        self.overloaded.insert(topic, now);
+    }
+
     /// Decides whether a new hold is rejected at once. If so, its topic counts as overloaded.
     ///
     /// Until then, a full queue only slows its senders down, as a bulk sender expects. From then on,

@@ -147,19 +147,6 @@ async fn each_topic_has_a_reserve_beyond_the_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_displaced_request_is_rejected_at_once_and_keeps_no_permit() {
-    let test = Test::new();
-    let running = test.fill();
-    let result = test.gate.wait("flood".into(), "10.0.0.1".into(), async {}).await;
-    assert_eq!(result.err(), Some(Busy::Overloaded));
-    assert!(test.gate.condition().is_some());
-
-    drop(running);
-    test.take_decisions().await;
-    assert_eq!(test.gate.state.lock().running.usage().total(), 0);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_batch_uses_a_turn_for_each_of_its_messages() {
     let mut test = Test::new();
     let running = test.fill();

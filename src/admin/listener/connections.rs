@@ -7,16 +7,14 @@ use std::time::Duration;
 
 use slab::Slab;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::sync::Mutex;
-use crate::util::slowdown::RequestTimeout;
 
-/// The time that a new connection has for its first request before it may be closed.
-const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(250);
-/// The time that a request may wait at the request gate before it has to make room.
-const GATE_GRACE: RequestTimeout = RequestTimeout::from_millis(100);
+/// The time that a connection has for its next request before it may be closed. Otherwise the
+/// request could meet the close, and its caller could not tell whether it had an effect.
+const NEXT_REQUEST_GRACE: Duration = Duration::from_millis(250);
 /// The time that an evicted connection has to finish its request, and then to send the response.
 const REQUEST_GRACE: Duration = Duration::from_secs(60);
 const RESPONSE_GRACE: Duration = Duration::from_secs(5);
@@ -35,14 +33,8 @@ struct Usage {
     /// The phase, and when it began.
     phase: watch::Sender<(Phase, Instant)>,
     evicted: CancellationToken,
-    /// Like `evicted`, but only for lack of room, not for a shutdown.
-    displaced: CancellationToken,
     is_peer: AtomicBool,
 }
-
-/// A request extension: the request's connection.
-#[derive(Clone)]
-pub(crate) struct RequestConnection(Arc<Usage>);
 
 /// The greatest is evicted first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -51,8 +43,7 @@ enum Rank {
     IdlePeer(Duration),
     /// The newest request ranks highest, to spare long-running ones.
     Busy(Reverse<Duration>),
-    /// It is idle or waits at the request gate, so it can close at once.
-    Inactive(Duration),
+    Idle(Duration),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +51,6 @@ enum Phase {
     /// No request has arrived yet.
     New,
     Handling,
-    AtGate,
     /// The last response may still be on its way.
     Idle,
 }
@@ -80,8 +70,8 @@ impl Connections {
 
     pub(super) fn add(&self) -> Connection {
         let phase = watch::Sender::new((Phase::New, Instant::now()));
-        let (evicted, displaced, is_peer) = Default::default();
-        let usage = Arc::new(Usage { phase, evicted, displaced, is_peer });
+        let (evicted, is_peer) = Default::default();
+        let usage = Arc::new(Usage { phase, evicted, is_peer });
         let number = self.0.open.lock().insert(Arc::clone(&usage));
         Connection { shared: Arc::clone(&self.0), number, usage }
     }
@@ -94,7 +84,6 @@ impl Connections {
         let ranked = candidates.filter_map(|(_, usage)| Some((usage.rank(now)?, usage)));
         let Some((_, chosen)) = ranked.max_by(|a, b| a.0.cmp(&b.0)) else { return false };
         chosen.evicted.cancel();
-        chosen.displaced.cancel();
         true
     }
 
@@ -116,34 +105,23 @@ impl Usage {
         let (phase, since) = *self.phase.borrow();
         let age = now.saturating_duration_since(since);
         match phase {
-            Phase::New if age < FIRST_REQUEST_GRACE => None,
+            Phase::Handling => Some(Rank::Busy(Reverse(age))),
+            Phase::New | Phase::Idle if age < NEXT_REQUEST_GRACE => None,
             Phase::Idle if self.is_peer.load(Ordering::Relaxed) => Some(Rank::IdlePeer(age)),
-            Phase::AtGate if age >= GATE_GRACE.get() => Some(Rank::Inactive(age)),
-            Phase::New | Phase::Idle => Some(Rank::Inactive(age)),
-            Phase::AtGate | Phase::Handling => Some(Rank::Busy(Reverse(age))),
+            Phase::New | Phase::Idle => Some(Rank::Idle(age)),
         }
     }
 }
 
-impl RequestConnection {
-    /// Marks the request as waiting at the request gate. Returns when it has to give up its wait,
-    /// because the port is full. A flood would otherwise keep peers and probes from connecting.
-    pub(crate) async fn displaced_from_gate(&self) {
-        let since = Instant::now();
-        self.0.phase.send_replace((Phase::AtGate, since));
-        self.0.displaced.cancelled().await;
-        sleep_until(since + GATE_GRACE.get()).await;
-    }
-
-    pub(crate) fn leave_gate(&self) {
-        self.0.phase.send_replace((Phase::Handling, Instant::now()));
-    }
-}
-
 impl Connection {
-    pub(super) fn for_request(&self, is_from_peer: bool) -> RequestConnection {
-        self.usage.is_peer.fetch_or(is_from_peer, Ordering::Relaxed);
-        RequestConnection(Arc::clone(&self.usage))
+    pub(super) fn set_peer(&self) {
+        self.usage.is_peer.store(true, Ordering::Relaxed);
+    }
+
+    /// The number of the port's open connections.
+    pub(super) fn open_count(&self) -> impl Fn() -> usize + use<> {
+        let shared = Arc::clone(&self.shared);
+        move || shared.open.lock().len()
     }
 
     /// Marks the connection as busy until `handler` has produced its response.
@@ -184,62 +162,34 @@ impl Drop for Connection {
 #[cfg(test)]
 mod tests {
     use std::future::{pending, ready};
-    use std::pin::pin;
 
     use tokio::time::advance;
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn evicts_idle_connections_first_and_spares_new_ones() {
+    async fn evicts_idle_connections_first_and_spares_those_just_opened_or_used() {
         let connections = Connections::default();
-        let long_request = connections.add();
+        let [long_request, peer] = [(); 2].map(|()| connections.add());
         let _long = long_request.track(pending::<()>());
-        advance(FIRST_REQUEST_GRACE).await;
-        let silent = connections.add();
-        let used = connections.add();
-        let short_request = connections.add();
-        advance(FIRST_REQUEST_GRACE).await;
+        peer.set_peer();
+        peer.track(ready(())).await;
+        advance(NEXT_REQUEST_GRACE).await;
+        let [silent, used, just_used, short_request] = [(); 4].map(|()| connections.add());
+        advance(NEXT_REQUEST_GRACE).await;
         used.track(ready(())).await;
+        advance(NEXT_REQUEST_GRACE).await;
+        just_used.track(ready(())).await;
         let _short = short_request.track(pending::<()>());
         let _new = connections.add();
-        for next in [&silent, &used, &short_request, &long_request] {
+        for next in [&silent, &used, &short_request, &long_request, &peer] {
             assert!(!next.usage.evicted.is_cancelled());
             assert!(connections.evict_one());
             assert!(next.usage.evicted.is_cancelled());
         }
         assert!(!connections.evict_one());
         drop(silent);
-        assert_eq!(connections.count(), 4);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_request_that_waits_at_the_gate_makes_room_before_a_peer() {
-        let connections = Connections::default();
-        let [peer, busy, waiting] = [(); 3].map(|()| connections.add());
-        drop(peer.for_request(true));
-        peer.track(ready(())).await;
-        let _handlers = [&busy, &waiting].map(|it| it.track(pending::<()>()));
-        let request = waiting.for_request(false);
-        let mut displaced = pin!(request.displaced_from_gate());
-        assert!(timeout(GATE_GRACE.get(), &mut displaced).await.is_err());
-
-        assert!(connections.evict_one());
-        timeout(GATE_GRACE.get() / 2, displaced).await.unwrap();
-        for next in [&busy, &peer] {
-            assert!(!next.usage.evicted.is_cancelled());
-            assert!(connections.evict_one());
-            assert!(next.usage.evicted.is_cancelled());
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_shutdown_lets_a_request_wait_at_the_gate() {
-        let connections = Connections::default();
-        let connection = connections.add();
-        let request = connection.for_request(false);
-        drop(connections);
-        assert!(timeout(REQUEST_GRACE, request.displaced_from_gate()).await.is_err());
+        assert_eq!(connections.count(), 6);
     }
 
     #[tokio::test(start_paused = true)]
