@@ -49,7 +49,7 @@ use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::{Journal, JournalSetup};
 use crate::metrics::Metrics;
 use crate::names::series_checker;
-use crate::namesrv::endpoints::{EndpointSettings, Endpoints, NewEndpoint};
+use crate::namesrv::endpoints::{self, EndpointSettings, Endpoints, LISTEN_BACKLOG, NewEndpoint};
 use crate::namesrv::facade::{self, ClientRouting};
 use crate::namesrv::routes::{LastRoutes, RouteSettings};
 use crate::net::descriptor_budget::DescriptorBudget;
@@ -162,8 +162,8 @@ impl App {
     async fn start_with(settings: Settings, clock: Arc<dyn Clock>) -> anyhow::Result<Self> {
         let config = &settings.config;
         let credentials = AppCredentials::read(&settings)?;
-        let (listen, namesrv) = bind_name_server_ports(&settings).await?;
-        let admin = bind(config.admin, "admin").await?;
+        let (listen, namesrv) = bind_name_server_ports(&settings)?;
+        let admin = bind(config.admin, "admin")?;
         let metrics = Metrics::new();
         let journal = JournalSetup::new(&settings, credentials.acl.account.clone())?;
         let is_new = data_dir::has_no_timerlog(config);
@@ -452,22 +452,20 @@ impl App {
 }
 
 /// Also returns the address of `--listen`.
-async fn bind_name_server_ports(
-    settings: &Settings,
-) -> anyhow::Result<(SocketAddr, NameServerPorts)> {
-    let listener = bind(settings.config.listen, "listen").await?;
+fn bind_name_server_ports(settings: &Settings) -> anyhow::Result<(SocketAddr, NameServerPorts)> {
+    let listener = bind(settings.config.listen, "listen")?;
     let address = listener.local_addr()?;
     let mut ports = vec![(listener, watch::Sender::default())];
     if let Some(external) = &settings.external {
-        let listener = bind(external.listen, "external-listen").await?;
+        let listener = bind(external.listen, "external-listen")?;
         let routing = ClientRouting::new(Some(external.address.clone()));
         ports.push((listener, watch::Sender::new(routing)));
     }
     Ok((address, ports))
 }
 
-async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address)
-        .await
+fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
+    endpoints::bind(address)
+        .and_then(|socket| socket.listen(LISTEN_BACKLOG))
         .with_context(|| format!("cannot listen on {address}; free the port or change --{flag}"))
 }
