@@ -157,7 +157,7 @@ impl RequestGate {
     pub(crate) fn enqueue(self: &Arc<Self>, request: WaitingRequest, resume: Resume) {
         let mut state = self.state.lock();
         let now = Instant::now();
-        let may_start = state.running.is_within_reserve(&request, false);
+        let may_start = state.running.is_within_allowance(&request, false);
         if let Err(rejected) = state.queue.push(request, resume, now) {
             let busy = state.cause_of_rejection(now);
             drop(state);
@@ -294,7 +294,7 @@ impl State {
     fn pop_next(&mut self, now: Instant) -> Option<Queued<Resume>> {
         let has_room = self.has_room(now);
         self.queue.pop(|request, only_others_overloaded| {
-            has_room || self.running.is_within_reserve(request, only_others_overloaded)
+            has_room || self.running.is_within_allowance(request, only_others_overloaded)
         })
     }
 

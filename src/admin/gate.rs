@@ -147,7 +147,7 @@ mod tests {
 
         assert!(matches!(gate.enter(false, &user).await, Ok(None)));
         assert!(matches!(gate.enter(true, &peer).await, Ok(None)));
-        // The topic's reserve is used up first.
+        // The topic's allowance is used up first.
         let response = loop {
             match gate.enter(true, &user).await {
                 Ok(permit) => stalled.push(permit.unwrap()),

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::running::{Entry, TOTAL_RESERVE, Usage};
+use super::running::{Entry, TOTAL_ALLOWANCE, Usage};
 use crate::util::slowdown::RequestTimeout;
 
 const MIN_LIMIT: usize = 16;
@@ -19,7 +19,7 @@ const MIN_LIMIT: usize = 16;
 pub(super) const IDLE_LIMIT: usize = 256;
 /// The target is this much above twice the base latency.
 const QUEUEING_TARGET: RequestTimeout = RequestTimeout::from_millis(10);
-/// The part of a latency at the minimum limit that is put down to the topics' reserves.
+/// The part of a latency at the minimum limit that is attributed to the topics' allowances.
 const QUEUEING_AT_MINIMUM: RequestTimeout = RequestTimeout::from_millis(60);
 const MIN_SLOW_AFTER: RequestTimeout = RequestTimeout::from_millis(60);
 /// A first request can be slow for reasons that no later one has.
@@ -55,7 +55,7 @@ pub(super) enum QueueState {
 pub(super) struct Load {
     is_idle: bool,
     is_light: bool,
-    /// Whether the limit was so low that the topics' reserves decided the work in progress.
+    /// Whether the limit was so low that the topics' allowances decided the work in progress.
     is_at_minimum: bool,
     /// Whether the limit was at least half used. Otherwise the latency says nothing about it.
     is_near_limit: bool,
@@ -132,7 +132,7 @@ impl ConcurrencyLimit {
         Load {
             is_idle: usage.total() == 0,
             is_light: usage.total() < MIN_LIMIT,
-            is_at_minimum: self.get() < 2 * MIN_LIMIT && usage.total() <= TOTAL_RESERVE,
+            is_at_minimum: self.get() < 2 * MIN_LIMIT && usage.total() <= TOTAL_ALLOWANCE,
             is_near_limit: 2 * (usage.total() + cost) >= self.get(),
         }
     }

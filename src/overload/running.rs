@@ -22,9 +22,9 @@ const MIN_STALL: RequestTimeout = RequestTimeout::from_millis(150);
 pub(super) const SET_ASIDE_FACTOR: usize = 20;
 /// Topics may have about this much work in progress beyond the limit, in equal shares. On a busy host,
 /// a flood lowers the limit below what the other topics need.
-pub(super) const TOTAL_RESERVE: usize = 250;
+pub(super) const TOTAL_ALLOWANCE: usize = 250;
 /// The most that one topic gets, unless another one is overloaded. It keeps syncs and rounds shared.
-pub(super) const TOPIC_RESERVE: usize = 64;
+pub(super) const TOPIC_ALLOWANCE: usize = 64;
 
 /// Sums of costs.
 #[derive(Debug, Clone, Copy, Default)]
@@ -67,16 +67,16 @@ impl RunningWork {
     }
 
     /// Whether the request may start beyond the limit.
-    pub(super) fn is_within_reserve(
+    pub(super) fn is_within_allowance(
         &self,
         request: &WaitingRequest,
         only_others_overloaded: bool,
     ) -> bool {
         let cost = self.by_topic.get(&xxh3_64(&request.topic));
         let other_topics = self.by_topic.len() - usize::from(cost.is_some());
-        let share = TOTAL_RESERVE / other_topics.max(1);
-        let reserve = if only_others_overloaded { share } else { share.min(TOPIC_RESERVE) };
-        cost.copied().unwrap_or(0) + request.cost <= reserve
+        let share = TOTAL_ALLOWANCE / other_topics.max(1);
+        let allowance = if only_others_overloaded { share } else { share.min(TOPIC_ALLOWANCE) };
+        cost.copied().unwrap_or(0) + request.cost <= allowance
     }
 
     pub(super) fn start(&mut self, cost: usize, topic: Option<&[u8]>, now: Instant) -> Entry {

@@ -8,7 +8,7 @@ use tokio::time::{advance, sleep};
 
 use super::fair_queue::{MAX_HOLD_WAIT, MAX_WAITING_BYTES};
 use super::limit::IDLE_LIMIT;
-use super::running::{SET_ASIDE_FACTOR, TOPIC_RESERVE};
+use super::running::{SET_ASIDE_FACTOR, TOPIC_ALLOWANCE};
 use super::*;
 use crate::metrics::Metrics;
 use crate::util::slowdown::RequestTimeout;
@@ -41,7 +41,7 @@ impl Test {
     }
 
     /// Uses up the limit with requests that have just started. They have so many topics that no
-    /// reserve is left.
+    /// allowance is left.
     fn fill(&self) -> Vec<GatePermit> {
         let (mut state, now) = (self.gate.state.lock(), Instant::now());
         let mut permits = Vec::new();
@@ -132,18 +132,18 @@ async fn topics_take_turns_and_each_keeps_its_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_topic_has_a_reserve_beyond_the_limit() {
+async fn each_topic_has_an_allowance_beyond_the_limit() {
     let mut test = Test::new();
     let _running = Vec::from_iter(std::iter::from_fn(|| test.gate.try_enter(1)));
     (0..1_000).for_each(|_| _ = test.offer("flood", Hold));
     let mut flood = test.take_decisions().await;
-    assert_eq!(flood.len(), TOPIC_RESERVE);
+    assert_eq!(flood.len(), TOPIC_ALLOWANCE);
 
-    test.offer_sized("batches", Hold, TOPIC_RESERVE + 1, 1_024);
+    test.offer_sized("batches", Hold, TOPIC_ALLOWANCE + 1, 1_024);
     let other = test.offer("other", Hold);
     assert_eq!(numbers(&test.take_decisions().await), [other]);
     flood.pop();
-    assert_eq!(numbers(&test.take_decisions().await), [TOPIC_RESERVE]);
+    assert_eq!(numbers(&test.take_decisions().await), [TOPIC_ALLOWANCE]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -553,6 +553,6 @@ async fn a_host_that_becomes_busy_in_a_flood_still_serves_other_topics() {
 #[tokio::test(start_paused = true)]
 async fn the_limit_rises_again_on_a_host_that_stays_busy() {
     let result = RoundModel::run(|step| if step < 1_000 { 2 } else { 60 }, 2.0, 2.0, 16_000).await;
-    // The reserve alone would give 7,700.
+    // The allowance alone would give 7,700.
     assert!(result.finished > 11_000, "{}", result.finished);
 }

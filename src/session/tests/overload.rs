@@ -136,7 +136,7 @@ async fn a_shutdown_serves_a_throttled_pipeline() {
     let (mut responses, mut requests) = client.into_split();
     tokio::spawn(async move { tokio::io::copy(&mut responses, &mut tokio::io::sink()).await });
     let sends = Vec::from_iter((0..SENDS).map(|it| delayed_send(it as i32, &[0; 600])));
-    // These use up the gate's limit and the topic's reserve, but are too few for a pause.
+    // These use up the gate's limit and the topic's allowance, but are too few for a pause.
     requests.write_all(&sends[..DEEP_COST].concat()).await.unwrap();
     await_read(&harness, DEEP_COST).await;
     tokio::task::yield_now().await;
