@@ -157,12 +157,15 @@ impl RequestGate {
     pub(crate) fn enqueue(self: &Arc<Self>, request: WaitingRequest, resume: Resume) {
         let mut state = self.state.lock();
         let now = Instant::now();
-        let may_start = state.running.is_within_allowance(&request, false);
-        if let Err(rejected) = state.queue.push(request, resume, now) {
+        if request.kind == RequestKind::Hold
+            && state.queue.rejects_hold(&request.topic, request.age.unwrap_or_default(), now)
+        {
             let busy = state.cause_of_rejection(now);
             drop(state);
-            return self.reject(rejected, busy);
+            return self.reject(&request, resume, busy);
         }
+        let may_start = state.running.is_within_allowance(&request, false);
+        state.queue.push(request, resume, now);
         let was_serving = std::mem::replace(&mut state.is_serving, true);
         drop(state);
         if !was_serving {
@@ -223,7 +226,7 @@ impl RequestGate {
         GatePermit { gate: Arc::clone(self), entry, load: Some(load) }
     }
 
-    fn reject(&self, Queued { request, payload: resume, .. }: Queued<Resume>, busy: Busy) {
+    fn reject(&self, request: &WaitingRequest, resume: Resume, busy: Busy) {
         self.count_rejection(&request.topic, &request.client, busy);
         resume(Err(busy));
     }
@@ -249,7 +252,7 @@ impl RequestGate {
                 self.metrics.wait_seconds.observe(waited.as_secs_f64());
                 let resume = || match result {
                     Ok(permit) => (queued.payload)(Ok(permit)),
-                    Err(busy) => self.reject(queued, busy),
+                    Err(busy) => self.reject(&queued.request, queued.payload, busy),
                 };
                 // As in a session, a panic must not affect the requests of other clients.
                 let _was_printed = catch_unwind(AssertUnwindSafe(resume));
@@ -292,10 +295,16 @@ impl State {
 
     /// Removes the next waiting request that may start.
     fn pop_next(&mut self, now: Instant) -> Option<Queued<Resume>> {
-        let has_room = self.has_room(now);
-        self.queue.pop(|request, only_others_overloaded| {
-            has_room || self.running.is_within_allowance(request, only_others_overloaded)
-        })
+        if self.has_room(now) {
+            self.queue.pop(|_, _| true)
+        } else if self.running.has_allowances() {
+            self.queue.pop(|request, overloaded| {
+                let only_others_overloaded = overloaded.has_only_others(&request.topic);
+                self.running.is_within_allowance(request, only_others_overloaded)
+            })
+        } else {
+            None
+        }
     }
 
     fn queue_state(&mut self, now: Instant) -> QueueState {

@@ -76,7 +76,7 @@ struct TopicQueue<T> {
 /// The time of each topic's last rejection. An entry outlasts the topic's queue, which can be empty
 /// for a moment during a flood.
 #[derive(Default)]
-struct OverloadedTopics {
+pub(super) struct OverloadedTopics {
     rejected_at: HashMap<Box<[u8]>, Instant>,
     /// No entry expires earlier. `None` if there is none.
     next_expiry: Option<Instant>,
@@ -151,23 +151,13 @@ impl<T> FairQueue<T> {
         is_rejected
     }
 
-    /// Hands a hold back if it is rejected at once.
-    pub(super) fn push(
-        &mut self,
-        request: WaitingRequest,
-        payload: T,
-        now: Instant,
-    ) -> Result<(), Queued<T>> {
+    pub(super) fn push(&mut self, request: WaitingRequest, payload: T, now: Instant) {
         if self.is_empty() {
             self.topics.clear();
             self.turns.clear();
         }
         let queued = Queued { request, payload, since: now, number: self.next_number };
         let request = &queued.request;
-        let age = request.age.unwrap_or_default();
-        if request.kind == RequestKind::Hold && self.rejects_hold(&request.topic, age, now) {
-            return Err(queued);
-        }
         let topic = self.topics.entry(request.topic.clone()).or_insert_with(|| {
             self.turns.push_back(request.topic.clone());
             TopicQueue::new(now)
@@ -178,22 +168,19 @@ impl<T> FairQueue<T> {
         topic.cost += request.cost;
         topic.bytes += request.bytes;
         topic.by_kind[request.kind as usize].push_back(queued);
-        Ok(())
     }
 
     /// Removes the request whose turn it is, among those that may start. `may_start` gets a topic's
-    /// oldest request, and whether only other topics are overloaded.
+    /// oldest request.
     pub(super) fn pop(
         &mut self,
-        may_start: impl Fn(&WaitingRequest, bool) -> bool,
+        may_start: impl Fn(&WaitingRequest, &OverloadedTopics) -> bool,
     ) -> Option<Queued<T>> {
         let mut skipped = 0;
         while !self.is_empty() && skipped < self.turns.len() {
             let name = self.turns.pop_front()?;
             let topic = self.topics.get_mut(&name)?;
-            let overloaded = &self.overloaded.rejected_at;
-            let only_others_overloaded = !overloaded.is_empty() && !overloaded.contains_key(&*name);
-            if topic.oldest().is_some_and(|it| !may_start(&it.request, only_others_overloaded)) {
+            if topic.oldest().is_some_and(|it| !may_start(&it.request, &self.overloaded)) {
                 skipped += 1;
                 self.turns.push_back(name);
                 continue;
@@ -278,6 +265,10 @@ impl<T> TopicQueue<T> {
 }
 
 impl OverloadedTopics {
+    pub(super) fn has_only_others(&self, topic: &[u8]) -> bool {
+        !self.rejected_at.is_empty() && !self.rejected_at.contains_key(topic)
+    }
+
     fn insert(&mut self, topic: &[u8], now: Instant) {
         self.remove_expired(now);
         match self.rejected_at.get_mut(topic) {

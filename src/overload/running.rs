@@ -66,6 +66,11 @@ impl RunningWork {
         self.usage
     }
 
+    /// False if so many topics have work in progress that each one's share is zero.
+    pub(super) fn has_allowances(&self) -> bool {
+        self.by_topic.len() <= TOTAL_ALLOWANCE
+    }
+
     /// Whether the request may start beyond the limit.
     pub(super) fn is_within_allowance(
         &self,
