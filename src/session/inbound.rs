@@ -57,8 +57,6 @@ pub(super) struct Inbound<'a> {
     has_valid_prefix: bool,
     /// Boxed, because most connections never have one.
     backlog: Option<Box<ReadBacklog>>,
-    /// The number of frames that the last read has decoded.
-    decoded: usize,
 }
 
 /// The next action for the buffered bytes.
@@ -96,7 +94,6 @@ impl<'a> Inbound<'a> {
             partial: Vec::new(),
             has_valid_prefix: false,
             backlog: None,
-            decoded: 0,
         }
     }
 
@@ -120,13 +117,15 @@ impl<'a> Inbound<'a> {
                     continue;
                 }
             }
-            self.decoded = 0;
-            self.read(is_last_frame).await?;
+            let decoded = self.read(is_last_frame).await?;
             if !self.session.is_halted() {
                 continue;
             }
-            if pipeline_after_halt < MAX_PENDING_RESPONSES && self.is_draining_pipeline() {
-                pipeline_after_halt += self.decoded;
+            if pipeline_after_halt < MAX_PENDING_RESPONSES
+                && decoded > 0
+                && self.is_draining_pipeline()
+            {
+                pipeline_after_halt += decoded;
             } else {
                 reads_after_halt += 1;
             }
@@ -134,18 +133,19 @@ impl<'a> Inbound<'a> {
         }
     }
 
-    /// Whether the last read served a pipeline that the throttle has kept in the socket. A shutdown
+    /// Whether reads serve a pipeline that the throttle has kept in the socket. A shutdown
     /// serves as much of it as an unthrottled connection would have in flight.
     fn is_draining_pipeline(&self) -> bool {
         let session = self.session;
-        self.decoded > 0 && session.is_shutting_down() && session.context.throttle.has_paused()
+        session.is_shutting_down() && session.context.throttle.has_paused()
     }
 
     fn is_at_boundary(&self) -> bool {
         self.relay_remaining + self.discard_remaining == 0 && self.partial.is_empty()
     }
 
-    async fn read(&mut self, is_last_frame: bool) -> Result<(), CloseReason> {
+    /// Returns the number of frames that were decoded.
+    async fn read(&mut self, is_last_frame: bool) -> Result<usize, CloseReason> {
         let mut chunk = Chunk::take();
         let partial_len = self.partial.len();
         let end = if is_last_frame {
@@ -157,7 +157,7 @@ impl<'a> Inbound<'a> {
         let n = match read_now(&mut self.client, into).await {
             None => {
                 self.backlog = None;
-                return Ok(());
+                return Ok(0);
             }
             Some(read) => check_client_read(read)?,
         };
@@ -166,7 +166,7 @@ impl<'a> Inbound<'a> {
             start.copy_from_slice(&self.partial);
         }
         self.partial = Vec::new();
-        self.process_chunk(&mut chunk, partial_len + n).await?;
+        let decoded = self.process_chunk(&mut chunk, partial_len + n).await?;
         drop(chunk);
         if partial_len + n == CHUNK_BYTES {
             let now = Instant::now();
@@ -174,7 +174,7 @@ impl<'a> Inbound<'a> {
         } else {
             self.backlog = None;
         }
-        Ok(())
+        Ok(decoded)
     }
 
     /// Bytes to the end of the current prefix, header or body. This limits the reads of a session's
@@ -193,7 +193,12 @@ impl<'a> Inbound<'a> {
 
     /// Processes the first `filled` bytes of the chunk. Relayed frames are compacted at its front,
     /// so they go out in one write even with held frames in between.
-    async fn process_chunk(&mut self, chunk: &mut Chunk, filled: usize) -> Result<(), CloseReason> {
+    async fn process_chunk(
+        &mut self,
+        chunk: &mut Chunk,
+        filled: usize,
+    ) -> Result<usize, CloseReason> {
+        let mut decoded = 0;
         let mut relayed = 0;
         let mut at = 0;
         let mut arrival = None;
@@ -205,14 +210,16 @@ impl<'a> Inbound<'a> {
                 Ok(InboundStep::Discard(len)) => (len, false),
                 Ok(InboundStep::NeedMore) => {
                     self.partial = rest.to_vec();
-                    break Ok(());
+                    break Ok(decoded);
                 }
                 Ok(InboundStep::Buffer(prefix)) => {
                     self.flush(chunk, &mut relayed).await?;
                     // Boxed, or this future would use memory for the whole connection.
-                    return Box::pin(self.buffer_frame(prefix, rest)).await;
+                    Box::pin(self.buffer_frame(prefix, rest)).await?;
+                    return Ok(decoded + 1);
                 }
                 Ok(InboundStep::Decode(prefix)) => {
+                    decoded += 1;
                     let len = prefix.frame_len();
                     let arrival =
                         *arrival.get_or_insert_with(|| self.session.shared.parts.clock.wall_ms());
@@ -376,7 +383,6 @@ impl<'a> Inbound<'a> {
         let frame = Frame::take(&mut bytes).map_err(unreadable_error)?;
         let frame = frame.ok_or_else(|| unreadable_error("incomplete frame"))?;
         let peek = HeaderPeek::parse(frame.serialize(), frame.header());
-        self.decoded += 1;
         let context = &self.session.context;
         let is_safe = |peek: HeaderPeek| local_requests::is_safe_to_relay(peek.code);
         let has_backlog = self.backlog.as_deref().is_some_and(ReadBacklog::is_lasting);

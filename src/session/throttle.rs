@@ -45,8 +45,8 @@ struct State {
     one_way_cost: usize,
     /// The hash of the topic of the last request that had to wait, and when that was.
     last_topic: Option<(u64, Instant)>,
+    /// `None` for a bulk sender.
     exempt_until: Option<Instant>,
-    is_bulk_sender: bool,
     has_paused: bool,
 }
 
@@ -104,8 +104,8 @@ impl Throttle {
         if has_other_topic || cannot_slow_down || is_one_of_several {
             state.exempt(now);
         }
-        state.is_bulk_sender = !state.is_exempt(now);
-        if (state.is_bulk_sender && is_deep) || state.one_way_cost >= DEEP_COST {
+        state.exempt_until.take_if(|until| now >= *until);
+        if (state.exempt_until.is_none() && is_deep) || state.one_way_cost >= DEEP_COST {
             state.has_paused = true;
             self.is_paused.store(true, Ordering::Release);
         }
@@ -118,7 +118,7 @@ impl Throttle {
         if kind == RequestKind::OneWay {
             state.one_way_cost -= cost;
         }
-        let is_deep = state.is_bulk_sender && remaining > self.deep_cost / 2;
+        let is_deep = state.exempt_until.is_none() && remaining > self.deep_cost / 2;
         let may_resume = !is_deep && state.one_way_cost <= DEEP_COST / 2;
         if may_resume && self.is_paused.swap(false, Ordering::AcqRel) {
             self.resumed.notify_one();
