@@ -183,15 +183,22 @@ async fn waiting_sends_get_responses_after_the_broker_disconnects() {
 async fn one_way_sends_wait_with_their_connection_and_none_is_dropped() {
     let mut harness = Harness::new().await;
     let (mut client, mut broker) = harness.connect_pair().await;
+    let _clock = stop_the_clock();
+    let flood = Vec::from_iter((0..FLOOD).map(|number| oneway(numbered_send(number))));
+    // These use up the gate's limit and the topic's allowance, but are too few for a pause.
+    client.write_all(&flood[..DEEP_COST].concat()).await.unwrap();
+    await_read(&harness, DEEP_COST).await;
+    tokio::task::yield_now().await;
+    let admitted = harness.holds.len();
     let writer = tokio::spawn(async move {
-        let flood = Vec::from_iter((0..FLOOD).map(|number| oneway(numbered_send(number))));
-        client.write_all(&flood.concat()).await.unwrap();
+        client.write_all(&flood[DEEP_COST..].concat()).await.unwrap();
         client.write_all(&plain_send(-1, b"last")).await.unwrap();
         client
     });
-    await_read(&harness, DEEP_COST).await;
-    skip_long_wait().await;
-    assert!(waiting(&harness) <= DEEP_COST);
+    await_read(&harness, admitted + DEEP_COST).await;
+    tokio::task::yield_now().await;
+    assert_eq!(waiting(&harness), DEEP_COST);
+    tokio::time::advance(LONG_WAIT.get()).await;
 
     for number in 0..FLOOD {
         let (hold, callback) = harness.next_hold().await;
