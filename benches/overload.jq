@@ -38,7 +38,7 @@ def floods:
 "- `named` is orders with cancels by name, and `http` has cancels over HTTP. `unnamed` and `batches` have no cancels.",
 "- The share counts confirmed holds and cancels. It can exceed 1, because the p99 can end the search before the CPU does.",
 "- A rejection takes CPU time too, so a flood of cheap requests lowers the share most.",
-"- `http` uses 512 connections, which is more than a pair's admin port [accepts](resources.md#at-the-limit). A cancel that gets none in 200 ms is not sent.",
+"- `http` uses up to 512 connections, which is more than a pair's admin port [accepts](resources.md#at-the-limit). A cancel that gets none in 200 ms is not sent.",
 "- An unconfirmed request got neither code 0 within 3 s nor code 2. It may have been stored.",
 "- Relayed sends use the flood's connections. The last column starts 2 s after the flood, at half the capacity.", "",
 "## Method", "",

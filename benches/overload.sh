@@ -12,7 +12,7 @@ measure_overload() {
     measure_proxy "local disk"
     on_disk "${CLOUD_DISK[@]}" measure_proxy "5 ms per sync"
     on_disk "${SLOW_CLOUD_DISK[@]}" measure_proxy "10 ms per sync"
-    # A checkpoint takes a hard disk over 100 ms, at any rate.
+    # A hard disk has a p99 over 100 ms at low rates too.
     MAX_P99_MS=150 on_disk "${HARD_DISK[@]}" measure_proxy "hard disk"
     measure_pair named
     measure_rocksdb_broker
@@ -57,7 +57,7 @@ measure_rocksdb_broker() {
 }
 
 measure_midnight() {
-    measure mix orders --mix midnight --rate 2000 --body 512B "${MIDNIGHT[@]}"
+    measure_mix "local disk" midnight 2000 "${MIDNIGHT[@]}"
     jq '.parts |= {midnight: .orders}' "$SCRATCH/mix.json" >>"$SCRATCH/floods.json"
 }
 
