@@ -23,6 +23,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A journaling file system discards blocks when it commits, which would merge the steps.
 const STEPS_PER_SYNC: u64 = 4;
 const MAX_DATABASE_FILES: usize = 32;
+/// FUSE and NFS rename an open file when it is deleted, to a name that has none of these.
+const DATABASE_EXTENSIONS: [&str; 3] = ["sst", "blob", "log"];
+/// A file that another user keeps open for longer is left to that user. NFS may never grant a lease.
+const MAX_POLLS: usize = 600;
 
 /// Further files are freed at once.
 static DESCRIPTORS: Semaphore = Semaphore::const_new(MAX_DATABASE_FILES + 16);
@@ -47,9 +51,11 @@ impl LargeFile {
 
     pub(super) fn free_in_background(self) {
         let free = move || {
-            thread::sleep(POLL_INTERVAL);
-            while self.shrink().is_err_and(|err| err.kind() == io::ErrorKind::WouldBlock) {
+            for _ in 0..MAX_POLLS {
                 thread::sleep(POLL_INTERVAL);
+                if !self.shrink().is_err_and(|err| err.kind() == io::ErrorKind::WouldBlock) {
+                    break;
+                }
             }
         };
         drop(thread::Builder::new().name("free-space".to_owned()).spawn(free));
@@ -90,7 +96,7 @@ pub(crate) fn watch_database(disk: Disk, dir: PathBuf) -> io::Result<Sender<()>>
     thread::Builder::new().name("watch-database".to_owned()).spawn(move || {
         while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             files.extract_if(|path, _| !path.exists()).for_each(|it| it.1.free_in_background());
-            for path in dir.read_dir().into_iter().flatten().flatten().map(|it| it.path()) {
+            for path in database_files(&dir) {
                 if files.len() < MAX_DATABASE_FILES && !files.contains_key(&path) {
                     files.extend(LargeFile::open(&disk, &path).map(|file| (path, file)));
                 }
@@ -98,6 +104,11 @@ pub(crate) fn watch_database(disk: Disk, dir: PathBuf) -> io::Result<Sender<()>>
         }
     })?;
     Ok(guard)
+}
+
+fn database_files(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let paths = dir.read_dir().into_iter().flatten().flatten().map(|it| it.path());
+    paths.filter(|path| DATABASE_EXTENSIONS.iter().any(|it| path.extension() == Some(it.as_ref())))
 }
 
 #[cfg(test)]
@@ -129,5 +140,14 @@ mod tests {
         });
         large.free_in_background();
         poll_until(60 * POLL_INTERVAL, String::new, || OWN.try_acquire().map(drop).ok());
+    }
+
+    #[test]
+    fn a_deleted_file_that_the_file_system_has_renamed_is_not_opened_again() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["000012.sst", ".fuse_hidden0000001a00000001", ".nfs000000000012abcd00000001"] {
+            File::create(dir.path().join(name)).unwrap();
+        }
+        assert_eq!(Vec::from_iter(database_files(dir.path())), [dir.path().join("000012.sst")]);
     }
 }
