@@ -4,6 +4,7 @@
 //! so the caller must identify the server that it reaches.
 
 use std::collections::{HashMap, HashSet};
+use std::ffi::CString;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::LazyLock;
@@ -65,8 +66,7 @@ impl Host {
                 self.addresses.extend(found);
             }
             Err(err) => {
-                let cause = err.to_string();
-                let is_gone = NOT_FOUND_TEXTS.iter().any(|text| cause.contains(text));
+                let (is_gone, cause) = (is_not_found(&err), err.to_string());
                 // The former address of a pod may already belong to another one.
                 self.addresses.retain(|_| !is_gone);
                 let kind = if is_gone { ErrorKind::NotFound } else { ErrorKind::TimedOut };
@@ -132,9 +132,10 @@ fn refresh(host: &str) -> watch::Receiver<Host> {
     drop(hosts);
     if state.send_if_modified(|it| it.start_lookup(since_boot())) {
         let (host, sender) = (host.to_owned(), state.clone());
+        let known = state.borrow().addresses.clone();
         // Not a task of the runtime, whose shutdown would wait for a silent DNS server.
         let spawned = std::thread::Builder::new().name("dns".to_owned()).spawn(move || {
-            let found = (host, 0).to_socket_addrs().map(Vec::from_iter);
+            let found = look_up(&host, &known);
             sender.send_modify(|it| it.finish_lookup(found));
         });
         if let Err(err) = spawned {
@@ -142,6 +143,52 @@ fn refresh(host: &str) -> watch::Receiver<Host> {
         }
     }
     state.subscribe()
+}
+
+fn is_not_found(err: &io::Error) -> bool {
+    let cause = err.to_string();
+    NOT_FOUND_TEXTS.iter().any(|text| cause.contains(text))
+}
+
+/// The resolver queries both address families, and hides the failure of one if the other gets an
+/// answer. So a family that has disappeared is queried again on its own.
+fn look_up(host: &str, known: &[SocketAddr]) -> io::Result<Vec<SocketAddr>> {
+    let found = (host, 0).to_socket_addrs().map(Vec::from_iter);
+    let current = match &found {
+        Ok(addresses) => addresses.as_slice(),
+        Err(err) if is_not_found(err) => &[],
+        Err(_) => return found,
+    };
+    for (family, is_ipv4) in [(libc::AF_INET, true), (libc::AF_INET6, false)] {
+        let has_family = |all: &[SocketAddr]| all.iter().any(|it| it.is_ipv4() == is_ipv4);
+        let is_expected = has_family(known) || (is_ipv4 && known.is_empty() && current.is_empty());
+        if is_expected && !has_family(current) && !has_no_record(host, family) {
+            let record = if is_ipv4 { "A" } else { "AAAA" };
+            return Err(io::Error::other(format!(
+                "DNS has failed the query for its {record} record"
+            )));
+        }
+    }
+    found
+}
+
+/// Whether DNS says that the host has no address of this family.
+#[expect(unsafe_code, reason = "the standard library cannot look up one address family")]
+fn has_no_record(host: &str, family: libc::c_int) -> bool {
+    const EAI_ADDRFAMILY: libc::c_int = -9;
+    let Ok(host) = CString::new(host) else { return true };
+    let mut list = std::ptr::null_mut();
+    // SAFETY: zero is a valid value of each field of the hints. The pointers are valid during the
+    // call, and a list is freed only if it was returned.
+    let code = unsafe {
+        let hints = libc::addrinfo { ai_family: family, ..std::mem::zeroed() };
+        let code = libc::getaddrinfo(host.as_ptr(), std::ptr::null(), &hints, &mut list);
+        if code == 0 {
+            libc::freeaddrinfo(list);
+        }
+        code
+    };
+    matches!(code, libc::EAI_NONAME | libc::EAI_NODATA | EAI_ADDRFAMILY)
 }
 
 /// Connects to the first address of `HOST:PORT` that accepts. The caller sets the time limit.

@@ -12,6 +12,8 @@ use crate::process::Settings;
 
 const HEADER_BYTES: usize = 12;
 const TYPE_A: [u8; 2] = [0, 1];
+const SERVFAIL: u8 = 2;
+const NXDOMAIN: u8 = 3;
 
 pub(crate) struct Dns {
     ip: Ipv4Addr,
@@ -23,6 +25,8 @@ pub(crate) struct Zone {
     pub(crate) hosts: BTreeMap<&'static str, Vec<Ipv4Addr>>,
     pub(crate) delay: Duration,
     pub(crate) is_silent: bool,
+    /// Queries for IPv4 addresses get SERVFAIL.
+    pub(crate) fails_ipv4: bool,
     /// The number of queries for IPv4 addresses.
     pub(crate) queries: usize,
 }
@@ -92,8 +96,12 @@ impl Zone {
         let is_ipv4 = query[at + 1..][..2] == TYPE_A;
         self.queries += usize::from(is_ipv4);
         let host = self.hosts.get(&*labels.join("."));
-        let addresses = host.filter(|_| is_ipv4).cloned().unwrap_or_default();
-        let code = if host.is_some() { 0 } else { 3 };
+        let addresses = host.filter(|_| is_ipv4 && !self.fails_ipv4).cloned().unwrap_or_default();
+        let code = match host {
+            _ if is_ipv4 && self.fails_ipv4 => SERVFAIL,
+            Some(_) => 0,
+            None => NXDOMAIN,
+        };
         let mut response = query[..at + 5].to_vec();
         let count = u8::try_from(addresses.len()).unwrap();
         response[2..HEADER_BYTES].copy_from_slice(&[0x85, 0x80 | code, 0, 1, 0, count, 0, 0, 0, 0]);

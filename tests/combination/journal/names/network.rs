@@ -7,6 +7,7 @@ use super::sender::named;
 use super::{NAME, Test};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
+use crate::client::{Client, Transactions, brokers};
 use crate::cluster::port_of;
 use crate::dns::Dns;
 use crate::fault::{BlackHole, FaultRelay};
@@ -15,6 +16,7 @@ use crate::model::Model;
 use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind, Setup};
 use crate::wire::response::OK;
+use crate::wire::{Packet, request};
 
 const LOCALHOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
 const SECOND_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
@@ -65,6 +67,29 @@ fn requests_are_confirmed_while_dns_is_slow_or_silent_and_cause_few_queries() {
     test.group.stop(A);
     test.start(A);
     test.apply(A, "replace");
+}
+
+#[test]
+fn a_broker_keeps_its_address_while_dns_fails_only_the_ipv4_queries() {
+    let dns = Dns::start();
+    dns.zone().hosts.insert("broker.test", vec![LOCALHOST]);
+    let mut test = Test::new(Setup::default());
+    test.broker.advertise(format!("broker.test:{}", test.broker.address().port()));
+    dns.install(&mut test.group.members[A].settings);
+    test.start(A);
+    test.apply(A, "replace");
+
+    dns.zone().fails_ipv4 = true;
+    let before = dns.zone().queries;
+    // Each new client needs a new connection to the broker, and that starts a lookup.
+    let several_lookups = || {
+        let route = brokers(&test.group.members[A].endpoint.namesrv, TOPIC);
+        let master = route["broker-a"].master.as_ref().unwrap();
+        let mut client = Client::connect(master, Transactions::default()).unwrap();
+        client.call(Packet::new(request::CONFIG, &[]), TIMEOUT).expect("a relayed response");
+        (dns.zone().queries > before + 8).then_some(())
+    };
+    poll_until(TIMEOUT, || "several lookups".into(), several_lookups);
 }
 
 #[test]
