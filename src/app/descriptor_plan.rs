@@ -83,13 +83,17 @@ impl Plan {
     }
 
     pub(super) fn shares(&self) -> Shares {
-        let clients = self.clients() * self.client_cost();
+        // Most clients use only a few of the brokers.
+        let least_cost = ClientPort::NameServer.cost() + ClientPort::Broker.cost();
+        let most_clients = (self.available() / least_cost).clamp(MIN_CLIENTS, MAX_CLIENTS);
+        let whole_clients = self.available() / least_cost * least_cost;
+        let clients = whole_clients.max(self.clients() * self.client_cost());
         let admin_cost = 1 + ADMIN_COST_PER_PEER * self.peers;
         let admin_connections =
             (self.admin_descriptors(self.limit) / admin_cost).max(MIN_ADMIN_CONNECTIONS);
         Shares {
             clients,
-            name_server_connections: usize::try_from(self.clients()).unwrap_or(usize::MAX),
+            name_server_connections: most_clients as usize,
             clients_hard_limit: self.available().max(clients).saturating_add(HEADROOM / 2),
             admin_connections: usize::try_from(admin_connections).unwrap_or(usize::MAX),
         }
@@ -184,5 +188,13 @@ mod tests {
             plan.growing
         });
         assert_eq!(reserves, [32, 64, 64, 128, 64]);
+    }
+
+    #[test]
+    fn clients_that_use_few_of_many_brokers_get_all_available_descriptors() {
+        let plan = Plan::new(16_384, &Inventory { brokers: 64, port_pairs: 64, ..SMALL }, None);
+        assert!(plan.clients() < 300);
+        assert!(plan.shares().name_server_connections >= 2_000);
+        assert!(plan.shares().clients >= 2_000 * (1 + 2 * 2));
     }
 }
