@@ -27,6 +27,7 @@ pub mod order;
 pub mod pool;
 pub(crate) mod probe_cache;
 pub(crate) mod reachability;
+mod recent_routes;
 mod registration;
 pub(crate) mod signature_probe;
 pub(crate) mod size_probe;

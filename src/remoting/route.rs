@@ -225,12 +225,19 @@ fn queue_data(reader: &mut Reader<'_>) -> Result<(QueueData, i32), RouteError> {
     Ok((QueueData { broker, write_queues, perm }, read_queues.unwrap_or(0)))
 }
 
-/// The number of queues for which `broker` accepts sends, from a 105 body. This is the larger of
-/// the read and write counts, which differ while a topic is resized.
+/// Like [`queues`], each with the number of queues for which its broker accepts sends. This is the
+/// larger of the read and write counts, which differ while a topic is resized.
+pub(crate) fn queues_with_counts(body: &[u8]) -> Result<Vec<(QueueData, i32)>, RouteError> {
+    let mut entries = read_list(body, "queueDatas", queue_data)?;
+    entries.iter_mut().for_each(|(data, count)| *count = data.write_queues.max(*count));
+    Ok(entries)
+}
+
+/// The count of [`queues_with_counts`] for one broker.
 pub(crate) fn queue_count(body: &[u8], broker: &str) -> Option<i32> {
-    let entries = read_list(body, "queueDatas", queue_data).ok()?;
-    let (data, read_queues) = entries.into_iter().find(|it| it.0.broker == broker)?;
-    Some(data.write_queues.max(read_queues))
+    let entries = queues_with_counts(body).ok()?;
+    let (_, count) = entries.into_iter().find(|(data, _)| data.broker == broker)?;
+    Some(count)
 }
 
 /// The keys of the KV table in a GET_KVLIST_BY_NAMESPACE (219) response.

@@ -22,6 +22,7 @@ use super::nameservers::NameServers;
 use super::new_topics::NewTopics;
 use super::pool::Pool;
 use super::reachability::Reachability;
+use super::recent_routes::RecentRoutes;
 use super::signature_probe::VerifiedSenders;
 use super::topic_probe::{TopicCache, TopicProber};
 use crate::api::status::{Unfinished, Work};
@@ -41,6 +42,7 @@ pub(crate) struct BrokerRegistry {
     pub(crate) cluster: Cluster,
     pub(crate) pool: Pool,
     pub(crate) new_topics: NewTopics,
+    routes: Arc<RecentRoutes>,
     by_master: Mutex<BTreeMap<BrokerId, Arc<BrokerMetadata>>>,
     /// Cluster and name of each broker that was last seen with ACL disabled.
     pub(super) without_acl: watch::Sender<BTreeSet<(String, String)>>,
@@ -102,6 +104,7 @@ impl BrokerRegistry {
              brokers whose messageDelayLevel was changed and delete it and its .version file",
         )?;
         Ok(Self {
+            routes: Arc::new(RecentRoutes::new(nameservers.clone())),
             nameservers,
             cluster,
             pool,
@@ -119,7 +122,7 @@ impl BrokerRegistry {
 
     pub(crate) fn get(&self, broker: &BrokerId) -> Arc<BrokerMetadata> {
         let create = || {
-            let Self { nameservers, cluster, pool, new_topics, .. } = self;
+            let Self { routes, cluster, pool, new_topics, .. } = self;
             let key = (broker.cluster.clone(), broker.name.clone());
             let last_known = self.without_acl.borrow().contains(&key).then(Arc::default);
             Arc::new(BrokerMetadata {
@@ -129,7 +132,7 @@ impl BrokerRegistry {
                     broker: broker.name.clone(),
                     queue_counts: Default::default(),
                     new_topics: new_topics.clone(),
-                    nameservers: nameservers.clone(),
+                    routes: Arc::clone(routes),
                     cluster: cluster.clone(),
                     pool: pool.clone(),
                 })),

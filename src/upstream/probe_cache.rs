@@ -44,6 +44,11 @@ pub(crate) trait Prober: Send + Sync + 'static {
     /// How long an expired result is still used while it is refreshed in the background.
     const STALE_TTL: Duration;
 
+    /// The time from which a successful result's age counts.
+    fn verified_at(&self, _key: &Bytes) -> Instant {
+        Instant::now()
+    }
+
     /// Called before a message is accepted without any conclusive probe.
     fn on_accepted_unverified(&self, _key: &Bytes) {}
 
@@ -137,7 +142,11 @@ impl<A: Prober> ProbeCache<A> {
         let (mut time_limit, mut backoff) = (FIRST_PROBE_TIMEOUT.get(), RETRY_BACKOFF);
         for _ in 0..MAX_ATTEMPTS {
             match timeout(time_limit, self.prober.probe(key, sample)).await.ok().flatten() {
-                Some(ProbeVerdict::Accepted) => break,
+                Some(ProbeVerdict::Accepted) => {
+                    let until = self.prober.verified_at(key) + A::CACHE_TTL;
+                    let cached = Some(ProbeState::CachedUntil(until));
+                    return self.publish(key, ProbeVerdict::Accepted, cached);
+                }
                 Some(rejected) => return self.publish(key, rejected, None),
                 None => {
                     if self.has_waiting_messages(key) {

@@ -17,10 +17,10 @@ use dashmap::DashMap;
 use tokio::time::{Instant, timeout};
 
 use super::cluster::Cluster;
-use super::nameservers::NameServers;
 use super::new_topics::NewTopics;
 use super::pool::Pool;
 use super::probe_cache::{ProbeCache, ProbeVerdict, Prober, RETRY_TIMEOUT};
+use super::recent_routes::{MAX_ROUTE_AGE, RecentRoutes, TopicRoute};
 use crate::acl::Grant;
 use crate::remoting::code::response::{
     INVALID_PARAMETER, MESSAGE_ILLEGAL, NO_PERMISSION, SERVICE_NOT_AVAILABLE,
@@ -29,7 +29,6 @@ use crate::remoting::code::response::{
 use crate::remoting::command::Command;
 use crate::remoting::frame::SerializeType;
 use crate::remoting::header::Header;
-use crate::remoting::route::{queue_count, queues};
 use crate::remoting::send::{
     ROLLED_BACK, Send, SendField, is_illegal_queue, is_retry_topic, is_too_large,
 };
@@ -55,7 +54,7 @@ pub(crate) struct TopicProber {
     /// Each topic's queue count and when it was read, to reject an invalid queue id on arrival.
     pub(super) queue_counts: DashMap<Bytes, (i32, Instant)>,
     pub(super) new_topics: NewTopics,
-    pub(super) nameservers: NameServers,
+    pub(super) routes: Arc<RecentRoutes>,
     pub(super) cluster: Cluster,
     pub(super) pool: Pool,
 }
@@ -92,12 +91,11 @@ impl TopicCache {
 
     /// Returns the topic's current queue count if `queue` is out of range.
     pub(crate) async fn count_if_out_of_range(&self, topic: &Bytes, queue: i32) -> Option<i32> {
-        let TopicProber { queue_counts, nameservers, .. } = &self.prober;
+        let TopicProber { queue_counts, routes, .. } = &self.prober;
         // The topic may have gained queues.
         if queue_counts.get(topic).is_none_or(|counted| counted.1.elapsed() >= MAX_COUNT_AGE) {
-            let route =
-                timeout(REFRESH_TIMEOUT.get(), nameservers.route(topic)).await.ok()?.ok()?;
-            self.prober.update_queue_count(topic, &route.body);
+            let route = timeout(REFRESH_TIMEOUT.get(), routes.get(topic, MAX_COUNT_AGE)).await.ok()??;
+            self.prober.update_queue_count(topic, &route);
         }
         let count = queue_counts.get(topic)?.0;
         (queue >= count).then_some(count)
@@ -105,13 +103,23 @@ impl TopicCache {
 }
 
 impl TopicProber {
-    /// Updates a topic's count from a route response body.
-    fn update_queue_count(&self, topic: &Bytes, route: &[u8]) {
+    /// Only a route that accepts the message may come from an earlier lookup.
+    async fn route(&self, topic: &Bytes) -> Option<Arc<TopicRoute>> {
+        let started = Instant::now();
+        let route = self.routes.get(topic, MAX_ROUTE_AGE).await?;
+        let is_accepting = route.code == SUCCESS && route.is_writable_on(&self.broker);
+        if is_accepting || route.requested >= started {
+            return Some(route);
+        }
+        self.routes.get(topic, started.elapsed()).await
+    }
+
+    fn update_queue_count(&self, topic: &Bytes, route: &TopicRoute) {
         if self.queue_counts.len() >= MAX_CACHED_TOPICS {
             self.queue_counts.clear();
         }
-        match queue_count(route, &self.broker) {
-            Some(count) => drop(self.queue_counts.insert(topic.clone(), (count, Instant::now()))),
+        match route.queue_count(&self.broker) {
+            Some(count) => drop(self.queue_counts.insert(topic.clone(), (count, route.requested))),
             None => drop(self.queue_counts.remove(topic)),
         }
     }
@@ -121,8 +129,12 @@ impl Prober for TopicProber {
     /// The header of a message, as it is stored, and permission to sign for its sender.
     type Sample = (Bytes, Option<Grant>);
 
-    const CACHE_TTL: Duration = Duration::from_secs(5);
+    const CACHE_TTL: Duration = MAX_ROUTE_AGE;
     const STALE_TTL: Duration = Duration::from_secs(5);
+
+    fn verified_at(&self, topic: &Bytes) -> Instant {
+        self.queue_counts.get(topic).map_or_else(Instant::now, |counted| counted.1)
+    }
 
     fn on_accepted_unverified(&self, topic: &Bytes) {
         self.new_topics.insert(&self.broker, topic);
@@ -130,15 +142,16 @@ impl Prober for TopicProber {
 
     async fn probe(&self, topic: &Bytes, (send, grant): &Self::Sample) -> Option<ProbeVerdict> {
         let address = self.cluster.master(&self.broker)?;
-        let route = self.nameservers.route(topic).await.ok()?;
-        self.update_queue_count(topic, &route.body);
-        match route.header.code {
-            SUCCESS if has_no_write_queues(&route.body) => {
+        let route = self.route(topic).await?;
+        self.update_queue_count(topic, &route);
+        match route.code {
+            SUCCESS if route.has_no_write_queues() => {
                 let topic = String::from_utf8_lossy(topic);
                 let remark = format!("topic {topic} is not writable: no broker has a write queue");
                 return Some(ProbeVerdict::Rejected { code: NO_PERMISSION, remark });
             }
-            SUCCESS if is_writable_on(&route.body, &self.broker) && !needs_broker_check(topic) => {
+            // A broker without write permission is asked, because it enforces that only for some topics.
+            SUCCESS if route.is_writable_on(&self.broker) && !needs_broker_check(topic) => {
                 self.new_topics.remove(&self.broker, topic);
                 return Some(ProbeVerdict::Accepted);
             }
@@ -164,9 +177,7 @@ impl Prober for TopicProber {
             return Some(ProbeVerdict::Accepted);
         }
         let verdict = classify(code, remark);
-        if verdict == Some(ProbeVerdict::Accepted)
-            && queue_count(&route.body, &self.broker).is_none()
-        {
+        if verdict == Some(ProbeVerdict::Accepted) && route.queue_count(&self.broker).is_none() {
             self.on_accepted_unverified(topic);
         }
         verdict
@@ -177,18 +188,6 @@ impl Prober for TopicProber {
 /// needs its consumer group (`autoCreateSubscriptionGroup`).
 fn needs_broker_check(topic: &Bytes) -> bool {
     RESERVED_TOPICS.iter().any(|name| topic == name) || is_retry_topic(topic)
-}
-
-/// Whether the route has writable queues on this broker. A route without any queues also passes.
-/// A broker without write permission is asked, because it enforces that only for some topics.
-fn is_writable_on(route: &[u8], broker: &str) -> bool {
-    let queues = queues(route).unwrap_or_default();
-    queues.is_empty() || queues.iter().any(|queues| queues.broker == broker && queues.is_writable())
-}
-
-fn has_no_write_queues(route: &[u8]) -> bool {
-    let queues = queues(route).unwrap_or_default();
-    !queues.is_empty() && queues.iter().all(|queues| queues.write_queues <= 0)
 }
 
 /// Builds the probe from a real send, so that the topic is created with the same settings. The

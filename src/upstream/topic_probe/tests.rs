@@ -30,6 +30,9 @@ fn classifies_probe_responses() {
 
 #[test]
 fn route_must_list_the_broker_and_be_writable() {
+    let read = |body: &[u8]| TopicRoute::new(SUCCESS, body, Instant::now());
+    let is_writable_on = |body: &[u8], broker: &str| read(body).is_writable_on(broker);
+    let has_no_write_queues = |body: &[u8]| read(body).has_no_write_queues();
     let route =
         br#"{"brokerDatas":[],"queueDatas":[{"brokerName":"a","perm":6,"writeQueueNums":4}]}"#;
     assert_eq!(["a", "b"].map(|broker| is_writable_on(route, broker)), [true, false]);
