@@ -1,5 +1,6 @@
 //! The route cache file. Bodies are stored as strings, because their unquoted ids are invalid JSON.
 
+use std::collections::HashMap;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -18,16 +19,26 @@ pub(super) struct RoutesFile {
 struct SavedRoute {
     topic: String,
     body: String,
+    /// The other topics with this body. Releases up to 0.5.0 ignore them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    others: Vec<String>,
 }
 
 impl RoutesFile {
     /// Skips bodies that are not valid UTF-8.
     pub(super) fn new(routes: &[(String, Bytes)], quotes: Option<bool>) -> Self {
-        let routes = routes.iter().filter_map(|(topic, body)| {
-            let body = String::from_utf8(body.to_vec()).ok()?;
-            Some(SavedRoute { topic: topic.clone(), body })
-        });
-        Self { quotes, routes: routes.collect() }
+        let mut saved = Vec::<SavedRoute>::new();
+        // By the address of the body, which is cheaper to hash. Equal bodies are shared.
+        let mut positions = HashMap::<_, usize>::new();
+        for (topic, body) in routes {
+            if let Some(at) = positions.get(&body.as_ptr()) {
+                saved[*at].others.push(topic.clone());
+            } else if let Ok(text) = String::from_utf8(body.to_vec()) {
+                positions.insert(body.as_ptr(), saved.len());
+                saved.push(SavedRoute { topic: topic.clone(), body: text, others: Vec::new() });
+            }
+        }
+        Self { quotes, routes: saved }
     }
 }
 
@@ -35,10 +46,13 @@ impl RoutesFile {
 pub(super) fn into_table(saved: RoutesFile, file: &Path) -> RouteTable {
     let mut table = RouteTable::default();
     table.quotes = saved.quotes;
-    for SavedRoute { topic, body } in saved.routes {
+    for SavedRoute { topic, body, others } in saved.routes {
         match broker_addresses(body.as_bytes()) {
             Ok(_) => {
-                table.put(&topic, body.into());
+                let body = Bytes::from(body);
+                for topic in [&topic].into_iter().chain(&others) {
+                    table.put(topic, body.clone());
+                }
             }
             Err(err) => {
                 tracing::error!(file = %file.display(), topic, %err, "skipping a corrupt cached route");

@@ -1,13 +1,17 @@
 //! An LRU cache of routes by topic, limited by entry count and total size.
+//!
+//! A body does not name its topic, so topics with the same queues share one.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use lru::LruCache;
 
 pub(super) const MAX_TOPICS: usize = 10_000;
-/// The limit on the total size of topic names and bodies.
-pub(super) const MAX_BYTES: usize = 16 << 20;
+/// The limit on the total size of topic names and distinct bodies. With 32 masters and their
+/// slaves, a body has up to 8 KiB.
+pub(super) const MAX_BYTES: usize = 64 << 20;
 /// How long a topic must stay unknown before it is evicted. A restarted name server knows no topics
 /// until the brokers register again, which they do every 30 s.
 const UNKNOWN_TOPIC_EXPIRY: Duration = Duration::from_secs(40);
@@ -17,6 +21,8 @@ pub(super) struct RouteTable {
     /// Whether the name servers quote ids for standard JSON clients; `None` until observed.
     pub(super) quotes: Option<bool>,
     topics: LruCache<String, CachedRoute>,
+    /// The number of topics that have each body.
+    bodies: HashMap<Bytes, usize>,
     bytes: usize,
 }
 
@@ -29,7 +35,7 @@ struct CachedRoute {
 
 impl Default for RouteTable {
     fn default() -> Self {
-        Self { quotes: None, topics: LruCache::unbounded(), bytes: 0 }
+        Self { quotes: None, topics: LruCache::unbounded(), bodies: HashMap::new(), bytes: 0 }
     }
 }
 
@@ -43,17 +49,19 @@ impl RouteTable {
             return false;
         }
         let was_cached = self.remove(topic);
-        let size = topic.len() + body.len();
-        if size > MAX_BYTES {
+        if topic.len() + body.len() > MAX_BYTES {
             return was_cached;
         }
-        while (self.topics.len() >= MAX_TOPICS || self.bytes + size > MAX_BYTES)
+        let body = self.bodies.get_key_value(&body).map_or(body.clone(), |(it, _)| it.clone());
+        let topics = self.bodies.entry(body.clone()).or_default();
+        self.bytes += topic.len() + if *topics == 0 { body.len() } else { 0 };
+        *topics += 1;
+        self.topics.put(topic.to_owned(), CachedRoute { body, unknown_since: None });
+        while (self.topics.len() > MAX_TOPICS || self.bytes > MAX_BYTES)
             && let Some((oldest, cached)) = self.topics.pop_lru()
         {
-            self.bytes -= oldest.len() + cached.body.len();
+            self.release(&oldest, &cached.body);
         }
-        self.topics.put(topic.to_owned(), CachedRoute { body, unknown_since: None });
-        self.bytes += size;
         true
     }
 
@@ -80,7 +88,18 @@ impl RouteTable {
 
     fn remove(&mut self, topic: &str) -> bool {
         let Some(cached) = self.topics.pop(topic) else { return false };
-        self.bytes -= topic.len() + cached.body.len();
+        self.release(topic, &cached.body);
         true
+    }
+
+    fn release(&mut self, topic: &str, body: &Bytes) {
+        self.bytes -= topic.len();
+        match self.bodies.get_mut(body) {
+            Some(topics) if *topics > 1 => *topics -= 1,
+            _ => {
+                self.bodies.remove(body);
+                self.bytes -= body.len();
+            }
+        }
     }
 }

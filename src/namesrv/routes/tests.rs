@@ -151,9 +151,8 @@ fn evicts_least_recently_used_when_full() {
     assert!(table.get("0").is_some());
 
     let mut table = RouteTable::default();
-    let half = Bytes::from(vec![b'x'; MAX_BYTES / 2 - 1]);
     for topic in ["a", "b", "c"] {
-        table.put(topic, half.clone());
+        table.put(topic, topic.repeat(MAX_BYTES / 2 - 1).into());
     }
     assert_eq!((table.len(), table.get("a")), (2, None));
     // An oversized route evicts no other topic.
@@ -161,4 +160,21 @@ fn evicts_least_recently_used_when_full() {
     assert_eq!((table.len(), table.all().len()), (2, 2));
     assert!(table.put("b", vec![b'x'; MAX_BYTES].into()), "the stale body is removed");
     assert_eq!(table.len(), 1);
+}
+
+#[tokio::test]
+async fn topics_with_the_same_route_share_its_memory_and_its_entry_in_the_file() {
+    let fixture = Fixture::new();
+    let routes = fixture.start();
+    let large = body(&"h".repeat(1 << 20));
+    for topic in 0..2 * (MAX_BYTES >> 20) {
+        routes.shared.state.lock().table.put(&topic.to_string(), large.clone().into());
+    }
+    routes.learn("U", &body("h:1").into(), false).unwrap();
+    routes.flush().await;
+    assert!(fixture.settings.file.metadata().unwrap().len() < 2 << 20);
+    let again = fixture.start();
+    for topic in ["0", "100"] {
+        assert_eq!(cached(&again, topic, false).as_ref(), Some(&large));
+    }
 }
