@@ -249,6 +249,13 @@ groups:
           summary: "{{ $labels.instance }}: clients are rejected because there are too many connections"
           description: >-
             Raise the open file limit to the value in the log, or add a proxy.
+      - alert: TimerProxyBrokerPorts
+        expr: rocketmq_timer_proxy:cause{code="broker-ports"}
+        annotations:
+          summary: "{{ $labels.instance }}: routes are rejected because some brokers have no port"
+          description: >-
+            Each master and slave needs two free ports. Widen --broker-ports, or raise the chart's
+            external.brokerPorts.
       - alert: TimerProxyKeyIndexFailed
         expr: rocketmq_timer_proxy:cause{code="key-index-failed"}
         for: 5m

@@ -25,6 +25,7 @@ use self::file_format::EndpointsFile;
 pub use self::port_lease::{InUse, Lease};
 pub(crate) use self::ports::{LISTEN_BACKLOG, bind};
 use self::ports::{PortAllocator, PortPair};
+use crate::api::status::{Condition, ConditionCode};
 use crate::clock::Clock;
 use crate::config::BrokerPorts;
 use crate::config::broker_map::BrokerMap;
@@ -129,6 +130,7 @@ pub enum EndpointError {
 #[derive(Debug, Clone)]
 pub struct Endpoints {
     bound: Arc<ArcSwap<BTreeMap<BrokerId, BoundPort>>>,
+    errors: watch::Receiver<BTreeMap<BrokerId, String>>,
     advertise: String,
     cluster: Cluster,
     requests: mpsc::Sender<OpenRequest>,
@@ -187,6 +189,7 @@ impl Endpoints {
         let (requests, receiver) = mpsc::channel(64);
         let advertise = settings.advertise;
         let assigned = saved.unwrap_or_default().into_ports();
+        let (last_errors, errors) = watch::channel(BTreeMap::new());
         let task = EndpointTask {
             ports: PortAllocator::new(settings.ip, settings.ports, settings.map, external_offset),
             saved: assigned.clone(),
@@ -194,13 +197,13 @@ impl Endpoints {
             file,
             last_used: BTreeMap::new(),
             clock: settings.clock,
-            last_errors: BTreeMap::new(),
+            last_errors,
             published: Arc::clone(&bound),
             cluster: cluster.watch(),
             created,
         };
         let task = AbortOnDropHandle::new(spawn_long_lived(task.run(receiver)));
-        Self { bound, advertise, cluster, requests, _task: Arc::new(task) }
+        Self { bound, errors, advertise, cluster, requests, _task: Arc::new(task) }
     }
 
     /// Waits until the ports of all `brokers` are bound and persisted.
@@ -233,6 +236,17 @@ impl Endpoints {
         bound.iter().map(|(broker, bound)| (broker.clone(), bound.port)).collect()
     }
 
+    /// Reports the brokers of the cluster that have no ports. A route with any of them is rejected.
+    pub(crate) fn condition(&self) -> Option<Condition> {
+        let (bound, cluster) = (self.bound.load(), self.cluster.watch());
+        let mut errors = self.errors.borrow().clone();
+        errors.retain(|it, _| cluster.borrow().contains_key(it) && !bound.contains_key(it));
+        let first = errors.values().next()?;
+        let brokers = cluster.borrow().len();
+        let detail = format!("{} of {brokers} masters and slaves have none: {first}", errors.len());
+        Some(ConditionCode::BrokerPorts.condition().with_detail(detail))
+    }
+
     /// The broker's port, for a route. Keeps it in use.
     pub(crate) fn advertised_port(&self, broker: &BrokerId) -> Option<u16> {
         let bound = self.bound.load();
@@ -256,7 +270,7 @@ impl AddressMapper for Endpoints {
     }
 }
 
-pub(super) fn join_host_port(host: &str, port: u16) -> String {
+pub(crate) fn join_host_port(host: &str, port: u16) -> String {
     match host.parse() {
         Ok(ip) => SocketAddr::new(ip, port).to_string(),
         Err(_) => format!("{host}:{port}"),
@@ -278,7 +292,7 @@ struct EndpointTask {
     last_used: BTreeMap<BrokerId, Duration>,
     clock: Arc<dyn Clock>,
     /// The last error logged for each broker without ports.
-    last_errors: BTreeMap<BrokerId, String>,
+    last_errors: watch::Sender<BTreeMap<BrokerId, String>>,
     published: Arc<ArcSwap<BTreeMap<BrokerId, BoundPort>>>,
     cluster: watch::Receiver<BTreeMap<BrokerId, String>>,
     created: mpsc::Sender<NewEndpoint>,
@@ -322,15 +336,13 @@ impl EndpointTask {
     async fn open_or_log(&mut self, brokers: Vec<BrokerId>) {
         for broker in brokers {
             match self.open_all(std::slice::from_ref(&broker)).await {
-                Ok(()) => {
-                    self.last_errors.remove(&broker);
-                }
+                Ok(()) => self.last_errors.send_modify(|all| drop(all.remove(&broker))),
                 Err(EndpointError::Stopping) => {}
                 Err(err) => {
                     let why = err.to_string();
-                    if self.last_errors.get(&broker) != Some(&why) {
+                    if self.last_errors.borrow().get(&broker) != Some(&why) {
                         tracing::error!(%why, "cannot open ports for a broker; rejecting its routes");
-                        self.last_errors.insert(broker, why);
+                        self.last_errors.send_modify(|all| drop(all.insert(broker, why)));
                     }
                 }
             }
@@ -404,7 +416,7 @@ impl EndpointTask {
     fn free(&mut self, broker: &BrokerId) {
         let port = self.assigned.remove(broker);
         self.last_used.remove(broker);
-        self.last_errors.remove(broker);
+        self.last_errors.send_modify(|all| drop(all.remove(broker)));
         tracing::info!(?broker, port, "freed a broker's ports after 24 h without use");
         let mut bound = BTreeMap::clone(&self.published.load());
         let Some(BoundPort { port, lease, target }) = bound.remove(broker) else { return };

@@ -59,7 +59,8 @@ impl SetupMonitor {
                 tokio::join!(self.check_advertise(&mut check), self.check_peers());
             findings.extend(advertise);
             findings.extend(peers);
-            self.publish(findings.iter().chain(&clocks).filter_map(Finding::condition).collect());
+            let conditions = findings.iter().chain(&clocks).filter_map(Finding::condition);
+            self.publish(conditions.chain(self.endpoints.condition()).collect());
             sleep(INTERVAL).await;
         }
     }

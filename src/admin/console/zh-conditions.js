@@ -18,6 +18,11 @@ export const zhConditions = {
     title: "连接数过多，客户端被拒绝",
     remedy: "请将打开文件数上限提高到日志中给出的值，或增加定时代理。",
   },
+  "broker-ports": {
+    title: "部分 Broker 在定时代理上没有端口，路由请求被拒绝",
+    remedy:
+      "每个主从 Broker 都需要两个空闲端口。请扩大 --broker-ports 或调大 Chart 的 external.brokerPorts，然后重启定时代理。",
+  },
   "proxy-protocol": {
     title: "连接因带有或缺少 PROXY 协议头而被拒绝",
     remedy: "请在 --proxy-protocol-from 中只列出发送该协议头的负载均衡器。被拒绝的地址见日志。",

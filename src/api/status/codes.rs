@@ -93,6 +93,12 @@ condition_codes! {
         title: "Clients are rejected because there are too many connections",
         remedy: "Raise the open file limit to the value in the log, or add a proxy.",
     }
+    BrokerPorts = "broker-ports" {
+        severity: Page,
+        title: "Routes are rejected because some brokers have no port at the proxy",
+        remedy: "Each master and slave needs two free ports. Widen --broker-ports, or raise the \
+             chart's external.brokerPorts, and restart the proxy.",
+    }
     // No alert, because any stray client can cause it.
     ProxyProtocol = "proxy-protocol" {
         severity: Info,

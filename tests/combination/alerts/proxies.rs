@@ -1,13 +1,14 @@
 //! Faults of a proxy's process, its connections and its scraping.
 
 use std::fs;
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 
 use super::deployment::Deployment;
 use super::prometheus::Files;
 use super::{A, B};
 use crate::certificates::TestCa;
 use crate::fault::{Exchange, FaultRelay};
+use crate::ports::ReservedPorts;
 use crate::scenario::HOUR;
 
 #[test]
@@ -68,6 +69,19 @@ fn too_many_clients() {
     let connect = |_| TcpStream::connect(&test.proxy(A).namesrv).ok();
     let _clients: Vec<_> = (0..400).filter_map(connect).collect();
     test.expect("TimerProxyTooManyClients page too-many-clients");
+}
+
+#[test]
+#[ignore = "run by tests/run.sh alerts"]
+fn broker_ports_are_in_use() {
+    let ports = ReservedPorts::new(4);
+    let occupy = |port| TcpListener::bind(("127.0.0.1", port)).unwrap();
+    let _occupied = [ports.first, ports.first + 1].map(occupy);
+    let mut test = Deployment::new();
+    test.settings[A].broker_ports = format!("{}-{}", ports.first, ports.first + 3);
+    test.start(A);
+    test.monitor();
+    test.expect("TimerProxyBrokerPorts page broker-ports");
 }
 
 #[test]
