@@ -61,9 +61,10 @@ external:
   # For NodePort, the default is $(HOST_IP), the address of the pod's node.
   # For LoadBalancer, give each pod a DNS name, such as $(POD_NAME).mq.example.com.
   host: ""
-  # Each master and slave needs two. A multiple of four, up to 76.
+  # Each master and slave needs two. A multiple of four, up to 500.
   brokerPorts: 16
   # A multiple of 1000. With 30000, pod N has the name server port 30N79, and broker ports from 30N00.
+  # With over 76 brokerPorts, a multiple of 10000. Pod N then has 3N579, and broker ports from 3N000.
   firstNodePort: 30000
   # Of each Service. $(POD_NAME) and $(POD_INDEX) are replaced.
   annotations: {}

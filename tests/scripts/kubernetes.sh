@@ -84,6 +84,8 @@ test_invalid_values() {
 		external.enabled=true,external.type=LoadBalancer,external.host=mq each pod has its own balancer
 		external.enabled=true,external.sourceRanges={192.0.2.0/24} does not restrict node ports
 		external.enabled=true,replicas=11 at most 10 replicas
+		external.enabled=true,external.brokerPorts=128,replicas=4 at most 3 replicas
+		external.enabled=true,external.brokerPorts=128,external.firstNodePort=31000 a multiple of 10000
 	TEXT
     ! helm template "$CHART" --kube-version 1.27.0 --set "$NAMESRV,external.enabled=true" &>"$OUTPUT" || fail "the chart accepts 1.27"
     expect 'need Kubernetes 1.28'
@@ -117,7 +119,7 @@ test_upgrade() {
         await_traffic "$topic"
     done
     before=$("${tokens[@]}")
-    helm upgrade timer-proxy "$CHART" --reuse-values --set settings.max-delay=730d,external.enabled=true \
+    helm upgrade timer-proxy "$CHART" --reuse-values --set settings.max-delay=730d,external.enabled=true,external.brokerPorts=128 \
         --set=monitoring.{serviceMonitor,prometheusRule,dashboard}=true >/dev/null
     await_rollout timer-proxy send_and_cancel
     # Until the clients have returned to the last pod.

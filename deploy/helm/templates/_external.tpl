@@ -1,15 +1,29 @@
+{{/* The number of ports that a pod's range spans. Takes the values of `external`. */}}
+{{- define "timer-proxy.portSpan" -}}
+{{ ternary 1000 100 (gt (int .brokerPorts) 76) }}
+{{- end }}
+
+{{/* The node port of a pod's name server. Takes the values of `external` and the pod's index. */}}
+{{- define "timer-proxy.nameServerNodePort" -}}
+{{- $span := int (include "timer-proxy.portSpan" (first .)) -}}
+{{ add (first .).firstNodePort (mul (last .) $span) (ternary 79 579 (eq $span 100)) }}
+{{- end }}
+
 {{- define "timer-proxy.externalSettings" -}}
 {{- include "timer-proxy.validateExternal" . }}
 {{- with .Values.external }}
 {{- $last := sub .brokerPorts 1 }}
-broker-ports: 20100-{{ add 20100 $last }}
+{{- $span := int (include "timer-proxy.portSpan" .) }}
+{{- $first := ternary 20100 20500 (eq $span 100) }}
+broker-ports: {{ $first }}-{{ add $first $last }}
 external-local-ports: 20000-{{ add 20000 $last }}
 external-listen: 0.0.0.0:9879
 external-advertise: {{ .host | default "$(HOST_IP)" | quote }}
 {{- if eq .type "NodePort" }}
 {{- /* All pods have one template, so the index becomes a digit of the port. */}}
-{{- $prefix := printf "%d$(POD_INDEX)" (div .firstNodePort 1000) }}
-external-broker-ports: {{ printf "%s00-%s%02d" $prefix $prefix $last }}
+{{- $prefix := printf "%d$(POD_INDEX)" (div .firstNodePort (mul $span 10)) }}
+{{- $format := ternary "%s%02d" "%s%03d" (eq $span 100) }}
+external-broker-ports: {{ printf $format $prefix 0 }}-{{ printf $format $prefix $last }}
 {{- end }}
 {{- with .proxyProtocolFrom }}
 proxy-protocol-from: {{ join "," . | quote }}
@@ -36,6 +50,10 @@ proxy-protocol-from: {{ join "," . | quote }}
 {{- end }}
 {{- else if gt (int .Values.replicas) 10 }}
 {{- fail "external.type=NodePort allows at most 10 replicas; use LoadBalancer" }}
+{{- else if and (gt (int $external.brokerPorts) 76) (gt (int .Values.replicas) 3) }}
+{{- fail "with over 76 external.brokerPorts, external.type=NodePort allows at most 3 replicas; use LoadBalancer" }}
+{{- else if and (gt (int $external.brokerPorts) 76) (mod $external.firstNodePort 10000) }}
+{{- fail "with over 76 external.brokerPorts, external.firstNodePort must be a multiple of 10000" }}
 {{- else if $external.sourceRanges }}
 {{- fail "external.sourceRanges does not restrict node ports; use a firewall, or external.type=LoadBalancer" }}
 {{- end }}

@@ -2,7 +2,7 @@
 {{- $external := .Values.external }}
 {{- $hasNodePorts := eq $external.type "NodePort" }}
 {{- range $index := until (int .Values.replicas) }}
-{{- $firstNodePort := add $external.firstNodePort (mul $index 100) }}
+{{- $firstNodePort := add $external.firstNodePort (mul $index (include "timer-proxy.portSpan" $external)) }}
 ---
 apiVersion: v1
 kind: Service
@@ -30,7 +30,7 @@ spec:
     - name: external
       port: 9879
       {{- if $hasNodePorts }}
-      nodePort: {{ add $firstNodePort 79 }}
+      nodePort: {{ include "timer-proxy.nameServerNodePort" (list $external $index) }}
       {{- end }}
     {{- range until (int $external.brokerPorts) }}
     - name: broker-{{ . }}
