@@ -358,7 +358,7 @@ metric_table! {
         /// minute.
         pub(crate) handoff_in_doubt: Gauge,
         /// Responses from brokers or name servers that arrived after their request timed out, or
-        /// that match no request.
+        /// that match no request. A standby's long polls of an unused queue count too.
         pub upstream_late_answers: Counter,
         /// Brokers that reject requests signed with the proxy's ACL account (`--access-key`). Alert
         /// above 0.

@@ -17,6 +17,7 @@ const MAX_ENTRY_BYTES: usize = 1 << 20;
 pub(crate) struct BrokerFacts {
     pub(crate) replication: Replication,
     pub(crate) retention: Duration,
+    pub(super) has_long_polls: bool,
     /// The most bytes of records in one entry.
     pub(super) part_bytes: usize,
 }
@@ -44,6 +45,7 @@ impl BrokerFacts {
         Self {
             replication: store.replication,
             retention: store.retention,
+            has_long_polls: store.has_long_polls,
             part_bytes: max_bytes.min(MAX_ENTRY_BYTES).saturating_sub(OVERHEAD_BYTES).max(256),
         }
     }

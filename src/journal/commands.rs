@@ -48,6 +48,7 @@ impl Journal {
         self.await_series_pass(name).await;
         // Another owner may have just retired its queue.
         let since = since_boot();
+        self.queues.wake_all();
         let is_behind = |it: &QueueState| it.standby().is_some() && !it.is_current_as_of(since);
         let is_awaited = |it: &Queue| it.journal == name && is_behind(&it.state.read());
         self.wait_while(CATCH_UP_TIMEOUT.get(), is_awaited).await;

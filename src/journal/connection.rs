@@ -29,6 +29,8 @@ use crate::upstream::pool::Pool;
 
 const TOPIC_PREFIX: &str = "RTP_JOURNAL_";
 const PRODUCER_GROUP: &str = "RTP_JOURNAL";
+/// The pull has a subscription, and may be suspended.
+const LONG_POLL_FLAGS: &str = "6";
 /// Brokers wait up to 5 s for the disk and 5 s for a slave.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 /// While a response is overdue, the master is looked up this often.
@@ -135,7 +137,10 @@ impl MasterConnection {
     }
 
     async fn call(&self, code: i32, ext: &[(&str, &str)], body: Bytes) -> anyhow::Result<Command> {
-        let request = Command::request(code, ext, body);
+        self.send(Command::request(code, ext, body)).await
+    }
+
+    async fn send(&self, request: Command) -> anyhow::Result<Command> {
         let request = self.client.sign(request, Some(Grant::for_journal()));
         let master_changed = async {
             while self.is_master() {
@@ -164,7 +169,7 @@ impl MasterConnection {
         Ok(())
     }
 
-    async fn request_pull(&self, offset: u64, count: u64) -> anyhow::Result<Command> {
+    fn pull_request(&self, offset: u64, count: u64) -> Command {
         let offset = offset.to_string();
         let count = count.to_string();
         let own = [
@@ -174,7 +179,7 @@ impl MasterConnection {
             ("maxMsgNums", &count),
         ];
         let ext = [&request::IMMEDIATE_PULL_FIELDS[..], &own].concat();
-        self.call(request::PULL_MESSAGE, &ext, Bytes::new()).await
+        Command::request(request::PULL_MESSAGE, &ext, Bytes::new())
     }
 }
 
@@ -217,7 +222,7 @@ impl BrokerQueue for MasterConnection {
 
     fn pull(&self, offset: u64, count: u64) -> BrokerFuture<'_, Pulled> {
         Box::pin(async move {
-            let mut response = self.request_pull(offset, count).await?;
+            let mut response = self.send(self.pull_request(offset, count)).await?;
             let mut bodies = Vec::new();
             let code = response.header.code;
             if !response::EMPTY_PULLS.contains(&code) {
@@ -244,6 +249,19 @@ impl BrokerQueue for MasterConnection {
         })
     }
 
+    fn await_message(&self, offset: u64, max_wait: Duration) -> BrokerFuture<'_, ()> {
+        Box::pin(async move {
+            let mut request = self.pull_request(offset, 1);
+            let fields = &mut request.header.ext;
+            fields.set("sysFlag".into(), LONG_POLL_FLAGS.into());
+            fields.set("suspendTimeoutMillis".into(), max_wait.as_millis().to_string().into());
+            // Not through `send`, because a late response is no reason to ask for the master.
+            let request = self.client.sign(request, Some(Grant::for_journal()));
+            self.client.request(request, REQUEST_TIMEOUT).await?;
+            Ok(())
+        })
+    }
+
     fn bounds(&self) -> BrokerFuture<'_, (u64, u64)> {
         Box::pin(async move {
             let offset = async |code| {
@@ -259,7 +277,8 @@ impl BrokerQueue for MasterConnection {
 
     fn has_topic(&self, max_offset: u64) -> BrokerFuture<'_, bool> {
         Box::pin(async move {
-            Ok(self.request_pull(max_offset, 1).await?.header.code != response::TOPIC_NOT_EXIST)
+            let response = self.send(self.pull_request(max_offset, 1)).await?;
+            Ok(response.header.code != response::TOPIC_NOT_EXIST)
         })
     }
 

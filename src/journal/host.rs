@@ -233,6 +233,9 @@ pub(super) trait BrokerQueue: Send + Sync {
     fn append(&self, body: Bytes, wait: bool) -> BrokerFuture<'_, (i32, u64)>;
     /// Reads up to `count` messages. An entry becomes readable shortly after its acknowledgment.
     fn pull(&self, offset: u64, count: u64) -> BrokerFuture<'_, Pulled>;
+    /// Returns when the queue has a message at `offset`, or the connection fails. A broker may respond
+    /// seconds after `max_wait`, so the caller needs a timeout.
+    fn await_message(&self, offset: u64, max_wait: Duration) -> BrokerFuture<'_, ()>;
     /// The first offset, and the one after the last. Works without the topic's configuration.
     fn bounds(&self) -> BrokerFuture<'_, (u64, u64)>;
     fn has_topic(&self, max_offset: u64) -> BrokerFuture<'_, bool>;

@@ -302,6 +302,8 @@ impl Journal {
         queue: &Queue,
         since: Duration,
     ) -> Result<Option<Arc<Copies>>, Unavailable> {
+        // A standby may be waiting for the next entry.
+        queue.wakeup.notify_one();
         loop {
             // The order of these reads matters: the worker drops the copies only when the store has
             // them, or after it has cleared `caught_up_at`.

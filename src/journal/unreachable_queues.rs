@@ -23,7 +23,7 @@ use crate::clock::since_boot;
 use crate::store::{LookupHashes, PageOrder};
 use crate::util::slowdown::RequestTimeout;
 
-/// How far a standby may be behind, in bytes of the owner's timerlog. It polls every 100 ms.
+/// How far a standby may be behind, in bytes of the owner's timerlog. It reads a busy queue every 100 ms.
 const MAX_LAG_BYTES: u64 = 8 << 20;
 /// A broker that confirms no entry within this time counts as down.
 const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(300);
@@ -45,7 +45,10 @@ impl UnreachableQueue {
     /// `None` if the queue can be claimed instead, or if the copies end before the list begins.
     fn new(queue: Arc<Queue>, last_holds: Arc<LastHolds>) -> Option<Self> {
         let recently = since_boot().saturating_sub(UNREAD_TIMEOUT.get());
-        if last_holds.was_writable && queue.state.read().is_current_as_of(recently) {
+        // A standby in a long poll is at the end too.
+        let is_waiting = queue.diagnostics.lock().applied_until > Some(since_boot());
+        let is_at_end = is_waiting || queue.state.read().is_current_as_of(recently);
+        if last_holds.was_writable && is_at_end {
             return None;
         }
         let copies = queue.latest_copies()?;

@@ -23,6 +23,10 @@ pub(super) fn takeover_timeout(lease: Duration) -> Duration {
     lease * 8 / 5
 }
 
+pub(super) fn heartbeat_interval(lease: Duration) -> Duration {
+    lease / 5
+}
+
 /// A valid entry without its records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

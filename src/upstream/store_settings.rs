@@ -18,6 +18,8 @@ pub(crate) struct StoreSettings {
     pub(crate) has_write_buffer: bool,
     /// `enableLmq` or `enableMultiDispatch`: a message can name further queues to appear in.
     pub(crate) has_light_queues: bool,
+    /// `longPollingEnable`: a waiting pull gets a new message at once.
+    pub(crate) has_long_polls: bool,
 }
 
 /// The body of a response to GET_BROKER_CONFIG: `name=value` lines.
@@ -50,6 +52,7 @@ impl StoreSettings {
             creates_topics: config.is_true("autoCreateTopicEnable"),
             has_write_buffer: config.is_true("transientStorePoolEnable"),
             has_light_queues: config.is_true("enableLmq") || config.is_true("enableMultiDispatch"),
+            has_long_polls: config.value("longPollingEnable") != Some(b"false"),
         }
     }
 }

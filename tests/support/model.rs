@@ -23,6 +23,7 @@ use crate::wire::{ONE_WAY, Packet, RESPONSE, Record, Socket, request, response};
 
 /// The names of journal topics begin with this.
 pub const JOURNAL_PREFIX: &str = "RTP_JOURNAL_";
+const LONG_POLL_FLAGS: &str = "6";
 const TICK: Duration = Duration::from_millis(20);
 /// The remark of a response caused by [`Fault::Reject`].
 pub const INJECTED: &str = "injected fault";
@@ -76,6 +77,9 @@ struct State {
     stalled: Vec<Socket>,
     /// The connection of the last heartbeat, which receives check-backs.
     producer: Option<Socket>,
+    /// The long polls that wait for a message.
+    held_pulls: Vec<(Socket, Packet)>,
+    request_counts: BTreeMap<i32, usize>,
     trace: Vec<(i64, String)>,
     /// Empty without [`Config::keeps_requests`].
     requests: Vec<Packet>,
@@ -115,6 +119,8 @@ impl Model {
             connections: Vec::new(),
             stalled: Vec::new(),
             producer: None,
+            held_pulls: Vec::new(),
+            request_counts: BTreeMap::new(),
             trace: Vec::new(),
             requests: Vec::new(),
             forgotten_records: 0,
@@ -386,6 +392,11 @@ impl Model {
         state.requests.clone()
     }
 
+    /// How many requests of each code have reached the broker.
+    pub fn request_counts(&self) -> BTreeMap<i32, usize> {
+        self.state().request_counts.clone()
+    }
+
     /// The requests that the broker has processed, with their times.
     pub fn trace(&self) -> Vec<(i64, String)> {
         self.state().trace.clone()
@@ -442,6 +453,7 @@ fn accept(listener: &TcpListener, shared: &Shared) {
         spawn(move || {
             socket.packets().for_each(|request| receive(&shared, role, &socket, request));
             socket.close();
+            shared.lock().unwrap().on_close(&socket);
         });
     }
 }
@@ -497,6 +509,7 @@ impl State {
             Role::Broker { generation } if generation != self.generation => return None,
             Role::Broker { .. } => {}
         }
+        *self.request_counts.entry(request.code).or_default() += 1;
         if self.config.keeps_requests {
             self.requests.push(request.clone());
         }
@@ -509,6 +522,13 @@ impl State {
             }
             _ => self.broker.handle(request)?,
         };
+        let may_hold = request.code == request::PULL && request.get("sysFlag") == LONG_POLL_FLAGS;
+        if may_hold && response.code == response::END_OF_QUEUE {
+            self.held_pulls.push((socket.clone(), request.clone()));
+            return None;
+        } else if self.broker.log.len() > log_length {
+            self.release_pulls();
+        }
         let stored: Vec<_> = self.broker.log[log_length..].iter().map(Record::key).collect();
         let details = ["AccessKey", "msgId", "commitOrRollback"].map(|name| request.get(name));
         let (code, details) = (request.code, details.join(" "));
@@ -517,9 +537,23 @@ impl State {
         Some(response)
     }
 
+    fn release_pulls(&mut self) {
+        for (socket, pull) in std::mem::take(&mut self.held_pulls) {
+            match self.broker.handle(&pull) {
+                Some(it) if it.code == response::END_OF_QUEUE => self.held_pulls.push((socket, pull)),
+                response => respond(&socket, &pull, response),
+            }
+        }
+    }
+
+    fn on_close(&mut self, socket: &Socket) {
+        self.held_pulls.retain(|(holder, _)| holder != socket);
+    }
+
     /// Runs the broker's background work. Returns false once the model is dropped.
     fn tick(&mut self) -> bool {
         self.broker.fire_timers();
+        self.release_pulls();
         for check in self.broker.check_backs() {
             if let Some(producer) = &self.producer {
                 producer.write(&check);

@@ -129,6 +129,12 @@ pub struct Socket {
     version: i32,
 }
 
+impl PartialEq for Socket {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.stream, &other.stream)
+    }
+}
+
 impl Socket {
     /// `version` is the release number written into every header.
     pub fn new(stream: TcpStream, version: i32) -> Self {

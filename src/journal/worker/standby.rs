@@ -1,6 +1,7 @@
 //! Follows a queue that this directory does not own, and claims it when its owner is gone.
 
 mod copy_space;
+mod long_poll;
 mod old_copies;
 mod replay;
 mod takeover;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use self::copy_space::Reclaim;
+use self::long_poll::await_entry;
 use self::old_copies::OldCopies;
 use self::replay::{Replay, open_copies};
 pub(super) use self::takeover::Takeover;
@@ -54,6 +56,9 @@ pub(super) struct Standby {
 struct OwnerWatch {
     /// The wall time before the previous read, and the last sequence number after it.
     previous: Option<(EpochMs, u64)>,
+    /// [`EntryHeader::changes`] after the previous read, and whether that read has raised it.
+    changes: u64,
+    has_new_changes: bool,
     is_alive: bool,
     skewed_entries: u32,
     next_request: Duration,
@@ -77,6 +82,18 @@ fn is_released_to_standby(ctx: &QueueContext, cursor: &Cursor, release: &EntryHe
 
 fn is_owned_by_standby(ctx: &QueueContext, view: &QueueView) -> bool {
     ctx.queue.is_own() && view.header().is_some_and(|it| !ctx.is_writer(it))
+}
+
+async fn wait_for_next_read(
+    link: &Link,
+    view: &QueueView,
+    watch: &mut OwnerWatch,
+    is_blocked: bool,
+) {
+    sleep(POLL_INTERVAL).await;
+    if !is_blocked && watch.is_idle() && await_entry(link, view).await {
+        watch.on_wait_end(link.ctx.journal.wall_ms());
+    }
 }
 
 impl Standby {
@@ -154,7 +171,7 @@ impl Standby {
                     link.request_handback(&cursor.view).await?;
                 }
             }
-            sleep(POLL_INTERVAL).await;
+            wait_for_next_read(link, &cursor.view, &mut watch, obstacle.is_some()).await;
         }
         Ok(None)
     }
@@ -366,8 +383,22 @@ impl OwnerWatch {
         Ok(has_waited)
     }
 
+    /// A sign of skew is verified with frequent reads, because they bound it more reliably.
+    fn is_idle(&self) -> bool {
+        !self.has_new_changes && self.skewed_entries == 0
+    }
+
+    /// An earlier entry would have ended the wait.
+    fn on_wait_end(&mut self, now_ms: EpochMs) {
+        if let Some((earliest_ms, _)) = &mut self.previous {
+            *earliest_ms = (now_ms - POLL_INTERVAL.as_millis() as i64).max(*earliest_ms);
+        }
+    }
+
     /// A new entry was written between the previous read and this one, which bounds the skew.
     fn observe(&mut self, ctx: &QueueContext, view: &QueueView, started_ms: EpochMs) {
+        let changes = view.header().map_or(0, |it| it.changes);
+        self.has_new_changes = std::mem::replace(&mut self.changes, changes) != changes;
         let Some(header) = view.header() else { return };
         let previous = self.previous.replace((started_ms, header.sequence));
         if let Some((earliest_ms, _)) = previous.filter(|(_, seen)| *seen != header.sequence) {

@@ -257,6 +257,24 @@ impl BrokerQueue for BrokerConnection {
         }))
     }
 
+    fn await_message(&self, offset: u64, _: Duration) -> BrokerFuture<'_, ()> {
+        Box::pin(async move {
+            loop {
+                {
+                    let mut state = self.shared.state.lock();
+                    let now = state.now;
+                    let broker = state.broker(&self.broker);
+                    let is_closed = broker.is_down(now) || broker.restarts != self.restarts;
+                    if is_closed || broker.bounds(&self.topic).1 != offset {
+                        break;
+                    }
+                }
+                sleep(Duration::from_millis(100)).await;
+            }
+            travel(self.latency()).await
+        })
+    }
+
     fn bounds(&self) -> BrokerFuture<'_, (u64, u64)> {
         Box::pin(self.call(None, |broker| Ok(broker.bounds(&self.topic))))
     }

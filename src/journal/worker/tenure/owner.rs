@@ -16,10 +16,9 @@ use crate::journal::header::{Base, EntryHeader, EntryKind};
 use crate::journal::outbox::{Acknowledgment, Batch, Mode};
 use crate::journal::queue::Queue;
 use crate::journal::record::put_overrides;
-use crate::journal::view::QueueView;
+use crate::journal::view::{QueueView, heartbeat_interval};
 use crate::journal::worker::{Cursor, Link, QueueContext};
 
-const HEARTBEATS_PER_LEASE: u32 = 5;
 /// How often the position is saved while records are appended, and while none are.
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_SAVE_INTERVAL: Duration = Duration::from_secs(600);
@@ -210,7 +209,7 @@ impl Session {
             outbox.linger_after(batch, appended.sent);
             drop(outbox);
             link.ctx.extend_fence(appended.sent);
-            self.next_heartbeat = appended.sent + lease / HEARTBEATS_PER_LEASE;
+            self.next_heartbeat = appended.sent + heartbeat_interval(lease);
             self.was_slow = wait && since_boot() >= self.next_heartbeat;
         }
         self.after_append(&link.ctx, cursor, tenure, &previous);
