@@ -49,6 +49,7 @@ mod store_adapter;
 mod superseded;
 mod supervisor;
 mod tail;
+mod threads;
 mod topic_routes;
 mod unfinished;
 mod unreachable_queues;

@@ -7,7 +7,8 @@ mod start_delay;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::sync::Semaphore;
+use tokio::task::{JoinError, JoinHandle, JoinSet};
 
 pub(crate) use self::start_delay::next_start_delay;
 
@@ -42,6 +43,28 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(
 ) -> JoinHandle<T> {
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     tokio::task::spawn_blocking(work)
+}
+
+/// Limits the threads that one kind of blocking work occupies. Further jobs wait in order.
+pub(crate) struct ThreadLimit(Semaphore);
+
+impl ThreadLimit {
+    pub(crate) const fn new(threads: usize) -> Self {
+        Self(Semaphore::const_new(threads))
+    }
+
+    /// Like [`spawn_blocking`]. Once the work has started, it completes without its caller.
+    pub(crate) async fn run<T: Send + 'static>(
+        &'static self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, JoinError> {
+        let permit = self.0.acquire().await;
+        let limited = move || {
+            let _permit = permit;
+            work()
+        };
+        spawn_blocking(limited).await
+    }
 }
 
 pub(crate) trait JoinSetExt<T> {

@@ -18,6 +18,7 @@ use super::loader::Precedence;
 use super::outbox::LocalCompletion;
 use super::queue::Queue;
 use super::record::{Record, decode_all, put_hold};
+use super::threads::WRITES;
 use crate::clock::EpochMs;
 use crate::overrides::Overrides;
 use crate::store::{Changed, Found, Held, LookupError, MessageKey, PageOrder, TimerId};
@@ -264,7 +265,7 @@ impl ChangedCopies {
         if records.is_empty() {
             return Ok(());
         }
-        let written = self.copies.run(move |copies| copies.apply(&records, None)).await;
+        let written = self.copies.run_on(&WRITES, move |copies| copies.apply(&records, None)).await;
         written.context("cannot write to journal/copies")
     }
 }

@@ -30,11 +30,12 @@ use self::index_entry::IndexEntry;
 use super::host::{Table, TableBatch};
 use super::last_holds::OwnerPosition;
 use super::record::{Record, has_details, take_record};
+use super::threads::READS;
 use crate::clock::EpochMs;
 use crate::intercept::transaction_marks::is_transaction_mark;
 use crate::store::{CancelRecord, Completion, HistoryQuery, LookupHashes, MessageKey, TimerId};
 use crate::sync::Mutex;
-use crate::task::spawn_blocking;
+use crate::task::ThreadLimit;
 
 pub(super) const MESSAGES: u8 = b'm';
 pub(super) const TOMBSTONES: u8 = b'h';
@@ -83,16 +84,24 @@ impl Copies {
         }
     }
 
-    /// Runs a job on a thread that may block.
+    /// Runs a job that only reads, on a thread that may block.
     pub(super) async fn run<T: Send + 'static>(
         self: &Arc<Self>,
+        job: impl FnOnce(&Self) -> anyhow::Result<T> + Send + 'static,
+    ) -> anyhow::Result<T> {
+        self.run_on(&READS, job).await
+    }
+
+    pub(super) async fn run_on<T: Send + 'static>(
+        self: &Arc<Self>,
+        threads: &'static ThreadLimit,
         job: impl FnOnce(&Self) -> anyhow::Result<T> + Send + 'static,
     ) -> anyhow::Result<T> {
         if !self.table.may_block() {
             return job(self);
         }
         let copies = Arc::clone(self);
-        spawn_blocking(move || job(&copies)).await?
+        threads.run(move || job(&copies)).await?
     }
 
     /// Like [`Self::read_page`], and returns the next cursor.

@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use super::database::Database;
 use super::host::{JournalFiles, OnOpenError, Table, TableFuture};
 use super::owner_state::{self, OwnerFiles, OwnerState, Urgency};
+use super::threads::WRITES;
 use crate::acl::ProxyAccount;
 use crate::clock::Clock;
 use crate::disk::Disk;
@@ -65,7 +66,7 @@ impl JournalDirectory {
         on_error: OnOpenError,
     ) -> anyhow::Result<Box<dyn Table>> {
         let clock = Arc::clone(&self.clock);
-        Ok(Box::new(spawn_blocking(move || Database::open(dir, clock, on_error)).await??))
+        Ok(Box::new(WRITES.run(move || Database::open(dir, clock, on_error)).await??))
     }
 }
 

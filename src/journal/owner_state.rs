@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::header::{EntryHeader, EntryKind};
+use super::threads::{OPTIONAL_SAVES, REQUIRED_SAVES};
 use super::view::LastEntry;
 use crate::api::is_default;
 use crate::clock::EpochMs;
@@ -22,7 +23,6 @@ use crate::disk::Disk;
 use crate::disk::space_reserve::SpaceReserve;
 use crate::disk::state_file::{self, Policy, StateFile};
 use crate::sync::Mutex;
-use crate::task::spawn_blocking;
 
 /// The last entry is by one of the latest processes, unless none of them reached the broker.
 const MAX_PROCESSES: usize = 64;
@@ -149,7 +149,11 @@ impl OwnerFiles {
     pub(super) async fn save(&self, state: OwnerState, urgency: Urgency) -> io::Result<()> {
         let file = self.file(&state);
         let reserve = Arc::clone(&self.reserve);
-        spawn_blocking(move || {
+        let threads = match urgency {
+            Urgency::Required => &REQUIRED_SAVES,
+            Urgency::Optional => &OPTIONAL_SAVES,
+        };
+        let save = move || {
             let write = || file.save_blocking(&state);
             match urgency {
                 Urgency::Required => reserve.lock().write_with(FILE_BYTES, write)?,
@@ -159,8 +163,8 @@ impl OwnerFiles {
                 tracing::debug!(%err, "cannot reserve disk space for journal/owned");
             }
             Ok(())
-        })
-        .await?
+        };
+        threads.run(save).await?
     }
 
     pub(super) async fn remove(&self, state: &OwnerState) -> io::Result<()> {

@@ -16,6 +16,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::copies::{Copies, CopyPlace};
+use super::threads::SCANS;
 use crate::clock::EpochMs;
 use crate::peers::Extent;
 use crate::store::{
@@ -264,7 +265,7 @@ impl RunningLoad {
             drop(permit);
             Ok(first)
         };
-        self.copies.run(scan).await
+        self.copies.run_on(&SCANS, scan).await
     }
 
     /// Counts all copies. The load concurrently subtracts those that it stores.
@@ -274,7 +275,7 @@ impl RunningLoad {
             copies.for_each(|(due_ms, _), topic| histogram.add(topic, due_ms, 1))?;
             Ok(histogram)
         };
-        self.unloaded.add_baseline(&self.copies.run(count).await?);
+        self.unloaded.add_baseline(&self.copies.run_on(&SCANS, count).await?);
         Ok(())
     }
 

@@ -16,6 +16,7 @@ use super::queue::{Queue, Queues, Unavailable};
 use super::readiness::Readiness;
 use super::record::encode_cancels;
 use super::roster::Roster;
+use super::threads::WRITES;
 use super::unreachable_queues::publish_last_holds;
 use super::worker::ChangeApplier;
 use crate::api::journal::Role;
@@ -409,7 +410,7 @@ pub(super) fn is_in_handover(queue: &Queue) -> bool {
 
 /// After an error, the next process reads more entries.
 async fn keep_copies(all: Vec<Arc<Copies>>) {
-    let results = join_all(all.iter().map(|copies| copies.run(Copies::keep))).await;
+    let results = join_all(all.iter().map(|copies| copies.run_on(&WRITES, Copies::keep))).await;
     for err in results.into_iter().filter_map(Result::err) {
         tracing::warn!(%err, "cannot save journal/copies");
     }

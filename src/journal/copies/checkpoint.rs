@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Copies;
 use crate::journal::host::{Table, TableBatch};
 use crate::journal::last_holds::OwnerPosition;
+use crate::journal::threads::WRITES;
 use crate::journal::view::LastEntry;
 use crate::overrides::Overrides;
 use crate::sync::Mutex;
@@ -90,7 +91,7 @@ impl Copies {
 
     /// After an error, the next process continues from an earlier entry.
     pub(in crate::journal) async fn flush_or_warn(self: &Arc<Self>) {
-        if let Err(err) = self.run(Self::flush).await {
+        if let Err(err) = self.run_on(&WRITES, Self::flush).await {
             tracing::warn!(%err, "cannot save journal/copies");
         }
     }

@@ -6,6 +6,7 @@ use anyhow::bail;
 use tokio::task::JoinHandle;
 
 use super::Standby;
+use crate::journal::threads::COMPACTIONS;
 use crate::journal::view::QueueView;
 use crate::journal::worker::Link;
 use crate::store::HoldError;
@@ -56,7 +57,7 @@ impl Standby {
         let copies = Arc::clone(&replay.copies);
         let live_bytes = header.replay_bytes();
         let task = spawn_boxed(async move {
-            if let Err(err) = copies.run(move |copies| copies.reclaim(live_bytes)).await {
+            if let Err(err) = copies.run_on(&COMPACTIONS, move |it| it.reclaim(live_bytes)).await {
                 tracing::warn!(%err, "cannot free space in journal/copies");
             }
         });
