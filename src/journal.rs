@@ -30,6 +30,7 @@ mod host;
 mod keys;
 mod last_holds;
 mod loader;
+mod memtable_budget;
 mod orphans;
 mod outbox;
 mod owner_state;

@@ -12,19 +12,38 @@ use tokio::runtime::Handle;
 
 use super::copies::is_expired;
 use super::host::{OnOpenError, Table, TableBatch, TableVisitor};
+use super::memtable_budget::{MEMTABLE_BYTES, MemtableBudget, MemtableUsage};
+use super::threads::WRITES;
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::util::database::{check_room, common_options};
 
-const MEMTABLE_BYTES: usize = 16 << 20;
-const CACHE_BYTES: usize = 8 << 20;
+const CACHE_BYTES: usize = 16 << 20;
+/// What a memtable needs for a change, besides its key and value.
+const ENTRY_OVERHEAD_BYTES: usize = 40;
+/// The default of 1 MiB would be most of a memtable when many queues share the budget.
+const ARENA_BLOCK_BYTES: usize = 128 << 10;
 /// Larger values go to blob files, which RocksDB never rewrites. They need no garbage collection,
 /// because each compaction pass of the journal replaces every message.
 const MIN_BLOB_BYTES: u64 = 256;
-/// Loading reads the blob files in no order. A million messages of 1 KiB have about 90.
+/// Loading reads the blob files in no order. A million messages of 1 KiB have at least 90.
 const MAX_OPEN_FILES: i32 = 128;
 
+/// The memory that the databases of all queues share.
+#[derive(Clone)]
+pub(super) struct SharedMemory {
+    cache: Cache,
+    memtables: Arc<MemtableBudget>,
+}
+
+impl SharedMemory {
+    pub(super) fn new() -> Result<Self, rocksdb::Error> {
+        Ok(Self { cache: Cache::new_lru_cache(CACHE_BYTES)?, memtables: Arc::default() })
+    }
+}
+
 pub(super) struct Database {
+    memtable: MemtableUsage,
     /// `None` only while it is dropped.
     open: Option<OpenDatabase>,
 }
@@ -45,13 +64,14 @@ impl Database {
     pub(super) fn open(
         path: PathBuf,
         clock: Arc<dyn Clock>,
+        memory: SharedMemory,
         on_error: OnOpenError,
     ) -> anyhow::Result<Self> {
         let dir = DirGuard { path, is_kept: AtomicBool::new(on_error == OnOpenError::Keep) };
         check_room(&Disk::default(), &dir.path)?;
-        let db = DB::open(&options(clock)?, &dir.path)?;
+        let db = DB::open(&options(clock, &memory.cache), &dir.path)?;
         dir.is_kept.store(false, Ordering::Release);
-        Ok(Self { open: Some(OpenDatabase { db, dir }) })
+        Ok(Self { memtable: MemtableUsage::new(memory.memtables), open: Some(OpenDatabase { db, dir }) })
     }
 
     fn db(&self) -> anyhow::Result<&DB> {
@@ -91,7 +111,15 @@ impl Table for Database {
                 None => batch.delete(&bytes[key]),
             }
         }
-        Ok(self.db()?.write_without_wal(batch)?)
+        let written = batch.size_in_bytes() + batch.len() * ENTRY_OVERHEAD_BYTES;
+        self.db()?.write_without_wal(batch)?;
+        // The batch is written either way. RocksDB fails later writes if it cannot continue.
+        if self.memtable.add(written)
+            && let Err(err) = self.flush()
+        {
+            tracing::debug!(%err, "cannot flush journal/copies early");
+        }
+        Ok(())
     }
 
     fn keep(&self) -> anyhow::Result<()> {
@@ -103,6 +131,7 @@ impl Table for Database {
     fn flush(&self) -> anyhow::Result<()> {
         let OpenDatabase { db, dir } = self.open.as_ref().context("the database is closed")?;
         check_room(&Disk::default(), &dir.path)?;
+        self.memtable.clear();
         Ok(db.flush()?)
     }
 
@@ -124,7 +153,7 @@ impl Drop for Database {
     fn drop(&mut self) {
         let open = self.open.take();
         if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn_blocking(move || drop(open));
+            runtime.spawn(WRITES.run(move || drop(open)));
         }
     }
 }
@@ -138,12 +167,13 @@ impl Drop for DirGuard {
     }
 }
 
-fn options(clock: Arc<dyn Clock>) -> Result<Options, rocksdb::Error> {
+fn options(clock: Arc<dyn Clock>, cache: &Cache) -> Options {
     let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES)?);
+    blocks.set_block_cache(cache);
     let mut options = common_options(blocks);
     options.set_level_zero_file_num_compaction_trigger(8);
     options.set_write_buffer_size(MEMTABLE_BYTES);
+    options.set_arena_block_size(ARENA_BLOCK_BYTES);
     options.set_memtable_whole_key_filtering(true);
     options.set_enable_blob_files(true);
     options.set_min_blob_size(MIN_BLOB_BYTES);
@@ -151,5 +181,5 @@ fn options(clock: Arc<dyn Clock>) -> Result<Options, rocksdb::Error> {
     options.set_compaction_filter("expiry", move |_, key, value| {
         if is_expired(key, value, clock.wall_ms()) { Decision::Remove } else { Decision::Keep }
     });
-    Ok(options)
+    options
 }

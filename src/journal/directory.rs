@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use super::database::Database;
+use super::database::{Database, SharedMemory};
 use super::host::{JournalFiles, OnOpenError, Table, TableFuture};
 use super::owner_state::{self, OwnerFiles, OwnerState, Urgency};
 use super::threads::WRITES;
@@ -27,6 +27,7 @@ pub(super) struct JournalDirectory {
     /// The directories of earlier processes, by queue name.
     unopened_tables: Mutex<BTreeMap<String, PathBuf>>,
     next_table_id: AtomicU64,
+    memory: SharedMemory,
     set_aside_dir: PathBuf,
     account: Option<Arc<ProxyAccount>>,
     clock: Arc<dyn Clock>,
@@ -54,6 +55,7 @@ impl JournalDirectory {
             copies_dir,
             unopened_tables: Mutex::new(tables),
             next_table_id: last_id.wrapping_add(1).into(),
+            memory: SharedMemory::new().map_err(io::Error::other)?,
             set_aside_dir: dir.join("set-aside"),
             account,
             clock,
@@ -65,8 +67,8 @@ impl JournalDirectory {
         dir: PathBuf,
         on_error: OnOpenError,
     ) -> anyhow::Result<Box<dyn Table>> {
-        let clock = Arc::clone(&self.clock);
-        Ok(Box::new(WRITES.run(move || Database::open(dir, clock, on_error)).await??))
+        let (clock, memory) = (Arc::clone(&self.clock), self.memory.clone());
+        Ok(Box::new(WRITES.run(move || Database::open(dir, clock, memory, on_error)).await??))
     }
 }
 

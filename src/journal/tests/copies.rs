@@ -9,7 +9,7 @@ use crate::clock::ManualClock;
 use crate::journal::copies::{
     Copies, MESSAGES, ReplayPosition, ReplayUpdate, SavedCopies, TOMBSTONES, cancels_from,
 };
-use crate::journal::database::Database;
+use crate::journal::database::{Database, SharedMemory};
 use crate::journal::host::{OnOpenError, Table, TableBatch};
 use crate::journal::record::put_cancel;
 use crate::journal::view::LastEntry;
@@ -21,6 +21,7 @@ pub(super) fn create() -> (TempDir, Copies) {
     let database = Database::open(
         dir.path().join("db"),
         Arc::new(ManualClock::new(NOW_MS)),
+        SharedMemory::new().unwrap(),
         OnOpenError::Delete,
     );
     (dir, Copies::new(Box::new(database.unwrap())))
@@ -212,7 +213,7 @@ fn apply_at(copies: &Copies, records: &[Record], offset: u64, overrides: Option<
 
 fn reopen(dir: &Path) -> Option<SavedCopies> {
     let database =
-        Database::open(dir.to_owned(), Arc::new(ManualClock::new(NOW_MS)), OnOpenError::Delete);
+        Database::open(dir.to_owned(), Arc::new(ManualClock::new(NOW_MS)), SharedMemory::new().unwrap(), OnOpenError::Delete);
     Copies::reopen(Box::new(database.unwrap())).unwrap()
 }
 
@@ -258,7 +259,7 @@ fn reopen_edited(
     copies.keep().unwrap();
     drop(copies);
     let clock = Arc::new(ManualClock::new(NOW_MS));
-    let table = Database::open(dir.path().join("db"), clock, OnOpenError::Delete).unwrap();
+    let table = Database::open(dir.path().join("db"), clock, SharedMemory::new().unwrap(), OnOpenError::Delete).unwrap();
     let mut checkpoint = serde_json::from_slice(&table.get(b"s").unwrap().unwrap()).unwrap();
     edit(&mut checkpoint, &table);
     let mut batch = TableBatch::default();
