@@ -23,6 +23,7 @@ pub(crate) struct JournalSettings {
     pub(crate) standby_for: Vec<String>,
     /// A new directory also waits for a peer that is stopped.
     pub(crate) waits_for_peers: bool,
+    pub(crate) accepts_async_replication: bool,
     pub(crate) wait: Duration,
     pub(crate) lease: Duration,
     /// Bytes per second and broker, for compaction and backfill.
@@ -38,6 +39,7 @@ impl Default for JournalSettings {
             name: String::new(),
             standby_for: Vec::new(),
             waits_for_peers: false,
+            accepts_async_replication: false,
             wait: parse_duration(DEFAULT_WAIT).unwrap_or_default(),
             lease: parse_duration(DEFAULT_LEASE).unwrap_or_default(),
             rate: parse_size(DEFAULT_RATE).unwrap_or_default(),
@@ -84,6 +86,7 @@ impl JournalSettings {
             ("name", self.name.clone()),
             ("standby-for", self.standby_for.join(",")),
             ("wait-for-peers", self.waits_for_peers.to_string()),
+            ("accept-async-replication", self.accepts_async_replication.to_string()),
             ("journal-wait", Millis::from(self.wait).to_string()),
             ("journal-lease", Millis::from(self.lease).to_string()),
             ("journal-rate", Bytes(self.rate).to_string()),

@@ -137,6 +137,7 @@ impl<'a> QueueReport<'a> {
             all.push(of_queue(JournalRedirected, queue).with_detail(warning));
         }
         if queue.is_own()
+            && !journal.context.settings.accepts_async_replication
             && state.broker.facts.is_some_and(|it| it.replication == Replication::None)
         {
             let params = ConditionParams::of_broker(&queue.broker);

@@ -41,6 +41,7 @@ settings:
   skip-topics:
   journal: on
   wait-for-peers: off
+  accept-async-replication: on
   journal-wait: 2s
   journal-lease: 3s
   journal-rate: 8388608

@@ -39,7 +39,8 @@ impl Link {
     pub(super) fn report_facts(&self) {
         let facts = self.facts();
         let previous = self.ctx.queue.state.update(|it| it.broker.facts.replace(facts));
-        if facts.replication == Replication::None && previous != Some(facts) {
+        let is_accepted = self.ctx.journal.settings.accepts_async_replication;
+        if facts.replication == Replication::None && previous != Some(facts) && !is_accepted {
             let topic = self.ctx.queue.topic();
             tracing::warn!(broker = self.ctx.queue.broker, topic, "{}", Replication::NONE_WARNING);
         }

@@ -70,6 +70,9 @@ async fn check_broker(checker: &Checker<'_>, subject: &str, address: &str) -> an
     match facts.replication {
         Replication::Sync => check_slave(checker, subject, &client, &config).await,
         Replication::Dledger => report.pass(subject, "the broker replicates with DLedger"),
+        Replication::None if settings.journal.accepts_async_replication => {
+            report.pass(subject, "the broker does not replicate synchronously, which is accepted");
+        }
         Replication::None => report.warn(subject, Replication::NONE_WARNING),
     }
     let journal = &settings.journal;

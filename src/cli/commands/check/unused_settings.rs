@@ -12,7 +12,8 @@ use crate::config::adoption::Mode;
 
 /// `TimeoutStopSec` of the packaged unit, less the 65 s for which a stop may wait for a peer.
 const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
-const JOURNAL_FLAGS: [&str; 6] = [
+const JOURNAL_FLAGS: [&str; 7] = [
+    "accept-async-replication",
     "wait-for-peers",
     "journal-wait",
     "journal-lease",

@@ -37,6 +37,11 @@ pub(crate) struct JournalArgs {
     #[arg(long, value_name = "BOOL")]
     wait_for_peers: bool,
 
+    /// Do not report brokers that lack synchronous replication, such as an ASYNC_MASTER. Messages
+    /// then survive the loss of a proxy or of a master, but not of both at once.
+    #[arg(long, value_name = "BOOL")]
+    accept_async_replication: bool,
+
     /// How long a delayed send waits for the journal, 10ms to 2500ms. It then gets code 11: the
     /// message is on this proxy's disk, and is journaled later.
     #[arg(
@@ -90,6 +95,7 @@ impl JournalArgs {
             name: self.name.unwrap_or_default(),
             standby_for: self.standby_for.unwrap_or_default(),
             waits_for_peers: self.wait_for_peers,
+            accepts_async_replication: self.accept_async_replication,
             wait: self.journal_wait,
             lease: self.journal_lease,
             rate: self.journal_rate,
