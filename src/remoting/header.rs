@@ -110,15 +110,31 @@ impl FromIterator<(Bytes, Bytes)> for ExtFields {
     }
 }
 
+/// How a client chooses among its name servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NameServerUse {
+    /// It asks the next one for each route.
+    InTurn,
+    /// It keeps one until a request times out.
+    UntilSilent,
+    /// It may keep one until the connection closes, which takes 16 minutes if the machine is dead.
+    UntilClosed,
+}
+
 impl Header {
     /// C++ and Python clients repeat a send under a new unique key, after any result but code 0.
     pub(crate) fn is_resent_as_new_message(&self) -> bool {
         matches!(&self.language[..], b"CPP" | b"PYTHON")
     }
 
-    /// The Go client asks its next name server for each route.
-    pub(crate) fn rotates_name_servers(&self) -> bool {
-        self.language == "GO"
+    pub(crate) fn name_server_use(&self) -> NameServerUse {
+        /// The `MQVersion` ordinal.
+        const VERSION_4_9_1: i32 = 395;
+        match &self.language[..] {
+            b"GO" => NameServerUse::InTurn,
+            b"JAVA" if self.version >= VERSION_4_9_1 => NameServerUse::UntilSilent,
+            _ => NameServerUse::UntilClosed,
+        }
     }
 
     /// Decodes a header. JSON values may be strings, numbers, booleans or null, which is treated as

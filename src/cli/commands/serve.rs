@@ -297,8 +297,9 @@ pub(crate) struct ServeArgs {
     )]
     peers: Option<List<String>>,
 
-    /// Name a ready peer in the routes instead of this proxy. A client then keeps sending when the
-    /// machine of its name server dies. All clients must reach every proxy's --advertise.
+    /// Name ready peers in the routes, so that a client keeps sending when one proxy dies. Java
+    /// clients from 4.9.1 on get the proxies in turn, broker by broker. All clients must reach every
+    /// proxy's --advertise.
     #[arg(long, value_name = "BOOL")]
     route_to_peer: bool,
 

@@ -1,13 +1,13 @@
 //! Moves clients to a peer: by closing their connections, or by naming the peer in their routes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::watch;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::api::peers::{BrokerPort, PeerState, PeerStates};
 use crate::config::external::ExternalAddress;
 use crate::namesrv::endpoints::{Endpoints, join_host_port};
+use crate::remoting::header::NameServerUse;
 use crate::remoting::route::{AddressMapper, BrokerId};
 
 /// The routing at one name server port.
@@ -20,8 +20,9 @@ pub(crate) struct ClientRouting {
     pub(crate) should_leave: bool,
     /// A peer's addresses, to advertise in routes instead of this proxy's.
     addresses: BTreeMap<BrokerId, String>,
-    /// The addresses that every proxy gives a client which asks them in turn.
+    /// The same at every proxy; see [`alternate`].
     common_addresses: BTreeMap<BrokerId, String>,
+    routes_to_peer: bool,
 }
 
 impl ClientRouting {
@@ -45,17 +46,40 @@ impl ClientRouting {
         // Pick the next peer in store id order, so that no proxy gets the clients of all others.
         let next = serving().min_by_key(|it| (it.store < own.store, &it.store));
         let target = next.filter(|_| routes_to_peer || !is_usable(own));
-        let all = serving().chain(is_usable(own).then_some(own));
-        // Rendezvous hashing: a proxy that comes or goes moves only its own brokers.
-        let mut ranked: Vec<_> =
-            all.flat_map(|proxy| addresses_of(proxy).map(move |it| (proxy, it))).collect();
-        ranked.sort_by_cached_key(|(proxy, (broker, _))| {
-            xxh3_64(format!("{}/{}", proxy.store, broker.name).as_bytes())
-        });
+        let mut usable = Vec::from_iter(serving().chain(is_usable(own).then_some(own)));
+        usable.sort_by_key(|it| &it.store);
         self.should_leave = !own.serving && next.is_some();
         self.addresses = target.into_iter().flat_map(addresses_of).collect();
-        self.common_addresses = ranked.into_iter().map(|(_, address)| address).collect();
+        self.common_addresses = alternate(&usable);
+        self.routes_to_peer = routes_to_peer;
     }
+
+    fn addresses_for(&self, client: NameServerUse) -> &BTreeMap<BrokerId, String> {
+        match client {
+            NameServerUse::InTurn => &self.common_addresses,
+            NameServerUse::UntilSilent if self.routes_to_peer => &self.common_addresses,
+            NameServerUse::UntilSilent | NameServerUse::UntilClosed => &self.addresses,
+        }
+    }
+}
+
+/// Gives the brokers of each cluster to the proxies in turn, in the order of their names. A send
+/// tries the brokers in that order, so its retry reaches another proxy.
+fn alternate(proxies: &[&PeerState]) -> BTreeMap<BrokerId, String> {
+    let by_proxy = Vec::from_iter(proxies.iter().map(|it| BTreeMap::from_iter(addresses_of(it))));
+    let replicas = BTreeSet::from_iter(by_proxy.iter().flat_map(BTreeMap::keys));
+    let mut names = Vec::from_iter(replicas.iter().map(|it| (&it.cluster, &it.name)));
+    names.sort_unstable();
+    names.dedup();
+    let address_of = |replica: &BrokerId| {
+        let number = names.binary_search(&(&replica.cluster, &replica.name)).ok()?;
+        // A proxy may lack the port.
+        let mut in_turn =
+            by_proxy.iter().cycle().skip(number % by_proxy.len()).take(by_proxy.len());
+        let address = in_turn.find_map(|it| it.get(replica))?;
+        Some((replica.clone(), address.clone()))
+    };
+    replicas.iter().copied().filter_map(address_of).collect()
 }
 
 fn addresses_of(proxy: &PeerState) -> impl Iterator<Item = (BrokerId, String)> {
@@ -73,7 +97,7 @@ pub(super) async fn should_leave(routing: &mut watch::Receiver<ClientRouting>) -
 pub(super) struct AdvertisedPorts<'a> {
     pub(super) endpoints: &'a Endpoints,
     pub(super) routing: &'a watch::Receiver<ClientRouting>,
-    pub(super) rotates_name_servers: bool,
+    pub(super) client: NameServerUse,
     /// Maps each missing master to the slave that acts for it.
     pub(super) acting_masters: BTreeMap<BrokerId, BrokerId>,
 }
@@ -93,11 +117,7 @@ impl AddressMapper for AdvertisedPorts<'_> {
         // Keeps this proxy's port in use, because a peer's routes may name it.
         let own = self.own_address(broker)?;
         let routing = self.routing.borrow();
-        let addresses = match self.rotates_name_servers {
-            true => &routing.common_addresses,
-            false => &routing.addresses,
-        };
-        Some(addresses.get(broker).cloned().unwrap_or(own))
+        Some(routing.addresses_for(self.client).get(broker).cloned().unwrap_or(own))
     }
 
     fn by_address(&self, address: &str) -> Option<String> {
@@ -130,5 +150,30 @@ mod tests {
         assert_eq!(routes(&moved, &stable), ["stable:1"; 2]);
         stable.serving = false;
         assert_eq!(routes(&stable, &moved), ["moved:1"; 2]);
+    }
+
+    #[test]
+    fn neighboring_brokers_lead_to_different_proxies_from_every_proxy() {
+        let port = |number, id| BrokerPort {
+            cluster: "c".into(),
+            name: format!("broker-{number}"),
+            id,
+            port: 1,
+        };
+        let ports = Vec::from_iter((0..4).flat_map(|number| [port(number, 0), port(number, 1)]));
+        let all = ["x", "y", "z"].map(|host| PeerState { ports: ports.clone(), ..proxy(host) });
+        for own in &all {
+            let responses = all.iter().filter(|it| it.store != own.store).cloned().collect();
+            let peers = PeerStates { responses, ..<_>::default() };
+            let hosts = |routes_to_peer, client| {
+                let mut routing = ClientRouting::default();
+                routing.update(own, &peers, routes_to_peer);
+                String::from_iter(routing.addresses_for(client).values().map(|it| &it[..1]))
+            };
+            assert_eq!(hosts(true, NameServerUse::UntilSilent), "xxyyzzxx");
+            assert_eq!(hosts(false, NameServerUse::InTurn), "xxyyzzxx");
+            assert_eq!(hosts(false, NameServerUse::UntilSilent), "");
+            assert!(!hosts(true, NameServerUse::UntilClosed).contains(&own.host));
+        }
     }
 }

@@ -284,7 +284,7 @@ impl Responder {
             endpoints: &self.parts.endpoints,
             routing: &self.routing,
             acting_masters: BTreeMap::new(),
-            rotates_name_servers: command.header.rotates_name_servers(),
+            client: command.header.name_server_use(),
         }
     }
 
