@@ -55,6 +55,11 @@ impl Grant {
         Self(())
     }
 
+    /// For joining and listing the proxies' own producer groups.
+    pub(crate) fn for_proxy_groups() -> Self {
+        Self(())
+    }
+
     /// For CLI commands, which sign with credentials that the operator has supplied.
     pub(crate) fn for_operator() -> Self {
         Self(())

@@ -16,6 +16,7 @@ mod previews;
 mod range_cancel;
 mod recall;
 mod recent_changes;
+mod recent_topics;
 mod resolve;
 mod rounds;
 mod select;
@@ -45,6 +46,7 @@ use self::previews::Previews;
 pub(crate) use self::range_cancel::{RangeCancel, write_backup};
 pub(crate) use self::recall::RecallRequest;
 use self::recent_changes::RecentChanges;
+use self::recent_topics::RecentTopics;
 pub(crate) use self::resolve::Operation;
 pub(crate) use self::rounds::{CancelRounds, RoundOutcome};
 pub(crate) use self::select::{check_count, is_truncated};
@@ -139,6 +141,7 @@ pub(crate) struct TimerService {
     pub(crate) settings: TimerSettings,
     pub(crate) commits: Arc<PendingCommits>,
     pub(crate) recent_changes: RecentChanges,
+    pub(crate) recent_topics: RecentTopics,
     /// The transfer service writes this field and the next.
     pub(crate) in_doubt: ArcSwapOption<InDoubtHandoff>,
     /// No message has been transferred to or from this proxy after this time.
@@ -155,6 +158,7 @@ impl TimerService {
             store,
             commits: Arc::new(PendingCommits::new(settings.journal_lease)),
             recent_changes: RecentChanges::default(),
+            recent_topics: RecentTopics::default(),
             settings,
             in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),

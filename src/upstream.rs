@@ -1,5 +1,4 @@
-//! The proxy's own connections to brokers and name servers. They never send heartbeats or register
-//! a user's group.
+//! The proxy's own connections to brokers and name servers. They never join a user's group.
 
 pub(crate) mod address_server;
 pub(crate) mod broker_check;
@@ -26,6 +25,7 @@ pub mod opaque;
 pub mod order;
 pub mod pool;
 pub(crate) mod probe_cache;
+pub(crate) mod proxy_groups;
 pub(crate) mod reachability;
 mod recent_routes;
 mod registration;

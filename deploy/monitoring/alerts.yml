@@ -513,6 +513,14 @@ groups:
             Cancels and lookups may be incomplete. Check the peer's --admin address, its tokens and
             the network. If it is gone for good, use `peers --remove`.
           affects: *affects
+      - alert: TimerProxySharedTopic
+        expr: max by (job, cluster, code, severity) (rocketmq_timer_proxy:cause{code="shared-topic"})
+        annotations:
+          summary: "cancels and named sends miss the messages of a proxy that is not a peer"
+          description: >-
+            `rocketmq-timer-proxy status` names the proxy and the topics. Put all proxies of a topic
+            into one group, or give each group its own topics.
+
       - alert: TimerProxyPeerSettings
         expr: max by (job, cluster, code, severity) (rocketmq_timer_proxy:cause{code="peer-settings"})
         for: 3m

@@ -23,10 +23,11 @@ use crate::config::adoption::Mode;
 use crate::disk::state_file::LoadError;
 use crate::dispatch::renames::{RenameDetector, RenameParts};
 use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
-use crate::namesrv::endpoints::Endpoints;
-use crate::setup::SetupMonitor;
+use crate::namesrv::endpoints::{Endpoints, join_host_port};
+use crate::setup::{SetupMonitor, SharedTopicMonitor};
 use crate::task::JoinSetExt;
 use crate::transfer::{Evacuator, Importer, Reassigner, SavedFiles};
+use crate::upstream::proxy_groups::ProxyId;
 
 impl App {
     fn spawn_services(
@@ -173,7 +174,23 @@ impl App {
 
     pub(super) fn spawn_setup_monitor(&mut self, endpoints: Endpoints) {
         let context = &self.context;
+        let journal = &context.settings.journal;
+        let (condition, shared_topic) = watch::channel(None);
+        let shared_topics = SharedTopicMonitor {
+            id: ProxyId {
+                store: context.store.store_id(),
+                address: join_host_port(&context.settings.config.advertise, self.namesrv.port()),
+                name: if journal.is_enabled { journal.name.clone() } else { String::new() },
+            },
+            brokers: Arc::clone(&context.brokers),
+            peers: Arc::clone(&context.services.peers),
+            timers: Arc::clone(&context.services.timers),
+            overrides: Arc::clone(&context.services.overrides),
+            condition,
+        };
+        self.tasks.spawn_long_lived(shared_topics.run().map(Ok));
         let monitor = SetupMonitor {
+            shared_topic,
             settings: context.settings.clone(),
             listen_port: self.namesrv.port(),
             endpoints,

@@ -16,7 +16,7 @@ use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
     WithdrawalCause,
 };
-use crate::clock::EpochMs;
+use crate::clock::{EpochMs, since_boot};
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{Hold, Lsn, Outcome, TimerId};
 use crate::timers::CHANGE_TIMEOUT;
@@ -256,6 +256,7 @@ impl NamePlan {
 impl NameService {
     /// Call it when a request arrives, before it waits for anything.
     pub(crate) fn begin(&self, broker: &str, topic: &str, names: BTreeSet<&str>) -> NamedSend {
+        self.timers.recent_topics.record(topic.as_bytes(), since_boot());
         let names =
             names.into_iter().map(|it| TopicAndName { topic: topic.into(), name: it.into() });
         let progress = Arc::default();
@@ -339,7 +340,7 @@ impl NameService {
         if let Some(cause) = &applied.undecided {
             self.metrics.unconfirmed.inc();
             // Java clients do not show the remark of code 10.
-            if let Some(unlogged) = self.log.may_log("unconfirmed", crate::clock::since_boot()) {
+            if let Some(unlogged) = self.log.may_log("unconfirmed", since_boot()) {
                 tracing::warn!(cause, unlogged, "a named send is unconfirmed");
             }
         }

@@ -61,6 +61,7 @@ pub mod request {
     pub const GET_BROKER_CLUSTER_INFO: i32 = 106;
     /// WIPE_WRITE_PERM_OF_BROKER: forwarded to every name server.
     pub const WIPE_WRITE_PERM_OF_BROKER: i32 = 205;
+    pub(crate) const GET_PRODUCER_CONNECTION_LIST: i32 = 204;
     pub(crate) const GET_ALL_TOPIC_LIST_FROM_NAMESERVER: i32 = 206;
     /// DELETE_TOPIC_IN_NAMESRV: forwarded to every name server.
     pub const DELETE_TOPIC_IN_NAMESRV: i32 = 216;

@@ -37,6 +37,7 @@ pub(crate) struct SetupMonitor {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) tokens: Option<Arc<Tokens>>,
     pub(crate) verifier: Arc<PeerVerifier>,
+    pub(crate) shared_topic: watch::Receiver<Option<Condition>>,
     pub(crate) conditions: watch::Sender<Vec<Condition>>,
 }
 
@@ -60,7 +61,10 @@ impl SetupMonitor {
             findings.extend(advertise);
             findings.extend(peers);
             let conditions = findings.iter().chain(&clocks).filter_map(Finding::condition);
-            self.publish(conditions.chain(self.endpoints.condition()).collect());
+            let mut conditions = Vec::from_iter(conditions);
+            conditions.extend(self.endpoints.condition());
+            conditions.extend(self.shared_topic.borrow().clone());
+            self.publish(conditions);
             sleep(INTERVAL).await;
         }
     }

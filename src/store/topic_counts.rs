@@ -90,6 +90,10 @@ impl DueHistogram {
             .unwrap_or_default()
     }
 
+    pub(crate) fn topic_names(&self) -> Vec<Bytes> {
+        self.topics.keys().cloned().collect()
+    }
+
     /// Returns the counts of all topics with pending messages.
     pub(crate) fn topics(&self, now_ms: EpochMs) -> Vec<TopicCount> {
         let topics = self.topics.iter().filter_map(|(topic, counts)| {

@@ -33,7 +33,11 @@ const REPLACED_SERIES: &str =
 impl TimerService {
     /// Covers the sends that are not stored yet. Those in the network are rejected on arrival.
     pub(super) async fn begin_change(&self, targets: &mut [Target], max_wait: Duration) {
-        self.recent_changes.record(targets.iter().filter_map(|it| it.key_hash), since_boot());
+        let now = since_boot();
+        self.recent_changes.record(targets.iter().filter_map(|it| it.key_hash), now);
+        for topic in targets.iter().filter_map(|it| it.topic.as_ref()) {
+            self.recent_topics.record(topic, now);
+        }
         self.check_before_lookup(targets, SendStage::Received, max_wait).await;
     }
 

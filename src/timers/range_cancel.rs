@@ -20,6 +20,7 @@ use crate::api::changes::{CancelRangeQuery, Changed};
 use crate::api::journal::JournalScope;
 use crate::api::messages::MatchedBy;
 use crate::api::problem::Preview;
+use crate::clock::since_boot;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
 use crate::store::{BulkQuery, Filter, Held, LookupError, LossKind, PURGED_RETENTION};
@@ -40,6 +41,7 @@ pub(crate) struct RangeCancel<'a> {
 impl RangeCancel<'_> {
     /// `filter` is the query's range as of now.
     pub(crate) async fn run(&self, filter: &Filter) -> Result<Changed, TimerError> {
+        self.service.recent_topics.record(self.query.topic.as_bytes(), since_boot());
         let mut targets = [Target::due_times(self.query.topic.as_bytes(), filter.due_ms.clone())];
         let sets = self.service.previews.confirmed_by(self.query, &self.scope);
         if !sets.is_empty() {

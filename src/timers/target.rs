@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
+
 use super::timer::Timer;
 use super::topic_scope::TopicScope;
 use super::undecided::Undecided;
@@ -43,6 +45,7 @@ impl Coverage {
 #[derive(Debug, Default)]
 pub(crate) struct Target {
     pub(super) id: Option<TimerId>,
+    pub(super) topic: Option<Bytes>,
     pub(super) key_hash: Option<u64>,
     /// Set if message keys match as well as unique keys.
     pub(super) topic_key_hash: Option<u64>,
@@ -63,7 +66,7 @@ impl Target {
 
     pub(super) fn unique_key(topic: Option<&[u8]>, key_hash: Option<u64>) -> Self {
         let request = key_hash.map(|hash| KeyRequest::of_hash(topic, hash, None));
-        Self { key_hash, request, ..Self::default() }
+        Self { topic: topic.map(Bytes::copy_from_slice), key_hash, request, ..Self::default() }
     }
 
     pub(super) fn of_recall(Recall { topic, key, .. }: &Recall) -> Self {

@@ -26,6 +26,7 @@ use super::lines::encoding_failure;
 use super::target::{EvacuationTarget, TargetClient};
 use crate::api::messages::cursor;
 use crate::api::transfer::{Evacuated, HandoffResolved, ImportOutcome, Owner, Refused};
+use crate::clock::since_boot;
 use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::startup_gate::StartupGuard;
 use crate::metrics::Metrics;
@@ -202,6 +203,7 @@ impl Evacuator {
         // An empty import checks the token and the target's state before anything is withdrawn.
         target.import(Vec::new(), None).await.map_err(|err| rejected(err.into()))?;
         target.copy_overrides(&self.overrides.current()).await.map_err(rejected)?;
+        self.timers.recent_topics.record_evacuation(since_boot());
         if after.is_none() {
             self.losses = LossReport::default();
         }

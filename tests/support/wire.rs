@@ -29,6 +29,7 @@ pub mod request {
     pub const CHECK_BACK: i32 = 39;
     pub const ROUTE: i32 = 105;
     pub const CLUSTER_INFO: i32 = 106;
+    pub const PRODUCER_LIST: i32 = 204;
     pub const KV_LIST: i32 = 219;
     pub const SEND: i32 = 310;
     pub const SEND_BATCH: i32 = 320;

@@ -200,6 +200,11 @@ export const zhConditions = {
     remedy:
       "请启动它，并检查它的 --admin 地址和令牌。如果它已永久下线，请把它从 --peers 或 --group 中去掉，并使用 `peers --remove`。",
   },
+  "shared-topic": {
+    title: "取消和命名发送会遗漏某个非对等定时代理上的消息",
+    remedy:
+      "请把使用同一主题的所有定时代理放入同一个 --group 或 --peers 列表，或让每个组使用各自的主题。然后重新执行最近的取消。",
+  },
   "peer-settings": {
     title: "取消和命名发送可能无法到达对等定时代理 {peer}",
     remedy: "请更正 --peers、令牌文件或所指出的配置。运行 `check` 可查看完整报告。",
@@ -260,7 +265,7 @@ export const zhConditions = {
   "journal-orphaned": {
     title: "Broker {broker} 上的复制日志 {journal} 没有所有者",
     remedy:
-      "请启动它的定时代理、将其名称加入 --standby-for，或用 `journal --drop {journal} --broker {broker}` 放弃它。",
+      "请启动它的定时代理或备用定时代理、将其名称加入 --standby-for，或用 `journal --drop {journal} --broker {broker}` 放弃它。",
   },
   "journal-invalid-entries": {
     title: "Broker {broker} 上的复制日志 {journal} 含有外来、伪造或无法读取的条目",

@@ -338,6 +338,12 @@ condition_codes! {
         remedy: "Start it, and check its --admin address and its tokens. If it is gone for good, \
              take it out of --peers or --group, and use `peers --remove`.",
     }
+    SharedTopic = "shared-topic" {
+        severity: Page,
+        title: "Cancels and named sends miss the messages of a proxy that is not a peer",
+        remedy: "Put all proxies of a topic into one --group or --peers list, or give each group \
+             its own topics. Then repeat the recent cancels.",
+    }
     PeerSettings = "peer-settings" {
         severity: Page,
         title: "Cancels and named sends may not reach peer {peer}",

@@ -5,6 +5,7 @@ mod data_dir;
 mod journal;
 mod logged_warnings;
 mod machine;
+mod other_proxies;
 mod retries;
 mod running_proxy;
 mod service_unit;
@@ -154,6 +155,8 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
         samples: PEER_SAMPLES,
     };
     report.add(&peers.run().await);
+    let token = tokens.as_ref().and_then(|it| it.peer_token());
+    other_proxies::check(checker, &cluster, running.as_ref(), token.as_deref()).await;
     machine::check_ports(report, settings, cluster.brokers.len(), running.as_ref()).await;
     machine::check_advertised_address(report, config, cluster.brokers.keys()).await;
     // The unit sets its own limit.

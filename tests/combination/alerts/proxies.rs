@@ -5,11 +5,11 @@ use std::net::{TcpListener, TcpStream};
 
 use super::deployment::Deployment;
 use super::prometheus::Files;
-use super::{A, B};
+use super::{A, B, TOPICS};
 use crate::certificates::TestCa;
 use crate::fault::{Exchange, FaultRelay};
 use crate::ports::ReservedPorts;
-use crate::scenario::HOUR;
+use crate::scenario::{HOUR, Kind};
 
 #[test]
 #[ignore = "run by tests/run.sh alerts"]
@@ -51,6 +51,18 @@ fn peer_address_is_load_balanced() {
     let balancer = FaultRelay::spawn_http(Some(test.settings[A].admin.clone()));
     let flag = format!("--peers={}", balancer.address());
     test.expect_only_with_flag(&flag, "TimerProxyPeerSettings page peer-settings");
+}
+
+#[test]
+#[ignore = "run by tests/run.sh alerts"]
+fn proxies_share_a_topic_without_peers() {
+    let mut test = Deployment::new();
+    test.start(A);
+    test.start(B);
+    test.monitor();
+    test.hold(A, TOPICS[0], Kind::Single, HOUR);
+    test.command(B, &["cancel", "--topic", TOPICS[0], "order-4711"]);
+    test.expect("TimerProxySharedTopic page shared-topic");
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod saved_files;
 mod seeded;
 pub(super) mod sender;
 mod series;
+mod shared_topics;
 mod transactions;
 mod upgrade;
 

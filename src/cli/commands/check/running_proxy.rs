@@ -4,27 +4,35 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::CheckReport;
-use crate::api::client::AdminClient;
+use crate::api::client::{AdminClient, Request};
+use crate::api::path;
+use crate::api::status::{Condition, ConditionCode, Status};
 use crate::cli::commands::admin::connection::connect_address;
 use crate::config::Settings;
 use crate::config::broker_map::BrokerMap;
 use crate::config::tls::ClientTls;
 use crate::net::local_address::is_local;
 use crate::net::tls::UpstreamConnector;
-use crate::setup::ProxyStats;
+use crate::setup::{ProxyStats, REQUEST_TIMEOUT};
 
 /// The process that has locked the data directory.
 pub(super) struct RunningProxy {
     /// `None` if it does not respond at `--admin`.
     pub(super) stats: Option<ProxyStats>,
+    pub(super) store_id: u64,
+    admin: Option<AdminClient>,
     admin_port: u16,
 }
 
 impl RunningProxy {
     pub(super) async fn find(report: &CheckReport, settings: &Settings, store_id: u64) -> Self {
         const SUBJECT: &str = "running proxy";
-        let stats =
-            own_stats(settings).await.filter(|it| it.store == Some(format!("{store_id:x}")));
+        let admin = admin_client(settings);
+        let stats = match &admin {
+            Some(admin) => ProxyStats::fetch(admin).await.ok(),
+            None => None,
+        };
+        let stats = stats.filter(|it| it.store == Some(format!("{store_id:x}")));
         match stats.as_ref().map(|stats| changed_flags(settings, stats)) {
             Some(changed) if changed.is_empty() => report.pass(SUBJECT, "it has these settings"),
             Some(changed) => {
@@ -36,7 +44,20 @@ impl RunningProxy {
                  apply these settings, or give a second proxy its own directory",
             ),
         }
-        Self { stats, admin_port: settings.config.admin.port() }
+        let admin = admin.filter(|_| stats.is_some());
+        Self { stats, store_id, admin, admin_port: settings.config.admin.port() }
+    }
+
+    /// The condition with this code, if the proxy or one of its peers reports it.
+    pub(super) async fn condition(
+        &self,
+        code: ConditionCode,
+        token: Option<&str>,
+    ) -> Option<Condition> {
+        let request = Request::get(path::STATUS).token(token);
+        let response = self.admin.as_ref()?.send(&request, REQUEST_TIMEOUT).await.ok()?;
+        let status: Status = response.json().ok()?;
+        status.conditions().into_iter().find(|it| it.code == code)
     }
 
     /// Whether the running proxy uses `port`, or `None` if that is unknown.
@@ -51,12 +72,12 @@ impl RunningProxy {
     }
 }
 
-async fn own_stats(settings: &Settings) -> Option<ProxyStats> {
+fn admin_client(settings: &Settings) -> Option<AdminClient> {
     let address = Some(connect_address(settings.config.admin)).filter(|it| is_local(it.ip()))?;
     let identity = settings.tls.own.as_ref().filter(|_| settings.tls.admin == ClientTls::Required);
     let tls =
         identity.map(|it| UpstreamConnector::pinned(&it.cert).map(Arc::new)).transpose().ok()?;
-    ProxyStats::fetch(&AdminClient::new(address, &address.to_string(), tls)).await.ok()
+    Some(AdminClient::new(address, &address.to_string(), tls))
 }
 
 fn changed_flags(settings: &Settings, stats: &ProxyStats) -> Vec<String> {

@@ -1,0 +1,45 @@
+//! Looks for proxies whose messages this proxy's cancels would miss.
+
+use std::collections::BTreeSet;
+
+use super::cluster::ClusterView;
+use super::running_proxy::RunningProxy;
+use super::{Checker, connect};
+use crate::api::status::ConditionCode;
+use crate::upstream::proxy_groups::{ProxyGroup, members};
+
+const SUBJECT: &str = "other proxies";
+const MAX_NAMED: usize = 5;
+
+pub(super) async fn check(
+    checker: &Checker<'_>,
+    cluster: &ClusterView,
+    running: Option<&RunningProxy>,
+    token: Option<&str>,
+) {
+    let Checker { report, settings, signed, .. } = checker;
+    if let Some(running) = running
+        && let Some(shared) = running.condition(ConditionCode::SharedTopic, token).await
+    {
+        if running.stats.as_ref().is_some_and(|it| it.flag("peers") != settings.peers.join(",")) {
+            return report.warn(SUBJECT, format!("with its current peers: {}", shared.sentence()));
+        }
+        return report.fail(SUBJECT, format!("{}. {}", shared.sentence(), shared.remedy));
+    }
+    if !settings.peers.is_empty() {
+        return;
+    }
+    let mut others = BTreeSet::new();
+    for address in cluster.masters().values() {
+        if let Ok(client) = connect(address, signed).await {
+            others.extend(members(&client, ProxyGroup::All).await.unwrap_or_default());
+        }
+    }
+    others.retain(|it| running.is_none_or(|own| own.store_id != it.store));
+    let names = Vec::from_iter(others.iter().take(MAX_NAMED).map(ToString::to_string));
+    if !names.is_empty() {
+        let risk = "cancels and named sends will miss their messages; if they have the same \
+            topics, list all proxies in --group or --peers";
+        report.warn(SUBJECT, format!("{} on this cluster: {risk}", names.join(", ")));
+    }
+}

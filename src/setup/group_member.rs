@@ -1,0 +1,55 @@
+//! This proxy's membership of the proxy groups at one broker.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::upstream::client::Client;
+use crate::upstream::pool::Pool;
+use crate::upstream::proxy_groups::{self, GroupError, ProxyGroup, ProxyId};
+
+/// The period of stock clients.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
+/// A broker logs each join and each departure, so groups are left only this often.
+const LEAVE_INTERVAL: Duration = Duration::from_secs(10 * 60);
+
+pub(super) struct GroupMember {
+    pub(super) client: Client,
+    groups: BTreeSet<ProxyGroup>,
+    connected_at: Instant,
+    last_heartbeat: Instant,
+}
+
+impl GroupMember {
+    pub(super) async fn connect(
+        pool: &Pool,
+        address: &str,
+        id: &ProxyId,
+        groups: BTreeSet<ProxyGroup>,
+    ) -> Result<Self, GroupError> {
+        let client = pool.own(address).await?;
+        proxy_groups::join(&client, id, &groups).await?;
+        let now = Instant::now();
+        Ok(Self { client, groups, connected_at: now, last_heartbeat: now })
+    }
+
+    /// Whether it is time for a new connection that is only in `groups`.
+    pub(super) fn should_be_replaced(&self, groups: &BTreeSet<ProxyGroup>) -> bool {
+        self.connected_at.elapsed() >= LEAVE_INTERVAL && !self.groups.is_subset(groups)
+    }
+
+    /// Joins `groups`, and stays in the earlier ones.
+    pub(super) async fn join(
+        &mut self,
+        id: &ProxyId,
+        groups: BTreeSet<ProxyGroup>,
+    ) -> Result<(), GroupError> {
+        if groups.is_subset(&self.groups) && self.last_heartbeat.elapsed() < HEARTBEAT_INTERVAL {
+            return Ok(());
+        }
+        self.groups.extend(groups);
+        self.last_heartbeat = Instant::now();
+        proxy_groups::join(&self.client, id, &self.groups).await
+    }
+}

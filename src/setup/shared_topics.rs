@@ -1,0 +1,213 @@
+//! Finds the proxies that use a topic of this proxy and are not its peers. A cancel or a named send
+//! misses their messages, and still succeeds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::group_member::GroupMember;
+use crate::api::status::{Condition, ConditionCode};
+use crate::clock::since_boot;
+use crate::dispatch::override_store::OverrideStore;
+use crate::overrides::Membership;
+use crate::peers::Peers;
+use crate::timers::{TimerService, text};
+use crate::upstream::broker_metadata::BrokerRegistry;
+use crate::upstream::client::Client;
+use crate::upstream::proxy_groups::{GroupError, ProxyGroup, ProxyId, members};
+
+const INTERVAL: Duration = Duration::from_secs(10);
+/// A broker logs each request that its ACL denies.
+const PAUSE_AFTER_REJECTION: Duration = Duration::from_secs(5 * 60);
+/// With two, the proxies have a broker in common even if one of them cannot reach the first.
+const BROKERS_PER_CLUSTER: usize = 2;
+const TOPICS_PER_ROUND: usize = 1_000;
+/// How many proxies, and how many topics of each, a report names.
+const MAX_NAMED: usize = 5;
+
+pub(crate) struct SharedTopicMonitor {
+    pub(crate) id: ProxyId,
+    pub(crate) brokers: Arc<BrokerRegistry>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) timers: Arc<TimerService>,
+    pub(crate) overrides: Arc<OverrideStore>,
+    pub(crate) condition: watch::Sender<Option<Condition>>,
+}
+
+/// What the monitor keeps for one broker.
+#[derive(Default)]
+struct BrokerState {
+    member: Option<GroupMember>,
+    paused_until: Option<Instant>,
+    /// The proxies at this broker that are not peers.
+    non_peers: BTreeSet<ProxyId>,
+}
+
+struct TopicCheck {
+    at: Instant,
+    shared_with: BTreeSet<ProxyId>,
+}
+
+impl SharedTopicMonitor {
+    /// Never returns. A proxy that is being evacuated leaves all groups.
+    pub(crate) async fn run(self) {
+        let mut brokers = BTreeMap::<String, BrokerState>::new();
+        let mut checks = BTreeMap::<Bytes, TopicCheck>::new();
+        loop {
+            sleep(INTERVAL).await;
+            let Some(recent) = self.timers.recent_topics.list(since_boot()) else {
+                brokers.clear();
+                self.condition.send_replace(None);
+                continue;
+            };
+            let addresses = self.chosen_brokers();
+            brokers.retain(|address, _| addresses.contains(address));
+            for address in addresses {
+                let broker = brokers.entry(address.clone()).or_default();
+                self.visit(&address, broker, &recent).await;
+            }
+            let non_peers = self.check_topics(&brokers, &recent, &mut checks).await;
+            checks.retain(|topic, _| recent.contains(topic));
+            for check in checks.values_mut() {
+                check.shared_with.retain(|proxy| non_peers.contains(proxy));
+            }
+            self.condition.send_replace(condition(&checks));
+        }
+    }
+
+    /// The addresses of the first reachable masters of each cluster that this proxy may use.
+    fn chosen_brokers(&self) -> BTreeSet<String> {
+        let cluster = &self.brokers.cluster;
+        let (health, masters) = (self.brokers.health(None), cluster.masters());
+        let with_clients =
+            BTreeSet::from_iter(health.values().filter(|it| it.has_clients).map(|it| &it.cluster));
+        let mut by_cluster = BTreeMap::<_, Vec<_>>::new();
+        for (name, master) in &health {
+            let is_used = with_clients.contains(&master.cluster) || cluster.master(name).is_some();
+            if is_used && master.reachability.problem(since_boot()).is_none() {
+                by_cluster.entry(&master.cluster).or_default().extend(masters.get(name).cloned());
+            }
+        }
+        by_cluster.into_values().flat_map(|it| it.into_iter().take(BROKERS_PER_CLUSTER)).collect()
+    }
+
+    async fn visit(&self, address: &str, broker: &mut BrokerState, recent: &BTreeSet<Bytes>) {
+        if broker.paused_until.is_some_and(|until| Instant::now() < until) {
+            return;
+        }
+        let Err(err) = self.update_groups(address, broker, recent).await else { return };
+        let was_rejected = broker.paused_until.is_some();
+        *broker = BrokerState::default();
+        if let GroupError::Rejected(_) = err {
+            broker.paused_until = Some(Instant::now() + PAUSE_AFTER_REJECTION);
+            if !was_rejected {
+                tracing::warn!(%err, address, "cannot look for other proxies; check --access-key");
+            }
+        }
+    }
+
+    /// Finds the other proxies, and joins the groups that they need to see.
+    async fn update_groups(
+        &self,
+        address: &str,
+        broker: &mut BrokerState,
+        recent: &BTreeSet<Bytes>,
+    ) -> Result<(), GroupError> {
+        let connect = |groups| GroupMember::connect(&self.brokers.pool, address, &self.id, groups);
+        let mut groups = BTreeSet::from([ProxyGroup::All]);
+        let mut member = match broker.member.take() {
+            Some(member) if member.client.is_open() => member,
+            _ => connect(groups.clone()).await?,
+        };
+        let all = members(&member.client, ProxyGroup::All).await?;
+        broker.non_peers = all.iter().filter(|it| !self.is_in_group(it)).cloned().collect();
+        let is_inquiring = !broker.non_peers.is_empty();
+        if is_inquiring {
+            groups.insert(ProxyGroup::Inquirers);
+        }
+        // A peer of this proxy may not count this proxy as its own peer.
+        if is_inquiring || (all.len() > 1 && self.has_inquirer(&member.client).await?) {
+            let pending = self.timers.store.due_histogram(|it| it.topic_names());
+            let pending = pending.unwrap_or_default();
+            groups.extend(pending.iter().chain(recent).map(|it| ProxyGroup::of_topic(it)));
+        }
+        if member.should_be_replaced(&groups) {
+            // The earlier connection closes afterwards, so that no group lacks this proxy.
+            member = connect(groups).await?;
+        } else {
+            member.join(&self.id, groups).await?;
+        }
+        broker.member = Some(member);
+        Ok(())
+    }
+
+    async fn has_inquirer(&self, client: &Client) -> Result<bool, GroupError> {
+        let inquirers = members(client, ProxyGroup::Inquirers).await?;
+        Ok(inquirers.iter().any(|it| it.store != self.id.store))
+    }
+
+    /// A name covers a proxy's new data directory, and the connections of its dead machine.
+    fn is_in_group(&self, proxy: &ProxyId) -> bool {
+        let has_own_name = !proxy.name.is_empty() && proxy.name == self.id.name;
+        has_own_name
+            || self.peers.is_store_in_group(&format!("{:x}", proxy.store))
+            || self.overrides.snapshot().membership(&proxy.name) == Some(Membership::Member)
+    }
+
+    /// Checks the topics that have waited longest. Returns all proxies that are not peers.
+    async fn check_topics(
+        &self,
+        brokers: &BTreeMap<String, BrokerState>,
+        recent: &BTreeSet<Bytes>,
+        checks: &mut BTreeMap<Bytes, TopicCheck>,
+    ) -> BTreeSet<ProxyId> {
+        let mut non_peers = BTreeSet::new();
+        let mut clients = Vec::new();
+        for broker in brokers.values() {
+            if let Some(member) = &broker.member
+                && !broker.non_peers.is_subset(&non_peers)
+            {
+                non_peers.extend(broker.non_peers.iter().cloned());
+                clients.push(&member.client);
+            }
+        }
+        let mut topics = Vec::from_iter(recent);
+        topics.sort_by_key(|topic| checks.get(*topic).map(|it| it.at));
+        for topic in topics.into_iter().take(TOPICS_PER_ROUND) {
+            let mut shared_with = BTreeSet::new();
+            for client in &clients {
+                let Ok(users) = members(client, ProxyGroup::of_topic(topic)).await else {
+                    return non_peers;
+                };
+                shared_with.extend(users.intersection(&non_peers).take(MAX_NAMED).cloned());
+            }
+            checks.insert(topic.clone(), TopicCheck { at: Instant::now(), shared_with });
+        }
+        non_peers
+    }
+}
+
+fn condition(checks: &BTreeMap<Bytes, TopicCheck>) -> Option<Condition> {
+    let mut by_proxy = BTreeMap::<_, Vec<_>>::new();
+    for (topic, check) in checks {
+        for proxy in &check.shared_with {
+            by_proxy.entry(proxy).or_default().push(topic);
+        }
+    }
+    if by_proxy.is_empty() {
+        return None;
+    }
+    let mut reports = Vec::new();
+    for (proxy, topics) in by_proxy.iter().take(MAX_NAMED) {
+        let mut names = Vec::from_iter(topics.iter().take(MAX_NAMED).map(|it| text(it)));
+        if topics.len() > MAX_NAMED {
+            names.push(format!("and {} more", topics.len() - MAX_NAMED));
+        }
+        reports.push(format!("{proxy} also uses {}", names.join(", ")));
+    }
+    Some(ConditionCode::SharedTopic.condition().with_detail(reports.join("; ")))
+}

@@ -1,0 +1,74 @@
+//! Proxies that are not peers find each other through the broker.
+
+use std::process::Command;
+use std::time::Duration;
+
+use super::Test;
+use crate::child_guard::poll_until;
+use crate::journal::{A, B, Side, TOPIC};
+use crate::scenario::Setup;
+use crate::wire::request::PRODUCER_LIST;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+impl Test {
+    /// The detail of the condition `shared-topic`.
+    fn shared_topic(&self, at: Side) -> Option<String> {
+        let status = self.group.api(at, "GET", "status", "").json();
+        let conditions = status["conditions"].as_array().unwrap();
+        let page = conditions.iter().find(|it| it["code"] == "shared-topic")?;
+        Some(page["detail"].as_str().unwrap().to_owned())
+    }
+
+    fn check_report(&self, at: Side) -> String {
+        let serve = self.group.members[at].settings.command();
+        let mut check = Command::new(serve.get_program());
+        let output = check.arg("check").args(serve.get_args().skip(1)).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn await_lists(&self, count: usize) {
+        let lists = || self.broker.request_counts().get(&PRODUCER_LIST).copied().unwrap_or(0);
+        poll_until(MINUTE, || format!("{count} lists"), || (lists() >= count).then_some(()));
+    }
+}
+
+#[test]
+fn a_cancel_at_a_proxy_that_is_not_a_peer_pages() {
+    let mut test = Test::new(Setup::default());
+    [A, B].into_iter().for_each(|side| test.start(side));
+    test.apply(A, "replace");
+    test.apply(B, "cancel");
+
+    let detail = poll_until(MINUTE, || "the page".into(), || test.shared_topic(B));
+    let other = test.group.members[A].endpoint.namesrv.clone();
+    assert!(detail.starts_with(&other) && detail.ends_with(&format!("uses {TOPIC}")), "{detail}");
+    let report = test.check_report(B);
+    assert!(report.contains("bad   other proxies: ") && report.contains(&detail), "{report}");
+
+    test.group.stop(B);
+    let report = test.check_report(B);
+    assert!(report.contains(&format!("warn  other proxies: {other} ")), "{report}");
+}
+
+#[test]
+fn proxies_with_separate_topics_stay_quiet() {
+    let mut test = Test::new(Setup::default());
+    [A, B].into_iter().for_each(|side| test.start(side));
+    test.apply(A, "replace");
+    test.group.api(B, "DELETE", "timers/4711?topic=invoices", "");
+    // Each lists all proxies and its own topic. The first to start has no reason for the latter in
+    // its first round. So both have begun their third round.
+    test.await_lists(11);
+    assert_eq!([A, B].map(|side| test.shared_topic(side)), [None, None]);
+}
+
+#[test]
+fn peers_stay_quiet() {
+    let mut test = Test::new(Setup::default());
+    test.start_peers();
+    test.apply(A, "replace");
+    test.apply(B, "cancel");
+    test.await_lists(11);
+    assert_eq!([A, B].map(|side| test.shared_topic(side)), [None, None]);
+}
