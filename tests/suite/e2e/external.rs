@@ -19,10 +19,13 @@ use crate::support::{bytes, with_timeout};
 
 const BALANCER: [u8; 4] = [127, 0, 0, 9];
 
-/// The address that a name server port gives for the only broker.
+/// The address that a name server port gives a C++ client for the only broker. With
+/// `--route-to-peer`, that of a recent Java client would depend on the store ids.
 async fn route_at(name_server: &str) -> String {
     let mut client = RawClient::connect(name_server).await;
-    let response = client.call(Command::request(105, &[("topic", "T")], bytes("")), 1).await;
+    let mut request = Command::request(105, &[("topic", "T")], bytes(""));
+    request.header.language = "CPP".into();
+    let response = client.call(request, 1).await;
     broker_addresses(&response.body).unwrap().pop_first().unwrap().1
 }
 

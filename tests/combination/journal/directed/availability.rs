@@ -12,7 +12,7 @@ use super::Test;
 use crate::accounts::Account;
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
-use crate::client::{Client, Transactions, broker_address, broker_address_for};
+use crate::client::{Client, Transactions, broker_address_for};
 use crate::fault::FaultRelay;
 use crate::journal::producer::By;
 use crate::journal::{A, B, Member, Side, TOPIC, Timeouts};
@@ -30,8 +30,8 @@ impl Test {
         broker_address_for("GO", &self.group.members[at].endpoint.namesrv, TOPIC)
     }
 
-    fn route_at(&self, at: Side) -> Option<String> {
-        broker_address(&self.group.members[at].endpoint.namesrv, TOPIC)
+    fn route_for_cpp(&self, at: Side) -> Option<String> {
+        broker_address_for("CPP", &self.group.members[at].endpoint.namesrv, TOPIC)
     }
 
     /// A proxy's route may still name its peer just after it has become ready.
@@ -208,7 +208,7 @@ fn a_proxy_below_its_minimum_of_free_space_sends_its_clients_away() {
     assert!(matches!(read, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{read:?}");
     // C++ and Python clients connect to the same name server again.
     let of_b = test.address_of(B);
-    let routes = || [test.route_at(A), test.route_for_go(A), test.route_for_go(B)];
+    let routes = || [test.route_for_cpp(A), test.route_for_go(A), test.route_for_go(B)];
     let name_b = || routes().iter().all(|it| *it == of_b).then_some(());
     poll_until(TIMEOUT, || format!("{:?}", routes()), name_b);
 }
@@ -276,9 +276,17 @@ fn routes_name_a_peer_while_it_serves() {
     test.group.flags(A).push("--route-to-peer".into());
     test.group.start_pair();
     let of_b = test.address_of(B);
-    poll_until(TIMEOUT, || "the route to b".into(), || (test.route_at(A) == of_b).then_some(()));
+    poll_until(
+        TIMEOUT,
+        || "the route to b".into(),
+        || (test.route_for_cpp(A) == of_b).then_some(()),
+    );
     test.group.crash(B);
-    poll_until(TIMEOUT, || "the route to a".into(), || (test.route_at(A) != of_b).then_some(()));
+    poll_until(
+        TIMEOUT,
+        || "the route to a".into(),
+        || (test.route_for_cpp(A) != of_b).then_some(()),
+    );
     test.hold();
 }
 
@@ -288,13 +296,13 @@ fn the_first_route_of_a_starting_proxy_names_its_peer() {
     test.group.flags(A).push("--route-to-peer".into());
     test.group.start_pair();
     // Its peers learn a little later that a proxy is ready.
-    let names_b = || (test.route_at(A) == test.address_of(B)).then_some(());
+    let names_b = || (test.route_for_cpp(A) == test.address_of(B)).then_some(());
     poll_until(TIMEOUT, || "the route to b".into(), names_b);
     test.group.stop(A);
     test.group.await_owner(B, A);
     let (namesrv, of_b) = (test.group.members[A].endpoint.namesrv.clone(), test.address_of(B));
     let first = std::thread::spawn(move || {
-        poll_until(TIMEOUT, || "a route".into(), || broker_address(&namesrv, TOPIC))
+        poll_until(TIMEOUT, || "a route".into(), || broker_address_for("CPP", &namesrv, TOPIC))
     });
     test.group.start(A);
     assert_eq!(first.join().ok(), of_b);

@@ -16,7 +16,7 @@ use std::time::Duration;
 use self::deployment::{DISK_MIB, Deployment};
 use super::C;
 use crate::child_guard::poll_until;
-use crate::client::{Client, Transactions, brokers};
+use crate::client::{Client, Transactions, broker_address_for};
 use crate::cluster::from_env;
 use crate::journal::{A, B, Side, TOPIC};
 use crate::runner::TIMEOUT;
@@ -49,10 +49,11 @@ impl Deployment {
         sides.iter().map(|side| self.network.proxy(*side)).collect()
     }
 
-    /// Whether the routes from the name server port of `at` lead to the proxy `named`.
+    /// Whether the routes from the name server port of `at` lead to the proxy `named`, for a client
+    /// that gets one proxy for all brokers.
     fn routes_name(&self, at: Side, named: Side) -> bool {
-        let route = brokers(&format!("{}:9877", self.network.proxy(at)), TOPIC);
-        let master = route["broker-a"].master.as_deref().unwrap();
+        let namesrv = format!("{}:9877", self.network.proxy(at));
+        let master = broker_address_for("CPP", &namesrv, TOPIC).unwrap();
         master.starts_with(&format!("{}:", self.network.proxy(named)))
     }
 
