@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use self::deployment::{DISK_MIB, Deployment};
 use super::C;
-use crate::child_guard::poll_until;
-use crate::client::{Client, Transactions, broker_address_for};
+use crate::child_guard::{now_ms, poll_until};
+use crate::client::{Client, Transactions, broker_address_for, brokers};
 use crate::cluster::from_env;
 use crate::journal::{A, B, Side, TOPIC};
 use crate::runner::TIMEOUT;
@@ -42,6 +42,20 @@ impl Deployment {
     fn with_listed_proxies(title: &'static str, members: &[Side]) -> Self {
         let mut this = Self::new(title, members);
         this.start_all(&this.hosts(members));
+        this
+    }
+
+    /// A pair whose routes give a Java client from 4.9.1 on one broker at each proxy.
+    fn with_alternating_routes() -> Self {
+        let this = Self::with_listed_proxies("2", &[A, B]);
+        let hosts = this.hosts(&[A, B]);
+        for host in &hosts {
+            let route = brokers(&format!("{host}:9877"), TOPIC);
+            let masters = route.values().filter_map(|it| it.master.as_deref()?.split(':').next());
+            let mut named = Vec::from_iter(masters);
+            named.sort_unstable();
+            assert_eq!(named, hosts);
+        }
         this
     }
 
@@ -97,8 +111,37 @@ fn a_pair_under_faults_of_a_proxy() {
         last(50);
         site.resize_disk(B, DISK_MIB);
     });
-    // Until their next refresh, the clients of `a` have routes that name `a` itself.
-    last(35);
+    site.finish();
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn alternating_routes_in_a_crash() {
+    let mut site = Deployment::with_alternating_routes();
+    let mut killed_ms = 0;
+    site.event("a proxy crashes, and returns after 35 s", ROUTE_REFRESH, |site| {
+        site.kill(A);
+        killed_ms = now_ms();
+        last(35);
+        site.start(A);
+    });
+    // A send that is in flight can use up its timeout, as at a master.
+    site.check_unnamed_sends_since(killed_ms);
+    site.finish();
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn alternating_routes_in_a_rolling_restart() {
+    let mut site = Deployment::with_alternating_routes();
+    site.event("rolling restart", NONE, |site| [A, B].into_iter().for_each(|it| site.restart(it)));
+    site.finish();
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn alternating_routes_with_a_dead_machine() {
+    let mut site = Deployment::with_alternating_routes();
     site.event_leaving("a machine drops all packets", ROUTE_REFRESH, WITHOUT_PEER, |site| {
         site.silence(A);
         last(50);
@@ -108,6 +151,46 @@ fn a_pair_under_faults_of_a_proxy() {
         last(3);
     });
     site.finish();
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn direct_routes_in_a_crash() {
+    Deployment::new("direct", &[]).direct_event(
+        "a master crashes, and returns after 35 s",
+        |site| {
+            site.servers.brokers[1].kill();
+            last(35);
+            site.servers.start_brokers(&[1]);
+        },
+    );
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn direct_routes_in_a_rolling_restart() {
+    Deployment::new("direct", &[]).direct_event("rolling restart", |site| {
+        for node in [0, 1] {
+            site.servers.stop_broker(node);
+            site.servers.start_brokers(&[node]);
+        }
+    });
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn direct_routes_with_a_dead_machine() {
+    let mut site = Deployment::new("direct", &[]);
+    // The master needs an address of its own.
+    site.servers.stop_broker(1);
+    site.servers.brokers[1].settings = format!("brokerIP1={}", site.network.single_address());
+    site.servers.start_brokers(&[1]);
+    site.direct_event("a machine drops all packets", |site| {
+        // A kill would close its connection to the name server, which is on loopback.
+        site.servers.brokers[1].signal("STOP");
+        site.network.silence_single_address();
+        last(50);
+    });
 }
 
 #[test]

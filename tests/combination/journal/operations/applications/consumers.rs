@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::requests::output_of;
+use super::requests::{longest_gap_ms, output_of};
 use crate::child_guard::ChildGuard;
 
 /// The times at which one consumer has received each message, by its key and store time.
@@ -31,6 +31,11 @@ impl Receipts {
     pub(super) fn longest_wait_ms(&self, period: &Range<i64>) -> i64 {
         let stored = self.0.iter().filter(|((_, stored_ms), _)| period.contains(stored_ms));
         stored.map(|((_, stored_ms), times)| times[0] - stored_ms).max().unwrap_or(0)
+    }
+
+    /// The longest part of `period` without a new message from any queue.
+    pub(super) fn longest_gap_ms(&self, period: &Range<i64>) -> i64 {
+        longest_gap_ms(self.0.values().map(|times| times[0]), period)
     }
 
     pub(super) fn duplicates_since(&self, start_ms: i64) -> usize {

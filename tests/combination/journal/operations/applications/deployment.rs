@@ -34,6 +34,10 @@ const OPEN_BUFFERS: &str = "--add-opens=java.base/java.nio=ALL-UNNAMED";
 /// The version of each Java client's library, and of the classes that run on it.
 const CLIENTS: [(&str, &str); 3] = [("4_7_1", "4_3_0"), ("4_9_7", "4_9_7"), ("5_3_3", "5_3_3")];
 const JAVA_NAMES: [&str; 3] = ["java4", "orderly", "java5"];
+/// The clients from 4.9.1 on, whose brokers alternate over the proxies.
+const ALTERNATING: [&str; 2] = ["orderly", "java5"];
+/// The kinds of requests that are one send without a name.
+const UNNAMED: [&str; 3] = ["plain", "delayed", "direct"];
 /// One rebalance.
 const PLANNED_WAIT_S: i64 = 25;
 /// A pull that a silent proxy has received times out after 30 s, and is repeated after a pause.
@@ -356,6 +360,7 @@ impl Deployment {
         );
         self.violations.extend(remaining.map(|condition| format!("{name}: {condition} remains")));
         self.audit_consumers(name, limit_s, &period, &requests);
+        self.print_interruptions(name, &ALTERNATING, &period);
         let exceeds =
             |it: &Failures, limit_s: i64| it.failed > 0 && it.window_ms >= limit_s * 1_000;
         let python_limit_s = if limit_s == ROUTE_REFRESH { PYTHON_ROUTE_REFRESH } else { limit_s };
@@ -363,6 +368,62 @@ impl Deployment {
             || exceeds(&self.excess_python_failures(&period), python_limit_s)
         {
             self.report_failures(name, &requests);
+        }
+    }
+
+    /// Measures an event at the brokers with one direct application, and without proxies.
+    pub(super) fn direct_event(mut self, name: &str, action: impl FnOnce(&mut Self)) {
+        self.start_java("direct", CLIENTS[1], &[&self.namesrv()]);
+        assert_eq!(self.await_consumers(&["direct-direct-9"]), None);
+        let start_ms = now_ms();
+        action(&mut self);
+        let period = start_ms..self.await_confirmations();
+        // A dead master keeps what it has confirmed in its last moment.
+        let sends = requests::read(&self.applications["direct"], &(start_ms + 1_000..period.end));
+        let keys = Vec::from_iter(sends.iter().filter(|it| it.is_confirmed).map(|it| &*it.key));
+        let missing = self.await_consumers(&keys);
+        self.print_interruptions(name, &["direct"], &period);
+        assert!(!keys.is_empty(), "no send was confirmed");
+        assert_eq!(missing, None);
+    }
+
+    /// Prints one line about the unnamed sends and the consumer of each of these applications.
+    fn print_interruptions(&self, event: &str, names: &[&str], period: &Range<i64>) {
+        let seconds = (period.end - period.start) / 1_000;
+        let mut row = format!("interruptions | {} | {event} | {seconds} s |", self.title);
+        for name in names {
+            let mut sends = requests::read(&self.applications[name], period);
+            sends.retain(|it| UNNAMED.contains(&&*it.kind));
+            let confirmed = || sends.iter().filter(|it| it.is_confirmed);
+            // Each kind has its own thread.
+            let pause_of = |kind: &str| {
+                let times = confirmed().filter(|it| it.kind == kind).map(|it| it.end_ms);
+                requests::longest_gap_ms(times, period)
+            };
+            let kinds = UNNAMED.into_iter().filter(|kind| sends.iter().any(|it| it.kind == *kind));
+            let receipts = Receipts::read(&self.applications[name]);
+            row += &format!(
+                " {name}: {} sends, {} failed, {} ms without a confirmed send, \
+                 {} ms without consumption, longest wait in a queue {} ms |",
+                sends.len(),
+                sends.len() - confirmed().count(),
+                kinds.map(pause_of).max().unwrap_or(period.end - period.start),
+                receipts.longest_gap_ms(period),
+                receipts.longest_wait_ms(period),
+            );
+        }
+        eprintln!("{row}");
+    }
+
+    /// No unnamed send that an [`ALTERNATING`] client has started after `start_ms` may fail.
+    pub(super) fn check_unnamed_sends_since(&mut self, start_ms: i64) {
+        for name in ALTERNATING {
+            let process = &self.applications[name];
+            let mut sends = requests::read(process, &(start_ms..i64::MAX));
+            sends.retain(|it| it.start_ms > start_ms && UNNAMED.contains(&&*it.kind));
+            assert!(!sends.is_empty(), "{name} has sent nothing");
+            let failed = sends.iter().filter(|it| !it.is_confirmed).take(3);
+            self.violations.extend(failed.map(|it| requests::error_of(process, &it.key)));
         }
     }
 

@@ -79,6 +79,13 @@ impl Network {
         ip(&format!("link set {} {master}", self.namespace(side)));
     }
 
+    /// Drops all packets to and from [`Self::single_address`].
+    pub(super) fn silence_single_address(&self) {
+        let (address, bridge) = (self.single_address(), self.name(""));
+        ip(&format!("address delete {address}/24 dev {bridge}"));
+        ip(&format!("neighbor replace {address} lladdr {NOWHERE} dev {bridge} nud permanent"));
+    }
+
     pub(super) fn set_reaches_brokers(&self, side: Side, reaches: bool) {
         let next_hop = if reaches { "02:00:00:00:00:01" } else { NOWHERE };
         let (name, brokers) = (self.namespace(side), self.brokers());

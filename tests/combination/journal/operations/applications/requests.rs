@@ -8,7 +8,7 @@ use crate::child_guard::ChildGuard;
 pub(super) struct Request {
     pub(super) kind: String,
     pub(super) key: String,
-    start_ms: i64,
+    pub(super) start_ms: i64,
     pub(super) end_ms: i64,
     pub(super) is_confirmed: bool,
 }
@@ -88,6 +88,14 @@ impl std::fmt::Display for Failures {
             _ => write!(f, "{percent:.1}%, {:.0} s", self.window_ms as f64 / 1_000.0),
         }
     }
+}
+
+/// The longest part of `period` that has none of these times.
+pub(super) fn longest_gap_ms(times: impl Iterator<Item = i64>, period: &Range<i64>) -> i64 {
+    let mut times = Vec::from_iter(times.filter(|it| period.contains(it)));
+    times.extend([period.start, period.end]);
+    times.sort_unstable();
+    times.windows(2).map(|it| it[1] - it[0]).max().unwrap()
 }
 
 /// The median duration of the requests of one kind that have ended from `since_ms` on.
