@@ -1,6 +1,9 @@
 //! Brokers and the name server are restarted, upgraded, drained, renamed, added and removed.
 
+use rustix::process::Signal;
+
 use super::claims::NOTHING_LOST;
+use super::disks::offset;
 use super::servers::{RELEASE_4, RELEASE_5, Servers, update_setting};
 use super::{A, B, BROKER_A, BROKER_B, BROKER_C, Disk, Site};
 use crate::child_guard::now_ms;
@@ -8,6 +11,11 @@ use crate::cluster::BrokerIndex;
 use crate::journal::DEFAULT_LEASE;
 use crate::journal::producer::{By, Promise};
 use crate::scenario::HOUR;
+use crate::wire::request::MAX_OFFSET;
+
+const SYNC_MASTER: &str = "brokerId=0\nbrokerRole=SYNC_MASTER\n";
+const ASYNC_MASTER: &str = "brokerId=0\nbrokerRole=ASYNC_MASTER\n";
+const SLAVE: &str = "brokerId=1\nbrokerRole=SLAVE\n";
 
 #[test]
 #[ignore = "./tests/run.sh operations"]
@@ -175,11 +183,9 @@ fn synchronous_brokers_and_their_proxies_are_restarted() {
 #[test]
 #[ignore = "./tests/run.sh operations"]
 fn a_slave_replaces_its_lost_master() {
-    const MASTER: &str = "brokerId=0\nbrokerRole=SYNC_MASTER\n";
-    const SLAVE: &str = "brokerId=1\nbrokerRole=SLAVE\n";
     let mut servers = Servers::new(RELEASE_4);
     let nodes =
-        [BROKER_A, BROKER_B].map(|name| [MASTER, SLAVE].map(|role| servers.add(name, role)));
+        [BROKER_A, BROKER_B].map(|name| [SYNC_MASTER, SLAVE].map(|role| servers.add(name, role)));
     servers.start_brokers(nodes.as_flattened());
     let [master, slave] = nodes[0];
     let mut site = Site::with_lease(servers, DEFAULT_LEASE);
@@ -190,16 +196,111 @@ fn a_slave_replaces_its_lost_master() {
         site.servers.brokers[master].kill();
         site.group.note_fault(start_ms);
         site.servers.stop_broker(slave);
-        site.servers.brokers[slave].settings = MASTER.into();
-        site.servers.start_brokers(&[slave]);
-        // A new slave copies the promoted one.
-        std::fs::remove_dir_all(&site.servers.brokers[master].store).unwrap();
-        site.servers.brokers[master].settings = SLAVE.into();
-        site.servers.start_brokers(&[master]);
-        site.await_standbys();
-        site.hold_everywhere();
+        promote(site, master, slave);
         site.restart_both(Disk::Empty);
     });
+}
+
+/// Starts two stopped replicas in each other's roles, and waits until the proxies write again.
+fn promote(site: &mut Site, master: BrokerIndex, slave: BrokerIndex) {
+    site.servers.brokers[slave].settings = site.servers.brokers[master].settings.clone();
+    site.servers.start_brokers(&[slave]);
+    // A new slave copies the promoted one.
+    std::fs::remove_dir_all(&site.servers.brokers[master].store).unwrap();
+    site.servers.brokers[master].settings = SLAVE.into();
+    site.servers.start_brokers(&[master]);
+    site.await_standbys();
+    site.hold_everywhere();
+}
+
+/// The table in `docs/reference/brokers.md#asynchronous-masters`.
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn a_pair_on_asynchronous_masters_survives_each_single_fault() {
+    let mut servers = Servers::new(RELEASE_4);
+    let [master, slave] = [ASYNC_MASTER, SLAVE].map(|role| servers.add(BROKER_A, role));
+    let other = servers.add(BROKER_B, ASYNC_MASTER);
+    servers.start_brokers(&[master, slave, other]);
+    let mut site = Site::with_lease(servers, DEFAULT_LEASE);
+    // Each event must end with a clean status.
+    site.expected_conditions.clear();
+    for side in [A, B] {
+        site.group.set_flag(side, "--accept-async-replication", "true");
+    }
+    site.start_pair();
+    assert_eq!(site.queue(A, A, BROKER_A)["replication"], "none");
+    for disk in [Disk::Kept, Disk::Empty] {
+        site.event(&format!("a proxy crashes, {disk:?}"), |site| {
+            match disk {
+                Disk::Kept => site.group.crash(A),
+                Disk::Empty => site.group.lose(A),
+            }
+            site.await_takeover(B, A);
+            site.await_traffic();
+            site.group.start_unsettled(A);
+            site.await_standbys();
+        });
+    }
+    site.event("a proxy freezes", |site| {
+        let start_ms = now_ms();
+        site.group.process(B).signal(Signal::STOP);
+        site.await_takeover(A, B);
+        site.group.process(B).signal(Signal::CONT);
+        site.group.note_fault(start_ms);
+        site.group.may_repeat_commits = true;
+        site.await_standbys();
+    });
+    site.event("a master restarts", |site| {
+        site.restart_broker(master, |_| {});
+        site.hold_everywhere();
+    });
+    site.event("a slave is promoted without the last entries", |site| {
+        lose_async_master(site, master, slave, true);
+    });
+    // The promotion has swapped the roles.
+    site.event("a slave is promoted with all entries", |site| {
+        lose_async_master(site, slave, master, false);
+    });
+    site.event("a slave is lost", |site| {
+        site.servers.brokers[slave].kill();
+        site.hold_everywhere();
+    });
+}
+
+/// Promotes the slave of `broker-a` right after some holds and cancels, which it lacks if it lags.
+fn lose_async_master(site: &mut Site, master: BrokerIndex, slave: BrokerIndex, lags: bool) {
+    // The master may lose deliveries and half messages, which the ledger would miss.
+    site.quiesce();
+    let held = [A, B].map(|at| site.hold(at, BROKER_A, HOUR));
+    let hold_and_cancel = |site: &mut Site| {
+        site.hold_everywhere();
+        for index in held {
+            assert_eq!(site.ledger.cancel_eventually(A, By::Id, index), "never");
+        }
+    };
+    if lags {
+        await_slave(site, master, slave);
+        site.servers.stop_broker(slave);
+        hold_and_cancel(site);
+        site.servers.brokers[master].kill();
+    } else {
+        hold_and_cancel(site);
+        await_slave(site, master, slave);
+        site.servers.brokers[master].kill();
+        site.servers.stop_broker(slave);
+    }
+    promote(site, master, slave);
+    site.await_standbys();
+    site.await_true_status();
+    // Only the journals remain, so they must have those holds and cancels.
+    site.restart_both(Disk::Empty);
+    site.start_traffic();
+}
+
+/// Waits until the slave has the next heartbeat of a journal, and so all that was stored before it.
+fn await_slave(site: &Site, master: BrokerIndex, slave: BrokerIndex) {
+    let end = offset(site, master, MAX_OFFSET, A);
+    site.await_that("the slave", || offset(site, slave, MAX_OFFSET, A) > end);
 }
 
 #[test]

@@ -129,7 +129,7 @@ fn hold_megabytes(site: &mut Site, at: Side, mib: usize) {
 }
 
 /// The first offset or the end of a journal queue.
-fn offset(site: &Site, node: BrokerIndex, code: i32, of: Side) -> u64 {
+pub(super) fn offset(site: &Site, node: BrokerIndex, code: i32, of: Side) -> u64 {
     let request = Packet::new(code, &[("topic", &journal_topic(of)), ("queueId", "0")]);
     administer(&site.servers.brokers[node].address(), request).get("offset").parse().unwrap()
 }
