@@ -15,6 +15,7 @@ mod owners;
 mod resolution;
 mod responses;
 mod scope;
+mod standbys;
 mod survey;
 mod sync;
 mod sync_schedule;
@@ -71,6 +72,15 @@ const SUSPECT_PING_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(400);
 /// The current token for requests that the proxy makes on its own.
 pub(crate) type TokenSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
+/// What requests to the peers need to know about this proxy's journal.
+pub(crate) struct PeerJournal {
+    pub(crate) scope: ScopeSource,
+    /// Whether this proxy has `--standby-for`.
+    pub(crate) is_standby: bool,
+    /// Whether it has `--standbys`.
+    pub(crate) has_standbys: bool,
+}
+
 pub(crate) struct Peers {
     /// The entries of `--peers`.
     names: Vec<String>,
@@ -87,8 +97,7 @@ pub(crate) struct Peers {
     failures: Mutex<BTreeMap<String, String>>,
     sync_schedule: SyncSchedule,
     token: TokenSource,
-    /// The source of the journal scope, and whether this proxy has `--standby-for`.
-    journal: OnceLock<(ScopeSource, bool)>,
+    journal: OnceLock<PeerJournal>,
     /// The journal scopes of the peers in the last round.
     last_scopes: ArcSwap<Vec<JournalScope>>,
     handover: Handover,
@@ -187,16 +196,16 @@ impl Peers {
         self.members.all().contains_key(&format!("{store:x}"))
     }
 
-    pub(crate) fn set_journal(&self, scope: ScopeSource, is_standby: bool) {
-        self.journal.get_or_init(|| (scope, is_standby));
+    pub(crate) fn set_journal(&self, journal: PeerJournal) {
+        self.journal.get_or_init(|| journal);
     }
 
     pub(crate) fn has_journal(&self) -> bool {
         self.journal.get().is_some()
     }
 
-    fn is_standby(&self) -> bool {
-        self.journal.get().is_some_and(|(_, is_standby)| *is_standby)
+    fn is_in_group(&self) -> bool {
+        self.journal.get().is_some_and(|it| it.is_standby || it.has_standbys)
     }
 
     /// `None` without a journal.
@@ -206,7 +215,7 @@ impl Peers {
 
     /// `None` without a journal.
     pub(crate) fn scope_snapshot(&self, extent: Extent) -> Option<ScopeSnapshot> {
-        let (scope, _) = self.journal.get()?;
+        let scope = &self.journal.get()?.scope;
         let mut snapshot: ScopeSnapshot = scope(extent)?;
         compat::add_represented(&mut snapshot.scope, &self.members);
         Some(snapshot)

@@ -1,6 +1,6 @@
 //! The list of peers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -108,6 +108,9 @@ pub(crate) struct PeerState {
     /// The hosts of its peers for which clients may have cached an old address.
     #[serde(default, rename = "movedHosts", skip_serializing_if = "Vec::is_empty")]
     pub(crate) moved_hosts: Vec<String>,
+    /// With `--standbys`: the admin addresses of its reachable peers, by store id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) peers: BTreeMap<String, String>,
 }
 
 impl PeerState {

@@ -69,5 +69,6 @@ fn own_state(status: &StatusService, endpoints: &Endpoints) -> PeerState {
         external: status.settings.external.as_ref().map(|it| it.address.clone()),
         encryption: status.journal.as_ref().map(|journal| journal.encryption()),
         moved_hosts: status.peers.states().moved_hosts.clone(),
+        ..PeerState::default()
     }
 }

@@ -21,6 +21,8 @@ pub(crate) struct JournalSettings {
     /// Empty if not set.
     pub(crate) name: String,
     pub(crate) standby_for: Vec<String>,
+    /// The proxies that follow every journal in the roster.
+    pub(crate) standbys: Vec<String>,
     /// A new directory also waits for a peer that is stopped.
     pub(crate) waits_for_peers: bool,
     pub(crate) accepts_async_replication: bool,
@@ -38,6 +40,7 @@ impl Default for JournalSettings {
             is_enabled: false,
             name: String::new(),
             standby_for: Vec::new(),
+            standbys: Vec::new(),
             waits_for_peers: false,
             accepts_async_replication: false,
             wait: parse_duration(DEFAULT_WAIT).unwrap_or_default(),
@@ -50,6 +53,25 @@ impl Default for JournalSettings {
 }
 
 impl JournalSettings {
+    /// Whether `--standbys` lists this proxy.
+    pub(crate) fn stands_by_for_all(&self) -> bool {
+        self.standbys.contains(&self.name)
+    }
+
+    /// The journals that this proxy follows even if the roster lacks them. It may include its own.
+    pub(crate) fn configured_names(&self) -> impl Iterator<Item = &String> {
+        let standbys = self.standbys.iter().filter(|_| self.stands_by_for_all());
+        self.standby_for.iter().chain(standbys)
+    }
+
+    /// Without peers, a standby would never learn of the other journals.
+    pub(crate) fn check_standbys(&self, peers: &[String]) -> Result<(), Invalid> {
+        if self.standbys.is_empty() || (self.is_enabled && !peers.is_empty()) {
+            return Ok(());
+        }
+        Err(Invalid("--standbys requires --journal and --peers".to_owned()))
+    }
+
     /// Rejects the flags that cannot be combined with these.
     pub(crate) fn check(&self, config: &Config, adoption: &Adoption) -> Result<(), Invalid> {
         let problem = if !self.is_enabled {
@@ -85,6 +107,7 @@ impl JournalSettings {
             ("journal", self.is_enabled.to_string()),
             ("name", self.name.clone()),
             ("standby-for", self.standby_for.join(",")),
+            ("standbys", self.standbys.join(",")),
             ("wait-for-peers", self.waits_for_peers.to_string()),
             ("accept-async-replication", self.accepts_async_replication.to_string()),
             ("journal-wait", Millis::from(self.wait).to_string()),

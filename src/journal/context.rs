@@ -126,7 +126,7 @@ impl JournalContext {
 
     pub(super) fn is_configured(&self, name: &str) -> bool {
         let settings = &self.settings;
-        settings.name == name || settings.standby_for.iter().any(|it| it == name)
+        settings.name == name || settings.configured_names().any(|it| it == name)
     }
 
     /// Whether the queue is known to have neither messages nor an owner.

@@ -52,8 +52,10 @@ impl Orphans {
         loop {
             sleep(POLL_INTERVAL).await;
             let overrides = self.roster.context.parts.overrides.snapshot();
-            let listed = self.roster.unfollowed_queues(&overrides).into_iter().take(MAX_QUEUES);
+            let listed = self.roster.unfollowed_queues(&overrides).into_iter();
             let listed: BTreeSet<_> = listed
+                .filter(|it| self.needs_watch(it.journal))
+                .take(MAX_QUEUES)
                 .map(|it| QueueName { journal: it.journal.into(), broker: it.broker.into() })
                 .collect();
             let silent = self.silent_queues(&listed).await;
@@ -73,6 +75,12 @@ impl Orphans {
             }
             *self.of_group.lock() = orphans;
         }
+    }
+
+    /// With `--standbys`, most proxies follow no other journal. Each would poll all of them.
+    fn needs_watch(&self, journal: &str) -> bool {
+        let context = &self.roster.context;
+        context.settings.standbys.is_empty() || !context.parts.peers.is_journal_at_peers(journal)
     }
 
     /// Returns false if this proxy does not take other journals over.

@@ -10,13 +10,16 @@ use tokio::time::sleep;
 use super::outbox::Mode;
 use super::queue::Queue;
 use super::roster::Roster;
-use crate::api::journal::{JournalQueue, Role};
-use crate::overrides::Listing;
+use crate::api::journal::{JournalQueue, JournalScope, Role};
+use crate::clock::since_boot;
+use crate::overrides::{Listing, Overrides};
 use crate::peers::PeerSurvey;
 use crate::store::LaneKey;
 use crate::sync::Mutex;
 
 const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
+/// Longer than the 30 s for which Kubernetes caches the addresses of the peers.
+const MAX_GROUP_WAIT: Duration = Duration::from_secs(40);
 
 /// Why a queue keeps a proxy on a new directory from becoming ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,13 +55,16 @@ pub(super) struct Readiness {
     roster: Roster,
     /// Set once every queue of this proxy's name has been recovered, or cannot be for now.
     has_started: AtomicBool,
+    /// Set once [`Self::join_group`] has finished.
+    has_joined: AtomicBool,
     /// `None` until the peers have been asked.
     peer_responses: Mutex<Option<PeerResponses>>,
 }
 
 impl Readiness {
     pub(super) fn new(roster: Roster) -> Self {
-        Self { roster, has_started: false.into(), peer_responses: Mutex::default() }
+        let has_joined = roster.context.settings.standbys.is_empty().into();
+        Self { roster, has_started: false.into(), has_joined, peer_responses: Mutex::default() }
     }
 
     pub(super) fn is_starting(&self, relevant_queues: impl FnOnce() -> Vec<Arc<Queue>>) -> bool {
@@ -66,7 +72,7 @@ impl Readiness {
             return false;
         }
         // Check this before the queues, because the survey may add queues.
-        let awaits_peers = self.awaits_survey();
+        let awaits_peers = self.awaits_survey() || self.awaits_group();
         let masters = self.roster.context.parts.cluster.masters();
         let is_awaited = |queue: &Queue| queue.is_own() && self.is_recovering(queue);
         let has_master = |queue: &Queue| masters.contains_key(&queue.broker);
@@ -93,6 +99,55 @@ impl Readiness {
         self.is_new()
             && self.roster.context.parts.peers.is_enabled()
             && self.peer_responses.lock().is_none()
+    }
+
+    pub(super) fn awaits_group(&self) -> bool {
+        !self.has_joined.load(Ordering::Acquire)
+    }
+
+    /// With `--standbys`, only the roster tells the other proxies of this journal. Until they have
+    /// it, they could confirm a cancel that misses its messages, and none would take it over.
+    pub(super) async fn join_group(self: Arc<Self>) {
+        let context = &self.roster.context;
+        let deadline = since_boot() + MAX_GROUP_WAIT;
+        let mut has_warned = false;
+        while self.awaits_group() {
+            sleep(SURVEY_INTERVAL).await;
+            let own = context.parts.overrides.current();
+            let saved_by = context.parts.peers.announce(&own).await;
+            let is_late = since_boot() >= deadline;
+            if self.may_join(&own, &saved_by, is_late) {
+                self.has_joined.store(true, Ordering::Release);
+            } else if is_late && !has_warned {
+                has_warned = true;
+                tracing::warn!(
+                    "not ready until a peer knows this journal; check the brokers, --peers and \
+                     --standbys"
+                );
+            }
+        }
+    }
+
+    /// `saved_by` has the scopes of the peers that have saved `own`.
+    fn may_join(&self, own: &Overrides, saved_by: &[JournalScope], is_late: bool) -> bool {
+        let context = &self.roster.context;
+        let settings = &context.settings;
+        let is_listed = own.listed_queues().any(|it| it.journal == settings.name);
+        // The standbys follow each other without the roster.
+        let is_standby = settings.stands_by_for_all();
+        if is_late {
+            // Any peer will do, because a rolling update enables the standbys last.
+            let is_announced = is_listed && !saved_by.is_empty();
+            return is_standby || context.host.has_been_ready || is_announced;
+        }
+        let has_standby = saved_by.iter().any(|it| settings.standbys.contains(&it.name));
+        let is_known = is_standby || (is_listed && has_standby);
+        // Otherwise this proxy's first named requests would be unconfirmed.
+        let is_reached =
+            |name: &str| name == settings.name || saved_by.iter().any(|it| it.name == name);
+        is_known
+            && own.listed_queues().all(|it| is_reached(it.owner))
+            && saved_by.iter().flat_map(|it| &it.holders).all(|name| is_reached(name))
     }
 
     /// Polls the peers until this proxy is ready for the first time.

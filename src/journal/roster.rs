@@ -47,13 +47,16 @@ pub(super) struct Roster {
 
 impl Roster {
     /// The configured journals, the journals last owned by a configured proxy, and adopted ones.
+    /// A proxy in `--standbys` follows all journals in the roster.
     pub(super) fn followed_names(&self, overrides: &Overrides) -> BTreeSet<String> {
         let settings = &self.context.settings;
-        let mut names: BTreeSet<_> = settings.standby_for.iter().cloned().collect();
+        let mut names: BTreeSet<_> = settings.configured_names().cloned().collect();
         names.insert(settings.name.clone());
         names.extend(self.queues.all().iter().map(|queue| queue.journal.clone()));
-        let last_owned = valid_queues(overrides).filter(|it| self.context.is_configured(it.owner));
-        names.extend(last_owned.map(|it| it.journal.to_owned()));
+        let follows_all = settings.stands_by_for_all();
+        let listed = valid_queues(overrides);
+        let listed = listed.filter(|it| follows_all || self.context.is_configured(it.owner));
+        names.extend(listed.map(|it| it.journal.to_owned()));
         names
     }
 
@@ -66,7 +69,7 @@ impl Roster {
     /// Creates the queues of the configured journals on one broker.
     pub(super) fn open_configured(&self, broker: &str) {
         let settings = &self.context.settings;
-        for name in settings.standby_for.iter().chain([&settings.name]) {
+        for name in settings.configured_names().chain([&settings.name]) {
             self.queues.get(name, broker);
         }
     }

@@ -19,6 +19,7 @@ use super::topic_routes::watch_topic_routes;
 use super::worker::Worker;
 use crate::api::journal::Role;
 use crate::clock::since_boot;
+use crate::peers::PeerJournal;
 use crate::store::Lsn;
 use crate::task::{JoinSetExt, spawn_blocking};
 use crate::util::reload::PollTimer;
@@ -60,11 +61,12 @@ impl Supervisor {
         let journal = Arc::new(Journal::new(context, queues));
         let scope_of = Arc::downgrade(&journal);
         let peers = &journal.context.parts.peers;
-        let is_standby = !journal.context.settings.standby_for.is_empty();
-        peers.set_journal(
-            Box::new(move |extent| Some(scope_of.upgrade()?.scope(extent))),
-            is_standby,
-        );
+        let settings = &journal.context.settings;
+        peers.set_journal(PeerJournal {
+            scope: Box::new(move |extent| Some(scope_of.upgrade()?.scope(extent))),
+            is_standby: !settings.standby_for.is_empty(),
+            has_standbys: !settings.standbys.is_empty(),
+        });
         Self {
             journal,
             states,
@@ -88,6 +90,7 @@ impl Supervisor {
         self.tasks.spawn_long_lived(sample(self.journal(), unloaded));
         self.tasks.spawn_long_lived(roster.clone().maintain());
         self.tasks.spawn_long_lived(Arc::clone(readiness).survey_peers());
+        self.tasks.spawn_long_lived(Arc::clone(readiness).join_group());
         self.tasks.spawn_long_lived(watch_topic_routes(roster.clone()));
         self.tasks.spawn_long_lived(Arc::clone(orphans).watch_group());
         self.tasks

@@ -47,7 +47,7 @@ impl Journal {
 
     fn unfinished_setup(&self) -> Vec<Unfinished> {
         let mut all = Vec::new();
-        if self.readiness.awaits_survey() {
+        if self.readiness.awaits_survey() || self.readiness.awaits_group() {
             all.push(Unfinished::new(Work::PeerSync));
         }
         if !self.roster.is_current() {

@@ -28,7 +28,7 @@ fn with_last_owners<T>(peers: &Peers, own: &JournalScope, read: impl FnOnce(Owne
     let remote = peers.last_scopes.load();
     let scopes: Vec<_> = remote.iter().cloned().chain([own.clone()]).collect();
     let members = peers.members.all();
-    read(Owners { scopes: &scopes, members: &members, is_in_group: peers.is_standby() })
+    read(Owners { scopes: &scopes, members: &members, is_in_group: peers.is_in_group() })
 }
 
 /// Forwards one request to the peers, possibly in several rounds.
@@ -155,7 +155,7 @@ impl FanOut {
         };
         let members = if missing.is_empty() { BTreeMap::new() } else { peers.members.all() };
         let owners =
-            Owners { scopes: &self.scopes, members: &members, is_in_group: peers.is_standby() };
+            Owners { scopes: &self.scopes, members: &members, is_in_group: peers.is_in_group() };
         if !peers.is_enabled() {
             // Without peers, a response is not expected to cover other proxies.
             return BTreeSet::from_iter(owners.unrecovered()).into_iter().collect();

@@ -55,6 +55,7 @@ impl Peers {
             is_complete: are_published && fan_out.unanswered().is_empty(),
             is_known: true,
         }));
+        self.add_peers_of_peers().await;
     }
 
     pub(crate) fn states(&self) -> Arc<PeerStates> {
@@ -159,7 +160,7 @@ impl Peers {
 
     /// Also returns the name that TLS has verified. A certificate may list only a name in `--peers`,
     /// whose cached addresses lack this one.
-    async fn ping_new_address(
+    pub(super) async fn ping_new_address(
         &self,
         address: SocketAddr,
         name: String,

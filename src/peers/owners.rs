@@ -12,7 +12,7 @@ pub(crate) struct Owners<'a> {
     pub(crate) scopes: &'a [JournalScope],
     /// The known peers, by store id.
     pub(crate) members: &'a BTreeMap<String, Member>,
-    /// This proxy is a standby, so the journals identify every proxy that has messages.
+    /// This proxy is or has a standby, so the journals identify every proxy that has messages.
     pub(crate) is_in_group: bool,
 }
 

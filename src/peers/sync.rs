@@ -68,6 +68,7 @@ impl Peers {
                 Err(err) => self.log_sync_error(&err.to_string()),
             }
             self.forget_removed(&overrides.snapshot());
+            self.forget_replaced(&resolution, fan_out.scopes()).await;
             if let Err(err) = self.members.save().await {
                 self.log_sync_error(&err.to_string());
             }
@@ -193,7 +194,7 @@ impl Peers {
     }
 }
 
-fn push_request(overrides: &Overrides) -> Request {
+pub(super) fn push_request(overrides: &Overrides) -> Request {
     Request::new(Method::PUT, path::OVERRIDES).json(overrides)
 }
 

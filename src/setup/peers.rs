@@ -97,6 +97,10 @@ impl PeerCheck<'_> {
             )),
         }
         let journal = &self.settings.journal;
+        let has_standby = journal.standbys.iter().any(|name| journals.contains(name));
+        if !journal.standbys.is_empty() && !journal.stands_by_for_all() && !has_standby {
+            findings.push(Finding::new(Warning, "--standbys", "no peer has one of these names"));
+        }
         let others = journal.standby_for.iter().filter(|name| **name != journal.name);
         for name in others.filter(|name| !journals.contains(name)) {
             findings.push(Finding::new(

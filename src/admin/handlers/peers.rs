@@ -105,7 +105,8 @@ pub(crate) async fn introduce(
     let accepted = api.peers.accept_introduction(introduction, address).await;
     accepted.map_err(|err| Problem::forbidden(format!("{address}: {err}")))?;
     api.peers.synchronize_with(&process);
-    Ok(Json(api.peers.own_state.load().as_deref().cloned().unwrap_or_default()))
+    let state = api.peers.own_state.load().as_deref().cloned().unwrap_or_default();
+    Ok(Json(PeerState { peers: api.peers.shared_addresses(), ..state }))
 }
 
 fn write_error(file: &str) -> impl Fn(std::io::Error) -> Problem {

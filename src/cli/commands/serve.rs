@@ -395,6 +395,7 @@ impl ServeArgs {
         settings.adoption = self.adoption.into_settings()?;
         settings.journal = self.journal.into_settings();
         settings.journal.check(&settings.config, &settings.adoption)?;
+        settings.journal.check_standbys(&settings.peers)?;
         Ok(settings)
     }
 }

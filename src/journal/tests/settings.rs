@@ -42,6 +42,18 @@ fn a_standby_needs_a_journal() {
 }
 
 #[test]
+fn standbys_need_a_journal_and_peers() {
+    let mut journal = Settings::new("127.0.0.1:9876").unwrap().journal;
+    let peers = ["peer:9878".to_owned()];
+    assert!(journal.check_standbys(&[]).is_ok());
+    journal.standbys = vec!["a".to_owned()];
+    assert!(journal.check_standbys(&peers).is_err());
+    journal.is_enabled = true;
+    assert!(journal.check_standbys(&[]).is_err());
+    assert!(journal.check_standbys(&peers).is_ok());
+}
+
+#[test]
 fn a_name_is_safe_in_a_topic_and_in_a_path() {
     for name in ["a", "Proxy_0-b", &"n".repeat(64)] {
         assert_eq!(parse_name(name).unwrap(), name);

@@ -19,6 +19,7 @@ mod reassignment;
 mod renames;
 mod roster;
 mod standby_restart;
+mod standbys;
 mod takeover;
 mod unconfirmed_cancels;
 mod unfinished;

@@ -78,7 +78,7 @@ async fn check_broker(checker: &Checker<'_>, subject: &str, address: &str) -> an
     let journal = &settings.journal;
     for name in [&journal.name]
         .into_iter()
-        .chain(journal.standby_for.iter().filter(|it| **it != journal.name))
+        .chain(journal.configured_names().filter(|it| **it != journal.name))
     {
         let topic = topic_of(name);
         let own = [("topic", &*topic), ("queueId", "0"), ("queueOffset", "0"), ("maxMsgNums", "1")];

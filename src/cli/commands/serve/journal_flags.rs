@@ -31,6 +31,11 @@ pub(crate) struct JournalArgs {
     #[arg(long, value_name = "NAME[,NAME]", value_parser = parse_names)]
     standby_for: Option<List<String>>,
 
+    /// Names of the proxies that stand by for all proxies of the group, however many there are.
+    /// Give every proxy the same list, and --peers [default: none].
+    #[arg(long, value_name = "NAME[,NAME]", value_parser = parse_names)]
+    standbys: Option<List<String>>,
+
     /// On a new --data-dir, do not take a stopped peer for one that has never run: it may have the
     /// only copy of its messages. Set it where readiness drives a rolling update on empty disks. The
     /// proxies of a first installation must then be started together.
@@ -94,6 +99,7 @@ impl JournalArgs {
             is_enabled: self.journal,
             name: self.name.unwrap_or_default(),
             standby_for: self.standby_for.unwrap_or_default(),
+            standbys: self.standbys.unwrap_or_default(),
             waits_for_peers: self.wait_for_peers,
             accepts_async_replication: self.accept_async_replication,
             wait: self.journal_wait,

@@ -1,0 +1,110 @@
+//! Keeps track of a group with `--standbys`, whose proxies come and go without an operator.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+
+use super::Peers;
+use super::members::Member;
+use super::resolution::Resolution;
+use super::scope::{Extent, ScopeSnapshot};
+use super::sync::push_request;
+use crate::api::client::{Request, Response};
+use crate::api::journal::JournalScope;
+use crate::api::{header, path};
+use crate::overrides::Overrides;
+
+impl Peers {
+    fn has_standbys(&self) -> bool {
+        self.journal.get().is_some_and(|it| it.has_standbys)
+    }
+
+    /// Whether the peers have reported in the last round that they own all queues of this journal.
+    pub(crate) fn is_journal_at_peers(&self, journal: &str) -> bool {
+        let scopes = self.last_scopes.load_full();
+        JournalScope::is_owned_among(scopes.iter(), journal)
+    }
+
+    /// Returns a scope for each peer that has saved the overrides. It is empty without a journal.
+    pub(crate) async fn announce(self: &Arc<Self>, own: &Overrides) -> Vec<JournalScope> {
+        let request = push_request(own);
+        let responses = self.fan_out().send(|_| request.clone()).await;
+        let saved = responses.iter().filter(|(_, it)| it.0.status().is_success());
+        saved.map(|(_, it)| scope_of(it).unwrap_or_default()).collect()
+    }
+
+    /// The addresses of the reachable peers, by store id.
+    pub(crate) fn shared_addresses(&self) -> BTreeMap<String, String> {
+        let mut members = self.members.all();
+        members.retain(|_, it| self.has_standbys() && !self.is_suspect(it.address));
+        members.into_iter().map(|(store, it)| (store, it.address.to_string())).collect()
+    }
+
+    /// Two proxies that start together cannot find each other while DNS has cached an old answer.
+    pub(super) async fn add_peers_of_peers(&self) {
+        if !self.has_standbys() {
+            return;
+        }
+        let members = self.members.all();
+        let mut found = BTreeMap::<SocketAddr, String>::new();
+        for (store, address) in self.states().responses.iter().flat_map(|it| &it.peers) {
+            let Ok(address) = address.parse::<SocketAddr>() else { continue };
+            let has_moved = |it: &Member| it.address != address && self.is_suspect(it.address);
+            if *store != self.store && members.get(store).is_none_or(has_moved) {
+                found.insert(address, store.clone());
+            }
+        }
+        join_all(found.into_iter().map(|(address, store)| self.add_peer(address, store))).await;
+    }
+
+    /// Does nothing unless `store` responds at the address.
+    async fn add_peer(&self, address: SocketAddr, store: String) {
+        let (name, live) = self.ping_new_address(address, address.to_string()).await;
+        let Ok(live) = live else { return };
+        let Some(process) = live.header(header::PROCESS) else { return };
+        if live.header(header::STORE).as_ref() == Some(&store) {
+            let journal = self.members.all().remove(&store).and_then(|it| it.journal);
+            self.members.insert(&store, &process, Member { address, name, journal });
+            self.synchronize_with(&process);
+        }
+    }
+
+    /// Forgets the peers that a scale-down has removed: they are silent, `--peers` no longer leads
+    /// to them, and others own their journals. The roster still makes requests need those owners.
+    pub(super) async fn forget_replaced(
+        self: &Arc<Self>,
+        resolution: &Resolution,
+        responses: &[JournalScope],
+    ) {
+        if !self.has_standbys() || !resolution.unresolved.is_empty() {
+            return;
+        }
+        let mut departed = self.members.all();
+        departed.retain(|_, member| {
+            let is_configured = resolution.addresses.iter().any(|it| it.0 == member.address);
+            !is_configured && responses.iter().all(|it| member.journal.as_ref() != Some(&it.name))
+        });
+        if departed.is_empty() {
+            return;
+        }
+        // Unlike the synchronization, a ping counts a journal as owned while its load is deferred.
+        let mut fan_out = self.fan_out();
+        fan_out.send(|_| Request::get(path::LIVE)).await;
+        let mut scopes = fan_out.scopes().to_vec();
+        scopes.extend(self.scope_snapshot(Extent::Names).as_ref().map(ScopeSnapshot::finish));
+        for (store, member) in departed {
+            let Some(journal) = member.journal else { continue };
+            let is_silent = scopes.iter().all(|it| it.name != journal);
+            if is_silent && JournalScope::is_owned_among(&scopes, &journal) {
+                tracing::info!(journal, "forgetting a peer whose journal has been taken over");
+                self.members.remove(&store, None);
+            }
+        }
+    }
+}
+
+fn scope_of(response: &Response) -> Option<JournalScope> {
+    serde_json::from_str(&response.header(header::JOURNAL)?).ok()
+}
