@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # A substitute for the kubelet. Each pod gets the image's files as a read-only root, a new
 # address, and the user, arguments, variables, volumes and probes of its specification.
+# Only the first container runs, which may be a sidecar.
 # shellcheck disable=SC2016 # jq expands these variables
 
 LAST_ADDRESS=9
@@ -17,7 +18,7 @@ start_node() {
 # spec POD FILTER
 spec() {
     jq -r --slurpfile image "$WORK/pods/$1/image.json" \
-        '.spec.containers[0] as $container | $image[0].OCIv1.config as $image | '"$2" "$WORK/pods/$1/pod.json"
+        '(.spec.initContainers + .spec.containers)[0] as $container | $image[0].OCIv1.config as $image | '"$2" "$WORK/pods/$1/pod.json"
 }
 
 # exec_in_pod POD COMMAND...: replaces the shell.
@@ -26,8 +27,8 @@ exec_in_pod() {
     local -a variables
     mapfile -t variables <"$dir/variables"
     exec nsenter "--net=/run/netns/$1" setpriv --no-new-privs env -i "${variables[@]}" "$(command -v unshare)" "--root=$dir/root" \
-        "--wd=$(spec "$1" '$image.WorkingDir')" "--setuid=$(spec "$1" .spec.securityContext.runAsUser)" \
-        "--setgid=$(spec "$1" .spec.securityContext.runAsGroup)" -- "${@:2}"
+        "--wd=$(spec "$1" '$image.WorkingDir')" "--setuid=$(spec "$1" '$container.securityContext.runAsUser // .spec.securityContext.runAsUser')" \
+        "--setgid=$(spec "$1" '.spec.securityContext | .runAsGroup // .fsGroup')" -- "${@:2}"
 }
 
 in_pod() (
@@ -83,7 +84,7 @@ start_pod() {
     local -a command
     mkdir "$dir"
     kubectl get pod "$1" -o json | jq --arg address "$NODE_ADDRESS" '.status.hostIP = $address' >"$dir/pod.json"
-    buildah inspect --type image "$(jq -r '.spec.containers[0].image' "$dir/pod.json")" >"$dir/image.json"
+    buildah inspect --type image "$(jq -r '(.spec.initContainers + .spec.containers)[0].image' "$dir/pod.json")" >"$dir/image.json"
     # Only a pod on a node is deleted gracefully.
     spec "$1" '{apiVersion: "v1", kind: "Binding", metadata: {name: .metadata.name}, target: {name: "node"}}' | kubectl create -f - >/dev/null
     spec "$1" '$image.Env[], (. as $pod | reduce $container.env[] as $it ({}; . as $known | .[$it.name] =
@@ -120,10 +121,10 @@ terminate_pod() {
     fi
 }
 
-# probe POD readinessProbe|livenessProbe. Like a kubelet, it verifies no certificate.
+# probe POD readinessProbe|livenessProbe. The startup probe replaces a missing one. Like a kubelet, it verifies no certificate.
 probe() {
     local scheme port path seconds
-    read -r scheme port path seconds < <(spec "$1" "\$container.$2"' | .httpGet as $get |
+    read -r scheme port path seconds < <(spec "$1" "(\$container | .$2 // .startupProbe)"' | .httpGet as $get |
         [$get.scheme, ($container.ports[] | select(.name == $get.port).containerPort), $get.path, .timeoutSeconds] | @tsv')
     curl -fsk --noproxy '*' -m "$seconds" -o /dev/null "$scheme://$(<"$WORK/pods/$1/address"):$port$path"
 }

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs and upgrades the Helm chart on a real API server, and runs its pods from the image beside stock RocketMQ.
 # Usage: tests/run.sh kubernetes [BINARY]; the default is a debug build. Needs root and micromamba.
+# With SIDECAR_ONLY=1, it tests only deploy/kubernetes/sidecar.yml.
 set -euo pipefail
 shopt -s extglob inherit_errexit
 
@@ -35,13 +36,15 @@ run() {
 
 # await_rollout RELEASE [COMMAND]: runs the command after each pass.
 await_rollout() {
-    local deadline=$((SECONDS + 400)) has_updated
-    local is_updated='.metadata.generation == .status.observedGeneration and .status.updatedReplicas == 2'
+    local deadline=$((SECONDS + 400)) has_updated replicas
+    local is_updated='.metadata.generation == .status.observedGeneration and
+        .status.updatedReplicas == .spec.replicas and .status.replicas == .spec.replicas'
+    replicas=$(kubectl get statefulset "$1" -o 'jsonpath={.spec.replicas}')
     while ((SECONDS < deadline)); do
         has_updated=$(kubectl get statefulset "$1" -o json | jq "$is_updated")
         sync_pods
         "${2:-true}"
-        [[ $has_updated != true || ${#READY_PODS[@]} != 2 ]] || return 0
+        [[ $has_updated != true || ${#READY_PODS[@]} != "$replicas" ]] || return 0
         sleep 1
     done
     fail "the rollout has not finished: $(kubectl get pods,events)"
@@ -238,7 +241,15 @@ test_secrets() {
     run secure-1 check
 }
 
-if is_isolated; then
+if is_isolated && [[ -n ${SIDECAR_ONLY:-} ]]; then
+    OUTPUT=$WORK/command.log
+    create_network
+    start_control_plane disruption,garbagecollector
+    start_node
+    create_outside
+    start_rocketmq
+    test_sidecar
+elif is_isolated; then
     OUTPUT=$WORK/command.log
     test_invalid_values
     create_network
@@ -257,6 +268,7 @@ if is_isolated; then
     test_node_ports
     test_load_balancers
     test_secrets
+    test_sidecar
     say "The chart and the image work"
 else
     prepare "$@"

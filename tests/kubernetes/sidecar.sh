@@ -1,0 +1,75 @@
+# shellcheck shell=bash
+# Scales deploy/kubernetes/sidecar.yml up and down. The proxy's commands stand in for the producer.
+
+SIDECAR_ROUNDS=0
+
+# One pod holds a message and a timeout, and registers the series. The next one cancels the timeout.
+use_next_sidecar() {
+    local round=$((++SIDECAR_ROUNDS)) count=${#READY_PODS[@]} pod
+    ((count > 0)) || fail "no pod is ready"
+    pod=${READY_PODS[round % count]}
+    run "$pod" send --topic Payments --delay 1d --keys "kept order-$round"
+    run "$pod" send --topic Payments --delay 1d --keys "cancelled-$round" --name "timeout-$round"
+    run "$pod" send --topic Reports --name report --repeat 1d --delay 1d
+    run "${READY_PODS[(round + 1) % count]}" cancel --topic Payments --name "timeout-$round"
+}
+
+# Uses each ready pod, and then requires the kept messages, no timeout, and one series.
+check_sidecars() {
+    local pod
+    for pod in "${READY_PODS[@]}"; do
+        use_next_sidecar
+    done
+    run "$pod" list --topic Payments --limit 1000 --json
+    diff <(grep -Eo '(order|cancelled)-[0-9]+' "$OUTPUT" | sort -V) <(seq -f 'order-%g' "$SIDECAR_ROUNDS") ||
+        fail "$pod lists other messages"
+    run "$pod" list --topic Reports --state series --json
+    [[ $(grep -Eo '"state":' "$OUTPUT" | wc -l) == 1 ]] || fail "$pod does not list one series: $(<"$OUTPUT")"
+}
+
+# scale_sidecars REPLICAS [COMMAND]
+scale_sidecars() {
+    say "Scaling to $1 replicas, after $SECONDS s"
+    kubectl scale statefulset orders --replicas "$1"
+    await_rollout orders "${2:-true}"
+    check_sidecars
+}
+
+# DNS lists a removed pod for up to 30 s.
+await_clean_sidecar_status() {
+    local deadline=$((SECONDS + 60))
+    local is_clean='.conditions | all(.code == "journal-taken-over" or (.code | test("^(journal|peer)-") | not))'
+    until in_pod "$1" "$NAME" status --json >"$OUTPUT" && jq -e "$is_clean" "$OUTPUT" >/dev/null; do
+        ((SECONDS < deadline)) || fail "the status of $1 is not clean: $(<"$OUTPUT")"
+        sleep 1
+    done
+}
+
+test_sidecar() {
+    local deadline
+    say "Installing the sidecar manifest"
+    use_namespace sidecar
+    kubectl create secret generic timer-proxy-tokens "--from-literal=tokens=operators full $(openssl rand -hex 16)"
+    sed 's/rocketmq-namesrv:9876/10.0.0.1:9876/' "$ROOT/deploy/kubernetes/sidecar.yml" | kubectl apply -f -
+    await_rollout orders
+    run orders-0 send --topic Payments
+    run orders-0 send --topic Reports
+    check_sidecars
+    await_clean_sidecar_status orders-0
+    scale_sidecars 10 use_next_sidecar
+    await_clean_sidecar_status orders-9
+    say "Restarting the pods, during sends and cancels"
+    kubectl rollout restart statefulset orders
+    await_rollout orders use_next_sidecar
+    scale_sidecars 5 use_next_sidecar
+    scale_sidecars 1
+    run orders-0 reschedule --topic Payments kept --due 0s --expect "$SIDECAR_ROUNDS"
+    deadline=$((SECONDS + 60))
+    until run orders-0 list --topic Payments --state delivered --limit 1000 --json &&
+        [[ $(grep -Eo '"state": ?"delivered"' "$OUTPUT" | wc -l) == "$SIDECAR_ROUNDS" ]]; do
+        ((SECONDS < deadline)) || fail "not all $SIDECAR_ROUNDS messages are delivered: $(<"$OUTPUT")"
+        sleep 1
+    done
+    await_clean_sidecar_status orders-0
+    say "The sidecars have delivered all $SIDECAR_ROUNDS messages, after $SECONDS s"
+}
