@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use super::copies::is_expired;
 use super::host::{OnOpenError, Table, TableBatch, TableVisitor};
 use super::memtable_budget::{MEMTABLE_BYTES, MemtableBudget, MemtableUsage};
-use super::threads::WRITES;
+use super::threads::FLUSHES;
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::util::database::{check_room, common_options};
@@ -71,7 +71,10 @@ impl Database {
         check_room(&Disk::default(), &dir.path)?;
         let db = DB::open(&options(clock, &memory.cache), &dir.path)?;
         dir.is_kept.store(false, Ordering::Release);
-        Ok(Self { memtable: MemtableUsage::new(memory.memtables), open: Some(OpenDatabase { db, dir }) })
+        Ok(Self {
+            memtable: MemtableUsage::new(memory.memtables),
+            open: Some(OpenDatabase { db, dir }),
+        })
     }
 
     fn db(&self) -> anyhow::Result<&DB> {
@@ -122,10 +125,10 @@ impl Table for Database {
         Ok(())
     }
 
-    fn keep(&self) -> anyhow::Result<()> {
-        let open = self.open.as_ref().context("the database is closed")?;
-        open.dir.is_kept.store(true, Ordering::Release);
-        self.flush()
+    fn keep(&self) {
+        if let Some(open) = &self.open {
+            open.dir.is_kept.store(true, Ordering::Release);
+        }
     }
 
     fn flush(&self) -> anyhow::Result<()> {
@@ -153,7 +156,7 @@ impl Drop for Database {
     fn drop(&mut self) {
         let open = self.open.take();
         if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn(WRITES.run(move || drop(open)));
+            runtime.spawn(FLUSHES.run(move || drop(open)));
         }
     }
 }

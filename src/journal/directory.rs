@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use super::database::{Database, SharedMemory};
 use super::host::{JournalFiles, OnOpenError, Table, TableFuture};
 use super::owner_state::{self, OwnerFiles, OwnerState, Urgency};
-use super::threads::WRITES;
+use super::threads::FLUSHES;
 use crate::acl::ProxyAccount;
 use crate::clock::Clock;
 use crate::disk::Disk;
@@ -68,7 +68,7 @@ impl JournalDirectory {
         on_error: OnOpenError,
     ) -> anyhow::Result<Box<dyn Table>> {
         let (clock, memory) = (Arc::clone(&self.clock), self.memory.clone());
-        Ok(Box::new(WRITES.run(move || Database::open(dir, clock, memory, on_error)).await??))
+        Ok(Box::new(FLUSHES.run(move || Database::open(dir, clock, memory, on_error)).await??))
     }
 }
 

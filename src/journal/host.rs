@@ -161,8 +161,8 @@ pub(super) trait Table: Send + Sync {
     fn write(&self, batch: TableBatch) -> anyhow::Result<()>;
     /// Makes the batches so far durable.
     fn flush(&self) -> anyhow::Result<()>;
-    /// Makes the batches so far durable, and keeps the table when it is dropped.
-    fn keep(&self) -> anyhow::Result<()>;
+    /// Keeps the table when it is dropped. Does not block.
+    fn keep(&self);
     /// Frees the space of deleted values, if it far exceeds `live_bytes`. May take long.
     fn reclaim(&self, live_bytes: u64) -> anyhow::Result<()>;
 }

@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::copies::{Copies, CopyPlace};
-use super::threads::SCANS;
+use super::threads::{COUNTS, SCANS};
 use crate::clock::EpochMs;
 use crate::peers::Extent;
 use crate::store::{
@@ -275,7 +275,7 @@ impl RunningLoad {
             copies.for_each(|(due_ms, _), topic| histogram.add(topic, due_ms, 1))?;
             Ok(histogram)
         };
-        self.unloaded.add_baseline(&self.copies.run_on(&SCANS, count).await?);
+        self.unloaded.add_baseline(&self.copies.run_on(&COUNTS, count).await?);
         Ok(())
     }
 

@@ -16,7 +16,6 @@ use super::queue::{Queue, Queues, Unavailable};
 use super::readiness::Readiness;
 use super::record::encode_cancels;
 use super::roster::Roster;
-use super::threads::WRITES;
 use super::unreachable_queues::publish_last_holds;
 use super::worker::ChangeApplier;
 use crate::api::journal::Role;
@@ -408,10 +407,8 @@ pub(super) fn is_in_handover(queue: &Queue) -> bool {
     since.is_some_and(|since| since_boot() < since + HANDOVER_TIMEOUT.get())
 }
 
-/// After an error, the next process reads more entries.
+/// Copies that the shutdown has no time to flush are kept as of their last flush.
 async fn keep_copies(all: Vec<Arc<Copies>>) {
-    let results = join_all(all.iter().map(|copies| copies.run_on(&WRITES, Copies::keep))).await;
-    for err in results.into_iter().filter_map(Result::err) {
-        tracing::warn!(%err, "cannot save journal/copies");
-    }
+    all.iter().for_each(|copies| copies.keep());
+    join_all(all.iter().map(Copies::flush_or_warn)).await;
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Copies;
 use crate::journal::host::{Table, TableBatch};
 use crate::journal::last_holds::OwnerPosition;
-use crate::journal::threads::WRITES;
+use crate::journal::threads::FLUSHES;
 use crate::journal::view::LastEntry;
 use crate::overrides::Overrides;
 use crate::sync::Mutex;
@@ -91,14 +91,14 @@ impl Copies {
 
     /// After an error, the next process continues from an earlier entry.
     pub(in crate::journal) async fn flush_or_warn(self: &Arc<Self>) {
-        if let Err(err) = self.run_on(&WRITES, Self::flush).await {
+        if let Err(err) = self.run_on(&FLUSHES, Self::flush).await {
             tracing::warn!(%err, "cannot save journal/copies");
         }
     }
 
-    /// Makes the changes so far durable, and keeps the table for the next process.
-    pub(in crate::journal) fn keep(&self) -> anyhow::Result<()> {
-        self.table.keep()
+    /// Keeps the table for the next process.
+    pub(in crate::journal) fn keep(&self) {
+        self.table.keep();
     }
 
     /// `messages` is the number of pending messages after the batch.

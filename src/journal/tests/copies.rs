@@ -212,8 +212,12 @@ fn apply_at(copies: &Copies, records: &[Record], offset: u64, overrides: Option<
 }
 
 fn reopen(dir: &Path) -> Option<SavedCopies> {
-    let database =
-        Database::open(dir.to_owned(), Arc::new(ManualClock::new(NOW_MS)), SharedMemory::new().unwrap(), OnOpenError::Delete);
+    let database = Database::open(
+        dir.to_owned(),
+        Arc::new(ManualClock::new(NOW_MS)),
+        SharedMemory::new().unwrap(),
+        OnOpenError::Delete,
+    );
     Copies::reopen(Box::new(database.unwrap())).unwrap()
 }
 
@@ -224,7 +228,8 @@ fn kept_copies_continue_where_they_were() {
     overrides.record_rename("old", "new", 1);
     apply_at(&copies, &[due(1, 100), due(2, 200), due(3, 300)], 20, Some(overrides.clone()));
     apply_at(&copies, &[cancelled(3)], 21, None);
-    copies.keep().unwrap();
+    copies.keep();
+    copies.flush().unwrap();
     drop(copies);
 
     let saved = reopen(&dir.path().join("db")).unwrap();
@@ -236,7 +241,8 @@ fn kept_copies_continue_where_they_were() {
     assert_eq!(pages(&copies, TOMBSTONES).concat(), [3, 1].map(cancelled));
 
     // That batch had no position.
-    copies.keep().unwrap();
+    copies.keep();
+    copies.flush().unwrap();
     drop(copies);
     assert!(reopen(&dir.path().join("db")).is_none());
 }
@@ -256,10 +262,17 @@ fn reopen_edited(
     (dir, copies): (&TempDir, Copies),
     edit: impl FnOnce(&mut serde_json::Value, &Database),
 ) -> Arc<Copies> {
-    copies.keep().unwrap();
+    copies.keep();
+    copies.flush().unwrap();
     drop(copies);
     let clock = Arc::new(ManualClock::new(NOW_MS));
-    let table = Database::open(dir.path().join("db"), clock, SharedMemory::new().unwrap(), OnOpenError::Delete).unwrap();
+    let table = Database::open(
+        dir.path().join("db"),
+        clock,
+        SharedMemory::new().unwrap(),
+        OnOpenError::Delete,
+    )
+    .unwrap();
     let mut checkpoint = serde_json::from_slice(&table.get(b"s").unwrap().unwrap()).unwrap();
     edit(&mut checkpoint, &table);
     let mut batch = TableBatch::default();
@@ -316,7 +329,8 @@ fn the_tombstones_of_release_0_4_0_are_indexed_when_they_are_opened() {
 fn after_a_crash_the_position_matches_the_messages() {
     let (dir, copies) = create();
     apply_at(&copies, &[due(1, 100)], 20, None);
-    copies.keep().unwrap();
+    copies.keep();
+    copies.flush().unwrap();
     apply_at(&copies, &[cancelled(1), due(2, 200), due(3, 300)], 21, None);
     let image = dir.path().join("image");
     std::fs::create_dir(&image).unwrap();

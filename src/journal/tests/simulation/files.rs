@@ -224,14 +224,12 @@ impl Table for MemoryTable {
         drop(entries);
         let batches = self.batches.fetch_add(1, Ordering::Relaxed) + 1;
         if batches.is_multiple_of(BATCHES_PER_FLUSH) {
-            self.keep()?;
+            self.flush()?;
         }
         Ok(())
     }
 
-    fn keep(&self) -> anyhow::Result<()> {
-        self.flush()
-    }
+    fn keep(&self) {}
 
     fn flush(&self) -> anyhow::Result<()> {
         self.directory.lock().tables.insert(self.queue.clone(), self.entries.lock().clone());

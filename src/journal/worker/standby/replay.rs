@@ -18,7 +18,7 @@ use crate::journal::keys::PLAINTEXT;
 use crate::journal::last_holds::LastHolds;
 use crate::journal::queue_ends::QueueEnds;
 use crate::journal::record::Record;
-use crate::journal::threads::WRITES;
+use crate::journal::threads::{FLUSHES, WRITES};
 use crate::journal::view::{LastEntry, QueueView};
 use crate::journal::worker::read::{INDEX_LAG, PrefetchedPage};
 use crate::journal::worker::{Cursor, Link, Obstacle, QueueContext};
@@ -296,7 +296,8 @@ impl Standby {
             overrides: has_overrides.then(|| replay.overrides.clone()),
         });
         let has_changes = update.is_some() || !records.is_empty();
-        let apply = has_changes.then(|| copies.run_on(&WRITES, move |it| it.apply(&records, update)));
+        let apply =
+            has_changes.then(|| copies.run_on(&WRITES, move |it| it.apply(&records, update)));
         let fetch = (!page.is_last).then(|| link.fetch_page(&cursor.view));
         let (applied, next) = join(OptionFuture::from(apply), OptionFuture::from(fetch)).await;
         *prefetched = next;
@@ -349,7 +350,7 @@ impl Standby {
             }
         }
         let replay = self.replay.as_ref().context("the replay has stopped")?;
-        replay.copies.run_on(&WRITES, Copies::flush).await.context("cannot save journal/copies")
+        replay.copies.run_on(&FLUSHES, Copies::flush).await.context("cannot save journal/copies")
     }
 }
 
@@ -361,7 +362,7 @@ pub(super) async fn open_copies(
         return Ok(Some(saved));
     }
     let saved = match ctx.journal.host.files.open_table(ctx.queue.table_name(), on_error).await? {
-        Some(table) if table.may_block() => WRITES.run(|| Copies::reopen(table)).await??,
+        Some(table) if table.may_block() => FLUSHES.run(|| Copies::reopen(table)).await??,
         Some(table) => Copies::reopen(table)?,
         None => None,
     };
