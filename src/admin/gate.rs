@@ -62,13 +62,13 @@ impl AdminGate {
     }
 
     /// Any request may wait in half of the connections. A further quarter is for the topics that have
-    /// less than the mean.
+    /// less than half the mean, which the topics of a flood do not.
     fn start_waiting(&self, topic: &Bytes) -> Option<WaitGuard<'_>> {
         let connections = self.descriptors.admin_connections();
         let mut counts = self.waiting.lock();
         let of_topic = counts.by_topic.get(topic).copied().unwrap_or(0);
-        let is_below_mean = of_topic * counts.by_topic.len() < counts.total;
-        let limit = if is_below_mean { connections * 3 / 4 } else { connections / 2 };
+        let is_small = 2 * of_topic * counts.by_topic.len() < counts.total;
+        let limit = if is_small { connections * 3 / 4 } else { connections / 2 };
         if counts.total >= limit {
             return None;
         }
@@ -125,7 +125,7 @@ mod tests {
             Vec::from_iter(std::iter::from_fn(|| gate.start_waiting(&topic.into())))
         };
         let (flood, other) = (fill("flood"), fill("other"));
-        assert_eq!([flood.len(), other.len(), fill("third").len()], [50, 25, 0]);
+        assert_eq!([flood.len(), other.len(), fill("third").len()], [50, 17, 8]);
         drop((flood, other));
         assert!(gate.waiting.lock().by_topic.is_empty());
         assert_eq!(fill("third").len(), 50);

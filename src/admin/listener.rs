@@ -76,7 +76,15 @@ impl AdminListener {
         }
     }
 
+    /// Beyond this number of connections, none is kept alive.
+    fn nearly_full(&self) -> usize {
+        self.options.descriptors.admin_connections() * 3 / 4
+    }
+
     async fn make_room(&self, connections: &Connections) {
+        if connections.count() >= self.nearly_full() {
+            connections.evict_unused();
+        }
         while connections.count() >= self.options.descriptors.admin_connections() {
             if connections.evict_one() {
                 let metrics = &self.options.state.metrics;
@@ -116,7 +124,7 @@ impl AdminListener {
             // A client sends `/live` to verify the connection for its next request.
             let may_close = !is_from_peer && request.uri().path() != path::LIVE;
             let open_count = connection.open_count();
-            let nearly_full = self.options.descriptors.admin_connections() * 3 / 4;
+            let nearly_full = self.nearly_full();
             connection.track(router.call(request)).map_ok(move |mut response| {
                 if may_close && open_count() > nearly_full {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

@@ -15,6 +15,8 @@ use crate::sync::Mutex;
 /// The time that a connection has for its next request before it may be closed. Otherwise the
 /// request could meet the close, and its caller could not tell whether it had an effect.
 const NEXT_REQUEST_GRACE: Duration = Duration::from_millis(250);
+/// Longer than the usual interval between scrapes.
+const UNUSED_AFTER: Duration = Duration::from_secs(90);
 /// The time that an evicted connection has to finish its request, and then to send the response.
 const REQUEST_GRACE: Duration = Duration::from_secs(60);
 const RESPONSE_GRACE: Duration = Duration::from_secs(5);
@@ -85,6 +87,15 @@ impl Connections {
         let Some((_, chosen)) = ranked.max_by(|a, b| a.0.cmp(&b.0)) else { return false };
         chosen.evicted.cancel();
         true
+    }
+
+    pub(super) fn evict_unused(&self) {
+        let now = Instant::now();
+        for (_, usage) in self.0.open.lock().iter() {
+            if usage.rank(now) >= Some(Rank::Idle(UNUSED_AFTER)) {
+                usage.evicted.cancel();
+            }
+        }
     }
 
     /// May also return for a connection that closed earlier.
@@ -206,5 +217,18 @@ mod tests {
         assert_eq!(grace().await, REQUEST_GRACE);
         request.await;
         assert_eq!(grace().await, RESPONSE_GRACE);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_long_idle_connections_of_users_count_as_unused() {
+        let connections = Connections::default();
+        let [idle, peer, recent] = [(); 3].map(|()| connections.add());
+        peer.set_peer();
+        peer.track(async {}).await;
+        advance(UNUSED_AFTER).await;
+        recent.track(async {}).await;
+        connections.evict_unused();
+        let is_evicted = [idle, peer, recent].map(|it| it.usage.evicted.is_cancelled());
+        assert_eq!(is_evicted, [true, false, false]);
     }
 }
