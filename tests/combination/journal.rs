@@ -9,7 +9,7 @@
 //! brokers, `directed` covers bad input, `released` the journals of earlier releases, and
 //! `operations` what operators do to a stock cluster and its proxies. A [`Producer`] records what
 //! each response promises, and `audit` checks that at the end. `names` has its own of both, for
-//! named and expiring messages.
+//! named and expiring messages. `scale` measures a pair in front of many brokers.
 
 mod audit;
 mod broker_relay;
@@ -20,6 +20,7 @@ mod names;
 mod operations;
 mod producer;
 mod released;
+mod scale;
 mod seeded;
 mod stock;
 

@@ -22,7 +22,7 @@ readonly REAL_TIMEOUTS=(
 readonly SLOW_SUITE=(bench::)
 
 # The combination tests that load the machine or start a JVM or a browser. The others mostly wait.
-readonly HEAVY_COMBINATION=(seeded:: random:: stock:: released:: console:: during_load::)
+readonly HEAVY_COMBINATION=(seeded:: random:: stock:: released:: console:: during_load:: journal::scale::)
 
 readonly EXTENDED_UNIT=(
     # More seeds and crash points for what other tests cover.

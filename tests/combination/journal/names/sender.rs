@@ -20,7 +20,7 @@ pub(super) const TIMED_OUT: i32 = -2;
 pub(super) const DUE: &str = "__STARTDELIVERTIME";
 
 /// A message that is due after `delay_ms`. With 0, it has no delay property.
-pub(super) fn unnamed(delay_ms: i64) -> Record {
+pub(in crate::journal) fn unnamed(delay_ms: i64) -> Record {
     static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
     let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
     let send = Send { queue: id as i32 % QUEUES, ..Send::new(Kind::Batch, &[]) };
