@@ -41,6 +41,8 @@ Before a release:
   conformance  30 min  The same cases pass on every broker release in every mode. Has its own --help.
   operations*  60 min  A group keeps its promises during routine operations. Needs root. Takes a test filter.
   alerts*      20 min  Each fault raises its alert in a real Prometheus. Takes a test filter.
+  scale         4 min  Prints what a pair uses with 32 masters, 5,000 topics and 2,000 clients, and with a tenth of
+                       that, on stubs. Measures ROCKETMQ_TIMER_PROXY_TEST_BINARY, or builds a release.
   soak        110 min  The crash, load and random tests pass with many more seeds. Has its own --help.
   fuzz                 No input crashes a parser; 10 min for each. Has its own --help.
   walkthrough*  5 min  The commands of docs/guide/production.md work as written. Takes a binary.
@@ -130,12 +132,16 @@ run_clients() {
 }
 
 prepare_operations() {
-    local dir
     hash ip haproxy 2>/dev/null || apt_install iproute2 haproxy
     claim_target
     export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_BBE34D13 bbe34d13
     export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_7D84E73D 7d84e73d
     export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_9BA2093D 9ba2093d
+    prepare_optimized_binary
+}
+
+prepare_optimized_binary() {
+    local dir
     [[ -z ${ROCKETMQ_TIMER_PROXY_TEST_BINARY:-} ]] || return 0
     scratch_dir dir
     unclaimed cargo build --locked --release
@@ -143,12 +149,20 @@ prepare_operations() {
     take_binary "$ROCKETMQ_TIMER_PROXY_TEST_BINARY"
 }
 
+run_scale() {
+    claim_target
+    prepare_optimized_binary
+    # Building the binary gives the claim up.
+    claim_target
+    unclaimed cargo test --locked --test combination -- --ignored --nocapture journal::scale::
+}
+
 main() {
     local suite=${1:-} jobs=${ROCKETMQ_TIMER_PROXY_TEST_JOBS:-}
     case $suite in
         -h | --help) usage && exit ;;
         aarch64 | conformance | examples | fuzz | kubernetes | lint | portable | soak | vm | walkthrough) exec "$ROOT/tests/scripts/$suite.sh" "${@:2}" ;;
-        --all | --rest | clients | extended | interop | openapi) (($# == 1)) || usage_error "$suite takes no arguments" ;;
+        --all | --rest | clients | extended | interop | openapi | scale) (($# == 1)) || usage_error "$suite takes no arguments" ;;
         stress) [[ ${2:-} != @(-h|--help) ]] || { stress_usage && exit; } ;;
         '' | alerts | operations | -*) ;;
         *) usage_error "there is no suite $suite" ;;
@@ -174,6 +188,7 @@ main() {
         stress) run_stress "${@:2}" ;;
         clients) run_clients ;;
         interop) run_interop ;;
+        scale) run_scale ;;
         openapi) export_jars openapi; cargo_test --test interop -- --ignored generated_client ;;
         alerts) cargo_test --test combination -- --include-ignored --test-threads "${jobs:-8}" "alerts::${2:-}" ;;
         operations)
