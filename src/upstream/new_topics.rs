@@ -155,10 +155,16 @@ impl NewTopics {
                 _ = changes.changed() => {}
             }
             let topics = changes.borrow_and_update().clone();
+            let mut by_topic = BTreeMap::<_, Vec<_>>::new();
             for (broker, topic) in topics.difference(&looked_up) {
-                let route = nameservers.route(topic.as_bytes()).await;
-                if route.is_ok_and(|route| queue_count(&route.body, broker).is_some()) {
-                    self.remove(broker, topic.as_bytes());
+                by_topic.entry(topic).or_default().push(broker);
+            }
+            for (topic, brokers) in by_topic {
+                let Ok(route) = nameservers.route(topic.as_bytes()).await else { continue };
+                for broker in brokers {
+                    if queue_count(&route.body, broker).is_some() {
+                        self.remove(broker, topic.as_bytes());
+                    }
                 }
             }
             looked_up = topics;
