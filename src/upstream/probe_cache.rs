@@ -49,6 +49,11 @@ pub(crate) trait Prober: Send + Sync + 'static {
         Instant::now()
     }
 
+    /// False while a probe is known to need a server that is down.
+    fn can_conclude(&self) -> bool {
+        true
+    }
+
     /// Called before a message is accepted without any conclusive probe.
     fn on_accepted_unverified(&self, _key: &Bytes) {}
 
@@ -125,7 +130,10 @@ impl<A: Prober> ProbeCache<A> {
             }
             return None;
         };
-        let must_wait = expired_at.is_none_or(|at| at.elapsed() >= A::STALE_TTL);
+        let must_wait = match expired_at {
+            Some(at) => at.elapsed() >= A::STALE_TTL && self.prober.can_conclude(),
+            None => true,
+        };
         let (sender, verdict) = broadcast::channel(1);
         entry.insert(if must_wait { ProbeState::FirstProbe(sender) } else { ProbeState::Probing });
         let (cache, key, sample) = (Arc::clone(self), key.clone(), sample.clone());

@@ -94,7 +94,8 @@ impl TopicCache {
         let TopicProber { queue_counts, routes, .. } = &self.prober;
         // The topic may have gained queues.
         if queue_counts.get(topic).is_none_or(|counted| counted.1.elapsed() >= MAX_COUNT_AGE) {
-            let route = timeout(REFRESH_TIMEOUT.get(), routes.get(topic, MAX_COUNT_AGE)).await.ok()??;
+            let route =
+                timeout(REFRESH_TIMEOUT.get(), routes.get(topic, MAX_COUNT_AGE)).await.ok()??;
             self.prober.update_queue_count(topic, &route);
         }
         let count = queue_counts.get(topic)?.0;
@@ -134,6 +135,10 @@ impl Prober for TopicProber {
 
     fn verified_at(&self, topic: &Bytes) -> Instant {
         self.queue_counts.get(topic).map_or_else(Instant::now, |counted| counted.1)
+    }
+
+    fn can_conclude(&self) -> bool {
+        *self.cluster.answered().borrow()
     }
 
     fn on_accepted_unverified(&self, topic: &Bytes) {

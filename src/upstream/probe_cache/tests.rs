@@ -13,6 +13,10 @@ impl Prober for FakeProber {
     const CACHE_TTL: Duration = TEST_TTL;
     const STALE_TTL: Duration = TEST_TTL;
 
+    fn can_conclude(&self) -> bool {
+        !self.0.is_closed()
+    }
+
     async fn probe(&self, topic: &Bytes, _: &Bytes) -> Option<ProbeVerdict> {
         let (reply, response) = oneshot::channel();
         self.0.send((topic.clone(), reply)).unwrap();
@@ -193,4 +197,17 @@ async fn probes_and_memory_are_bounded() {
         replies.extend(std::iter::from_fn(|| harness.probes.try_recv().ok()));
     }
     assert!(harness.topics.entries.len() <= MAX_CACHED_KEYS, "{}", harness.topics.entries.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_entry_accepts_a_message_during_an_outage() {
+    let mut harness = Harness::new();
+    harness.submit("T", 1);
+    harness.expect_probe("T").await.send(Some(ProbeVerdict::Accepted)).unwrap();
+    run_pending_tasks().await;
+    harness.take_verdicts();
+    tokio::time::advance(3 * TEST_TTL).await;
+    harness.probes.close();
+    harness.submit("T", 2);
+    assert_eq!(harness.take_verdicts(), [(2, ProbeVerdict::Accepted)]);
 }
