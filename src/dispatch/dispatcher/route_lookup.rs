@@ -15,8 +15,8 @@ use crate::store::LaneId;
 use crate::upstream::nameservers::NameServers;
 
 const MAX_CONCURRENT_LOOKUPS: usize = 8;
-/// Maximum number of cached topics without a lane.
-const MAX_IDLE_TOPICS: usize = 1_024;
+/// Maximum number of cached topics without a lane. The largest supported cluster has 5,000.
+const MAX_IDLE_TOPICS: usize = 8_192;
 
 #[derive(Default)]
 pub(super) struct RouteCache {
