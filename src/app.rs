@@ -13,6 +13,7 @@ mod disk_monitor;
 mod peer_state;
 mod ready_notification;
 mod services;
+mod shared_topics;
 mod shutdown;
 mod signals;
 

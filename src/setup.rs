@@ -6,11 +6,9 @@
 mod advertise;
 mod brokers;
 mod findings;
-mod group_member;
 mod monitor;
 mod peers;
 mod proxy_stats;
-mod shared_topics;
 
 pub(crate) use self::advertise::AdvertiseCheck;
 pub(crate) use self::brokers::{check_broker_flags, check_clock};
@@ -18,4 +16,3 @@ pub(crate) use self::findings::{Finding, REQUEST_TIMEOUT, Verdict};
 pub(crate) use self::monitor::SetupMonitor;
 pub(crate) use self::peers::PeerCheck;
 pub(crate) use self::proxy_stats::ProxyStats;
-pub(crate) use self::shared_topics::SharedTopicMonitor;

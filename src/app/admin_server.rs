@@ -8,6 +8,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::shared_topics::SharedTopicMonitor;
 use super::{App, FIRST_REFRESH_TIMEOUT};
 use crate::admin;
 use crate::admin::audit_log::AuditLogger;
@@ -24,7 +25,7 @@ use crate::disk::state_file::LoadError;
 use crate::dispatch::renames::{RenameDetector, RenameParts};
 use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
 use crate::namesrv::endpoints::{Endpoints, join_host_port};
-use crate::setup::{SetupMonitor, SharedTopicMonitor};
+use crate::setup::SetupMonitor;
 use crate::task::JoinSetExt;
 use crate::transfer::{Evacuator, Importer, Reassigner, SavedFiles};
 use crate::upstream::proxy_groups::ProxyId;

@@ -29,6 +29,10 @@ impl Overrides {
         self.proxies.get(name).map(|entry| entry.membership)
     }
 
+    pub(crate) fn is_member(&self, name: &str) -> bool {
+        self.membership(name) == Some(Membership::Member)
+    }
+
     pub(crate) fn removed_proxies(&self) -> impl Iterator<Item = &String> {
         let removed = self.proxies.iter().filter(|(_, it)| it.membership == Membership::Removed);
         removed.map(|(name, _)| name)

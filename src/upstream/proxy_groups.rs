@@ -3,6 +3,8 @@
 //! A heartbeat adds a connection to groups until it closes. Any client can join any group, so a
 //! list of members is only fit for reports.
 
+mod member;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
@@ -12,6 +14,7 @@ use serde::Deserialize;
 use serde_json::json;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(crate) use self::member::GroupMember;
 use super::UpstreamError;
 use super::client::Client;
 use crate::acl::Grant;
@@ -100,7 +103,7 @@ pub(crate) enum GroupError {
 }
 
 /// Adds the connection to `groups`. A broker removes it from a group after 2 minutes without this.
-pub(crate) async fn join(
+async fn join(
     client: &Client,
     id: &ProxyId,
     groups: &BTreeSet<ProxyGroup>,

@@ -5,42 +5,42 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::{GroupError, ProxyGroup, ProxyId};
 use crate::upstream::client::Client;
 use crate::upstream::pool::Pool;
-use crate::upstream::proxy_groups::{self, GroupError, ProxyGroup, ProxyId};
 
 /// The period of stock clients.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// A broker logs each join and each departure, so groups are left only this often.
 const LEAVE_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
-pub(super) struct GroupMember {
-    pub(super) client: Client,
+pub(crate) struct GroupMember {
+    pub(crate) client: Client,
     groups: BTreeSet<ProxyGroup>,
     connected_at: Instant,
     last_heartbeat: Instant,
 }
 
 impl GroupMember {
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         pool: &Pool,
         address: &str,
         id: &ProxyId,
         groups: BTreeSet<ProxyGroup>,
     ) -> Result<Self, GroupError> {
         let client = pool.own(address).await?;
-        proxy_groups::join(&client, id, &groups).await?;
+        super::join(&client, id, &groups).await?;
         let now = Instant::now();
         Ok(Self { client, groups, connected_at: now, last_heartbeat: now })
     }
 
     /// Whether it is time for a new connection that is only in `groups`.
-    pub(super) fn should_be_replaced(&self, groups: &BTreeSet<ProxyGroup>) -> bool {
+    pub(crate) fn should_be_replaced(&self, groups: &BTreeSet<ProxyGroup>) -> bool {
         self.connected_at.elapsed() >= LEAVE_INTERVAL && !self.groups.is_subset(groups)
     }
 
     /// Joins `groups`, and stays in the earlier ones.
-    pub(super) async fn join(
+    pub(crate) async fn join(
         &mut self,
         id: &ProxyId,
         groups: BTreeSet<ProxyGroup>,
@@ -50,6 +50,6 @@ impl GroupMember {
         }
         self.groups.extend(groups);
         self.last_heartbeat = Instant::now();
-        proxy_groups::join(&self.client, id, &self.groups).await
+        super::join(&self.client, id, &self.groups).await
     }
 }

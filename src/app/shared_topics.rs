@@ -9,16 +9,14 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::group_member::GroupMember;
 use crate::api::status::{Condition, ConditionCode};
 use crate::clock::since_boot;
 use crate::dispatch::override_store::OverrideStore;
-use crate::overrides::Membership;
 use crate::peers::Peers;
 use crate::timers::{TimerService, text};
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::client::Client;
-use crate::upstream::proxy_groups::{GroupError, ProxyGroup, ProxyId, members};
+use crate::upstream::proxy_groups::{GroupError, GroupMember, ProxyGroup, ProxyId, members};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// A broker logs each request that its ACL denies.
@@ -29,13 +27,13 @@ const TOPICS_PER_ROUND: usize = 1_000;
 /// How many proxies, and how many topics of each, a report names.
 const MAX_NAMED: usize = 5;
 
-pub(crate) struct SharedTopicMonitor {
-    pub(crate) id: ProxyId,
-    pub(crate) brokers: Arc<BrokerRegistry>,
-    pub(crate) peers: Arc<Peers>,
-    pub(crate) timers: Arc<TimerService>,
-    pub(crate) overrides: Arc<OverrideStore>,
-    pub(crate) condition: watch::Sender<Option<Condition>>,
+pub(super) struct SharedTopicMonitor {
+    pub(super) id: ProxyId,
+    pub(super) brokers: Arc<BrokerRegistry>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) timers: Arc<TimerService>,
+    pub(super) overrides: Arc<OverrideStore>,
+    pub(super) condition: watch::Sender<Option<Condition>>,
 }
 
 /// What the monitor keeps for one broker.
@@ -54,7 +52,7 @@ struct TopicCheck {
 
 impl SharedTopicMonitor {
     /// Never returns. A proxy that is being evacuated leaves all groups.
-    pub(crate) async fn run(self) {
+    pub(super) async fn run(self) {
         let mut brokers = BTreeMap::<String, BrokerState>::new();
         let mut checks = BTreeMap::<Bytes, TopicCheck>::new();
         loop {
@@ -155,7 +153,7 @@ impl SharedTopicMonitor {
         let has_own_name = !proxy.name.is_empty() && proxy.name == self.id.name;
         has_own_name
             || self.peers.is_store_in_group(&format!("{:x}", proxy.store))
-            || self.overrides.snapshot().membership(&proxy.name) == Some(Membership::Member)
+            || self.overrides.snapshot().is_member(&proxy.name)
     }
 
     /// Checks the topics that have waited longest. Returns all proxies that are not peers.
