@@ -9,7 +9,7 @@
 #
 # In your copy, set the images and ROCKETMQ_TIMER_PROXY_NAMESRV. If you rename `orders`, do so
 # everywhere, also in the variables. A native sidecar needs Kubernetes 1.29. Create the token first:
-#   kubectl create secret generic timer-proxy-tokens --from-literal="tokens=operators full $(openssl rand -hex 16)"
+#   kubectl create secret generic orders-timer-proxy-tokens --from-literal="tokens=operators full $(openssl rand -hex 16)"
 # Commands run in a pod: kubectl exec orders-0 -c timer-proxy -- rocketmq-timer-proxy status
 apiVersion: v1
 kind: Service
@@ -133,7 +133,7 @@ spec:
           emptyDir: {}
         - name: tokens
           secret:
-            secretName: timer-proxy-tokens
+            secretName: orders-timer-proxy-tokens
             defaultMode: 0440
   volumeClaimTemplates:
     - metadata:

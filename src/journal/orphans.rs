@@ -26,6 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of queues that one round inspects.
 const MAX_QUEUES: usize = 1_024;
 /// This proxy's journal, 16 from `--standby-for` and 16 adopted ones. Each takes disk space.
+/// The proxies of `--standbys` have no such limit.
 const MAX_FOLLOWED_NAMES: usize = 33;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -52,7 +52,8 @@ impl Peers {
         for (store, address) in self.states().responses.iter().flat_map(|it| &it.peers) {
             let Ok(address) = address.parse::<SocketAddr>() else { continue };
             let has_moved = |it: &Member| it.address != address && self.is_suspect(it.address);
-            if *store != self.store && members.get(store).is_none_or(has_moved) {
+            let is_excluded = *store == self.store || self.members.has_left(store);
+            if !is_excluded && members.get(store).is_none_or(has_moved) {
                 found.insert(address, store.clone());
             }
         }
@@ -71,20 +72,23 @@ impl Peers {
         }
     }
 
-    /// Forgets the peers that a scale-down has removed: they are silent, `--peers` no longer leads
-    /// to them, and others own their journals. The roster still makes requests need those owners.
-    pub(super) async fn forget_replaced(
+    /// Forgets the peers that have failed the last synchronization, if `--peers` no longer leads to
+    /// them and they have no messages of this group. Either others own their journals, and the
+    /// roster makes requests need those owners. Or the roster has never listed them, like a pod of
+    /// another group that has got a peer's address.
+    pub(super) async fn forget_departed(
         self: &Arc<Self>,
         resolution: &Resolution,
-        responses: &[JournalScope],
+        overrides: &Overrides,
     ) {
         if !self.has_standbys() || !resolution.unresolved.is_empty() {
             return;
         }
         let mut departed = self.members.all();
-        departed.retain(|_, member| {
-            let is_configured = resolution.addresses.iter().any(|it| it.0 == member.address);
-            !is_configured && responses.iter().all(|it| member.journal.as_ref() != Some(&it.name))
+        departed.retain(|store, member| {
+            let is_configured = resolution.addresses.iter().any(|it| it.0 == member.address)
+                && self.addresses.store(member.address).is_none_or(|it| it == *store);
+            !is_configured && self.failures.lock().keys().any(|peer| member.is_at(store, peer))
         });
         if departed.is_empty() {
             return;
@@ -97,8 +101,9 @@ impl Peers {
         for (store, member) in departed {
             let Some(journal) = member.journal else { continue };
             let is_silent = scopes.iter().all(|it| it.name != journal);
-            if is_silent && JournalScope::is_owned_among(&scopes, &journal) {
-                tracing::info!(journal, "forgetting a peer whose journal has been taken over");
+            let is_taken_over = is_silent && JournalScope::is_owned_among(&scopes, &journal);
+            if is_taken_over || overrides.listed_queues().all(|it| it.journal != journal) {
+                tracing::info!(journal, "forgetting a peer that has left the group");
                 self.members.remove(&store, None);
             }
         }

@@ -68,7 +68,7 @@ impl Peers {
                 Err(err) => self.log_sync_error(&err.to_string()),
             }
             self.forget_removed(&overrides.snapshot());
-            self.forget_replaced(&resolution, fan_out.scopes()).await;
+            self.forget_departed(&resolution, &overrides.snapshot()).await;
             if let Err(err) = self.members.save().await {
                 self.log_sync_error(&err.to_string());
             }

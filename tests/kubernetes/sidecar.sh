@@ -49,7 +49,7 @@ test_sidecar() {
     local deadline
     say "Installing the sidecar manifest"
     use_namespace sidecar
-    kubectl create secret generic timer-proxy-tokens "--from-literal=tokens=operators full $(openssl rand -hex 16)"
+    kubectl create secret generic orders-timer-proxy-tokens "--from-literal=tokens=operators full $(openssl rand -hex 16)"
     sed 's/rocketmq-namesrv:9876/10.0.0.1:9876/' "$ROOT/deploy/kubernetes/sidecar.yml" | kubectl apply -f -
     await_rollout orders
     run orders-0 send --topic Payments
@@ -62,6 +62,9 @@ test_sidecar() {
     kubectl rollout restart statefulset orders
     await_rollout orders use_next_sidecar
     scale_sidecars 5 use_next_sidecar
+    scale_sidecars 2
+    scale_sidecars 4
+    await_clean_sidecar_status orders-3
     scale_sidecars 1
     run orders-0 reschedule --topic Payments kept --due 0s --expect "$SIDECAR_ROUNDS"
     deadline=$((SECONDS + 60))

@@ -427,7 +427,7 @@ condition_codes! {
     JournalOrphaned = "journal-orphaned" {
         severity: Ticket,
         title: "Journal {journal} on broker {broker} has no owner",
-        remedy: "Start its proxy, add its name to --standby-for, or give it up with `journal \
+        remedy: "Start its proxy or a standby, add its name to --standby-for, or give it up with `journal \
              --drop {journal} --broker {broker}`.",
     }
     JournalInvalidEntries = "journal-invalid-entries" {
