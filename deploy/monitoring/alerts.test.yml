@@ -127,6 +127,38 @@ tests:
         eval_time: 10m
         exp_samples:
           - { labels: '{alertname="TimerProxyDown"}', value: 1 }
+  - name: a removed proxy is not down if its messages have an owner and a standby
+    interval: 1m
+    input_series:
+      - series: 'rocketmq_timer_proxy_store_pending{job="rocketmq-timer-proxy", instance="c"}'
+        values: 7 7 stale
+      - series: 'rocketmq_timer_proxy_journal_owned{instance="c", journal="c", broker="m"}'
+        values: 1 1 stale
+      - series: 'rocketmq_timer_proxy_journal_owned{instance="a", journal="c", broker="m"}'
+        values: 0 0 1x20
+      - series: 'rocketmq_timer_proxy_journal_standby{instance="b", journal="c", broker="m"}'
+        values: 1x22
+    promql_expr_test:
+      - expr: max(max_over_time(rocketmq_timer_proxy:down[5m]) > bool 0) or vector(0)
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{}', value: 0 }
+  - name: a removed proxy is down if its messages have no standby
+    interval: 1m
+    input_series:
+      - series: 'rocketmq_timer_proxy_store_pending{job="rocketmq-timer-proxy", instance="c"}'
+        values: 7 7 stale
+      - series: 'rocketmq_timer_proxy_journal_owned{instance="c", journal="c", broker="m"}'
+        values: 1 1 stale
+      - series: 'rocketmq_timer_proxy_journal_owned{instance="a", journal="c", broker="m"}'
+        values: 0 0 1x20
+      - series: 'rocketmq_timer_proxy_journal_standby{instance="b", journal="c", broker="m"}'
+        values: 1 1 0x20
+    promql_expr_test:
+      - expr: max(max_over_time(rocketmq_timer_proxy:down[5m]) > bool 0) or vector(0)
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{}', value: 1 }
   - name: a single proxy needs no standby, and a retired journal needs no owner
     interval: 1m
     input_series:

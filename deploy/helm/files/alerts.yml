@@ -77,14 +77,24 @@ groups:
 
       # === Causes ===
 
+      # For each journal queue that a proxy has owned: 1 if it has an owner and a standby now.
+      - record: rocketmq_timer_proxy:queue_protected
+        expr: >-
+          max_over_time(rocketmq_timer_proxy_journal_owned[1d]) == 1
+          and on (cluster, journal, broker) rocketmq_timer_proxy_journal_owned == 1
+          and on (cluster, journal, broker) rocketmq_timer_proxy_journal_standby == 1
+          or 0 * (max_over_time(rocketmq_timer_proxy_journal_owned[1d]) == 1)
+
       # Service discovery removes a deleted pod or machine, and `up` with it. The second case needs
-      # an `instance` label that survives a restart, such as the pod's name.
+      # an `instance` label that survives a restart, such as the pod's name. After a scale-down,
+      # the removed proxies are not down if the others protect their messages.
       - record: rocketmq_timer_proxy:down
         expr: >-
           up{job="rocketmq-timer-proxy"} == 0
           or on (cluster, instance) (
             last_over_time(rocketmq_timer_proxy_store_pending[1d]) > 0
             unless on (cluster, instance) up{job="rocketmq-timer-proxy"}
+            unless on (cluster, instance) min by (cluster, instance) (rocketmq_timer_proxy:queue_protected) == 1
           )
 
       # The causes as each proxy sees them.
