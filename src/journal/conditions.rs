@@ -81,6 +81,9 @@ impl<'a> QueueReport<'a> {
     /// The conditions that the queue's row lists. The detail of each says what is at risk.
     pub(super) fn problems(&self) -> Vec<Condition> {
         let Self { journal, queue, state, .. } = self;
+        if journal.context.is_of_future_standby(queue) {
+            return Vec::new();
+        }
         let mut all = Vec::from_iter(self.blockage());
         if state.role.is_owner() {
             all.extend(self.owner_problems());

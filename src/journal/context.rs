@@ -170,6 +170,11 @@ impl JournalContext {
             && overrides.listed_owner(&queue.journal, &queue.broker).is_none()
     }
 
+    /// Whether the queue is that of a proxy in `--standbys` that has never run, as in a group of one.
+    pub(super) fn is_of_future_standby(&self, queue: &Queue) -> bool {
+        !queue.is_own() && self.settings.standbys.contains(&queue.journal) && self.is_absent(queue)
+    }
+
     /// Whether the queue cannot be read, but is known not to exist.
     pub(super) fn is_absent(&self, queue: &Queue) -> bool {
         queue.lacks_topic.load(Ordering::Acquire) && self.is_unreadable_and_unlisted(queue)

@@ -62,6 +62,9 @@ impl Journal {
     /// What the worker does before the queue has an owner or a current standby here, and the fault
     /// that it waits for.
     fn work_of(&self, queue: &Queue) -> Option<(Work, Option<String>)> {
+        if self.context.is_of_future_standby(queue) {
+            return None;
+        }
         let state = queue.state.read().clone();
         let mut cause = state.problem.as_ref().map(|it| it.cause.clone());
         if cause.is_none() && self.context.is_missing(queue) {

@@ -98,3 +98,17 @@ fn a_cancel_is_unconfirmed_while_a_proxy_that_it_does_not_follow_has_no_successo
     test.group.crash(D);
     assert_eq!(test.producer.cancel(C, By::Id, message), "undecided");
 }
+
+#[test]
+fn a_group_of_one_does_not_miss_its_second_standby() {
+    let mut test = Test::new(Setup::default());
+    let own = test.group.members[A].endpoint.admin.clone();
+    test.group.set_flag(A, "--peers", &own);
+    test.group.set_flag(A, "--standbys", "a,b");
+    test.group.set_flag(A, "--accept-async-replication", "true");
+    test.group.start_unsettled(A);
+    await_clean_status(&test);
+    test.group.await_owner(A, A);
+    assert_eq!(test.group.queues_of(A, "b").len(), 1);
+    await_clean_status(&test);
+}
