@@ -338,6 +338,11 @@ impl Client {
         self.shared.remote
     }
 
+    /// Unique among the connections that still have a handle.
+    pub(super) fn id(&self) -> usize {
+        Arc::as_ptr(&self.shared).addr()
+    }
+
     /// Whether the name server on this connection has passed its check.
     pub(super) fn is_identified(&self) -> bool {
         self.shared.is_identified.load(Ordering::Relaxed)

@@ -113,7 +113,7 @@ impl Cluster {
         if !settings.adopt {
             fingerprints.iter().for_each(|(address, saved)| known.record(address, saved));
         }
-        nameservers.set_check(NameServerCheck { known, binding, broker_options });
+        nameservers.set_check(NameServerCheck::new(known, binding, broker_options));
         Ok(ClusterPoller::start(state, nameservers, settings, files, has_messages))
     }
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{BoxFuture, FutureExt, Shared, WeakShared};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -16,22 +17,35 @@ use super::client::Client;
 use super::cluster_binding::ClusterBinding;
 use super::connect_options::ConnectOptions;
 use super::known_brokers::{KnownBroker, KnownBrokers};
+use crate::sync::Mutex;
 use crate::util::slowdown::RequestTimeout;
 
 /// How long a broker may take to show that it is still running.
 const BROKER_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 
+type RunningCheck = WeakShared<BoxFuture<'static, Result<(), UpstreamError>>>;
+
 #[derive(Debug)]
 pub(super) struct NameServerCheck {
-    pub(super) known: Arc<KnownBrokers>,
-    pub(super) binding: watch::Receiver<ClusterBinding>,
-    pub(super) broker_options: ConnectOptions,
+    known: Arc<KnownBrokers>,
+    binding: watch::Receiver<ClusterBinding>,
+    broker_options: ConnectOptions,
+    /// By connection.
+    running: Mutex<Vec<(usize, RunningCheck)>>,
 }
 
 impl NameServerCheck {
-    /// Sends a request only until the connection has been identified.
+    pub(super) fn new(
+        known: Arc<KnownBrokers>,
+        binding: watch::Receiver<ClusterBinding>,
+        broker_options: ConnectOptions,
+    ) -> Arc<Self> {
+        Arc::new(Self { known, binding, broker_options, running: Mutex::default() })
+    }
+
+    /// Sends a request only until the connection has been identified. Concurrent callers share it.
     pub(super) async fn verify(
-        &self,
+        self: &Arc<Self>,
         address: &str,
         client: &Client,
         time_limit: Duration,
@@ -39,6 +53,41 @@ impl NameServerCheck {
         if client.is_identified() {
             return Ok(());
         }
+        let check = self.join_or_start(address, client, time_limit);
+        // A check that starts now times out first, and closes a silent connection.
+        match timeout(time_limit + BROKER_TIMEOUT.get(), check).await {
+            Ok(result) => result,
+            Err(_) => {
+                Err(UpstreamError::Timeout { address: address.to_owned(), after: time_limit })
+            }
+        }
+    }
+
+    fn join_or_start(
+        self: &Arc<Self>,
+        address: &str,
+        client: &Client,
+        time_limit: Duration,
+    ) -> Shared<BoxFuture<'static, Result<(), UpstreamError>>> {
+        let mut running = self.running.lock();
+        running.retain(|(_, it)| it.upgrade().is_some_and(|it| it.peek().is_none()));
+        let id = client.id();
+        if let Some(check) = running.iter().find(|it| it.0 == id).and_then(|it| it.1.upgrade()) {
+            return check;
+        }
+        let (this, address, client) = (Arc::clone(self), address.to_owned(), client.clone());
+        let check = async move { this.identify(&address, &client, time_limit).await };
+        let check = check.boxed().shared();
+        running.extend(check.downgrade().map(|weak| (id, weak)));
+        check
+    }
+
+    async fn identify(
+        &self,
+        address: &str,
+        client: &Client,
+        time_limit: Duration,
+    ) -> Result<(), UpstreamError> {
         let known = self.known.all();
         if self.binding.borrow().has_address(address) && !known.is_empty() {
             let listed = list_brokers(client, time_limit).await?;

@@ -74,7 +74,7 @@ struct Inner {
     /// Why the list may be outdated.
     list_problem: Mutex<Option<String>>,
     pool: Pool,
-    check: OnceLock<NameServerCheck>,
+    check: OnceLock<Arc<NameServerCheck>>,
     settings: NameServerSettings,
     metrics: Metrics,
 }
@@ -109,7 +109,7 @@ impl NameServers {
         this
     }
 
-    pub(super) fn set_check(&self, check: NameServerCheck) {
+    pub(super) fn set_check(&self, check: Arc<NameServerCheck>) {
         self.shared.check.get_or_init(|| check);
     }
 

@@ -61,9 +61,14 @@ fn measure(size: Size) -> Vec<Phase> {
     meter.load("named messages", || senders.deliver(MESSAGES, Naming::Named));
     meter.load("routes and heartbeats", || clients.refresh());
 
+    let listings = || cluster.count(Role::NameServer, &[request::CLUSTER_INFO]);
+    let listings_before = listings();
     cluster.freeze_name_server();
     meter.load("outage: messages", || senders.deliver(OUTAGE_MESSAGES, Naming::Mixed));
     meter.load("outage: routes and heartbeats", || clients.refresh());
+
+    let listed = listings() - listings_before;
+    assert!(listed < size.clients / 2, "{listed} requests for all brokers during the outage");
 
     cluster.restart_name_server();
     group.await_recovery();
