@@ -15,6 +15,10 @@ use crate::sync::Mutex;
 /// The time that a connection has for its next request before it may be closed. Otherwise the
 /// request could meet the close, and its caller could not tell whether it had an effect.
 const NEXT_REQUEST_GRACE: Duration = Duration::from_millis(250);
+/// The same for a peer, whose pool reuses a connection for 2 s.
+const PEER_GRACE: Duration = Duration::from_secs(3);
+/// A faster request needs no eviction, because its response closes the connection or is a peer's.
+const SLOW_REQUEST: Duration = Duration::from_secs(3);
 /// Longer than the usual interval between scrapes.
 const UNUSED_AFTER: Duration = Duration::from_secs(90);
 /// The time that an evicted connection has to finish its request, and then to send the response.
@@ -41,8 +45,6 @@ struct Usage {
 /// The greatest is evicted first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    /// Its next request could meet the close, and that would fail a user's request at the peer.
-    IdlePeer(Duration),
     /// The newest request ranks highest, to spare long-running ones.
     Busy(Reverse<Duration>),
     Idle(Duration),
@@ -115,11 +117,12 @@ impl Usage {
     fn rank(&self, now: Instant) -> Option<Rank> {
         let (phase, since) = *self.phase.borrow();
         let age = now.saturating_duration_since(since);
+        let grace =
+            if self.is_peer.load(Ordering::Relaxed) { PEER_GRACE } else { NEXT_REQUEST_GRACE };
         match phase {
-            Phase::Handling => Some(Rank::Busy(Reverse(age))),
-            Phase::New | Phase::Idle if age < NEXT_REQUEST_GRACE => None,
-            Phase::Idle if self.is_peer.load(Ordering::Relaxed) => Some(Rank::IdlePeer(age)),
-            Phase::New | Phase::Idle => Some(Rank::Idle(age)),
+            Phase::Handling if age >= SLOW_REQUEST => Some(Rank::Busy(Reverse(age))),
+            Phase::New | Phase::Idle if age >= grace => Some(Rank::Idle(age)),
+            _ => None,
         }
     }
 }
@@ -181,19 +184,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn evicts_idle_connections_first_and_spares_those_just_opened_or_used() {
         let connections = Connections::default();
-        let [long_request, peer] = [(); 2].map(|()| connections.add());
+        let long_request = connections.add();
         let _long = long_request.track(pending::<()>());
+        advance(SLOW_REQUEST).await;
+        let [peer, silent, used, just_used, short_request] = [(); 5].map(|()| connections.add());
         peer.set_peer();
         peer.track(ready(())).await;
-        advance(NEXT_REQUEST_GRACE).await;
-        let [silent, used, just_used, short_request] = [(); 4].map(|()| connections.add());
         advance(NEXT_REQUEST_GRACE).await;
         used.track(ready(())).await;
         advance(NEXT_REQUEST_GRACE).await;
         just_used.track(ready(())).await;
         let _short = short_request.track(pending::<()>());
         let _new = connections.add();
-        for next in [&silent, &used, &short_request, &long_request, &peer] {
+        for next in [&silent, &used, &long_request] {
             assert!(!next.usage.evicted.is_cancelled());
             assert!(connections.evict_one());
             assert!(next.usage.evicted.is_cancelled());
@@ -220,15 +223,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_long_idle_connections_of_users_count_as_unused() {
+    async fn only_long_idle_connections_count_as_unused() {
         let connections = Connections::default();
-        let [idle, peer, recent] = [(); 3].map(|()| connections.add());
-        peer.set_peer();
-        peer.track(async {}).await;
+        let [idle, recent] = [(); 2].map(|()| connections.add());
         advance(UNUSED_AFTER).await;
         recent.track(async {}).await;
         connections.evict_unused();
-        let is_evicted = [idle, peer, recent].map(|it| it.usage.evicted.is_cancelled());
-        assert_eq!(is_evicted, [true, false, false]);
+        let is_evicted = [idle, recent].map(|it| it.usage.evicted.is_cancelled());
+        assert_eq!(is_evicted, [true, false]);
     }
 }
