@@ -47,7 +47,7 @@ Before a release:
   fuzz                 No input crashes a parser; 10 min for each. Has its own --help.
   walkthrough*  5 min  The commands of docs/guide/production.md work as written. Takes a binary.
   examples*    10 min  So do the commands and code blocks of the other pages. Takes a binary.
-  kubernetes*  15 min  The Helm chart and the image survive an upgrade and a lost volume, and serve clients
+  kubernetes*  20 min  The Helm chart and the image survive an upgrade and a lost volume, and serve clients
                        behind NAT. The sidecar manifest scales (alone with SIDECAR_ONLY=1). Takes a binary.
   vm*          30 min  In a QEMU guest, power cuts lose nothing, and Docker and a kubelet run the image. Takes a binary.
   portable*            The release runs without libraries, with the system calls of Linux 3.10. Takes a
