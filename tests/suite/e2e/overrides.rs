@@ -155,8 +155,11 @@ async fn redirect_delivers_the_backlog_of_a_dead_broker() {
         ),
         "{summary}"
     );
-    let (_, late) = proxy.json("/api/v1/timers?key=order-1").await;
-    let why = late["messages"][0]["why"].as_str().unwrap();
+    // A message has no reason to wait while one of its retries is in flight.
+    let is_waiting = |found: &Value| found["messages"][0]["state"] == "overdue";
+    let late =
+        json_when(&proxy, "/api/v1/timers?key=order-1", "a waiting message", is_waiting).await;
+    let why = late["messages"][0]["why"].as_str().expect("a reason");
     assert!(why.starts_with("broker-a: "), "{why}");
     for (by, status) in [("", 503), ("?by=598s", 503), ("?by=599s", 200)] {
         let (actual, body) = proxy.json(&format!("/late{by}")).await;
