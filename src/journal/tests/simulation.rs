@@ -27,7 +27,7 @@ const GROUP_SEEDS: u64 = 16;
 /// The search for a defect ends at the first seed that shows it.
 const MAX_DEFECT_SEEDS: u64 = 60;
 /// Few freezes leave an unjournaled message whose retry is cancelled. This one does.
-const FIRST_FREEZE_SEED: u64 = 68;
+const FIRST_FREEZE_SEED: u64 = 141;
 
 #[test]
 fn random_faults_keep_the_guarantees() {
