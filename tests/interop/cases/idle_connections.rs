@@ -33,12 +33,13 @@ fn delivery_after_long_idle_needs_no_retry() {
     };
     first.check(find(&direct_consumer.messages(1, first.timeout()), "first"));
     let mut idle_socket = TcpStream::connect(harness.cluster.broker()).expect("the broker accepts");
-    // The producer has stopped, so only the proxy's own connection remains.
-    let connections = poll_until(
-        RECEIVE_TIMEOUT,
-        || format!("one connection to the broker: {:?}", connections_to(&proxy, port)),
-        || Some(connections_to(&proxy, port)).filter(|connections| connections.len() == 1),
-    );
+    // The producer has stopped. The proxy has one connection for deliveries, and one for its groups.
+    let own_connections = || {
+        let has_no_client = proxy.metric("session_open") == 0;
+        Some(connections_to(&proxy, port)).filter(|all| has_no_client && all.len() == 2)
+    };
+    let describe = || format!("two connections to the broker: {:?}", connections_to(&proxy, port));
+    let connections = poll_until(RECEIVE_TIMEOUT, describe, own_connections);
     drop(guard);
 
     let messages = direct_consumer.messages(2, second.timeout());
