@@ -100,6 +100,7 @@ async fn all_messages_arrive_despite_periodic_failures() {
     let harness = Harness::start(&[("a", broker.address())]).await;
     harness.make_due(fill(&harness.store, "a", COUNT));
     harness.store.until_completed(COUNT).await;
+    harness.assert_idle(u64::try_from(COUNT).unwrap()).await;
     let (_, [rejected, busy, _], stored) = &*sends.lock().unwrap();
     assert_eq!(stored.len(), COUNT);
     // A disconnect can lose responses, so the broker's counts are upper bounds.
@@ -107,7 +108,6 @@ async fn all_messages_arrive_despite_periodic_failures() {
     assert!(counted[0] > 0 && counted[0] <= *rejected, "{counted:?}");
     assert!(counted[1] > 0 && counted[1] <= *busy, "{counted:?}");
     assert!(harness.retries("closed") > 0);
-    harness.assert_idle(u64::try_from(COUNT).unwrap()).await;
 }
 
 /// Without disconnects every response arrives, so the metrics are exact.
