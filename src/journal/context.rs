@@ -172,7 +172,10 @@ impl JournalContext {
 
     /// Whether the queue is that of a proxy in `--standbys` that has never run, as in a group of one.
     pub(super) fn is_of_future_standby(&self, queue: &Queue) -> bool {
-        !queue.is_own() && self.settings.standbys.contains(&queue.journal) && self.is_absent(queue)
+        !queue.is_own()
+            && self.settings.standbys.contains(&queue.journal)
+            && self.is_unreadable_and_unlisted(queue)
+            && self.is_unused(queue)
     }
 
     /// Whether the queue cannot be read, but is known not to exist.
