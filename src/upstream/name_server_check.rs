@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt, Shared, WeakShared};
+use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -17,13 +17,11 @@ use super::client::Client;
 use super::cluster_binding::ClusterBinding;
 use super::connect_options::ConnectOptions;
 use super::known_brokers::{KnownBroker, KnownBrokers};
-use crate::sync::Mutex;
+use crate::util::single_flight::SingleFlight;
 use crate::util::slowdown::RequestTimeout;
 
 /// How long a broker may take to show that it is still running.
 const BROKER_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
-
-type RunningCheck = WeakShared<BoxFuture<'static, Result<(), UpstreamError>>>;
 
 #[derive(Debug)]
 pub(super) struct NameServerCheck {
@@ -31,7 +29,7 @@ pub(super) struct NameServerCheck {
     binding: watch::Receiver<ClusterBinding>,
     broker_options: ConnectOptions,
     /// By connection.
-    running: Mutex<Vec<(usize, RunningCheck)>>,
+    running: SingleFlight<usize, Result<(), UpstreamError>>,
 }
 
 impl NameServerCheck {
@@ -40,7 +38,7 @@ impl NameServerCheck {
         binding: watch::Receiver<ClusterBinding>,
         broker_options: ConnectOptions,
     ) -> Arc<Self> {
-        Arc::new(Self { known, binding, broker_options, running: Mutex::default() })
+        Arc::new(Self { known, binding, broker_options, running: SingleFlight::default() })
     }
 
     /// Sends a request only until the connection has been identified. Concurrent callers share it.
@@ -53,33 +51,22 @@ impl NameServerCheck {
         if client.is_identified() {
             return Ok(());
         }
-        let check = self.join_or_start(address, client, time_limit);
-        // A check that starts now times out first, and closes a silent connection.
-        match timeout(time_limit + BROKER_TIMEOUT.get(), check).await {
+        let mut has_started = false;
+        let check = self.running.join_or_start(client.id(), || {
+            has_started = true;
+            let (this, address, client) = (Arc::clone(self), address.to_owned(), client.clone());
+            async move { this.identify(&address, &client, time_limit).await }.boxed()
+        });
+        if has_started {
+            // It has this caller's time limit, after which it closes a silent connection.
+            return check.await;
+        }
+        match timeout(time_limit, check).await {
             Ok(result) => result,
             Err(_) => {
                 Err(UpstreamError::Timeout { address: address.to_owned(), after: time_limit })
             }
         }
-    }
-
-    fn join_or_start(
-        self: &Arc<Self>,
-        address: &str,
-        client: &Client,
-        time_limit: Duration,
-    ) -> Shared<BoxFuture<'static, Result<(), UpstreamError>>> {
-        let mut running = self.running.lock();
-        running.retain(|(_, it)| it.upgrade().is_some_and(|it| it.peek().is_none()));
-        let id = client.id();
-        if let Some(check) = running.iter().find(|it| it.0 == id).and_then(|it| it.1.upgrade()) {
-            return check;
-        }
-        let (this, address, client) = (Arc::clone(self), address.to_owned(), client.clone());
-        let check = async move { this.identify(&address, &client, time_limit).await };
-        let check = check.boxed().shared();
-        running.extend(check.downgrade().map(|weak| (id, weak)));
-        check
     }
 
     async fn identify(

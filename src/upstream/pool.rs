@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt, WeakShared};
+use futures_util::future::{BoxFuture, FutureExt};
 use rand::Rng;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -24,6 +24,7 @@ use crate::sync::Mutex;
 use crate::task::spawn_boxed;
 use crate::util::backoff::Backoff;
 use crate::util::random::new_rng;
+use crate::util::single_flight::SingleFlight;
 
 /// Timeouts and intervals of a pool.
 #[derive(Debug, Clone)]
@@ -83,11 +84,9 @@ pub struct Pool {
 struct Inner {
     entries: Mutex<HashMap<String, PoolEntry>>,
     /// The running checks of [`Pool::identify`], by address.
-    checks: Mutex<HashMap<String, RunningCheck>>,
+    checks: SingleFlight<String, Result<SocketAddr, UpstreamError>>,
     dialer: Arc<Dialer>,
 }
-
-type RunningCheck = WeakShared<BoxFuture<'static, Result<SocketAddr, UpstreamError>>>;
 
 /// Opens all connections of a pool.
 #[derive(Debug)]
@@ -194,20 +193,11 @@ impl Pool {
     /// Returns the IP address at which `address` reaches one of our brokers. It is for a client's
     /// connection, which must carry only the client's requests. Concurrent callers share one check.
     pub(crate) async fn identify(&self, address: &str) -> Result<SocketAddr, UpstreamError> {
-        let check = {
-            let mut checks = self.shared.checks.lock();
-            checks.retain(|_, it| it.upgrade().is_some_and(|it| it.peek().is_none()));
-            checks.get(address).and_then(WeakShared::upgrade).unwrap_or_else(|| {
-                let (dialer, to) = (Arc::clone(&self.shared.dialer), address.to_owned());
-                let check = async move {
-                    dialer.connect(&to, Purpose::Dedicated).await.map(|it| it.remote())
-                };
-                let check = check.boxed().shared();
-                checks.extend(check.downgrade().map(|weak| (address.to_owned(), weak)));
-                check
-            })
+        let start = || {
+            let (dialer, to) = (Arc::clone(&self.shared.dialer), address.to_owned());
+            async move { Ok(dialer.connect(&to, Purpose::Dedicated).await?.remote()) }.boxed()
         };
-        check.await
+        self.shared.checks.join_or_start(address.to_owned(), start).await
     }
 
     /// Drops the connections to all other addresses. They are reopened only on demand.
