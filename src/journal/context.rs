@@ -171,6 +171,9 @@ impl JournalContext {
     }
 
     /// Whether the queue is that of a proxy in `--standbys` that has never run, as in a group of one.
+    ///
+    /// Reports omit such a queue. Its worker still records a problem, which [`Self::is_absent`] and
+    /// readiness depend on.
     pub(super) fn is_of_future_standby(&self, queue: &Queue) -> bool {
         !queue.is_own()
             && self.settings.standbys.contains(&queue.journal)
