@@ -181,8 +181,14 @@ impl NameServers {
 
     /// Requests a topic's route.
     pub(crate) async fn route(&self, topic: &[u8]) -> Result<Command, UpstreamError> {
-        let topic = String::from_utf8_lossy(topic);
-        let request = Command::request(GET_ROUTEINFO_BY_TOPIC, &[("topic", &topic)], Bytes::new());
+        self.request(route_request(topic)).await
+    }
+
+    /// Like [`NameServers::route`], but a proxy responds with its own ports for all brokers. It
+    /// would alternate the brokers over its group for a Java client.
+    pub(crate) async fn route_via_one_proxy(&self, topic: &[u8]) -> Result<Command, UpstreamError> {
+        let mut request = route_request(topic);
+        request.header.language = Bytes::from_static(b"OTHER");
         self.request(request).await
     }
 
@@ -382,4 +388,9 @@ impl NameServers {
             self.shared.metrics.upstream_failovers.inc();
         }
     }
+}
+
+fn route_request(topic: &[u8]) -> Command {
+    let topic = String::from_utf8_lossy(topic);
+    Command::request(GET_ROUTEINFO_BY_TOPIC, &[("topic", &topic)], Bytes::new())
 }

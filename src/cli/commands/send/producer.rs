@@ -18,7 +18,6 @@ use crate::intercept::recurrence::Recurrence;
 use crate::intercept::schedule::{KEPT_REMARK, NameMode, Schedule};
 use crate::metrics::Metrics;
 use crate::net::tls::UpstreamConnector;
-use crate::remoting::code::request::GET_ROUTEINFO_BY_TOPIC;
 use crate::remoting::code::response;
 use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
@@ -187,22 +186,14 @@ impl Producer {
         }
     }
 
-    /// Does not ask as a Java client, so that the route names one proxy for all brokers.
-    async fn route(&self, topic: &str) -> Result<Command, UpstreamError> {
-        let mut request =
-            Command::request(GET_ROUTEINFO_BY_TOPIC, &[("topic", topic)], <_>::default());
-        request.header.language = "OTHER".into();
-        self.nameservers.request(request).await
-    }
-
     /// The record's own broker and queue if they are writable, and otherwise another.
     async fn destination(&self, record: &ExportRecord) -> anyhow::Result<SendDestination> {
         let send = Send::of(&record.send.header).context("not a send request")?;
         let topic = String::from_utf8_lossy(send.topic());
-        let mut route = self.route(&topic).await?;
+        let mut route = self.nameservers.route_via_one_proxy(topic.as_bytes()).await?;
         if route.header.code == response::TOPIC_NOT_EXIST {
             // Brokers may create it.
-            route = self.route(TEMPLATE_TOPIC).await?;
+            route = self.nameservers.route_via_one_proxy(TEMPLATE_TOPIC.as_bytes()).await?;
         }
         if route.header.code != response::SUCCESS {
             bail!(Unsupported(format!("no route for topic {topic}: {}", route.remark())));
