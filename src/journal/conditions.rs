@@ -153,7 +153,7 @@ impl<'a> QueueReport<'a> {
         let Self { queue, state, .. } = self;
         match state.role {
             Role::Standby => {
-                let applied_until = self.diagnostics.applied_until.unwrap_or_default();
+                let applied_until = state.applied_until.unwrap_or_default();
                 let current_at = state.standby()?.caught_up_at?.max(applied_until);
                 Some(since_boot().saturating_sub(current_at))
             }

@@ -110,8 +110,6 @@ pub(super) struct StoredMessages {
 /// What is only shown to operators.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Diagnostics {
-    /// A standby has applied every entry that was stored before this time.
-    pub(super) applied_until: Option<Duration>,
     /// The last entry that the worker has written, or has applied to its copies.
     pub(super) applied_offset: Option<u64>,
     /// How far the owner's clock is ahead of this standby's.

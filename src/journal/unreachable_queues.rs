@@ -46,7 +46,7 @@ impl UnreachableQueue {
     fn new(queue: Arc<Queue>, last_holds: Arc<LastHolds>) -> Option<Self> {
         let recently = since_boot().saturating_sub(UNREAD_TIMEOUT.get());
         // A standby in a long poll is at the end too.
-        let is_waiting = queue.diagnostics.lock().applied_until > Some(since_boot());
+        let is_waiting = queue.state.read().applied_until > Some(since_boot());
         let is_at_end = is_waiting || queue.state.read().is_current_as_of(recently);
         if last_holds.was_writable && is_at_end {
             return None;

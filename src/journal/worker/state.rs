@@ -56,6 +56,9 @@ pub(in crate::journal) struct QueueState {
     pub has_name_conflict: bool,
     /// When this process requested a handback or appended a claim. Cleared after the backfill.
     pub handover_since: Option<Duration>,
+    /// A standby has applied every entry that was stored before this time. During a long poll, it
+    /// is the poll's deadline.
+    pub applied_until: Option<Duration>,
     pub broker: BrokerState,
     pub last_entry: LastEntryState,
     pub history: History,

@@ -311,7 +311,7 @@ impl Standby {
         }
         replay.ends.observe(page.queue_end, started);
         if let Some(applied_until) = replay.ends.apply(cursor.view.next) {
-            link.ctx.queue.diagnostics.lock().applied_until = Some(applied_until);
+            link.ctx.queue.state.update(|it| it.applied_until = Some(applied_until));
         }
         self.reclaim_space(&cursor.view);
         self.report_replay(&link.ctx, &cursor.view);
