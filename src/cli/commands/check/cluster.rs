@@ -16,6 +16,7 @@ use crate::setup::check_clock;
 use crate::upstream::UpstreamError;
 use crate::upstream::address_server::{self, OwnAddress};
 use crate::upstream::broker_config::{self, BrokerAclMode, BrokerConfig, DelayLevels};
+use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::util::text::plural;
 
@@ -28,6 +29,8 @@ const PROXY_AS_NAME_SERVER: &str = "it is a timer proxy, so all traffic and ever
 pub(super) struct ClusterView {
     pub(super) name_servers: Vec<String>,
     pub(super) brokers: BTreeMap<BrokerId, String>,
+    /// The signed connections to the masters, by address.
+    connections: BTreeMap<String, Client>,
 }
 
 impl ClusterView {
@@ -35,6 +38,18 @@ impl ClusterView {
     pub(super) fn masters(&self) -> BTreeMap<String, String> {
         let masters = self.brokers.iter().filter(|(broker, _)| broker.id == 0);
         masters.map(|(broker, address)| (broker.name.clone(), address.clone())).collect()
+    }
+
+    /// The connection on which the master's settings were checked, or a new one if it is not open.
+    pub(super) async fn connection(
+        &self,
+        address: &str,
+        signed: &ConnectOptions,
+    ) -> Result<Client, UpstreamError> {
+        match self.connections.get(address) {
+            Some(client) if client.is_open() => Ok(client.clone()),
+            _ => connect(address, signed).await,
+        }
     }
 }
 
@@ -64,7 +79,11 @@ pub(super) async fn check_cluster(checker: &Checker<'_>) -> ClusterView {
         if signed.account.is_some() {
             check_account(report, name, address, signed).await;
         }
-        check_settings(checker, name, address).await;
+        // `check_broker` has reported connection errors.
+        if let Ok(client) = connect(address, signed).await {
+            check_settings(checker, name, &client).await;
+            view.connections.insert(address.clone(), client);
+        }
     }
     view
 }
@@ -136,10 +155,8 @@ async fn check_broker(checker: &Checker<'_>, name: &str, address: &str) {
     report.add(&[check_clock(&subject, &response.body, SystemClock::new().wall_ms())]);
 }
 
-/// The caller reports connection errors.
-async fn check_settings(checker: &Checker<'_>, name: &str, address: &str) {
-    let Checker { report, settings, signed, .. } = checker;
-    let Ok(client) = connect(address, signed).await else { return };
+async fn check_settings(checker: &Checker<'_>, name: &str, client: &Client) {
+    let Checker { report, settings, .. } = checker;
     let Ok(config) = client.broker_config(REQUEST_TIMEOUT).await else { return };
     let subject = format!("settings of broker {name}");
     let warnings = config.warnings(settings.own_levels());

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use super::Checker;
 use super::cluster::ClusterView;
 use super::running_proxy::RunningProxy;
-use super::{Checker, connect};
 use crate::api::status::ConditionCode;
 use crate::upstream::proxy_groups::{ProxyGroup, members};
 
@@ -31,7 +31,7 @@ pub(super) async fn check(
     }
     let mut others = BTreeSet::new();
     for address in cluster.masters().values() {
-        if let Ok(client) = connect(address, signed).await {
+        if let Ok(client) = cluster.connection(address, signed).await {
             others.extend(members(&client, ProxyGroup::All).await.unwrap_or_default());
         }
     }
