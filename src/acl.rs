@@ -55,8 +55,8 @@ impl Grant {
         Self(())
     }
 
-    /// For joining and listing the proxies' own producer groups.
-    pub(crate) fn for_proxy_groups() -> Self {
+    /// For joining and listing the discovery groups.
+    pub(crate) fn for_discovery_groups() -> Self {
         Self(())
     }
 

@@ -28,7 +28,7 @@ use crate::namesrv::endpoints::{Endpoints, join_host_port};
 use crate::setup::SetupMonitor;
 use crate::task::JoinSetExt;
 use crate::transfer::{Evacuator, Importer, Reassigner, SavedFiles};
-use crate::upstream::proxy_groups::ProxyId;
+use crate::upstream::discovery_groups::ProxyId;
 
 impl App {
     fn spawn_services(

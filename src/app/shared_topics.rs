@@ -16,7 +16,9 @@ use crate::peers::Peers;
 use crate::timers::{TimerService, text};
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::client::Client;
-use crate::upstream::proxy_groups::{GroupError, GroupMember, ProxyGroup, ProxyId, members};
+use crate::upstream::discovery_groups::{
+    DiscoveryGroup, GroupError, GroupMember, ProxyId, members,
+};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// A broker logs each request that its ACL denies.
@@ -51,7 +53,7 @@ struct TopicCheck {
 }
 
 impl SharedTopicMonitor {
-    /// Never returns. A proxy that is being evacuated leaves all groups.
+    /// Never returns. A proxy that is being evacuated leaves all discovery groups.
     pub(super) async fn run(self) {
         let mut brokers = BTreeMap::<String, BrokerState>::new();
         let mut checks = BTreeMap::<Bytes, TopicCheck>::new();
@@ -108,7 +110,7 @@ impl SharedTopicMonitor {
         }
     }
 
-    /// Finds the other proxies, and joins the groups that they need to see.
+    /// Finds the other proxies, and joins the discovery groups that they need to see.
     async fn update_groups(
         &self,
         address: &str,
@@ -116,22 +118,22 @@ impl SharedTopicMonitor {
         recent: &BTreeSet<Bytes>,
     ) -> Result<(), GroupError> {
         let connect = |groups| GroupMember::connect(&self.brokers.pool, address, &self.id, groups);
-        let mut groups = BTreeSet::from([ProxyGroup::All]);
+        let mut groups = BTreeSet::from([DiscoveryGroup::All]);
         let mut member = match broker.member.take() {
             Some(member) if member.client.is_open() => member,
             _ => connect(groups.clone()).await?,
         };
-        let all = members(&member.client, ProxyGroup::All).await?;
+        let all = members(&member.client, DiscoveryGroup::All).await?;
         broker.non_peers = all.iter().filter(|it| !self.is_in_group(it)).cloned().collect();
         let is_inquiring = !broker.non_peers.is_empty();
         if is_inquiring {
-            groups.insert(ProxyGroup::Inquirers);
+            groups.insert(DiscoveryGroup::Inquirers);
         }
         // A peer of this proxy may not count this proxy as its own peer.
         if is_inquiring || (all.len() > 1 && self.has_inquirer(&member.client).await?) {
             let pending = self.timers.store.due_histogram(|it| it.topic_names());
             let pending = pending.unwrap_or_default();
-            groups.extend(pending.iter().chain(recent).map(|it| ProxyGroup::of_topic(it)));
+            groups.extend(pending.iter().chain(recent).map(|it| DiscoveryGroup::of_topic(it)));
         }
         if member.should_be_replaced(&groups) {
             // The earlier connection closes afterwards, so that no group lacks this proxy.
@@ -144,7 +146,7 @@ impl SharedTopicMonitor {
     }
 
     async fn has_inquirer(&self, client: &Client) -> Result<bool, GroupError> {
-        let inquirers = members(client, ProxyGroup::Inquirers).await?;
+        let inquirers = members(client, DiscoveryGroup::Inquirers).await?;
         Ok(inquirers.iter().any(|it| it.store != self.id.store))
     }
 
@@ -178,7 +180,7 @@ impl SharedTopicMonitor {
         for topic in topics.into_iter().take(TOPICS_PER_ROUND) {
             let mut shared_with = BTreeSet::new();
             for client in &clients {
-                let Ok(users) = members(client, ProxyGroup::of_topic(topic)).await else {
+                let Ok(users) = members(client, DiscoveryGroup::of_topic(topic)).await else {
                     return non_peers;
                 };
                 shared_with.extend(users.intersection(&non_peers).take(MAX_NAMED).cloned());

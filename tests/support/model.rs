@@ -4,8 +4,8 @@
 mod acl;
 mod broker;
 mod config;
+mod discovery_groups;
 mod namesrv;
-mod proxy_groups;
 mod queues;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +17,8 @@ use std::time::Duration;
 use self::broker::Broker;
 pub use self::broker::{BrokerOptions, COMMITTED, HALF_TOPIC};
 pub use self::config::{Config, QUEUES, Release};
+use self::discovery_groups::DiscoveryGroups;
 use self::namesrv::OtherRole;
-use self::proxy_groups::ProxyGroups;
 use crate::accounts::Account;
 use crate::child_guard::now_ms;
 use crate::wire::{ONE_WAY, Packet, RESPONSE, Record, Socket, request, response};
@@ -81,7 +81,7 @@ struct State {
     producer: Option<Socket>,
     /// The long polls that wait for a message.
     held_pulls: Vec<(Socket, Packet)>,
-    proxy_groups: ProxyGroups,
+    discovery_groups: DiscoveryGroups,
     request_counts: BTreeMap<i32, usize>,
     trace: Vec<(i64, String)>,
     /// Empty without [`Config::keeps_requests`].
@@ -123,7 +123,7 @@ impl Model {
             stalled: Vec::new(),
             producer: None,
             held_pulls: Vec::new(),
-            proxy_groups: ProxyGroups::default(),
+            discovery_groups: DiscoveryGroups::default(),
             request_counts: BTreeMap::new(),
             trace: Vec::new(),
             requests: Vec::new(),
@@ -521,12 +521,12 @@ impl State {
         let response = match acl::check(request, &self.changed_secrets) {
             Err(denial) if self.config.has_acl => denial,
             _ if request.code == request::HEARTBEAT => {
-                if !self.proxy_groups.join(socket, request) {
+                if !self.discovery_groups.join(socket, request) {
                     self.producer = Some(socket.clone());
                 }
                 Packet::new(response::OK, &[])
             }
-            _ if request.code == request::PRODUCER_LIST => self.proxy_groups.list(request),
+            _ if request.code == request::PRODUCER_LIST => self.discovery_groups.list(request),
             _ => self.broker.handle(request)?,
         };
         let may_hold = request.code == request::PULL && request.get("sysFlag") == LONG_POLL_FLAGS;
@@ -557,7 +557,7 @@ impl State {
 
     fn on_close(&mut self, socket: &Socket) {
         self.held_pulls.retain(|(holder, _)| holder != socket);
-        self.proxy_groups.leave(socket);
+        self.discovery_groups.leave(socket);
     }
 
     /// Runs the broker's background work. Returns false once the model is dropped.

@@ -33,7 +33,7 @@ fn delivery_after_long_idle_needs_no_retry() {
     };
     first.check(find(&direct_consumer.messages(1, first.timeout()), "first"));
     let mut idle_socket = TcpStream::connect(harness.cluster.broker()).expect("the broker accepts");
-    // The producer has stopped. The proxy has one connection for deliveries, and one for its groups.
+    // The producer has stopped. The proxy has one connection for deliveries, and one for discovery.
     let own_connections = || {
         let has_no_client = proxy.metric("session_open") == 0;
         Some(connections_to(&proxy, port)).filter(|all| has_no_client && all.len() == 2)

@@ -6,7 +6,7 @@ use super::Checker;
 use super::cluster::ClusterView;
 use super::running_proxy::RunningProxy;
 use crate::api::status::ConditionCode;
-use crate::upstream::proxy_groups::{ProxyGroup, members};
+use crate::upstream::discovery_groups::{DiscoveryGroup, members};
 
 const SUBJECT: &str = "other proxies";
 const MAX_NAMED: usize = 5;
@@ -32,7 +32,7 @@ pub(super) async fn check(
     let mut others = BTreeSet::new();
     for address in cluster.masters().values() {
         if let Ok(client) = cluster.connection(address, signed).await {
-            others.extend(members(&client, ProxyGroup::All).await.unwrap_or_default());
+            others.extend(members(&client, DiscoveryGroup::All).await.unwrap_or_default());
         }
     }
     others.retain(|it| running.is_none_or(|own| own.store_id != it.store));

@@ -1,4 +1,4 @@
-//! The producer groups through which proxies see each other.
+//! Discovery groups: the producer groups through which proxies see each other.
 
 use serde_json::{Value, json};
 
@@ -6,9 +6,9 @@ use crate::wire::{Packet, Socket, response};
 
 /// The heartbeats of the open connections.
 #[derive(Default)]
-pub(super) struct ProxyGroups(Vec<(Socket, Value)>);
+pub(super) struct DiscoveryGroups(Vec<(Socket, Value)>);
 
-impl ProxyGroups {
+impl DiscoveryGroups {
     /// Returns false for the heartbeat of a client.
     pub(super) fn join(&mut self, socket: &Socket, heartbeat: &Packet) -> bool {
         let body = serde_json::from_slice(&heartbeat.body).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Producer groups through which the proxies of a cluster see each other.
+//! Discovery groups: the producer groups through which the proxies of a cluster see each other.
 //!
 //! A heartbeat adds a connection to groups until it closes. Any client can join any group, so a
 //! list of members is only fit for reports.
@@ -30,7 +30,7 @@ const MAX_MEMBERS: usize = 1_000;
 const MAX_ADDRESS_BYTES: usize = 260;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ProxyGroup {
+pub(crate) enum DiscoveryGroup {
     All,
     /// The proxies that list the groups of topics. Nobody joins those while this one is empty.
     Inquirers,
@@ -38,7 +38,7 @@ pub(crate) enum ProxyGroup {
     Topic(u64),
 }
 
-impl ProxyGroup {
+impl DiscoveryGroup {
     pub(crate) fn of_topic(topic: &[u8]) -> Self {
         Self::Topic(xxh3_64(topic))
     }
@@ -106,7 +106,7 @@ pub(crate) enum GroupError {
 async fn join(
     client: &Client,
     id: &ProxyId,
-    groups: &BTreeSet<ProxyGroup>,
+    groups: &BTreeSet<DiscoveryGroup>,
 ) -> Result<(), GroupError> {
     let producers = Vec::from_iter(groups.iter().map(|it| json!({"groupName": it.name()})));
     let body =
@@ -120,7 +120,7 @@ async fn join(
 
 pub(crate) async fn members(
     client: &Client,
-    group: ProxyGroup,
+    group: DiscoveryGroup,
 ) -> Result<BTreeSet<ProxyId>, GroupError> {
     let name = group.name();
     let fields = [("producerGroup", name.as_str())];
@@ -137,7 +137,7 @@ pub(crate) async fn members(
 }
 
 async fn send(client: &Client, request: Command) -> Result<Command, GroupError> {
-    let request = client.sign(request, Some(Grant::for_proxy_groups()));
+    let request = client.sign(request, Some(Grant::for_discovery_groups()));
     let response = client.request(request, TIMEOUT).await?;
     if response.header.code == SYSTEM_BUSY {
         return Err(GroupError::Busy);

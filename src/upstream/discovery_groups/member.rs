@@ -1,11 +1,11 @@
-//! This proxy's membership of the proxy groups at one broker.
+//! This proxy's membership of the discovery groups at one broker.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{GroupError, ProxyGroup, ProxyId};
+use super::{DiscoveryGroup, GroupError, ProxyId};
 use crate::upstream::client::Client;
 use crate::upstream::pool::Pool;
 
@@ -16,7 +16,7 @@ const LEAVE_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 pub(crate) struct GroupMember {
     pub(crate) client: Client,
-    groups: BTreeSet<ProxyGroup>,
+    groups: BTreeSet<DiscoveryGroup>,
     connected_at: Instant,
     last_heartbeat: Instant,
 }
@@ -26,7 +26,7 @@ impl GroupMember {
         pool: &Pool,
         address: &str,
         id: &ProxyId,
-        groups: BTreeSet<ProxyGroup>,
+        groups: BTreeSet<DiscoveryGroup>,
     ) -> Result<Self, GroupError> {
         let client = pool.own(address).await?;
         super::join(&client, id, &groups).await?;
@@ -35,7 +35,7 @@ impl GroupMember {
     }
 
     /// Whether it is time for a new connection that is only in `groups`.
-    pub(crate) fn should_be_replaced(&self, groups: &BTreeSet<ProxyGroup>) -> bool {
+    pub(crate) fn should_be_replaced(&self, groups: &BTreeSet<DiscoveryGroup>) -> bool {
         self.connected_at.elapsed() >= LEAVE_INTERVAL && !self.groups.is_subset(groups)
     }
 
@@ -43,7 +43,7 @@ impl GroupMember {
     pub(crate) async fn join(
         &mut self,
         id: &ProxyId,
-        groups: BTreeSet<ProxyGroup>,
+        groups: BTreeSet<DiscoveryGroup>,
     ) -> Result<(), GroupError> {
         if groups.is_subset(&self.groups) && self.last_heartbeat.elapsed() < HEARTBEAT_INTERVAL {
             return Ok(());
