@@ -27,6 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::pool::ConnectionPool;
 use self::write_tracker::{WriteProgress, WriteTracker};
+use super::journal::JournalScope;
 use super::problem::Problem;
 use super::status::Live;
 use super::{header, path};
@@ -105,6 +106,11 @@ pub(crate) struct Response(pub(crate) hyper::Response<Bytes>);
 impl Response {
     pub(crate) fn header(&self, name: &str) -> Option<String> {
         Some(self.0.headers().get(name)?.to_str().ok()?.to_owned())
+    }
+
+    /// `None` if the responder has no journal, or if the header is unreadable.
+    pub(crate) fn journal_scope(&self) -> Option<JournalScope> {
+        serde_json::from_str(&self.header(header::JOURNAL)?).ok()
     }
 
     /// The body of a successful response.

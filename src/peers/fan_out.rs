@@ -319,8 +319,7 @@ impl FanOut {
             let process = peers.record_responder(address, &response, sent_at);
             let process = process.unwrap_or_else(|| address.to_string());
             if process != peers.process && processes.insert(process.clone()) {
-                let scope = response.header(header::JOURNAL);
-                let scope = scope.and_then(|it| serde_json::from_str::<JournalScope>(&it).ok());
+                let scope = response.journal_scope();
                 let journal = scope.as_ref().map(|it| it.name.clone());
                 self.scopes.extend(scope);
                 match response.header(header::STORE) {

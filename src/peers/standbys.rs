@@ -11,7 +11,7 @@ use super::members::Member;
 use super::resolution::Resolution;
 use super::scope::{Extent, ScopeSnapshot};
 use super::sync::push_request;
-use crate::api::client::{Request, Response};
+use crate::api::client::Request;
 use crate::api::journal::JournalScope;
 use crate::api::{header, path};
 use crate::overrides::Overrides;
@@ -32,7 +32,7 @@ impl Peers {
         let request = push_request(own);
         let responses = self.fan_out().send(|_| request.clone()).await;
         let saved = responses.iter().filter(|(_, it)| it.0.status().is_success());
-        saved.map(|(_, it)| scope_of(it).unwrap_or_default()).collect()
+        saved.map(|(_, it)| it.journal_scope().unwrap_or_default()).collect()
     }
 
     /// The addresses of the reachable peers, by store id.
@@ -108,8 +108,4 @@ impl Peers {
             }
         }
     }
-}
-
-fn scope_of(response: &Response) -> Option<JournalScope> {
-    serde_json::from_str(&response.header(header::JOURNAL)?).ok()
 }
