@@ -235,9 +235,12 @@ pub(crate) fn queues_with_counts(body: &[u8]) -> Result<Vec<(QueueData, i32)>, R
 
 /// The count of [`queues_with_counts`] for one broker.
 pub(crate) fn queue_count(body: &[u8], broker: &str) -> Option<i32> {
-    let entries = queues_with_counts(body).ok()?;
-    let (_, count) = entries.into_iter().find(|(data, _)| data.broker == broker)?;
-    Some(count)
+    find_queue_count(&queues_with_counts(body).ok()?, broker)
+}
+
+/// Like [`queue_count`], for a body that is already parsed.
+pub(crate) fn find_queue_count(entries: &[(QueueData, i32)], broker: &str) -> Option<i32> {
+    entries.iter().find(|(data, _)| data.broker == broker).map(|(_, count)| *count)
 }
 
 /// The keys of the KV table in a GET_KVLIST_BY_NAMESPACE (219) response.

@@ -9,7 +9,7 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::nameservers::NameServers;
-use crate::remoting::route::{QueueData, queues_with_counts};
+use crate::remoting::route::{QueueData, find_queue_count, queues_with_counts};
 use crate::sync::Mutex;
 
 /// No caller accepts an older route.
@@ -45,7 +45,7 @@ impl TopicRoute {
 
     /// The number of queues for which the broker accepts sends.
     pub(super) fn queue_count(&self, broker: &str) -> Option<i32> {
-        self.queues.iter().find(|(data, _)| data.broker == broker).map(|(_, count)| *count)
+        find_queue_count(&self.queues, broker)
     }
 
     /// A route without any queues passes too.
