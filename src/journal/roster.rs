@@ -98,7 +98,7 @@ impl Roster {
         loop {
             sleep(POLL_INTERVAL).await;
             let known = overrides.snapshot();
-            has_joined &= known.membership(&self.context.settings.name) == Some(Membership::Member);
+            has_joined &= known.is_member(&self.context.settings.name);
             let joins = !has_joined && self.context.parts.stopping.stage() == Stage::Running;
             if !joins && self.unlisted_queues(&known).is_empty() {
                 continue;
@@ -134,7 +134,7 @@ impl Roster {
     pub(super) fn is_current(&self) -> bool {
         let parts = &self.context.parts;
         let known = parts.overrides.snapshot();
-        let is_member = known.membership(&self.context.settings.name) == Some(Membership::Member);
+        let is_member = known.is_member(&self.context.settings.name);
         let is_stopping = parts.stopping.stage() > Stage::Running;
         (is_member || is_stopping) && self.unlisted_queues(&known).is_empty()
     }
