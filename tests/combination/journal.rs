@@ -185,6 +185,14 @@ impl Group {
         self.members[side].settings.data_dir.clone()
     }
 
+    /// All output of `check` with the flags of a proxy.
+    fn check_report(&self, side: Side) -> String {
+        let serve = self.members[side].settings.command();
+        let mut check = Command::new(serve.get_program());
+        let output = check.arg("check").args(serve.get_args().skip(1)).output().unwrap();
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    }
+
     fn process(&self, side: Side) -> &ProxyProcess {
         self.members[side].process.as_ref().expect("the proxy is running")
     }

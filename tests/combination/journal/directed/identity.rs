@@ -14,7 +14,7 @@ use crate::dns::Dns;
 use crate::fault::FaultRelay;
 use crate::http::Request;
 use crate::journal::producer::By;
-use crate::journal::{A, B, GROUP, Side, TOPIC};
+use crate::journal::{A, B, GROUP, TOPIC};
 use crate::model::Model;
 use crate::ports::ReservedPorts;
 use crate::runner::TIMEOUT;
@@ -68,14 +68,6 @@ impl Test {
     fn await_delivery(&self) {
         let has_arrived = || (self.deliveries(0) == 1).then_some(());
         poll_until(TIMEOUT, || "the delivery".into(), has_arrived);
-    }
-
-    /// The output of `check` with the flags of a proxy.
-    fn check(&self, at: Side) -> String {
-        let serve = self.group.members[at].settings.command();
-        let mut check = Command::new(serve.get_program());
-        let output = check.arg("check").args(serve.get_args().skip(1)).output().unwrap();
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     }
 }
 
@@ -238,7 +230,11 @@ fn proxies_of_two_clusters_do_not_become_peers() {
         assert!(!test.group.api(A, "GET", "topics", "").body.contains("staging"));
         assert_eq!(test.state(A, message), "pending");
         test.await_status(B, OTHER_CLUSTER);
-        assert!(test.check(B).contains(OTHER_CLUSTER), "{}", test.check(B));
+        assert!(
+            test.group.check_report(B).contains(OTHER_CLUSTER),
+            "{}",
+            test.group.check_report(B)
+        );
         assert!(!test.status(A).contains(&test.group.members[B].endpoint.admin));
     }
 }
@@ -317,7 +313,7 @@ fn a_web_server_gets_no_token() {
     let mut command = Command::new(&test.group.members[A].settings.binary);
     command.args(["status", "--admin", &address.to_string(), "--token-file"]).arg(token);
     assert!(!command.output().unwrap().status.success());
-    let report = test.check(A);
+    let report = test.group.check_report(A);
 
     let requests: Vec<_> = requests.try_iter().collect();
     assert!(!requests.is_empty() && !requests.concat().contains(TOKEN), "{requests:#?}");
@@ -328,6 +324,10 @@ fn a_web_server_gets_no_token() {
 fn check_reports_a_proxy_in_the_place_of_a_name_server() {
     let mut test = Test::single();
     test.group.members[B].settings.upstream = test.group.members[A].endpoint.namesrv.clone();
-    assert!(test.check(B).contains("it is a timer proxy"), "{}", test.check(B));
-    assert!(!test.check(A).contains("it is a timer proxy"));
+    assert!(
+        test.group.check_report(B).contains("it is a timer proxy"),
+        "{}",
+        test.group.check_report(B)
+    );
+    assert!(!test.group.check_report(A).contains("it is a timer proxy"));
 }

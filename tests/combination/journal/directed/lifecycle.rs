@@ -1,7 +1,5 @@
 //! Enabling, compacting and retiring a journal, and moving messages in and out of it.
 
-use std::process::Command;
-
 use super::{JOURNAL_A, Test};
 use crate::backend::Backend;
 use crate::journal::producer::By;
@@ -80,10 +78,8 @@ fn a_backup_from_a_run_without_the_journal_does_not_start() {
         for _ in 0..2 {
             assert!(startup_error(&test).contains("the journal a is in use on"));
         }
-        let serve = test.group.members[A].settings.command();
-        let mut check = Command::new(serve.get_program());
-        let report = check.arg("check").args(serve.get_args().skip(1)).output().unwrap();
-        assert!(String::from_utf8_lossy(&report.stdout).contains("a is in use on"), "{report:?}");
+        let report = test.group.check_report(A);
+        assert!(report.contains("a is in use on"), "{report}");
         test.replace_machine();
         assert_eq!(test.group.api(A, "POST", "journal/retire?name=a", "").status, 200);
         test.group.stop(A);

@@ -1,6 +1,5 @@
 //! Proxies that are not peers find each other through the broker.
 
-use std::process::Command;
 use std::time::Duration;
 
 use super::Test;
@@ -20,13 +19,6 @@ impl Test {
         Some(page["detail"].as_str().unwrap().to_owned())
     }
 
-    fn check_report(&self, at: Side) -> String {
-        let serve = self.group.members[at].settings.command();
-        let mut check = Command::new(serve.get_program());
-        let output = check.arg("check").args(serve.get_args().skip(1)).output().unwrap();
-        String::from_utf8(output.stdout).unwrap()
-    }
-
     fn await_lists(&self, count: usize) {
         let lists = || self.broker.request_counts().get(&PRODUCER_LIST).copied().unwrap_or(0);
         poll_until(MINUTE, || format!("{count} lists"), || (lists() >= count).then_some(()));
@@ -43,11 +35,11 @@ fn a_cancel_at_a_proxy_that_is_not_a_peer_pages() {
     let detail = poll_until(MINUTE, || "the page".into(), || test.shared_topic(B));
     let other = test.group.members[A].endpoint.namesrv.clone();
     assert!(detail.starts_with(&other) && detail.ends_with(&format!("uses {TOPIC}")), "{detail}");
-    let report = test.check_report(B);
+    let report = test.group.check_report(B);
     assert!(report.contains("bad   other proxies: ") && report.contains(&detail), "{report}");
 
     test.group.stop(B);
-    let report = test.check_report(B);
+    let report = test.group.check_report(B);
     assert!(report.contains(&format!("warn  other proxies: {other} ")), "{report}");
 }
 
