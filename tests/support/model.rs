@@ -534,6 +534,7 @@ impl State {
             self.held_pulls.push((socket.clone(), request.clone()));
             return None;
         } else if self.broker.log.len() > log_length {
+            // A stock broker responds at once. Waiting for the tick would delay every standby.
             self.release_pulls();
         }
         let stored: Vec<_> = self.broker.log[log_length..].iter().map(Record::key).collect();
@@ -563,6 +564,7 @@ impl State {
     /// Runs the broker's background work. Returns false once the model is dropped.
     fn tick(&mut self) -> bool {
         self.broker.fire_timers();
+        // Timers and tests change the queues without a request.
         self.release_pulls();
         for check in self.broker.check_backs() {
             if let Some(producer) = &self.producer {
