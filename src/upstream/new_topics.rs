@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use super::nameservers::NameServers;
 use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
-use crate::remoting::route::queue_count;
+use crate::remoting::route::queues;
 
 /// At this limit, each new entry evicts another.
 const MAX_TOPICS: usize = 10_000;
@@ -161,8 +161,9 @@ impl NewTopics {
             }
             for (topic, brokers) in by_topic {
                 let Ok(route) = nameservers.route(topic.as_bytes()).await else { continue };
+                let listed = queues(&route.body).unwrap_or_default();
                 for broker in brokers {
-                    if queue_count(&route.body, broker).is_some() {
+                    if listed.iter().any(|it| it.broker == *broker) {
                         self.remove(broker, topic.as_bytes());
                     }
                 }
