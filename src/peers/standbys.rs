@@ -37,8 +37,11 @@ impl Peers {
 
     /// The addresses of the reachable peers, by store id.
     pub(crate) fn shared_addresses(&self) -> BTreeMap<String, String> {
+        if !self.has_standbys() {
+            return BTreeMap::new();
+        }
         let mut members = self.members.all();
-        members.retain(|_, it| self.has_standbys() && !self.is_suspect(it.address));
+        members.retain(|_, it| !self.is_suspect(it.address));
         members.into_iter().map(|(store, it)| (store, it.address.to_string())).collect()
     }
 
