@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
@@ -42,6 +43,7 @@ impl TimerService {
     ) -> Result<BulkResults, TimerError> {
         let deadline = Instant::now() + BULK_TIMEOUT.get();
         let topic = topic.map(str::as_bytes);
+        let shared_topic = topic.map(Bytes::copy_from_slice);
         let mut lines = Lines { scope, topic, keys: Vec::new(), targets: Vec::new() };
         let mut distinct = HashMap::with_capacity(texts.len());
         let mut positions = Vec::new();
@@ -50,7 +52,8 @@ impl TimerService {
             let (id, key) = (self.parse_id(text, is_forwarded), text.as_bytes());
             positions.push(*distinct.entry(id.ok_or(key)).or_insert_with(|| {
                 lines.keys.push(key);
-                lines.targets.push(Target { id, scope: scope.clone(), ..Target::key(topic, key) });
+                let target = Target::key_with_shared_topic(shared_topic.clone(), key);
+                lines.targets.push(Target { id, scope: scope.clone(), ..target });
                 lines.keys.len() - 1
             }));
         }

@@ -140,7 +140,7 @@ impl TimerService {
         let deadline = Instant::now() + limit;
         let mut targets = Vec::from_iter(sends.iter().map(|send| Target {
             coverage: Coverage::Copies(send.copy_due_times()),
-            ..Target::unique_key(Some(send.topic.as_bytes()), send.key_hash)
+            ..Target::unique_key(Some(send.topic.as_bytes().to_vec().into()), send.key_hash)
         }));
         self.begin_change(&mut targets, UNSTORED_TIMEOUT.get()).await;
         let mut candidates = with_deadline(deadline, self.with_unique_keys(sends)).await?;

@@ -60,17 +60,23 @@ pub(crate) struct Target {
 impl Target {
     /// Without a topic, only unique keys match.
     pub(crate) fn key(topic: Option<&[u8]>, key: &[u8]) -> Self {
-        let topic_key_hash = topic.map(|topic| key_hash(topic, key));
+        Self::key_with_shared_topic(topic.map(Bytes::copy_from_slice), key)
+    }
+
+    /// Like [`Self::key`], but does not copy the topic.
+    pub(super) fn key_with_shared_topic(topic: Option<Bytes>, key: &[u8]) -> Self {
+        let topic_key_hash = topic.as_deref().map(|topic| key_hash(topic, key));
         Self { topic_key_hash, ..Self::unique_key(topic, Some(unique_key_hash(key))) }
     }
 
-    pub(super) fn unique_key(topic: Option<&[u8]>, key_hash: Option<u64>) -> Self {
-        let request = key_hash.map(|hash| KeyRequest::of_hash(topic, hash, None));
-        Self { topic: topic.map(Bytes::copy_from_slice), key_hash, request, ..Self::default() }
+    pub(super) fn unique_key(topic: Option<Bytes>, key_hash: Option<u64>) -> Self {
+        let request = key_hash.map(|hash| KeyRequest::of_hash(topic.as_deref(), hash, None));
+        Self { topic, key_hash, request, ..Self::default() }
     }
 
     pub(super) fn of_recall(Recall { topic, key, .. }: &Recall) -> Self {
-        Self::unique_key(Some(topic.as_bytes()), Some(unique_key_hash(key.as_bytes())))
+        let topic = Bytes::copy_from_slice(topic.as_bytes());
+        Self::unique_key(Some(topic), Some(unique_key_hash(key.as_bytes())))
     }
 
     pub(super) fn due_times(topic: &[u8], due_ms: Range<EpochMs>) -> Self {
