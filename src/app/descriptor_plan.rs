@@ -85,9 +85,9 @@ impl Plan {
     pub(super) fn shares(&self) -> Shares {
         // Most clients use only a few of the brokers.
         let least_cost = ClientPort::NameServer.cost() + ClientPort::Broker.cost();
-        let most_clients = (self.available() / least_cost).clamp(MIN_CLIENTS, MAX_CLIENTS);
-        let whole_clients = self.available() / least_cost * least_cost;
-        let clients = whole_clients.max(self.clients() * self.client_cost());
+        let whole_clients = self.available() / least_cost;
+        let most_clients = whole_clients.clamp(MIN_CLIENTS, MAX_CLIENTS);
+        let clients = (whole_clients * least_cost).max(self.clients() * self.client_cost());
         let admin_cost = 1 + ADMIN_COST_PER_PEER * self.peers;
         let admin_connections =
             (self.admin_descriptors(self.limit) / admin_cost).max(MIN_ADMIN_CONNECTIONS);
