@@ -75,8 +75,8 @@ pub(crate) type TokenSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
 /// What requests to the peers need to know about this proxy's journal.
 pub(crate) struct PeerJournal {
     pub(crate) scope: ScopeSource,
-    /// Whether this proxy has `--standby-for`.
-    pub(crate) is_standby: bool,
+    /// Whether this proxy has `--standby-for` or `--standbys`.
+    pub(crate) is_in_group: bool,
     /// Whether it has `--standbys`.
     pub(crate) has_standbys: bool,
 }
@@ -205,7 +205,7 @@ impl Peers {
     }
 
     fn is_in_group(&self) -> bool {
-        self.journal.get().is_some_and(|it| it.is_standby || it.has_standbys)
+        self.journal.get().is_some_and(|it| it.is_in_group)
     }
 
     /// `None` without a journal.

@@ -62,10 +62,11 @@ impl Supervisor {
         let scope_of = Arc::downgrade(&journal);
         let peers = &journal.context.parts.peers;
         let settings = &journal.context.settings;
+        let has_standbys = !settings.standbys.is_empty();
         peers.set_journal(PeerJournal {
             scope: Box::new(move |extent| Some(scope_of.upgrade()?.scope(extent))),
-            is_standby: !settings.standby_for.is_empty(),
-            has_standbys: !settings.standbys.is_empty(),
+            is_in_group: has_standbys || !settings.standby_for.is_empty(),
+            has_standbys,
         });
         Self {
             journal,
