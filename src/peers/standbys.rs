@@ -75,10 +75,7 @@ impl Peers {
         }
     }
 
-    /// Forgets the peers that have failed the last synchronization, if `--peers` no longer leads to
-    /// them and they have no messages of this group. Either others own their journals, and the
-    /// roster makes requests need those owners. Or the roster has never listed them, like a pod of
-    /// another group that has got a peer's address.
+    /// Forgets the peers that have departed and have no messages of this group.
     pub(super) async fn forget_departed(
         self: &Arc<Self>,
         resolution: &Resolution,
@@ -88,11 +85,7 @@ impl Peers {
             return;
         }
         let mut departed = self.members.all();
-        departed.retain(|store, member| {
-            let is_configured = resolution.addresses.iter().any(|it| it.0 == member.address)
-                && self.addresses.store(member.address).is_none_or(|it| it == *store);
-            !is_configured && self.failures.lock().keys().any(|peer| member.is_at(store, peer))
-        });
+        departed.retain(|store, member| self.has_departed(store, member, resolution));
         if departed.is_empty() {
             return;
         }
@@ -103,12 +96,29 @@ impl Peers {
         scopes.extend(self.scope_snapshot(Extent::Names).as_ref().map(ScopeSnapshot::finish));
         for (store, member) in departed {
             let Some(journal) = member.journal else { continue };
-            let is_silent = scopes.iter().all(|it| it.name != journal);
-            let is_taken_over = is_silent && JournalScope::is_owned_among(&scopes, &journal);
-            if is_taken_over || overrides.listed_queues().all(|it| it.journal != journal) {
+            if is_taken_over(&journal, &scopes) || is_unlisted(&journal, overrides) {
                 tracing::info!(journal, "forgetting a peer that has left the group");
                 self.members.remove(&store, None);
             }
         }
     }
+
+    /// Whether the member has failed the last synchronization, and `--peers` no longer leads to it.
+    fn has_departed(&self, store: &str, member: &Member, resolution: &Resolution) -> bool {
+        let is_configured = resolution.addresses.iter().any(|it| it.0 == member.address)
+            && self.addresses.store(member.address).is_none_or(|it| it == store);
+        !is_configured && self.failures.lock().keys().any(|peer| member.is_at(store, peer))
+    }
+}
+
+/// Whether the journal's proxy is silent and others own it. The roster makes requests need those
+/// owners.
+fn is_taken_over(journal: &str, scopes: &[JournalScope]) -> bool {
+    let is_silent = scopes.iter().all(|it| it.name != journal);
+    is_silent && JournalScope::is_owned_among(scopes, journal)
+}
+
+/// Whether the roster lacks the journal, as for a pod of another group that has got a peer's address.
+fn is_unlisted(journal: &str, overrides: &Overrides) -> bool {
+    overrides.listed_queues().all(|it| it.journal != journal)
 }
