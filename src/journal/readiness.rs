@@ -130,24 +130,37 @@ impl Readiness {
 
     /// `saved_by` has the scopes of the peers that have saved `own`.
     fn may_join(&self, own: &Overrides, saved_by: &[JournalScope], is_late: bool) -> bool {
-        let context = &self.roster.context;
-        let settings = &context.settings;
-        let is_listed = own.listed_queues().any(|it| it.journal == settings.name);
-        // The standbys follow each other without the roster.
-        let is_standby = settings.stands_by_for_all();
         if is_late {
-            // Any peer will do, because a rolling update enables the standbys last.
-            let is_announced = is_listed && !saved_by.is_empty();
-            return is_standby || context.host.has_been_ready || is_announced;
+            return self.may_join_late(own, saved_by);
         }
+        self.is_known_to_standby(own, saved_by) && self.has_reached_group(own, saved_by)
+    }
+
+    fn may_join_late(&self, own: &Overrides, saved_by: &[JournalScope]) -> bool {
+        let context = &self.roster.context;
+        // Any peer will do, because a rolling update enables the standbys last.
+        let is_announced = self.is_listed(own) && !saved_by.is_empty();
+        context.settings.stands_by_for_all() || context.host.has_been_ready || is_announced
+    }
+
+    fn is_known_to_standby(&self, own: &Overrides, saved_by: &[JournalScope]) -> bool {
+        let settings = &self.roster.context.settings;
         let has_standby = saved_by.iter().any(|it| settings.standbys.contains(&it.name));
-        let is_known = is_standby || (is_listed && has_standby);
-        // Otherwise this proxy's first named requests would be unconfirmed.
+        // The standbys follow each other without the roster.
+        settings.stands_by_for_all() || (self.is_listed(own) && has_standby)
+    }
+
+    /// Until every owner and holder has responded, named requests would be unconfirmed.
+    fn has_reached_group(&self, own: &Overrides, saved_by: &[JournalScope]) -> bool {
+        let settings = &self.roster.context.settings;
         let is_reached =
             |name: &str| name == settings.name || saved_by.iter().any(|it| it.name == name);
-        is_known
-            && own.listed_queues().all(|it| is_reached(it.owner))
+        own.listed_queues().all(|it| is_reached(it.owner))
             && saved_by.iter().flat_map(|it| &it.holders).all(|name| is_reached(name))
+    }
+
+    fn is_listed(&self, own: &Overrides) -> bool {
+        own.listed_queues().any(|it| it.journal == self.roster.context.settings.name)
     }
 
     /// Polls the peers until this proxy is ready for the first time.
