@@ -67,8 +67,8 @@ impl AdminGate {
         let connections = self.descriptors.admin_connections();
         let mut counts = self.waiting.lock();
         let of_topic = counts.by_topic.get(topic).copied().unwrap_or(0);
-        let is_small = 2 * of_topic * counts.by_topic.len() < counts.total;
-        let limit = if is_small { connections * 3 / 4 } else { connections / 2 };
+        let is_below_half_mean = 2 * of_topic * counts.by_topic.len() < counts.total;
+        let limit = if is_below_half_mean { connections * 3 / 4 } else { connections / 2 };
         if counts.total >= limit {
             return None;
         }
