@@ -125,12 +125,12 @@ impl SharedTopicMonitor {
         };
         let all = members(&member.client, DiscoveryGroup::All).await?;
         broker.non_peers = all.iter().filter(|it| !self.is_in_group(it)).cloned().collect();
-        let is_inquiring = !broker.non_peers.is_empty();
-        if is_inquiring {
-            groups.insert(DiscoveryGroup::Inquirers);
+        let is_watching = !broker.non_peers.is_empty();
+        if is_watching {
+            groups.insert(DiscoveryGroup::TopicWatchers);
         }
         // A peer of this proxy may not count this proxy as its own peer.
-        if is_inquiring || (all.len() > 1 && self.has_inquirer(&member.client).await?) {
+        if is_watching || (all.len() > 1 && self.has_other_watcher(&member.client).await?) {
             let pending = self.timers.store.due_histogram(|it| it.topic_names());
             let pending = pending.unwrap_or_default();
             groups.extend(pending.iter().chain(recent).map(|it| DiscoveryGroup::of_topic(it)));
@@ -145,9 +145,9 @@ impl SharedTopicMonitor {
         Ok(())
     }
 
-    async fn has_inquirer(&self, client: &Client) -> Result<bool, GroupError> {
-        let inquirers = members(client, DiscoveryGroup::Inquirers).await?;
-        Ok(inquirers.iter().any(|it| it.store != self.id.store))
+    async fn has_other_watcher(&self, client: &Client) -> Result<bool, GroupError> {
+        let watchers = members(client, DiscoveryGroup::TopicWatchers).await?;
+        Ok(watchers.iter().any(|it| it.store != self.id.store))
     }
 
     /// A name covers a proxy's new data directory, and the connections of its dead machine.

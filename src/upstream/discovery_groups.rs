@@ -32,8 +32,9 @@ const MAX_ADDRESS_BYTES: usize = 260;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum DiscoveryGroup {
     All,
-    /// The proxies that list the groups of topics. Nobody joins those while this one is empty.
-    Inquirers,
+    /// The proxies that watch who uses their topics, because they see a proxy that is not a peer.
+    /// Nobody joins the groups of topics while this one is empty.
+    TopicWatchers,
     /// The proxies that use the topic with this hash.
     Topic(u64),
 }
@@ -46,7 +47,7 @@ impl DiscoveryGroup {
     fn name(self) -> String {
         match self {
             Self::All => "RTP_PROXIES".to_owned(),
-            Self::Inquirers => "RTP_PROXIES_INQUIRERS".to_owned(),
+            Self::TopicWatchers => "RTP_PROXIES_TOPIC_WATCHERS".to_owned(),
             Self::Topic(hash) => format!("RTP_PROXIES_{hash:016x}"),
         }
     }
