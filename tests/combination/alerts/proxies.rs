@@ -61,8 +61,16 @@ fn proxies_share_a_topic_without_peers() {
     test.start(B);
     test.monitor();
     test.hold(A, TOPICS[0], Kind::Single, HOUR);
-    test.command(B, &["cancel", "--topic", TOPICS[0], "order-4711"]);
+    for at in [A, B] {
+        test.command(at, &["cancel", "--topic", TOPICS[0], "order-4711"]);
+    }
     test.expect("TimerProxySharedTopic page shared-topic");
+    for (at, other) in [(A, B), (B, A)] {
+        test.flag(at, format!("--peers={}", test.settings[other].admin));
+        test.start(at);
+    }
+    test.command(A, &["cancel", "--topic", TOPICS[0], "order-4711"]);
+    test.expect_recovery();
 }
 
 #[test]
@@ -86,7 +94,7 @@ fn too_many_clients() {
 #[test]
 #[ignore = "run by tests/run.sh alerts"]
 fn broker_ports_are_in_use() {
-    let ports = ReservedPorts::new(4);
+    let ports = ReservedPorts::new(8);
     let occupy = |port| TcpListener::bind(("127.0.0.1", port)).unwrap();
     let _occupied = [ports.first, ports.first + 1].map(occupy);
     let mut test = Deployment::new();
@@ -94,6 +102,9 @@ fn broker_ports_are_in_use() {
     test.start(A);
     test.monitor();
     test.expect("TimerProxyBrokerPorts page broker-ports");
+    test.settings[A].broker_ports = format!("{}-{}", ports.first, ports.first + 7);
+    test.start(A);
+    test.expect_recovery();
 }
 
 #[test]
