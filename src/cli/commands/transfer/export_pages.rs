@@ -3,7 +3,7 @@
 use anyhow::bail;
 use bytes::Bytes;
 
-use super::takeover::{await_load, is_loading, journal_scope};
+use super::takeover::{await_load, is_loading};
 use crate::api::client::Request;
 use crate::api::transfer::ExportQuery;
 use crate::api::{header, path};
@@ -46,7 +46,7 @@ impl<'a> ExportPages<'a> {
             }
             self.has_begun = true;
             self.unrecovered =
-                self.unrecovered.take().or_else(|| journal_scope(&page)?.unrecovered().cloned());
+                self.unrecovered.take().or_else(|| page.journal_scope()?.unrecovered().cloned());
             self.query.after = page.header(header::NEXT);
             self.excluded = page.header(header::EXCLUDES);
             return Ok(Some(lines));

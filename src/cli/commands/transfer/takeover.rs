@@ -6,8 +6,8 @@ use anyhow::bail;
 use tokio::time::sleep;
 
 use crate::api::client::{Request, Response};
-use crate::api::journal::{JournalScope, LoadState};
-use crate::api::{header, path};
+use crate::api::journal::LoadState;
+use crate::api::path;
 use crate::cli::commands::admin::AdminOptions;
 use crate::clock::{Clock, SystemClock};
 
@@ -17,12 +17,8 @@ const LOAD_TIMEOUT: Duration = Duration::from_mins(10);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) fn journal_scope(response: &Response) -> Option<JournalScope> {
-    serde_json::from_str(&response.header(header::JOURNAL)?).ok()
-}
-
 pub(super) fn is_loading(response: &Response) -> bool {
-    journal_scope(response).is_some_and(|scope| scope.load.is_some())
+    response.journal_scope().is_some_and(|scope| scope.load.is_some())
 }
 
 /// Returns true when the load has ended or stays paused, and false if the request must be repeated
@@ -34,7 +30,7 @@ pub(super) async fn await_load(proxy: &AdminOptions) -> anyhow::Result<bool> {
     loop {
         let response = proxy.send(Request::get(path::LIVE)).await?;
         let now = clock.monotonic();
-        match journal_scope(&response).and_then(|scope| scope.load) {
+        match response.journal_scope().and_then(|scope| scope.load) {
             None => return Ok(true),
             Some(LoadState::Deferred) => return Ok(false),
             Some(LoadState::Paused) if now - running_at > MAX_PAUSE => return Ok(true),
