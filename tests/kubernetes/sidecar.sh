@@ -50,8 +50,7 @@ test_sidecar() {
     say "Installing the sidecar manifest"
     use_namespace sidecar
     kubectl create secret generic orders-timer-proxy-tokens "--from-literal=tokens=operators full $(openssl rand -hex 16)"
-    sed 's/rocketmq-namesrv:9876/10.0.0.1:9876/' "$ROOT/deploy/kubernetes/sidecar.yml" | kubectl apply -f -
-    await_rollout orders
+    apply_sidecar_manifest 1 <"$ROOT/deploy/kubernetes/sidecar.yml"
     run orders-0 send --topic Payments
     run orders-0 send --topic Reports
     check_sidecars
@@ -75,4 +74,38 @@ test_sidecar() {
     done
     await_clean_sidecar_status orders-0
     say "The sidecars have delivered all $SIDECAR_ROUNDS messages, after $SECONDS s"
+}
+
+# apply_sidecar_manifest REPLICAS: reads it from the standard input.
+apply_sidecar_manifest() {
+    sed -e 's/rocketmq-namesrv:9876/10.0.0.1:9876/' -e "s/replicas: 1$/replicas: $1/" | kubectl apply -f -
+    await_rollout orders
+}
+
+# Follows the changelog. In the manifest of 0.5.0, the proxies are not peers and have no journal.
+test_sidecar_upgrade() {
+    local pod token
+    say "Upgrading the sidecar manifest of release 0.5.0, after a scale-down"
+    use_namespace earlier
+    token="--from-literal=tokens=operators full $(openssl rand -hex 16)"
+    kubectl create secret generic timer-proxy-tokens "$token"
+    apply_sidecar_manifest 3 < <(git -C "$ROOT" show 8962cc07:deploy/kubernetes/sidecar.yml)
+    for pod in "${READY_PODS[@]}"; do
+        run "$pod" send --topic Payments --delay 1d --keys "kept order-$((++SIDECAR_ROUNDS))"
+        run "$pod" send --topic Reports --name report --repeat 1d --delay 1d
+    done
+    kubectl scale statefulset orders --replicas 2
+    await_rollout orders
+
+    kubectl create secret generic orders-timer-proxy-tokens "$token"
+    kubectl delete statefulset orders --cascade=orphan
+    apply_sidecar_manifest 3 <"$ROOT/deploy/kubernetes/sidecar.yml"
+    check_sidecars
+    await_clean_sidecar_status orders-2
+    say "The upgraded sidecars have all messages, after $SECONDS s"
+
+    for pod in "${READY_PODS[@]}"; do
+        remove_pod "$pod"
+    done
+    SIDECAR_ROUNDS=0
 }

@@ -248,6 +248,7 @@ if is_isolated && [[ -n ${SIDECAR_ONLY:-} ]]; then
     start_node
     create_outside
     start_rocketmq
+    test_sidecar_upgrade
     test_sidecar
 elif is_isolated; then
     OUTPUT=$WORK/command.log
@@ -268,6 +269,7 @@ elif is_isolated; then
     test_node_ports
     test_load_balancers
     test_secrets
+    test_sidecar_upgrade
     test_sidecar
     say "The chart and the image work"
 else
