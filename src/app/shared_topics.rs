@@ -21,8 +21,11 @@ use crate::upstream::discovery_groups::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(10);
-/// A broker logs each request that its ACL denies.
-const PAUSE_AFTER_REJECTION: Duration = Duration::from_secs(5 * 60);
+/// A broker logs each request that its ACL denies. An account can be corrected at any time.
+const PAUSE_WITH_ACCOUNT: Duration = Duration::from_secs(15);
+const PAUSE_WITHOUT_ACCOUNT: Duration = Duration::from_secs(5 * 60);
+/// A proxy is missing from the groups while it or a broker restarts.
+const MAX_ABSENCE: Duration = Duration::from_secs(60);
 /// With two, the proxies have a broker in common even if one of them cannot reach the first.
 const BROKERS_PER_CLUSTER: usize = 2;
 const TOPICS_PER_ROUND: usize = 1_000;
@@ -42,6 +45,7 @@ pub(super) struct SharedTopicMonitor {
 #[derive(Default)]
 struct BrokerState {
     member: Option<GroupMember>,
+    /// Set from a rejection until a later attempt has another result.
     paused_until: Option<Instant>,
     /// The proxies at this broker that are not peers.
     non_peers: BTreeSet<ProxyId>,
@@ -49,7 +53,16 @@ struct BrokerState {
 
 struct TopicCheck {
     at: Instant,
-    shared_with: BTreeSet<ProxyId>,
+    /// The proxies that use the topic too, and when each was last seen.
+    shared_with: BTreeMap<ProxyId, Instant>,
+}
+
+impl TopicCheck {
+    fn record(&mut self, users: BTreeSet<ProxyId>, now: Instant) {
+        self.at = now;
+        self.shared_with.retain(|_, seen| now < *seen + MAX_ABSENCE);
+        self.shared_with.extend(users.into_iter().map(|proxy| (proxy, now)));
+    }
 }
 
 impl SharedTopicMonitor {
@@ -70,12 +83,17 @@ impl SharedTopicMonitor {
                 let broker = brokers.entry(address.clone()).or_default();
                 self.visit(&address, broker, &recent).await;
             }
-            let non_peers = self.check_topics(&brokers, &recent, &mut checks).await;
+            self.check_topics(&brokers, &recent, &mut checks).await;
             checks.retain(|topic, _| recent.contains(topic));
             for check in checks.values_mut() {
-                check.shared_with.retain(|proxy| non_peers.contains(proxy));
+                check.shared_with.retain(|proxy, _| !self.is_in_group(proxy));
             }
-            self.condition.send_replace(condition(&checks));
+            let is_rejected = brokers.values().any(|it| it.paused_until.is_some());
+            let mut condition = shared_topic(&checks);
+            if condition.is_none() && is_rejected && !recent.is_empty() {
+                condition = Some(ConditionCode::DiscoveryRejected.condition());
+            }
+            self.condition.send_replace(condition);
         }
     }
 
@@ -99,11 +117,13 @@ impl SharedTopicMonitor {
         if broker.paused_until.is_some_and(|until| Instant::now() < until) {
             return;
         }
+        let was_rejected = broker.paused_until.take().is_some();
         let Err(err) = self.update_groups(address, broker, recent).await else { return };
-        let was_rejected = broker.paused_until.is_some();
         *broker = BrokerState::default();
         if let GroupError::Rejected(_) = err {
-            broker.paused_until = Some(Instant::now() + PAUSE_AFTER_REJECTION);
+            let has_account = self.timers.settings.account.is_some();
+            let pause = if has_account { PAUSE_WITH_ACCOUNT } else { PAUSE_WITHOUT_ACCOUNT };
+            broker.paused_until = Some(Instant::now() + pause);
             if !was_rejected {
                 tracing::warn!(%err, address, "cannot look for other proxies; check --access-key");
             }
@@ -158,13 +178,13 @@ impl SharedTopicMonitor {
             || self.overrides.snapshot().is_member(&proxy.name)
     }
 
-    /// Checks the topics that have waited longest. Returns all proxies that are not peers.
+    /// Checks the topics that have waited longest.
     async fn check_topics(
         &self,
         brokers: &BTreeMap<String, BrokerState>,
         recent: &BTreeSet<Bytes>,
         checks: &mut BTreeMap<Bytes, TopicCheck>,
-    ) -> BTreeSet<ProxyId> {
+    ) {
         let mut non_peers = BTreeSet::new();
         let mut clients = Vec::new();
         for broker in brokers.values() {
@@ -181,20 +201,21 @@ impl SharedTopicMonitor {
             let mut shared_with = BTreeSet::new();
             for client in &clients {
                 let Ok(users) = members(client, DiscoveryGroup::of_topic(topic)).await else {
-                    return non_peers;
+                    return;
                 };
                 shared_with.extend(users.intersection(&non_peers).take(MAX_NAMED).cloned());
             }
-            checks.insert(topic.clone(), TopicCheck { at: Instant::now(), shared_with });
+            let now = Instant::now();
+            let first = TopicCheck { at: now, shared_with: BTreeMap::new() };
+            checks.entry(topic.clone()).or_insert(first).record(shared_with, now);
         }
-        non_peers
     }
 }
 
-fn condition(checks: &BTreeMap<Bytes, TopicCheck>) -> Option<Condition> {
+fn shared_topic(checks: &BTreeMap<Bytes, TopicCheck>) -> Option<Condition> {
     let mut by_proxy = BTreeMap::<_, Vec<_>>::new();
     for (topic, check) in checks {
-        for proxy in &check.shared_with {
+        for proxy in check.shared_with.keys() {
             by_proxy.entry(proxy).or_default().push(topic);
         }
     }
@@ -210,4 +231,21 @@ fn condition(checks: &BTreeMap<Bytes, TopicCheck>) -> Option<Condition> {
         reports.push(format!("{proxy} also uses {}", names.join(", ")));
     }
     Some(ConditionCode::SharedTopic.condition().with_detail(reports.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_that_is_missing_during_a_restart_is_still_reported() {
+        let start = Instant::now();
+        let other = ProxyId { store: 1, address: "b:9877".to_owned(), name: String::new() };
+        let mut check = TopicCheck { at: start, shared_with: BTreeMap::new() };
+        check.record(BTreeSet::from([other]), start);
+        check.record(BTreeSet::new(), start + MAX_ABSENCE - INTERVAL);
+        assert_eq!(check.shared_with.len(), 1);
+        check.record(BTreeSet::new(), start + MAX_ABSENCE);
+        assert!(check.shared_with.is_empty());
+    }
 }

@@ -203,7 +203,12 @@ export const zhConditions = {
   "shared-topic": {
     title: "取消和命名发送会遗漏某个非对等定时代理上的消息",
     remedy:
-      "请把使用同一主题的所有定时代理放入同一个 --group 或 --peers 列表，或让每个组使用各自的主题。然后重新执行最近的取消。",
+      "请把使用同一主题的所有定时代理放入同一个 --group 或 --peers 列表，或让每个组使用各自的主题。然后重新执行最近的取消。主题分开后，此状况会在 20 分钟内结束。",
+  },
+  "discovery-rejected": {
+    title: "此定时代理无法查找非对等定时代理",
+    remedy:
+      "有 Broker 拒绝了查找。启用 ACL 时，查找需要有效的 --access-key。在此之前，请确保使用同一主题的所有定时代理都在同一个 --group 或 --peers 列表中。",
   },
   "peer-settings": {
     title: "取消和命名发送可能无法到达对等定时代理 {peer}",

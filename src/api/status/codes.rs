@@ -342,7 +342,15 @@ condition_codes! {
         severity: Page,
         title: "Cancels and named sends miss the messages of a proxy that is not a peer",
         remedy: "Put all proxies of a topic into one --group or --peers list, or give each group \
-             its own topics. Then repeat the recent cancels.",
+             its own topics. Then repeat the recent cancels. With separate topics, this ends \
+             within 20 minutes.",
+    }
+    // No alert, because it is harmless if all proxies are peers.
+    DiscoveryRejected = "discovery-rejected" {
+        severity: Info,
+        title: "This proxy cannot look for proxies that are not its peers",
+        remedy: "A broker rejects the search. With ACL, it needs a valid --access-key. Until then, \
+             make sure that all proxies of a topic are in one --group or --peers list.",
     }
     PeerSettings = "peer-settings" {
         severity: Page,

@@ -6,7 +6,7 @@ use super::Checker;
 use super::cluster::ClusterView;
 use super::running_proxy::RunningProxy;
 use crate::api::status::ConditionCode;
-use crate::upstream::discovery_groups::{DiscoveryGroup, members};
+use crate::upstream::discovery_groups::{DiscoveryGroup, GroupError, members};
 
 const SUBJECT: &str = "other proxies";
 const MAX_NAMED: usize = 5;
@@ -30,10 +30,18 @@ pub(super) async fn check(
         return;
     }
     let mut others = BTreeSet::new();
+    let mut is_rejected = false;
     for address in cluster.masters().values() {
-        if let Ok(client) = cluster.connection(address, signed).await {
-            others.extend(members(&client, DiscoveryGroup::All).await.unwrap_or_default());
+        let Ok(client) = cluster.connection(address, signed).await else { continue };
+        match members(&client, DiscoveryGroup::All).await {
+            Ok(found) => others.extend(found),
+            Err(GroupError::Rejected(_)) => is_rejected = true,
+            Err(_) => {}
         }
+    }
+    if is_rejected {
+        let rejected = ConditionCode::DiscoveryRejected.condition();
+        report.warn(SUBJECT, format!("{}. {}", rejected.sentence(), rejected.remedy));
     }
     others.retain(|it| running.is_none_or(|own| own.store_id != it.store));
     let names = Vec::from_iter(others.iter().take(MAX_NAMED).map(ToString::to_string));

@@ -2,21 +2,27 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
+
 use super::Test;
 use crate::child_guard::poll_until;
 use crate::journal::{A, B, Side, TOPIC};
+use crate::model::Fault;
 use crate::scenario::Setup;
 use crate::wire::request::PRODUCER_LIST;
+use crate::wire::response::ILLEGAL;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 impl Test {
+    fn condition(&self, at: Side, code: &str) -> Option<Value> {
+        let status = self.group.api(at, "GET", "status", "").json();
+        status["conditions"].as_array().unwrap().iter().find(|it| it["code"] == code).cloned()
+    }
+
     /// The detail of the condition `shared-topic`.
     fn shared_topic(&self, at: Side) -> Option<String> {
-        let status = self.group.api(at, "GET", "status", "").json();
-        let conditions = status["conditions"].as_array().unwrap();
-        let page = conditions.iter().find(|it| it["code"] == "shared-topic")?;
-        Some(page["detail"].as_str().unwrap().to_owned())
+        Some(self.condition(at, "shared-topic")?["detail"].as_str().unwrap().to_owned())
     }
 
     fn await_lists(&self, count: usize) {
@@ -63,4 +69,17 @@ fn peers_stay_quiet() {
     test.apply(B, "cancel");
     test.await_lists(11);
     assert_eq!([A, B].map(|side| test.shared_topic(side)), [None, None]);
+}
+
+#[test]
+fn a_rejected_search_is_reported() {
+    let mut test = Test::new(Setup::default());
+    test.broker.inject(&[PRODUCER_LIST], Fault::Reject(ILLEGAL));
+    test.start(A);
+    test.apply(A, "cancel");
+
+    let is_noted = || test.condition(A, "discovery-rejected");
+    assert_eq!(poll_until(MINUTE, || "the note".into(), is_noted)["severity"], "info");
+    let report = test.group.check_report(A);
+    assert!(report.contains("warn  other proxies: This proxy cannot look for"), "{report}");
 }
