@@ -20,6 +20,7 @@ mod keys;
 mod list;
 mod lookup_errors;
 mod pending_lookup;
+mod released_segments;
 mod repeated_crashes;
 mod replaced;
 mod restored_copies;
