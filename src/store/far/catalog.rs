@@ -304,7 +304,7 @@ impl Catalog {
             state.completions = self.required_completions(delta, state);
         }
         let mut retained = [&self.checkpoint.retained[..], &self.retained].concat();
-        // A cancelled message stays listed for as long as a lookup can find its record.
+        // A cancelled message stays listed for as long as a lookup or a start can find its record.
         retained.retain(|lsn| *lsn >= oldest && delta.stragglers.binary_search(lsn).is_err());
         retained.extend(&delta.retained);
         // The stable sort merges sorted runs.

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -40,6 +40,7 @@ pub(crate) struct SegmentAllocator {
     spares: Receiver<io::Result<Segment>>,
     /// Set while nobody waits for the requested segment.
     may_zero_fill: Arc<AtomicBool>,
+    removed_before: Arc<AtomicU64>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -59,6 +60,7 @@ struct AllocatorThread {
     clock: Arc<dyn Clock>,
     spares: Sender<io::Result<Segment>>,
     may_zero_fill: Arc<AtomicBool>,
+    removed_before: Arc<AtomicU64>,
     /// Segments to recycle or remove, oldest first. The order matters, because a newer segment may
     /// contain the completions of an older one.
     reclaimed: VecDeque<Arc<Segment>>,
@@ -74,17 +76,19 @@ impl SegmentAllocator {
         let (tasks, incoming) = channel();
         let (outgoing, spares) = channel();
         let may_zero_fill = Arc::default();
+        let removed_before = Arc::default();
         let worker = AllocatorThread {
             dir,
             clock,
             spares: outgoing,
             may_zero_fill: Arc::clone(&may_zero_fill),
+            removed_before: Arc::clone(&removed_before),
             reclaimed: VecDeque::new(),
             pending_removal: None,
             sync_failure: None,
         };
         let thread = spawn("store-keeper", move || worker.run(&incoming))?;
-        Ok(Self { tasks: Some(tasks), spares, may_zero_fill, thread: Some(thread) })
+        Ok(Self { tasks: Some(tasks), spares, may_zero_fill, removed_before, thread: Some(thread) })
     }
 
     /// Requests preallocation of segment `seq`. Collect it with [`SegmentAllocator::spare`].
@@ -108,6 +112,11 @@ impl SegmentAllocator {
     /// Recycles or removes a reclaimed segment, and removes its index.
     pub(crate) fn remove(&self, segment: Arc<Segment>) {
         self.send(AllocatorTask::Remove(segment));
+    }
+
+    /// The successor of the last segment that this thread has durably removed or recycled, or 0.
+    pub(crate) fn removed_before(&self) -> SegmentSeq {
+        SegmentSeq(self.removed_before.load(Ordering::Acquire))
     }
 
     fn send(&self, task: AllocatorTask) {
@@ -163,7 +172,7 @@ impl AllocatorThread {
             self.pending_removal = Some(segment.seq);
             if let Ok(old) = Arc::try_unwrap(segment) {
                 let recycled = self.recycle(old, seq)?;
-                self.pending_removal = None;
+                self.record_removal();
                 return Ok(recycled);
             }
         }
@@ -204,7 +213,7 @@ impl AllocatorThread {
             return self.pending_removal.is_none();
         };
         match self.remove(seq) {
-            Ok(()) => self.pending_removal = None,
+            Ok(()) => self.record_removal(),
             Err(err) => {
                 let file = log_path(&self.dir.log, seq);
                 tracing::warn!(file = %file.display(), %err, "cannot remove an old timerlog file");
@@ -212,6 +221,13 @@ impl AllocatorThread {
             }
         }
         self.pending_removal.is_none()
+    }
+
+    /// Call it once the pending removal is durable.
+    fn record_removal(&mut self) {
+        if let Some(seq) = self.pending_removal.take() {
+            self.removed_before.store(seq.next().0, Ordering::Release);
+        }
     }
 
     /// Removes the index first. A segment without an index is only slower to read, but recovery
@@ -227,7 +243,6 @@ impl AllocatorThread {
 mod tests {
     use std::os::unix::fs::FileExt;
     use std::path::Path;
-    use std::sync::atomic::AtomicU64;
 
     use super::*;
     use crate::clock::SystemClock;

@@ -75,6 +75,8 @@ pub(crate) struct Timerlog {
     /// Whether a preallocation is outstanding.
     allocating: bool,
     segments: Arc<Segments>,
+    /// The oldest segment that recovery has found.
+    first_at_start: SegmentSeq,
     open: Arc<Segment>,
     /// When the open segment was started; 0 if before startup.
     opened_ms: EpochMs,
@@ -119,6 +121,7 @@ impl Timerlog {
         recovered: RecoveredLog,
     ) -> Self {
         let end = recovered.contents.end;
+        let first_at_start = recovered.usage.keys().next().copied().unwrap_or(recovered.open.seq);
         segments.open_next(recovered.open.seq, recovered.contents);
         let mut log = Self {
             codec: RecordCodec::new(format.store_id),
@@ -129,6 +132,7 @@ impl Timerlog {
             spares: VecDeque::new(),
             allocating: false,
             segments,
+            first_at_start,
             open: recovered.open,
             opened_ms: 0,
             end,
@@ -398,10 +402,10 @@ impl Timerlog {
         self.format.lsn(self.open.seq, self.end)
     }
 
-    /// The first LSN of the oldest segment.
+    /// The first LSN that a start after a crash could find. That includes reclaimed segments, which
+    /// stay on disk until they are recycled or removed.
     pub(crate) fn oldest(&self) -> Lsn {
-        let oldest = self.usage.first_key_value().map_or(self.open.seq, |(seq, _)| *seq);
-        self.format.lsn(oldest.min(self.open.seq), 0)
+        self.format.lsn(self.first_at_start.max(self.allocator.removed_before()), 0)
     }
 
     pub(crate) fn synced(&self) -> Lsn {

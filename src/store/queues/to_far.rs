@@ -32,7 +32,7 @@ pub(crate) struct FarUpdates {
     pub(crate) completions: Vec<(EpochMs, Lsn)>,
     /// All far messages and completions before this LSN have been reported.
     pub(crate) position: Lsn,
-    /// The first LSN of the oldest segment.
+    /// The first LSN of the oldest segment that may be on disk.
     pub(crate) oldest: Lsn,
     /// The size of the messages that are not withdrawn.
     bytes: u64,
