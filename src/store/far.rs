@@ -195,6 +195,7 @@ impl Far {
         catalog.retain_in_log(far_messages);
         // Completed messages must not be loaded.
         catalog.apply_completions()?;
+        let compactor = SlotCompactor::new(&catalog);
         let mut far = Self {
             boundaries,
             on_checkpoint,
@@ -211,7 +212,7 @@ impl Far {
             next_spill_at: EpochMs::MIN,
             needs_recount: true,
             compaction: None,
-            compactor: SlotCompactor::default(),
+            compactor,
             ctx,
         };
         far.update_disk_count();

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 
-use super::catalog::CheckpointDelta;
+use super::catalog::{Catalog, CheckpointDelta};
 use super::checkpoint::FileState;
 use super::compat;
 use super::completed_bytes::{CompletedBytes, Measurement};
@@ -59,6 +59,9 @@ pub(super) struct SlotCompactor {
     measurement: Option<Measurement>,
     /// The last result for each file.
     measured: BTreeMap<u32, CompletedBytes>,
+    /// The files that had completions at the start, and have not been measured since. Recovery can
+    /// list a completion for a file without that record, which makes the pending count too low.
+    unchecked: BTreeSet<u32>,
 }
 
 /// A compaction in progress.
@@ -97,6 +100,12 @@ impl SourceGrowth {
 }
 
 impl SlotCompactor {
+    pub(super) fn new(catalog: &Catalog) -> Self {
+        let numbers = catalog.files().map(|state| state.number);
+        let unchecked = numbers.filter(|number| catalog.completion_count(*number) > 0).collect();
+        Self { unchecked, ..Self::default() }
+    }
+
     pub(super) fn deadline(&self) -> Option<EpochMs> {
         self.next_step_ms
     }
@@ -181,23 +190,33 @@ impl Far {
             self.compactor.measurement = self.next_measurement(now)?;
         }
         let Some(mut measurement) = self.compactor.measurement.take() else { return Ok(None) };
-        if let Some(state) = self.catalog.get(measurement.file) {
+        if let Some(state) = self.catalog.get(measurement.file).copied() {
             let file = SlotFile::open_to_read(&self.ctx.dir, state.number);
-            match file.map(|file| measurement.step(&file, state)) {
-                Ok(Some(result)) => drop(self.compactor.measured.insert(state.number, result)),
-                Ok(None) => self.compactor.measurement = Some(measurement),
+            match file.map(|file| measurement.step(&file, &state)) {
+                Ok(true) => self.finish_measurement(measurement, &state),
+                Ok(false) => self.compactor.measurement = Some(measurement),
                 Err(_) => drop(self.compactor.skipped.insert(state.number)),
             }
         }
         Ok(Some(MIN_STEP_INTERVAL_MS))
     }
 
+    fn finish_measurement(&mut self, measurement: Measurement, state: &FileState) {
+        let (result, absent) = measurement.finish(state);
+        self.compactor.measured.insert(state.number, result);
+        self.compactor.unchecked.remove(&state.number);
+        self.catalog.forget_completions(state.number, &absent);
+        self.needs_recount |= absent.iter().any(|place| state.may_contain(*place));
+    }
+
     fn next_measurement(&self, now: EpochMs) -> io::Result<Option<Measurement>> {
         let Some(log_start) = self.log_start()? else { return Ok(None) };
         let measure = |state: &FileState| {
             let last = self.compactor.measured.get(&state.number).copied().unwrap_or_default();
-            let may_be_worthwhile = |completions| {
-                last.upper_bound(state, completions) >= MIN_RECLAIMED_BYTES.max(state.len / 2)
+            let is_unchecked = self.compactor.unchecked.contains(&state.number);
+            let may_be_worthwhile = |completions: u64| {
+                let bytes = last.upper_bound(state, completions);
+                (is_unchecked && completions > 0) || bytes >= MIN_RECLAIMED_BYTES.max(state.len / 2)
             };
             may_be_worthwhile(self.catalog.completion_count(state.number)).then_some(())?;
             let completed = self.catalog.completed_before(state.number, log_start);
@@ -358,6 +377,9 @@ impl Far {
         delta.states.extend(number.zip(state));
         let committed = self.commit(delta, self.catalog.position());
         committed.inspect_err(|_| self.catalog.abandon_replacement(number))?;
+        // The copy's list also lacks the completions that had no record in the source.
+        let matched = completed.iter().filter(|place| source.may_contain(**place)).count();
+        self.needs_recount |= matched > omitted.len();
         let bytes = source.len.saturating_sub(len);
         self.ctx.metrics.store_reclaimed_bytes.inc_by(bytes);
         tracing::debug!(slot_ms = source.slot.start_ms, bytes, "compacted a slot file");

@@ -1,7 +1,9 @@
 //! Measures how many bytes of a slot file belong to completed messages.
 //!
 //! The number of completed messages is a poor estimate if sizes differ. The block tables have the
-//! exact sizes. They are read only when new completions may justify a compaction.
+//! exact sizes. They also show which of the listed completions have no record in the file.
+
+use fixedbitset::FixedBitSet;
 
 use super::checkpoint::FileState;
 use super::slot_file::{HEADER_LEN, SlotFile};
@@ -39,6 +41,11 @@ pub(super) struct Measurement {
     pub(super) file: u32,
     /// Sorted.
     completed: Vec<Place>,
+    /// The indexes in `completed` of those whose record has been seen.
+    found: FixedBitSet,
+    /// How many entries have been seen.
+    entries: u64,
+    is_intact: bool,
     result: CompletedBytes,
 }
 
@@ -46,22 +53,40 @@ impl Measurement {
     pub(super) fn new(file: u32, completed: Vec<Place>) -> Self {
         let completions = completed.len() as u64;
         let result = CompletedBytes { len: HEADER_LEN, completions, ..CompletedBytes::default() };
-        Self { file, completed, result }
+        let found = FixedBitSet::with_capacity(completed.len());
+        Self { file, completed, found, entries: 0, is_intact: true, result }
     }
 
-    /// Returns the result after the last step.
-    pub(super) fn step(&mut self, file: &SlotFile, state: &FileState) -> Option<CompletedBytes> {
+    /// Returns whether this was the last step.
+    pub(super) fn step(&mut self, file: &SlotFile, state: &FileState) -> bool {
         let CompletedBytes { len, bytes, largest, .. } = &mut self.result;
         // A rewrite reports any corruption.
         for header in file.blocks(*len..*len + STEP_BYTES, state.len) {
             for entry in &header.entries {
                 match self.completed.binary_search(&entry.key()) {
-                    Ok(_) => *bytes += u64::from(entry.len),
+                    Ok(index) => {
+                        *bytes += u64::from(entry.len);
+                        self.found.insert(index);
+                    }
                     Err(_) => *largest = u64::from(entry.len).max(*largest),
                 }
             }
+            self.entries += header.entries.len() as u64;
+            self.is_intact &= header.corruptions.is_empty();
             *len = header.end;
         }
-        (*len >= state.len).then_some(self.result)
+        *len >= state.len
+    }
+
+    /// Also returns the completions that certainly have no record in the file, sorted. The result
+    /// does not count those.
+    pub(super) fn finish(self, state: &FileState) -> (CompletedBytes, Vec<Place>) {
+        // An unreadable entry may be that of a cancelled message, which needs its completion.
+        if !self.is_intact || self.entries != state.messages {
+            return (self.result, Vec::new());
+        }
+        let absent: Vec<Place> = self.found.zeroes().map(|index| self.completed[index]).collect();
+        let completions = self.result.completions - absent.len() as u64;
+        (CompletedBytes { completions, ..self.result }, absent)
     }
 }

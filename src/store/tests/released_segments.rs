@@ -117,3 +117,27 @@ fn a_message_cancelled_before_its_round_cannot_be_rescheduled_after_a_crash() {
     assert_ne!(change(&mut fixture, &mut Vec::new(), reschedule), DONE);
     fixture.close();
 }
+
+#[test]
+fn a_count_with_cancels_that_no_slot_file_has_is_corrected() {
+    let (dir, fixture) = crash_during_a_round_with_cancels();
+    release_first_segment(&fixture, dir.path());
+    let pending = fixture.store.pending();
+    let segment = std::fs::read(dir.path().join(FIRST_SEGMENT)).unwrap();
+    // After a crash, release 0.5.0 had this segment without a checkpoint that lists its cancels.
+    let fixture = start_at(dir.path(), stop(fixture));
+    let now_ms = stop(fixture);
+    std::fs::write(dir.path().join(FIRST_SEGMENT), segment).unwrap();
+    let fixture = start_at(dir.path(), now_ms);
+    assert_eq!(fixture.recovery.pending, pending - 3);
+    await_release(&fixture);
+
+    let fixture = start_at(dir.path(), stop(fixture));
+    fixture.advance_until("the correction", STEP, || fixture.store.pending() == pending);
+    // The next checkpoint saves the corrected list.
+    fixture.hold(hold(DUE_MS, b"x")).unwrap();
+    fixture.flush_to_slots(0);
+    let fixture = start_at(dir.path(), stop(fixture));
+    assert_eq!(fixture.recovery.pending, pending + 1);
+    fixture.close();
+}

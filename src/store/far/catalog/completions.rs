@@ -14,7 +14,8 @@ use crate::store::message::{Lsn, Place};
 
 impl Catalog {
     /// Counts the pending messages that are only on disk. May undercount, because a completion in
-    /// the time and LSN range of an unsealed file is assumed to belong to that file.
+    /// the time and LSN range of an unsealed file is assumed to belong to that file, until a
+    /// measurement or a compaction has read the file.
     pub(in super::super) fn recount(&self) {
         // The next commit reports a failure.
         drop(self.apply_completions());
@@ -68,6 +69,13 @@ impl Catalog {
             self.ownership.completions.copy_file(source.number, copy, completed);
         }
         self.ownership.purged.add(completed);
+    }
+
+    /// Removes completions from the list of a file that has no record of them. `absent` must be
+    /// sorted, and their records must have left the timerlog.
+    pub(in super::super) fn forget_completions(&self, number: u32, absent: &[Place]) {
+        self.ownership.purged.add(absent);
+        self.ownership.completions.forget(number, absent);
     }
 
     pub(in super::super) fn abandon_replacement(&mut self, copy: Option<u32>) {
