@@ -243,6 +243,8 @@ pub(super) struct Discrepancies {
     pub(super) lost: Vec<u64>,
     /// The pending count minus the number of released messages.
     unreleased: i64,
+    /// The same for the count at the start, before sealing has recounted each file.
+    miscounted: i64,
     /// Pending messages that a lookup by id did not find.
     not_found: Vec<u64>,
     /// Delivered again despite a durable completion.
@@ -287,6 +289,7 @@ pub(super) fn check_recovery(image: &CrashImage) -> Discrepancies {
         unrecorded,
         not_found,
         unreleased,
+        miscounted: fixture.recovery.pending as i64 - dues.len() as i64,
         ..Discrepancies::default()
     };
     let mut found = BTreeSet::new();

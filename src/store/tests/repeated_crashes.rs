@@ -1,5 +1,5 @@
 //! Crashes a store repeatedly at random points and restarts it from each crash image. No message
-//! may be lost, and no durably completed message may reappear.
+//! may be lost or miscounted, and no durably completed message may reappear.
 //!
 //! `ROCKETMQ_TIMER_PROXY_TEST_KILLS` sets the number of crashes (thousands in a soak test).
 //! `ROCKETMQ_TIMER_PROXY_TEST_SEED` reproduces the workload and the crash points.
@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng};
 use super::crash_images::{
     CrashImage, CrashRecorder, Discrepancies, Ledger, MAX_DELAY_MS, check_recovery,
 };
-use super::far::{DAY, HOUR, MINUTE};
+use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL};
 use super::far_crash::{complete, hold_all};
 use super::withdraw::{cancel, change};
 use super::*;
@@ -31,7 +31,7 @@ fn env_number(name: &str) -> Option<u64> {
 
 /// Performs a random hold, clock advance, cancel, reschedule or delivery.
 fn step(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>, rng: &mut StdRng) {
-    match rng.random_range(0..10) {
+    match rng.random_range(0..11) {
         0..5 => {
             let max_delay = *[1, MINUTE, HOUR, 2 * DAY, 20 * DAY, 100 * DAY].choose(rng).unwrap();
             let latest = NOW + MAX_DELAY_MS - fixture.clock.wall_ms();
@@ -46,6 +46,7 @@ fn step(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>, rng: &mut StdRng) {
             fixture.clock.set_wall(now_ms.min(NOW + MAX_DELAY_MS / 2));
         }
         8 => change_one(fixture, ledger, rng),
+        9 => cancel_during_a_round(fixture, ledger),
         _ => {
             for due in fixture.poll_due() {
                 // Leave some overdue, as if their broker were down.
@@ -71,8 +72,21 @@ fn change_one(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>, rng: &mut StdR
         change(fixture, queued, move |store| block_on(store.reschedule(TimerId(id), due_ms)));
         return;
     }
+    cancel_one(fixture, ledger, id);
+}
+
+/// Starts a round, and meanwhile cancels a message between two others that it copies to one file.
+fn cancel_during_a_round(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>) {
+    hold_all(fixture, ledger, &[30 * DAY; 2], b"x");
+    let id = *ledger.lock().unwrap().accepted.last().unwrap();
+    hold_all(fixture, ledger, &[30 * DAY], b"x");
+    fixture.clock.advance(ROUND_INTERVAL);
+    cancel_one(fixture, ledger, id);
+}
+
+fn cancel_one(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>, id: u64) {
     ledger.lock().unwrap().uncertain.insert(id);
-    if cancel(fixture, queued, TimerId(id)) != Changed::TooLate {
+    if cancel(fixture, &mut Vec::new(), TimerId(id)) != Changed::TooLate {
         let mut ledger = ledger.lock().unwrap();
         ledger.completed.insert(id);
         ledger.durable.insert(id);
