@@ -10,6 +10,7 @@ mod run;
 mod settings_file;
 mod sources;
 mod text;
+mod topic_flag;
 mod utf16_input;
 mod value_parsers;
 
@@ -60,7 +61,10 @@ where
     let args = join_negative(args);
     let subcommand = args.get(1).cloned().unwrap_or_default();
     let to_error = |invalid| usage_error_in(&subcommand, invalid);
-    let command = command();
+    let mut command = command();
+    if topic_flag::is_given(&command, &args).map_err(to_error)? {
+        command = command_with(topic_flag::replace_positional);
+    }
     let sources = Sources::read(&command, &args).map_err(to_error)?;
     let args = match sources.complete(args.clone()) {
         Ok(args) => args,
@@ -103,7 +107,11 @@ impl Invocation {
 
 /// The clap definition of the command line, for shell completions and man pages.
 pub fn command() -> clap::Command {
-    let command = Cli::command().mut_subcommands(add_common_flags);
+    command_with(topic_flag::add)
+}
+
+fn command_with(topic_form: fn(clap::Command) -> clap::Command) -> clap::Command {
+    let command = Cli::command().mut_subcommands(topic_form).mut_subcommands(add_common_flags);
     help::group_commands(command.mut_subcommands(sources::add_flags).mut_subcommands(help::shorten))
 }
 
