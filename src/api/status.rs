@@ -25,10 +25,14 @@ pub(crate) struct ForecastQuery {
     pub(crate) topic: Option<String>,
     /// The width of a bar, 10s to 366d. By default, bars further in the future are wider.
     pub(crate) step: Option<String>,
-    /// With `step`: the number of bars, 1 to 1000, default 60.
+    /// With `step`: the number of bars, 1 to 1000, default 60. With `to`, the default is 1000.
     #[param(minimum = 1, maximum = 1000, default = 60)]
     pub(crate) count: Option<usize>,
     /// When the first bar starts. Default: now.
+    pub(crate) from: Option<String>,
+    /// Leaves out the bars that start at or after this time.
+    pub(crate) to: Option<String>,
+    /// Another name for `from`.
     pub(crate) at: Option<String>,
 }
 
@@ -313,6 +317,27 @@ pub(crate) struct Forecast {
     pub(crate) exact_to_ms: i64,
     /// The peak delivery rate since startup.
     pub(crate) fastest_per_second: f64,
+    /// How many messages are due after the last bar. Absent if a proxy's release does not count them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) later: Option<u64>,
+    /// The `from` of a forecast that starts with the first of those messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) later_from_ms: Option<i64>,
+}
+
+impl Forecast {
+    /// Counts the bars that start at or after `to_ms` as later messages, and removes them.
+    pub(crate) fn end_at(&mut self, to_ms: i64) {
+        let kept = self.bars.partition_point(|bar| bar.from_ms < to_ms);
+        let removed = self.bars.split_off(kept);
+        let Some(later) = &mut self.later else { return };
+        for bar in &removed {
+            add(later, bar.due);
+        }
+        if let Some(first) = removed.iter().find(|bar| bar.due > 0) {
+            self.later_from_ms = Some(first.from_ms);
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -337,6 +362,11 @@ impl Merge for Forecast {
         self.exact_to_ms = self.exact_to_ms.max(other.exact_to_ms);
         self.fastest_per_second += other.fastest_per_second;
         merge_by(&mut self.bars, other.bars, |it| it.to_ms);
+        self.later = self.later.zip(other.later).map(|(own, more)| own.saturating_add(more));
+        self.later_from_ms = match self.later {
+            Some(_) => self.later_from_ms.into_iter().chain(other.later_from_ms).min(),
+            None => None,
+        };
     }
 }
 
@@ -429,6 +459,22 @@ pub(super) fn merge_by<T: Merge, K: Eq + Hash>(own: &mut Vec<T>, others: Vec<T>,
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_merged_forecast_counts_later_messages_only_if_every_proxy_does() {
+        let of_proxy = |later, later_from_ms| Forecast {
+            bars: vec![Bar { from_ms: 0, to_ms: 10, due: 1, paused: 0 }],
+            later,
+            later_from_ms,
+            ..Forecast::default()
+        };
+        let mut all = of_proxy(Some(0), None);
+        all.merge(of_proxy(Some(2), Some(70)));
+        all.merge(of_proxy(Some(3), Some(50)));
+        assert_eq!((all.later, all.later_from_ms), (Some(5), Some(50)));
+        all.merge(of_proxy(None, None));
+        assert_eq!((all.bars[0].due, all.later, all.later_from_ms), (4, None, None));
+    }
 
     #[test]
     fn merging_adds_counts_and_keeps_the_earliest_time() {

@@ -21,6 +21,7 @@ mod delivered_bytes;
 mod descriptors;
 mod external;
 mod failover;
+mod forecast;
 mod full_disk;
 pub(crate) mod harness;
 mod header_encodings;

@@ -1,6 +1,7 @@
 //! Handlers that report the state of proxies, topics and brokers.
 
 use std::collections::HashSet;
+use std::ops::Range;
 
 use axum::Json;
 use axum::extract::State;
@@ -15,11 +16,14 @@ use crate::api::status::{
     Brokers, Config, Forecast, ForecastQuery, Late, LateQuery, Observations, Status, Topic, Topics,
     Unfinished, Work,
 };
+use crate::clock::EpochMs;
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::parse_duration;
 use crate::peers::{LOCAL, Responses};
 
 const DEFAULT_LATENESS: &str = "1m";
+const DEFAULT_BARS: usize = 60;
+const MAX_BARS: usize = 1_000;
 
 pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
     let all = call.gather_from_owners(async { Ok(api.status.status().await?) }).await;
@@ -86,13 +90,9 @@ pub(crate) async fn brokers(State(api): Api, call: ApiCall) -> Reply<Brokers> {
 
 pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Forecast> {
     let query: ForecastQuery = call.query()?;
-    let count = bounded("count", query.count.unwrap_or(60), 1..=1_000)?;
-    let now_ms = api.timers.now_ms();
-    let at_ms =
-        parse_time(query.at.as_deref().unwrap_or("0s"), now_ms).map_err(Problem::in_field("at"))?;
-    if at_ms.abs_diff(now_ms) > 36_600 * DAY_MS.unsigned_abs() {
-        return Err(Problem::of("at", "must be within 100 years"));
-    }
+    let default_count = if query.to.is_some() { MAX_BARS } else { DEFAULT_BARS };
+    let count = bounded("count", query.count.unwrap_or(default_count), 1..=MAX_BARS)?;
+    let Range { start: at_ms, end: to_ms } = forecast_range(&query, api.timers.now_ms())?;
     let bars = match &query.step {
         None => default_bars(at_ms),
         Some(step) => {
@@ -103,10 +103,36 @@ pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Foreca
             bars(at_ms, std::iter::repeat_n(step, count))
         }
     };
-    // All proxies use the same bars.
-    call.request = call.request.query(&ForecastQuery { at: Some(stamp(at_ms)), ..query.clone() });
+    // All proxies use the same bars. Older releases reject `from` and `to`.
+    let at = Some(stamp(at_ms));
+    let forwarded = ForecastQuery { at, count: Some(count), from: None, to: None, ..query.clone() };
+    call.request = call.request.query(&forwarded);
     let local = async { Ok(api.status.forecast(query.topic.as_deref(), &bars)?) };
-    call.run_on_owners(local).await
+    let Json(mut merged) = call.run_on_owners(local).await?;
+    merged.body.end_at(to_ms);
+    Ok(Json(merged))
+}
+
+fn forecast_range(query: &ForecastQuery, now_ms: EpochMs) -> Result<Range<EpochMs>, Problem> {
+    let (field, from) = match (query.from.as_deref(), query.at.as_deref()) {
+        (Some(_), Some(_)) => {
+            return Err(Problem::of("at", "is the same as `from`; give only one"));
+        }
+        (None, Some(at)) => ("at", at),
+        (from, None) => ("from", from.unwrap_or("now")),
+    };
+    let from_ms = parse_time(from, now_ms).map_err(Problem::in_field(field))?;
+    if from_ms.abs_diff(now_ms) > 36_600 * DAY_MS.unsigned_abs() {
+        return Err(Problem::of(field, "must be within 100 years"));
+    }
+    let to_ms = match &query.to {
+        Some(to) => parse_time(to, now_ms).map_err(Problem::in_field("to"))?,
+        None => EpochMs::MAX,
+    };
+    if to_ms <= from_ms {
+        return Err(Problem::of("to", "must be later than `from`, which is now by default"));
+    }
+    Ok(from_ms..to_ms)
 }
 
 pub(crate) async fn activity(State(api): Api, mut call: ApiCall) -> Reply<Activity> {

@@ -40,8 +40,21 @@ impl StatusService {
     ) -> Result<Forecast, LookupError> {
         let paused = self.overrides.current().paused;
         let fastest_per_second = (self.rates.borrow().peak * 10.0).round() / 10.0;
+        let end_ms = times.last().map_or(0, |time| time.end);
+        let mut all_times = times.to_vec();
+        all_times.push(end_ms..EpochMs::MAX);
         Ok(self.timers.store.due_histogram(|sums| {
-            let due = times.iter().zip(sums.forecast(topic.map(str::as_bytes), times));
+            let mut counts = sums.forecast(topic.map(str::as_bytes), &all_times);
+            let later = counts.pop().unwrap_or_default();
+            let later_from_ms = if later > 0 {
+                let topics = sums.topics(end_ms).into_iter();
+                let selected =
+                    topics.filter(|it| topic.is_none_or(|name| it.topic == name.as_bytes()));
+                selected.filter_map(|it| it.next_ms).min()
+            } else {
+                None
+            };
+            let due = times.iter().zip(counts);
             let mut bars: Vec<_> = due
                 .map(|(time, due)| Bar { from_ms: time.start, to_ms: time.end, due, paused: 0 })
                 .collect();
@@ -53,7 +66,13 @@ impl StatusService {
                     .zip(sums.forecast(Some(name.as_bytes()), &times))
                     .for_each(|(bar, due)| bar.paused += due);
             }
-            Forecast { bars, exact_to_ms: sums.width_ms(), fastest_per_second }
+            Forecast {
+                bars,
+                exact_to_ms: sums.width_ms(),
+                fastest_per_second,
+                later: Some(later),
+                later_from_ms,
+            }
         })?)
     }
 }

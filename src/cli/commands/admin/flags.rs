@@ -202,6 +202,14 @@ pub(crate) enum AdminSubcommand {
         /// Length of each interval, 10s to 366d [default: intervals of increasing length].
         #[arg(long, value_name = "DURATION")]
         step: Option<String>,
+        /// Start at this time: a date (2026-12-20T03:30:00+08:00), Unix milliseconds, or a duration
+        /// from now (30m, -1h) [default: now].
+        #[arg(long, value_name = "TIME", value_parser = time)]
+        from: Option<String>,
+        /// End with the interval that reaches this time, or after 1000 intervals [default: after 60
+        /// intervals of --step, or about a year].
+        #[arg(long, value_name = "TIME", value_parser = time)]
+        to: Option<String>,
     },
     /// Pause delivery for a topic or a series.
     ///

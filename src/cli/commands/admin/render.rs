@@ -306,6 +306,17 @@ impl Render for Forecast {
                 named("paused", nonzero(it.paused)),
             ]
         });
+        if let (Some(first), Some(last)) = (self.bars.first(), self.bars.last()) {
+            let end = Text::time(last.to_ms);
+            text.field("shown", format!("{} to {end}", Text::time(first.from_ms)));
+            let from = self.later_from_ms.map_or(end, Text::time);
+            let later = match self.later {
+                Some(0) => "0".to_owned(),
+                Some(count) => format!("{count}; see them with --from {from}"),
+                None => format!("not counted by an older proxy; see them with --from {from}"),
+            };
+            text.field("due later", later);
+        }
         text.field("highest delivery rate so far, per second", self.fastest_per_second);
     }
 }

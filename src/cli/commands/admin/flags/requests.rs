@@ -48,8 +48,8 @@ impl AdminSubcommand {
             Self::Brokers => command::<Brokers>(Request::get(path::BROKERS)),
             Self::Parked => command::<Messages>(Request::get(path::PARKED)),
             Self::Observed => command::<Observations>(Request::get(path::OBSERVED)),
-            Self::Forecast { topic, step } => {
-                let query = ForecastQuery { topic, step, ..ForecastQuery::default() };
+            Self::Forecast { topic, step, from, to } => {
+                let query = ForecastQuery { topic, step, from, to, ..ForecastQuery::default() };
                 command::<Forecast>(Request::get(path::FORECAST).query(&query))
             }
             Self::Pause { topic, name, lasts, reason } => pause(topic, name, lasts, reason),
