@@ -199,16 +199,17 @@ impl Acl {
         match rules.load().may_send(&key, &send) {
             Some(true) => Ok(()),
             Some(false) | None => bail!(Denial(format!(
-                "the account {key}, which registered this series, has no PUB \
-                 permission on the topic in --acl-dir"
+                "the account {key}, which registered this series, needs {} in --acl-dir",
+                rules::needed_for(&send)
             ))),
         }
     }
 
-    /// Whether the rules list the proxy's account without the permissions for this send.
-    pub(crate) fn denies_own_account(&self, send: &Command) -> bool {
-        let (Some(rules), Some(own)) = (&self.rules, &self.account) else { return false };
-        rules.load().may_send(&own.access_key, send) == Some(false)
+    /// The permissions for this send, if the rules list the proxy's account without them.
+    pub(crate) fn own_account_needs(&self, send: &Command) -> Option<String> {
+        let (rules, own) = (self.rules.as_ref()?, self.account.as_ref()?);
+        let is_allowed = rules.load().may_send(&own.access_key, send)?;
+        if is_allowed { None } else { Some(rules::needed_for(send)) }
     }
 }
 

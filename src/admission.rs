@@ -306,7 +306,7 @@ impl Admission {
             config,
             rules,
             signature: SignatureStatus::of(request),
-            account_lacks_topic: is_send(send) && self.acl.denies_own_account(send),
+            account_needs: if is_send(send) { self.acl.own_account_needs(send) } else { None },
             probes: self.acl.probes,
             is_commit: matches!(action, AdmissionAction::Commit),
         }

@@ -251,5 +251,20 @@ fn permits(account: &AclAccount, request: &Command) -> bool {
     account.allows(action, &topic) && (!topic.starts_with(RETRY_PREFIX) || allows_group())
 }
 
+/// What [`permits`] requires for a send, in the terms of the ACL file. That file has no entries
+/// for retry topics: their permissions are those of the consumer group.
+pub(super) fn needed_for(send: &Command) -> String {
+    let topic = topic_name(send);
+    let Some(group) = topic.strip_prefix(RETRY_PREFIX) else {
+        return format!("PUB on the topic {topic}");
+    };
+    let sender = send.header.ext.get(SendField::ProducerGroup.key(send.header.code));
+    match sender.map(|it| String::from_utf8_lossy(it)) {
+        Some(sender) if sender == group => format!("PUB|SUB on the group {group}"),
+        Some(sender) => format!("PUB on the group {group} and SUB on the group {sender}"),
+        None => format!("PUB on the group {group}"),
+    }
+}
+
 #[cfg(test)]
 mod tests;

@@ -10,9 +10,6 @@ use crate::upstream::broker_config::{
 };
 use crate::upstream::capabilities::Capability;
 
-const NO_PUB_REMARK: &str = "the proxy has to sign this message, and its account (--access-key) has no PUB \
-                      permission on the topic: grant it in the broker's ACL file";
-
 /// Everything that the choice depends on.
 pub(super) struct SigningFacts<'a> {
     pub(super) broker: &'a str,
@@ -20,8 +17,8 @@ pub(super) struct SigningFacts<'a> {
     /// The decision of the ACL rules, under `--acl file`.
     pub(super) rules: Option<Result<Authorized, Denial>>,
     pub(super) signature: SignatureStatus,
-    /// The rules deny the proxy's own account PUB on the topic.
-    pub(super) account_lacks_topic: bool,
+    /// The permissions for the send, if the rules deny them to the proxy's own account.
+    pub(super) account_needs: Option<String>,
     pub(super) probes: bool,
     pub(super) is_commit: bool,
 }
@@ -66,10 +63,19 @@ impl SigningFacts<'_> {
                 )),
             });
         };
+        // The half message is already acknowledged, so hold it until the account is fixed.
+        if self.is_commit {
+            return Ok(proxy);
+        }
+        if let Some(needed) = &self.account_needs {
+            return sender.map_err(|_| {
+                unsupported(&format!(
+                    "the proxy has to sign this message, so its account (--access-key) needs \
+                     {needed}: grant that in the broker's ACL file"
+                ))
+            });
+        }
         match self.config.account {
-            // The half message is already acknowledged, so hold it until the account is fixed.
-            _ if self.is_commit => Ok(proxy),
-            _ if self.account_lacks_topic => sender.map_err(|_| unsupported(NO_PUB_REMARK)),
             AccountStatus::Accepted => Ok(proxy),
             // Delivery falls back to the sender's signature.
             _ if sender.is_ok() => Ok(proxy),
@@ -121,7 +127,7 @@ mod tests {
                 config,
                 rules,
                 signature,
-                account_lacks_topic,
+                account_needs: if account_lacks_topic { Some("PUB".to_owned()) } else { None },
                 probes: false,
                 is_commit: false,
             };

@@ -296,6 +296,25 @@ fn retry_topics_and_queries_need_their_own_permissions() {
 }
 
 #[test]
+fn a_remedy_names_the_permissions_that_allow_the_send() {
+    for (sender, topic, remedy, granted) in [
+        ("P", "T", "PUB on the topic T", "topicPerms: [T=PUB]"),
+        ("G", "%RETRY%G", "PUB|SUB on the group G", "groupPerms: [G=PUB|SUB]"),
+        (
+            "P",
+            "%RETRY%G",
+            "PUB on the group G and SUB on the group P",
+            "groupPerms: [G=PUB, P=SUB]",
+        ),
+    ] {
+        let send = Command::request(310, &[("a", sender), ("b", topic)], Bytes::new());
+        assert_eq!(needed_for(&send), remedy);
+        let rules = rules(&account_file(granted)).unwrap();
+        assert_eq!(rules.may_send("shop-orders", &send), Some(true), "{granted}");
+    }
+}
+
+#[test]
 fn only_secrets_that_brokers_convert_need_quotes() {
     let read = |secret| rules(&account_file(&format!("secretKey: {secret}")));
     for secret in

@@ -132,12 +132,12 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     }
 
     let unsigned = ConnectOptions { tls: tls.upstream.clone(), account: None };
-    let signed = ConnectOptions { account: acl.account, ..unsigned.clone() };
+    let signed = ConnectOptions { account: acl.account.clone(), ..unsigned.clone() };
     let checker = &Checker { report, settings, signed, unsigned };
     let cluster = cluster::check_cluster(checker).await;
     report.add(&check_broker_flags(config, &cluster.brokers.keys().cloned().collect()));
     journal::check_journal(checker, &cluster.masters()).await;
-    retries::check_patterns(checker, &cluster.name_servers).await;
+    retries::check_patterns(checker, &acl, &cluster.name_servers).await;
 
     let running = data_dir::check(checker, &cluster.name_servers).await;
     let own_process = running.as_ref().and_then(|proxy| proxy.stats.as_ref()?.process.clone());

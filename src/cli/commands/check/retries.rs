@@ -1,14 +1,17 @@
 //! Shows to which consumer groups `--retry-delays` applies, and to which topics `--max-pending`.
 
 use super::{CheckReport, Checker};
+use crate::acl::Acl;
 use crate::config::Settings;
 use crate::config::adoption::Mode;
-use crate::remoting::send::RETRY_PREFIX;
+use crate::remoting::code::request::SEND_MESSAGE_V2;
+use crate::remoting::command::Command;
+use crate::remoting::send::{RETRY_PREFIX, SendField};
 use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
 
 const SUBJECT: &str = "--retry-delays";
 
-pub(super) async fn check_patterns(checker: &Checker<'_>, name_servers: &[String]) {
+pub(super) async fn check_patterns(checker: &Checker<'_>, acl: &Acl, name_servers: &[String]) {
     let Checker { report, settings, .. } = checker;
     if !settings.retry_delays.is_enabled() && !settings.max_pending.is_enabled() {
         return;
@@ -18,7 +21,7 @@ pub(super) async fn check_patterns(checker: &Checker<'_>, name_servers: &[String
     };
     let topics: Vec<_> = topics.iter().map(String::as_str).collect();
     if settings.retry_delays.is_enabled() {
-        check_groups(report, settings, &topics);
+        check_groups(report, settings, acl, &topics);
     }
     for pattern in settings.max_pending.unused_patterns(&topics) {
         let advice = "check its spelling, namespace and position, or create the topic";
@@ -27,7 +30,7 @@ pub(super) async fn check_patterns(checker: &Checker<'_>, name_servers: &[String
 }
 
 /// A group has a retry topic once one of its consumers has connected.
-fn check_groups(report: &CheckReport, settings: &Settings, topics: &[&str]) {
+fn check_groups(report: &CheckReport, settings: &Settings, acl: &Acl, topics: &[&str]) {
     let delays = &settings.retry_delays;
     if settings.adoption.mode == Mode::Observe {
         return report.warn(SUBJECT, "has no effect with --mode observe");
@@ -39,8 +42,13 @@ fn check_groups(report: &CheckReport, settings: &Settings, topics: &[&str]) {
     for group in &groups {
         let Some(schedule) = delays.of(group.as_bytes()) else { continue };
         let subject = format!("retries of {}", group.escape_debug());
-        if settings.adoption.skipped.matches(format!("{RETRY_PREFIX}{group}").as_bytes()) {
+        let topic = format!("{RETRY_PREFIX}{group}");
+        if settings.adoption.skipped.matches(topic.as_bytes()) {
             report.warn(&subject, "they get the broker's delay, because of --skip-topics");
+        } else if let Some(needed) = acl.own_account_needs(&retry_send(group, &topic)) {
+            let cause =
+                format!("with ACL, they get the broker's delay; --access-key needs {needed}");
+            report.warn(&subject, cause);
         } else {
             report.pass(&subject, schedule);
         }
@@ -49,6 +57,13 @@ fn check_groups(report: &CheckReport, settings: &Settings, topics: &[&str]) {
         let advice = "check its spelling, namespace and position, or start a consumer";
         report.warn(SUBJECT, format!("{pattern} applies to no consumer group; {advice}"));
     }
+}
+
+/// The fields of a held retry that its authorization depends on.
+fn retry_send(group: &str, topic: &str) -> Command {
+    let key = |field: SendField| field.key(SEND_MESSAGE_V2);
+    let fields = [(key(SendField::ProducerGroup), group), (key(SendField::Topic), topic)];
+    Command::request(SEND_MESSAGE_V2, &fields, bytes::Bytes::new())
 }
 
 pub(super) fn check_acl(checker: &Checker<'_>, name: &str, config: &BrokerConfig) {

@@ -37,7 +37,8 @@ pub(crate) struct AclArgs {
     #[arg(long, value_name = "DIR")]
     acl_dir: Option<PathBuf>,
 
-    /// Access key of the proxy's own account, which needs PUB permission on the delayed topics.
+    /// Access key of the proxy's own account, which needs PUB permission on the delayed topics,
+    /// and PUB|SUB on the groups of --retry-delays.
     /// With --acl file, it signs the messages of authorized senders on delivery. Under ACL, this is
     /// required for delay levels, batches, delayed transactions, and relative delays on 5.x.
     #[arg(long, value_name = "KEY", requires = "secret_key_file")]
