@@ -117,6 +117,8 @@ pub(crate) mod header {
     pub(crate) const CANCEL_ROUNDS: &str = "x-timer-proxy-cancel-rounds";
     /// The peers whose messages an export or a bulk cancel does not include.
     pub(crate) const EXCLUDES: &str = "x-timer-proxy-excludes";
+    /// How many lines of a bulk cancel name a series that is now ended.
+    pub(crate) const ENDED_SERIES: &str = "x-timer-proxy-ended-series";
 }
 
 /// A response that can be combined with those of other proxies.

@@ -14,6 +14,8 @@ pub(crate) struct CancelListQuery {
     pub(crate) format: Option<ListFormat>,
     /// The column with the names: its number, from 1, or its heading. Implies the format `csv`.
     pub(crate) column: Option<String>,
+    /// Append `ended-series` and the series' name to each line that has ended a series.
+    pub(crate) details: Option<bool>,
 }
 
 /// One name per line, or cells that are separated by commas, semicolons or tabs.

@@ -14,9 +14,13 @@ pub(crate) use self::queries::{
 };
 use super::copies::SendIdentity;
 use super::messages::{Delivered, MatchedBy};
+use super::names::TopicAndName;
 use super::recall::RecallCandidate;
 use super::{Merge, is_default};
 use crate::config::journal::parse_name;
+
+/// Part of `why`. Release 0.5.0 reports the end of a series only by this text.
+pub(crate) const SERIES_ENDED: &str = "the whole series has ended";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -98,6 +102,12 @@ pub(crate) struct MessageResult {
     /// A later message with its name has replaced it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) replaced: bool,
+    /// Set if the message is a series.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) series: Option<Box<TopicAndName>>,
+    /// A cancel has ended the series, so it has no further occurrences.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) series_ended: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) proxy: Option<String>,
     /// The ids of the copies that a producer's retries have left. `outcome` covers them too.
@@ -120,6 +130,10 @@ impl MessageResult {
             return self.set_unconfirmed(copy.why.as_deref().unwrap_or_default());
         }
         self.copies.push(copy.id.clone());
+        if copy.series_ended {
+            self.series.clone_from(&copy.series);
+            self.series_ended = true;
+        }
         if copy.outcome > self.outcome {
             let cause = format!("this is the outcome of {}, a copy from a retried send", copy.id);
             self.why = Some(copy.why.iter().fold(cause, |cause, why| format!("{cause}: {why}")));
@@ -128,6 +142,11 @@ impl MessageResult {
             self.delivered.clone_from(&copy.delivered);
             self.forgotten = false;
         }
+    }
+
+    /// Like `series_ended`, but also for the result of a cancel at a peer of release 0.5.0.
+    pub(crate) fn has_ended_series(&self) -> bool {
+        self.series_ended || self.why.as_ref().is_some_and(|it| it.contains(SERIES_ENDED))
     }
 
     /// Makes a success undecided.

@@ -76,7 +76,7 @@ impl TimerService {
             let new_due_ms =
                 operation.new_due_ms().filter(|_| timer.state == TimerState::Rescheduled);
             let send = is_original.then(|| SendIdentity { new_due_ms, ..timer.send_identity() });
-            self.add_result(timer, send, &mut results);
+            self.add_result(operation, timer, send, &mut results);
         }
         for result in results.messages.iter_mut().filter(|_| is_replaced_series) {
             result.outcome = result.outcome.max(Outcome::MaybeDelivered);
@@ -90,7 +90,13 @@ impl TimerService {
         self.results_of(Operation::Inspect, &Target::default(), timers)
     }
 
-    fn add_result(&self, timer: &Timer, send: Option<SendIdentity>, results: &mut Results) {
+    fn add_result(
+        &self,
+        operation: Operation,
+        timer: &Timer,
+        send: Option<SendIdentity>,
+        results: &mut Results,
+    ) {
         let id = message_id::short(timer.id.0);
         let outcome = match &timer.state {
             TimerState::Cancelled if timer.unreplicated.is_some() => Outcome::Undecided,
@@ -122,10 +128,12 @@ impl TimerService {
             outcome,
             at: timer.ended_at(),
             delivered: timer.delivered(),
-            why: timer.explanation(),
+            why: timer.explanation(operation),
             accepted_ms: Some(timer.accepted_ms),
             forgotten: timer.state == TimerState::Ended,
             replaced: timer.ended_as() == Some(EndedAs::Replaced),
+            series: timer.series_name().map(Box::new),
+            series_ended: timer.is_cancelled_series(operation),
             send: send.map(Box::new),
             ..MessageResult::default()
         });

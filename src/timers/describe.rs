@@ -3,8 +3,11 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use super::resolve::Operation;
 use super::timer::{Timer, TimerState};
+use crate::api::changes::SERIES_ENDED;
 use crate::api::messages::{Delivered, EndedAs, Message, MessageState, Series};
+use crate::api::names::TopicAndName;
 use crate::api::series::{DescribedRun, Run};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
@@ -53,7 +56,7 @@ impl Timer {
             ended: self.ended_at(),
             delivered: self.delivered(),
             refusals: details.map_or(0, |it| it.rejections),
-            why: self.explanation(),
+            why: self.explanation(Operation::Inspect),
             due: due_ms.map(stamp),
             due_ms,
             accepted: due_ms.map(|_| stamp(self.accepted_ms)),
@@ -81,17 +84,43 @@ impl Timer {
         self.history.as_ref()?.ended_as()
     }
 
-    /// What users need to know beyond the state's name.
-    pub(super) fn explanation(&self) -> Option<String> {
-        let cause = self.ended_as().map(|ended_as| match ended_as {
+    /// `None` unless the message is a series.
+    pub(super) fn series_name(&self) -> Option<TopicAndName> {
+        if !self.is_series() {
+            return None;
+        }
+        if let Some(record) = &self.record {
+            let hold = &record.held.hold;
+            return Some(TopicAndName { topic: text(&hold.lane.topic), name: hold.name()?.into() });
+        }
+        let details = self.details()?;
+        let name = details.labels.decode()?.name?;
+        Some(TopicAndName { topic: text(&details.topic), name: text(name) })
+    }
+
+    /// Whether this is a series that a cancel has ended. `operation` has set the state.
+    pub(super) fn is_cancelled_series(&self, operation: Operation) -> bool {
+        let has_ended = match self.state {
+            TimerState::Cancelled => true,
+            // A reschedule leaves this state too, and the series then continues.
+            TimerState::MaybeDelivered => {
+                self.history.is_some() || operation.new_due_ms().is_none()
+            }
+            _ => false,
+        };
+        has_ended && self.is_series() && self.ended_as().is_none()
+    }
+
+    /// What users need to know beyond the name of the state that `operation` has set.
+    pub(super) fn explanation(&self, operation: Operation) -> Option<String> {
+        let mut cause = self.ended_as().map(|ended_as| match ended_as {
             EndedAs::Replaced => "a later message with the same name has replaced it".to_owned(),
             EndedAs::Expired if self.is_series() => "its last occurrence was not sent".to_owned(),
             EndedAs::Expired => "it has expired, and was saved in expired/".to_owned(),
         });
-        let has_ended = matches!(self.state, TimerState::Cancelled | TimerState::MaybeDelivered);
-        let cause = cause.or_else(|| {
-            (has_ended && self.is_series()).then(|| "the whole series has ended".to_owned())
-        });
+        if self.is_cancelled_series(operation) {
+            cause = Some(SERIES_ENDED.to_owned());
+        }
         let unreplicated = self.unreplicated.as_ref().map(ToString::to_string);
         let parts = [cause, self.state.explanation(), unreplicated];
         parts.into_iter().flatten().reduce(|all, it| format!("{all}; {it}"))

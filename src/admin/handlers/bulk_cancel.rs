@@ -12,7 +12,7 @@ use super::messages::find_local;
 use super::{AdminServices, Api};
 use crate::admin::auth::BodyLimits;
 use crate::api::cancel_list::{CancelListQuery, ListFormat};
-use crate::api::changes::{BulkResults, LineResult, Outcome};
+use crate::api::changes::{BulkResults, LineResult, MessageResult, Outcome};
 use crate::api::client::Request;
 use crate::api::messages::KeyQuery;
 use crate::api::problem::Problem;
@@ -48,13 +48,17 @@ pub(crate) async fn cancel(
     if topic.is_some() && !call.is_forwarded() && !merged.is_partial() {
         call = Box::pin(cancel_unmatched_by_name(&api, topic, &names, &mut merged, call)).await?;
     }
-    let text = result_lines(&names, &mut merged, &call);
+    let text = result_lines(&names, &mut merged, &call, query.details == Some(true));
     if !call.is_forwarded() && !merged.is_partial() && query.format != Some(ListFormat::Lines) {
         Box::pin(check_format(&api, &mut call, topic, &list, &merged.body.0)).await?;
     }
     let unanswered =
         (!merged.unanswered.is_empty()).then(|| [(header::EXCLUDES, merged.unanswered.join(", "))]);
-    Ok((unanswered, text).into_response())
+    let ended_series = match merged.body.0.iter().filter_map(ended_series).count() {
+        0 => None,
+        count => Some([(header::ENDED_SERIES, count.to_string())]),
+    };
+    Ok((unanswered, ended_series, text).into_response())
 }
 
 /// Lines can grow beyond a peer's limit: by the mark of a name, or from UTF-16 to UTF-8.
@@ -153,7 +157,17 @@ async fn cancel_everywhere(
     Ok((merged, call))
 }
 
-fn result_lines(names: &[&str], merged: &mut Merged<BulkResults>, call: &ApiCall) -> String {
+fn ended_series(line: &LineResult) -> Option<&MessageResult> {
+    line.results.messages.iter().find(|it| it.has_ended_series())
+}
+
+/// Programs read exactly two words from a line, so it has more only on request.
+fn result_lines(
+    names: &[&str],
+    merged: &mut Merged<BulkResults>,
+    call: &ApiCall,
+    with_details: bool,
+) -> String {
     let is_partial = merged.is_partial();
     let has_unsearched = call.peers.unsearched().is_some();
     let mut text = String::new();
@@ -169,7 +183,14 @@ fn result_lines(names: &[&str], merged: &mut Merged<BulkResults>, call: &ApiCall
         } else {
             result.as_str()
         };
-        text.extend([word, " ", name, "\n"]);
+        text.extend([word, " ", name]);
+        if with_details && let Some(ended) = ended_series(result) {
+            text.push_str(" ended-series");
+            if let Some(series) = &ended.series {
+                text.extend([" ", series.name.as_str()]);
+            }
+        }
+        text.push('\n');
     }
     text
 }

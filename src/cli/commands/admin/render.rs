@@ -13,7 +13,7 @@ use crate::api::changes::{Changed, Outcome};
 use crate::api::messages::{MatchedBy, Message, Messages, Series};
 use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
 use crate::api::peers::{PeerList, PeerRemoved};
-use crate::api::series::{Run, RunOutcome, SeriesPause, SeriesPauseSet};
+use crate::api::series::{Run, RunOutcome, SeriesPause, SeriesPauseSet, first_names};
 use crate::api::status::{Brokers, Forecast, Live, Observations, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus};
 use crate::cli::text::{Text, truncated};
@@ -187,6 +187,12 @@ impl Render for Changed {
                 ("COPIES", Some(it.copies.join(" ")).filter(|ids| !ids.is_empty())),
             ]
         });
+        let ended = self.results.messages.iter().filter(|it| it.series_ended);
+        let names = Vec::from_iter(ended.filter_map(|it| Some(&it.series.as_ref()?.name)));
+        if !names.is_empty() {
+            let count = names.len();
+            text.line(format!("ended {count} series for good: {}", first_names(names.into_iter())));
+        }
         text.optional("due", self.due.as_ref().map(Text::date));
         text.optional("saved", self.saved.as_ref());
         match (self.more, self.by) {
@@ -219,7 +225,8 @@ pub(crate) struct ManualRun(Changed);
 impl Render for ManualRun {
     fn render(&self, text: &mut Text) {
         self.0.render(text);
-        if self.0.results.has_rescheduled() {
+        let mut results = self.0.results.messages.iter();
+        if results.any(|it| it.outcome == Outcome::Rescheduled && it.series.is_some()) {
             text.line("the series then follows its rule; if it was postponed, reschedule it again");
         }
     }

@@ -75,3 +75,28 @@ fn a_cancel_says_that_it_ends_a_series() {
     let result = run.test.expect_exit(A, &["cancel", "--topic", TOPIC, "--name", NAME], 0);
     assert!(result.contains("the whole series has ended"), "{result}");
 }
+
+#[test]
+fn the_response_to_each_cancel_names_the_series_that_it_has_ended() {
+    let mut run = Stepped::peers();
+    for name in ["by-name", "listed", "detailed", "in-range"] {
+        run.register(B, name);
+    }
+    let api = |method: &str, path: String, body: &str| run.test.group.api(A, method, &path, body);
+    let by_name = api("DELETE", format!("timers?topic={TOPIC}&name=by-name"), "").json();
+    assert_eq!(by_name["messages"][0]["series"]["name"], "by-name");
+    assert_eq!(by_name["messages"][0]["seriesEnded"], true);
+
+    let listed = api("POST", format!("timers/cancel?topic={TOPIC}"), "listed");
+    assert_eq!(listed.body, "never listed\n");
+    let header = ("x-timer-proxy-ended-series".to_owned(), "1".to_owned());
+    assert!(listed.headers.contains(&header), "{listed:?}");
+    let detailed = api("POST", format!("timers/cancel?topic={TOPIC}&details=true"), "detailed");
+    assert_eq!(detailed.body, "never detailed ended-series detailed\n");
+
+    let preview = api("DELETE", format!("timers?topic={TOPIC}&to=2h"), "").json();
+    let token = preview["confirm"].as_str().unwrap();
+    let arguments = ["cancel", "--topic", TOPIC, "--to", "2h", "--confirm", token];
+    let output = run.test.expect_exit(A, &arguments, 0);
+    assert!(output.contains("ended 1 series for good: in-range"), "{output}");
+}
