@@ -149,6 +149,9 @@ pub(crate) struct Series {
     /// Set if its next occurrence will be skipped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) paused: Option<SeriesPause>,
+    /// With `paused`: the due time of the first occurrence that is not skipped, if there is one.
+    #[serde(rename = "nextDelivery", skip_serializing_if = "Option::is_none")]
+    pub(crate) next_delivery: Option<String>,
 }
 
 /// Where a broker stored a message.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::Merge;
+use super::{Merge, is_default};
 
 pub(crate) const MAX_RUNS: usize = 5;
 /// A past event that seems further ahead than this shows that a clock has stepped back.
@@ -102,7 +102,8 @@ pub(crate) struct SeriesQuery {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct SeriesPauseRequest {
-    /// A duration, an end time, or `next` to skip one occurrence. By default, it has no end.
+    /// A duration, an end time, or `next` to skip one occurrence. By default, it has no end. An
+    /// occurrence that is due exactly at the end is delivered.
     #[serde(rename = "for")]
     pub(crate) until: Option<String>,
     /// With `next`: the due time of the occurrence. By default, it is looked up.
@@ -121,13 +122,26 @@ pub(crate) struct SeriesPause {
     pub(crate) until: Option<String>,
     pub(crate) reason: String,
     pub(crate) by: String,
+    /// Only the occurrence at `until` is skipped.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) skip: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct SeriesPauseSet {
     /// Null after a resume.
     pub(crate) paused: Option<SeriesPause>,
-    /// Set if the name may be mistyped.
+    /// The pause or skip that this request has removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) removed: Option<SeriesPause>,
+    /// The due time of the first occurrence that is skipped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) skipped: Option<String>,
+    /// The due time of the next occurrence that is delivered. Absent if none is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) next_delivery: Option<String>,
+    /// Set if the name may be mistyped, or if the topic is paused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) warning: Option<String>,
 }

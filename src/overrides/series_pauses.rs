@@ -35,8 +35,9 @@ impl Pause {
 }
 
 impl From<&Pause> for SeriesPause {
-    fn from(Pause { until_ms, reason, by, .. }: &Pause) -> Self {
+    fn from(pause: &Pause) -> Self {
+        let Pause { until_ms, reason, by, .. } = pause;
         let until = (*until_ms < EpochMs::MAX).then(|| stamp(*until_ms));
-        Self { until, reason: reason.clone(), by: by.clone() }
+        Self { until, reason: reason.clone(), by: by.clone(), skip: pause.is_skip() }
     }
 }

@@ -163,6 +163,7 @@ fn describe_series(hold: &Hold, is_held: bool, now_ms: EpochMs) -> Option<Series
         until: rule.until_ms.map(stamp),
         next: times.take(SHOWN_OCCURRENCES).map(stamp).collect(),
         paused: None,
+        next_delivery: None,
         registered: Some(stamp(hold.accepted_ms)),
         runs: hold.run_history().runs.into_iter().map(describe).collect(),
     })

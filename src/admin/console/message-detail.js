@@ -71,12 +71,16 @@ function timeline(message, log) {
   const place =
     delivered &&
     t("{broker}, queue {queue}, offset {offset}", { ...delivered, offset: String(delivered.offset ?? "–") });
+  const { paused, next = [], nextDelivery } = message.series ?? {};
+  const isSkipped = paused && Date.parse(nextDelivery ?? "") !== message.dueMs;
+  const afterPause = isSkipped && nextDelivery ? [nextDelivery] : [];
+  const later = paused ? afterPause : next;
   /** @type {[at: string | number | undefined, title: string, details?: string][]} */
   const events = [
     [message.accepted, t("Accepted"), message.client],
-    [message.dueMs, t("Due")],
+    [message.dueMs, isSkipped ? t("Skipped") : t("Due")],
     [message.expires, t("Expires")],
-    ...(message.series?.next ?? []).map((at) => /** @type {[string, string]} */ ([at, t("Due again")])),
+    ...later.map((at) => /** @type {[string, string]} */ ([at, t("Due again")])),
     [message.series?.until, t("End of the series")],
     [message.ended, stateText(message), place],
     ...requests.map((it) => {

@@ -1,6 +1,6 @@
 // Every series with its rule and recent runs, and the actions on one of them.
 
-/** @import {Message, Run, View} from "./types.js" */
+/** @import {Message, Run, SeriesPause, View} from "./types.js" */
 /** @import {Column, Tone} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
@@ -53,12 +53,21 @@ function lastRun({ name = "", series }) {
   return html("div", {}, link, dim(outcomeBadge(runs[0])));
 }
 
+/** @param {SeriesPause} pause */
+function pauseText({ until, skip }) {
+  if (!until) return t("Paused");
+  if (skip) return t("Skips the occurrence at {time}", { time: formatTime(until) });
+  // The response has the last millisecond of the pause.
+  return t("Paused until {time}", { time: formatTime(Date.parse(until) + 1) });
+}
+
 /** @param {Message} message */
 function nextRun(message) {
   const pause = message.series?.paused;
-  const text = pause?.until ? t("Skips until {time}", { time: formatTime(pause.until) }) : t("Paused");
-  const title = pause && `${formatPrincipal(pause.by)} ${pause.reason}`;
-  return html("div", { title }, formatTime(message.dueMs), dim(pause ? badge("warning", text) : stateBadge(message)));
+  if (!pause) return html("div", {}, formatTime(message.dueMs), dim(stateBadge(message)));
+  const next = message.series?.nextDelivery;
+  const title = `${formatPrincipal(pause.by)} ${pause.reason}`;
+  return html("div", { title }, next && formatTime(next), dim(badge("warning", pauseText(pause))));
 }
 
 /** @param {Message} message */

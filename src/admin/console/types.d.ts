@@ -119,6 +119,19 @@ export interface SeriesPause {
   until: string | null;
   reason: string;
   by: string;
+  /** Only the occurrence at `until` is skipped. */
+  skip?: boolean;
+}
+
+export interface Series {
+  repeat: string;
+  zone?: string;
+  until?: string;
+  next: string[];
+  runs?: Run[];
+  paused?: SeriesPause;
+  /** With `paused`: the first occurrence that is not skipped. */
+  nextDelivery?: string;
 }
 
 export interface Message {
@@ -143,7 +156,7 @@ export interface Message {
   name?: string;
   /** Only for a held message. */
   expires?: string;
-  series?: { repeat: string; zone?: string; until?: string; next: string[]; runs?: Run[]; paused?: SeriesPause };
+  series?: Series;
   properties?: Record<string, string>;
   body?: string;
   bodyBase64?: string;

@@ -245,7 +245,8 @@ export const zh = {
   "None yet": "尚无",
   "A merged run also stands for later occurrences that were missed.": "已合并的记录也代表其后错过的触发。",
   "Recent runs of {name}": "{name} 最近的执行记录",
-  "Skips until {time}": "跳过至 {time}",
+  "Skips the occurrence at {time}": "跳过 {time} 的触发",
+  "Paused until {time}": "暂停至 {time}",
   "Skipped occurrences are not delivered later.": "已跳过的触发不会补发。",
   "Its occurrences are skipped, even if it is registered again. The end is optional.":
     "它的触发会被跳过，重新注册后也是如此。结束时间可以不填。",

@@ -7,10 +7,11 @@ use axum::http::HeaderMap;
 
 use super::extract::{ApiCall, Caller, bounded, parse_body};
 use super::messages::{by_id, by_key, by_schedule_name, find_local};
+use super::series::explain_pauses;
 use super::{AdminServices, Api, Reply};
 use crate::api::cancel_steps::CancelStep;
 use crate::api::changes::{
-    BulkResults, ChangeByKeyQuery, ChangeQuery, Changed, MessageResult, Recall, Recalled,
+    BulkResults, ChangeByKeyQuery, ChangeQuery, Changed, MessageResult, Outcome, Recall, Recalled,
     Reschedule, Results, Time,
 };
 use crate::api::client::Request;
@@ -48,7 +49,7 @@ pub(crate) async fn reschedule_one(
     body: Bytes,
 ) -> Reply<Changed> {
     let operation = new_due_time(&api, &body, &mut call)?;
-    Ok(with_due_time(change_by_id(&api, &name, operation, call).await?, operation))
+    Ok(with_due_time(&api, change_by_id(&api, &name, operation, call).await?, operation))
 }
 
 pub(crate) async fn reschedule(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<Changed> {
@@ -58,17 +59,28 @@ pub(crate) async fn reschedule(State(api): Api, mut call: ApiCall, body: Bytes) 
     loop {
         let reply = change_by_key(&api, operation, call.clone()).await?;
         if retries == 0 || !reply.body.results.messages.iter().all(|it| it.replaced) {
-            return Ok(with_due_time(reply, operation));
+            return Ok(with_due_time(&api, reply, operation));
         }
         retries -= 1;
     }
 }
 
-fn with_due_time(mut reply: Json<Merged<Changed>>, operation: Operation) -> Json<Merged<Changed>> {
+fn with_due_time(
+    api: &AdminServices,
+    mut reply: Json<Merged<Changed>>,
+    operation: Operation,
+) -> Json<Merged<Changed>> {
     if let Operation::Reschedule(due_ms) = operation
         && reply.body.results.has_rescheduled()
     {
         reply.body.due = Some(stamp(due_ms));
+        for result in &mut reply.body.results.messages {
+            if result.outcome == Outcome::Rescheduled
+                && let Some(series) = &result.series
+            {
+                result.why = explain_pauses(api, series, due_ms);
+            }
+        }
     }
     reply
 }

@@ -4,17 +4,22 @@ use axum::body::Bytes;
 use axum::extract::State;
 
 use super::extract::{ApiCall, parse_body};
+use super::messages::{by_schedule_name, find_local};
 use super::overrides::{MAX_NAME_BYTES, check_length, parse_pause_end, set};
-use super::{Api, Reply};
+use super::{AdminServices, Api, Reply};
+use crate::api::client::Request;
+use crate::api::messages::{Message, NameQuery};
 use crate::api::names::{NameResult, TopicAndName};
 use crate::api::problem::Problem;
 use crate::api::series::{
     SeriesPause, SeriesPauseRequest, SeriesPauseSet, SeriesQuery, UNTIL_NEXT,
 };
+use crate::api::{Merged, path};
 use crate::clock::EpochMs;
-use crate::config::times::parse_time;
+use crate::config::times::{parse_time, stamp};
 use crate::intercept::schedule::check_name;
 use crate::overrides::{Override, Pause, series_key};
+use crate::peers::Extent;
 
 const MAX_PAUSES: usize = 2_000;
 const MAX_REASON_BYTES: usize = 255;
@@ -47,8 +52,13 @@ pub(crate) async fn pause(
             "a peer's release would ignore the pause; upgrade every proxy",
         ));
     }
-    let ending_at =
-        |until_ms| Pause { since_ms: now_ms, until_ms, reason, by: call.principal.to_string() };
+    // A pause that begins at its last millisecond would be a skip.
+    let ending_at = |until_ms: EpochMs| Pause {
+        since_ms: now_ms.min(until_ms.saturating_sub(1)),
+        until_ms,
+        reason,
+        by: call.principal.to_string(),
+    };
     let pause = match until.as_deref() {
         None => ending_at(EpochMs::MAX),
         Some(UNTIL_NEXT) => {
@@ -60,7 +70,8 @@ pub(crate) async fn pause(
         Some(end) if call.is_forwarded() => {
             ending_at(parse_time(end, now_ms).map_err(Problem::in_field("for"))?)
         }
-        Some(end) => ending_at(parse_pause_end(end, now_ms)?),
+        // A user's end is exclusive. A stored or forwarded one is inclusive, as in release 0.5.0.
+        Some(end) => ending_at(parse_pause_end(end, now_ms)? - 1),
     };
     let paused = SeriesPause::from(&pause);
     let due_ms = pause.is_skip().then_some(pause.until_ms);
@@ -69,11 +80,14 @@ pub(crate) async fn pause(
     call.request = call.request.json(&forwarded);
     let is_unknown = found.occurrence.is_none() && found.undecided.is_none();
     let warning = is_unknown.then(|| format!("{NO_SERIES}; it will start paused"));
-    call.run_on_owners(async {
+    let removed = running_pause(&api, &key).filter(|it| it.until != paused.until);
+    let local = async {
         set(&api, &key, Override::SeriesPause(Some(pause))).await?;
-        Ok(SeriesPauseSet { paused: Some(paused), warning })
-    })
-    .await
+        Ok(SeriesPauseSet { paused: Some(paused), removed, warning, ..SeriesPauseSet::default() })
+    };
+    let mut reply = call.run_on_owners(local).await?;
+    Box::pin(add_schedule(&api, &call, &of, &mut reply.0)).await;
+    Ok(reply)
 }
 
 fn next_due_ms(found: &NameResult) -> Result<EpochMs, Problem> {
@@ -85,13 +99,96 @@ fn next_due_ms(found: &NameResult) -> Result<EpochMs, Problem> {
 }
 
 pub(crate) async fn resume(State(api): Api, call: ApiCall) -> Reply<SeriesPauseSet> {
-    let TopicAndName { topic, name } = series_of(&call)?;
-    let key = series_key(&topic, &name);
-    let was_paused = api.status.overrides.snapshot().series_pauses.contains_key(&key);
-    let warning = (!was_paused).then(|| "no series with this topic and name was paused".to_owned());
-    call.run_on_owners(async {
+    let of = series_of(&call)?;
+    let key = series_key(&of.topic, &of.name);
+    let removed = running_pause(&api, &key);
+    let warning = match removed {
+        Some(_) => None,
+        None => Some("no series with this topic and name was paused".to_owned()),
+    };
+    let local = async {
         set(&api, &key, Override::SeriesPause(None)).await?;
-        Ok(SeriesPauseSet { paused: None, warning })
-    })
-    .await
+        Ok(SeriesPauseSet { removed, warning, ..SeriesPauseSet::default() })
+    };
+    let mut reply = call.run_on_owners(local).await?;
+    Box::pin(add_schedule(&api, &call, &of, &mut reply.0)).await;
+    Ok(reply)
+}
+
+/// The pause or skip of a series, unless it is over.
+fn running_pause(api: &AdminServices, key: &str) -> Option<SeriesPause> {
+    let overrides = api.status.overrides.current();
+    let pause = overrides.series_pauses.get(key)?;
+    if pause.until_ms < api.timers.now_ms() {
+        return None;
+    }
+    Some(pause.into())
+}
+
+/// Adds what the series does next, as a lookup shows it after the change.
+async fn add_schedule(
+    api: &AdminServices,
+    call: &ApiCall,
+    of: &TopicAndName,
+    reply: &mut Merged<SeriesPauseSet>,
+) {
+    if call.is_forwarded() {
+        return;
+    }
+    let found = find_series(api, call, of, &reply.unanswered).await;
+    let Some(Message { due, due_ms: Some(due_ms), series: Some(series), .. }) = found else {
+        return;
+    };
+    let body = &mut reply.body;
+    if series.paused.is_some() {
+        if series.next_delivery != due {
+            body.skipped = due;
+        }
+        body.next_delivery = series.next_delivery;
+    } else {
+        // A skipped occurrence that was due has passed already.
+        body.skipped = body.paused.as_ref().filter(|it| it.skip).and_then(|it| it.until.clone());
+        body.next_delivery = due;
+    }
+    if let Some(cause) = explain_topic_pause(api, &of.topic, due_ms) {
+        body.warning = Some(cause);
+    }
+}
+
+async fn find_series(
+    api: &AdminServices,
+    call: &ApiCall,
+    of: &TopicAndName,
+    silent_peers: &[String],
+) -> Option<Message> {
+    let query = NameQuery { topic: Some(of.topic.clone()), name: of.name.clone(), body: None };
+    let request = Request::get(path::TIMERS).query(&query);
+    let selector = by_schedule_name(query.topic, &of.name, call).ok()?;
+    let mut peers = call.peers.clone().for_messages(Extent::Names);
+    peers.skip(silent_peers.iter().cloned().collect());
+    let found = peers.gather(&request, find_local(api, &selector, false)).await.merge().ok()?;
+    let held = found.body.messages.into_iter().filter(|it| it.state.is_held());
+    held.max_by_key(|it| it.accepted.clone())
+}
+
+/// Why an occurrence with this due time will not arrive then, if a pause is the cause.
+pub(super) fn explain_pauses(
+    api: &AdminServices,
+    of: &TopicAndName,
+    due_ms: EpochMs,
+) -> Option<String> {
+    let overrides = api.status.overrides.current();
+    let is_manual_run = due_ms <= api.timers.now_ms();
+    if !is_manual_run && overrides.series_pause(of.topic.as_bytes(), &of.name, due_ms).is_some() {
+        return Some("the series is paused, and skips this occurrence unless you resume it".into());
+    }
+    explain_topic_pause(api, &of.topic, due_ms)
+}
+
+fn explain_topic_pause(api: &AdminServices, topic: &str, due_ms: EpochMs) -> Option<String> {
+    let until_ms = api.status.overrides.current().paused.get(topic)?.until_ms;
+    if until_ms <= due_ms {
+        return None;
+    }
+    Some(format!("its topic is paused, so nothing arrives before {}", stamp(until_ms)))
 }

@@ -5,10 +5,13 @@ use std::collections::HashMap;
 use super::StatusService;
 use super::diagnosis::{causes, waiting_reason};
 use crate::api::messages::{EndedAs, Message, MessageState, Messages, StateFilter, cursor};
+use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::dispatch::lane::Parked;
+use crate::intercept::recurrence::Recurrence;
+use crate::overrides::Pause;
 use crate::store::{
-    End, Filter, Found, HistoryFilter, HistoryQuery, LookupError, LossReport, Place, TimerId,
+    End, Filter, Found, HistoryFilter, HistoryQuery, Hold, LookupError, LossReport, Place, TimerId,
 };
 use crate::timers::{MAX_BULK_RECORDS, Timer, TimerState};
 use crate::util::background::run_in_background;
@@ -180,8 +183,10 @@ impl StatusService {
             {
                 let (overrides, name) =
                     (self.overrides.snapshot(), hold.name().unwrap_or_default());
-                series.paused =
-                    overrides.series_pause(&hold.lane.topic, name, hold.due_ms).map(Into::into);
+                if let Some(pause) = overrides.series_pause(&hold.lane.topic, name, hold.due_ms) {
+                    series.paused = Some(pause.into());
+                    series.next_delivery = next_delivery_ms(hold, pause).map(stamp);
+                }
             }
         }
         let overdue =
@@ -215,6 +220,14 @@ impl StatusService {
             };
         }
     }
+}
+
+/// The first occurrence that is delivered although `pause` covers the pending one.
+fn next_delivery_ms(series: &Hold, pause: &Pause) -> Option<EpochMs> {
+    if series.run_history().manual_ms == series.due_ms {
+        return Some(series.due_ms);
+    }
+    Recurrence::of_record(series)?.next_after(pause.until_ms)
 }
 
 fn is_on_page(position: Place, topic: &[u8], filter: &Filter, after: Option<Place>) -> bool {

@@ -30,9 +30,12 @@ fn a_series_is_paused_run_and_resumed_on_its_page() {
         [("SCHEDULE_NAME", "job"), ("SCHEDULE_MODE", "repeat"), ("SCHEDULE_REPEAT", "1d")];
     console.hold_with(0, ORDERS, &["report"], HOUR, &properties);
     console.open_until("series", "#series", "None yet");
-    for (action, result) in
-        [("pause", "Paused"), ("resume", "Pending"), ("skip", "Skips until"), ("run", "Due now")]
-    {
+    for (action, result) in [
+        ("pause", "Paused"),
+        ("resume", "Pending"),
+        ("skip", "Skips the occurrence"),
+        ("run", "Due now"),
+    ] {
         page.wait_for_count("dialog", 0);
         page.click(&format!("#series [data-action={action}]"));
         page.click("dialog [data-action=submit]");

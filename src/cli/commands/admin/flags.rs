@@ -220,7 +220,8 @@ pub(crate) enum AdminSubcommand {
         /// Pause only this series. It skips its occurrences until --for, or until it is resumed.
         #[arg(long, value_parser = schedule_name)]
         name: Option<String>,
-        /// Length of the pause (2h), or its end time (2026-12-20T03:30:00+08:00).
+        /// Length of the pause (2h), or its end time (2026-12-20T03:30:00+08:00). The default is
+        /// only for a topic: without this flag, a series stays paused until it is resumed.
         #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = time)]
         #[arg(default_value_if("name", ArgPredicate::IsPresent, None))]
         lasts: Option<String>,

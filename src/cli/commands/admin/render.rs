@@ -17,6 +17,7 @@ use crate::api::series::{Run, RunOutcome, SeriesPause, SeriesPauseSet, first_nam
 use crate::api::status::{Brokers, Forecast, Live, Observations, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus};
 use crate::cli::text::{Text, truncated};
+use crate::config::times::rfc3339;
 use crate::config::units::Millis;
 use crate::timers::MAX_MESSAGES;
 
@@ -64,9 +65,25 @@ fn rule(series: &Series) -> String {
     Vec::from_iter(parts.into_iter().flatten()).join(" ")
 }
 
-fn series_pause(SeriesPause { until, reason, by }: &SeriesPause) -> String {
-    let until = until.as_ref().map_or("resumed".to_owned(), Text::date);
-    format!("until {until}, by {by}{}", named(":", nonzero(reason.as_str())).unwrap_or_default())
+fn series_pause(SeriesPause { until, reason, by, skip }: &SeriesPause) -> String {
+    let period = match until {
+        None => "until resumed".to_owned(),
+        Some(due) if *skip => format!("only for the occurrence at {}", Text::date(due)),
+        // The response has the last millisecond of the pause.
+        Some(last) => match rfc3339(last) {
+            Some(last_ms) => format!("until {}", Text::time(last_ms + 1)),
+            None => format!("until {last}"),
+        },
+    };
+    format!("{period}, by {by}{}", named(":", nonzero(reason.as_str())).unwrap_or_default())
+}
+
+/// The next occurrences. During a pause, only the first one that is delivered.
+fn next_occurrences(series: &Series) -> String {
+    match series.paused {
+        Some(_) => series.next_delivery.as_ref().map(Text::date).unwrap_or_default(),
+        None => Vec::from_iter(series.next.iter().map(Text::date)).join(", "),
+    }
 }
 
 fn run(&Run { due_ms, lateness_ms, outcome, merged, count }: &Run) -> String {
@@ -103,10 +120,7 @@ impl Render for Message {
             ("retry", it.retry.and_then(cell)),
             ("repeat", it.series.as_ref().map(rule)),
             ("paused", it.series.as_ref().and_then(|it| it.paused.as_ref()).map(series_pause)),
-            (
-                "next",
-                it.series.map(|it| Vec::from_iter(it.next.into_iter().map(Text::date)).join(", ")),
-            ),
+            ("next", it.series.as_ref().map(next_occurrences)),
             ("expires", it.expires.map(Text::date)),
             ("accepted", it.accepted.map(Text::date)),
             ("client", it.client),
@@ -146,6 +160,7 @@ impl Render for Messages {
                 ("NAME", it.name.map(|name| truncated(&name, MAX_KEY_COLUMNS))),
                 ("REPEAT", series.map(rule)),
                 ("PAUSED", series.and_then(|it| it.paused.as_ref()).map(series_pause)),
+                ("NEXT DELIVERY", series.and_then(|it| it.next_delivery.as_ref()).map(Text::date)),
                 ("REGISTERED", series.and(it.accepted).map(Text::date)),
                 ("LAST RUN", series.and_then(|it| it.runs.first()).map(|it| run(&it.run))),
                 ("RETRY", it.retry.and_then(cell)),
@@ -346,7 +361,16 @@ impl Render for PauseSet {
 
 impl Render for SeriesPauseSet {
     fn render(&self, text: &mut Text) {
-        text.field("paused", self.paused.as_ref().map_or("no".to_owned(), series_pause));
+        match &self.paused {
+            None => text.field("paused", "no"),
+            Some(pause) if pause.skip && self.skipped.is_some() => {}
+            Some(pause) => text.field("paused", series_pause(pause)),
+        }
+        text.optional("was paused", self.removed.as_ref().map(series_pause));
+        let is_skip = self.paused.as_ref().is_some_and(|it| it.skip);
+        let label = if is_skip { "skipped" } else { "first skipped" };
+        text.optional(label, self.skipped.as_ref().map(Text::date));
+        text.optional("next delivery", self.next_delivery.as_ref().map(Text::date));
         text.optional("warning", self.warning.as_ref());
     }
 }

@@ -1,5 +1,7 @@
 //! Pause, resume, skip and run.
 
+use rocketmq_timer_proxy::config::times::stamp;
+
 use super::{Stepped, await_condition};
 use crate::journal::names::{NAME, Test};
 use crate::journal::{A, B, TOPIC};
@@ -102,4 +104,43 @@ fn a_manual_run_does_not_ask_for_a_retry_while_a_peer_is_down() {
     run.test.group.crash(B);
     assert!(!command(&run.test, "run").contains("retry"));
     await_condition("the run", || run.test.occurrences(NAME).len() == 1);
+}
+
+#[test]
+fn a_skip_names_the_skipped_occurrence_and_the_next_delivery() {
+    let mut run = Stepped::peers();
+    run.register(B, NAME);
+    let [first, second] = [1, 2].map(|hour| stamp(run.time_of(hour)));
+    assert_eq!(command(&run.test, "skip"), format!("skipped: {first}\nnext delivery: {second}\n"));
+    assert_eq!(run.test.list_series(A)[0]["series"]["nextDelivery"], second);
+    let output = command(&run.test, "resume");
+    assert!(
+        output.contains(&format!("was paused: only for the occurrence at {first}")),
+        "{output}"
+    );
+    assert!(output.contains(&format!("next delivery: {first}")), "{output}");
+}
+
+#[test]
+fn an_occurrence_at_the_end_of_a_pause_arrives() {
+    let mut run = Stepped::peers();
+    run.register(B, NAME);
+    let end = stamp(run.time_of(2));
+    let output = run.test.expect_exit(A, &["pause", TOPIC, "--name", NAME, "--for", &end], 0);
+    assert!(output.contains(&format!("paused: until {end}")), "{output}");
+    assert!(output.contains(&format!("next delivery: {end}")), "{output}");
+    run.deliver(1);
+    run.deliver(2);
+    assert_eq!(run.delivered_hours(NAME), [2]);
+}
+
+#[test]
+fn a_reschedule_and_a_run_name_the_pause_that_stops_them() {
+    let mut run = Stepped::single();
+    run.register(A, NAME);
+    command(&run.test, "pause");
+    let arguments = ["reschedule", "--topic", TOPIC, "--name", NAME, "--due=30m"];
+    assert!(run.test.expect_exit(A, &arguments, 0).contains("skips this occurrence"));
+    run.test.expect_exit(A, &["pause", TOPIC], 0);
+    assert!(command(&run.test, "run").contains("its topic is paused"));
 }
