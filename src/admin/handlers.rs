@@ -15,6 +15,7 @@ pub(super) mod names;
 pub(super) mod overrides;
 pub(super) mod peers;
 pub(super) mod range_cancel;
+mod retry_fallback;
 pub(super) mod series;
 pub(super) mod status;
 pub(super) mod transactions;

@@ -232,13 +232,22 @@ impl Results {
     }
 
     /// Drops the delivered messages of one name, except the newest message. Delivery frees a name,
-    /// so they are unrelated to this request. So are the predecessors of a rescheduled message.
+    /// so they are unrelated to this request.
     pub(crate) fn drop_earlier_deliveries(&mut self) {
         self.match_transfers();
         let latest_ms = self.messages.iter().filter_map(|it| it.accepted_ms).max();
         self.messages.retain(|it| it.outcome != Outcome::Delivered || it.accepted_ms >= latest_ms);
-        if self.has_rescheduled() {
-            self.messages.retain(|it| !it.replaced);
+    }
+
+    /// After a successful reschedule, drops the messages that it was not meant for: those that are
+    /// replaced, and the cancelled ones of a key or name. Any proxy may still have such a result.
+    pub(crate) fn drop_predecessors(&mut self, by: MatchedBy) {
+        if !self.has_rescheduled() {
+            return;
+        }
+        self.messages.retain(|it| !it.replaced);
+        if by == MatchedBy::Key {
+            self.messages.retain(|it| it.outcome != Outcome::Cancelled);
         }
     }
 

@@ -64,6 +64,11 @@ impl Request {
         Self::new(Method::GET, path)
     }
 
+    /// Replaces the path, and removes the query.
+    pub(crate) fn with_path(self, path: &str) -> Self {
+        Self { target: path.to_owned(), ..self }
+    }
+
     /// Replaces the query. The API's query types are flat, so they always encode.
     pub(crate) fn query(mut self, query: &impl Serialize) -> Self {
         self.target.truncate(self.target.find('?').unwrap_or(self.target.len()));

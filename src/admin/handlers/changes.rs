@@ -7,6 +7,7 @@ use axum::http::HeaderMap;
 
 use super::extract::{ApiCall, Caller, bounded, parse_body};
 use super::messages::{by_id, by_key, by_schedule_name, find_local};
+use super::retry_fallback::RetryFallback;
 use super::series::explain_pauses;
 use super::{AdminServices, Api, Reply};
 use crate::api::cancel_steps::CancelStep;
@@ -136,7 +137,23 @@ async fn change_by_id(
     call: ApiCall,
 ) -> Reply<Changed> {
     let selector = by_id(api, name, &call)?;
-    let attempt = |call| change(api, &selector, operation, None, call);
+    let lookup = || Request::get(&path::of_message(name));
+    let retries = RetryFallback::new(api, &selector, &call, lookup);
+    let reply = change_selected(api, &selector, operation, call).await;
+    match retries {
+        Some(retries) => Box::pin(retries.apply(api, operation, reply)).await,
+        None => reply,
+    }
+}
+
+/// Changes the messages that an id, a unique key or a recall handle selects.
+pub(super) async fn change_selected(
+    api: &AdminServices,
+    selector: &Selector,
+    operation: Operation,
+    call: ApiCall,
+) -> Reply<Changed> {
+    let attempt = |call| change(api, selector, operation, None, call);
     call.across_handover(api, |it| is_final(api, operation, &it.body), attempt).await
 }
 
@@ -179,6 +196,12 @@ pub(super) async fn change_by_key(
         return Box::pin(count_and_change(api, selector, operation, query, call)).await;
     }
     let voided = void_transaction(api, operation, query).await?;
+    let retries = match query {
+        ChangeQuery::Key(_) if expect.is_none() => {
+            RetryFallback::new(api, selector, &call, || Request::get(path::TIMERS).query(query))
+        }
+        _ => None,
+    };
     let attempt = |mut call: ApiCall| async move {
         if let Some(results) = cancel_in_round(api, operation, query, &mut call).await {
             return finish(Merged::complete(Changed::new(MatchedBy::Key, results)), &call);
@@ -191,7 +214,10 @@ pub(super) async fn change_by_key(
         }
     };
     let reply = call.across_handover(api, |it| is_final(api, operation, &it.body), attempt).await;
-    or_voided(reply, voided)
+    match retries {
+        Some(retries) => Box::pin(retries.apply(api, operation, reply)).await,
+        None => or_voided(reply, voided),
+    }
 }
 
 /// The outcome of voiding a name's transactions: the results of those that were known to be open.
@@ -356,6 +382,7 @@ pub(super) fn finish(mut merged: Merged<Changed>, call: &ApiCall) -> Reply<Chang
     if call.has_param("name") {
         results.drop_earlier_deliveries();
     }
+    results.drop_predecessors(*by);
     if results.messages.is_empty() && *by != MatchedBy::Filter {
         match results.transferred.first() {
             Some(_) if call.peers.has_peers() => {}

@@ -80,7 +80,7 @@ async fn read_on_all<F: Future<Output = Result<Messages, Problem>>>(
     Ok(Json(found))
 }
 
-async fn find(
+pub(super) async fn find(
     api: &AdminServices,
     selector: &Selector,
     body: Option<bool>,
@@ -95,7 +95,7 @@ async fn find(
     Ok(found)
 }
 
-/// Only for lookups: a change by the original's id does not affect its retries.
+/// Also finds the retries of the message that has this id.
 async fn find_with_retries(
     api: &AdminServices,
     selector: &Selector,

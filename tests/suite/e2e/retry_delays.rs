@@ -233,3 +233,24 @@ async fn each_id_that_a_consumer_logs_finds_the_retry_with_its_number() {
     }
     assert_eq!(call_api(&test.proxy, "GET", "timers/AC12", "").await.0, 404);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_id_that_a_consumer_logs_changes_the_only_waiting_retry() {
+    let mut test = Fixture::start(&[]).await;
+    assert!(test.holds(failed(2)).await);
+    let retry = test.held_retries().await.remove(0);
+    for route in ["timers/AC11", "timers?topic=%25RETRY%25pay&key=AC11"] {
+        let (_, moved) = call_api(&test.proxy, "PATCH", route, r#"{"due":"9h"}"#).await;
+        assert_eq!(moved["messages"][0]["outcome"], "moved", "{route}: {moved}");
+        assert_eq!(moved["messages"][0]["id"], retry["id"]);
+    }
+
+    assert!(test.holds(send_back("sms-1", 2, "0", Some("16"))).await);
+    let (status, refused) = call_api(&test.proxy, "DELETE", "timers/AC11", "").await;
+    assert_eq!(status, 409, "{refused}");
+    let route = "timers?topic=%25RETRY%25pay&key=AC11";
+    let (_, cancelled) = call_api(&test.proxy, "DELETE", route, "").await;
+    assert_eq!(cancelled["messages"][0]["outcome"], "never", "{cancelled}");
+    assert!(test.held_retries().await.is_empty());
+    assert_eq!(call_api(&test.proxy, "DELETE", "timers/AC12", "").await.0, 404);
+}

@@ -146,6 +146,15 @@ impl Render for Messages {
         if let (Some(_), [one]) = (self.by, &self.messages[..]) {
             return one.render(text);
         }
+        // Each start of an application leaves a replaced registration.
+        let held = Vec::from_iter(self.messages.iter().filter(|it| it.state.is_held()));
+        if let (Some(_), [running]) = (self.by, &held[..])
+            && running.series.is_some()
+        {
+            running.render(text);
+            let count = self.messages.len() - 1;
+            return text.line(format!("{:<10} {count} completed; --json lists them", "others"));
+        }
         text.table(&self.messages, |message| {
             let it = message.clone();
             let series = message.series.as_ref();

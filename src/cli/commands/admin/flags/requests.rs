@@ -19,7 +19,7 @@ use crate::api::series::{SeriesPauseSet, SeriesQuery, UNTIL_NEXT};
 use crate::api::status::{Brokers, Forecast, ForecastQuery, Live, Observations, Status, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus, ResolveQuery};
 use crate::cli::commands::admin::render::ManualRun;
-use crate::cli::commands::admin::{AdminCommand, command};
+use crate::cli::commands::admin::{AdminCommand, Render, command};
 use crate::cli::value_parsers::Limit;
 use crate::intercept::schedule::check_name;
 
@@ -97,24 +97,47 @@ impl AdminSubcommand {
     }
 }
 
+/// One way to read the word that selects messages.
+enum Reading {
+    Id(String),
+    Key(String),
+    Name(String),
+}
+
 impl SelectorArgs {
-    fn find(self) -> AdminCommand {
-        let Self { id_or_key, name, topic, tag } = self;
-        let by_name = |name| {
-            Request::get(path::TIMERS).query(&NameQuery { topic: topic.clone(), name, body: None })
-        };
-        if let Some(name) = name {
-            return command::<Messages>(by_name(name));
+    /// The readings that lookups and changes try in turn, until one matches. Never empty.
+    fn readings(&self) -> Vec<Reading> {
+        if let Some(name) = &self.name {
+            return vec![Reading::Name(name.clone())];
         }
         // Clap requires it unless --name is given.
-        let key = id_or_key.unwrap_or_default();
-        let by_id = topic.is_none().then(|| Request::get(&path::of_message(&key)));
-        let by_name = may_be_name(&key, tag.as_ref()).then(|| by_name(key.clone()));
-        let by_key = Request::get(path::TIMERS).query(&KeyQuery { topic, key, tag, body: None });
-        let is_lookup_by_id = by_id.is_some();
-        let first = by_id.unwrap_or_else(|| by_key.clone());
-        let fallbacks = is_lookup_by_id.then_some(by_key).into_iter().chain(by_name).collect();
-        AdminCommand { fallbacks, is_lookup_by_id, ..command::<Messages>(first) }
+        let word = self.id_or_key.clone().unwrap_or_default();
+        let mut readings = Vec::new();
+        if self.topic.is_none() {
+            readings.push(Reading::Id(word.clone()));
+        }
+        readings.push(Reading::Key(word.clone()));
+        // A request by name has no tag.
+        if self.tag.is_none() && check_name(word.as_bytes()).is_ok() {
+            readings.push(Reading::Name(word));
+        }
+        readings
+    }
+
+    fn find(self) -> AdminCommand {
+        let readings = self.readings();
+        let is_lookup_by_id = matches!(readings.first(), Some(Reading::Id(_)));
+        let lookup = |reading: Reading| {
+            let (topic, tag) = (self.topic.clone(), self.tag.clone());
+            let timers = Request::get(path::TIMERS);
+            match reading {
+                Reading::Id(id) => Request::get(&path::of_message(&id)),
+                Reading::Key(key) => timers.query(&KeyQuery { topic, key, tag, body: None }),
+                Reading::Name(name) => timers.query(&NameQuery { topic, name, body: None }),
+            }
+        };
+        let requests = readings.into_iter().map(lookup).collect();
+        AdminCommand { is_lookup_by_id, ..first_match::<Messages>(requests) }
     }
 
     fn reschedule(self, due: String, expect: Option<usize>) -> AdminCommand {
@@ -126,22 +149,30 @@ impl SelectorArgs {
     }
 
     fn change(self, request: impl Fn(&str) -> Request, expect: Option<usize>) -> AdminCommand {
-        let key = self.id_or_key.unwrap_or_default();
-        let Some(topic) = self.topic else {
-            return command::<Changed>(request(&path::of_message(&key)));
+        let change = |reading: Reading| match (reading, self.topic.clone()) {
+            (Reading::Id(id), _) => Some(request(&path::of_message(&id))),
+            (Reading::Key(key), Some(topic)) => {
+                let query = ChangeByKeyQuery { topic, key, tag: self.tag.clone(), expect };
+                Some(request(path::TIMERS).query(&query))
+            }
+            (Reading::Name(name), Some(topic)) => {
+                Some(request(path::TIMERS).query(&ChangeByNameQuery { topic, name, expect }))
+            }
+            // The response to this asks for the topic.
+            (Reading::Name(name), None) if self.name.is_some() => {
+                Some(request(&path::of_message(&name)))
+            }
+            // If the word is a key or name, the response to its reading as an id asks for the topic.
+            (_, None) => None,
         };
-        let by_name = |name| {
-            request(path::TIMERS).query(&ChangeByNameQuery { topic: topic.clone(), name, expect })
-        };
-        if let Some(name) = self.name {
-            return command::<Changed>(by_name(name));
-        }
-        let fallback = may_be_name(&key, self.tag.as_ref()).then(|| by_name(key.clone()));
-        let by_key = ChangeByKeyQuery { topic, key, tag: self.tag, expect };
-        let mut command = command::<Changed>(request(path::TIMERS).query(&by_key));
-        command.fallbacks.extend(fallback);
-        command
+        first_match::<Changed>(self.readings().into_iter().filter_map(change).collect())
     }
+}
+
+/// Sends the requests in turn, as long as nothing is found. `requests` is not empty.
+fn first_match<T: Render>(mut requests: Vec<Request>) -> AdminCommand {
+    let first = requests.remove(0);
+    AdminCommand { fallbacks: requests, ..command::<T>(first) }
 }
 
 fn pause(
@@ -181,11 +212,6 @@ fn quota(topic: String, Limit(messages): Limit) -> AdminCommand {
 
 fn journal(path: &str, name: String) -> AdminCommand {
     command::<Journals>(post(path).query(&JournalQuery { name }))
-}
-
-/// A request by name has no tag.
-fn may_be_name(key: &str, tag: Option<&String>) -> bool {
-    tag.is_none() && check_name(key.as_bytes()).is_ok()
 }
 
 fn put(path: &str) -> Request {

@@ -3,8 +3,10 @@
 use std::fs;
 
 use super::{Stepped, await_condition};
+use crate::journal::names::sender::named;
 use crate::journal::names::{NAME, Test};
 use crate::journal::{A, B, TOPIC};
+use crate::scenario::HOUR;
 
 #[test]
 fn the_commands_register_show_and_restore_a_series() {
@@ -99,4 +101,30 @@ fn the_response_to_each_cancel_names_the_series_that_it_has_ended() {
     let arguments = ["cancel", "--topic", TOPIC, "--to", "2h", "--confirm", token];
     let output = run.test.expect_exit(A, &arguments, 0);
     assert!(output.contains("ended 1 series for good: in-range"), "{output}");
+}
+
+#[test]
+fn find_shows_the_runs_of_a_series_that_was_registered_again() {
+    let mut run = Stepped::peers();
+    run.register(A, NAME);
+    run.deliver(1);
+    run.deliver(2);
+    run.register(B, NAME);
+    let output = run.test.expect_exit(A, &["find", NAME], 0);
+    assert_eq!(output.lines().filter(|it| it.starts_with("run ")).count(), 2, "{output}");
+}
+
+#[test]
+fn a_reschedule_by_key_ignores_the_message_that_was_replaced() {
+    let mut run = Stepped::peers();
+    for at in [A, B] {
+        let mut message = named(NAME, "replace", HOUR);
+        message.set("KEYS", "order-7");
+        run.accept(at, &message);
+    }
+    for at in [A, B] {
+        let arguments = ["reschedule", "order-7", "--topic", TOPIC, "--due=2h"];
+        let output = run.test.expect_exit(at, &arguments, 0);
+        assert!(output.contains("moved") && !output.contains("never"), "{output}");
+    }
 }

@@ -1,0 +1,118 @@
+//! Lets a change find a waiting retry by the id that its consumer has logged, as a lookup does.
+//!
+//! That id also belongs to the original message. If a proxy knows the original, the change is for
+//! that message: its sender must learn that it was delivered, and must not stop a group's retries.
+
+use std::collections::BTreeSet;
+
+use super::changes::change_selected;
+use super::extract::ApiCall;
+use super::messages::{by_id, find};
+use super::{AdminServices, Reply};
+use crate::api::changes::{Changed, Outcome};
+use crate::api::client::Request;
+use crate::api::messages::Message;
+use crate::api::path;
+use crate::api::problem::Problem;
+use crate::api::series::first_names;
+use crate::remoting::send::is_retry_topic;
+use crate::timers::{Operation, Selector, TimerError};
+
+pub(super) struct RetryFallback {
+    selector: Selector,
+    lookup: Request,
+    call: ApiCall,
+}
+
+impl RetryFallback {
+    /// `None` if the selector cannot match a retry. `lookup` gives the peers the same selector.
+    pub(super) fn new(
+        api: &AdminServices,
+        selector: &Selector,
+        call: &ApiCall,
+        lookup: impl FnOnce() -> Request,
+    ) -> Option<Self> {
+        if call.is_forwarded()
+            || !api.status.settings.retry_delays.is_enabled()
+            || selector.retries().is_empty()
+        {
+            return None;
+        }
+        Some(Self { selector: selector.clone(), lookup: lookup(), call: call.clone() })
+    }
+
+    /// `reply` is that of the change by the selector itself.
+    pub(super) async fn apply(
+        &self,
+        api: &AdminServices,
+        operation: Operation,
+        reply: Reply<Changed>,
+    ) -> Reply<Changed> {
+        match reply {
+            Err(problem) if problem.is_not_found() => self.change_retry(api, operation).await,
+            Err(problem) => Err(problem),
+            Ok(mut changed) => {
+                self.mention_retries(api, &mut changed.body).await;
+                Ok(changed)
+            }
+        }
+    }
+
+    async fn find_retries(&self, api: &AdminServices) -> Result<Vec<Message>, Problem> {
+        let mut call = self.call.clone();
+        call.request = self.lookup.clone();
+        let mut messages = find(api, &self.selector, None, call).await?.0.body.messages;
+        messages.retain(|it| it.topic.as_ref().is_some_and(|it| is_retry_topic(it.as_bytes())));
+        Ok(messages)
+    }
+
+    /// Changes the waiting retry. Without one, reports what has become of the latest.
+    async fn change_retry(&self, api: &AdminServices, operation: Operation) -> Reply<Changed> {
+        let retries = self.find_retries(api).await?;
+        let waiting = describe_waiting(&retries);
+        if waiting.len() > 1 {
+            return Err(Problem::conflict(format!(
+                "several retries of this message are waiting: {}. Nothing was changed: give the \
+                 id of one",
+                first_names(waiting.iter())
+            )));
+        }
+        let latest = retries.iter().max_by_key(|it| (it.state.is_held(), it.accepted.clone()));
+        let retry = latest.ok_or(TimerError::NotFound)?;
+        let mut call = self.call.clone();
+        call.request = call.request.with_path(&path::of_message(&retry.id));
+        let selector = by_id(api, &retry.id, &call)?;
+        let mut changed = change_selected(api, &selector, operation, call).await?;
+        let topic = retry.topic.as_deref().unwrap_or_default();
+        for result in &mut changed.body.results.messages {
+            add_reason(&mut result.why, format!("this is the message's retry in {topic}"));
+        }
+        Ok(changed)
+    }
+
+    async fn mention_retries(&self, api: &AdminServices, changed: &mut Changed) {
+        let mut results = changed.results.messages.iter_mut();
+        let Some(original) = results.find(|it| it.outcome == Outcome::Delivered) else { return };
+        // The outcome holds even if the lookup fails.
+        let waiting = describe_waiting(&self.find_retries(api).await.unwrap_or_default());
+        if !waiting.is_empty() {
+            let retries = first_names(waiting.iter());
+            let reason = format!("to change a waiting retry of it, give that id: {retries}");
+            add_reason(&mut original.why, reason);
+        }
+    }
+}
+
+fn describe_waiting(retries: &[Message]) -> Vec<String> {
+    let waiting = retries.iter().filter(|it| it.state.is_held());
+    let describe = |it: &Message| format!("{} in {}", it.id, it.topic.as_deref().unwrap_or("?"));
+    // A retry can match by more than one of its marks.
+    Vec::from_iter(BTreeSet::from_iter(waiting.map(describe)))
+}
+
+fn add_reason(why: &mut Option<String>, reason: String) {
+    *why = match why.take() {
+        Some(earlier) => Some(format!("{earlier}; {reason}")),
+        None => Some(reason),
+    };
+}
