@@ -352,6 +352,9 @@ pub(crate) struct Changed {
     /// The confirmation tokens that were recognized.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) confirmed: Vec<String>,
+    /// Set if the topic may be mistyped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
 }
 
 impl Changed {
@@ -364,6 +367,7 @@ impl Changed {
             due: None,
             saved: None,
             confirmed: Vec::new(),
+            warning: None,
         }
     }
 

@@ -259,6 +259,9 @@ pub(crate) struct Messages {
     /// Only in a list: what the page leaves out because it is unreadable. Also in `problems`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) lost: Vec<String>,
+    /// Set if the topic may be mistyped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
 }
 
 impl Merge for Messages {

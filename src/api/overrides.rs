@@ -94,6 +94,9 @@ impl Merge for PauseSet {
 pub(crate) struct Resumed {
     pub(crate) topic: String,
     pub(crate) was_paused: bool,
+    /// Set if the topic may be mistyped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
 }
 
 impl Merge for Resumed {
@@ -143,6 +146,9 @@ impl Merge for RedirectSet {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Redriven {
     pub(crate) redriven: usize,
+    /// Set if the topic may be mistyped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
 }
 
 impl Merge for Redriven {

@@ -124,7 +124,7 @@ mod tests {
         let mut all = Responses::new(unanswered.iter().map(|&it| it.into()).collect(), true);
         for (proxy, status) in [LOCAL, "b"].into_iter().zip(statuses) {
             let response = match status {
-                200 => Ok(Redriven { redriven: 1 }),
+                200 => Ok(Redriven { redriven: 1, warning: None }),
                 409 => {
                     Err(Preview { count: 3, confirm: proxy.into(), ..Preview::default() }.into())
                 }

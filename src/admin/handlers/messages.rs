@@ -5,6 +5,7 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 
 use super::extract::{ApiCall, absolute_time, bounded, parse_after, time_range};
+use super::overrides::unknown_topic;
 use super::{AdminServices, Api, Reply};
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, NameQuery, StateFilter};
 use crate::api::problem::Problem;
@@ -163,11 +164,17 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
     call.request = call.request.query(&ListQuery { from, to, ..query.clone() });
     let limit = bounded("limit", query.limit.unwrap_or(DEFAULT_PAGE_SIZE), 1..=MAX_MESSAGES)?;
     let (filter, after) = (
-        Filter { topic: query.topic.map(Into::into), due_ms },
+        Filter { topic: query.topic.clone().map(Into::into), due_ms },
         parse_after(query.after.as_deref())?,
     );
     let local = || async { Ok(api.status.list(query.state, filter.clone(), after, limit).await?) };
-    let mut page = read_on_all(&api, call, local).await?;
+    let mut page = read_on_all(&api, call.clone(), local).await?;
+    if page.body.messages.is_empty()
+        && after.is_none()
+        && let Some(topic) = &query.topic
+    {
+        page.body.warning = unknown_topic(&api, &call, topic).await;
+    }
     // Encoding thousands of messages would block the threads that relay traffic.
     let respond = move || {
         page.body.paginate(limit, query.state.is_some_and(StateFilter::is_completed));

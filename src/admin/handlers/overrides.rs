@@ -71,6 +71,22 @@ async fn topic_warning(
     unknown_name("topic", topic, &api.status.topic_names().await)
 }
 
+/// The warning for a request that has found nothing, if its topic is unknown.
+pub(super) async fn unknown_topic(
+    api: &AdminServices,
+    call: &ApiCall,
+    topic: &str,
+) -> Option<String> {
+    if call.is_forwarded() || api.status.pending(topic) > Some(0) {
+        return None;
+    }
+    let known = api.status.topic_names().await;
+    if known.iter().any(|it| it == topic) {
+        return None;
+    }
+    Some(format!("no topic {topic:?} is known.{}", spelling_hints(topic, &known)))
+}
+
 fn unknown_name(kind: &str, name: &str, known: &[String]) -> Option<String> {
     if known.iter().any(|it| it == name) {
         return None;
@@ -146,10 +162,15 @@ pub(crate) async fn pause(State(api): Api, mut call: ApiCall, body: Bytes) -> Re
 pub(crate) async fn resume(State(api): Api, call: ApiCall) -> Reply<Resumed> {
     let topic = topic_of(&call)?;
     let was_paused = api.status.overrides.current().paused.contains_key(&topic);
-    call.run_on_owners(async {
-        set(&api, &topic, Override::Pause(None)).await.map(|()| Resumed { topic, was_paused })
-    })
-    .await
+    let local = async {
+        set(&api, &topic, Override::Pause(None)).await?;
+        Ok(Resumed { topic: topic.clone(), was_paused, warning: None })
+    };
+    let mut all = call.run_on_owners(local).await?;
+    if !all.body.was_paused {
+        all.body.warning = unknown_topic(&api, &call, &topic).await;
+    }
+    Ok(all)
 }
 
 pub(crate) async fn set_limit(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<RateSet> {
@@ -199,6 +220,8 @@ async fn change_limit(
     let mut all = Json(responses.merge()?);
     if limit.is_some() {
         all.body.warning = topic_warning(api, call, &all.body.topic, all.body.pending).await;
+    } else if all.body.pending.unwrap_or(0) == 0 {
+        all.body.warning = unknown_topic(api, call, &all.body.topic).await;
     }
     Ok(all)
 }
@@ -295,10 +318,17 @@ pub(crate) async fn undo_redirect(State(api): Api, call: ApiCall) -> Reply<Redir
 
 pub(crate) async fn redrive(State(api): Api, call: ApiCall) -> Reply<Redriven> {
     let OptionalTopicQuery { topic } = call.query()?;
-    call.run_on_owners(async {
-        Ok(Redriven { redriven: api.status.controls()?.redrive_topic(topic.map(Into::into)).await })
-    })
-    .await
+    let local = async {
+        let redriven = api.status.controls()?.redrive_topic(topic.clone().map(Into::into)).await;
+        Ok(Redriven { redriven, warning: None })
+    };
+    let mut all = call.run_on_owners(local).await?;
+    if all.body.redriven == 0
+        && let Some(topic) = &topic
+    {
+        all.body.warning = unknown_topic(&api, &call, topic).await;
+    }
+    Ok(all)
 }
 
 pub(crate) async fn list(State(api): Api, _no_query: ApiCall) -> Result<Json<Overrides>, Problem> {

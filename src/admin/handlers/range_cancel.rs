@@ -5,6 +5,7 @@ use axum::http::StatusCode;
 
 use super::changes::{change_by_key, extend_to_copies, finish, has_no_message_id, with_ids};
 use super::extract::{ApiCall, time_range};
+use super::overrides::unknown_topic;
 use super::{AdminServices, Api, Reply};
 use crate::api::Merged;
 use crate::api::changes::{CancelRangeQuery, Changed, MessageResult, Outcome, Results};
@@ -62,6 +63,9 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
         changed
             .problems
             .push("the preview was incomplete or is outdated; preview the range again".to_owned());
+    }
+    if query.confirm.is_none() && changed.body.results.is_empty() {
+        changed.body.warning = unknown_topic(api, &call, &query.topic).await;
     }
     // Copies are looked up by key. While a journal loads, such lookups are served separately from
     // lists.

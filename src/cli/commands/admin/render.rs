@@ -179,6 +179,7 @@ impl Render for Messages {
         });
         text.optional("count", self.count);
         text.optional("next", self.next.as_ref());
+        text.optional("warning", self.warning.as_ref());
         if self.more || self.messages.len() > MAX_MESSAGES {
             note!(
                 "the result may be truncated; use `list --topic` to page through all held \
@@ -219,6 +220,7 @@ impl Render for Changed {
         }
         text.optional("due", self.due.as_ref().map(Text::date));
         text.optional("saved", self.saved.as_ref());
+        text.optional("warning", self.warning.as_ref());
         match (self.more, self.by) {
             (Some(true), MatchedBy::Filter) => {
                 text.line("INCOMPLETE: more messages remain in the range; preview it again");
@@ -388,6 +390,7 @@ impl Render for Resumed {
     fn render(&self, text: &mut Text) {
         text.field("topic", &self.topic);
         text.field("was paused", self.was_paused);
+        text.optional("warning", self.warning.as_ref());
     }
 }
 
@@ -412,6 +415,7 @@ impl Render for RedirectSet {
 impl Render for Redriven {
     fn render(&self, text: &mut Text) {
         text.field("redriven", self.redriven);
+        text.optional("warning", self.warning.as_ref());
     }
 }
 

@@ -139,3 +139,24 @@ fn a_cancel_that_bypasses_the_proxy_fails_and_audit_finds_it() {
     let report = test.expect_exit(A, &["audit", TOPIC, &namesrv], 3);
     assert!(report.contains("1 with a name that no proxy applied, including 1 cancel"), "{report}");
 }
+
+#[test]
+fn a_command_that_finds_nothing_warns_about_a_misspelled_topic() {
+    let mut test = Test::single(&[]);
+    test.apply(A, "replace");
+    let typo = format!("{TOPIC}x");
+    for command in [
+        "resume ?",
+        "rate ? off",
+        "quota ? off",
+        "redrive --topic ?",
+        "list --topic ? --state parked",
+        "cancel --topic ? --from 2d",
+    ] {
+        for (topic, warns) in [(TOPIC, false), (typo.as_str(), true)] {
+            let line = command.replace('?', topic);
+            let output = test.expect_exit(A, &Vec::from_iter(line.split(' ')), 0);
+            assert_eq!(output.contains("warning: no topic"), warns, "{line}: {output}");
+        }
+    }
+}
