@@ -117,7 +117,7 @@ pub(crate) async fn resume(State(api): Api, call: ApiCall) -> Reply<SeriesPauseS
 
 /// The pause or skip of a series, unless it is over.
 fn running_pause(api: &AdminServices, key: &str) -> Option<SeriesPause> {
-    let overrides = api.status.overrides.current();
+    let overrides = api.status.overrides.snapshot();
     let pause = overrides.series_pauses.get(key)?;
     if pause.until_ms < api.timers.now_ms() {
         return None;
@@ -177,7 +177,7 @@ pub(super) fn explain_pauses(
     of: &TopicAndName,
     due_ms: EpochMs,
 ) -> Option<String> {
-    let overrides = api.status.overrides.current();
+    let overrides = api.status.overrides.snapshot();
     let is_manual_run = due_ms <= api.timers.now_ms();
     if !is_manual_run && overrides.series_pause(of.topic.as_bytes(), &of.name, due_ms).is_some() {
         return Some("the series is paused, and skips this occurrence unless you resume it".into());
@@ -186,8 +186,8 @@ pub(super) fn explain_pauses(
 }
 
 fn explain_topic_pause(api: &AdminServices, topic: &str, due_ms: EpochMs) -> Option<String> {
-    let until_ms = api.status.overrides.current().paused.get(topic)?.until_ms;
-    if until_ms <= due_ms {
+    let until_ms = api.status.overrides.snapshot().paused.get(topic)?.until_ms;
+    if until_ms <= due_ms.max(api.timers.now_ms()) {
         return None;
     }
     Some(format!("its topic is paused, so nothing arrives before {}", stamp(until_ms)))
