@@ -49,16 +49,23 @@ pub(crate) async fn cancel(
         call = Box::pin(cancel_unmatched_by_name(&api, topic, &names, &mut merged, call)).await?;
     }
     let text = result_lines(&names, &mut merged, &call, query.details == Some(true));
+    let ended_count = merged.body.0.iter().filter_map(ended_series).count();
     if !call.is_forwarded() && !merged.is_partial() && query.format != Some(ListFormat::Lines) {
-        Box::pin(check_format(&api, &mut call, topic, &list, &merged.body.0)).await?;
+        let checked = Box::pin(check_format(&api, &mut call, topic, &list, &merged.body.0)).await;
+        if let Err(mut problem) = checked {
+            if ended_count > 0 {
+                problem.detail += &format!(". {ended_count} of them ended a series for good");
+            }
+            return Err(problem);
+        }
     }
     let unanswered =
         (!merged.unanswered.is_empty()).then(|| [(header::EXCLUDES, merged.unanswered.join(", "))]);
-    let ended_series = match merged.body.0.iter().filter_map(ended_series).count() {
+    let ended = match ended_count {
         0 => None,
         count => Some([(header::ENDED_SERIES, count.to_string())]),
     };
-    Ok((unanswered, ended_series, text).into_response())
+    Ok((unanswered, ended, text).into_response())
 }
 
 /// Lines can grow beyond a peer's limit: by the mark of a name, or from UTF-16 to UTF-8.
