@@ -9,6 +9,7 @@ pub mod log_limit;
 pub(crate) mod random;
 pub(crate) mod reload;
 pub(crate) mod rounds;
+pub(crate) mod shell;
 pub(crate) mod single_flight;
 pub(crate) mod slowdown;
 pub(crate) mod text;

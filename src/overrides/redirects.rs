@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Override, Overrides};
 use crate::clock::EpochMs;
+use crate::util::shell::shell_word;
 
 /// The number of brokers that a suggestion lists.
 const MAX_LISTED: usize = 8;
@@ -82,14 +83,6 @@ pub(crate) fn suggest_redirect(
     let describe = |(name, cluster)| format!("{name} in cluster {cluster}");
     let listed: Vec<_> = masters.iter().take(MAX_LISTED).map(describe).collect();
     format!("`{}` with a broker such as {}", redirect_command(from, "TARGET"), listed.join(" or "))
-}
-
-pub(super) fn shell_word(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:@%/".contains(&byte);
-    match !text.is_empty() && text.bytes().all(is_plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Overrides;
-use super::redirects::shell_word;
 use crate::clock::EpochMs;
+use crate::util::shell::shell_word;
 
 /// The latest change of one journal queue in the roster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
