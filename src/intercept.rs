@@ -11,6 +11,7 @@ pub(crate) mod half_message;
 pub mod hold;
 mod java_number;
 pub(crate) mod mistakes;
+pub(crate) mod name_report;
 pub(crate) mod observe_mode;
 pub mod order;
 pub(crate) mod recurrence;

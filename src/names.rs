@@ -9,6 +9,7 @@
 mod floors;
 mod local;
 mod open_halves;
+mod report;
 mod rounds;
 mod send;
 mod series;

@@ -83,6 +83,9 @@ pub(crate) struct NameWithdrawal {
     /// For a replace: the floor of the new message lasts at least until then. Zero if unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) latest_due_ms: i64,
+    /// Makes the result list the withdrawn messages. Releases up to 0.5.0 ignore it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) wants_report: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -96,7 +99,14 @@ pub(crate) enum WithdrawalCause {
 
 impl NameWithdrawal {
     pub(crate) fn new(below: Stamp, cause: WithdrawalCause) -> Self {
-        Self { below, cause, key_hashes: Vec::new(), floor_until_ms: None, latest_due_ms: 0 }
+        Self {
+            below,
+            cause,
+            key_hashes: Vec::new(),
+            floor_until_ms: None,
+            latest_due_ms: 0,
+            wants_report: false,
+        }
     }
 }
 
@@ -121,6 +131,30 @@ pub(crate) struct Survivor {
     pub(crate) stamp: Stamp,
     /// False while its journal has not replicated it.
     pub(crate) is_protected: bool,
+}
+
+/// A message that a withdrawal has completed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct WithdrawnMessage {
+    pub(crate) id: u64,
+    pub(crate) due_ms: i64,
+    pub(crate) is_series: bool,
+    /// A broker may have it.
+    pub(crate) may_arrive: bool,
+    /// Set for a series whose record could be read.
+    pub(crate) digests: Option<SeriesDigests>,
+}
+
+/// Shows which parts of two registrations differ.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SeriesDigests {
+    pub(crate) rule: u64,
+    pub(crate) tag: u64,
+    pub(crate) keys: u64,
+    pub(crate) body: u64,
+    /// Of the other properties.
+    pub(crate) others: u64,
 }
 
 /// The occurrence that a series will send next.
@@ -163,6 +197,9 @@ pub(crate) struct NameResult {
     pub(crate) occurrences: BTreeSet<PendingOccurrence>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) history: RunHistory,
+    /// Set if a withdrawal wants a report.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) withdrawn: Vec<WithdrawnMessage>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) key_hashes: Vec<u64>,
     #[serde(skip_serializing_if = "is_default")]
@@ -213,6 +250,7 @@ impl NameResult {
         self.occurrence = self.occurrence.into_iter().chain(other.occurrence).min();
         self.occurrences.extend(other.occurrences);
         self.history.include(other.history);
+        self.withdrawn.extend(other.withdrawn);
         self.key_hashes.extend(other.key_hashes);
         self.is_due |= other.is_due;
         self.has_open_commit |= other.has_open_commit;
@@ -227,6 +265,8 @@ impl NameResult {
     pub(crate) fn followed_by(self, mut second: Self) -> Self {
         second.occurrences.extend(self.occurrences);
         second.history.include(self.history);
+        second.withdrawn.retain(|it| self.withdrawn.iter().all(|first| first.id != it.id));
+        second.withdrawn.extend(self.withdrawn);
         Self {
             pending: self.pending.max(second.pending),
             highest: self.highest.max(second.highest),

@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
 use super::floors::Floor;
+use super::report::withdrawn_among;
 use super::series::series_result;
 use super::table::{NameGuard, hash_of};
 use crate::api::names::{
@@ -225,6 +226,10 @@ impl NameService {
     ) -> NameResult {
         targets[0].coverage = Coverage::Key;
         let is_replace = withdrawal.cause.has_replacement();
+        let mut described = Vec::new();
+        if withdrawal.wants_report {
+            described = Box::pin(self.describe_records(&records)).await;
+        }
         let mut timers = Timer::join(records, Vec::new());
         let operation = if is_replace { Operation::Replace(by) } else { Operation::Cancel };
         let apply = self.timers.execute_change(operation, &mut targets, &mut timers, deadline);
@@ -236,6 +241,7 @@ impl NameService {
         let (stored, ()) = join(self.store_floors(floor.as_slice(), deadline), apply).await;
         let mut result = NameResult {
             undecided: stored.err().map(|err| err.to_string()),
+            withdrawn: withdrawn_among(described, &timers),
             ..self.empty_result()
         };
         self.include_series(&mut result, timers.iter().filter_map(|it| it.record.as_ref()));

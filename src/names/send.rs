@@ -9,14 +9,16 @@ use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
 use super::local::{Matches, replacement_of};
+use super::report::{add_withdrawal, digests_of, log_ended_series, report_of_search};
 use super::series::{Registration, inherit_occurrence};
 use super::table::{NameGuard, Progress, Stamper, hash_of};
 use super::transactions::floor_until_ms;
 use crate::api::names::{
-    NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
-    WithdrawalCause,
+    NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, SeriesDigests, Stamp,
+    TopicAndName, WithdrawalCause,
 };
 use crate::clock::{EpochMs, since_boot};
+use crate::intercept::name_report::{NameReport, Replaceable};
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{Hold, Lsn, Outcome, TimerId};
 use crate::timers::CHANGE_TIMEOUT;
@@ -48,6 +50,8 @@ pub(crate) struct NamedSend {
     earlier: Vec<Arc<Progress>>,
     progress: Arc<Progress>,
     started: Instant,
+    /// Set only for a request with one member.
+    replaceable: Option<Replaceable>,
 }
 
 pub(crate) struct Applied {
@@ -61,6 +65,8 @@ pub(crate) struct Applied {
     pub(crate) late: Option<String>,
     /// Set if an older message may still be delivered.
     pub(crate) undecided: Option<String>,
+    /// Set if the request has said what it may replace.
+    pub(crate) report: Option<Box<NameReport>>,
 }
 
 /// Why a request has changed nothing.
@@ -68,6 +74,8 @@ pub(crate) enum NotApplied {
     /// A retry may succeed.
     Unavailable(anyhow::Error),
     Illegal(&'static str),
+    /// The name has a message that the request may not replace.
+    Blocked(Box<NameReport>),
 }
 
 /// Where the outcome of a member comes from.
@@ -96,6 +104,8 @@ struct Plan {
     /// In the order of [`NamedSend::names`].
     names: Vec<NamePlan>,
     kept: usize,
+    /// The due time of the first submitted message.
+    due_ms: Option<EpochMs>,
 }
 
 impl Member {
@@ -118,6 +128,60 @@ impl NamedSend {
     /// For a one-way send that has waited. Its producer does not time out and send it again.
     pub(crate) fn restart_timeouts(&mut self) {
         self.started = Instant::now();
+    }
+
+    /// For a request with one member. A limit also asks for a report.
+    pub(crate) fn set_replaceable(&mut self, replaceable: Option<Replaceable>) {
+        self.replaceable = replaceable;
+    }
+
+    fn is_limited(&self) -> bool {
+        matches!(self.replaceable, Some(Replaceable::Single | Replaceable::Nothing))
+    }
+
+    /// Applies the request's own limit. A `keep` already yields to a single message.
+    fn check_replaceable(&self, found: &[NameResult]) -> Result<(), NotApplied> {
+        let ([member], [name], [found]) = (&self.members[..], &self.names[..], found) else {
+            return Ok(());
+        };
+        let replaces = matches!(member, Member::Replace(..));
+        let has_series = found.occurrence.is_some();
+        let is_blocked = match self.replaceable {
+            None | Some(Replaceable::Anything) => return Ok(()),
+            Some(Replaceable::Single) => has_series,
+            Some(Replaceable::Nothing) => has_series || (replaces && found.pending > 0),
+        };
+        if is_blocked {
+            let mut report = report_of_search(&name.of, found);
+            report.blocked_by = self.replaceable;
+            return Err(NotApplied::Blocked(Box::new(report)));
+        }
+        match &found.undecided {
+            Some(cause) if replaces => Err(NotApplied::Unavailable(anyhow!(
+                "cannot tell what this message would replace: {cause}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Those of the series that the request registers, if its report will compare them.
+    fn digests(&self) -> Option<SeriesDigests> {
+        match (self.replaceable, &self.members[..]) {
+            (Some(_), [Member::Replace(_, hold)]) => digests_of(hold),
+            _ => None,
+        }
+    }
+
+    /// For a request that registers no series.
+    fn log_replaced_series(&self, plan: &Plan, found: &[NameResult], withdrawn: &NameResult) {
+        // The search misses a concurrent registration.
+        let has_withdrawn_series = self.names.len() == 1 && !withdrawn.occurrences.is_empty();
+        for ((name, plan), found) in self.names.iter().zip(&plan.names).zip(found) {
+            let had_series = found.occurrence.is_some() || has_withdrawn_series;
+            if had_series && plan.replaces_below.is_some() {
+                log_ended_series(&name.of);
+            }
+        }
     }
 
     /// A `keep` must not replace a message that an incomplete search has missed.
@@ -197,6 +261,7 @@ impl NamedSend {
             };
             plan.sources.push(source);
         }
+        plan.due_ms = plan.holds.first().map(|it| it.due_ms);
         Some(plan)
     }
 
@@ -208,6 +273,7 @@ impl NamedSend {
                 let mut withdrawal = NameWithdrawal::new(below, cause);
                 withdrawal.key_hashes.clone_from(&found.key_hashes);
                 withdrawal.latest_due_ms = plan.latest_due_ms;
+                withdrawal.wants_report = self.replaceable.is_some();
                 if cause == WithdrawalCause::Cancel {
                     // A stalled attempt has another unique key if the message was built again.
                     withdrawal.key_hashes.push(hash_of(&name.of));
@@ -269,6 +335,7 @@ impl NameService {
             earlier,
             progress,
             started: Instant::now(),
+            replaceable: None,
         }
     }
 
@@ -285,11 +352,13 @@ impl NameService {
         let is_series = send.registers_series();
         let deadline = send.started + SUBMIT_TIMEOUT.get();
         let has_keep = send.members.iter().any(|member| matches!(member, Member::Keep(..)));
-        let search =
-            NameSearch { wants_survivor: has_keep, awaits_commits: has_keep, ..<_>::default() };
+        let awaits_commits = has_keep || send.replaceable == Some(Replaceable::Nothing);
+        let search = NameSearch { wants_survivor: has_keep, awaits_commits, ..<_>::default() };
         let (found, records) = self.search(&send, search).await.map_err(NotApplied::Unavailable)?;
+        send.check_replaceable(&found)?;
         send.check_series(&found).map_err(NotApplied::Illegal)?;
         self.check_may_submit(&send.broker, deadline).map_err(NotApplied::Unavailable)?;
+        let digests = send.digests();
         let planned = self.table.stamp(send.arrival_ms, store, |stamper| {
             let mut plan = send.plan(&found, stamper)?;
             let registration = plan.holds.first().and_then(|it| Registration::begin(self, it));
@@ -310,6 +379,7 @@ impl NameService {
             kept: plan.kept,
             late: None,
             undecided: None,
+            report: None,
         };
         if stored.iter().any(|it| matches!(it, Outcome::Refused(_))) {
             return Ok(applied);
@@ -318,9 +388,10 @@ impl NameService {
         let steps = send.withdrawals(&plan, &found);
         // An incomplete search may have missed a higher stamp.
         applied.undecided = found.iter().find_map(|it| it.undecided.clone());
-        if stored.iter().any(|it| matches!(it, Outcome::Unconfirmed { .. })) {
+        let is_unsynced = stored.iter().any(|it| matches!(it, Outcome::Unconfirmed { .. }));
+        let mut withdrawn = NameResult::default();
+        if is_unsynced {
             applied.undecided = Some("the new message is not synced yet".to_owned());
-            self.keep_until_synced(std::mem::take(&mut send.names));
         } else if self.has_unjournaled_hold(&send.broker, &stored) {
             applied.undecided = Some("the new message is not journaled yet".to_owned());
             Box::pin(self.withdraw_from_own_queue(&send, steps, &mut applied)).await;
@@ -329,22 +400,52 @@ impl NameService {
             Box::pin(self.withdraw_from_own_queue(&send, steps, &mut applied)).await;
         } else {
             let records = records.filter(|_| plan.sources.len() == 1);
-            let withdrawn = self.withdraw(&send, steps, &found, records, &mut applied).await;
+            withdrawn = self.withdraw(&send, steps, &found, records, &mut applied).await;
             if let (Some(registration), [Outcome::Held(id) | Outcome::Unreplicated { id, .. }]) =
                 (registration, &stored[..])
-                && let Err(err) = Box::pin(registration.finish(*id, &found[0], withdrawn)).await
+                && let Err(err) = Box::pin(registration.finish(*id, &found[0], &withdrawn)).await
             {
                 applied.undecided = Some(err.to_string());
             }
         }
-        if let Some(cause) = &applied.undecided {
-            self.metrics.unconfirmed.inc();
-            // Java clients do not show the remark of code 10.
-            if let Some(unlogged) = self.log.may_log("unconfirmed", since_boot()) {
-                tracing::warn!(cause, unlogged, "a named send is unconfirmed");
-            }
+        applied.report = self.report(&send, &plan, &found, &withdrawn, digests);
+        if !is_series {
+            send.log_replaced_series(&plan, &found, &withdrawn);
         }
+        if is_unsynced {
+            self.keep_until_synced(std::mem::take(&mut send.names));
+        }
+        self.record_unconfirmed(&applied);
         Ok(applied)
+    }
+
+    /// `digests` are those of the series that the send has registered.
+    fn report(
+        &self,
+        send: &NamedSend,
+        plan: &Plan,
+        found: &[NameResult],
+        withdrawn: &NameResult,
+        digests: Option<SeriesDigests>,
+    ) -> Option<Box<NameReport>> {
+        let (Some(_), [name], [found]) = (send.replaceable, &send.names[..], found) else {
+            return None;
+        };
+        let mut report = report_of_search(&name.of, found);
+        add_withdrawal(&mut report, withdrawn, digests);
+        report.due_ms = plan.due_ms;
+        report.is_paused =
+            digests.is_some() && plan.due_ms.is_some_and(|it| self.is_paused(&name.of, it));
+        Some(Box::new(report))
+    }
+
+    fn record_unconfirmed(&self, applied: &Applied) {
+        let Some(cause) = &applied.undecided else { return };
+        self.metrics.unconfirmed.inc();
+        // Java clients do not show the remark of code 10.
+        if let Some(unlogged) = self.log.may_log("unconfirmed", since_boot()) {
+            tracing::warn!(cause, unlogged, "a named send is unconfirmed");
+        }
     }
 
     /// Issues the stamp of a half message. It exceeds the name's floors, whatever the clocks say.
@@ -374,9 +475,11 @@ impl NameService {
         search: NameSearch,
     ) -> anyhow::Result<(Vec<NameResult>, Option<Matches>)> {
         let find = async {
-            // A `keep` must not return a message that an earlier send is about to withdraw.
-            for earlier in send.earlier.iter().filter(|_| search.wants_survivor) {
-                earlier.finished.wait().await;
+            // A `keep` or a limit must see what the earlier sends leave.
+            if search.wants_survivor || send.is_limited() {
+                for earlier in &send.earlier {
+                    earlier.finished.wait().await;
+                }
             }
             let wait_for_turn = async {
                 for earlier in &send.earlier {
@@ -411,8 +514,8 @@ impl NameService {
         let step =
             |it: &NameGuard| NameStep { of: it.of.clone(), action: NameAction::Find(search) };
         let rounds = if search.wants_floor { &self.commit_rounds } else { &self.send_rounds };
-        let series_floor =
-            || send.names.first().filter(|_| send.registers_series()).map(NameGuard::floor);
+        let must_find_series = send.registers_series() || send.is_limited();
+        let series_floor = || send.names.first().filter(|_| must_find_series).map(NameGuard::floor);
         loop {
             let floor_before = series_floor();
             let steps = send.names.iter().map(step).collect();

@@ -86,9 +86,9 @@ impl<'a> Registration<'a> {
         self,
         id: TimerId,
         found: &NameResult,
-        withdrawn: NameResult,
+        withdrawn: &NameResult,
     ) -> Result<(), ChangeError> {
-        self.service.recent_runs.record(self.name, withdrawn.history);
+        self.service.recent_runs.record(self.name, withdrawn.history.clone());
         let mut changed = withdrawn.occurrences.difference(&found.occurrences);
         if let Some(moved) = changed.find(|it| it.is_rescheduled && it.rule == Some(self.rule)) {
             self.service.timers.store.reschedule(id, moved.due_ms).await?;

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NameService;
 use super::floors::Floor;
+use super::report::log_ended_series;
 use super::stamp_bound::is_in_future;
 use crate::api::changes::{Outcome as ChangeOutcome, Results};
 use crate::api::names::{
@@ -161,6 +162,9 @@ impl NameService {
             }
         }
         let withdrawn = self.run_for_commit(&of, NameAction::Withdraw(withdrawal)).await;
+        if !withdrawn.occurrences.is_empty() {
+            log_ended_series(&of);
+        }
         let Some(cause) = undecided.or(withdrawn.undecided) else { return Ok(()) };
         self.metrics.unconfirmed.inc();
         bail!(cause)

@@ -15,6 +15,7 @@ use crate::config::Policy;
 use crate::intercept::batch::{BatchMember, split_batch};
 use crate::intercept::delay::level_above_table;
 use crate::intercept::hold::signed_record;
+use crate::intercept::name_report::Replaceable;
 use crate::intercept::schedule::{NameMode, Naming, Schedule};
 use crate::intercept::series::into_series;
 use crate::intercept::validate::{self, StoredSize};
@@ -226,11 +227,14 @@ impl RequestContext {
         let record = |it: &BatchMember| record(&it.send, it.due_ms, it.kind, it.schedule.expire_ms);
         let (positions, recalls): (_, Vec<_>) = cancels.into_iter().unzip();
         let mut pending = pending.with_placeholders(positions);
-        if let Some((requests, send)) = shared.extras.requests.as_ref().zip(messages.named) {
+        if let Some((requests, mut send)) = shared.extras.requests.as_ref().zip(messages.named) {
             let members: Vec<_> = held.iter().map(|it| to_member(it, record)).collect();
             let is_single = Send::of(&request.header).is_some_and(|view| !view.is_batch());
             if let Some(hold) = members.first().and_then(Member::hold).filter(|_| is_single) {
                 pending = pending.with_recall_handle(hold);
+            }
+            if is_single {
+                send.set_replaceable(Replaceable::of(&request.header));
             }
             let named = NamedRequest { send: *send, members, recalls, pending };
             return self.hold_named(requests, named, reservation);

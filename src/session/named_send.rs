@@ -11,6 +11,7 @@ use crate::admission::{Rejection, topic_of};
 use crate::api::changes::Recall;
 use crate::api::names::TopicAndName;
 use crate::intercept::hold::PendingResponse;
+use crate::intercept::name_report::NameReport;
 use crate::intercept::schedule::{KEPT_REMARK, NameMode, Naming};
 use crate::metrics::why;
 use crate::names::{Applied, Member, NamedSend, NotApplied};
@@ -21,6 +22,8 @@ use crate::remoting::command::Command;
 use crate::session::local_requests::LocalRequests;
 use crate::store::{Outcome, producer_keys};
 use crate::timers::{NOTHING_STORED, text};
+
+const BLOCKED_REMARK: &str = "the name has a pending message that this send may not replace";
 
 /// The contents of a request that has names.
 pub(super) struct NamedRequest {
@@ -66,6 +69,11 @@ impl RequestContext {
                     return this
                         .respond((pending.error_response(MESSAGE_ILLEGAL, remark), None), permit);
                 }
+                Err(NotApplied::Blocked(report)) => {
+                    let mut response = pending.error_response(MESSAGE_ILLEGAL, BLOCKED_REMARK);
+                    add_report(response.as_mut(), Some(&*report));
+                    return this.respond((response, None), permit);
+                }
                 Err(NotApplied::Unavailable(cause)) => {
                     let remark = format!("{cause}{NOTHING_STORED}");
                     this.shared.record_failed_send(why::UNAVAILABLE, remark.clone());
@@ -82,6 +90,7 @@ impl RequestContext {
             }
             this.shared.parts.metrics.intercept_accepted.inc_by(applied.submitted as u64);
             let mut response = response_to(pending, &applied);
+            add_report(response.as_mut(), applied.report.as_deref());
             let stored = StoredBatch { deliveries, recalls, deadline };
             this.confirm_batch(requests, stored, &mut response).await;
             this.respond((response, None), permit);
@@ -117,8 +126,14 @@ pub(super) fn reject_unheld() -> Rejection {
     Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark)
 }
 
+fn add_report(response: Option<&mut Command>, report: Option<&NameReport>) {
+    if let (Some(response), Some(report)) = (response, report) {
+        report.add_to(&mut response.header);
+    }
+}
+
 fn response_to(pending: PendingResponse, applied: &Applied) -> Option<Command> {
-    let Applied { outcomes, submitted, kept, late, undecided } = applied;
+    let Applied { outcomes, submitted, kept, late, undecided, .. } = applied;
     let has_messages = submitted + kept > 0;
     match (late, undecided) {
         (_, Some(cause)) if !has_messages => {

@@ -114,6 +114,11 @@ impl Timer {
     /// What users need to know beyond the name of the state that `operation` has set.
     pub(super) fn explanation(&self, operation: Operation) -> Option<String> {
         let mut cause = self.ended_as().map(|ended_as| match ended_as {
+            EndedAs::Replaced if self.is_series() => {
+                "a later message with the same name has replaced it; the series has ended unless \
+                 that message repeats too"
+                    .to_owned()
+            }
             EndedAs::Replaced => "a later message with the same name has replaced it".to_owned(),
             EndedAs::Expired if self.is_series() => "its last occurrence was not sent".to_owned(),
             EndedAs::Expired => "it has expired, and was saved in expired/".to_owned(),
