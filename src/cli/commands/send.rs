@@ -2,6 +2,7 @@
 //! a backup or export file.
 
 mod file;
+mod named;
 pub(super) mod producer;
 pub(super) mod stock_broker;
 
@@ -18,8 +19,10 @@ use crate::cli::value_parsers::{delay, duration_within, one_of, schedule_name};
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::DEFAULT_LISTEN;
 use crate::config::times::parse_time;
+use crate::intercept::name_report::Replaceable;
 use crate::intercept::recurrence::Recurrence;
 use crate::intercept::schedule::NameMode;
+use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::SendField;
 use crate::timers::export_format::ExportRecord;
@@ -59,7 +62,8 @@ pub(crate) struct SendArgs {
     #[arg(long, conflicts_with = "from")]
     tag: Option<String>,
 
-    /// SCHEDULE_NAME of the message, which replaces the topic's pending message of that name.
+    /// SCHEDULE_NAME of the message, which replaces the topic's pending message of that name. It
+    /// replaces a series only with --repeat or --mode replace. For an extra occurrence, use `run`.
     #[arg(long, conflicts_with = "from", value_parser = schedule_name)]
     name: Option<String>,
 
@@ -87,8 +91,8 @@ pub(crate) struct SendArgs {
 
     /// Send all messages in this cancel backup or export file, even if they are still held. The
     /// file is validated first, then renamed to FILE.sent. Unsent lines are written to FILE.rest.
-    /// It also sends a file of expired messages. A named message never replaces a pending one,
-    /// but a series is registered again. A stock 5.x broker gets what its timers can hold.
+    /// It also sends a file of expired messages. A named message or a series is skipped if its name
+    /// is pending. A stock 5.x broker gets what its timers can hold.
     #[arg(long, value_name = "FILE", conflicts_with = "topic")]
     from: Option<PathBuf>,
 
@@ -115,6 +119,8 @@ pub(crate) struct ProducerArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SendOutcome {
     Sent,
+    /// Not stored, as intended: its name is pending, or it is a series that is over.
+    Skipped,
     /// Rejected, or not acknowledged.
     Failed,
     /// Stored, but not replicated or synced. An older message of its name may still arrive.
@@ -130,6 +136,10 @@ pub(crate) async fn send(options: &SendArgs) -> anyhow::Result<ExitCode> {
     // A failed connection is reported for each message.
     producer.is_for_stock_brokers =
         options.from.is_some() && matches!(producer.nameservers.is_proxy().await, Ok(false));
+    let unknown_topic = match &options.topic {
+        Some(topic) if is_unknown(&producer, topic).await => Some(topic),
+        _ => None,
+    };
     let mut try_send = async |record| {
         let prepared = producer.prepare(record, clock.wall_ms()).await?;
         producer.send(prepared, clock.wall_ms()).await
@@ -145,7 +155,10 @@ pub(crate) async fn send(options: &SendArgs) -> anyhow::Result<ExitCode> {
         }
     };
     let succeeded = match &options.from {
-        None => send(options.record(clock.wall_ms())?, "").await == SendOutcome::Sent,
+        None => {
+            let outcome = send(options.record(clock.wall_ms())?, "").await;
+            matches!(outcome, SendOutcome::Sent | SendOutcome::Skipped)
+        }
         Some(path) => {
             let send = async |record, number| {
                 send(for_restore(record, clock.wall_ms()), &format!("line {number}: ")).await
@@ -153,7 +166,16 @@ pub(crate) async fn send(options: &SendArgs) -> anyhow::Result<ExitCode> {
             file::send_all(path, clock.wall_ms(), send).await?
         }
     };
+    if succeeded && let Some(topic) = unknown_topic {
+        note!("warning: topic {} did not exist; check its spelling", escaped(topic));
+    }
     Ok(if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// A send to such a topic succeeds if the brokers create topics.
+async fn is_unknown(producer: &Producer, topic: &str) -> bool {
+    let route = producer.nameservers.route_via_one_proxy(topic.as_bytes()).await;
+    route.is_ok_and(|it| it.header.code == TOPIC_NOT_EXIST)
 }
 
 /// A saved message is older than the pending message of its name, and so must not replace it. One
@@ -161,6 +183,7 @@ pub(crate) async fn send(options: &SendArgs) -> anyhow::Result<ExitCode> {
 fn for_restore(mut record: ExportRecord, now_ms: EpochMs) -> ExportRecord {
     if let Ok(rule) = Recurrence::of_registration(&record.send.header) {
         record.due_ms = rule.start_ms;
+        Replaceable::Nothing.add_to(&mut record.send.header);
         return record;
     }
     let properties = record.properties();
@@ -173,6 +196,9 @@ fn for_restore(mut record: ExportRecord, now_ms: EpochMs) -> ExportRecord {
         return record;
     };
     record.set(SendField::Properties, restored);
+    if record.properties().get(name::SCHEDULE_NAME).is_some() {
+        Replaceable::Nothing.add_to(&mut record.send.header);
+    }
     record
 }
 
@@ -200,6 +226,11 @@ impl SendArgs {
         ];
         let properties = properties.into_iter().filter_map(|(name, value)| Some((name, value?)));
         record.set_properties(properties)?;
+        if self.name.is_some() {
+            // With the name of a series and no mode, the user nearly always means `run`.
+            let limit = if mode.is_some() { Replaceable::Anything } else { Replaceable::Single };
+            limit.add_to(&mut record.send.header);
+        }
         Ok(record)
     }
 }

@@ -15,6 +15,7 @@ use crate::api::names::Stamp;
 use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
 use crate::cli::utf16_input::to_utf8;
 use crate::clock::EpochMs;
+use crate::intercept::recurrence::Recurrence;
 use crate::timers::export_format::{ExportEntry, ExportRecord};
 use crate::util::line_reader::LineReader;
 
@@ -45,6 +46,7 @@ impl HighestStamps {
 #[derive(Default)]
 struct SendProgress {
     sent: usize,
+    skipped: usize,
     unsent: usize,
     /// How many of the sent lines got code 10, 11 or 12.
     unconfirmed: usize,
@@ -83,12 +85,15 @@ pub(super) async fn send_all(
     let send = async |record: ExportRecord, number| {
         if newest.has_replaced(&record, now_ms) {
             say!("not stored: line {number} is replaced by a later message of its name");
-            return SendOutcome::Sent;
+            return SendOutcome::Skipped;
+        } else if is_finished_series(&record, now_ms) {
+            say!("not stored: line {number} is a series with no occurrence left");
+            return SendOutcome::Skipped;
         }
         send(record, number).await
     };
     let result = send_lines(file, &rest, now_ms, send, &mut progress).await;
-    let SendProgress { sent, unsent, unconfirmed, last_sent, stopped } = progress;
+    let SendProgress { sent, skipped, unsent, unconfirmed, last_sent, stopped } = progress;
     if sent == 0 && (unsent > 0 || result.is_err()) {
         fs::rename(&done, path).with_context(|| done.display().to_string())?;
         if rest.exists() {
@@ -101,9 +106,13 @@ pub(super) async fn send_all(
     if metadata.len() == 0 {
         note!("warning: {name} is empty; the export that wrote it may have failed");
     }
+    let counts = match skipped {
+        0 => format!("{sent} sent"),
+        _ => format!("{sent} sent, {skipped} skipped"),
+    };
     match unsent {
-        0 => say!("{sent} sent"),
-        _ => note!("{sent} sent, {unsent} not sent; retry with send --from {}", rest.display()),
+        0 => say!("{counts}"),
+        _ => note!("{counts}, {unsent} not sent; retry with send --from {}", rest.display()),
     }
     if unconfirmed > 0 {
         note!(
@@ -111,6 +120,12 @@ pub(super) async fn send_all(
         );
     }
     Ok(unsent == 0 && unconfirmed == 0 && !stopped)
+}
+
+/// A proxy would reject it, however often it is sent.
+fn is_finished_series(record: &ExportRecord, now_ms: EpochMs) -> bool {
+    let rule = Recurrence::of_registration(&record.send.header);
+    rule.is_ok_and(|it| it.until_ms.is_some() && it.next_after(now_ms).is_none())
 }
 
 fn parse(number: usize, line: &[u8], now_ms: EpochMs) -> anyhow::Result<ExportEntry> {
@@ -177,6 +192,8 @@ async fn send_lines(
             progress.unsent += 1;
             needs_trailer |= is_export;
             keep(line)?;
+        } else if outcome == SendOutcome::Skipped {
+            progress.skipped += 1;
         } else {
             progress.sent += 1;
             progress.last_sent = number;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::named::{blocked_report, describe_applied, describe_blocked};
 use super::stock_broker::{Unsupported, UsableTimers, properties_for, timers_of};
 use super::{ProducerArgs, SendOutcome};
 use crate::acl::signature::remove_credentials;
@@ -15,7 +16,7 @@ use crate::cli::text::Text;
 use crate::clock::EpochMs;
 use crate::intercept::delay::Kind;
 use crate::intercept::recurrence::Recurrence;
-use crate::intercept::schedule::{KEPT_REMARK, NameMode, Schedule};
+use crate::intercept::schedule::{NameMode, Schedule};
 use crate::metrics::Metrics;
 use crate::net::tls::UpstreamConnector;
 use crate::remoting::code::response;
@@ -156,6 +157,9 @@ impl Producer {
             request.header.ext.set(key.into(), now_ms.to_string().into());
             response = attempt(request).await?;
         }
+        if let Some(report) = blocked_report(&response) {
+            return describe_blocked(&report);
+        }
         if !STORED_CODES.contains(&response.header.code) {
             let (code, remark) = (response.header.code, response.remark());
             bail!(Unsupported(format!("rejected with code {code}: {remark}")));
@@ -259,20 +263,13 @@ fn describe_named(
     mode: NameMode,
     due_ms: EpochMs,
 ) -> (SendOutcome, String) {
-    let remark = response.remark();
     if message_id::decode(id).is_none() {
         let what = "delivered as an ordinary message";
         (SendOutcome::Early, format!("{what}  id {id}: {NOT_HELD_REMEDY}"))
     } else if response.header.code != response::SUCCESS {
         describe_unconfirmed(response, id)
-    } else if mode == NameMode::Cancel {
-        (SendOutcome::Sent, "cancelled: no message of this name is pending any more".to_owned())
-    } else if mode == NameMode::Repeat {
-        (SendOutcome::Sent, format!("repeats from {}  id {id}", Text::time(due_ms)))
-    } else if remark == KEPT_REMARK {
-        (SendOutcome::Sent, format!("not stored  id {id}: {remark}"))
     } else {
-        (SendOutcome::Sent, format!("held until {}  id {id}", Text::time(due_ms)))
+        describe_applied(response, id, mode, due_ms)
     }
 }
 

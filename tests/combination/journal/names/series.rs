@@ -10,6 +10,7 @@ mod faults;
 mod occurrences;
 mod pauses;
 mod registrations;
+mod sends;
 pub(super) mod takeover;
 mod transfers;
 
