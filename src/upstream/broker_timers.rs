@@ -1,44 +1,122 @@
 //! The settings of a 5.x broker's own timers.
 
-use super::store_settings::ConfigText;
+use super::store_settings::{ConfigText, DEFAULT_RETENTION_HOURS};
 use crate::clock::EpochMs;
+
+const HOUR_MS: i64 = 3_600_000;
+/// `TIMER_WHEEL_TTL_DAY` in seconds, less `TIMER_BLANK_SLOTS`.
+const MAX_ROLL_SLOTS: i64 = 7 * 86_400 - 60;
+/// Allows for a timer that lags, or whose broker restarts.
+const RETENTION_MARGIN_MS: i64 = 600_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BrokerTimers {
-    /// `timerPrecisionMs`, above zero.
-    precision_ms: i64,
+    /// How long before its `TIMER_DELIVER_MS` a message can be delivered.
+    lead_ms: i64,
     /// `timerMaxDelaySec`.
     pub(crate) max_delay_ms: i64,
+    /// A timer only points into the commit log. This is the longest time until it reads a message,
+    /// to deliver it or to write it again.
+    pub(crate) roll_ms: i64,
+    /// `fileReservedTime`.
+    pub(crate) retention_ms: i64,
+    is_rocksdb: bool,
 }
 
 impl BrokerTimers {
     pub(super) fn parse(config: ConfigText<'_>) -> Option<Self> {
-        let is_stopped = match config.is_true("timerRocksDBEnable") {
-            true => config.is_true("timerRocksDBStopScan"),
-            false => config.is_true("timerStopEnqueue"),
+        let is_rocksdb = config.is_true("timerRocksDBEnable");
+        let stop = if is_rocksdb { "timerRocksDBStopScan" } else { "timerStopEnqueue" };
+        let is_stopped = config.is_true(stop) || config.is_true("timerStopDequeue");
+        if is_stopped || !config.is_true("timerWheelEnable") {
+            return None;
+        }
+        let number = |name| config.number::<i32>(name).map(i64::from);
+        let at_least = |min: i64, name| number(name).filter(|it| *it >= min);
+        // Both timers get a time that is rounded down to this precision, and read one step ahead.
+        let precision_ms = at_least(1, "timerPrecisionMs")?;
+        let (step_ms, roll_ms) = if is_rocksdb {
+            // At each interval, it writes the messages again that are due beyond the range.
+            let interval = at_least(1, "timerRocksDBRollIntervalHours").unwrap_or(1);
+            let range = at_least(1, "timerRocksDBRollRangeHours").unwrap_or(2);
+            let step_ms = at_least(100, "timerRocksDBPrecisionMs").unwrap_or(1_000);
+            (step_ms, (interval + range) * HOUR_MS)
+        } else {
+            let slots = at_least(2, "timerRollWindowSlot").unwrap_or(MAX_ROLL_SLOTS);
+            (precision_ms, slots.min(MAX_ROLL_SLOTS) * precision_ms)
         };
-        let is_running = config.is_true("timerWheelEnable")
-            && !config.is_true("timerStopDequeue")
-            && !is_stopped;
-        let positive = |name| config.number::<i32>(name).filter(|it| *it > 0).map(i64::from);
-        is_running.then_some(Self {
-            precision_ms: positive("timerPrecisionMs")?,
-            max_delay_ms: positive("timerMaxDelaySec")? * 1_000,
+        let hours = number("fileReservedTime").unwrap_or(DEFAULT_RETENTION_HOURS.into());
+        Some(Self {
+            lead_ms: precision_ms + step_ms,
+            max_delay_ms: at_least(1, "timerMaxDelaySec")? * 1_000,
+            roll_ms,
+            retention_ms: hours.max(0) * HOUR_MS,
+            is_rocksdb,
         })
     }
 
     /// The `TIMER_DELIVER_MS` with which a message is not early.
-    ///
-    /// A broker rounds down to the last multiple of its precision before that time. Its RocksDB
-    /// timers also read one such period ahead.
     pub(crate) fn deliver_ms(self, due_ms: EpochMs) -> EpochMs {
-        due_ms + 2 * self.precision_ms
+        due_ms + self.lead_ms
+    }
+
+    /// The longest delay with which a message outlasts the commit log's retention. `None`: any.
+    pub(crate) fn max_retained_delay_ms(self) -> Option<i64> {
+        let retained_ms = (self.retention_ms - RETENTION_MARGIN_MS).max(0);
+        if self.roll_ms <= retained_ms { None } else { Some(retained_ms) }
+    }
+
+    /// The settings that decide [`Self::roll_ms`].
+    pub(crate) fn roll_settings(self) -> &'static str {
+        match self.is_rocksdb {
+            true => "timerRocksDBRollIntervalHours plus timerRocksDBRollRangeHours",
+            false => "timerRollWindowSlot times timerPrecisionMs",
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The first value of a setting counts.
+    fn parse(settings: &str) -> Option<BrokerTimers> {
+        let defaults = "timerWheelEnable=true timerPrecisionMs=1000 timerMaxDelaySec=9 \
+                        timerRollWindowSlot=172800";
+        let text = format!("{settings} {defaults}").replace(' ', "\n");
+        BrokerTimers::parse(ConfigText(text.as_bytes()))
+    }
+
+    #[test]
+    fn the_delivery_time_allows_for_the_step_of_the_timer_in_use() {
+        for (settings, expected) in [
+            ("timerRocksDBPrecisionMs=5000", 200),
+            ("timerRocksDBEnable=true", 1_100),
+            ("timerRocksDBEnable=true timerRocksDBPrecisionMs=5000", 5_100),
+            ("timerRocksDBEnable=true timerRocksDBPrecisionMs=99", 1_100),
+        ] {
+            let timers = parse(&format!("timerPrecisionMs=100 {settings}")).unwrap();
+            assert_eq!(timers.deliver_ms(0), expected, "{settings}");
+        }
+    }
+
+    #[test]
+    fn the_retention_limits_delays_unless_the_timer_rolls_sooner() {
+        let hours = |hours: i64| Some(hours * HOUR_MS - RETENTION_MARGIN_MS);
+        for (settings, expected) in [
+            ("", None),
+            ("fileReservedTime=48", hours(48)),
+            ("fileReservedTime=6", hours(6)),
+            ("fileReservedTime=6 timerPrecisionMs=100", None),
+            ("fileReservedTime=0", Some(0)),
+            ("timerRollWindowSlot=1", hours(72)),
+            ("timerRocksDBEnable=true fileReservedTime=6", None),
+            ("timerRocksDBEnable=true fileReservedTime=3", hours(3)),
+            ("timerRocksDBEnable=true timerRocksDBRollRangeHours=71", hours(72)),
+        ] {
+            assert_eq!(parse(settings).unwrap().max_retained_delay_ms(), expected, "{settings}");
+        }
+    }
 
     #[test]
     fn only_running_timers_count() {
@@ -50,11 +128,7 @@ mod tests {
             ("timerStopEnqueue=true timerRocksDBEnable=true", true),
             ("timerRocksDBEnable=true timerRocksDBStopScan=true", false),
         ] {
-            let text =
-                format!("{settings} timerWheelEnable=true timerPrecisionMs=200 timerMaxDelaySec=9");
-            let timers = BrokerTimers::parse(ConfigText(text.replace(' ', "\n").as_bytes()));
-            let expected = BrokerTimers { precision_ms: 200, max_delay_ms: 9_000 };
-            assert_eq!(timers, is_running.then_some(expected), "{settings}");
+            assert_eq!(parse(settings).is_some(), is_running, "{settings}");
         }
         assert_eq!(BrokerTimers::parse(ConfigText(b"brokerName=of-4.x")), None);
     }

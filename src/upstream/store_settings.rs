@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::api::journal::Replication;
 
-const DEFAULT_RETENTION_HOURS: u32 = 72;
+pub(super) const DEFAULT_RETENTION_HOURS: u32 = 72;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StoreSettings {

@@ -43,6 +43,14 @@ pub(super) fn properties_for(
             "it is due beyond the broker's timerMaxDelaySec of {limit}"
         )));
     }
+    if timers.max_retained_delay_ms().is_some_and(|limit_ms| deliver_ms - now_ms > limit_ms) {
+        let retention = Millis(timers.retention_ms.into());
+        let roll = Millis(timers.roll_ms.into());
+        return Err(Unsupported(format!(
+            "the broker could lose it: raise its fileReservedTime of {retention} above {roll} ({})",
+            timers.roll_settings()
+        )));
+    }
     // With `TIMER_OUT_MS`, the broker would take the message for one that its timer has released.
     let stale = [name::TIMER_DELIVER_MS, name::TIMER_OUT_MS, name::DUE_TIMESTAMP];
     let [deliver, due] = [deliver_ms, due_ms].map(|it| it.to_string());
