@@ -45,6 +45,8 @@ pub(crate) mod path {
     pub(crate) const IMPORT_FILE: &str = "/api/v1/import/file";
     pub(crate) const IMPORT_CHECK: &str = "/api/v1/import/check";
     pub(crate) const EVACUATE: &str = "/api/v1/evacuate";
+    pub(crate) const RESERVE_MIGRATION: &str = "/api/v1/migration/reserve";
+    pub(crate) const COMPLETE_MIGRATION: &str = "/api/v1/migration/complete";
     pub(crate) const HANDOFF: &str = "/api/v1/handoff";
     pub(crate) const RESOLVE_HANDOFF: &str = "/api/v1/handoff/resolve";
     pub(crate) const JOURNAL: &str = "/api/v1/journal";

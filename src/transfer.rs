@@ -11,6 +11,8 @@
 //! While an intent exists, the source neither delivers nor changes its messages, even after a
 //! restart. It retries the import until it has results, and the receipt makes retries idempotent. A
 //! message therefore has at most one owner that may deliver it.
+//!
+//! A migration to stock brokers is a handoff whose messages the caller sends.
 
 mod cancel_records;
 mod cancelled;
@@ -33,7 +35,7 @@ mod target;
 use std::io;
 
 pub(crate) use self::cancel_records::send_to_any_peer as send_cancels_to_peer;
-pub(crate) use self::evacuator::{Evacuator, EvacuatorHandle};
+pub(crate) use self::evacuator::{Evacuator, EvacuatorHandle, SendReport};
 pub(crate) use self::export::export;
 pub(crate) use self::export_cursor::ExportCursor;
 pub(crate) use self::handoff_files::HandoffFiles;

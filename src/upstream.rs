@@ -16,6 +16,7 @@ pub(crate) mod config_cache;
 pub(crate) mod config_poller;
 pub(crate) mod connect_options;
 pub(crate) mod discovery_groups;
+pub(crate) mod failed_send;
 mod fingerprint;
 pub(crate) mod known_brokers;
 mod levels_in_effect;

@@ -44,7 +44,8 @@ use crate::api::status::{Brokers, Config, Forecast, ForecastQuery, Observations,
 use crate::api::transactions::{TransactionFound, TransactionQuery};
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
-    ImportChecked, ImportQuery, ResolveQuery, SavedFileQuery,
+    ImportChecked, ImportQuery, MigrationReport, MigrationRequest, MigrationReserved, ResolveQuery,
+    SavedFileQuery,
 };
 use crate::overrides::Overrides;
 
@@ -204,6 +205,14 @@ fn transfer_routes() -> Vec<Route> {
             .named("evacuate", "transfer a page to another proxy")
             .query::<EvacuateQuery>()
             .returns::<Evacuated>(),
+        Route::new(Post, path::RESERVE_MIGRATION, transfer::reserve_migration)
+            .named("reserveMigration", "take messages out of delivery for a migration")
+            .body::<MigrationRequest>()
+            .returns::<MigrationReserved>(),
+        Route::new(Post, path::COMPLETE_MIGRATION, transfer::complete_migration)
+            .named("completeMigration", "report which reserved messages have moved")
+            .body::<MigrationReport>()
+            .returns::<HandoffStatus>(),
         Route::new(Get, path::HANDOFF, transfer::handoff)
             .named("getHandoff", "show this proxy's handoff in doubt")
             .returns::<HandoffStatus>(),

@@ -184,6 +184,18 @@ pub(crate) struct Results {
 }
 
 impl Transferred {
+    const CLUSTER_PREFIX: &'static str = "the cluster at ";
+
+    /// The owner of a message that was migrated to the timers of stock brokers.
+    pub(crate) fn cluster(namesrv: &str) -> String {
+        format!("{}{namesrv}", Self::CLUSTER_PREFIX)
+    }
+
+    /// Whether `owner` is a [`Self::cluster`], which no request can reach.
+    pub(crate) fn is_cluster(owner: &str) -> bool {
+        owner.starts_with(Self::CLUSTER_PREFIX)
+    }
+
     /// Formats `to`. Address and store id share one string because the history has only one field.
     pub(crate) fn owner(address: &str, store: Option<&str>) -> String {
         store.map_or_else(|| address.to_owned(), |store| format!("{address} (store {store})"))

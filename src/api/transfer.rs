@@ -1,4 +1,4 @@
-//! Export, import and evacuation.
+//! Export, import, evacuation and migration.
 
 use std::fmt;
 
@@ -244,4 +244,41 @@ pub(crate) struct HandoffResolved {
     pub(crate) kept: usize,
     /// False if the target responded after all, so that `owner` was not needed.
     pub(crate) forced: bool,
+}
+
+/// Takes messages out of delivery, so that the caller can send them to another cluster.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct MigrationRequest {
+    /// The cluster's name server, as lookups will show it.
+    pub(crate) to: String,
+    /// At most 10000. With none, the request only checks that a migration can begin.
+    pub(crate) messages: Vec<ExportedMessage>,
+}
+
+/// The fields of an export line that identify a message and its state.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct ExportedMessage {
+    pub(crate) id: String,
+    pub(crate) due_ms: i64,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct MigrationReserved {
+    /// Identifies the reservation in its report.
+    pub(crate) reservation: i64,
+    /// The messages that the caller may send. The others have changed since their export.
+    pub(crate) ids: Vec<String>,
+}
+
+/// What became of reserved messages. Those in neither list are in doubt.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct MigrationReport {
+    pub(crate) reservation: i64,
+    /// The messages that a broker has confirmed.
+    pub(crate) moved: Vec<String>,
+    /// The messages that no broker can have.
+    pub(crate) kept: Vec<String>,
 }

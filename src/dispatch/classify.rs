@@ -6,6 +6,8 @@ use crate::remoting::code::response;
 use crate::remoting::command::Command;
 use crate::remoting::send::is_illegal_queue;
 use crate::upstream::UpstreamError;
+pub(super) use crate::upstream::failed_send::is_maybe_stored;
+use crate::upstream::failed_send::{IN_SYNC, PC_SYNCHRONIZED};
 
 /// What to do with a message after a delivery attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,25 +108,6 @@ pub(super) fn judge_batch_of_one(outcome: &Result<Command, UpstreamError>) -> Ju
         _ => judge_batch(outcome),
     }
 }
-
-/// Whether the broker may have stored the message without confirming it. A DLedger leader already
-/// has the message in its log when it times out waiting for a quorum or loses leadership.
-pub(super) fn is_maybe_stored(outcome: &Result<Command, UpstreamError>) -> bool {
-    let response = match outcome {
-        Ok(response) => response,
-        Err(err) => return !matches!(err, UpstreamError::Connect { .. }),
-    };
-    let remark = response.header.remark.as_deref().unwrap_or_default();
-    // Since 5.3.1, `[PC_SYNCHRONIZED]` comes with code 2.
-    matches!(response.header.code, response::SYSTEM_ERROR | response::SYSTEM_BUSY)
-        && (remark == b"UNKNOWN_ERROR"
-            || [PC_SYNCHRONIZED, IN_SYNC]
-                .iter()
-                .any(|prefix| remark.starts_with(prefix.as_bytes())))
-}
-
-const PC_SYNCHRONIZED: &str = "[PC_SYNCHRONIZED]";
-const IN_SYNC: &str = "in-sync replicas not enough";
 
 /// Whether the remark of a code 1 response reports a transient error. Only the prefix is checked,
 /// because the rest can contain arbitrary topic and group names.

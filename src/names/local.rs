@@ -10,6 +10,7 @@ use super::floors::Floor;
 use super::report::withdrawn_among;
 use super::series::series_result;
 use super::table::{NameGuard, hash_of};
+use crate::api::changes::Transferred;
 use crate::api::names::{
     NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Survivor,
     TopicAndName,
@@ -256,6 +257,9 @@ impl NameService {
                 TimerState::Cancelled => completed.extend(timer.record.as_ref().map(|it| it.lsn)),
                 TimerState::Delivered => result.late = Some(format!("{} has been delivered", id())),
                 TimerState::MaybeDelivered | TimerState::Ended => result.late = Some(explain()),
+                TimerState::Transferred(to) if Transferred::is_cluster(to) => {
+                    result.late = Some(explain());
+                }
                 TimerState::Transferred(_) => result.has_moved = true,
                 TimerState::Held
                 | TimerState::Rescheduled

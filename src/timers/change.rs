@@ -108,6 +108,7 @@ impl TimerService {
             | TimerState::InDoubt(_)
             | TimerState::Changing
             | TimerState::Unknown(_) => Outcome::Undecided,
+            TimerState::Transferred(to) if Transferred::is_cluster(to) => Outcome::MaybeDelivered,
             TimerState::Transferred(to) => {
                 // History files outlive `--history`, and the new owner's entry may have expired.
                 if timer

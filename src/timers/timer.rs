@@ -1,6 +1,7 @@
 //! A message and its state at this proxy.
 
 use super::undecided::Undecided;
+use crate::api::changes::Transferred;
 use crate::clock::EpochMs;
 use crate::store::{Completion, Found, HistoryRecord, Hold, TimerId};
 
@@ -13,7 +14,7 @@ pub(crate) enum TimerState {
     /// Cancelled or rescheduled after a delivery attempt whose result is unknown.
     MaybeDelivered,
     Delivered,
-    /// Owned by the proxy at this address.
+    /// Owned by the proxy at this address, or by a [`Transferred::cluster`].
     Transferred(String),
     /// Not held, and not in the history.
     Ended,
@@ -52,6 +53,9 @@ impl TimerState {
             Self::MaybeDelivered => {
                 "it may have been delivered: an attempt got no response, it was due when the \
                  proxy restarted or took it over, or a forced redirect bypasses the journal".into()
+            }
+            Self::Transferred(to) if Transferred::is_cluster(to) => {
+                format!("migrated to {to}, which delivers it; no proxy can change it any more")
             }
             Self::Transferred(to) => format!("transferred to the proxy at {to}: send requests there"),
             Self::Ended => "it was delivered, cancelled or transferred; the history entry has expired or was lost in a crash".into(),

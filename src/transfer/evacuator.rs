@@ -2,6 +2,7 @@
 
 mod handle;
 mod handoff;
+mod migration;
 mod name_target;
 mod send;
 
@@ -18,6 +19,7 @@ use tokio::time::{Instant, sleep};
 use self::handle::EvacuatorCommand;
 pub(crate) use self::handle::EvacuatorHandle;
 use self::handoff::Handoff;
+pub(crate) use self::migration::SendReport;
 use self::send::{Attempt, Sent, send};
 use super::TransferError;
 use super::cancel_records;
@@ -52,6 +54,8 @@ pub(crate) struct Evacuator {
     open_commits: Gauge,
     sequence: i64,
     open: Option<Handoff>,
+    /// Until then, an open migration waits for its report without being in doubt.
+    reserved_until: Option<Instant>,
     /// Results that have not been returned to an operator yet.
     unreported: Evacuated,
     /// What the pages of the current pass have left out.
@@ -81,6 +85,7 @@ impl Evacuator {
             open_commits: metrics.transactions_open_commits.clone(),
             sequence,
             open: None,
+            reserved_until: None,
             unreported: Evacuated::default(),
             losses: LossReport::default(),
             final_target: None,
@@ -140,6 +145,12 @@ impl Evacuator {
                         stopping: is_stopping,
                         ..std::mem::take(&mut self.unreported)
                     })));
+                }
+                EvacuatorCommand::Reserve(namesrv, wanted, reply) => {
+                    drop(reply.send(self.reserve(&namesrv, wanted).await))
+                }
+                EvacuatorCommand::Complete(report, reply) => {
+                    drop(reply.send(self.complete(report).await))
                 }
                 EvacuatorCommand::Resolve(owner, reply) => {
                     drop(reply.send(self.resolve(owner).await))
@@ -247,7 +258,7 @@ impl Evacuator {
         }
         let recorded = name_target::record(&page, (to, target), &self.overrides, &self.peers).await;
         recorded.map_err(|err| rejection(to, &err))?;
-        let Some(handoff) = self.begin(page.messages, to, target).await? else {
+        let Some(handoff) = self.begin(page.messages, to, target.store.clone()).await? else {
             return Ok(page.next);
         };
         let account = self.timers.settings.account.as_ref();
@@ -266,11 +277,12 @@ impl Evacuator {
         Err(rejection(to, &name_target::mention_entry(err, to, &self.overrides)))
     }
 
+    /// Withdraws the messages, which must be sorted by due time, and writes their intent.
     async fn begin(
         &mut self,
         page: Vec<(Lsn, Held)>,
         to: &EvacuationTarget,
-        target: &TargetClient,
+        target_store: Option<String>,
     ) -> Result<Option<Handoff>, TransferError> {
         let mut messages = Vec::with_capacity(page.len());
         let record = async {
@@ -280,7 +292,7 @@ impl Evacuator {
             };
             let intent = Intent {
                 target: to.name.clone(),
-                target_store: target.store.clone(),
+                target_store,
                 started_ms: self.timers.now_ms(),
                 attempted_until_ms: Some(self.timers.settings.attempts.latest_ms()),
                 ids: messages.iter().map(|it| it.held().id.0).collect(),
@@ -322,6 +334,9 @@ impl Evacuator {
     /// Tries to resolve the open handoff. `hint` may have a new address or token of its target.
     async fn retry(&mut self, hint: Option<&EvacuationTarget>) -> Result<(), TransferError> {
         let Some(mut handoff) = self.open.take() else { return Ok(()) };
+        if handoff.is_migration() {
+            return self.await_report(handoff).await;
+        }
         if let Some(outcomes) = handoff.decided.take() {
             return self.settle(handoff, outcomes).await;
         }
@@ -378,16 +393,18 @@ impl Evacuator {
         self.close(handoff).await
     }
 
-    /// Clears the intent once all completions are durable, then puts the remaining messages back.
-    async fn close(&mut self, mut handoff: Handoff) -> Result<(), TransferError> {
+    /// Writes the next intent once all completions of `handoff` are durable.
+    async fn replace_intent(&self, handoff: &Handoff, next: Option<Intent>) -> anyhow::Result<()> {
         let store = &self.timers.store;
-        let clear = async {
-            handoff.wait_for_completions(store).await?;
-            store.flush_history().await;
-            self.files.write_outgoing(self.sequence, None).await.map_err(TransferError::Disk)?;
-            anyhow::Ok(())
-        };
-        if let Err(err) = clear.await {
+        handoff.wait_for_completions(store).await?;
+        store.flush_history().await;
+        self.files.write_outgoing(self.sequence, next).await.map_err(TransferError::Disk)?;
+        Ok(())
+    }
+
+    /// Clears the intent, then puts the remaining messages back.
+    async fn close(&mut self, mut handoff: Handoff) -> Result<(), TransferError> {
+        if let Err(err) = self.replace_intent(&handoff, None).await {
             let kept = ImportOutcome::Refused("the target did not accept it".to_owned());
             handoff.decided = Some(vec![kept; handoff.messages.len()]);
             return Err(
@@ -399,7 +416,7 @@ impl Evacuator {
         if self.timers.in_doubt.swap(None).is_some() {
             tracing::info!(to = handoff.to.name, "the handoff in doubt is resolved");
         }
-        Ok(store.sync().await?)
+        Ok(self.timers.store.sync().await?)
     }
 
     fn mark_in_doubt(&mut self, handoff: Handoff, cause: &anyhow::Error) -> TransferError {
@@ -428,6 +445,9 @@ impl Evacuator {
     }
 
     async fn resolve(&mut self, owner: Owner) -> Result<HandoffResolved, TransferError> {
+        if let Some(handoff) = self.open.take_if(|it| it.is_migration()) {
+            return self.resolve_migration(handoff, owner).await;
+        }
         let count = self.open.as_ref().map(|handoff| handoff.messages.len());
         let count = count.ok_or(TransferError::Conflict("no handoff is in doubt at this proxy"))?;
         self.unreported = Evacuated::default();

@@ -4,6 +4,7 @@ use super::cancelled::{self, CancelEvidence};
 use super::dedup::{self, DuplicateMatch, Duplicates};
 use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
+use crate::api::changes::Transferred;
 use crate::api::names::TopicAndName;
 use crate::api::transfer::ImportOutcome;
 use crate::names::NameService;
@@ -99,6 +100,7 @@ fn outcome_from_match(
             Some((Rank::Completed, ImportOutcome::Known(None)))
         }
         TimerState::Transferred(_) | TimerState::Ended if !duplicate.is_latest => None,
+        TimerState::Transferred(to) if Transferred::is_cluster(to) => transferred(to, source),
         TimerState::Transferred(to) => transferred(&format!("the proxy at {to}"), source),
         TimerState::Ended => ended(source),
     }
@@ -137,8 +139,7 @@ fn transferred(to: &str, source: ImportSource) -> Option<(Rank, ImportOutcome)> 
     if source != (ImportSource::File { again: false }) {
         return ended(source);
     }
-    let cause =
-        format!("it was transferred to {to}; if that proxy has lost it, repeat with --again");
+    let cause = format!("it was transferred to {to}; if it was lost there, repeat with --again");
     Some((Rank::Transferred, ImportOutcome::Refused(cause)))
 }
 

@@ -29,6 +29,7 @@ mod health_metrics;
 mod listeners;
 mod malformed_input;
 mod memory;
+mod migrate;
 mod misspellings;
 mod open_commits;
 mod ordered;

@@ -1,4 +1,4 @@
-//! Handlers for export, import and evacuation. Each concerns this proxy's messages only.
+//! Handlers for export, import, evacuation and migration. Each concerns this proxy's messages only.
 
 use std::sync::Arc;
 
@@ -15,21 +15,24 @@ use crate::api::header;
 use crate::api::problem::Problem;
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
-    ImportChecked, ImportQuery, ResolveQuery,
+    ImportChecked, ImportQuery, MigrationReport, MigrationRequest, MigrationReserved, ResolveQuery,
 };
 use crate::config::is_address;
 use crate::config::times::stamp;
 use crate::peers::Extent;
+use crate::remoting::message_id;
 use crate::shutdown::Stage;
-use crate::store::Filter;
+use crate::store::{Filter, TimerId};
 use crate::timers::MAX_MESSAGES;
 use crate::transfer::{
-    self, EvacuationTarget, ExportCursor, ImportSource, PeerCheck, TransferError,
+    self, EvacuationTarget, ExportCursor, ImportSource, PeerCheck, SendReport, TransferError,
 };
 use crate::util::text_file;
 
 pub(crate) const JSON_LINES: &str = "application/x-ndjson";
 const DEFAULT_PAGE_SIZE: usize = 5_000;
+/// The history records the address of a migration's target.
+const MAX_ADDRESS_BYTES: usize = 200;
 
 fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
     bounded("limit", limit.unwrap_or(DEFAULT_PAGE_SIZE), 1..=MAX_MESSAGES)
@@ -139,6 +142,41 @@ pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evac
     let page = (parse_after(after.as_deref())?, page_size(limit)?);
     api.timers.store.load_all();
     Ok(Json(api.evacuation.page(to, page, is_stopping).await?))
+}
+
+fn parse_id(text: &str) -> Result<TimerId, Problem> {
+    let invalid = || Problem::of("id", "must be the id of a line of this proxy's export");
+    message_id::decode(text).map(TimerId).ok_or_else(invalid)
+}
+
+pub(crate) async fn reserve_migration(
+    State(api): Api,
+    _no_query: ApiCall,
+    body: Bytes,
+) -> Result<Json<MigrationReserved>, Problem> {
+    let example = r#"{"to": "10.0.0.9:9876", "messages": []}"#;
+    let MigrationRequest { to, messages } = parse_body(&body, example)?;
+    bounded("the length of to", to.len(), 1..=MAX_ADDRESS_BYTES)?;
+    bounded("the number of messages", messages.len(), 0..=MAX_MESSAGES)?;
+    let mut wanted = Vec::with_capacity(messages.len());
+    for message in messages {
+        wanted.push((parse_id(&message.id)?, message.due_ms));
+    }
+    Ok(Json(api.evacuation.reserve(to, wanted).await?))
+}
+
+pub(crate) async fn complete_migration(
+    State(api): Api,
+    call: ApiCall,
+    body: Bytes,
+) -> Result<Json<HandoffStatus>, Problem> {
+    let example = r#"{"reservation": 1, "moved": [], "kept": []}"#;
+    let MigrationReport { reservation, moved, kept } = parse_body(&body, example)?;
+    bounded("the number of messages", moved.len() + kept.len(), 0..=MAX_MESSAGES)?;
+    let moved = moved.iter().map(|id| parse_id(id)).collect::<Result<_, _>>()?;
+    let kept = kept.iter().map(|id| parse_id(id)).collect::<Result<_, _>>()?;
+    api.evacuation.complete(SendReport { reservation, moved, kept }).await?;
+    handoff(State(api), call).await
 }
 
 pub(crate) async fn handoff(

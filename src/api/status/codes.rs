@@ -248,8 +248,8 @@ condition_codes! {
     }
     HandoffInDoubt = "handoff-in-doubt" {
         severity: Page,
-        title: "An evacuation was interrupted, and its messages are not delivered",
-        remedy: "Start the target proxy, or use the `handoff` command if it is lost for good.",
+        title: "A transfer was interrupted, and its messages are not delivered",
+        remedy: "Start the target proxy, or use the `handoff` command if it is lost for good. After `migrate`, use `handoff`.",
     }
     NoNameServer = "no-name-server" {
         severity: Ticket,

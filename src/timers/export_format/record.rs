@@ -204,6 +204,11 @@ impl ExportRecord {
         Some(original.map_or(source.id.clone(), |it| message_id::short(it.id.0)))
     }
 
+    /// Its id at the proxy that has exported it.
+    pub(crate) fn local_id(&self) -> Option<&str> {
+        self.source.as_ref().map(|source| source.id.as_str())
+    }
+
     pub(crate) fn is_ordered(&self) -> bool {
         self.source.as_ref().is_some_and(|source| source.ordered)
     }

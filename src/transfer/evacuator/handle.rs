@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::api::transfer::{Evacuated, HandoffResolved, Owner};
-use crate::store::{HoldError, Place};
+use super::SendReport;
+use crate::api::transfer::{Evacuated, HandoffResolved, MigrationReserved, Owner};
+use crate::clock::EpochMs;
+use crate::store::{HoldError, Place, TimerId};
 use crate::transfer::TransferError;
 use crate::transfer::target::EvacuationTarget;
 
@@ -18,6 +20,8 @@ pub(super) enum EvacuatorCommand {
         is_stopping: bool,
         reply: Reply<Evacuated>,
     },
+    Reserve(String, Vec<(TimerId, EpochMs)>, Reply<MigrationReserved>),
+    Complete(SendReport, Reply<()>),
     Resolve(Owner, Reply<HandoffResolved>),
     Finish(Duration, Reply<(), anyhow::Error>),
 }
@@ -35,6 +39,20 @@ impl EvacuatorHandle {
         is_stopping: bool,
     ) -> Result<Evacuated, TransferError> {
         self.call(|reply| EvacuatorCommand::Page { to, page, is_stopping, reply }).await
+    }
+
+    /// Begins a migration of the messages that are still pending with these due times.
+    pub(crate) async fn reserve(
+        &self,
+        namesrv: String,
+        wanted: Vec<(TimerId, EpochMs)>,
+    ) -> Result<MigrationReserved, TransferError> {
+        self.call(|reply| EvacuatorCommand::Reserve(namesrv, wanted, reply)).await
+    }
+
+    /// Ends a migration. Repeating it is safe.
+    pub(crate) async fn complete(&self, report: SendReport) -> Result<(), TransferError> {
+        self.call(|reply| EvacuatorCommand::Complete(report, reply)).await
     }
 
     /// Applies the operator's decision on a handoff in doubt.

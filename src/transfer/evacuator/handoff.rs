@@ -39,6 +39,10 @@ impl Handoff {
         Ok(())
     }
 
+    pub(super) fn is_migration(&self) -> bool {
+        Transferred::is_cluster(&self.intent.target)
+    }
+
     pub(super) fn owner(&self) -> String {
         Transferred::owner(&self.to.name, self.intent.target_store.as_deref())
     }

@@ -13,6 +13,7 @@ mod handback;
 mod identity;
 mod lifecycle;
 mod lost_broker;
+mod migration;
 mod missed_changes;
 mod readiness;
 mod reassignment;

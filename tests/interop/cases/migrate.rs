@@ -9,6 +9,7 @@ use crate::cluster::Cluster;
 use crate::command::Output;
 use crate::driver::{Consumer, Send};
 use crate::harness::{self, DueWindow, find};
+use crate::http::blocking_request;
 
 /// Returns whether the command succeeded, and all its output.
 fn run(arguments: &[&str]) -> (bool, String) {
@@ -84,6 +85,63 @@ fn messages_move_once_and_are_not_early() {
     for message in ["near", "from a file"].map(|body| find(&messages, body)) {
         DueWindow::at(due_ms).check(message);
         assert_eq!(message.properties["KEYS"], "order-7");
+    }
+    assert_eq!(harness.stored_count(&topic, 1), 0);
+}
+
+#[test]
+fn a_message_arrives_once_unless_a_concurrent_cancel_succeeds() {
+    const MESSAGES: usize = 400;
+    let new = Cluster::start("5.3.3_broker");
+    let harness = harness::lock().shared();
+    let (proxy, topic) = (harness.proxy(), harness.topic("Cancelling", 1));
+    harness.driver.call_ok(
+        &json!({"cmd": "topic.create", "namesrv": new.namesrv, "topic": topic, "queues": 1}),
+    );
+    let consumer = Consumer::start(&harness.driver, &new.namesrv, &topic);
+    let producer = harness.producer(&proxy.namesrv);
+    let due_ms = now_ms() + 100_000;
+    let send = |body: &str, due_ms: i64| {
+        let send = Send::new(&topic, body).property("__STARTDELIVERTIME", due_ms);
+        producer.must_send(&send).result().msg_id.clone()
+    };
+    let keys = Vec::from_iter((0..MESSAGES).map(|number| send(&number.to_string(), due_ms)));
+    // Any unwanted message arrives before this one.
+    send("last", due_ms + 3_000);
+
+    let admin = proxy.admin.as_str();
+    let cancel = |number: usize| {
+        let path = format!("/api/v1/timers/{}", keys[number]);
+        blocking_request(admin, "DELETE", &path, "").json()["messages"][0]["outcome"] == "never"
+    };
+    let arguments = ["migrate", "--admin", admin, "--to", new.namesrv.as_str(), "--confirm"];
+    let mut cancelled = vec![false; MESSAGES];
+    let (succeeded, output) = std::thread::scope(|scope| {
+        let command = scope.spawn(|| run(&arguments));
+        for number in (0..MESSAGES).step_by(2).cycle() {
+            cancelled[number] |= cancel(number);
+            if command.is_finished() {
+                break;
+            }
+        }
+        command.join().unwrap()
+    });
+    assert!(succeeded, "{output}");
+    assert!(proxy.export_json().is_empty(), "{output}");
+    for (number, is_cancelled) in cancelled.iter().enumerate() {
+        assert_eq!(cancel(number), *is_cancelled, "message {number}");
+    }
+
+    let moved = (0..MESSAGES).filter(|number| !cancelled[*number]);
+    let mut expected = Vec::from_iter(moved.map(|number| number.to_string()));
+    expected.push("last".to_owned());
+    let messages = consumer.messages(expected.len(), DueWindow::at(due_ms + 3_000).timeout());
+    let mut arrived = Vec::from_iter(messages.iter().map(|it| it.body.clone().unwrap()));
+    arrived.sort();
+    expected.sort();
+    assert_eq!(arrived, expected);
+    for message in messages.iter().filter(|it| it.body.as_deref() != Some("last")) {
+        DueWindow::at(due_ms).check(message);
     }
     assert_eq!(harness.stored_count(&topic, 1), 0);
 }

@@ -81,7 +81,7 @@ fn a_repeated_import_restores_what_a_lost_target_had_and_no_cancelled_message() 
     host.expect("cancel --topic Orders order-8", 0, "never");
     host.expect(&format!("evacuate --to {}", target.admin), 0, "transferred 1");
     drop(target);
-    host.expect("import backup", 1, "if that proxy has lost it, repeat with --again");
+    host.expect("import backup", 1, "if it was lost there, repeat with --again");
     host.expect("import backup --again", 0, "1 imported");
     assert_eq!([count(&host, "order-7"), count(&host, "order-8")], [1, 0]);
 }

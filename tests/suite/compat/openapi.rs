@@ -70,6 +70,8 @@ const REQUESTS: &[(&str, &str, &str, &str)] = &[
     ("post", "/api/v1/recall", "", r#"{"topic": "Orders", "key": "x"}"#),
     ("post", "/api/v1/cancels", "", r#"{"steps": []}"#),
     ("post", "/api/v1/evacuate", "?to=127.0.0.1:1", ""),
+    ("post", "/api/v1/migration/reserve", "", r#"{"to": "new:9876", "messages": []}"#),
+    ("post", "/api/v1/migration/complete", "", r#"{"reservation": 1, "moved": [], "kept": []}"#),
     ("get", "/api/v1/observed", "", ""),
     ("get", "/api/v1/changes", "", ""),
     ("get", "/api/v1/handoff", "", ""),

@@ -320,13 +320,14 @@ pub(crate) enum AdminSubcommand {
         #[arg(long, value_name = "ADDRESS")]
         remove: Option<String>,
     },
-    /// Show or resolve messages in doubt after an interrupted evacuation.
+    /// Show or resolve messages in doubt after an interrupted evacuation or migration.
     ///
-    /// Messages in doubt are not delivered by this proxy. They are resolved automatically when the
-    /// target responds. `list --state in-doubt` lists them.
+    /// Messages in doubt are not delivered by this proxy. Those of an evacuation are resolved
+    /// automatically when the target responds; those of `migrate` need --owner.
+    /// `list --state in-doubt` lists them.
     Handoff {
-        /// Decide which proxy owns the messages. Use only if the target is permanently unreachable.
-        /// After "source", never start the target on its old data directory: it would deliver
+        /// Decide who owns the messages. Use after `migrate`, or if the target is lost for good.
+        /// After "source", never start a target proxy on its old data directory: it would deliver
         /// duplicates.
         #[arg(long)]
         owner: Option<Owner>,

@@ -1,5 +1,7 @@
 //! Sends a record as a producer does: looks up the route, picks a queue and waits for the response.
 
+pub(crate) mod pipeline;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +53,8 @@ pub(crate) struct Producer {
     connect_options: ConnectOptions,
     /// By broker address.
     connections: HashMap<String, Client>,
+    /// By topic, and only for stock brokers, which may be far away.
+    routes: HashMap<String, Command>,
     /// Whether messages are converted for the timers of stock brokers.
     pub(crate) is_for_stock_brokers: bool,
 }
@@ -100,7 +104,8 @@ impl Producer {
         let nameservers =
             NameServers::with_options(&namesrv, settings, Metrics::new(), connect_options.clone());
         let connections = HashMap::new();
-        Ok(Self { nameservers, connect_options, connections, is_for_stock_brokers: false })
+        let routes = HashMap::new();
+        Ok(Self { nameservers, connect_options, connections, routes, is_for_stock_brokers: false })
     }
 
     async fn connection(&mut self, address: &str) -> Result<Client, UpstreamError> {
@@ -190,15 +195,26 @@ impl Producer {
         }
     }
 
-    /// The record's own broker and queue if they are writable, and otherwise another.
-    async fn destination(&self, record: &ExportRecord) -> anyhow::Result<SendDestination> {
-        let send = Send::of(&record.send.header).context("not a send request")?;
-        let topic = String::from_utf8_lossy(send.topic());
+    async fn route(&mut self, topic: &str) -> Result<Command, UpstreamError> {
+        if let Some(route) = self.routes.get(topic) {
+            return Ok(route.clone());
+        }
         let mut route = self.nameservers.route_via_one_proxy(topic.as_bytes()).await?;
         if route.header.code == response::TOPIC_NOT_EXIST {
             // Brokers may create it.
             route = self.nameservers.route_via_one_proxy(TEMPLATE_TOPIC.as_bytes()).await?;
         }
+        if self.is_for_stock_brokers {
+            self.routes.insert(topic.to_owned(), route.clone());
+        }
+        Ok(route)
+    }
+
+    /// The record's own broker and queue if they are writable, and otherwise another.
+    async fn destination(&mut self, record: &ExportRecord) -> anyhow::Result<SendDestination> {
+        let send = Send::of(&record.send.header).context("not a send request")?;
+        let topic = String::from_utf8_lossy(send.topic());
+        let route = self.route(&topic).await?;
         if route.header.code != response::SUCCESS {
             bail!(Unsupported(format!("no route for topic {topic}: {}", route.remark())));
         }

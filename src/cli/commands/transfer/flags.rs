@@ -68,9 +68,11 @@ pub(crate) enum TransferCommand {
     /// Move pending messages to the timers of a RocketMQ 5.x cluster.
     ///
     /// Without --confirm, it only checks the brokers and shows what would happen. Each message is
-    /// sent to the cluster, then cancelled at this proxy. Messages that 5.x cannot hold stay, and are
-    /// listed. Run it at each proxy, and again as later messages come within the brokers' limit.
+    /// taken out of delivery, sent to the cluster, and recorded as transferred. It cannot be cancelled
+    /// afterwards. Messages that 5.x could lose or cannot hold stay, and are listed. Run it at each
+    /// proxy, and again as later messages come within the brokers' limit.
     ///
-    /// Exit codes: 0 finished, even if messages stay, 1 failed or a broker rejected a message.
+    /// Exit codes: 0 finished, even if messages stay, 1 failed, a broker rejected a message, or
+    /// messages are in doubt (see `handoff`).
     Migrate(MigrateArgs),
 }

@@ -1,0 +1,278 @@
+//! `migrate` to a scripted 5.x broker.
+
+use rocketmq_timer_proxy::remoting::command::Command;
+use serde_json::{Value, json};
+
+use super::address_server::run;
+use super::harness::body_of;
+use super::recall::ext_field;
+use super::timer_api::{outcomes, states};
+use crate::model_cluster;
+use crate::producer::Producer;
+use crate::support::client::send_v2;
+use crate::support::http::request;
+use crate::support::model::Model;
+use crate::support::peer::{Act, GET_BROKER_CONFIG, ReceivedRequest, Reply, ScriptedPeer};
+use crate::support::process::{ProxyProcess, Settings};
+use crate::support::route::Routes;
+
+const DEFAULTS: &str = "timerWheelEnable=true timerPrecisionMs=1000 timerMaxDelaySec=259200 \
+                        timerRollWindowSlot=172800 fileReservedTime=72";
+const SEND: i32 = 310;
+
+struct Test {
+    proxy: ProxyProcess,
+    producer: Producer,
+    old: Model,
+    broker: ScriptedPeer,
+    namesrv: ScriptedPeer,
+}
+
+fn store(_: &ReceivedRequest) -> Act {
+    Act::Reply(Reply::stored(0, 0))
+}
+
+impl Test {
+    /// The target has only the topic `Orders`. Its `settings` take precedence over the defaults.
+    async fn start(flags: &[&str], settings: &str, on_send: fn(&ReceivedRequest) -> Act) -> Self {
+        let config = format!("{settings} {DEFAULTS}").replace(' ', "\n");
+        let broker = ScriptedPeer::start(move |received| match received.code() {
+            GET_BROKER_CONFIG => Act::Reply(Reply::body(config.clone())),
+            _ => on_send(received),
+        })
+        .await;
+        let routes = Routes::single(&broker.address());
+        let (route, cluster) = (routes.route_body(), routes.cluster_body());
+        let namesrv = ScriptedPeer::start(move |received| {
+            Act::Reply(match received.code() {
+                105 if received.ext("topic") == "Orders" => Reply::body(route.clone()),
+                105 => Reply::code(17),
+                106 => Reply::body(cluster.clone()),
+                _ => Reply::code(0),
+            })
+        })
+        .await;
+        let old = model_cluster::start();
+        let settings = Settings::temporary(crate::BINARY, old.namesrv_address()).flags(flags);
+        let proxy = ProxyProcess::start(settings);
+        let producer = Producer::connect(&proxy.namesrv).await;
+        Self { proxy, producer, old, broker, namesrv }
+    }
+
+    /// `name` is its body and its unique key.
+    async fn hold(&mut self, name: &str, hours: u32) -> Command {
+        let seconds = hours * 3_600;
+        let properties = format!(
+            "UNIQ_KEY\u{1}{name}\u{2}KEYS\u{1}key-{name}\u{2}TIMER_DELAY_SEC\u{1}{seconds}"
+        );
+        self.producer.call(send_v2("Orders", 0, &properties, name.to_owned())).await
+    }
+
+    async fn migrate(&self, flags: &[&str]) -> (String, bool) {
+        let to = self.namesrv.address();
+        let arguments = ["migrate", "--admin", self.proxy.admin.as_str(), "--to", to.as_str()];
+        run(&[&arguments[..], flags].concat()).await
+    }
+
+    async fn api(&self, method: &str, path: &str, body: &str) -> Value {
+        let path = format!("/api/v1/{path}");
+        request(&self.proxy.admin, method, &path, &[], body).await.json()
+    }
+
+    async fn cancel(&self, id: &str) -> String {
+        outcomes(&self.api("DELETE", &format!("timers/{id}"), "").await).join(" ")
+    }
+
+    async fn export(&self) -> String {
+        request(&self.proxy.admin, "GET", "/api/v1/export", &[], "").await.body
+    }
+
+    /// The id and due time of each pending message.
+    async fn exported(&self) -> Vec<Value> {
+        let describe = |line: &str| {
+            let line: Value = serde_json::from_str(line).unwrap();
+            json!({"id": line["id"], "dueMs": line["dueMs"]})
+        };
+        self.export().await.lines().map(describe).collect()
+    }
+
+    fn sent(&self) -> Vec<String> {
+        self.broker.requests_of(SEND).iter().map(body_of).collect()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_cancel_of_a_moved_message_reports_success() {
+    let mut test = Test::start(&[], "", store).await;
+    let held = test.hold("A1", 1).await;
+    let (output, succeeded) = test.migrate(&["--confirm"]).await;
+    assert!(succeeded && output.contains("moved 1 message;"), "{output}");
+
+    let found = test.api("GET", "timers/A1", "").await;
+    assert_eq!(states(&found), ["moved"]);
+    let place = format!("migrated to the cluster at {}", test.namesrv.address());
+    assert!(found["messages"][0]["why"].as_str().unwrap().contains(&place), "{found}");
+
+    let handle = ext_field(&held, "recallHandle");
+    let ext = [("topic", "Orders"), ("recallHandle", handle.as_str())];
+    let recall = Command::request(370, &ext, bytes::Bytes::new());
+    for cancel in [recall, send_v2("Orders", 0, "TIMER_DEL_UNIQKEY\u{1}A1", "x")] {
+        let response = test.producer.call_once(cancel).await;
+        assert_ne!(response.header.code, 0);
+        assert!(format!("{:?}", response.header.remark).contains(&place), "{response:?}");
+    }
+
+    let peers = format!("--peers={}", test.proxy.admin);
+    let settings = Settings::temporary(crate::BINARY, test.old.namesrv_address());
+    let peer = ProxyProcess::start(settings.flags(&[peers.as_str()]));
+    let by_id = format!("/api/v1/timers/{}", ext_field(&held, "msgId"));
+    for admin in [&test.proxy.admin, &peer.admin] {
+        for path in [&by_id[..], "/api/v1/timers/A1", "/api/v1/timers?topic=Orders&key=key-A1"] {
+            let response = request(admin, "DELETE", path, &[], "").await.json();
+            assert_eq!(outcomes(&response), ["maybe"], "{path}");
+        }
+        let bulk = request(admin, "POST", "/api/v1/timers/cancel", &[], "A1").await;
+        assert_eq!(bulk.body, "maybe A1\n");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_the_retention_would_lose_stays() {
+    let mut test = Test::start(&[], "fileReservedTime=6", store).await;
+    test.hold("near", 5).await;
+    test.hold("far", 40).await;
+    let (output, succeeded) = test.migrate(&["--confirm"]).await;
+    assert!(succeeded && output.contains("raise its fileReservedTime of 6h above 2d"), "{output}");
+
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("export.jsonl");
+    std::fs::write(&file, test.export().await + r#"{"messages":1,"complete":true}"#).unwrap();
+    let to = test.namesrv.address();
+    let (output, succeeded) =
+        run(&["send", "--from", file.to_str().unwrap(), "--namesrv", &to]).await;
+    assert!(!succeeded && output.contains("fileReservedTime"), "{output}");
+    assert_eq!(test.sent(), ["near"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_token_sends_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let [tokens, token] = ["tokens", "token"].map(|name| dir.path().join(name));
+    std::fs::write(&tokens, "viewer read 0123456789abcdef\n").unwrap();
+    std::fs::write(&token, "0123456789abcdef\n").unwrap();
+    let flag = format!("--admin-token-file={}", tokens.display());
+    let mut test = Test::start(&[flag.as_str()], "", store).await;
+    test.hold("A1", 1).await;
+
+    let token = token.to_str().unwrap();
+    let (output, succeeded) = test.migrate(&["--token-file", token]).await;
+    assert!(succeeded && output.contains("would move 1 message;"), "{output}");
+    let (output, succeeded) = test.migrate(&["--token-file", token, "--confirm"]).await;
+    assert!(!succeeded && output.contains("nothing was moved"), "{output}");
+    assert!(test.sent().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sends_are_in_order_and_do_not_wait_for_responses() {
+    let mut test = Test::start(&[], "", |_| Act::Never).await;
+    let names = Vec::from_iter((0..20).map(|number| format!("A{number}")));
+    for name in &names {
+        test.hold(name, 1).await;
+    }
+    let respond = async {
+        let sends = test.broker.until_requests(SEND, names.len()).await;
+        let (second, succeeded) = test.migrate(&["--confirm"]).await;
+        assert!(!succeeded && second.contains("is moving messages"), "{second}");
+        for send in &sends {
+            test.broker.respond(send, &Reply::stored(0, 0));
+        }
+        test.cancel("A0").await
+    };
+    let ((output, succeeded), outcome) = tokio::join!(test.migrate(&["--confirm"]), respond);
+    assert!(succeeded && output.contains("moved 20 messages;"), "{output}");
+    assert_eq!(outcome, "maybe");
+    assert_eq!(test.sent(), names);
+    assert_eq!(test.namesrv.requests_of(105).len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_delivery_time_allows_for_the_rocksdb_timer() {
+    let settings = "timerRocksDBEnable=true timerPrecisionMs=100 timerRocksDBPrecisionMs=1000";
+    let mut test = Test::start(&[], settings, store).await;
+    test.hold("A1", 1).await;
+    let due_ms = test.exported().await[0]["dueMs"].as_i64().unwrap();
+    assert!(test.migrate(&["--confirm"]).await.1);
+    let properties = test.broker.requests_of(SEND)[0].ext("i");
+    let expected = format!("TIMER_DELIVER_MS\u{1}{}", due_ms + 1_100);
+    assert!(properties.contains(&expected), "{properties:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_misspelled_topic_is_an_error_but_an_empty_one_is_not() {
+    let test = Test::start(&[], "", store).await;
+    let (output, succeeded) = test.migrate(&["--topic", "Ordres", "--confirm"]).await;
+    assert!(!succeeded && output.contains("check its spelling"), "{output}");
+    let (output, succeeded) = test.migrate(&["--topic", "Orders", "--confirm"]).await;
+    assert!(succeeded && output.contains("moved 0 messages"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_whose_topic_has_an_expiry_stays() {
+    let mut test = Test::start(&["--expire-after=Orders=1m"], "", store).await;
+    test.hold("A1", 1).await;
+    let (output, succeeded) = test.migrate(&["--confirm"]).await;
+    assert!(succeeded && output.contains("--expire-after"), "{output}");
+    assert!(test.sent().is_empty());
+    assert!(test.migrate(&["--confirm", "--as-plain"]).await.1);
+    assert_eq!(test.sent(), ["A1"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_unconfirmed_sends_are_left_in_doubt() {
+    let mut test = Test::start(&[], "", |send| match body_of(send).as_str() {
+        "rejected" => Act::Reply(Reply::code(13)),
+        "unconfirmed" => Act::Reply(Reply::code(12)),
+        _ => store(send),
+    })
+    .await;
+    for name in ["stored", "rejected", "unconfirmed"] {
+        test.hold(name, 1).await;
+    }
+    let (output, succeeded) = test.migrate(&["--confirm"]).await;
+    assert!(!succeeded && output.contains("1 message in doubt"), "{output}");
+    assert_eq!(test.cancel("stored").await, "maybe");
+    assert_eq!(test.cancel("rejected").await, "never");
+    assert_eq!(test.cancel("unconfirmed").await, "undecided");
+    let status = test.api("GET", "status", "").await.to_string();
+    assert!(status.contains("handoff-in-doubt") && status.contains("--owner source"), "{status}");
+
+    assert_eq!(test.api("POST", "handoff/resolve?owner=source", "").await["kept"], 1);
+    assert_eq!(states(&test.api("GET", "timers/unconfirmed", "").await), ["pending"]);
+    assert_eq!(test.cancel("unconfirmed").await, "maybe");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reservation_omits_changed_messages_and_survives_a_crash() {
+    let mut test = Test::start(&[], "", store).await;
+    for name in ["moved", "kept", "cancelled", "rescheduled"] {
+        test.hold(name, 1).await;
+    }
+    let messages = test.exported().await;
+    assert_eq!(test.cancel("cancelled").await, "never");
+    test.api("PATCH", "timers/rescheduled", r#"{"due": "2h"}"#).await;
+    let body = json!({"to": "new:9876", "messages": messages}).to_string();
+    let reserved = test.api("POST", "migration/reserve", &body).await;
+    let [moved, kept] = [&messages[0]["id"], &messages[1]["id"]];
+    assert_eq!(reserved["ids"], json!([moved, kept]));
+
+    test.proxy.restart_unsettled();
+    assert_eq!(test.api("GET", "handoff", "").await["inDoubt"], 2);
+    let report = json!({"reservation": reserved["reservation"], "moved": [moved], "kept": [kept]});
+    for _ in 0..2 {
+        let doubt = test.api("POST", "migration/complete", &report.to_string()).await;
+        assert_eq!(doubt["inDoubt"], 0, "{doubt}");
+    }
+    test.proxy.settle();
+    assert_eq!(test.cancel("moved").await, "maybe");
+    assert_eq!(test.cancel("kept").await, "never");
+}
