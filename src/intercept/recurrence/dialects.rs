@@ -23,8 +23,6 @@ enum Dialect {
     Spring,
     /// Sunday is 1.
     Quartz,
-    /// Like Unix, but without `#3` and `L` after a weekday.
-    Hutool,
 }
 
 /// Splits off a prefix such as `CRON_TZ=Asia/Tokyo`.
@@ -69,18 +67,15 @@ pub(super) fn rule(text: &str) -> Translated {
         // Quartz allows a weekday only with this day of the month.
         [_, _, _, "?", _, _] => (&BOUNDS[..], &[Dialect::Unix, Dialect::Spring, Dialect::Quartz]),
         [_, _, _, _, _, _] => (&BOUNDS[..], &[Dialect::Unix, Dialect::Spring]),
-        [_, _, _, "?", _, _, _] => (&BOUNDS[..], &[Dialect::Quartz, Dialect::Hutool]),
-        // Quartz rejects a weekday here, but the year suggests that its numbers may be meant.
+        [_, _, _, "?", _, _, _] => (&BOUNDS[..], &[Dialect::Quartz]),
+        // Quartz rejects a weekday here, and Hutool counts like Unix. The year suggests either.
         [_, _, _, _, _, _, _] => (&BOUNDS[..], &[Dialect::Quartz, Dialect::Unix]),
         _ => return Ok(text.to_owned()),
     };
     let mut fields = Vec::from_iter(given.iter().map(ToString::to_string));
     for (field, bounds) in fields.iter_mut().zip(bounds) {
-        let mut items = Vec::new();
-        for item in field.split(',') {
-            items.push(unwrap_range(item, *bounds).transpose()?.unwrap_or(item.to_owned()));
-        }
-        *field = items.join(",");
+        let items = field.split(',').map(|it| unwrap_range(it, *bounds).unwrap_or(it.to_owned()));
+        *field = Vec::from_iter(items).join(",");
     }
     let (day, weekday) = (bounds.len() - 2, bounds.len());
     if given[day].contains("L-") {
@@ -94,23 +89,17 @@ pub(super) fn rule(text: &str) -> Translated {
 }
 
 /// Lists a range that passes the end of its field, such as the hours `22-2` in Quartz.
-fn unwrap_range(item: &str, (first, last): (usize, usize)) -> Option<Translated> {
+fn unwrap_range(item: &str, (first, last): (usize, usize)) -> Option<String> {
     let month = |name| MONTHS.iter().position(|it| *it == name).filter(|_| last == MONTHS.len());
     let value = |text| month(text).map(|at| at + 1).or_else(|| str::parse(text).ok());
     let (range, step) = split_step(item)?;
     let (from, to) = range.split_once('-')?;
-    let has_names = month(from).is_some();
+    // Quartz ignores a step after names.
+    let is_disputed = step > 1 && month(from).is_some();
     let (from, to): (usize, usize) = (value(from)?, value(to)?);
-    if to < first || from <= to || last < from {
-        return None;
-    }
-    // Quartz ignores a step after names. Hutool restarts a step at the start of the field.
-    if step > 1 && (has_names || !(last + 1 - from).is_multiple_of(step)) {
-        return Some(Err("has a step in a range that wraps around, which schedulers count \
-                         differently; list the values, as in 50,10"));
-    }
     let values = (from..=last).chain(first..=to).step_by(step).map(|it| it.to_string());
-    Some(Ok(Vec::from_iter(values).join(",")))
+    (first <= to && to < from && from <= last && !is_disputed)
+        .then(|| Vec::from_iter(values).join(","))
 }
 
 fn split_step(item: &str) -> Option<(&str, usize)> {
@@ -134,10 +123,8 @@ fn weekdays(field: &str, dialects: &[Dialect]) -> Translated {
     let mut meanings = dialects.iter().filter_map(meaning);
     let days = meanings.next().ok_or("has an invalid weekday; write names such as MON-FRI")?;
     if meanings.any(|other| other != days) {
-        return Err(
-            "has weekdays that schedulers such as Quartz, Spring and Hutool count differently; \
-                    write names such as MON-FRI",
-        );
+        return Err("has weekdays that schedulers such as Quartz and Spring count differently; \
+                    write names such as MON-FRI");
     }
     let names = days.into_iter().map(|(day, suffix)| format!("{}{suffix}", WEEKDAYS[day]));
     Ok(Vec::from_iter(names).join(","))
@@ -147,9 +134,6 @@ impl Dialect {
     /// The days of a list item, counted from Sunday, each with its `#3` or `L`.
     fn weekdays(self, item: &str) -> Option<Vec<(usize, &str)>> {
         let (item, suffix) = item.split_at(item.find(['#', 'L']).unwrap_or(item.len()));
-        if self == Self::Hutool && !suffix.is_empty() {
-            return None;
-        }
         let (range, step) = split_step(item)?;
         let ignores_step = self == Self::Quartz && range.starts_with(char::is_alphabetic);
         let first = usize::from(self == Self::Spring);

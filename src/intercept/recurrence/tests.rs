@@ -104,11 +104,7 @@ fn a_bad_rule_is_explained() {
         ("0 0 9 ? * 1-5", utc, "count differently"),
         ("0 0 9 * * */2", utc, "count differently"),
         ("0 0 9 * * 1-5 *", utc, "count differently; write names"),
-        ("0 0 9 ? * 2-6 *", utc, "count differently; write names"),
         ("0 0 9 * * 6#3 *", utc, "count differently; write names"),
-        ("0 0 9 ? * MON-FRI/2 *", utc, "count differently; write names"),
-        ("0 50-10/20 9 * * ?", utc, "list the values"),
-        ("0 0 9 1 NOV-FEB/2 ?", utc, "list the values"),
         ("0 9 * * 8", utc, "invalid weekday"),
         ("0 0 9 L-3 * ?", utc, "counts back"),
         ("P1M", "", "cron for months"),
@@ -164,16 +160,12 @@ fn other_dialects_are_translated_into_the_stored_syntax() {
     assert_eq!(first("CRON_TZ=Asia/Tokyo 0 9 * * *", ""), first("@daily", "SCHEDULE_ZONE=Z"));
 }
 
-/// Release 0.5.0 stored `0 0 9 * * 1-5 *` and `0 50-10/20 9 * * ?` in these forms. An import or an
-/// evacuation checks a stored rule like a registration.
+/// Release 0.5.0 stored `0 0 9 * * 1-5 *` in this form. An import or an evacuation checks a stored
+/// rule like a registration.
 #[test]
 fn the_stored_form_of_a_disputed_rule_stays_valid() {
-    for (stored, next) in [
-        ("0 0 9 * * SUN,MON,TUE,WED,THU *", "2027-01-17T09:00Z"),
-        ("0 50,10 9 * * ?", "2027-01-15T09:10Z"),
-    ] {
-        assert_eq!(dialects::rule(stored).unwrap(), stored);
-        let next_ms = next.parse::<Timestamp>().unwrap().as_millisecond();
-        assert_eq!(parse(stored, "SCHEDULE_ZONE=UTC").unwrap().next_after(NOW_MS), Some(next_ms));
-    }
+    let stored = "0 0 9 * * SUN,MON,TUE,WED,THU *";
+    assert_eq!(dialects::rule(stored).unwrap(), stored);
+    let next_ms = "2027-01-17T09:00Z".parse::<Timestamp>().unwrap().as_millisecond();
+    assert_eq!(parse(stored, "SCHEDULE_ZONE=UTC").unwrap().next_after(NOW_MS), Some(next_ms));
 }

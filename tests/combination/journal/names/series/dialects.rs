@@ -20,7 +20,7 @@ const ZONE: &str = "GMT+8";
 fn generate(rng: &mut StdRng) -> String {
     let mut pick = |all: &'static str| *Vec::from_iter(all.split('|')).choose(rng).unwrap();
     let time =
-        [pick("0|0|0|7|0/30"), pick("0|0|0|15,45|40-20/20|*/40"), pick("9|9|0|23-0|1/12|8-18/7")];
+        [pick("0|0|0|7|0/30"), pick("0|0|0|15,45|50-10/20|*/40"), pick("9|9|0|23-0|1/12|8-18/7")];
     let month = pick("*|*|*|1/3|*/2|JAN,jul|NOV-FEB|3-9/2");
     let (day, weekday) = match pick("day|weekday") {
         "day" => (pick("*|1|1/1|*/10|5-7|L|LW|15W|28-2"), pick("?|*")),
@@ -53,7 +53,7 @@ fn a_rule_has_the_times_on_which_quartz_and_spring_agree() {
         message.set(DUE, after_ms + 1);
         let response = test.send(A, &message);
         // Two meanings can begin with the same times.
-        let may_be_disputed = rule.split(' ').nth(3) == Some("?");
+        let may_be_disputed = rule.split(' ').nth(3) == Some("?") && rule.split(' ').count() == 6;
         if response.code == ILLEGAL && response.remark.contains("differently") && may_be_disputed {
             continue;
         }
