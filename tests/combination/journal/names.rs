@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+mod command_table;
 mod commands;
 mod expiry;
 mod heartbeats;
