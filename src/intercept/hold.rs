@@ -24,6 +24,9 @@ use crate::remoting::send::{Send, SendField};
 use crate::remoting::send_response::HeldSendResponse;
 use crate::store::{Hold, HoldError, LaneKey, Outcome, TimerId};
 
+/// Separates the original's unique key from the count in the unique key of a retry.
+pub(crate) const RETRY_KEY_INFIX: &str = "-retry-";
+
 const UNREPLICATED_REMARK: &str =
     "the message is on the proxy's disk, but its journal has not replicated it yet";
 
@@ -75,7 +78,7 @@ pub(crate) fn signed_record(
     // Otherwise a cancel by the original's unique key would match its retries.
     if let Some(retry) = view.filter(|it| it.is_held_retry() && !unique_key.is_empty()) {
         let count = sanitize(retry.field(SendField::ReconsumeTimes).map(|it| &it[..]));
-        unique_key = [&unique_key, &b"-retry-"[..], &count].concat().into();
+        unique_key = [&unique_key, RETRY_KEY_INFIX.as_bytes(), &count].concat().into();
     }
     Hold {
         due_ms,

@@ -40,7 +40,8 @@ pub(crate) async fn cancel_one(
     Path(name): Path<String>,
     call: ApiCall,
 ) -> Reply<Changed> {
-    change_by_id(&api, &name, Operation::Cancel, call).await
+    let selector = by_id(&api, &name, &call)?;
+    change_selected(&api, &selector, Operation::Cancel, call).await
 }
 
 pub(crate) async fn reschedule_one(
@@ -50,7 +51,14 @@ pub(crate) async fn reschedule_one(
     body: Bytes,
 ) -> Reply<Changed> {
     let operation = new_due_time(&api, &body, &mut call)?;
-    Ok(with_due_time(&api, change_by_id(&api, &name, operation, call).await?, operation))
+    let selector = by_id(&api, &name, &call)?;
+    let lookup = || Request::get(&path::of_message(&name));
+    let retries = RetryFallback::new(&api, &name, &selector, &call, lookup);
+    let mut reply = change_selected(&api, &selector, operation, call).await;
+    if let Some(retries) = retries {
+        reply = Box::pin(retries.apply(&api, operation, reply)).await;
+    }
+    Ok(with_due_time(&api, reply?, operation))
 }
 
 pub(crate) async fn reschedule(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<Changed> {
@@ -130,22 +138,6 @@ fn is_final(api: &AdminServices, operation: Operation, changed: &Changed) -> boo
     changed.complete || (is_due_soon && !changed.results.messages.is_empty())
 }
 
-async fn change_by_id(
-    api: &AdminServices,
-    name: &str,
-    operation: Operation,
-    call: ApiCall,
-) -> Reply<Changed> {
-    let selector = by_id(api, name, &call)?;
-    let lookup = || Request::get(&path::of_message(name));
-    let retries = RetryFallback::new(api, &selector, &call, lookup);
-    let reply = change_selected(api, &selector, operation, call).await;
-    match retries {
-        Some(retries) => Box::pin(retries.apply(api, operation, reply)).await,
-        None => reply,
-    }
-}
-
 /// Changes the messages that an id, a unique key or a recall handle selects.
 pub(super) async fn change_selected(
     api: &AdminServices,
@@ -197,8 +189,10 @@ pub(super) async fn change_by_key(
     }
     let voided = void_transaction(api, operation, query).await?;
     let retries = match query {
-        ChangeQuery::Key(_) if expect.is_none() => {
-            RetryFallback::new(api, selector, &call, || Request::get(path::TIMERS).query(query))
+        ChangeQuery::Key(it) if expect.is_none() => {
+            RetryFallback::new(api, &it.key, selector, &call, || {
+                Request::get(path::TIMERS).query(query)
+            })
         }
         _ => None,
     };

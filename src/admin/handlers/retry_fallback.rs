@@ -2,6 +2,7 @@
 //!
 //! That id also belongs to the original message. If a proxy knows the original, the change is for
 //! that message: its sender must learn that it was delivered, and must not stop a group's retries.
+//! The history may have lost the original, so a cancel must also name the retry's topic.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +16,12 @@ use crate::api::messages::Message;
 use crate::api::path;
 use crate::api::problem::Problem;
 use crate::api::series::first_names;
+use crate::intercept::hold::RETRY_KEY_INFIX;
 use crate::remoting::send::is_retry_topic;
 use crate::timers::{Operation, Selector, TimerError};
 
 pub(super) struct RetryFallback {
+    logged_id: String,
     selector: Selector,
     lookup: Request,
     call: ApiCall,
@@ -28,6 +31,7 @@ impl RetryFallback {
     /// `None` if the selector cannot match a retry. `lookup` gives the peers the same selector.
     pub(super) fn new(
         api: &AdminServices,
+        logged_id: &str,
         selector: &Selector,
         call: &ApiCall,
         lookup: impl FnOnce() -> Request,
@@ -38,7 +42,8 @@ impl RetryFallback {
         {
             return None;
         }
-        Some(Self { selector: selector.clone(), lookup: lookup(), call: call.clone() })
+        let logged_id = logged_id.to_owned();
+        Some(Self { logged_id, selector: selector.clone(), lookup: lookup(), call: call.clone() })
     }
 
     /// `reply` is that of the change by the selector itself.
@@ -66,9 +71,25 @@ impl RetryFallback {
         Ok(messages)
     }
 
+    /// Whether the logged id is the unique key of the retry's original. The mark of an offset id
+    /// does not include the broker.
+    fn has_unique_key(&self, retry: &Message) -> bool {
+        let parts = retry.unique_key.as_deref().and_then(|it| it.rsplit_once(RETRY_KEY_INFIX));
+        parts.is_some_and(|(original, _)| original == self.logged_id)
+    }
+
     /// Changes the waiting retry. Without one, reports what has become of the latest.
     async fn change_retry(&self, api: &AdminServices, operation: Operation) -> Reply<Changed> {
-        let retries = self.find_retries(api).await?;
+        let (retries, by_offset): (Vec<_>, Vec<_>) =
+            self.find_retries(api).await?.into_iter().partition(|it| self.has_unique_key(it));
+        let candidates = describe_waiting(&by_offset);
+        if retries.is_empty() && !candidates.is_empty() {
+            return Err(Problem::conflict(format!(
+                "an offset id can match the retry of another broker's message. Nothing was \
+                 changed: check the match with `find`, and give its id: {}",
+                first_names(candidates.iter())
+            )));
+        }
         let waiting = describe_waiting(&retries);
         if waiting.len() > 1 {
             return Err(Problem::conflict(format!(
@@ -94,7 +115,9 @@ impl RetryFallback {
         let mut results = changed.results.messages.iter_mut();
         let Some(original) = results.find(|it| it.outcome == Outcome::Delivered) else { return };
         // The outcome holds even if the lookup fails.
-        let waiting = describe_waiting(&self.find_retries(api).await.unwrap_or_default());
+        let mut retries = self.find_retries(api).await.unwrap_or_default();
+        retries.retain(|it| self.has_unique_key(it));
+        let waiting = describe_waiting(&retries);
         if !waiting.is_empty() {
             let retries = first_names(waiting.iter());
             let reason = format!("to change a waiting retry of it, give that id: {retries}");

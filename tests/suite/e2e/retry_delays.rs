@@ -245,8 +245,15 @@ async fn an_id_that_a_consumer_logs_changes_the_only_waiting_retry() {
         assert_eq!(moved["messages"][0]["id"], retry["id"]);
     }
 
+    assert_eq!(call_api(&test.proxy, "DELETE", "timers/AC11", "").await.0, 404);
+    let at_another_broker = format!("timers/0A00000700004E22{:016X}", log_offset(2));
+    let (status, refused) =
+        call_api(&test.proxy, "PATCH", &at_another_broker, r#"{"due":"0s"}"#).await;
+    assert_eq!(status, 409, "{refused}");
+    assert!(refused.to_string().contains(retry["id"].as_str().unwrap()), "{refused}");
+
     assert!(test.holds(send_back("sms-1", 2, "0", Some("16"))).await);
-    let (status, refused) = call_api(&test.proxy, "DELETE", "timers/AC11", "").await;
+    let (status, refused) = call_api(&test.proxy, "PATCH", "timers/AC11", r#"{"due":"0s"}"#).await;
     assert_eq!(status, 409, "{refused}");
     let route = "timers?topic=%25RETRY%25pay&key=AC11";
     let (_, cancelled) = call_api(&test.proxy, "DELETE", route, "").await;
