@@ -140,11 +140,13 @@ impl StatusService {
         Some(self.counts().ok()?.iter().find(|it| it.topic == topic).map_or(0, |it| it.pending))
     }
 
-    /// Topics with held messages, then those that a name server lists, if one responds in time.
-    pub(super) async fn topic_names(&self) -> Vec<String> {
-        let listed = timeout(TOPIC_LIST_TIMEOUT.get(), self.nameservers.topics()).await;
-        let held = self.counts().into_iter().flatten().map(|it| text(&it.topic));
-        held.chain(listed.ok().flatten().unwrap_or_default()).collect()
+    pub(super) fn held_topics(&self) -> Vec<String> {
+        self.counts().into_iter().flatten().map(|it| text(&it.topic)).collect()
+    }
+
+    /// `None` unless a name server responds in time.
+    pub(super) async fn listed_topics(&self) -> Option<Vec<String>> {
+        timeout(TOPIC_LIST_TIMEOUT.get(), self.nameservers.topics()).await.ok()?
     }
 
     pub(super) async fn topics(&self) -> Result<Topics, LookupError> {

@@ -58,17 +58,17 @@ fn topic_of(call: &ApiCall) -> Result<String, Problem> {
     check_length("topic", call.query::<TopicQuery>()?.topic, MAX_NAME_BYTES)
 }
 
-/// Returns a warning if no proxy holds messages of the topic and the name servers do not list it.
+/// The warning for a new override, if no proxy holds messages of its topic and that is unknown.
 async fn topic_warning(
     api: &AdminServices,
     call: &ApiCall,
     topic: &str,
     pending: Option<u64>,
 ) -> Option<String> {
-    if call.is_forwarded() || pending > Some(0) {
+    if pending > Some(0) {
         return None;
     }
-    unknown_name("topic", topic, &api.status.topic_names().await)
+    warn_if_unknown(api, call, topic, ", so this has no effect yet").await
 }
 
 /// The warning for a request that has found nothing, if its topic is unknown.
@@ -77,14 +77,34 @@ pub(super) async fn unknown_topic(
     call: &ApiCall,
     topic: &str,
 ) -> Option<String> {
-    if call.is_forwarded() || api.status.pending(topic) > Some(0) {
+    warn_if_unknown(api, call, topic, "").await
+}
+
+async fn warn_if_unknown(
+    api: &AdminServices,
+    call: &ApiCall,
+    topic: &str,
+    consequence: &str,
+) -> Option<String> {
+    // The hints name other topics.
+    if call.is_forwarded() || call.scope.is_limited() {
         return None;
     }
-    let known = api.status.topic_names().await;
+    let mut known = api.status.held_topics();
     if known.iter().any(|it| it == topic) {
         return None;
     }
-    Some(format!("no topic {topic:?} is known.{}", spelling_hints(topic, &known)))
+    let Some(listed) = api.status.listed_topics().await else {
+        return Some(format!(
+            "no topic {topic:?} is known to this proxy, but it may exist: no name server has \
+             listed the topics"
+        ));
+    };
+    if listed.iter().any(|it| it == topic) {
+        return None;
+    }
+    known.extend(listed);
+    Some(format!("no topic {topic:?} is known{consequence}.{}", spelling_hints(topic, &known)))
 }
 
 fn unknown_name(kind: &str, name: &str, known: &[String]) -> Option<String> {

@@ -157,6 +157,8 @@ fn a_command_that_finds_nothing_warns_about_a_misspelled_topic() {
             let line = command.replace('?', topic);
             let output = test.expect_exit(A, &Vec::from_iter(line.split(' ')), 0);
             assert_eq!(output.contains("warning: no topic"), warns, "{line}: {output}");
+            // The model of the name server lists no topics.
+            assert_eq!(output.contains("but it may exist"), warns, "{line}: {output}");
         }
     }
 }
