@@ -91,10 +91,11 @@ function barPoint({ fromMs, toMs, due, paused }) {
 }
 
 /** @param {Responses["forecast"]} forecast @param {number} width */
-function forecastChart({ bars, fastestPerSecond }, width) {
+function forecastChart({ bars, fastestPerSecond, later = 0 }, width) {
   const [first, last] = [bars[0], bars.at(-1)];
   const total = bars.reduce((sum, bar) => sum + bar.due, 0);
-  if (!first || !last || total === 0) return [dim(t("No message is due in this period."))];
+  const afterwards = later > 0 ? [dim(t("Due after this period: {messages}.", { messages: messageCount(later) }))] : [];
+  if (!first || !last || total === 0) return [dim(t("No message is due in this period.")), ...afterwards];
   const peak = bars.reduce((most, bar) => (bar.due > most.due ? bar : most));
   const drainMs = fastestPerSecond > 0 ? (peak.due / fastestPerSecond) * SECOND : 0;
   const sentences = [
@@ -122,7 +123,7 @@ function forecastChart({ bars, fastestPerSecond }, width) {
     points: bars.map(barPoint),
     format: formatCompact,
   });
-  return [chart, dim(sentences.filter(Boolean).join(" "))];
+  return [chart, dim(sentences.filter(Boolean).join(" ")), ...afterwards];
 }
 
 /** @param {Record<string, string>} query @returns {View} */

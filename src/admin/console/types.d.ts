@@ -201,7 +201,7 @@ export interface Responses {
   activity: Merged & { stepMs: number; intervals: Interval[] };
   brokers: Merged & { brokers: Broker[] };
   changes: Merged & { changes: AuditEntry[] };
-  forecast: Merged & { bars: Bar[]; fastestPerSecond: number };
+  forecast: Merged & { bars: Bar[]; fastestPerSecond: number; later?: number };
   journal: Merged & { journals: Journal[] };
   peers: Merged & { peers: Peer[]; local?: ProxyHealth };
   status: Status;

@@ -117,6 +117,7 @@ export const zh = {
   "Messages per {duration}": "每 {duration}的消息数",
   Due: "到期",
   "Due during a pause": "暂停期间到期",
+  "Due after this period: {messages}.": "此范围之后还有 {messages}到期。",
   "No message is due in this period.": "此范围内没有消息到期。",
   "Due in this period: {messages}. The peak is {peak} from {time}.":
     "此范围内有 {messages}到期。峰值为 {peak} 条，始于 {time}。",
