@@ -107,14 +107,6 @@ async fn warn_if_unknown(
     Some(format!("no topic {topic:?} is known{consequence}.{}", spelling_hints(topic, &known)))
 }
 
-fn unknown_name(kind: &str, name: &str, known: &[String]) -> Option<String> {
-    if known.iter().any(|it| it == name) {
-        return None;
-    }
-    let hints = spelling_hints(name, known);
-    Some(format!("no {kind} {name:?} is known, so this has no effect yet.{hints}"))
-}
-
 /// The warning for a redirect's source that has no master, due messages or journal queue.
 fn unknown_source(from: &str, to: &str, known: &[String], has_journal: bool) -> Option<String> {
     if known.iter().any(|it| it == from) {
@@ -372,9 +364,8 @@ mod tests {
     #[test]
     fn a_mistyped_name_gets_the_nearest_known_one() {
         let known = ["Bills", "Orders", "OrderEvents"].map(String::from);
-        assert_eq!(unknown_name("topic", "Orders", &known), None);
         for name in ["Ordres", "Orders*", "orders", "\"Orders\""] {
-            let warning = unknown_name("topic", name, &known).unwrap();
+            let warning = spelling_hints(name, &known);
             assert!(warning.ends_with("nearest name is \"Orders\"."), "{warning}");
             assert_eq!(warning.contains("Wildcards"), name == "Orders*");
         }
