@@ -354,10 +354,11 @@ groups:
         expr: rocketmq_timer_proxy:cause{code="handoff-in-doubt"}
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }}: messages are in doubt after an interrupted evacuation"
+          summary: "{{ $labels.instance }}: messages are in doubt after an interrupted evacuation or migration"
           description: >-
-            They are not delivered. Restart the target proxy, or use `rocketmq-timer-proxy handoff`
-            if it is lost for good.
+            They are not delivered. After `evacuate`, restart the target proxy, or use
+            `rocketmq-timer-proxy handoff` if it is lost for good. After `migrate`, the proxy takes
+            them back within 12 minutes, or at once with `handoff --owner source`.
       - alert: TimerProxyJournalSetAside
         expr: rocketmq_timer_proxy:cause{code="journal-set-aside"}
         for: 1m
