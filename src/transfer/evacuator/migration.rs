@@ -1,7 +1,8 @@
 //! A handoff to stock brokers. The caller sends the messages, because it has the credentials.
 //!
 //! A broker keeps no receipt, so the sends cannot be repeated. Without the caller's report, the
-//! messages stay in doubt until an operator decides.
+//! messages are in doubt until the caller must have ended. Then they are delivered here, which may
+//! duplicate them but loses none. An operator can decide sooner.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -23,15 +24,18 @@ use crate::transfer::TransferError;
 use crate::transfer::lines::MAX_PAGE_BYTES;
 use crate::transfer::target::EvacuationTarget;
 
-/// Decides only when `status` reports the messages. They are not delivered afterwards either.
+/// From then on, `status` reports the messages, and an operator can decide.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// From the reservation. Outlasts the caller's sends and its ten minutes of repeated reports.
+const MAX_DOUBT_MS: i64 = 12 * 60_000;
 const MAX_CONCURRENT_LOOKUPS: usize = 32;
 const RUNNING: &str = "a `migrate` command is moving messages of this proxy; retry when it has \
     ended. If it was killed, `handoff` shows its messages within 30 s";
 const IN_DOUBT: &str = "`migrate` was interrupted, or a broker has not confirmed its sends. \
-    `handoff --owner source` keeps the messages here; those that a broker has then arrive twice";
+    This proxy takes the messages back within 12 minutes, or at once with \
+    `handoff --owner source`; those that a broker has then arrive twice";
 const ENDED: &str = "this proxy has no such reservation, and no record that its messages have \
-    moved; after `handoff --owner source`, they arrive twice";
+    moved; if it has taken them back, they arrive twice";
 
 /// What became of reserved messages. Those in neither set are in doubt.
 pub(crate) struct SendReport {
@@ -184,21 +188,28 @@ impl Evacuator {
         if handoff.messages.is_empty() {
             return self.close(handoff).await;
         }
+        if self.timers.now_ms().saturating_sub(handoff.intent.started_ms) >= MAX_DOUBT_MS {
+            tracing::warn!(
+                messages = handoff.messages.len(),
+                to = handoff.to.name,
+                "taking back the messages of a migration in doubt; they may arrive twice"
+            );
+            return self.take_back(handoff).await;
+        }
         drop(self.mark_in_doubt(handoff, &anyhow!(IN_DOUBT)));
         Err(TransferError::Conflict(IN_DOUBT))
     }
 
     pub(super) async fn resolve_migration(
         &mut self,
-        mut handoff: Handoff,
+        handoff: Handoff,
         owner: Owner,
     ) -> Result<HandoffResolved, TransferError> {
         if self.is_reserved() {
             self.open = Some(handoff);
             return Err(TransferError::Conflict(RUNNING));
         }
-        let ids: HashSet<_> = handoff.messages.iter().map(|it| it.held().id).collect();
-        let count = ids.len();
+        let count = handoff.messages.len();
         tracing::warn!(
             ?owner,
             messages = count,
@@ -206,17 +217,22 @@ impl Evacuator {
             "resolving a migration in doubt by operator decision"
         );
         if owner == Owner::Target {
-            let report =
-                SendReport { reservation: self.sequence, moved: ids, kept: HashSet::new() };
+            let moved = handoff.messages.iter().map(|it| it.held().id).collect();
+            let report = SendReport { reservation: self.sequence, moved, kept: HashSet::new() };
             self.apply_report(handoff, &report).await?;
             return Ok(HandoffResolved { moved: count, kept: 0, forced: true });
         }
-        // The marks must be durable before the intent is cleared, or a cancel could report success.
-        handoff.intent.ids.retain(|id| !ids.contains(&TimerId(*id)));
+        self.take_back(handoff).await?;
+        Ok(HandoffResolved { moved: 0, kept: count, forced: true })
+    }
+
+    /// The marks must be durable before the intent is cleared, or a cancel could report success.
+    async fn take_back(&mut self, mut handoff: Handoff) -> Result<(), TransferError> {
+        let ids: HashSet<_> = handoff.messages.iter().map(|it| it.held().id.0).collect();
+        handoff.intent.ids.retain(|id| !ids.contains(id));
         for message in std::mem::take(&mut handoff.messages) {
             message.put_back_as_maybe_sent();
         }
-        self.close(handoff).await?;
-        Ok(HandoffResolved { moved: 0, kept: count, forced: true })
+        self.close(handoff).await
     }
 }

@@ -10,11 +10,13 @@ use super::timer_api::{outcomes, states};
 use crate::model_cluster;
 use crate::producer::Producer;
 use crate::support::client::send_v2;
+use crate::support::clock::{Clock, MINUTE};
 use crate::support::http::request;
 use crate::support::model::Model;
 use crate::support::peer::{Act, GET_BROKER_CONFIG, ReceivedRequest, Reply, ScriptedPeer};
 use crate::support::process::{ProxyProcess, Settings};
 use crate::support::route::Routes;
+use crate::support::with_timeout;
 
 const DEFAULTS: &str = "timerWheelEnable=true timerPrecisionMs=1000 timerMaxDelaySec=259200 \
                         timerRollWindowSlot=172800 fileReservedTime=72";
@@ -35,6 +37,14 @@ fn store(_: &ReceivedRequest) -> Act {
 impl Test {
     /// The target has only the topic `Orders`. Its `settings` take precedence over the defaults.
     async fn start(flags: &[&str], settings: &str, on_send: fn(&ReceivedRequest) -> Act) -> Self {
+        Self::start_with(|proxy| proxy.flags(flags), settings, on_send).await
+    }
+
+    async fn start_with(
+        configure: impl FnOnce(Settings) -> Settings,
+        settings: &str,
+        on_send: fn(&ReceivedRequest) -> Act,
+    ) -> Self {
         let config = format!("{settings} {DEFAULTS}").replace(' ', "\n");
         let broker = ScriptedPeer::start(move |received| match received.code() {
             GET_BROKER_CONFIG => Act::Reply(Reply::body(config.clone())),
@@ -53,7 +63,7 @@ impl Test {
         })
         .await;
         let old = model_cluster::start();
-        let settings = Settings::temporary(crate::BINARY, old.namesrv_address()).flags(flags);
+        let settings = configure(Settings::temporary(crate::BINARY, old.namesrv_address()));
         let proxy = ProxyProcess::start(settings);
         let producer = Producer::connect(&proxy.namesrv).await;
         Self { proxy, producer, old, broker, namesrv }
@@ -275,4 +285,26 @@ async fn a_reservation_omits_changed_messages_and_survives_a_crash() {
     test.proxy.settle();
     assert_eq!(test.cancel("moved").await, "maybe");
     assert_eq!(test.cancel("kept").await, "never");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reservation_without_a_report_ends_without_an_operator() {
+    let mut installed = None;
+    let configure = |mut settings: Settings| {
+        installed = Some(Clock::install(&mut settings, 0));
+        settings
+    };
+    let mut test = Test::start_with(configure, "", store).await;
+    let (mut clock, mut timeline) = installed.unwrap();
+    test.hold("A1", 1).await;
+    let body = json!({"to": "new:9876", "messages": test.exported().await}).to_string();
+    test.api("POST", "migration/reserve", &body).await;
+
+    clock.step(&mut timeline, 12 * MINUTE);
+    test.proxy.restart_unsettled();
+    let taken_back = async { while test.api("GET", "handoff", "").await["inDoubt"] != 0 {} };
+    with_timeout("the end of the doubt", taken_back).await;
+    test.proxy.settle();
+    assert_eq!(states(&test.api("GET", "timers/A1", "").await), ["pending"]);
+    assert_eq!(test.cancel("A1").await, "maybe");
 }

@@ -12,8 +12,8 @@ use crate::cli::commands::admin::AdminOptions;
 use crate::cli::commands::transfer::{DOUBT_TIMEOUT, RETRY_INTERVAL};
 use crate::cli::text::escaped;
 
-pub(super) const REMEDY: &str = "The proxy does not deliver messages in doubt. `handoff --owner \
-    source` keeps them there; those that a broker has then arrive twice";
+pub(super) const REMEDY: &str = "The proxy takes messages in doubt back within 12 minutes, or at \
+    once with `handoff --owner source`; those that a broker has then arrive twice";
 
 /// Without messages, it only checks the token and the proxy's state.
 pub(super) async fn reserve(
