@@ -353,8 +353,8 @@ metric_table! {
         /// Committed messages in `undecided-commits/` that need an operator's decision. Alert if
         /// above 0.
         pub(crate) transactions_set_aside: Gauge,
-        /// Messages of an interrupted evacuation that the target proxy has not confirmed. This
-        /// proxy does not deliver them until the handoff is resolved. Alert if above 0 for 1
+        /// Messages of an interrupted evacuation or migration that the target has not confirmed.
+        /// This proxy does not deliver them until the handoff is resolved. Alert if above 0 for 1
         /// minute.
         pub(crate) handoff_in_doubt: Gauge,
         /// Responses from brokers or name servers that arrived after their request timed out, or

@@ -29,7 +29,7 @@ impl Status {
             }
         });
         for (number, state) in [
-            (self.in_doubt, "in doubt after an interrupted evacuation"),
+            (self.in_doubt, "in doubt after an interrupted transfer"),
             (self.parked, "parked"),
             (self.paused, "overdue in paused topics"),
         ] {
