@@ -2,16 +2,17 @@
 # Scales deploy/kubernetes/sidecar.yml up and down. The proxy's commands stand in for the producer.
 
 SIDECAR_ROUNDS=0
+SIDECAR_TOPIC=Payments
 
 # One pod holds a message and a timeout, and registers the series. The next one cancels the timeout.
 use_next_sidecar() {
     local round=$((++SIDECAR_ROUNDS)) count=${#READY_PODS[@]} pod
     ((count > 0)) || fail "no pod is ready"
     pod=${READY_PODS[round % count]}
-    run "$pod" send --topic Payments --delay 1d --keys "kept order-$round"
-    run "$pod" send --topic Payments --delay 1d --keys "cancelled-$round" --name "timeout-$round"
-    run "$pod" send --topic Reports --name report --repeat 1d --delay 1d
-    run "${READY_PODS[(round + 1) % count]}" cancel --topic Payments --name "timeout-$round"
+    run "$pod" send --topic "$SIDECAR_TOPIC" --delay 1d --keys "kept order-$round"
+    run "$pod" send --topic "$SIDECAR_TOPIC" --delay 1d --keys "cancelled-$round" --name "timeout-$round"
+    run "$pod" send --topic "${SIDECAR_TOPIC}Reports" --name report --repeat 1d --delay 1d
+    run "${READY_PODS[(round + 1) % count]}" cancel --topic "$SIDECAR_TOPIC" --name "timeout-$round"
 }
 
 # Uses each ready pod, and then requires the kept messages, no timeout, and one series.
@@ -20,10 +21,10 @@ check_sidecars() {
     for pod in "${READY_PODS[@]}"; do
         use_next_sidecar
     done
-    run "$pod" list --topic Payments --limit 1000 --json
+    run "$pod" list --topic "$SIDECAR_TOPIC" --limit 1000 --json
     diff <(grep -Eo '(order|cancelled)-[0-9]+' "$OUTPUT" | sort -V) <(seq -f 'order-%g' "$SIDECAR_ROUNDS") ||
         fail "$pod lists other messages"
-    run "$pod" list --topic Reports --state series --json
+    run "$pod" list --topic "${SIDECAR_TOPIC}Reports" --state series --json
     [[ $(grep -Eo '"state":' "$OUTPUT" | wc -l) == 1 ]] || fail "$pod does not list one series: $(<"$OUTPUT")"
 }
 
@@ -50,9 +51,9 @@ test_sidecar() {
     say "Installing the sidecar manifest"
     use_namespace sidecar
     kubectl create secret generic orders-timer-proxy-tokens "--from-literal=tokens=operators full $(openssl rand -hex 16)"
-    apply_sidecar_manifest 1 <"$ROOT/deploy/kubernetes/sidecar.yml"
-    run orders-0 send --topic Payments
-    run orders-0 send --topic Reports
+    apply_sidecar_manifest orders 1 <"$ROOT/deploy/kubernetes/sidecar.yml"
+    run orders-0 send --topic "$SIDECAR_TOPIC"
+    run orders-0 send --topic "${SIDECAR_TOPIC}Reports"
     check_sidecars
     await_clean_sidecar_status orders-0
     scale_sidecars 10 use_next_sidecar
@@ -65,9 +66,9 @@ test_sidecar() {
     scale_sidecars 4
     await_clean_sidecar_status orders-3
     scale_sidecars 1
-    run orders-0 reschedule --topic Payments kept --due 0s --expect "$SIDECAR_ROUNDS"
+    run orders-0 reschedule --topic "$SIDECAR_TOPIC" kept --due 0s --expect "$SIDECAR_ROUNDS"
     deadline=$((SECONDS + 60))
-    until run orders-0 list --topic Payments --state delivered --limit 1000 --json &&
+    until run orders-0 list --topic "$SIDECAR_TOPIC" --state delivered --limit 1000 --json &&
         [[ $(grep -Eo '"state": ?"delivered"' "$OUTPUT" | wc -l) == "$SIDECAR_ROUNDS" ]]; do
         ((SECONDS < deadline)) || fail "not all $SIDECAR_ROUNDS messages are delivered: $(<"$OUTPUT")"
         sleep 1
@@ -76,10 +77,10 @@ test_sidecar() {
     say "The sidecars have delivered all $SIDECAR_ROUNDS messages, after $SECONDS s"
 }
 
-# apply_sidecar_manifest REPLICAS: reads it from the standard input.
+# apply_sidecar_manifest NAME REPLICAS: reads it from the standard input.
 apply_sidecar_manifest() {
-    sed -e 's/rocketmq-namesrv:9876/10.0.0.1:9876/' -e "s/replicas: 1$/replicas: $1/" | kubectl apply -f -
-    await_rollout orders
+    sed -e 's/rocketmq-namesrv:9876/10.0.0.1:9876/' -e "s/orders/$1/g" -e "s/replicas: 1$/replicas: $2/" | kubectl apply -f -
+    await_rollout "$1"
 }
 
 # Follows the changelog. In the manifest of 0.5.0, the proxies are not peers and have no journal.
@@ -87,25 +88,22 @@ test_sidecar_upgrade() {
     local pod token
     say "Upgrading the sidecar manifest of release 0.5.0, after a scale-down"
     use_namespace earlier
+    SIDECAR_ROUNDS=0
+    SIDECAR_TOPIC=Invoices
     token="--from-literal=tokens=operators full $(openssl rand -hex 16)"
     kubectl create secret generic timer-proxy-tokens "$token"
-    apply_sidecar_manifest 3 < <(git -C "$ROOT" show 8962cc07:deploy/kubernetes/sidecar.yml)
+    apply_sidecar_manifest billing 3 < <(git -C "$ROOT" show 8962cc07:deploy/kubernetes/sidecar.yml)
     for pod in "${READY_PODS[@]}"; do
-        run "$pod" send --topic Payments --delay 1d --keys "kept order-$((++SIDECAR_ROUNDS))"
-        run "$pod" send --topic Reports --name report --repeat 1d --delay 1d
+        run "$pod" send --topic "$SIDECAR_TOPIC" --delay 1d --keys "kept order-$((++SIDECAR_ROUNDS))"
+        run "$pod" send --topic "${SIDECAR_TOPIC}Reports" --name report --repeat 1d --delay 1d
     done
-    kubectl scale statefulset orders --replicas 2
-    await_rollout orders
+    kubectl scale statefulset billing --replicas 2
+    await_rollout billing
 
-    kubectl create secret generic orders-timer-proxy-tokens "$token"
-    kubectl delete statefulset orders --cascade=orphan
-    apply_sidecar_manifest 3 <"$ROOT/deploy/kubernetes/sidecar.yml"
+    kubectl create secret generic billing-timer-proxy-tokens "$token"
+    kubectl delete statefulset billing --cascade=orphan
+    apply_sidecar_manifest billing 3 <"$ROOT/deploy/kubernetes/sidecar.yml"
     check_sidecars
-    await_clean_sidecar_status orders-2
+    await_clean_sidecar_status billing-2
     say "The upgraded sidecars have all messages, after $SECONDS s"
-
-    for pod in "${READY_PODS[@]}"; do
-        remove_pod "$pod"
-    done
-    SIDECAR_ROUNDS=0
 }

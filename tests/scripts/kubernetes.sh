@@ -248,8 +248,8 @@ if is_isolated && [[ -n ${SIDECAR_ONLY:-} ]]; then
     start_node
     create_outside
     start_rocketmq
-    test_sidecar_upgrade
     test_sidecar
+    test_sidecar_upgrade
 elif is_isolated; then
     OUTPUT=$WORK/command.log
     test_invalid_values
@@ -269,8 +269,8 @@ elif is_isolated; then
     test_node_ports
     test_load_balancers
     test_secrets
-    test_sidecar_upgrade
     test_sidecar
+    test_sidecar_upgrade
     say "The chart and the image work"
 else
     prepare "$@"
