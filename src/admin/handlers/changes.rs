@@ -7,7 +7,7 @@ use axum::http::HeaderMap;
 
 use super::extract::{ApiCall, Caller, bounded, parse_body};
 use super::messages::{by_id, by_key, by_schedule_name, find_local};
-use super::retry_fallback::RetryFallback;
+use super::retry_fallback::{RetryFallback, may_match_retry};
 use super::series::explain_pauses;
 use super::{AdminServices, Api, Reply};
 use crate::api::cancel_steps::CancelStep;
@@ -41,7 +41,15 @@ pub(crate) async fn cancel_one(
     call: ApiCall,
 ) -> Reply<Changed> {
     let selector = by_id(&api, &name, &call)?;
-    change_selected(&api, &selector, Operation::Cancel, call).await
+    let may_have_retry = may_match_retry(&api, &selector);
+    let mut reply = change_selected(&api, &selector, Operation::Cancel, call).await;
+    if let Err(problem) = &mut reply
+        && problem.is_not_found()
+        && may_have_retry
+    {
+        problem.detail += ". To cancel a waiting retry of it, also give the topic %RETRY%GROUP";
+    }
+    reply
 }
 
 pub(crate) async fn reschedule_one(

@@ -36,10 +36,7 @@ impl RetryFallback {
         call: &ApiCall,
         lookup: impl FnOnce() -> Request,
     ) -> Option<Self> {
-        if call.is_forwarded()
-            || !api.status.settings.retry_delays.is_enabled()
-            || selector.retries().is_empty()
-        {
+        if call.is_forwarded() || !may_match_retry(api, selector) {
             return None;
         }
         let logged_id = logged_id.to_owned();
@@ -124,6 +121,10 @@ impl RetryFallback {
             add_reason(&mut original.why, reason);
         }
     }
+}
+
+pub(super) fn may_match_retry(api: &AdminServices, selector: &Selector) -> bool {
+    api.status.settings.retry_delays.is_enabled() && !selector.retries().is_empty()
 }
 
 fn describe_waiting(retries: &[Message]) -> Vec<String> {

@@ -189,7 +189,9 @@ impl Broker {
             return Packet::error(NO_TOPIC, format!("topic[{}] not exist", record.topic));
         } else if queue >= self.config.queues {
             return Packet::error(ERROR, format!("request queueId[{queue}] is illegal"));
-        } else if self.options.rejected_topic == Some(&record.topic) {
+        } else if self.options.rejected_topic == Some(&record.topic)
+            || request.send_field("properties").len() > i16::MAX as usize
+        {
             return Packet::error(ILLEGAL, "the message is illegal");
         } else if self
             .options

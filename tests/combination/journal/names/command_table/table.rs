@@ -111,6 +111,7 @@ pub(super) fn wordings_of(word: &str, target: &Target) -> Vec<String> {
         }
         "denied" => &["token"],
         "ends" => &["ends 1 series for good"],
+        "hint" => &["also give the topic %RETRY%GROUP"],
         "kept" => &["not stored", "kept here: 1", r#""kept":1"#],
         "known" => &["known ", "1 skipped"],
         "migrated" => &["migrated to"],
