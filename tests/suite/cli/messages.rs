@@ -84,7 +84,7 @@ fn a_name_without_a_topic_is_found_and_a_change_asks_for_the_topic() {
     host.expect("send --topic Orders --delay 1h --name timeout:7", 0, "held");
     host.expect("find timeout:7", 0, "pending");
     host.expect("cancel timeout:7", 64, "give the topic as well");
-    host.expect("cancel --name no-such-name", 64, "missing field `topic`");
+    host.expect("cancel --name no-such-name", 64, "--topic <TOPIC>");
     host.expect("find timeout:8", 4, "never held");
 }
 

@@ -158,10 +158,6 @@ impl SelectorArgs {
             (Reading::Name(name), Some(topic)) => {
                 Some(request(path::TIMERS).query(&ChangeByNameQuery { topic, name, expect }))
             }
-            // The proxy rejects this, and asks for the topic.
-            (Reading::Name(name), None) if self.name.is_some() => {
-                Some(request(path::TIMERS).query(&NameQuery { topic: None, name, body: None }))
-            }
             // If the word is a key or name, the response to its reading as an id asks for the topic.
             (_, None) => None,
         };
