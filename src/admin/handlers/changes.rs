@@ -64,7 +64,7 @@ pub(crate) async fn reschedule_one(
     let retries = RetryFallback::new(&api, &name, &selector, &call, lookup);
     let mut reply = change_selected(&api, &selector, operation, call).await;
     if let Some(retries) = retries {
-        reply = Box::pin(retries.apply(&api, operation, reply)).await;
+        reply = Box::pin(or_retry(&api, &retries, operation, reply)).await;
     }
     Ok(with_due_time(&api, reply?, operation))
 }
@@ -147,7 +147,7 @@ fn is_final(api: &AdminServices, operation: Operation, changed: &Changed) -> boo
 }
 
 /// Changes the messages that an id, a unique key or a recall handle selects.
-pub(super) async fn change_selected(
+async fn change_selected(
     api: &AdminServices,
     selector: &Selector,
     operation: Operation,
@@ -155,6 +155,29 @@ pub(super) async fn change_selected(
 ) -> Reply<Changed> {
     let attempt = |call| change(api, selector, operation, None, call);
     call.across_handover(api, |it| is_final(api, operation, &it.body), attempt).await
+}
+
+/// Changes a retry if `reply`, the result for the selector itself, is that nothing matched.
+async fn or_retry(
+    api: &AdminServices,
+    retries: &RetryFallback,
+    operation: Operation,
+    reply: Reply<Changed>,
+) -> Reply<Changed> {
+    match reply {
+        Err(problem) if problem.is_not_found() => {
+            let retry = retries.select_retry(api).await?;
+            let mut changed =
+                change_selected(api, &retry.selector, operation, retry.call.clone()).await?;
+            retry.explain(&mut changed.body);
+            Ok(changed)
+        }
+        Err(problem) => Err(problem),
+        Ok(mut changed) => {
+            retries.mention_retries(api, &mut changed.body).await;
+            Ok(changed)
+        }
+    }
 }
 
 async fn change(
@@ -217,7 +240,7 @@ pub(super) async fn change_by_key(
     };
     let reply = call.across_handover(api, |it| is_final(api, operation, &it.body), attempt).await;
     match retries {
-        Some(retries) => Box::pin(retries.apply(api, operation, reply)).await,
+        Some(retries) => Box::pin(or_retry(api, &retries, operation, reply)).await,
         None => or_voided(reply, voided),
     }
 }

@@ -6,10 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use super::changes::change_selected;
+use super::AdminServices;
 use super::extract::ApiCall;
 use super::messages::{by_id, find};
-use super::{AdminServices, Reply};
 use crate::api::changes::{Changed, Outcome};
 use crate::api::client::Request;
 use crate::api::messages::Message;
@@ -18,7 +17,7 @@ use crate::api::problem::Problem;
 use crate::api::series::first_names;
 use crate::intercept::hold::RETRY_KEY_INFIX;
 use crate::remoting::send::is_retry_topic;
-use crate::timers::{Operation, Selector, TimerError};
+use crate::timers::{Selector, TimerError};
 
 pub(super) struct RetryFallback {
     logged_id: String,
@@ -43,23 +42,6 @@ impl RetryFallback {
         Some(Self { logged_id, selector: selector.clone(), lookup: lookup(), call: call.clone() })
     }
 
-    /// `reply` is that of the change by the selector itself.
-    pub(super) async fn apply(
-        &self,
-        api: &AdminServices,
-        operation: Operation,
-        reply: Reply<Changed>,
-    ) -> Reply<Changed> {
-        match reply {
-            Err(problem) if problem.is_not_found() => self.change_retry(api, operation).await,
-            Err(problem) => Err(problem),
-            Ok(mut changed) => {
-                self.mention_retries(api, &mut changed.body).await;
-                Ok(changed)
-            }
-        }
-    }
-
     async fn find_retries(&self, api: &AdminServices) -> Result<Vec<Message>, Problem> {
         let mut call = self.call.clone();
         call.request = self.lookup.clone();
@@ -75,8 +57,8 @@ impl RetryFallback {
         parts.is_some_and(|(original, _)| original == self.logged_id)
     }
 
-    /// Changes the waiting retry. Without one, reports what has become of the latest.
-    async fn change_retry(&self, api: &AdminServices, operation: Operation) -> Reply<Changed> {
+    /// Selects the waiting retry. Without one, selects the latest, so that its state is reported.
+    pub(super) async fn select_retry(&self, api: &AdminServices) -> Result<SelectedRetry, Problem> {
         let (retries, by_offset): (Vec<_>, Vec<_>) =
             self.find_retries(api).await?.into_iter().partition(|it| self.has_unique_key(it));
         let candidates = describe_waiting(&by_offset);
@@ -100,15 +82,11 @@ impl RetryFallback {
         let mut call = self.call.clone();
         call.request = call.request.with_path(&path::of_message(&retry.id));
         let selector = by_id(api, &retry.id, &call)?;
-        let mut changed = change_selected(api, &selector, operation, call).await?;
-        let topic = retry.topic.as_deref().unwrap_or_default();
-        for result in &mut changed.body.results.messages {
-            add_reason(&mut result.why, format!("this is the message's retry in {topic}"));
-        }
-        Ok(changed)
+        Ok(SelectedRetry { selector, call, topic: retry.topic.clone().unwrap_or_default() })
     }
 
-    async fn mention_retries(&self, api: &AdminServices, changed: &mut Changed) {
+    /// Adds the ids of waiting retries to the result of their delivered original.
+    pub(super) async fn mention_retries(&self, api: &AdminServices, changed: &mut Changed) {
         let mut results = changed.results.messages.iter_mut();
         let Some(original) = results.find(|it| it.outcome == Outcome::Delivered) else { return };
         // The outcome holds even if the lookup fails.
@@ -119,6 +97,21 @@ impl RetryFallback {
             let retries = first_names(waiting.iter());
             let reason = format!("to change a waiting retry of it, give that id: {retries}");
             add_reason(&mut original.why, reason);
+        }
+    }
+}
+
+/// The retry that a change applies to, and the request for it.
+pub(super) struct SelectedRetry {
+    pub(super) selector: Selector,
+    pub(super) call: ApiCall,
+    topic: String,
+}
+
+impl SelectedRetry {
+    pub(super) fn explain(&self, changed: &mut Changed) {
+        for result in &mut changed.results.messages {
+            add_reason(&mut result.why, format!("this is the message's retry in {}", self.topic));
         }
     }
 }
