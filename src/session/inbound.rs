@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::poll_immediate;
 use tokio::io::AsyncReadExt;
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::buffer_pool::{CHUNK_BYTES, Chunk, read_now};
 use super::connection::{CloseReason, Session};
@@ -41,6 +41,9 @@ const FRAME_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a halt, a session still serves waiting requests for this many reads. Without a limit, a
 /// client that keeps sending would keep it open. Reads that drain a throttled pipeline do not count.
 const MAX_READS_AFTER_HALT: usize = 16;
+/// How long a shutdown waits in total for the rest of a throttled pipeline. It is still at the
+/// client, so the socket can be empty for a round trip.
+const MAX_PIPELINE_WAIT: Duration = Duration::from_millis(250);
 
 /// The direction from client to broker.
 pub(super) struct Inbound<'a> {
@@ -105,6 +108,7 @@ impl<'a> Inbound<'a> {
         let mut is_last_frame = false;
         let mut reads_after_halt = 0;
         let mut pipeline_after_halt = 0;
+        let mut pipeline_wait = MAX_PIPELINE_WAIT;
         loop {
             if is_last_frame && self.is_at_boundary() {
                 return Ok(());
@@ -113,7 +117,8 @@ impl<'a> Inbound<'a> {
                 biased;
                 () = self.client.readable() => {}
                 () = &mut halted, if !is_last_frame => {
-                    is_last_frame = true;
+                    halted.set(self.session.halted());
+                    is_last_frame = !Box::pin(self.await_pipeline(&mut pipeline_wait)).await;
                     continue;
                 }
             }
@@ -121,11 +126,8 @@ impl<'a> Inbound<'a> {
             if !self.session.is_halted() {
                 continue;
             }
-            if pipeline_after_halt < MAX_PENDING_RESPONSES
-                && decoded > 0
-                && self.is_draining_pipeline()
-            {
-                pipeline_after_halt += decoded;
+            if pipeline_after_halt < MAX_PENDING_RESPONSES && self.is_draining_pipeline() {
+                pipeline_after_halt += decoded.max(1);
             } else {
                 reads_after_halt += 1;
             }
@@ -138,6 +140,17 @@ impl<'a> Inbound<'a> {
     fn is_draining_pipeline(&self) -> bool {
         let session = self.session;
         session.is_shutting_down() && session.context.throttle.has_paused()
+    }
+
+    /// Returns whether more of a throttled pipeline has arrived. Deducts the wait from `remaining`.
+    async fn await_pipeline(&mut self, remaining: &mut Duration) -> bool {
+        if !self.is_draining_pipeline() {
+            return false;
+        }
+        let start = Instant::now();
+        let has_data = timeout(*remaining, self.client.readable()).await.is_ok();
+        *remaining = remaining.saturating_sub(start.elapsed());
+        has_data
     }
 
     fn is_at_boundary(&self) -> bool {

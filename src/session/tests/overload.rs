@@ -130,6 +130,8 @@ async fn a_shutdown_waits_for_the_sends_of_a_client_that_has_disconnected() {
 #[tokio::test]
 async fn a_shutdown_serves_a_throttled_pipeline() {
     const SENDS: usize = 4_000;
+    /// The socket is empty after this many, as while the client learns that it may send again.
+    const GAP: usize = 2_000;
     let mut harness = Harness::new().await;
     let (client, _broker) = harness.connect_pair().await;
     let _clock = stop_the_clock();
@@ -141,14 +143,21 @@ async fn a_shutdown_serves_a_throttled_pipeline() {
     await_read(&harness, DEEP_COST).await;
     tokio::task::yield_now().await;
     let admitted = harness.holds.len();
+    let (end_gap, gap_ended) = tokio::sync::oneshot::channel();
+    let mut end_gap = Some(end_gap);
     let writer = tokio::spawn(async move {
-        requests.write_all(&sends[DEEP_COST..].concat()).await.unwrap();
+        requests.write_all(&sends[DEEP_COST..GAP].concat()).await.unwrap();
+        gap_ended.await.unwrap();
+        requests.write_all(&sends[GAP..].concat()).await.unwrap();
         requests
     });
     await_read(&harness, admitted + DEEP_COST).await;
 
     harness.stop.enter(Stage::Draining);
     for number in 0..SENDS {
+        if number == GAP {
+            end_gap.take().unwrap().send(()).unwrap();
+        }
         tokio::select! {
             hold = harness.holds.recv() => hold.unwrap().1(Outcome::Held(TimerId(1))),
             () = harness.shared.ended() => panic!("only {number} sends were served"),
