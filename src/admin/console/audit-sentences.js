@@ -56,6 +56,8 @@ const ACTIONS = {
   "POST import/cancels": "import the cancels of an evacuation",
   "POST import/file": "take a stopping peer's file of saved messages",
   "POST evacuate": "transfer messages to proxy {to}",
+  "POST migration/reserve": "reserve messages for a migration",
+  "POST migration/complete": "record which messages have migrated",
   "POST handoff/resolve": ({ owner }) =>
     owner === "target" ? "leave the messages in doubt to the target proxy" : "keep the messages in doubt",
   "DELETE peers": "remove peer {address}",

@@ -371,6 +371,8 @@ export const zh = {
   "take a stopping peer's file of saved messages": "接收正在停止的对等定时代理所保存的消息文件",
   "transfer messages to proxy {to}": "将消息迁移到定时代理 {to}",
   "leave the messages in doubt to the target proxy": "将归属待定的消息交给目标定时代理",
+  "reserve messages for a migration": "为迁移预留消息",
+  "record which messages have migrated": "记录已迁出的消息",
   "keep the messages in doubt": "保留归属待定的消息",
   "remove peer {address}": "移除对等定时代理 {address}",
   "retire journal {name}": "停用复制日志 {name}",
