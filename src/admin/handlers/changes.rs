@@ -157,27 +157,30 @@ async fn change_selected(
     call.across_handover(api, |it| is_final(api, operation, &it.body), attempt).await
 }
 
-/// Changes a retry if `reply`, the result for the selector itself, is that nothing matched.
+/// Changes a retry if `reply`, the result for the selector itself, calls for that.
 async fn or_retry(
     api: &AdminServices,
     retries: &RetryFallback,
     operation: Operation,
     reply: Reply<Changed>,
 ) -> Reply<Changed> {
-    match reply {
-        Err(problem) if problem.is_not_found() => {
-            let retry = retries.select_retry(api).await?;
-            let mut changed =
-                change_selected(api, &retry.selector, operation, retry.call.clone()).await?;
-            retry.explain(&mut changed.body);
-            Ok(changed)
+    let retry = match reply {
+        Err(problem) if problem.is_not_found() => retries.select_retry(api).await?,
+        Err(problem) => return Err(problem),
+        Ok(changed) if retries.has_missed_retry(&changed.body) => {
+            match retries.select_retry(api).await {
+                Err(problem) if problem.is_not_found() => return Ok(changed),
+                retry => retry?,
+            }
         }
-        Err(problem) => Err(problem),
         Ok(mut changed) => {
             retries.mention_retries(api, &mut changed.body).await;
-            Ok(changed)
+            return Ok(changed);
         }
-    }
+    };
+    let mut changed = change_selected(api, &retry.selector, operation, retry.call.clone()).await?;
+    retry.explain(&mut changed.body);
+    Ok(changed)
 }
 
 async fn change(

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::AdminServices;
 use super::extract::ApiCall;
 use super::messages::{by_id, find};
-use crate::api::changes::{Changed, Outcome};
+use crate::api::changes::{Changed, MessageResult, Outcome};
 use crate::api::client::Request;
 use crate::api::messages::Message;
 use crate::api::path;
@@ -40,6 +40,14 @@ impl RetryFallback {
         }
         let logged_id = logged_id.to_owned();
         Some(Self { logged_id, selector: selector.clone(), lookup: lookup(), call: call.clone() })
+    }
+
+    /// Whether the request names a retry topic, and has only found the delivered original. The
+    /// history matches a unique key in any topic.
+    pub(super) fn has_missed_retry(&self, changed: &Changed) -> bool {
+        let topic = self.selector.topic.as_deref().unwrap_or_default();
+        let is_delivered = |it: &MessageResult| it.outcome == Outcome::Delivered;
+        is_retry_topic(topic.as_bytes()) && changed.results.messages.iter().all(is_delivered)
     }
 
     async fn find_retries(&self, api: &AdminServices) -> Result<Vec<Message>, Problem> {
