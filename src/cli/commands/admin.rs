@@ -15,7 +15,8 @@ pub(crate) use self::connection::AdminOptions;
 pub(crate) use self::render::Render;
 use crate::api::Merged;
 use crate::api::client::{Request, Response};
-use crate::api::messages::Messages;
+use crate::api::messages::{Message, Messages};
+use crate::api::path;
 use crate::api::problem::Problem;
 use crate::cli::text::Text;
 use crate::clock::{Clock, SystemClock};
@@ -41,9 +42,42 @@ pub(crate) struct AdminCommand {
     /// Sent in turn, as long as nothing is found.
     pub(crate) fallbacks: Vec<Request>,
     pub(crate) is_lookup_by_id: bool,
+    /// Tried after the fallbacks.
+    id_in_topic: Option<Box<IdInTopic>>,
     /// A lookup of the messages, and a delay from now that must not make any of them earlier.
     pub(crate) postponement: Option<Box<(Self, String)>>,
     render: fn(&Response, &Method) -> Rendered,
+}
+
+/// A request by id for a command that also gives a topic. Routes by id take no topic.
+#[derive(Debug)]
+struct IdInTopic {
+    id: String,
+    topic: String,
+    tag: Option<String>,
+    request: Request,
+}
+
+impl IdInTopic {
+    /// `None` if no message has the id, the topic and the tag.
+    async fn send(&self, proxy: &AdminOptions) -> anyhow::Result<Option<Response>> {
+        let lookup = proxy.send(Request::get(&path::of_message(&self.id))).await?;
+        let found = match lookup.json::<Messages>() {
+            Ok(found) => found,
+            Err(problem) if problem.is_not_found() => return Ok(None),
+            Err(_) => return Ok(Some(lookup)),
+        };
+        if !found.messages.iter().any(|it| self.matches(it)) {
+            return Ok(None);
+        }
+        Ok(Some(proxy.send(self.request.clone()).await?))
+    }
+
+    fn matches(&self, message: &Message) -> bool {
+        message.id.eq_ignore_ascii_case(&self.id)
+            && message.topic.as_ref() == Some(&self.topic)
+            && (self.tag.is_none() || message.tag == self.tag)
+    }
 }
 
 /// A single request, whose response is a `T`.
@@ -52,6 +86,7 @@ fn command<T: Render>(request: Request) -> AdminCommand {
         request,
         fallbacks: Vec::new(),
         is_lookup_by_id: false,
+        id_in_topic: None,
         postponement: None,
         render: render::<T>,
     }
@@ -68,6 +103,11 @@ impl AdminCommand {
             if response.0.status() == StatusCode::NOT_FOUND || may_match {
                 response = proxy.send(fallback.clone()).await?;
             }
+        }
+        if let Some(by_id) = &self.id_in_topic
+            && response.0.status() == StatusCode::NOT_FOUND
+        {
+            return Ok(by_id.send(proxy).await?.unwrap_or(response));
         }
         Ok(response)
     }
@@ -160,7 +200,6 @@ mod tests {
 
     use super::*;
     use crate::api::changes::Changed;
-    use crate::api::path;
 
     fn rendered<T: Render>(body: &Value, method: &Method) -> (String, Exit) {
         render::<T>(&Response(hyper::Response::new(body.to_string().into())), method).unwrap()

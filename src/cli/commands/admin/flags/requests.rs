@@ -19,9 +19,10 @@ use crate::api::series::{SeriesPauseSet, SeriesQuery, UNTIL_NEXT};
 use crate::api::status::{Brokers, Forecast, ForecastQuery, Live, Observations, Status, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus, ResolveQuery};
 use crate::cli::commands::admin::render::ManualRun;
-use crate::cli::commands::admin::{AdminCommand, Render, command};
+use crate::cli::commands::admin::{AdminCommand, IdInTopic, Render, command};
 use crate::cli::value_parsers::Limit;
 use crate::intercept::schedule::check_name;
+use crate::remoting::message_id;
 
 impl AdminSubcommand {
     pub(crate) fn into_command(self) -> AdminCommand {
@@ -124,6 +125,14 @@ impl SelectorArgs {
         readings
     }
 
+    /// `None` without a topic, or if the word cannot be an id.
+    fn id_in_topic(&self, request: impl Fn(&str) -> Request) -> Option<Box<IdInTopic>> {
+        let (word, topic) = (self.id_or_key.as_ref()?, self.topic.clone()?);
+        let id = message_id::short(message_id::decode(word)?);
+        let request = request(&path::of_message(&id));
+        Some(Box::new(IdInTopic { id, topic, tag: self.tag.clone(), request }))
+    }
+
     fn find(self) -> AdminCommand {
         let readings = self.readings();
         let is_lookup_by_id = matches!(readings.first(), Some(Reading::Id(_)));
@@ -137,7 +146,8 @@ impl SelectorArgs {
             }
         };
         let requests = readings.into_iter().map(lookup).collect();
-        AdminCommand { is_lookup_by_id, ..first_match::<Messages>(requests) }
+        let id_in_topic = self.id_in_topic(Request::get);
+        AdminCommand { is_lookup_by_id, id_in_topic, ..first_match::<Messages>(requests) }
     }
 
     fn reschedule(self, due: String, expect: Option<usize>) -> AdminCommand {
@@ -161,7 +171,11 @@ impl SelectorArgs {
             // If the word is a key or name, the response to its reading as an id asks for the topic.
             (_, None) => None,
         };
-        first_match::<Changed>(self.readings().into_iter().filter_map(change).collect())
+        let requests = self.readings().into_iter().filter_map(change).collect();
+        // A request by id cannot check a count.
+        let id_in_topic =
+            if expect.is_some_and(|it| it != 1) { None } else { self.id_in_topic(request) };
+        AdminCommand { id_in_topic, ..first_match::<Changed>(requests) }
     }
 }
 
