@@ -5,6 +5,7 @@
 
 pub(crate) mod access;
 pub(crate) mod activity;
+pub(crate) mod actor;
 pub(crate) mod cancel_list;
 pub(crate) mod cancel_steps;
 pub(crate) mod changes;
@@ -91,6 +92,10 @@ pub(crate) mod header {
     pub(crate) const PEER: &str = "x-timer-proxy-peer";
     /// The value of [`PEER`] from a proxy that understands transferred messages.
     pub(crate) const PEER_VERSION: &str = "2";
+    /// Shows that a forwarded request comes from a proxy of the group, so its actors are trusted.
+    pub(crate) const PEER_PROOF: &str = "x-timer-proxy-peer-proof";
+    /// The [`super::actor::Actor`] of a forwarded change.
+    pub(crate) const ACTOR: &str = "x-timer-proxy-actor";
     /// The id of the responding process, or of the one that has forwarded a request.
     pub(crate) const PROCESS: &str = "x-timer-proxy-process";
     /// The store id of the responding proxy, or of the source of an import.
@@ -99,6 +104,8 @@ pub(crate) mod header {
     pub(crate) const BROKERS: &str = "x-timer-proxy-brokers";
     /// Sent by the console. A page of another site cannot add a header without a CORS preflight.
     pub(crate) const CONSOLE: &str = "x-timer-proxy-console";
+    /// Sent by the command line.
+    pub(crate) const CLI: &str = "x-timer-proxy-cli";
     /// The responding proxy's [`super::journal::JournalScope`], as JSON.
     pub(crate) const JOURNAL: &str = "x-timer-proxy-journal";
     /// The store id of a handoff's intended target.

@@ -12,6 +12,7 @@ mod members;
 mod moves;
 mod network;
 mod owners;
+mod proof;
 mod resolution;
 mod responses;
 mod scope;

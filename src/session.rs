@@ -11,6 +11,7 @@
 //! frame. Relayed frames only have their prefix read and their header scanned. A frame is fully
 //! decoded only if it may request a delay or refer to held messages. [`listener`] starts sessions.
 
+mod actor;
 mod broker_port;
 mod buffer_pool;
 mod cancel;

@@ -84,7 +84,9 @@ pub use self::level::Level;
 pub(crate) use self::lock_and_format::DirectoryState;
 pub(crate) use self::lookup_hashes::LookupHashes;
 pub(crate) use self::loss::{Loss, LossKind, LossReport};
-pub(crate) use self::marks::{Mark, NEVER_EXPIRES, Origin, Replacement, producer_keys};
+pub(crate) use self::marks::{
+    Mark, NEVER_EXPIRES, Origin, Replacement, Rescheduling, producer_keys,
+};
 pub use self::message::{
     Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId,
 };
@@ -96,7 +98,7 @@ pub use self::query::Found;
 pub(crate) use self::query::bulk_lookup::BulkQuery;
 pub(crate) use self::query::bulk_lookup::SoleMatch;
 pub(crate) use self::query::history::{
-    Completed, EncodedLabels, HistoryDetails, HistoryFilter, HistoryGap, HistoryQuery,
+    ChangedBy, Completed, EncodedLabels, HistoryDetails, HistoryFilter, HistoryGap, HistoryQuery,
     HistoryRecord,
 };
 pub use self::query::history::{End, Ending, Identity};

@@ -139,6 +139,10 @@ pub(crate) struct AuthState {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Principal(pub(super) Arc<str>);
 
+/// A request extension: the caller is not authenticated, and its [`Principal`] names no token.
+#[derive(Clone, Copy)]
+pub(super) struct NoTokenFile;
+
 /// A response extension: the entries to log instead of the request.
 #[derive(Clone)]
 pub(crate) struct AuditedSteps(pub(super) Vec<(AuditKind, AuditEntry)>);
@@ -161,6 +165,9 @@ pub(super) async fn authorize(
         Err(busy) => return gate::rejection(busy),
     };
     parts.extensions.insert(Principal(Arc::clone(&principal)));
+    if auth.access.tokens.is_none() {
+        parts.extensions.insert(NoTokenFile);
+    }
     let is_application = matches!(permission, Permission::Application(_));
     parts.extensions.insert(permission);
     parts.extensions.insert(route);

@@ -16,6 +16,7 @@ macro_rules! scripts {
 const PAGE: &str = include_str!("console/index.html");
 const STYLE: &str = include_str!("console/style.css");
 const SCRIPTS: &[(&str, &str)] = scripts![
+    "actors",
     "api",
     "audit-log",
     "audit-sentences",

@@ -2,6 +2,7 @@
 //! the responses.
 
 pub(super) mod access;
+mod actor;
 pub(super) mod bulk_cancel;
 mod cancel_list;
 pub(super) mod cancel_steps;

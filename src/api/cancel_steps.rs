@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Merge;
+use super::actor::Actor;
 use super::changes::{Recall, Results};
 
 pub(crate) const MAX_CANCEL_STEPS: usize = 64;
@@ -21,6 +22,10 @@ pub(crate) struct ForwardedStep {
     pub(crate) step: CancelStep,
     /// False if another proxy may have a match. The receiver then only confirms that it has none.
     pub(crate) may_cancel: bool,
+    /// Who has requested it. Releases up to 0.5.0 ignore it, and do not send it.
+    #[serde(default)]
+    #[schema(value_type = String)]
+    pub(crate) actor: Actor,
 }
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::actor::DescribedActor;
 use super::series::{DescribedRun, SeriesPause};
 use super::{Merge, is_default};
 
@@ -174,6 +175,15 @@ pub(crate) struct Message {
     /// When the message was delivered, cancelled or transferred.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ended: Option<String>,
+    /// Who cancelled or replaced the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ended_by: Option<Box<DescribedActor>>,
+    /// When the message was last rescheduled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rescheduled: Option<String>,
+    /// Who last rescheduled the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rescheduled_by: Option<Box<DescribedActor>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) delivered: Option<Delivered>,
     /// How many times brokers have rejected the message.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::actor::Actor;
 use super::series::RunHistory;
 use super::{Merge, is_default};
 
@@ -86,6 +87,10 @@ pub(crate) struct NameWithdrawal {
     /// Makes the result list the withdrawn messages. Releases up to 0.5.0 ignore it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) wants_report: bool,
+    /// Who has requested it. Releases up to 0.5.0 ignore it, and do not send it.
+    #[serde(default)]
+    #[schema(value_type = String)]
+    pub(crate) actor: Actor,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -98,7 +103,7 @@ pub(crate) enum WithdrawalCause {
 }
 
 impl NameWithdrawal {
-    pub(crate) fn new(below: Stamp, cause: WithdrawalCause) -> Self {
+    pub(crate) fn new(below: Stamp, cause: WithdrawalCause, actor: Actor) -> Self {
         Self {
             below,
             cause,
@@ -106,6 +111,7 @@ impl NameWithdrawal {
             floor_until_ms: None,
             latest_due_ms: 0,
             wants_report: false,
+            actor,
         }
     }
 }

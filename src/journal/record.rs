@@ -8,6 +8,7 @@
 //!              │ u8 state: 0 delivered, 1 cancelled, 2 possibly delivered, 3 transferred
 //!              │ i32 queue │ u64 offset + 1 │ u32 rejections │ topic │ client │ broker │ key hashes
 //!              │ labels, if known; earlier releases ignore them
+//!              │ if either is known: who ended it │ its last reschedule; 0.5.0 ignores both
 //! 3 overrides: JSON, as in steering.json
 //!              or {"lastHolds": ...}, which earlier releases read as empty overrides
 //! ```
@@ -30,10 +31,11 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::last_holds::LastHolds;
+use crate::api::actor::Actor;
 use crate::overrides::Overrides;
 use crate::store::{
-    CancelRecord, Completed, Completion, EncodedLabels, HistoryDetails, HistoryRecord, Hold,
-    LaneKey, MessageKey, TimerId,
+    CancelRecord, ChangedBy, Completed, Completion, EncodedLabels, HistoryDetails, HistoryRecord,
+    Hold, LaneKey, MessageKey, Rescheduling, TimerId,
 };
 use crate::store::{KeyChange, KeyRequest};
 
@@ -100,8 +102,13 @@ pub(super) fn put_tombstone(out: &mut Vec<u8>, key: MessageKey, record: &History
         out.put_u32(details.rejections);
         let hashes: Vec<_> = record.keys.iter().flat_map(|hash| hash.to_be_bytes()).collect();
         put_fields(out, [&details.topic, &details.client, &details.broker, &hashes[..]]);
-        if !details.labels.as_bytes().is_empty() {
-            put_fields(out, [details.labels.as_bytes()]);
+        let labels = details.labels.as_bytes();
+        if !details.changed_by.is_empty() {
+            let ChangedBy { ended, rescheduled } = &details.changed_by;
+            let rescheduled = rescheduled.as_ref().map(Rescheduling::encode).unwrap_or_default();
+            put_fields(out, [labels, ended.as_str().as_bytes(), rescheduled.as_bytes()]);
+        } else if !labels.is_empty() {
+            put_fields(out, [labels]);
         }
     });
 }
@@ -230,10 +237,13 @@ fn take_tombstone(rest: &mut Bytes) -> Option<Record> {
         client: take_field(rest)?,
         broker: take_field(rest)?,
         labels: EncodedLabels::default(),
+        changed_by: ChangedBy::default(),
     };
     let keys: Vec<_> =
         take_field(rest)?.as_chunks().0.iter().map(|it| u64::from_be_bytes(*it)).collect();
     details.labels = EncodedLabels::from_bytes(take_field(rest).unwrap_or_default());
+    details.changed_by.ended = Actor::parse(&take_field(rest).unwrap_or_default());
+    details.changed_by.rescheduled = Rescheduling::decode(&take_field(rest).unwrap_or_default());
     if let (TimerId(0), &[key_hash], true) = (key.id, &keys[..], details.topic.is_empty()) {
         let request = KeyRequest { key_hash, selector_hash: key.hash };
         let new_due_ms = Some(accepted_ms).filter(|due_ms| *due_ms != 0);

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::host::{CancelFilter, JournalStore, LookupFuture, MessageFilter, StoreFuture};
+use crate::api::actor::{Actor, Means};
 use crate::clock::EpochMs;
 use crate::store::{
     BrokerTotals, BulkQuery, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError,
@@ -91,9 +92,10 @@ impl JournalStore for StoreAdapter {
         id: TimerId,
         due_ms: EpochMs,
     ) -> BoxFuture<'_, anyhow::Result<()>> {
-        Box::pin(
-            async move { Ok(self.0.reschedule_with(id, due_ms, false, false).await.map(drop)?) },
-        )
+        let actor = Actor::only_means(Means::Takeover);
+        Box::pin(async move {
+            Ok(self.0.reschedule_with(id, due_ms, false, false, actor).await.map(drop)?)
+        })
     }
 
     fn insert_history(&self, record: &HistoryRecord) {

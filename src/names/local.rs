@@ -10,6 +10,7 @@ use super::floors::Floor;
 use super::report::withdrawn_among;
 use super::series::series_result;
 use super::table::{NameGuard, hash_of};
+use crate::api::actor::Actor;
 use crate::api::changes::Transferred;
 use crate::api::names::{
     NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Survivor,
@@ -189,14 +190,15 @@ impl NameService {
         self.begin_withdrawal(&name, withdrawal);
         // Concurrent replaces share one withdrawal. A cancel needs the outcome of each message.
         let is_shared = !withdrawal.cause.is_cancel() && only_broker.is_none();
-        let number = is_shared.then(|| name.request_replace(replacement_of(withdrawal)));
+        let number =
+            is_shared.then(|| name.request_replace(replacement_of(withdrawal), &withdrawal.actor));
         let Ok(_permit) = timeout_at(deadline, name.withdrawal_permit()).await else {
             return NameResult::undecided(
                 "an earlier cancel or replace of this name has not finished",
             );
         };
-        let (by, count) = match number.map(|number| name.unserved_replaces(number)) {
-            None => (replacement_of(withdrawal), 0),
+        let (by, actor, count) = match number.map(|number| name.unserved_replaces(number)) {
+            None => (replacement_of(withdrawal), withdrawal.actor.clone(), 0),
             Some(Some(requested)) => requested,
             Some(None) => return self.empty_result(),
         };
@@ -209,7 +211,8 @@ impl NameService {
             };
         records.retain(|it| it.held.hold.stamp() < by.stamp);
         records.retain(|it| only_broker.is_none_or(|broker| it.held.hold.lane.broker == broker));
-        let result = self.withdraw_records(of, (targets, records), withdrawal, by, deadline).await;
+        let result =
+            self.withdraw_records(of, (targets, records), withdrawal, by, &actor, deadline).await;
         if result.undecided.is_none() && !result.has_moved {
             name.set_served(count);
         }
@@ -223,6 +226,7 @@ impl NameService {
         (mut targets, records): Matches,
         withdrawal: &NameWithdrawal,
         by: Replacement,
+        actor: &Actor,
         deadline: Instant,
     ) -> NameResult {
         targets[0].coverage = Coverage::Key;
@@ -232,7 +236,8 @@ impl NameService {
             described = Box::pin(self.describe_records(&records)).await;
         }
         let mut timers = Timer::join(records, Vec::new());
-        let operation = if is_replace { Operation::Replace(by) } else { Operation::Cancel };
+        let operation =
+            if is_replace { Operation::Replace(by, actor) } else { Operation::Cancel(actor) };
         let apply = self.timers.execute_change(operation, &mut targets, &mut timers, deadline);
         let floor = withdrawal.floor_until_ms.map(|until_ms| Floor {
             of,

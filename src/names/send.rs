@@ -13,6 +13,7 @@ use super::report::{add_withdrawal, digests_of, log_ended_series, report_of_sear
 use super::series::{Registration, inherit_occurrence};
 use super::table::{NameGuard, Progress, Stamper, hash_of};
 use super::transactions::floor_until_ms;
+use crate::api::actor::Actor;
 use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, SeriesDigests, Stamp,
     TopicAndName, WithdrawalCause,
@@ -42,6 +43,7 @@ pub(crate) enum Member {
 /// A request that is queued in arrival order with the other requests for its names.
 pub(crate) struct NamedSend {
     broker: String,
+    actor: Actor,
     /// Empty until the request is admitted.
     members: Vec<Member>,
     /// Sorted by name.
@@ -270,7 +272,7 @@ impl NamedSend {
         [NamePlan::cancel, NamePlan::replace].map(|withdrawal_of| {
             let step = |((name, plan), found): ((&NameGuard, &NamePlan), &NameResult)| {
                 let (below, cause) = withdrawal_of(plan)?;
-                let mut withdrawal = NameWithdrawal::new(below, cause);
+                let mut withdrawal = NameWithdrawal::new(below, cause, self.actor.clone());
                 withdrawal.key_hashes.clone_from(&found.key_hashes);
                 withdrawal.latest_due_ms = plan.latest_due_ms;
                 withdrawal.wants_report = self.replaceable.is_some();
@@ -321,7 +323,13 @@ impl NamePlan {
 
 impl NameService {
     /// Call it when a request arrives, before it waits for anything.
-    pub(crate) fn begin(&self, broker: &str, topic: &str, names: BTreeSet<&str>) -> NamedSend {
+    pub(crate) fn begin(
+        &self,
+        broker: &str,
+        topic: &str,
+        names: BTreeSet<&str>,
+        actor: Actor,
+    ) -> NamedSend {
         self.timers.recent_topics.record(topic.as_bytes(), since_boot());
         let names =
             names.into_iter().map(|it| TopicAndName { topic: topic.into(), name: it.into() });
@@ -329,6 +337,7 @@ impl NameService {
         let (names, earlier) = self.table.enqueue(names, &progress);
         NamedSend {
             broker: broker.to_owned(),
+            actor,
             members: Vec::new(),
             arrival_ms: self.timers.now_ms(),
             names,
@@ -585,7 +594,8 @@ impl NameService {
                     if name.is_only_user() {
                         let (by, deadline) =
                             (replacement_of(it), Instant::now() + CHANGE_TIMEOUT.get());
-                        let result = self.withdraw_records(of, records, it, by, deadline).await;
+                        let result =
+                            self.withdraw_records(of, records, it, by, &it.actor, deadline).await;
                         return vec![result.into_final()];
                     }
                 }

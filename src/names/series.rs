@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::NameService;
+use crate::api::actor::{Actor, Means};
 use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, PendingOccurrence, TopicAndName,
     WithdrawalCause,
@@ -122,7 +123,10 @@ async fn finish_replaces(service: &NameService, names: &[TopicAndName], problems
     let contested = Vec::from_iter(found.filter(|(_, it)| it.pending > 1).map(|it| it.0.clone()));
     let found = find(service, &contested, true).await;
     let withdrawals = contested.iter().cloned().zip(&found).filter_map(|(of, found)| {
-        let withdrawal = NameWithdrawal::new(found.unfinished_replace()?, WithdrawalCause::Replace);
+        let below = found.unfinished_replace()?;
+        // The send that has left the replace unfinished is no longer known.
+        let actor = Actor::only_means(Means::NamedSend);
+        let withdrawal = NameWithdrawal::new(below, WithdrawalCause::Replace, actor);
         Some(NameStep { of, action: NameAction::Withdraw(withdrawal) })
     });
     let withdrawals = withdrawals.collect();

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 
+use crate::api::actor::Actor;
 use crate::api::names::{NameResult, Stamp, TopicAndName};
 use crate::clock::EpochMs;
 use crate::intercept::schedule::name_hash;
@@ -34,8 +35,10 @@ struct Entry {
     last_send: Option<Arc<Progress>>,
     /// Lets one withdrawal run at a time.
     withdrawal: Option<Arc<Semaphore>>,
-    /// The highest replacement requested so far, and the number of requests.
-    requested: (Replacement, u64),
+    /// The highest replacement requested so far, and who has requested it.
+    requested: (Replacement, Actor),
+    /// The number of requested replacements.
+    requests: u64,
     /// How many of those requests have been served.
     served: u64,
 }
@@ -195,17 +198,26 @@ impl NameGuard {
 
     /// Registers a replace, so that the next replace to run does the withdrawal for both. Returns
     /// the number of the request.
-    pub(super) fn request_replace(&self, by: Replacement) -> u64 {
+    pub(super) fn request_replace(&self, by: Replacement, actor: &Actor) -> u64 {
         self.with_entry(|entry| {
-            let (highest, count) = entry.requested;
-            entry.requested = (highest.max(by), count + 1);
-            count + 1
+            if by >= entry.requested.0 {
+                entry.requested = (by, actor.clone());
+            }
+            entry.requests += 1;
+            entry.requests
         })
     }
 
-    /// The highest replacement and the request count. `None` if request `number` has been served.
-    pub(super) fn unserved_replaces(&self, number: u64) -> Option<(Replacement, u64)> {
-        self.with_entry(|entry| (entry.served < number).then_some(entry.requested))
+    /// The highest replacement, its actor and the request count. `None` if request `number` has
+    /// been served.
+    pub(super) fn unserved_replaces(&self, number: u64) -> Option<(Replacement, Actor, u64)> {
+        self.with_entry(|entry| {
+            if entry.served >= number {
+                return None;
+            }
+            let (highest, actor) = entry.requested.clone();
+            Some((highest, actor, entry.requests))
+        })
     }
 
     pub(super) fn set_served(&self, count: u64) {
@@ -274,11 +286,12 @@ mod tests {
         let table = Arc::<NameTable>::default();
         let order = table.enter(name("order-1"));
         let stamp = |time| Replacement { stamp: Stamp { time, store: 1 }, latest_due_ms: 0 };
-        let numbers = [5, 6].map(|time| order.request_replace(stamp(time)));
-        assert_eq!(order.unserved_replaces(numbers[0]), Some((stamp(6), 2)));
-        let late = order.request_replace(stamp(4));
+        let sender = |time: u64| Actor::parse(time.to_string().as_bytes());
+        let numbers = [5, 6].map(|time| order.request_replace(stamp(time), &sender(time)));
+        assert_eq!(order.unserved_replaces(numbers[0]), Some((stamp(6), sender(6), 2)));
+        let late = order.request_replace(stamp(4), &sender(4));
         order.set_served(2);
         assert_eq!(order.unserved_replaces(numbers[1]), None);
-        assert_eq!(order.unserved_replaces(late), Some((stamp(6), 3)));
+        assert_eq!(order.unserved_replaces(late), Some((stamp(6), sender(6), 3)));
     }
 }

@@ -11,6 +11,7 @@ use super::NameService;
 use super::floors::Floor;
 use super::report::log_ended_series;
 use super::stamp_bound::is_in_future;
+use crate::api::actor::Actor;
 use crate::api::changes::{Outcome as ChangeOutcome, Results};
 use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
@@ -148,8 +149,9 @@ impl NameService {
         &self,
         (of, stamp): (TopicAndName, Stamp),
         commit: NamedCommit,
+        actor: Actor,
     ) -> anyhow::Result<()> {
-        let mut withdrawal = NameWithdrawal::new(stamp, WithdrawalCause::Replace);
+        let mut withdrawal = NameWithdrawal::new(stamp, WithdrawalCause::Replace, actor);
         let mut undecided = None;
         match commit {
             NamedCommit::Void => return Ok(()),

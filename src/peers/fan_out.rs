@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use hyper::StatusCode;
+use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
 use super::addresses::label;
@@ -16,6 +16,7 @@ use super::owners::Owners;
 use super::responses::Responses;
 use super::scope::{Extent, ScopeSnapshot};
 use super::{Candidate, Peers};
+use crate::api::actor::Actor;
 use crate::api::changes::{HasResults, Results};
 use crate::api::client::{Request, Response, unexpected};
 use crate::api::journal::JournalScope;
@@ -39,6 +40,8 @@ pub(crate) struct FanOut {
     /// `None` if the request comes from a peer, which evaluates the journal scopes itself.
     local: Option<Arc<Peers>>,
     token: Option<String>,
+    /// Whom the peers record for the changes that they make.
+    actor: Actor,
     timeout: Duration,
     /// Peers that did not respond. Later rounds skip them.
     unanswered: BTreeSet<String>,
@@ -56,6 +59,7 @@ impl FanOut {
             peers: peers.is_enabled().then(|| Arc::clone(peers)),
             local: Some(Arc::clone(peers)),
             token,
+            actor: Actor::default(),
             timeout,
             unanswered: BTreeSet::new(),
             legacy: HashSet::new(),
@@ -70,6 +74,10 @@ impl FanOut {
 
     pub(crate) fn for_messages(self, extent: Extent) -> Self {
         Self { extent: Some(extent), ..self }
+    }
+
+    pub(crate) fn on_behalf_of(self, actor: Actor) -> Self {
+        Self { actor, ..self }
     }
 
     pub(crate) fn has_peers(&self) -> bool {
@@ -293,7 +301,7 @@ impl FanOut {
         candidates.retain(|peer| !self.unanswered.contains(&peer.client.address.to_string()));
         self.unanswered.extend(resolution.unresolved.keys().cloned());
         let authorized = |address: String| {
-            let request = request(&address, candidates.len()).forwarded();
+            let request = self.with_actor(&peers, request(&address, candidates.len()).forwarded());
             request.header(header::PROCESS, Some(&peers.process)).token(self.token.as_deref())
         };
         let requests: Vec<_> =
@@ -339,6 +347,18 @@ impl FanOut {
         peers.set_last_scopes(self.scopes.clone());
         self.add_silent_members(&peers, &stores, &responses);
         responses
+    }
+
+    /// The proof also covers the actors in the body, where a round has one for each step.
+    fn with_actor(&self, peers: &Peers, request: Request) -> Request {
+        if request.method == Method::GET {
+            return request;
+        }
+        let request = request.header(header::PEER_PROOF, peers.proof());
+        if !self.actor.is_known() {
+            return request;
+        }
+        request.header(header::ACTOR, Some(self.actor.as_str()))
     }
 
     /// `stores` has the store ids of the peers that have responded.

@@ -8,6 +8,7 @@ use super::local_requests::recall::{illegal, target_of};
 use super::local_requests::reply_with_ext;
 use super::response_queue::{Reservation, ResponseContent};
 use crate::admission::Rejection;
+use crate::api::actor::Means;
 use crate::api::cancel_steps::CancelStep;
 use crate::api::changes::Outcome;
 use crate::clock::since_boot;
@@ -32,6 +33,9 @@ impl RequestContext {
         };
         let (this, rounds) = (Arc::clone(self), Arc::clone(requests.cancels()));
         let started = since_boot();
+        let means = if is_send(&request) { Means::CancellingSend } else { Means::Recall };
+        let actor = self.actor(means, &request);
+        let step_actor = actor.clone();
         let reply = move |step: &CancelStep, outcome| {
             let CancelStep::Recall(recall) = step else { unreachable!("it was submitted as one") };
             if let RoundOutcome::Done(results) = &outcome
@@ -41,7 +45,7 @@ impl RequestContext {
             }
             let recall = recall.clone();
             Arc::clone(&this).spawn(async move {
-                let alone = Box::pin(requests.recall(&recall, started, Some(outcome)));
+                let alone = Box::pin(requests.recall(&recall, &actor, started, Some(outcome)));
                 match this.fence.guard(alone).await {
                     Some(done) => {
                         this.respond_to_cancel(&request, done.map(|()| &*recall.key), reservation)
@@ -50,7 +54,8 @@ impl RequestContext {
                 }
             });
         };
-        rounds.submit(CancelStep::Recall(recall), None, self.fence.clone(), Box::new(reply));
+        let step = CancelStep::Recall(recall);
+        rounds.submit(step, step_actor, None, self.fence.clone(), Box::new(reply));
     }
 
     /// A success has the message's unique key.

@@ -99,6 +99,7 @@ impl Session {
             port: Arc::clone(&port),
             host: port.host.unwrap_or(local.ip()),
             client_ip: peer.ip().to_canonical().to_string().into(),
+            actors: Default::default(),
             responses: Arc::clone(&responses),
             admission,
             sequencer: Default::default(),

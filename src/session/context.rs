@@ -8,12 +8,14 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::SessionShared;
+use super::actor::ActorCache;
 use super::broker_port::BrokerPort;
 use super::producer_clock::ProducerClock;
 use super::response_queue::{Reservation, ResponseContent, ResponsePermit, ResponseQueue};
 use super::sequencer::Sequencer;
 use super::throttle::Throttle;
 use crate::admission::{Admission, Rejection, topic_of};
+use crate::api::actor::{Actor, Means};
 use crate::api::status::ConditionCode;
 use crate::intercept::hold::PendingResponse;
 use crate::metrics::Why;
@@ -33,6 +35,7 @@ pub(super) struct RequestContext {
     pub(super) host: IpAddr,
     /// The client's IP address.
     pub(super) client_ip: Arc<str>,
+    pub(super) actors: ActorCache,
     pub(super) responses: Arc<ResponseQueue>,
     pub(super) admission: Arc<Admission>,
     pub(super) sequencer: Sequencer,
@@ -49,6 +52,11 @@ impl RequestContext {
         // An empty frame returns the permit, and wakes a session that is waiting for it to close.
         let frame = response.map_or_else(Bytes::new, |response| response.encode());
         self.responses.push(ResponseContent::Frame { frame, _lookup }, permit);
+    }
+
+    /// Whom to record for the changes that this request makes.
+    pub(super) fn actor(&self, means: Means, request: &Command) -> Actor {
+        self.actors.get(means, &self.client_ip, request)
     }
 
     /// Runs a task that a graceful shutdown waits for.

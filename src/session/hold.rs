@@ -9,6 +9,7 @@ use super::local_requests::recall::cancel_target;
 use super::named_send::NamedRequest;
 use super::response_queue::Reservation;
 use crate::admission::{AdmissionAction, Admitted, Rejection, topic_of};
+use crate::api::actor::Means;
 use crate::api::changes::Recall;
 use crate::clock::EpochMs;
 use crate::config::Policy;
@@ -182,7 +183,8 @@ impl RequestContext {
             let remark = "SCHEDULE_NAME needs a topic in UTF-8, and a proxy that has a store";
             return Err(Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark));
         };
-        Ok(Some(requests.names().begin(&self.port.broker.name, topic, names).into()))
+        let actor = self.actor(Means::NamedSend, send);
+        Ok(Some(requests.names().begin(&self.port.broker.name, topic, names, actor).into()))
     }
 
     pub(super) fn hold(
@@ -226,6 +228,8 @@ impl RequestContext {
         };
         let record = |it: &BatchMember| record(&it.send, it.due_ms, it.kind, it.schedule.expire_ms);
         let (positions, recalls): (_, Vec<_>) = cancels.into_iter().unzip();
+        let with_actor = |recall| (recall, self.actor(Means::CancellingSend, request));
+        let recalls: Vec<_> = recalls.into_iter().map(with_actor).collect();
         let mut pending = pending.with_placeholders(positions);
         if let Some((requests, mut send)) = shared.extras.requests.as_ref().zip(messages.named) {
             let members: Vec<_> = held.iter().map(|it| to_member(it, record)).collect();

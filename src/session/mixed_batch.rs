@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use super::context::RequestContext;
 use super::response_queue::{Reservation, ResponseContent};
 use crate::admission::Rejection;
+use crate::api::actor::Actor;
 use crate::api::cancel_steps::{CancelStep, MAX_CANCEL_STEPS};
 use crate::api::changes::Recall;
 use crate::clock::since_boot;
@@ -33,7 +34,7 @@ const UNCONFIRMED_REMARK: &str = "the batch is stored, but its cancels or the de
 /// What the response to a stored batch waits for.
 pub(super) struct StoredBatch {
     pub(super) deliveries: Vec<oneshot::Receiver<DeliverySubscription>>,
-    pub(super) recalls: Vec<Recall>,
+    pub(super) recalls: Vec<(Recall, Actor)>,
     pub(super) deadline: Instant,
 }
 
@@ -42,7 +43,7 @@ impl RequestContext {
         self: &Arc<Self>,
         requests: &Arc<LocalRequests>,
         holds: Vec<Hold>,
-        recalls: Vec<Recall>,
+        recalls: Vec<(Recall, Actor)>,
         pending: PendingResponse,
         reservation: Reservation,
     ) {
@@ -133,7 +134,7 @@ impl RequestContext {
     fn start_cancels(
         self: &Arc<Self>,
         requests: Arc<LocalRequests>,
-        cancels: Vec<Recall>,
+        cancels: Vec<(Recall, Actor)>,
     ) -> oneshot::Receiver<Vec<(String, Rejection)>> {
         let (this, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
         self.spawn(async move {
@@ -141,11 +142,14 @@ impl RequestContext {
             // Without a history, a second cancel may no longer find the message.
             let mut applied = HashSet::new();
             let distinct: Vec<_> =
-                cancels.into_iter().filter(|it| applied.insert(it.clone())).collect();
-            let cancel = async |recall: Recall| {
+                cancels.into_iter().filter(|it| applied.insert(it.0.clone())).collect();
+            let cancel = async |cancel: (Recall, Actor)| {
+                let (recall, actor) = cancel;
                 let (started, step) = (since_boot(), CancelStep::Recall(recall.clone()));
-                let round = requests.cancels().join(step, None, this.fence.clone()).await;
-                (requests.recall(&recall, started, round).await, recall)
+                let round =
+                    requests.cancels().join(step, actor.clone(), None, this.fence.clone()).await;
+                let result = requests.recall(&recall, &actor, started, round).await;
+                (result, recall)
             };
             let mut results = stream::iter(distinct).map(cancel).buffered(MAX_CANCEL_STEPS);
             while let Some((result, recall)) = results.next().await {

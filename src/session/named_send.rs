@@ -8,6 +8,7 @@ use super::context::RequestContext;
 use super::mixed_batch::{CONFIRM_TIMEOUT, StoredBatch};
 use super::response_queue::{Reservation, ResponseContent};
 use crate::admission::{Rejection, topic_of};
+use crate::api::actor::Actor;
 use crate::api::changes::Recall;
 use crate::api::names::TopicAndName;
 use crate::intercept::hold::PendingResponse;
@@ -30,7 +31,7 @@ pub(super) struct NamedRequest {
     pub(super) send: NamedSend,
     pub(super) members: Vec<Member>,
     /// The members with `TIMER_DEL_UNIQKEY`.
-    pub(super) recalls: Vec<Recall>,
+    pub(super) recalls: Vec<(Recall, Actor)>,
     pub(super) pending: PendingResponse,
 }
 

@@ -12,7 +12,7 @@ use super::completion::Completion;
 use super::error::HoldError;
 use super::handle::Store;
 use super::log::record::{self, RESCHEDULE_TRAILER_LEN};
-use super::marks::Replacement;
+use super::marks::{Replacement, Rescheduling};
 use super::message::{Due, Held, Hold, Lsn, Place, TimerId};
 use super::near::order_gate::{Withdrawal, Withdrawn};
 use super::query::key_index::NotReady;
@@ -21,6 +21,7 @@ use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule, W
 use super::removal::Removal;
 use super::replication::Replicated;
 use super::withdrawn::WithdrawnGuard;
+use crate::api::actor::Actor;
 use crate::api::messages::EndedAs;
 use crate::api::series::RunHistory;
 use crate::clock::EpochMs;
@@ -66,7 +67,7 @@ impl Store {
     /// See [`ChangeError`]. After an error, do not assume that the message is cancelled.
     pub async fn cancel(&self, id: TimerId) -> Result<Changed, ChangeError> {
         match self.find(id).await? {
-            Some(found) => Ok(self.cancel_found(&found, None, false).await?),
+            Some(found) => Ok(self.cancel_found(&found, None, false, Actor::default()).await?),
             None => self.completed_or_unknown(id).await,
         }
     }
@@ -85,7 +86,7 @@ impl Store {
     ) -> Result<Vec<(TimerId, Changed)>, ChangeError> {
         let mut cancelled = Vec::new();
         for found in self.find_key(topic, key, limit).await? {
-            match self.cancel_found(&found, None, false).await? {
+            match self.cancel_found(&found, None, false, Actor::default()).await? {
                 Changed::TooLate => {}
                 outcome => cancelled.push((found.held.id, outcome)),
             }
@@ -100,7 +101,7 @@ impl Store {
     ///
     /// See [`ChangeError`].
     pub async fn reschedule(&self, id: TimerId, due_ms: EpochMs) -> Result<Changed, ChangeError> {
-        self.reschedule_with(id, due_ms, false, false).await
+        self.reschedule_with(id, due_ms, false, false, Actor::default()).await
     }
 
     /// `maybe_sent`: the caller knows that a broker may have the message already.
@@ -111,6 +112,7 @@ impl Store {
         due_ms: EpochMs,
         maybe_sent: bool,
         is_manual_run: bool,
+        actor: Actor,
     ) -> Result<Changed, ChangeError> {
         let Some((lsn, held)) = self.shared.finder.find_with_body(id).await? else {
             return self.completed_or_unknown(id).await;
@@ -122,7 +124,12 @@ impl Store {
         if is_manual_run && hold.is_series() {
             hold.set_run_history(&RunHistory { manual_ms: due_ms, ..hold.run_history() });
         }
-        self.check_rewrite(&hold)?;
+        hold.set_rescheduling(Rescheduling::new(self.shared.history.now_ms(), actor));
+        if self.check_rewrite(&hold).is_err() {
+            // The actor must not keep a message at the size limit from being rescheduled.
+            hold.set_rescheduling(None);
+            self.check_rewrite(&hold)?;
+        }
         let write_record = move |queue: &CommitQueue, due, maybe_sent, on_durable| {
             if maybe_sent {
                 hold.set_maybe_sent();
@@ -176,9 +183,11 @@ impl Store {
         found: &Found,
         replacement: Option<Replacement>,
         maybe_sent: bool,
+        actor: Actor,
     ) -> impl Future<Output = Result<Changed, HoldError>> + use<> {
         let hold = &found.held.hold;
         let mut removal = self.removal(&found.held, found.lsn);
+        removal.set_ended_by(actor);
         if let Some(by) = replacement {
             removal.set_ended_as(EndedAs::Replaced);
             // A former owner reports the message as transferred, so its outcome must stay in the history.

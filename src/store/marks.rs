@@ -16,6 +16,7 @@
 //! 0x01 x {ms}                      SCHEDULE_EXPIRE_MS; not indexed
 //! 0x01 p                           a series, whose rule is in its request
 //! 0x01 e :{text}                   the recent runs of a series; 0.4.0 keeps it, and does not index it
+//! 0x01 e ={text}                   who last rescheduled it; 0.5.0 keeps it, and does not index it
 //! 0x01 c {offset or hash}         a retry of the message with this log offset or unique key
 //! 0x01 t {text}                    a committed transaction; 89519ed wrote `a` and `f` instead
 //! ```
@@ -25,6 +26,7 @@
 //! is the first of them that is unique across stores, and is the one that users see. The journal id
 //! is the id under which a journal has the message. It equals the original id if there is one.
 
+mod rescheduling;
 mod runs;
 mod schedule;
 
@@ -32,6 +34,7 @@ use std::fmt;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(crate) use self::rescheduling::Rescheduling;
 pub(crate) use self::schedule::{NEVER_EXPIRES, Replacement};
 use super::message::{Held, Hold, TimerId};
 use crate::api::names::Stamp;
@@ -73,6 +76,7 @@ pub(crate) enum Mark<'a> {
     Expiry(u64),
     Series,
     Runs(&'a str),
+    Rescheduled(&'a str),
     RetryOf(u64),
     Transaction(&'a str),
     /// The kind is `a` or `f`. Such marks are searched for, but no longer written.
@@ -121,6 +125,7 @@ impl<'a> Mark<'a> {
             "d" => number(value).map(|ms| Self::LatestDue(ms.cast_signed())),
             "b" => number(value).map(Self::FormerBroker),
             "e" if value.starts_with(':') => value.get(1..).map(Self::Runs),
+            "e" if value.starts_with('=') => value.get(1..).map(Self::Rescheduled),
             "e" => number(value).map(Self::ExportedBroker),
             "m" => {
                 let mut parts = value.split('.').map(number);
@@ -198,6 +203,7 @@ impl fmt::Display for Mark<'_> {
             Self::Expiry(lateness_ms) => write!(f, "{prefix}x{lateness_ms:x}"),
             Self::Series => write!(f, "{prefix}p"),
             Self::Runs(text) => write!(f, "{prefix}e:{text}"),
+            Self::Rescheduled(text) => write!(f, "{prefix}e={text}"),
             Self::RetryOf(hash) => write!(f, "{prefix}c{hash:x}"),
             Self::Transaction(text) => write!(f, "{prefix}t{text}"),
             Self::LegacyTransaction(kind, text) => write!(f, "{prefix}{kind}{text}"),

@@ -17,6 +17,7 @@ use super::query::history::{History, HistoryRecord, Identity, TagReader};
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedCancel};
 use super::replication::{CancelFallback, Replicated, Replicator};
 use super::withdrawn::{UnconfirmedGuard, WithdrawnSet};
+use crate::api::actor::Actor;
 use crate::api::messages::EndedAs;
 use crate::sync::Mutex;
 
@@ -127,6 +128,10 @@ impl Removal {
         }
     }
 
+    pub(super) fn set_ended_by(&mut self, actor: Actor) {
+        self.identity.set_ended_by(actor);
+    }
+
     /// Records that a later message's floor covers this message, so it needs no floor of its own. A
     /// confirmed withdrawal then writes a short tombstone, a transient cancel record and an entry
     /// in the history of replaced messages.
@@ -176,6 +181,9 @@ impl Removal {
     ) {
         if record.is_short_tombstone() {
             self.set_ended_as(EndedAs::Replaced);
+            if let Some(details) = &record.details {
+                self.set_ended_by(details.changed_by.ended.clone());
+            }
             (_, record) = self.history_record(record.completion());
         }
         let (reminder, guard) = self.reminder.take().unzip();

@@ -13,6 +13,7 @@ use super::target::{Coverage, Target};
 use super::timer::Timer;
 use super::topic_scope::TopicScope;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
+use crate::api::actor::Actor;
 use crate::api::changes::{BulkResults, LineResult};
 use crate::store::{BulkQuery, Found, KeyQuery, LookupError, LookupHashes, Mark};
 
@@ -40,6 +41,7 @@ impl TimerService {
         texts: &[&str],
         is_forwarded: bool,
         scope: &TopicScope,
+        actor: &Actor,
     ) -> Result<BulkResults, TimerError> {
         let deadline = Instant::now() + BULK_TIMEOUT.get();
         let topic = topic.map(str::as_bytes);
@@ -83,10 +85,11 @@ impl TimerService {
         let by_id = all.filter(|(timer, own)| own.iter().any(|at| timer.has_id(targets[*at].id)));
         let by_id = by_id.map(|(timer, _)| timer).collect();
         with_deadline(deadline, self.read_content_hashes(by_id)).await?;
-        self.execute_change(Operation::Cancel, &mut targets, &mut matches.timers, deadline).await;
+        let cancel = Operation::Cancel(actor);
+        self.execute_change(cancel, &mut targets, &mut matches.timers, deadline).await;
         let all = targets.iter().zip(matches.by_line(targets.len())).zip(too_many);
         let mut results = Vec::from_iter(all.map(|((target, timers), many)| LineResult {
-            results: self.results_of(Operation::Cancel, target, timers),
+            results: self.results_of(cancel, target, timers),
             many,
         }));
         if results.len() < texts.len() {

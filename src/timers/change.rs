@@ -44,7 +44,7 @@ impl TimerService {
     /// Applies the operation to the selected messages, and checks the selection meanwhile.
     pub(crate) async fn execute_change(
         &self,
-        operation: Operation,
+        operation: Operation<'_>,
         targets: &mut [Target],
         selected: &mut [Timer],
         deadline: Instant,
@@ -62,7 +62,7 @@ impl TimerService {
     /// The results of a change. They are undecided if the target may have further messages.
     pub(super) fn results_of<'a>(
         &self,
-        operation: Operation,
+        operation: Operation<'_>,
         target: &Target,
         timers: impl IntoIterator<Item = &'a Timer>,
     ) -> Results {
@@ -92,7 +92,7 @@ impl TimerService {
 
     fn add_result(
         &self,
-        operation: Operation,
+        operation: Operation<'_>,
         timer: &Timer,
         send: Option<SendIdentity>,
         results: &mut Results,

@@ -20,6 +20,7 @@ use super::timer::{Timer, TimerState};
 use super::{
     BULK_TIMEOUT, CHANGE_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService,
 };
+use crate::api::actor::Actor;
 use crate::api::changes::{BulkResults, LineResult, MessageResult, Outcome, Results};
 use crate::api::copies::{ChangeCopies, SendIdentity};
 use crate::clock::EpochMs;
@@ -133,6 +134,7 @@ impl TimerService {
     pub(crate) async fn change_copies(
         &self,
         request: &ChangeCopies,
+        actor: &Actor,
     ) -> Result<BulkResults, TimerError> {
         let sends = &request.of;
         let limit =
@@ -147,7 +149,10 @@ impl TimerService {
         let compared = possible_copies(&mut candidates, sends);
         with_deadline(deadline, self.read_content_hashes(compared)).await?;
         let Copies { mut timers, indexes_by_send, proven } = Copies::among(candidates, sends)?;
-        let operation = request.due_ms.map_or(Operation::Cancel, Operation::Reschedule);
+        let operation = match request.due_ms {
+            Some(due_ms) => Operation::Reschedule(due_ms, actor),
+            None => Operation::Cancel(actor),
+        };
         self.execute_change(operation, &mut targets, &mut timers[..proven], deadline).await;
         self.inspect(&mut timers[proven..]).await;
         let result = |((send, copies), target): ((&SendIdentity, Option<Vec<usize>>), Target)| {

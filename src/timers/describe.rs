@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::resolve::Operation;
 use super::timer::{Timer, TimerState};
+use crate::api::actor::DescribedActor;
 use crate::api::changes::SERIES_ENDED;
 use crate::api::messages::{Delivered, EndedAs, Message, MessageState, Series};
 use crate::api::names::TopicAndName;
@@ -16,7 +17,7 @@ use crate::intercept::recurrence::Recurrence;
 use crate::remoting::properties::name;
 use crate::remoting::send::{Send, SendField, is_retry_topic};
 use crate::remoting::{message_id, stored};
-use crate::store::{HistoryDetails, Hold, producer_keys};
+use crate::store::{HistoryDetails, Hold, Rescheduling, producer_keys};
 
 /// The bit of `sysFlag` for a body that the producer compressed.
 const COMPRESSED: i32 = 1;
@@ -49,11 +50,15 @@ impl Timer {
         let former_broker =
             || details.map(|it| if is_transferred { String::new() } else { text(&it.broker) });
         let labels = details.filter(|_| hold.is_none()).and_then(|it| it.labels.decode());
+        let rescheduling = self.rescheduling();
         Message {
             id: message_id::short(self.id.0),
             state,
             ended_as: self.ended_as(),
             ended: self.ended_at(),
+            ended_by: self.ended_by(),
+            rescheduled: rescheduling.as_ref().map(|it| stamp(it.at_ms)),
+            rescheduled_by: rescheduling.and_then(|it| it.actor.describe()),
             delivered: self.delivered(),
             refusals: details.map_or(0, |it| it.rejections),
             why: self.explanation(Operation::Inspect),
@@ -84,6 +89,22 @@ impl Timer {
         self.history.as_ref()?.ended_as()
     }
 
+    fn ended_by(&self) -> Option<Box<DescribedActor>> {
+        // A cancel that has lost to a takeover leaves its actor in the entry of a transfer.
+        if !self.history.as_ref()?.completion().is_cancel() {
+            return None;
+        }
+        self.details()?.changed_by.ended.describe()
+    }
+
+    /// The history comes first, because the record may predate a reschedule.
+    fn rescheduling(&self) -> Option<Rescheduling> {
+        match self.details() {
+            Some(details) => details.changed_by.rescheduled.clone(),
+            None => self.record.as_ref()?.held.hold.rescheduling(),
+        }
+    }
+
     /// `None` unless the message is a series.
     pub(super) fn series_name(&self) -> Option<TopicAndName> {
         if !self.is_series() {
@@ -99,7 +120,7 @@ impl Timer {
     }
 
     /// Whether this is a series that a cancel has ended. `operation` has set the state.
-    pub(super) fn is_cancelled_series(&self, operation: Operation) -> bool {
+    pub(super) fn is_cancelled_series(&self, operation: Operation<'_>) -> bool {
         let has_ended = match self.state {
             TimerState::Cancelled => true,
             // A reschedule leaves this state too, and the series then continues.
@@ -112,7 +133,7 @@ impl Timer {
     }
 
     /// What users need to know beyond the name of the state that `operation` has set.
-    pub(super) fn explanation(&self, operation: Operation) -> Option<String> {
+    pub(super) fn explanation(&self, operation: Operation<'_>) -> Option<String> {
         let mut cause = self.ended_as().map(|ended_as| match ended_as {
             EndedAs::Replaced if self.is_series() => {
                 "a later message with the same name has replaced it; the series has ended unless \

@@ -16,6 +16,7 @@ use super::timer::{Timer, TimerState};
 use super::undecided::Undecided;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
 use crate::acl::ProxyAccount;
+use crate::api::actor::Actor;
 use crate::api::changes::{CancelRangeQuery, Changed};
 use crate::api::journal::JournalScope;
 use crate::api::messages::MatchedBy;
@@ -36,6 +37,7 @@ pub(crate) struct RangeCancel<'a> {
     pub(crate) query: &'a CancelRangeQuery,
     /// The journals that this proxy has as the request begins.
     pub(crate) scope: JournalScope,
+    pub(crate) actor: &'a Actor,
 }
 
 impl RangeCancel<'_> {
@@ -67,7 +69,7 @@ impl RangeCancel<'_> {
             if !matches!(targets[0].cause, Some(Undecided::Unreplicated(_))) {
                 targets[0].check()?;
             }
-            let results = self.service.results_of(Operation::Cancel, &targets[0], []);
+            let results = self.service.results_of(Operation::Cancel(self.actor), &targets[0], []);
             return Ok(Changed::new(MatchedBy::Filter, results));
         }
         let mut sets = PreviewedSet::by_journal(self.query, &self.scope, &timers, more);
@@ -129,9 +131,14 @@ impl RangeCancel<'_> {
             saved = Some(save.await.map_err(|_| LookupError::Busy)??);
         }
         let deadline = Instant::now() + BULK_TIMEOUT.get();
-        self.service.execute_change(Operation::Cancel, &mut targets, &mut held, deadline).await;
-        let results =
-            self.service.results_of(Operation::Cancel, &targets[0], others.iter().chain(&held));
+        self.service
+            .execute_change(Operation::Cancel(self.actor), &mut targets, &mut held, deadline)
+            .await;
+        let results = self.service.results_of(
+            Operation::Cancel(self.actor),
+            &targets[0],
+            others.iter().chain(&held),
+        );
         let changed = Changed::new(MatchedBy::Filter, results);
         Ok(Changed { saved, more: Some(more), confirmed, ..changed })
     }

@@ -17,6 +17,7 @@ use super::resolve::{Operation, with_deadline};
 use super::target::{Coverage, Target};
 use super::timer::{Timer, TimerState};
 use super::{MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
+use crate::api::actor::Actor;
 use crate::api::changes::{Outcome, Recall, RecallOutcome, Recalled, Results};
 use crate::api::client::Request;
 use crate::api::copies::SendIdentity;
@@ -39,6 +40,7 @@ const UNKNOWN_DUE: &str = "a message with this unique key and another due time w
 pub(crate) struct RecallRequest<'a> {
     service: &'a TimerService,
     recall: &'a Recall,
+    actor: &'a Actor,
 }
 
 /// This proxy's messages with the key of a recall.
@@ -49,8 +51,8 @@ struct Selection {
 }
 
 impl<'a> RecallRequest<'a> {
-    pub(crate) fn new(service: &'a TimerService, recall: &'a Recall) -> Self {
-        Self { service, recall }
+    pub(crate) fn new(service: &'a TimerService, recall: &'a Recall, actor: &'a Actor) -> Self {
+        Self { service, recall, actor }
     }
 
     /// Executes one step of a recall locally. Without a step, executes the whole recall.
@@ -103,7 +105,7 @@ impl<'a> RecallRequest<'a> {
                 Ok(Box::pin(self.uncertain_results(timers, deadline)).await)
             }
             Fit::Key => {
-                self.service.apply(&mut timers, Operation::Cancel, deadline).await;
+                self.service.apply(&mut timers, Operation::Cancel(self.actor), deadline).await;
                 Ok(self.results_of(&timers))
             }
             Fit::CurrentDue | Fit::OriginalDue => {
@@ -113,7 +115,11 @@ impl<'a> RecallRequest<'a> {
     }
 
     fn results_of(&self, cancelled: &[Timer]) -> Results {
-        self.service.results_of(Operation::Cancel, &Target::of_recall(self.recall), cancelled)
+        self.service.results_of(
+            Operation::Cancel(self.actor),
+            &Target::of_recall(self.recall),
+            cancelled,
+        )
     }
 
     /// Reports on messages that may or may not be the recall's target. Never reports success.
@@ -157,7 +163,7 @@ impl<'a> RecallRequest<'a> {
         };
         let (mut proven, mut possible): (Vec<_>, Vec<_>) = timers.into_iter().partition(is_proven);
         possible.retain(|it| sent.may_be_same_send(&it.send_identity()));
-        self.service.apply(&mut proven, Operation::Cancel, deadline).await;
+        self.service.apply(&mut proven, Operation::Cancel(self.actor), deadline).await;
         let mut results = self.results_of(&proven);
         let Results { messages, transferred, .. } = self.service.results_of_copies(sent, &possible);
         results.transferred.extend(transferred);
@@ -182,7 +188,9 @@ impl<'a> RecallRequest<'a> {
         let timers = with_deadline(deadline, self.with_unique_key()).await?;
         targets[0].coverage = Coverage::of_send(&timers);
         // Record and check it now, because the chosen message may be at another proxy.
-        self.service.execute_change(Operation::Cancel, &mut targets, &mut [], deadline).await;
+        self.service
+            .execute_change(Operation::Cancel(self.actor), &mut targets, &mut [], deadline)
+            .await;
         let [target] = targets;
         if timers.iter().all(|it| it.record.is_none()) {
             target.check()?;

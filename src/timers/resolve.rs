@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::timer::{Timer, TimerState};
 use super::undecided::Undecided;
 use super::{BULK_TIMEOUT, CHANGE_TIMEOUT, MAX_BULK_RECORDS, TimerService};
+use crate::api::actor::Actor;
 use crate::clock::EpochMs;
 use crate::store::{
     BulkQuery, CancelCause, ChangeError, Changed, Completion, Found, HistoryQuery, LookupError,
@@ -33,20 +34,31 @@ const SECOND_PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(3);
 /// until the journal is writable.
 const MAX_UNCONFIRMED_CANCELS: usize = 200_000;
 
+/// Each change has an actor, which is recorded with the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub(crate) enum Operation<'a> {
     Inspect,
-    Cancel,
+    Cancel(&'a Actor),
     /// A cancel caused by a later message with the same name.
-    Replace(Replacement),
-    Reschedule(EpochMs),
+    Replace(Replacement, &'a Actor),
+    Reschedule(EpochMs, &'a Actor),
 }
 
-impl Operation {
+impl Operation<'_> {
     pub(super) fn new_due_ms(self) -> Option<EpochMs> {
         match self {
-            Self::Reschedule(due_ms) => Some(due_ms),
-            Self::Inspect | Self::Cancel | Self::Replace(_) => None,
+            Self::Reschedule(due_ms, _) => Some(due_ms),
+            Self::Inspect | Self::Cancel(_) | Self::Replace(..) => None,
+        }
+    }
+
+    /// Unknown for a lookup.
+    pub(super) fn actor(self) -> Actor {
+        match self {
+            Self::Inspect => Actor::default(),
+            Self::Cancel(actor) | Self::Replace(_, actor) | Self::Reschedule(_, actor) => {
+                actor.clone()
+            }
         }
     }
 }
@@ -82,7 +94,7 @@ impl TimerService {
     pub(crate) async fn apply(
         &self,
         timers: &mut [Timer],
-        operation: Operation,
+        operation: Operation<'_>,
         deadline: Instant,
     ) {
         let mut open: Vec<_> = timers.iter_mut().collect();
@@ -152,7 +164,12 @@ impl TimerService {
     }
 
     /// Runs the operation once. Sets [`TimerState::Ended`] if the record was not pending.
-    async fn attempt(&self, timers: &mut [&mut Timer], operation: Operation, deadline: Instant) {
+    async fn attempt(
+        &self,
+        timers: &mut [&mut Timer],
+        operation: Operation<'_>,
+        deadline: Instant,
+    ) {
         let mut started = Vec::with_capacity(timers.len());
         for timer in timers {
             if let Some(state) = self.blocked_state(timer) {
@@ -177,7 +194,7 @@ impl TimerService {
                 }
             }
         }
-        if let Operation::Reschedule(_) = operation {
+        if let Operation::Reschedule(..) = operation {
             // Unlike the other operations, these make no progress until they are polled.
             Box::pin(unconstrained(join_all(started))).await;
         } else {
@@ -190,11 +207,11 @@ impl TimerService {
     fn start<'a>(
         &'a self,
         record: &Found,
-        operation: Operation,
+        operation: Operation<'_>,
     ) -> BoxFuture<'a, Result<TimerState, ChangeError>> {
         let change = match operation {
             Operation::Inspect => Ok(None),
-            Operation::Cancel | Operation::Replace(_)
+            Operation::Cancel(_) | Operation::Replace(..)
                 if self.store.unconfirmed_cancels() < MAX_UNCONFIRMED_CANCELS =>
             {
                 Ok(None)
@@ -224,14 +241,20 @@ impl TimerService {
                     |is_pending| if is_pending { TimerState::Held } else { TimerState::Ended };
                 self.store.is_pending(record).map_ok(state).err_into().boxed()
             }
-            Operation::Cancel | Operation::Replace(_) => {
-                let by = if let Operation::Replace(by) = operation { Some(by) } else { None };
-                let cancel = self.store.cancel_found(record, by, maybe_sent);
+            Operation::Cancel(actor) | Operation::Replace(_, actor) => {
+                let by = if let Operation::Replace(by, _) = operation { Some(by) } else { None };
+                let cancel = self.store.cancel_found(record, by, maybe_sent, actor.clone());
                 cancel.map_ok(state(TimerState::Cancelled)).err_into().boxed()
             }
-            Operation::Reschedule(due_ms) => self
+            Operation::Reschedule(due_ms, actor) => self
                 .store
-                .reschedule_with(record.held.id, due_ms, maybe_sent, due_ms <= self.now_ms())
+                .reschedule_with(
+                    record.held.id,
+                    due_ms,
+                    maybe_sent,
+                    due_ms <= self.now_ms(),
+                    actor.clone(),
+                )
                 .map_ok(state(TimerState::Rescheduled))
                 .and_then(async |state| match confirmation {
                     Some(confirmation) if state != TimerState::Ended => {

@@ -19,6 +19,7 @@ use super::resolve::Operation;
 use super::target::{Coverage, Target};
 use super::timer::Timer;
 use super::{CHANGE_TIMEOUT, TimerService};
+use crate::api::actor::Actor;
 use crate::api::cancel_steps::{
     CancelStep, CancelSteps, ForwardedStep, MAX_CANCEL_STEPS, StepResults,
 };
@@ -64,6 +65,7 @@ type Reply = Box<dyn FnOnce(&CancelStep, RoundOutcome) + Send + Sync>;
 /// It leaves its round when it is dropped.
 struct QueuedStep {
     step: CancelStep,
+    actor: Actor,
     /// For the peers. `None`: the proxy's own token.
     token: Option<String>,
     fence: FenceToken,
@@ -100,23 +102,25 @@ impl CancelRounds {
     pub(crate) async fn join(
         self: &Arc<Self>,
         step: CancelStep,
+        actor: Actor,
         token: Option<String>,
         fence: FenceToken,
     ) -> Option<RoundOutcome> {
         let (sender, outcome) = oneshot::channel();
-        self.submit(step, token, fence, Box::new(|_, outcome| drop(sender.send(outcome))));
+        self.submit(step, actor, token, fence, Box::new(|_, outcome| drop(sender.send(outcome))));
         outcome.await.ok()
     }
 
     pub(crate) fn submit(
         self: &Arc<Self>,
         step: CancelStep,
+        actor: Actor,
         token: Option<String>,
         fence: FenceToken,
         reply: Reply,
     ) {
         let (this, step) =
-            (Arc::clone(self), QueuedStep { step, token, fence, reply: Some(reply) });
+            (Arc::clone(self), QueuedStep { step, actor, token, fence, reply: Some(reply) });
         let has_room = |steps: &[_]| steps.len() < MAX_CANCEL_STEPS;
         if self.peers.have_cancel_rounds() {
             self.rounds.submit(step, has_room, || |steps| this.run(steps).boxed());
@@ -141,7 +145,8 @@ impl CancelRounds {
         let mut peers =
             FanOut::new(&self.peers, token, SHORT_TIMEOUT.get()).for_messages(Extent::Names);
         let scope = peers.own_scope();
-        let selected = self.timers.select_steps(steps.iter().map(|it| &it.step).collect()).await;
+        let requests = steps.iter().map(|it| (&it.step, &it.actor)).collect();
+        let selected = self.timers.select_steps(requests).await;
         let mut steps =
             Vec::from_iter(steps.into_iter().zip(selected).filter_map(|(step, own)| {
                 Some((step, own.filter(|it| it.timer.is_some() || peers.may_delegate())?))
@@ -193,6 +198,7 @@ async fn ask_peers(
         let steps = steps.iter().map(|(queued, own)| ForwardedStep {
             step: queued.step.clone(),
             may_cancel: may_delegate && own.timer.is_none(),
+            actor: queued.actor.clone(),
         });
         Request::new(Method::POST, path::CANCEL_STEPS).json(&CancelSteps { steps: steps.collect() })
     };
@@ -208,6 +214,7 @@ async fn ask_peers(
 struct SelectedStep {
     targets: [Target; 1],
     timer: Option<Timer>,
+    actor: Actor,
 }
 
 impl TimerService {
@@ -218,7 +225,8 @@ impl TimerService {
     /// Runs the steps of a peer's round.
     pub(crate) async fn run_steps(&self, steps: &[ForwardedStep]) -> StepResults {
         let deadline = Instant::now() + CHANGE_TIMEOUT.get();
-        let mut selected = self.select_steps(steps.iter().map(|it| &it.step).collect()).await;
+        let requests = steps.iter().map(|it| (&it.step, &it.actor)).collect();
+        let mut selected = self.select_steps(requests).await;
         for (own, step) in selected.iter_mut().zip(steps) {
             own.take_if(|it| it.timer.is_some() && !step.may_cancel);
         }
@@ -230,9 +238,9 @@ impl TimerService {
     }
 
     /// Gives `None` for each step that would have to wait, to choose or to read the history.
-    async fn select_steps(&self, steps: Vec<&CancelStep>) -> Vec<Option<SelectedStep>> {
+    async fn select_steps(&self, steps: Vec<(&CancelStep, &Actor)>) -> Vec<Option<SelectedStep>> {
         let (mut targets, queries): (Vec<_>, Vec<_>) =
-            steps.iter().map(|it| search_for(it)).unzip();
+            steps.iter().map(|(step, _)| search_for(step)).unzip();
         // The history matters if it may have a delivered copy, or a transfer.
         let history_until_ms = match self.has_recent_transfers() {
             true => EpochMs::MAX,
@@ -244,36 +252,37 @@ impl TimerService {
         };
         let found = timeout(SELECT_TIMEOUT.get(), search).await.ok().flatten();
         let mut found = found.into_iter().flatten();
-        let select = |(step, mut target): (&CancelStep, Target)| {
+        let select = |((step, actor), mut target): ((&CancelStep, &Actor), Target)| {
             let timer = match found.next().filter(|_| target.cause.is_none())? {
                 SoleMatch::None => None,
                 SoleMatch::One(record) if !self.may_be_in_flight(&record) => {
                     let timer =
                         Some(record.into()).filter(|it| self.blocked_state(it).is_none())?;
-                    target.coverage = self.coverage_of(step, &timer)?;
+                    target.coverage = self.coverage_of(step, actor, &timer)?;
                     Some(timer)
                 }
                 SoleMatch::One(_) | SoleMatch::Unknown => return None,
             };
-            Some(SelectedStep { targets: [target], timer })
+            Some(SelectedStep { targets: [target], timer, actor: actor.clone() })
         };
         steps.into_iter().zip(targets).map(select).collect()
     }
 
     /// `None` if a recall may be meant for another message.
-    fn coverage_of(&self, step: &CancelStep, timer: &Timer) -> Option<Coverage> {
+    fn coverage_of(&self, step: &CancelStep, actor: &Actor, timer: &Timer) -> Option<Coverage> {
         let CancelStep::Recall(recall) = step else { return Some(Coverage::Key) };
-        RecallRequest::new(self, recall).is_target(timer).then(|| Coverage::of_send([timer]))
+        RecallRequest::new(self, recall, actor).is_target(timer).then(|| Coverage::of_send([timer]))
     }
 
     /// `None` if the message has moved to another proxy.
     async fn cancel_step(
         &self,
-        SelectedStep { targets, timer }: &mut SelectedStep,
+        SelectedStep { targets, timer, actor }: &mut SelectedStep,
         deadline: Instant,
     ) -> Option<Results> {
-        self.execute_change(Operation::Cancel, targets, timer.as_mut_slice(), deadline).await;
-        let results = self.results_of(Operation::Cancel, &targets[0], timer.iter());
+        let cancel = Operation::Cancel(actor);
+        self.execute_change(cancel, targets, timer.as_mut_slice(), deadline).await;
+        let results = self.results_of(cancel, &targets[0], timer.iter());
         results.transferred.is_empty().then_some(results)
     }
 }

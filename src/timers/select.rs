@@ -94,7 +94,7 @@ impl TimerService {
     pub(crate) async fn change(
         &self,
         selector: &Selector,
-        operation: Operation,
+        operation: Operation<'_>,
         expect: Option<usize>,
     ) -> Result<Changed, TimerError> {
         let selection = self.select(selector, expect).await?;
@@ -127,7 +127,7 @@ impl TimerService {
         &self,
         selector: &Selector,
         Selection { mut target, mut timers, time_left }: Selection,
-        operation: Operation,
+        operation: Operation<'_>,
     ) -> Result<Changed, TimerError> {
         let deadline = Instant::now() + time_left;
         let by = selector.matched_by(&timers);

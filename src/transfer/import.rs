@@ -18,6 +18,7 @@ use super::import_source::ImportSource;
 use super::known_outcome::{self, Known};
 use super::lines::MAX_IMPORT_LINES;
 use super::peer_check::PeerCheck;
+use crate::api::actor::{Actor, Means};
 use crate::api::status::{Unfinished, Work};
 use crate::api::transfer::{ImportOutcome, ImportResult};
 use crate::dispatch::override_store::OverrideStore;
@@ -419,8 +420,13 @@ impl Importer {
             it.state == TimerState::Held && it.record.iter().any(|it| it.held.hold.due_ms != due_ms)
         });
         copies.truncate(1);
+        let actor = Actor::only_means(Means::Import);
         self.timers
-            .apply(&mut copies, Operation::Reschedule(due_ms), Instant::now() + STORE_TIMEOUT)
+            .apply(
+                &mut copies,
+                Operation::Reschedule(due_ms, &actor),
+                Instant::now() + STORE_TIMEOUT,
+            )
             .await;
         copies
             .iter()

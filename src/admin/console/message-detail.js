@@ -4,6 +4,7 @@
 /** @import {Child} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
+import { actorText, isShownByActor } from "./actors.js";
 import { request } from "./api.js";
 import { loadAuditLog } from "./audit-log.js";
 import { openDialog } from "./dialog.js";
@@ -67,7 +68,9 @@ function timeline(message, log) {
   const { delivered, refusals } = message;
   const why = furtherReason(message);
   const names = [message.id, message.uniqueKey].flatMap((it) => (it ? [` /api/v1/${messagePath(it)}`] : []));
-  const requests = log.filter((it) => it.status === 200 && names.some((name) => it.request.endsWith(name)));
+  const requests = log
+    .filter((it) => it.status === 200 && names.some((name) => it.request.endsWith(name)))
+    .filter((it) => !isShownByActor(it, message));
   const place =
     delivered &&
     t("{broker}, queue {queue}, offset {offset}", { ...delivered, offset: String(delivered.offset ?? "–") });
@@ -78,11 +81,12 @@ function timeline(message, log) {
   /** @type {[at: string | number | undefined, title: string, details?: string][]} */
   const events = [
     [message.accepted, t("Accepted"), message.client],
+    [message.rescheduled, t("Rescheduled"), actorText(message.rescheduledBy)],
     [message.dueMs, isSkipped ? t("Skipped") : t("Due")],
     [message.expires, t("Expires")],
     ...later.map((at) => /** @type {[string, string]} */ ([at, t("Due again")])),
     [message.series?.until, t("End of the series")],
-    [message.ended, stateText(message), place],
+    [message.ended, stateText(message), place ?? actorText(message.endedBy)],
     ...requests.map((it) => {
       const title = it.request.startsWith("DELETE") ? t("Cancel request handled") : t("Reschedule request handled");
       return /** @type {(typeof events)[number]} */ ([it.at, title, formatPrincipal(it.who)]);

@@ -134,11 +134,22 @@ export interface Series {
   nextDelivery?: string;
 }
 
+export interface Actor {
+  means: string;
+  selectedBy?: string;
+  address?: string;
+  account?: string;
+  token?: string;
+}
+
 export interface Message {
   id: string;
   state: MessageState;
   endedAs?: EndedAs;
   ended?: string;
+  endedBy?: Actor;
+  rescheduled?: string;
+  rescheduledBy?: Actor;
   delivered?: { broker: string; queue: number; offset?: number };
   refusals?: number;
   why?: string;

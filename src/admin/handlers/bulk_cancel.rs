@@ -152,13 +152,14 @@ async fn cancel_everywhere(
     mut call: ApiCall,
 ) -> Result<(Merged<BulkResults>, ApiCall), Problem> {
     let is_forwarded = call.is_forwarded();
+    let (scope, actor) = (&call.scope, &call.actor);
     let local =
-        || async { Ok(api.timers.cancel_all(topic, names, is_forwarded, &call.scope).await?) };
+        || async { Ok(api.timers.cancel_all(topic, names, is_forwarded, scope, actor).await?) };
     let mut merged = call.peers.change(request, local).await?;
     if call.caller != Caller::Peer {
         let originals = names.iter().zip(&mut merged.body.0).flat_map(named_by_id).collect();
-        let missing =
-            CopyRound::new(&api.timers, &mut call.peers, Operation::Cancel).extend(originals).await;
+        let cancel = Operation::Cancel(actor);
+        let missing = CopyRound::new(&api.timers, &mut call.peers, cancel).extend(originals).await;
         merged.add_missing(missing);
     }
     Ok((merged, call))

@@ -20,12 +20,15 @@ pub(crate) async fn run_steps(
     body: Bytes,
 ) -> Result<(Extension<AuditedSteps>, Json<StepResults>), Problem> {
     call.check_is_from_peer()?;
-    let CancelSteps { steps } = parse_body(&body, r#"{"steps": []}"#)?;
+    let CancelSteps { mut steps } = parse_body(&body, r#"{"steps": []}"#)?;
     bounded("steps", steps.len(), 0..=MAX_CANCEL_STEPS)?;
     steps.iter().try_for_each(|it| match &it.step {
         CancelStep::Recall(_) => call.check_is_operator("forward a recall"),
         CancelStep::Key { topic, .. } => call.check_topic(topic),
     })?;
+    for step in &mut steps {
+        call.verify_actor(&mut step.actor);
+    }
     let results = api.timers.run_steps(&steps).await;
     // A step without results is logged when it is repeated.
     let all = steps.iter().zip(&results.0);

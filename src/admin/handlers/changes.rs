@@ -21,6 +21,7 @@ use crate::api::messages::{MatchedBy, Messages};
 use crate::api::problem::Problem;
 use crate::api::recall::RecallStep;
 use crate::api::{Merged, header, path};
+use crate::clock::EpochMs;
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::Millis;
 use crate::timers::{
@@ -42,7 +43,8 @@ pub(crate) async fn cancel_one(
 ) -> Reply<Changed> {
     let selector = by_id(&api, &name, &call)?;
     let may_have_retry = may_match_retry(&api, &selector);
-    let mut reply = change_selected(&api, &selector, Operation::Cancel, call).await;
+    let actor = call.actor.clone();
+    let mut reply = change_selected(&api, &selector, Operation::Cancel(&actor), call).await;
     if let Err(problem) = &mut reply
         && problem.is_not_found()
         && may_have_retry
@@ -58,7 +60,8 @@ pub(crate) async fn reschedule_one(
     mut call: ApiCall,
     body: Bytes,
 ) -> Reply<Changed> {
-    let operation = new_due_time(&api, &body, &mut call)?;
+    let actor = call.actor.clone();
+    let operation = Operation::Reschedule(new_due_time(&api, &body, &mut call)?, &actor);
     let selector = by_id(&api, &name, &call)?;
     let lookup = || Request::get(&path::of_message(&name));
     let retries = RetryFallback::new(&api, &name, &selector, &call, lookup);
@@ -70,7 +73,8 @@ pub(crate) async fn reschedule_one(
 }
 
 pub(crate) async fn reschedule(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<Changed> {
-    let operation = new_due_time(&api, &body, &mut call)?;
+    let actor = call.actor.clone();
+    let operation = Operation::Reschedule(new_due_time(&api, &body, &mut call)?, &actor);
     let mut retries =
         if call.has_param("name") && !call.is_forwarded() { REPLACE_RETRIES } else { 0 };
     loop {
@@ -85,9 +89,9 @@ pub(crate) async fn reschedule(State(api): Api, mut call: ApiCall, body: Bytes) 
 fn with_due_time(
     api: &AdminServices,
     mut reply: Json<Merged<Changed>>,
-    operation: Operation,
+    operation: Operation<'_>,
 ) -> Json<Merged<Changed>> {
-    if let Operation::Reschedule(due_ms) = operation
+    if let Operation::Reschedule(due_ms, _) = operation
         && reply.body.results.has_rescheduled()
     {
         reply.body.due = Some(stamp(due_ms));
@@ -102,11 +106,7 @@ fn with_due_time(
     reply
 }
 
-fn new_due_time(
-    api: &AdminServices,
-    body: &Bytes,
-    call: &mut ApiCall,
-) -> Result<Operation, Problem> {
+fn new_due_time(api: &AdminServices, body: &Bytes, call: &mut ApiCall) -> Result<EpochMs, Problem> {
     let text = match parse_body::<Reschedule>(body, r#"{"due": "30m"}"#)?.due {
         Time::Text(text) => text,
         Time::Millis(at_ms) => at_ms.to_string(),
@@ -125,7 +125,7 @@ fn new_due_time(
     let is_absolute = parse_time(&text, now_ms + 1) == Ok(due_ms);
     let due = if is_absolute { Time::Millis(due_ms) } else { Time::Text(format!("{delay}ms")) };
     call.request = call.request.clone().json(&Reschedule { due });
-    Ok(Operation::Reschedule(due_ms))
+    Ok(due_ms)
 }
 
 fn check_max_delay(api: &AdminServices, delay_ms: i64) -> Result<(), Problem> {
@@ -140,8 +140,8 @@ fn check_max_delay(api: &AdminServices, delay_ms: i64) -> Result<(), Problem> {
 
 /// Whether to accept this result instead of retrying during a handover. A reschedule to a near time
 /// is accepted even if incomplete, because a retry would find its message delivered.
-fn is_final(api: &AdminServices, operation: Operation, changed: &Changed) -> bool {
-    let is_due_soon = matches!(operation, Operation::Reschedule(due_ms)
+fn is_final(api: &AdminServices, operation: Operation<'_>, changed: &Changed) -> bool {
+    let is_due_soon = matches!(operation, Operation::Reschedule(due_ms, _)
         if due_ms < api.status.overrides.now_ms() + REPEAT_PERIOD_MS);
     changed.complete || (is_due_soon && !changed.results.messages.is_empty())
 }
@@ -150,7 +150,7 @@ fn is_final(api: &AdminServices, operation: Operation, changed: &Changed) -> boo
 async fn change_selected(
     api: &AdminServices,
     selector: &Selector,
-    operation: Operation,
+    operation: Operation<'_>,
     call: ApiCall,
 ) -> Reply<Changed> {
     let attempt = |call| change(api, selector, operation, None, call);
@@ -161,7 +161,7 @@ async fn change_selected(
 async fn or_retry(
     api: &AdminServices,
     retries: &RetryFallback,
-    operation: Operation,
+    operation: Operation<'_>,
     reply: Reply<Changed>,
 ) -> Reply<Changed> {
     let retry = match reply {
@@ -186,7 +186,7 @@ async fn or_retry(
 async fn change(
     api: &AdminServices,
     selector: &Selector,
-    operation: Operation,
+    operation: Operation<'_>,
     expect: Option<usize>,
     mut call: ApiCall,
 ) -> Reply<Changed> {
@@ -202,7 +202,7 @@ async fn change(
 
 pub(super) async fn change_by_key(
     api: &AdminServices,
-    operation: Operation,
+    operation: Operation<'_>,
     call: ApiCall,
 ) -> Reply<Changed> {
     let query = match call.has_param("name") {
@@ -254,10 +254,10 @@ struct Voided(Option<Results>);
 /// `None` unless this is a cancel by name.
 async fn void_transaction(
     api: &AdminServices,
-    operation: Operation,
+    operation: Operation<'_>,
     query: &ChangeQuery,
 ) -> Result<Option<Voided>, Problem> {
-    let (ChangeQuery::Name(it), Operation::Cancel) = (query, operation) else { return Ok(None) };
+    let (ChangeQuery::Name(it), Operation::Cancel(_)) = (query, operation) else { return Ok(None) };
     let mut results = Box::pin(api.names.cancel_transactions(&it.topic, &[&it.name])).await?;
     Ok(Some(Voided(results.pop().flatten())))
 }
@@ -280,7 +280,7 @@ fn or_voided(reply: Reply<Changed>, voided: Option<Voided>) -> Reply<Changed> {
 /// `None`: the request must run alone.
 async fn cancel_in_round(
     api: &AdminServices,
-    operation: Operation,
+    operation: Operation<'_>,
     query: &ChangeQuery,
     call: &mut ApiCall,
 ) -> Option<Results> {
@@ -288,11 +288,13 @@ async fn cancel_in_round(
     else {
         return None;
     };
-    if operation != Operation::Cancel || call.is_forwarded() {
+    let Operation::Cancel(actor) = operation else { return None };
+    if call.is_forwarded() {
         return None;
     }
     let step = CancelStep::Key { topic, key };
-    let outcome = api.cancels.join(step, call.token.clone(), call.fence.clone()?).await?;
+    let outcome =
+        api.cancels.join(step, actor.clone(), call.token.clone(), call.fence.clone()?).await?;
     outcome.into_results(&mut call.peers)
 }
 
@@ -300,7 +302,7 @@ async fn cancel_in_round(
 async fn count_and_change(
     api: &AdminServices,
     selector: &Selector,
-    operation: Operation,
+    operation: Operation<'_>,
     query: &ChangeQuery,
     mut call: ApiCall,
 ) -> Reply<Changed> {
@@ -338,7 +340,7 @@ async fn count_and_change(
 async fn change_at_one_proxy(
     api: &AdminServices,
     selector: &Selector,
-    operation: Operation,
+    operation: Operation<'_>,
     query: &ChangeQuery,
     call: &mut ApiCall,
 ) -> Option<Result<Merged<Changed>, Problem>> {
@@ -381,7 +383,7 @@ pub(super) fn with_ids(
 /// for a peer's request, because that peer runs the second round.
 pub(super) async fn extend_to_copies(
     api: &AdminServices,
-    operation: Operation,
+    operation: Operation<'_>,
     mut originals: Originals<'_>,
     call: &mut ApiCall,
 ) -> Merged<()> {
@@ -453,7 +455,8 @@ pub(crate) async fn recall(
             )
         })
     });
-    Ok(Json(RecallRequest::new(&api.timers, &recall).run_here(step.transpose()?.as_ref()).await?))
+    let request = RecallRequest::new(&api.timers, &recall, &call.actor);
+    Ok(Json(request.run_here(step.transpose()?.as_ref()).await?))
 }
 
 /// Handles the second round of a change that another proxy coordinates.
@@ -473,5 +476,5 @@ pub(crate) async fn change_copies(
         }
         check_max_delay(&api, due_ms.saturating_sub(api.timers.now_ms()))?;
     }
-    Ok(Json(api.timers.change_copies(&request).await?))
+    Ok(Json(api.timers.change_copies(&request, &call.actor).await?))
 }

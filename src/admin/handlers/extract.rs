@@ -9,9 +9,11 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
 use serde::de::DeserializeOwned;
 
+use super::actor::{actor_of, is_from_verified_peer};
 use super::{AdminServices, Reply};
 use crate::admin::auth::{Principal, RoutePolicy, token_for_peers};
 use crate::admin::tokens::Permission;
+use crate::api::actor::Actor;
 use crate::api::client::Request;
 use crate::api::messages::parse_cursor;
 use crate::api::problem::Problem;
@@ -39,6 +41,9 @@ pub(crate) struct ApiCall {
     pub(super) caller: Caller,
     /// Empty on a public route.
     pub(super) principal: Arc<str>,
+    /// Whom to record for the changes that the request makes.
+    pub(super) actor: Actor,
+    is_verified_peer: bool,
     pub(super) token: Option<String>,
     pub(super) fence: Option<FenceToken>,
     pub(super) scope: TopicScope,
@@ -71,7 +76,9 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
             None => TopicScope::Only(Arc::default()),
         };
         let timeout = route.map_or(SHORT_TIMEOUT, |it| it.peer_timeout).get();
-        let peers = FanOut::new(&api.peers, token.clone(), timeout);
+        let is_verified_peer = is_from_verified_peer(parts, &api.peers);
+        let actor = actor_of(parts, is_verified_peer);
+        let peers = FanOut::new(&api.peers, token.clone(), timeout).on_behalf_of(actor.clone());
         let peers = if caller == Caller::User { peers } else { peers.local_only() };
         let is_for_messages = parts.uri.path().starts_with(path::TIMERS);
         let peers = if is_for_messages { peers.for_messages(extent_of(&parts.uri)) } else { peers };
@@ -81,7 +88,18 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
         );
         let fence = parts.extensions.get().cloned();
         let Principal(principal) = parts.extensions.get::<Principal>().cloned().unwrap_or_default();
-        Ok(Self { caller, principal, token, fence, scope, peers, request, uri: parts.uri.clone() })
+        Ok(Self {
+            caller,
+            principal,
+            actor,
+            is_verified_peer,
+            token,
+            fence,
+            scope,
+            peers,
+            request,
+            uri: parts.uri.clone(),
+        })
     }
 }
 
@@ -97,6 +115,14 @@ impl ApiCall {
         let why = "this endpoint is for other proxies; use DELETE /api/v1/timers/{id} to \
                    cancel a message on any proxy";
         Err(Problem::forbidden(why))
+    }
+
+    /// Replaces the actor that a step names with the sender of the request, unless a verified peer
+    /// has named it.
+    pub(super) fn verify_actor(&self, stated: &mut Actor) {
+        if !self.is_verified_peer || !stated.is_known() {
+            stated.clone_from(&self.actor);
+        }
     }
 
     pub(super) fn check_topic(&self, topic: &str) -> Result<(), Problem> {

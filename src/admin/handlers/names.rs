@@ -6,7 +6,7 @@ use axum::extract::State;
 
 use super::Api;
 use super::extract::{ApiCall, bounded, parse_body};
-use crate::api::names::{MAX_STEPS, NameResults, NameSteps};
+use crate::api::names::{MAX_STEPS, NameAction, NameResults, NameSteps};
 use crate::api::problem::Problem;
 use crate::intercept::schedule::check_name;
 
@@ -16,10 +16,13 @@ pub(crate) async fn run_steps(
     body: Bytes,
 ) -> Result<Json<NameResults>, Problem> {
     call.check_is_from_peer()?;
-    let NameSteps { steps, latest_half } = parse_body(&body, r#"{"steps": []}"#)?;
+    let NameSteps { mut steps, latest_half } = parse_body(&body, r#"{"steps": []}"#)?;
     bounded("steps", steps.len(), 0..=MAX_STEPS)?;
-    for step in &steps {
+    for step in &mut steps {
         check_name(step.of.name.as_bytes()).map_err(|cause| Problem::of("name", cause))?;
+        if let NameAction::Withdraw(withdrawal) = &mut step.action {
+            call.verify_actor(&mut withdrawal.actor);
+        }
     }
     api.names.raise_latest_half(latest_half);
     Ok(Json(api.names.run_here(&steps).await))

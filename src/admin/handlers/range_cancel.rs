@@ -23,7 +23,8 @@ pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
         call.check_is_operator("cancel by due time")?;
         return Box::pin(cancel_range(&api, call)).await;
     }
-    change_by_key(&api, Operation::Cancel, call).await
+    let actor = call.actor.clone();
+    change_by_key(&api, Operation::Cancel(&actor), call).await
 }
 
 async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> {
@@ -85,7 +86,8 @@ async fn cancel_copies(
         matches!(it.outcome, Outcome::Cancelled | Outcome::MaybeDelivered | Outcome::Undecided)
     };
     let originals = with_ids(&mut changed.body.results).filter(|(_, it)| is_saved(it)).collect();
-    let missing = extend_to_copies(api, Operation::Cancel, originals, &mut call).await;
+    let actor = call.actor.clone();
+    let missing = extend_to_copies(api, Operation::Cancel(&actor), originals, &mut call).await;
     changed.add_missing(missing);
     finish(changed, &call)
 }
@@ -106,7 +108,7 @@ async fn run_rounds(
         call.peers = peers.clone();
         let scope =
             api.peers.scope_snapshot(Extent::Overview).map(|it| it.scope).unwrap_or_default();
-        let cancel = RangeCancel { service: &api.timers, query: &query, scope };
+        let cancel = RangeCancel { service: &api.timers, query: &query, scope, actor: &call.actor };
         let local = async { Ok(cancel.run(filter).await?) };
         let mut all = call.peers.gather(&call.request.clone().query(&query), local).await;
         let (used, unused): (Vec<_>, Vec<_>) =

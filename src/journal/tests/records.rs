@@ -1,7 +1,9 @@
 //! The encoding of holds, tombstones and overrides.
 
 use super::*;
+use crate::api::actor::{Actor, Means};
 use crate::overrides::{Override, Overrides};
+use crate::store::{ChangedBy, Rescheduling};
 
 fn one_of_each_kind() -> [Record; 3] {
     let mut overrides = Overrides::default();
@@ -59,6 +61,25 @@ fn a_message_keeps_its_key_when_it_is_taken_over_and_rescheduled() {
 #[test]
 fn every_tombstone_state_round_trips() {
     for record in completions().map(|it| Record::Tombstone(key(1), it)) {
+        assert_eq!(round_trip(record.clone()), Some(record));
+    }
+}
+
+#[test]
+fn actors_follow_the_fields_that_earlier_releases_read() {
+    let plain = completion(Completion::Cancelled);
+    let known_fields = encode_records(&[Record::Tombstone(key(1), plain.clone())]).slice(5..);
+    let client = Actor::client(Means::Recall, "10.0.0.8", b"shop");
+    let rescheduled = Rescheduling::new(NOW_MS, Actor::caller(Means::Cli, None, "::1", "ann"));
+    for (ended, rescheduled) in
+        [(client.clone(), None), (Actor::default(), rescheduled.clone()), (client, rescheduled)]
+    {
+        let mut tombstone = plain.clone();
+        tombstone.details.as_mut().unwrap().changed_by = ChangedBy { ended, rescheduled };
+        let record = Record::Tombstone(key(1), tombstone);
+        let encoded = encode_records(std::slice::from_ref(&record));
+        // The labels are empty, but must be present.
+        assert!(encoded[5..].starts_with(&[&known_fields[..], &[0; 4][..]].concat()));
         assert_eq!(round_trip(record.clone()), Some(record));
     }
 }

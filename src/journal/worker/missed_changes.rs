@@ -13,6 +13,7 @@ use futures_util::future::try_join_all;
 use super::context::QueueContext;
 use super::link::Link;
 use super::read::QueueTail;
+use crate::api::actor::{Actor, Means};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::context::JournalContext;
 use crate::journal::queue::Queue;
@@ -328,7 +329,10 @@ impl ChangeApplier<'_> {
         if let Action::Reschedule(due_ms) = action {
             return store.reschedule_unjournaled(found.held.id, due_ms).await;
         }
-        let identity = Identity::with_tag(&found.held, stored::tag);
+        let mut identity = Identity::with_tag(&found.held, stored::tag);
+        if action == Action::Cancel {
+            identity.set_ended_by(Actor::only_means(Means::Takeover));
+        }
         let (_, record) = identity.completion(Completion::Cancelled, self.context.wall_ms());
         Ok(store.discard(found, record).await.map(drop)?)
     }

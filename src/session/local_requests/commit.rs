@@ -59,6 +59,7 @@ use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
+use crate::session::actor::actor_of_commit;
 use crate::store::{Found, Held, Hold, Lsn, Outcome};
 use crate::timers::PendingCommit;
 
@@ -306,7 +307,8 @@ impl LocalRequests {
             }
             commit.unreplicated = None;
             if let Some(name) = stamped_name(&half) {
-                let finish = self.parts.names.finish_commit(name, commit.named);
+                let actor = actor_of_commit(&commit.request, &commit.admission.client);
+                let finish = self.parts.names.finish_commit(name, commit.named, actor);
                 Box::pin(finish).await.map_err(CommitError::retry)?;
             }
             broker.roll_back().await?;

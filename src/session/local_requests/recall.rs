@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{LocalRequests, ext_bytes};
 use crate::admission::Rejection;
 use crate::api::Merged;
+use crate::api::actor::Actor;
 use crate::api::changes::{Recall, RecallOutcome, Recalled};
 use crate::metrics::why;
 use crate::peers::Extent;
@@ -29,12 +30,13 @@ impl LocalRequests {
     pub(crate) async fn recall(
         &self,
         recall: &Recall,
+        actor: &Actor,
         started: Duration,
         mut round: Option<RoundOutcome>,
     ) -> Result<(), Rejection> {
         let wait = self.parts.peers.handover_wait_from(started);
         loop {
-            match self.recall_once(recall, round.take()).await {
+            match self.recall_once(recall, actor, round.take()).await {
                 Err(it) if it.code == SYSTEM_BUSY && wait.should_repeat().await => {}
                 result => return result,
             }
@@ -44,13 +46,19 @@ impl LocalRequests {
     async fn recall_once(
         &self,
         recall: &Recall,
+        actor: &Actor,
         round: Option<RoundOutcome>,
     ) -> Result<(), Rejection> {
         let undecided = |cause: String| Rejection::unavailable(format!("undecided: {cause}"));
-        let mut peers = self.parts.peers.fan_out().for_messages(Extent::Names);
+        let mut peers =
+            self.parts.peers.fan_out().for_messages(Extent::Names).on_behalf_of(actor.clone());
         let merged = match round.and_then(|it| it.into_results(&mut peers)) {
             Some(results) => Ok(Merged::complete(Recalled { results, ..Recalled::default() })),
-            None => RecallRequest::new(&self.parts.timers, recall).run_everywhere(&mut peers).await,
+            None => {
+                RecallRequest::new(&self.parts.timers, recall, actor)
+                    .run_everywhere(&mut peers)
+                    .await
+            }
         };
         let mut merged =
             merged.map_err(|err| Rejection::new(SYSTEM_BUSY, why::UNAVAILABLE, err.detail))?;

@@ -14,6 +14,7 @@
 //! Writes are asynchronous, and synced only when a file is sealed: a crash may lose the last second,
 //! a power failure the last 30 seconds. The files are the first to go when disk space is low.
 
+mod actor_table;
 mod bloom;
 mod compat;
 mod file_filters;
@@ -22,6 +23,7 @@ mod files;
 mod identity;
 mod labels;
 mod record;
+mod varint;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +42,7 @@ pub(crate) use self::files::{HistoryGap, verify};
 pub use self::identity::Identity;
 pub(crate) use self::labels::{EncodedLabels, TagReader};
 use self::record::HistoryBlock;
-pub(crate) use self::record::{Completed, HistoryDetails, HistoryRecord};
+pub(crate) use self::record::{ChangedBy, Completed, HistoryDetails, HistoryRecord};
 pub use self::record::{End, Ending};
 pub(crate) use self::writer::{HistoryWriter, MAX_REPLACED_BYTES, MAX_TOTAL_BYTES};
 use crate::api::messages::EndedAs;

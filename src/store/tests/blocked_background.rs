@@ -195,7 +195,7 @@ impl Scene {
             let found = block_on(store.find_key(Some(b"T"), &key, 2))?.remove(0);
             assert!(block_on(store.is_pending(&found))?);
             let by = Replacement { stamp: Default::default(), latest_due_ms: due_ms };
-            let outcome = block_on(store.cancel_found(&found, Some(by), false))?;
+            let outcome = block_on(store.cancel_found(&found, Some(by), false, Actor::default()))?;
             assert!(block_on(store.ended(id))?.is_some());
             Ok(outcome)
         };

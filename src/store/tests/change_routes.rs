@@ -78,25 +78,26 @@ impl Cell {
 
     /// `None` if the result is undecided.
     async fn cancel(self, names: &NameService) -> Option<()> {
-        let timers = &names.timers;
+        let (timers, actor) = (&names.timers, &Actor::default());
         let [topic, unique_key, key, name] =
             ["topic", "unique", "key", "name"].map(|it| self.label(it));
-        let change = async |selector| match timers.change(&selector, Operation::Cancel, None).await
-        {
-            Err(TimerError::NotFound) => Some(Results::default()),
-            changed => Some(changed.ok()?.results),
-        };
+        let change =
+            async |selector| match timers.change(&selector, Operation::Cancel(actor), None).await {
+                Err(TimerError::NotFound) => Some(Results::default()),
+                changed => Some(changed.ok()?.results),
+            };
         let results = match self.route {
             UniqueKey => change(timers.selector(&unique_key, false, TopicScope::All)).await?,
             Key => change(Selector::key(Some(topic), key, None, TopicScope::All)).await?,
             Bulk => {
-                let all = timers.cancel_all(Some(&topic), &[&key], false, &TopicScope::All).await;
+                let all =
+                    timers.cancel_all(Some(&topic), &[&key], false, &TopicScope::All, actor).await;
                 all.ok()?.0.remove(0).results
             }
             DueTime => cancel_topic(timers, topic).await?,
             Recalled => {
                 let recall = Recall { topic, key: unique_key, due_ms: None, broker: None };
-                RecallRequest::new(timers, &recall).run_here(None).await.ok()?.results
+                RecallRequest::new(timers, &recall, actor).run_here(None).await.ok()?.results
             }
             Copies => {
                 let hash =
@@ -106,7 +107,7 @@ impl Cell {
                 let times = SendIdentity { due_ms: DUE, sent_due_ms: Some(DUE), ..<_>::default() };
                 let of = vec![SendIdentity { topic, key_hash, content_hash, ..times }];
                 timers
-                    .change_copies(&ChangeCopies { due_ms: None, of })
+                    .change_copies(&ChangeCopies { due_ms: None, of }, actor)
                     .await
                     .ok()?
                     .0
@@ -114,14 +115,21 @@ impl Cell {
                     .results
             }
             Name => {
-                let withdrawal =
-                    NameWithdrawal::new(Stamp { time: 2, store: 1 }, WithdrawalCause::Cancel);
+                let withdrawal = NameWithdrawal::new(
+                    Stamp { time: 2, store: 1 },
+                    WithdrawalCause::Cancel,
+                    actor.clone(),
+                );
                 let (of, action) = (TopicAndName { topic, name }, NameAction::Withdraw(withdrawal));
                 let result = names.run_here(&[NameStep { of, action }]).await.results.remove(0);
                 result.undecided.is_none().then(Results::default)?
             }
             Round => {
-                let step = ForwardedStep { step: CancelStep::Key { topic, key }, may_cancel: true };
+                let step = ForwardedStep {
+                    step: CancelStep::Key { topic, key },
+                    may_cancel: true,
+                    actor: actor.clone(),
+                };
                 timers.run_steps(&[step]).await.0.remove(0)?
             }
         };
@@ -132,9 +140,10 @@ impl Cell {
 async fn cancel_topic(timers: &TimerService, topic: String) -> Option<Results> {
     let filter = Filter { topic: Some(topic.clone().into()), ..Filter::default() };
     let mut query = CancelRangeQuery { topic, from: None, to: None, confirm: None };
+    let actor = &Actor::default();
     loop {
         let scope = JournalScope::default();
-        match (RangeCancel { service: timers, query: &query, scope }).run(&filter).await {
+        match (RangeCancel { service: timers, query: &query, scope, actor }).run(&filter).await {
             Err(TimerError::Unconfirmed(preview)) => query.confirm = Some(preview.confirm),
             changed => return Some(changed.ok()?.results),
         }

@@ -376,7 +376,7 @@ fn a_restored_slot_file_delivers_no_cancelled_message() {
         fixture.metrics.store_checkpoints.get() >= checkpoints + 3
     });
     // It is delivered once the file is back, so a cancel must not call it ended.
-    assert!(block_on(fixture.store.cancel_found(&found, None, false)).is_err());
+    assert!(block_on(fixture.store.cancel_found(&found, None, false, Actor::default())).is_err());
     fixture.close();
 
     fs::write(&path, bytes).unwrap();

@@ -31,7 +31,9 @@ impl UsedKey {
         let ids: Vec<_> = delays.map(|it| fixture.hold(hold(NOW + it, b"x")).unwrap()).collect();
         fixture.flush_to_slots(COMPLETED as i64 / 3);
         let found: Vec<_> = ids.into_iter().map(|id| fixture.find(id).unwrap()).collect();
-        let cancels = found.iter().map(|found| fixture.store.cancel_found(found, None, false));
+        let cancels = found
+            .iter()
+            .map(|found| fixture.store.cancel_found(found, None, false, Actor::default()));
         block_on(try_join_all(cancels)).unwrap();
         Self { fixture, oldest }
     }

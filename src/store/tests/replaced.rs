@@ -24,7 +24,8 @@ fn replace(fixture: &StoreFixture, earlier: &[Found], time: u64) -> Vec<Found> {
     let later = (0..NAMES).map(|name| store(heartbeat(name, time))).collect();
     let by = Replacement { stamp: Stamp { time, store: 1 }, latest_due_ms: NOW + 40 * DAY };
     for found in earlier {
-        let changed = block_on(fixture.store.cancel_found(found, Some(by), false));
+        let changed =
+            block_on(fixture.store.cancel_found(found, Some(by), false, Actor::default()));
         assert_eq!(changed, Ok(Changed::Done { maybe_sent: false }));
     }
     fixture.flush_to_slots(0);

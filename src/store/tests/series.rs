@@ -191,7 +191,7 @@ fn a_cancel_that_meets_a_failed_advance_ends_the_series() {
     let names = block_on(async { services(&fixture, dir.path()) });
     let cancel = std::thread::spawn(move || {
         let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
-        block_on(names.timers.apply(&mut timers, Operation::Cancel, deadline));
+        block_on(names.timers.apply(&mut timers, Operation::Cancel(&Actor::default()), deadline));
         timers[0].state.clone()
     });
     let withdrawal = loop {

@@ -159,7 +159,10 @@ fn a_record_found_before_its_removal_cannot_be_cancelled_again() {
     fixture.advance_until("the compaction", Duration::from_millis(50), || {
         fixture.metrics.store_reclaimed_bytes.get() > 0
     });
-    assert_eq!(block_on(fixture.store.cancel_found(&stale, None, false)), Ok(Changed::TooLate));
+    assert_eq!(
+        block_on(fixture.store.cancel_found(&stale, None, false, Actor::default())),
+        Ok(Changed::TooLate)
+    );
     assert_eq!(fixture.store.pending(), 15);
     fixture.close();
 }

@@ -24,7 +24,7 @@ pub(crate) type Originals<'a> = Vec<(String, &'a mut MessageResult)>;
 pub(crate) struct CopyRound<'a> {
     pub(super) timers: &'a TimerService,
     pub(super) peers: &'a mut FanOut,
-    pub(super) operation: Operation,
+    pub(super) operation: Operation<'a>,
     /// Limits the requests to older peers, which take one message at a time.
     pub(super) deadline: Instant,
     /// The proxies that gave no result.
@@ -35,7 +35,7 @@ impl<'a> CopyRound<'a> {
     pub(crate) fn new(
         timers: &'a TimerService,
         peers: &'a mut FanOut,
-        operation: Operation,
+        operation: Operation<'a>,
     ) -> Self {
         let missing = Merged::complete(());
         Self { timers, peers, operation, deadline: Instant::now() + BULK_TIMEOUT.get(), missing }
@@ -72,8 +72,8 @@ impl<'a> CopyRound<'a> {
         let without_key = |it: &SendIdentity| SendIdentity { unique_key: None, ..it.clone() };
         let body = ChangeCopies { due_ms, of: sends.iter().map(without_key).collect() };
         let request = Request::new(Method::POST, path::COPIES).json(&body);
-        let timers = self.timers;
-        let local = || async { Ok(timers.change_copies(&body).await?) };
+        let (timers, actor) = (self.timers, self.operation.actor());
+        let local = || async { Ok(timers.change_copies(&body, &actor).await?) };
         let responses = self.peers.gather(&request, local()).await;
         let unsupported = responses.errors.iter().filter(|(_, it)| it.is_not_found());
         let older: Vec<_> = unsupported.map(|(peer, _)| peer.clone()).collect();

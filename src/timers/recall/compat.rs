@@ -47,8 +47,9 @@ impl RecallRequest<'_> {
         let unique_key = Some(self.recall.key.clone());
         original.send = Some(Box::new(SendIdentity { unique_key, ..chosen.send }));
         let originals = vec![(original.id.clone(), original)];
-        let missing =
-            CopyRound::new(self.service, peers, Operation::Cancel).extend(originals).await;
+        let missing = CopyRound::new(self.service, peers, Operation::Cancel(self.actor))
+            .extend(originals)
+            .await;
         merged.add_missing(missing);
     }
 }

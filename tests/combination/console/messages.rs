@@ -112,13 +112,13 @@ fn detail_shows_contents_and_timeline_as_text() {
     console.press("#detail", "reschedule");
     console.submit();
     console.expect_result("Rescheduled");
-    page.wait_for_text("#timeline", "Reschedule request handled · ops");
+    page.wait_for_text("#timeline", "Rescheduled · in the console · selected by id · token ops");
     console.press("#detail", "cancel");
     page.wait_for_text("#preview", MARKUP);
     console.submit();
     console.expect_result("Cancelled");
     page.wait_for_count("#detail [data-action=cancel]", 0);
-    page.wait_for_text("#timeline", "Cancelled");
+    page.wait_for_text("#timeline", "Cancelled · in the console");
     assert_eq!(page.run("return document.querySelectorAll('img').length"), json!(0));
     console.open("audit");
     page.wait_for_text("#audit tbody tr", "ops asked to cancel message");

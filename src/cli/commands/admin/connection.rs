@@ -10,6 +10,7 @@ use hyper::StatusCode;
 
 use crate::admin::tokens::read_client_token;
 use crate::api::client::{AdminClient, Request, Response};
+use crate::api::header;
 use crate::config::Invalid;
 use crate::net::dns;
 use crate::net::tls::UpstreamConnector;
@@ -44,6 +45,7 @@ impl AdminOptions {
                 .ok(),
             (None, None) => None,
         };
+        let request = request.header(header::CLI, Some("1"));
         let result = self.exchange(request.token(token.as_deref())).await;
         let is_accepted = result.as_ref().is_ok_and(|it| it.0.status() != StatusCode::UNAUTHORIZED);
         if let Some(hint) = hint.filter(|_| !is_accepted) {

@@ -55,6 +55,11 @@ fn state(message: &Message) -> Option<String> {
     message.ended_as.map_or_else(|| json_name(message.state), json_name)
 }
 
+fn last_reschedule(message: &Message) -> Option<String> {
+    let at = Text::date(message.rescheduled.as_ref()?);
+    Some(format!("rescheduled at {at}: {}", message.rescheduled_by.as_ref()?))
+}
+
 fn json_name(value: impl serde::Serialize) -> Option<String> {
     serde_json::to_value(value).ok()?.as_str().map(str::to_owned)
 }
@@ -112,6 +117,8 @@ impl Render for Message {
             ("id", Some(it.id)),
             ("state", state(self)),
             ("completed", it.ended.map(Text::date)),
+            ("ended by", it.ended_by.and_then(cell)),
+            ("changed", last_reschedule(self)),
             ("delivered", delivered),
             ("rejections", nonzero(it.refusals).and_then(cell)),
             ("reason", it.why),
@@ -174,6 +181,7 @@ impl Render for Messages {
                 ("LAST RUN", series.and_then(|it| it.runs.first()).map(|it| run(&it.run))),
                 ("RETRY", it.retry.and_then(cell)),
                 ("REASON", it.why),
+                ("ENDED BY", it.ended_by.and_then(cell)),
                 ("PROXY", it.proxy),
             ]
         });

@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::bloom;
 use super::labels::{EncodedLabels, TagReader};
-use super::record::{self, Completed, HistoryDetails, HistoryRecord};
+use super::record::{self, ChangedBy, Completed, HistoryDetails, HistoryRecord};
+use crate::api::actor::Actor;
 use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
 use crate::store::cancel_record::CancelRecord;
@@ -59,6 +60,7 @@ impl Identity {
                 offset: None,
                 rejections: 0,
                 labels: EncodedLabels::of(hold, read_tag),
+                changed_by: ChangedBy { ended: Actor::default(), rescheduled: hold.rescheduling() },
             }),
             floor: CancelRecord::floor_of(hold).map(Box::new),
         }
@@ -109,6 +111,11 @@ impl Identity {
 
     pub(crate) fn set_ended_as(&mut self, ended_as: EndedAs) {
         self.details.labels.set_ended_as(ended_as);
+    }
+
+    /// Records who has cancelled or replaced the message.
+    pub(crate) fn set_ended_by(&mut self, actor: Actor) {
+        self.details.changed_by.ended = actor;
     }
 
     /// Records the new owner for [`Completion::Transferred`].

@@ -10,19 +10,26 @@
 //!     │ from version 4, if 4 is added to the state: length and bytes of the `labels`
 //! ```
 //!
-//! Times are in milliseconds. Varints are as in Protocol Buffers; signed ones use zigzag encoding.
+//! Times are in milliseconds.
+//!
+//! String 0 is the [`super::actor_table`]. Releases up to 0.5.0 write none, so the first record of
+//! their blocks has string 0 as its topic.
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
 
+use super::actor_table::{ActorEntry, ActorTable, ActorTableReader};
 use super::bloom::hash_id;
 use super::labels::EncodedLabels;
+use super::varint::{put_signed, put_varint, take_signed, take_string, take_varint};
+use crate::api::actor::Actor;
 use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
 use crate::store::cancel_record::{CancelCause, CancelRecord};
 use crate::store::completion::Completion;
 use crate::store::encoding::{PutFields, u32_at, u32_of, u64_at};
+use crate::store::marks::Rescheduling;
 use crate::store::message::TimerId;
 use crate::store::message_key::MessageKey;
 
@@ -128,12 +135,17 @@ impl HistoryRecord {
         Some(record)
     }
 
-    /// Leaves only what a journal needs to drop a replaced message.
+    /// Leaves only what a journal needs to drop a replaced message, and who has replaced it.
     pub(in crate::store) fn shorten(&mut self) {
         self.keys.clear();
-        if let Some(HistoryDetails { due_ms, accepted_ms, .. }) = self.details {
-            self.details =
-                Some(HistoryDetails { due_ms, accepted_ms, ..HistoryDetails::default() });
+        if let Some(HistoryDetails { due_ms, accepted_ms, changed_by, .. }) = self.details.take() {
+            let changed_by = ChangedBy { ended: changed_by.ended, rescheduled: None };
+            self.details = Some(HistoryDetails {
+                due_ms,
+                accepted_ms,
+                changed_by,
+                ..HistoryDetails::default()
+            });
         }
     }
 
@@ -171,12 +183,30 @@ pub(crate) struct HistoryDetails {
     /// How many times a broker rejected the message.
     pub(crate) rejections: u32,
     pub(crate) labels: EncodedLabels,
+    pub(crate) changed_by: ChangedBy,
+}
+
+/// Who has changed a completed message. Empty in the records of earlier releases.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct ChangedBy {
+    /// Who has cancelled or replaced it.
+    pub(crate) ended: Actor,
+    pub(crate) rescheduled: Option<Rescheduling>,
+}
+
+impl ChangedBy {
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.ended.is_known() && self.rescheduled.is_none()
+    }
 }
 
 /// A block of records under construction.
 #[derive(Default)]
 pub(super) struct HistoryBlock {
     records: Vec<u8>,
+    record_count: u64,
+    actors: ActorTable,
+    /// The strings from index 1 on.
     strings: Vec<u8>,
     string_indexes: HashMap<Bytes, u64>,
     last_id: u64,
@@ -186,7 +216,7 @@ pub(super) struct HistoryBlock {
 
 impl HistoryBlock {
     pub(super) fn len(&self) -> usize {
-        self.records.len() + self.strings.len()
+        self.records.len() + self.actors.as_bytes().len() + self.strings.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -203,6 +233,10 @@ impl HistoryBlock {
     ) {
         let strings =
             [&details.topic, &details.client, &details.broker].map(|text| self.intern(text));
+        if !details.changed_by.is_empty() {
+            self.add_actors(&details.changed_by, ending.at_ms);
+        }
+        self.record_count += 1;
         let out = &mut self.records;
         put_signed(out, ending.id.0.wrapping_sub(self.last_id).cast_signed());
         self.last_id = ending.id.0;
@@ -220,12 +254,25 @@ impl HistoryBlock {
         out.extend(details.labels.as_bytes());
     }
 
+    /// Adds the actors of the next record, which has completed at `at_ms`.
+    fn add_actors(&mut self, changed_by: &ChangedBy, at_ms: EpochMs) {
+        let mut entry = ActorEntry { record: self.record_count, ..ActorEntry::default() };
+        if changed_by.ended.is_known() {
+            entry.ended_by = self.intern(changed_by.ended.as_str().as_bytes());
+        }
+        if let Some(rescheduled) = &changed_by.rescheduled {
+            entry.rescheduled_by = self.intern(rescheduled.actor.as_str().as_bytes());
+            entry.rescheduled_before_ms = at_ms.wrapping_sub(rescheduled.at_ms);
+        }
+        self.actors.push(entry);
+    }
+
     /// Returns the index of `text` in the string table, adding it if it is new.
-    fn intern(&mut self, text: &Bytes) -> u64 {
+    fn intern(&mut self, text: &[u8]) -> u64 {
         if let Some(known) = self.string_indexes.get(text) {
             return *known;
         }
-        let position = self.string_indexes.len() as u64;
+        let position = self.string_indexes.len() as u64 + 1;
         put_varint(&mut self.strings, text.len() as u64);
         self.strings.extend(text);
         // Copy it, because `text` would keep the buffer of a whole message alive.
@@ -234,50 +281,36 @@ impl HistoryBlock {
     }
 
     pub(super) fn bytes(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(4 + self.len());
+        let mut out = Vec::with_capacity(8 + self.len());
         out.put_u32s([u32_of(self.records.len())]);
         out.extend(&self.records);
+        put_varint(&mut out, self.actors.as_bytes().len() as u64);
+        out.extend(self.actors.as_bytes());
         out.extend(&self.strings);
         out
     }
 }
 
-fn put_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-fn put_signed(out: &mut Vec<u8>, number: i64) {
-    put_varint(out, (number << 1 ^ number >> 63).cast_unsigned());
-}
-
-fn take_varint(rest: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = rest.split_off_first()?;
-        number |= u64::from(byte & 0x7F) << shift;
-        if *byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
-}
-
-fn take_signed(rest: &mut &[u8]) -> Option<i64> {
-    let number = take_varint(rest)?;
-    Some((number >> 1).cast_signed() ^ -(number & 1).cast_signed())
-}
-
-fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let len = usize::try_from(take_varint(rest)?).ok()?;
-    rest.split_off(..len)
-}
-
 pub(super) fn decode_hashes(keys: &[u8]) -> Vec<u64> {
     keys.chunks(8).filter_map(|key| u64_at(key, 0)).collect()
+}
+
+fn string_at(mut strings: &[u8], position: u64) -> Option<&[u8]> {
+    for _ in 0..position {
+        take_string(&mut strings)?;
+    }
+    take_string(&mut strings)
+}
+
+/// Looks up the actors of a record that has completed at `at_ms`. `None` if one is missing.
+fn read_actors(entry: ActorEntry, strings: &[u8], at_ms: EpochMs) -> Option<ChangedBy> {
+    let actor = |position: u64| match position {
+        0 => Some(Actor::default()),
+        _ => string_at(strings, position).map(Actor::parse),
+    };
+    let rescheduled_ms = at_ms.wrapping_sub(entry.rescheduled_before_ms);
+    let rescheduled = Rescheduling::new(rescheduled_ms, actor(entry.rescheduled_by)?);
+    Some(ChangedBy { ended: actor(entry.ended_by)?, rescheduled })
 }
 
 /// Selects records by id and encoded key hashes.
@@ -292,12 +325,9 @@ pub(super) fn read(
 ) -> Option<()> {
     let (records, strings) =
         block.get(4..)?.split_at_checked(usize::try_from(u32_at(block, 0)?).ok()?)?;
-    let text = |position: u64| {
-        let mut rest = strings;
-        (0..position).try_for_each(|_| take_string(&mut rest).map(drop))?;
-        take_string(&mut rest).map(Bytes::copy_from_slice)
-    };
-    let (mut rest, mut id) = (records, 0u64);
+    let text = |position: u64| string_at(strings, position).map(Bytes::copy_from_slice);
+    let mut actors = ActorTableReader::default();
+    let (mut rest, mut id, mut number) = (records, 0u64, 0u64);
     while !rest.is_empty() {
         id = id.wrapping_add(take_signed(&mut rest)?.cast_unsigned());
         let at_ms = base_ms.wrapping_add(take_signed(&mut rest)?);
@@ -313,6 +343,9 @@ pub(super) fn read(
         let keys = usize::try_from(take_varint(&mut rest)?).ok()?.checked_mul(8)?;
         let keys = rest.split_off(..keys)?;
         let labels = if state & HAS_LABELS == 0 { &[] } else { take_string(&mut rest)? };
+        if number == 0 && topic != 0 {
+            actors = ActorTableReader::new(string_at(strings, 0)?);
+        }
         if matches(TimerId(id), keys) {
             let [topic, client, broker] = [text(topic)?, text(client)?, text(broker)?];
             let details = HistoryDetails {
@@ -325,10 +358,12 @@ pub(super) fn read(
                 offset,
                 rejections,
                 labels: EncodedLabels::from_bytes(Bytes::copy_from_slice(labels)),
+                changed_by: read_actors(actors.find(number).unwrap_or_default(), strings, at_ms)?,
             };
             let ending = Completed { id: TimerId(id), at_ms, completion };
             visit(HistoryRecord { ending, keys: decode_hashes(keys), details: Some(details) });
         }
+        number += 1;
     }
     Some(())
 }
@@ -336,6 +371,7 @@ pub(super) fn read(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::actor::Means;
     use crate::store::query::history::compat::read_v1;
 
     fn sample_records() -> Vec<HistoryRecord> {
@@ -349,6 +385,10 @@ mod tests {
             offset: Some(0),
             rejections: 0,
             labels: EncodedLabels::new(b"AC11", Some(b"close"), None, b"order-1"),
+            changed_by: ChangedBy {
+                ended: Actor::client(Means::NamedSend, "10.0.0.8", b"shop"),
+                rescheduled: Rescheduling::new(1_699_999_500_000, Actor::only_means(Means::Cli)),
+            },
         };
         let ending = |id, at_ms, completion| Completed { id: TimerId(id), at_ms, completion };
         let first = ending(9 << 50, 1_700_000_000_001, Completion::Delivered);
@@ -394,9 +434,47 @@ mod tests {
             assert!(found <= sample_records().len());
         }
         let has_8 = |_, keys: &[u8]| keys == 8u64.to_le_bytes();
-        let mut found = 0;
-        read(&bytes, base_ms, &has_8, &mut |_| found += 1).unwrap();
-        assert_eq!(found, 1);
+        let mut found = Vec::new();
+        read(&bytes, base_ms, &has_8, &mut |record| found.push(record)).unwrap();
+        assert_eq!(found, sample_records()[2..]);
+    }
+
+    /// A block with this many cancels by two clients in turn, or by unknown ones.
+    fn block_of_cancels(count: u64, has_actors: bool) -> Vec<u8> {
+        let mut block = HistoryBlock::default();
+        for id in 0..count {
+            let mut details = HistoryDetails { topic: "T".into(), ..HistoryDetails::default() };
+            if has_actors {
+                let address = format!("10.0.0.{}", id % 2);
+                details.changed_by.ended = Actor::client(Means::NamedSend, &address, b"shop");
+            }
+            let ending = Completed { id: TimerId(id), at_ms: 0, completion: Completion::Cancelled };
+            block.add(ending, &details, &[], 0);
+        }
+        block.bytes()
+    }
+
+    #[test]
+    fn an_actor_takes_three_bytes_and_leaves_the_records_unchanged() {
+        let [with, without] = [true, false].map(|has_actors| block_of_cancels(1_000, has_actors));
+        let extra = with.len() - without.len();
+        assert!((3_000..3_100).contains(&extra), "{extra}");
+        // Release 0.5.0 reads only the records, and the strings that they refer to.
+        let end = 4 + u32_at(&with, 0).unwrap() as usize;
+        assert_eq!(with[..end], without[..end]);
+        assert_eq!(string_at(&with[end..], 1), Some(&b"T"[..]));
+    }
+
+    #[test]
+    fn a_block_of_an_earlier_release_has_no_actors() {
+        // Its first string would be a valid entry of an actor table.
+        let mut block = vec![13, 0, 0, 0];
+        block.extend([14, 0, 0, 0, 5, 0, 1, 1, 0, 0, 0, 0, 0]);
+        block.extend([3, 0, 1, 0, 1, b'a']);
+        let mut found = Vec::new();
+        read(&block, 0, &|_, _| true, &mut |record| found.push(record.details.unwrap())).unwrap();
+        assert_eq!(&found[0].client[..], b"a");
+        assert!(found[0].changed_by.is_empty());
     }
 
     #[test]
