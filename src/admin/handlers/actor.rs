@@ -39,9 +39,10 @@ pub(super) fn actor_of(request: &Parts, is_verified_peer: bool) -> Actor {
         Some(Principal(name)) if has_tokens => name,
         _ => "",
     };
-    let means = if request.headers.contains_key(header::PEER) {
+    if request.headers.contains_key(header::PEER) {
         return Actor::caller(Means::Peer, None, &address, token);
-    } else if request.headers.contains_key(header::CONSOLE) {
+    }
+    let means = if request.headers.contains_key(header::CONSOLE) {
         Means::Console
     } else if request.headers.contains_key(header::CLI) {
         Means::Cli

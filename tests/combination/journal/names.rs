@@ -1,6 +1,7 @@
 //! Named and expiring messages, on one proxy, with peers, and with journals.
 
 mod access;
+mod actors;
 mod audit;
 mod command_table;
 mod commands;

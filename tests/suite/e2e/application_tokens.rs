@@ -8,7 +8,7 @@ use crate::compat::http::{Admin, Response};
 use crate::model_cluster;
 use crate::producer::Producer;
 use crate::support::client::send_v2;
-use crate::support::http::request;
+use crate::support::http::{Request, request};
 use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
 
@@ -108,6 +108,38 @@ async fn every_other_request_is_forbidden() {
     }
     let access = node.shop.ok("GET /api/v1/access").await.json();
     assert_eq!(access["topics"], json!(["Orders", "Refunds"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_proxy_of_the_group_can_name_another_actor() {
+    let cluster = model_cluster::start();
+    let owner = Node::start(&cluster, SHOP, &[]);
+    let node = Node::start(&cluster, SHOP, &[&owner.as_peer()]);
+    for name in ["A", "B", "C"] {
+        owner.hold("Orders", name).await;
+    }
+    node.shop.ok("DELETE /api/v1/timers/A").await;
+
+    let stated = "console,id,10.0.0.7,,ann";
+    let cancel = Request::api("DELETE", "timers/B").header("x-timer-proxy-actor", stated);
+    let step = json!({"key": {"topic": "Orders", "key": "C"}});
+    let steps = json!({"steps": [{"step": step, "mayCancel": true, "actor": stated}]});
+    let round = Request::api("POST", "cancels").body(&steps.to_string());
+    for request in [cancel, round] {
+        let request = request.token("token-of-the-shop topics=Orders");
+        let request = request.header("x-timer-proxy-peer", "2");
+        let request = request.header("x-timer-proxy-peer-proof", "wrong");
+        let response = request.send(&owner.process.admin).await.unwrap();
+        assert_eq!(response.status, 200, "{response:?}");
+    }
+
+    let user = json!({"means": "api", "selectedBy": "id", "address": "127.0.0.1", "token": "shop"});
+    let unverified = json!({"means": "peer", "address": "127.0.0.1", "token": "shop"});
+    for (name, actor) in [("A", &user), ("B", &unverified), ("C", &unverified)] {
+        let lookup = format!("GET /api/v1/timers/{name}");
+        let found = owner.operator.wait_for(&lookup, "endedBy").await.json();
+        assert_eq!(&found["messages"][0]["endedBy"], actor, "{name}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
