@@ -60,6 +60,12 @@ impl Grant {
         Self(())
     }
 
+    /// For the admin API's queries about the consumers of a message that the caller may look up.
+    /// They change nothing, and the caller sees no message that they return.
+    pub(crate) fn for_consumer_queries() -> Self {
+        Self(())
+    }
+
     /// For CLI commands, which sign with credentials that the operator has supplied.
     pub(crate) fn for_operator() -> Self {
         Self(())

@@ -8,6 +8,7 @@ pub(crate) mod audit_log;
 pub(crate) mod auth;
 mod compat;
 mod console;
+mod consumption;
 pub(crate) mod gate;
 pub(crate) mod handlers;
 mod listener;

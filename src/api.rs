@@ -11,6 +11,7 @@ pub(crate) mod cancel_steps;
 pub(crate) mod changes;
 pub(crate) mod client;
 pub(crate) mod compat;
+pub(crate) mod consumption;
 pub(crate) mod copies;
 pub(crate) mod journal;
 pub(crate) mod messages;
@@ -38,6 +39,7 @@ pub(crate) mod path {
     pub(crate) const CANCEL_STEPS: &str = "/api/v1/cancels";
     pub(crate) const COPIES: &str = "/api/v1/copies";
     pub(crate) const CANCELLED_KEYS: &str = "/api/v1/copies/cancelled";
+    pub(crate) const CONSUMPTION: &str = "/api/v1/consumption";
     pub(crate) const TRANSACTIONS: &str = "/api/v1/transactions";
     pub(crate) const NAMES: &str = "/api/v1/names";
     pub(crate) const EXPORT: &str = "/api/v1/export";

@@ -8,6 +8,7 @@ mod cancel_list;
 pub(super) mod cancel_steps;
 pub(super) mod changes;
 pub(super) mod compat;
+pub(super) mod consumption;
 mod errors;
 pub(super) mod extract;
 pub(super) mod journal;
@@ -26,6 +27,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use tokio::sync::Semaphore;
 
 use super::auth::AuthState;
 use super::status::StatusService;
@@ -39,6 +41,9 @@ use crate::transfer::{EvacuatorHandle, Importer, SavedFiles};
 type Api = State<Arc<AdminServices>>;
 type Reply<T> = Result<Json<Merged<T>>, Problem>;
 
+/// Each lookup of consumers opens its own connections to the brokers.
+pub(crate) const MAX_CONSUMER_LOOKUPS: usize = 4;
+
 pub(crate) struct AdminServices {
     pub(crate) timers: Arc<TimerService>,
     pub(crate) cancels: Arc<CancelRounds>,
@@ -48,6 +53,7 @@ pub(crate) struct AdminServices {
     pub(crate) saved_files: Arc<SavedFiles>,
     pub(crate) status: Arc<StatusService>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) consumer_lookups: Semaphore,
     pub(crate) auth: AuthState,
 }
 

@@ -12,8 +12,8 @@ use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 use super::auth::{BodyLimits, RoutePolicy, authorize};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
-    AdminServices, access, bulk_cancel, cancel_steps, changes, compat, journal, messages, names,
-    overrides, peers, range_cancel, series, status, transactions, transfer,
+    AdminServices, access, bulk_cancel, cancel_steps, changes, compat, consumption, journal,
+    messages, names, overrides, peers, range_cancel, series, status, transactions, transfer,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
@@ -28,6 +28,7 @@ use crate::api::compat::{
     CancelledKeys, CancelledKeysQuery, FileCheck, KeptFiles, PeerFileQuery, PresenceAccepted,
     PresenceQuery, SavedFileList,
 };
+use crate::api::consumption::{Consumption, ConsumptionQuery};
 use crate::api::copies::ChangeCopies;
 use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, NameQuery};
@@ -54,6 +55,7 @@ const TEXT: &str = "text/plain";
 pub(super) fn table() -> Vec<Route> {
     let groups = [
         ("messages", message_routes().into_iter().map(Route::fenced).map(Route::gated).collect()),
+        ("messages", consumption_routes()),
         ("peers", peer_routes().into_iter().map(Route::fenced).collect()),
         ("transfers", transfer_routes()),
         ("status", status_routes()),
@@ -116,6 +118,17 @@ fn message_routes() -> Vec<Route> {
             .named("listParked", "list parked messages")
             .returns_merged::<Messages>()
             .slow(),
+    ]
+}
+
+/// Not gated, because a wait for a broker would keep a permit from a send. The handler has a limit.
+fn consumption_routes() -> Vec<Route> {
+    vec![
+        Route::new(Get, path::CONSUMPTION, consumption::show)
+            .named("getConsumption", "consumer groups' progress and dead letters for a message")
+            .for_applications()
+            .query::<ConsumptionQuery>()
+            .returns_merged::<Consumption>(),
     ]
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use super::shared_topics::SharedTopicMonitor;
@@ -14,7 +14,7 @@ use crate::admin;
 use crate::admin::audit_log::AuditLogger;
 use crate::admin::auth::{AccessPolicy, AuthState};
 use crate::admin::gate::AdminGate;
-use crate::admin::handlers::AdminServices;
+use crate::admin::handlers::{AdminServices, MAX_CONSUMER_LOOKUPS};
 use crate::admin::status::{StatusService, WorkSource};
 use crate::admin::topic_sampler::TopicSampler;
 use crate::api::changes::Transferred;
@@ -90,6 +90,7 @@ impl App {
             saved_files,
             status,
             peers,
+            consumer_lookups: Semaphore::new(MAX_CONSUMER_LOOKUPS),
             auth: AuthState { access, audit, gate },
         })
     }

@@ -176,9 +176,13 @@ fn make_occurrence(header: &mut Header, hold: &Hold) {
 /// Java tools read bytes 10 to 13 as the time since the start of the month, in their own time zone,
 /// and search from then on. The time here is a day early, which suits every zone.
 pub(crate) fn occurrence_key(hold: &Hold, due_ms: EpochMs) -> String {
+    occurrence_key_of(&hold.lane.topic, hold.name().unwrap_or_default(), due_ms)
+}
+
+/// Like [`occurrence_key`], without the record.
+pub(crate) fn occurrence_key_of(topic: &[u8], name: &str, due_ms: EpochMs) -> String {
     const DAY_MS: i64 = 86_400_000;
-    let name = hold.name().unwrap_or_default().as_bytes();
-    let hash = xxh3_128(&[&hold.lane.topic, name, &due_ms.to_be_bytes()].join(&b' '));
+    let hash = xxh3_128(&[topic, name.as_bytes(), &due_ms.to_be_bytes()].join(&b' '));
     let early_ms = due_ms.saturating_sub(DAY_MS);
     let day =
         Timestamp::from_millisecond(early_ms).map_or(1, |it| Offset::UTC.to_datetime(it).day());

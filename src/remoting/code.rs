@@ -29,6 +29,7 @@ pub mod request {
         ("expressionType", "TAG"),
     ];
     pub(crate) const QUERY_MESSAGE: i32 = 12;
+    pub(crate) const QUERY_CONSUMER_OFFSET: i32 = 14;
     /// VIEW_MESSAGE_BY_ID.
     pub const VIEW_MESSAGE_BY_ID: i32 = 33;
     pub(crate) const SEARCH_OFFSET_BY_TIMESTAMP: i32 = 29;
@@ -47,6 +48,8 @@ pub mod request {
     /// END_TRANSACTION.
     pub const END_TRANSACTION: i32 = 37;
     pub(crate) const GET_CONSUMER_LIST_BY_GROUP: i32 = 38;
+    pub(crate) const GET_CONSUMER_CONNECTION_LIST: i32 = 203;
+    pub(crate) const QUERY_TOPIC_CONSUME_BY_WHO: i32 = 300;
     /// PUT_KV_CONFIG: forwarded to every name server.
     pub const PUT_KV_CONFIG: i32 = 100;
     /// DELETE_KV_CONFIG: forwarded to every name server.
@@ -118,6 +121,8 @@ pub mod response {
     pub const SUBSCRIPTION_GROUP_NOT_EXIST: i32 = 26;
     /// Since 5.3.2, for an invalid queue id or topic name. Earlier brokers use [`SYSTEM_ERROR`].
     pub(crate) const INVALID_PARAMETER: i32 = 29;
+    /// No consumer of the group is connected.
+    pub(crate) const CONSUMER_NOT_ONLINE: i32 = 206;
     /// The queue of a static topic has moved to another broker (5.x).
     pub(crate) const NOT_LEADER_FOR_QUEUE: i32 = 501;
     /// The broker's LMQ quota is used up (since 5.5.0).

@@ -20,6 +20,8 @@ pub(crate) struct StoreSettings {
     pub(crate) has_light_queues: bool,
     /// `longPollingEnable`: a waiting pull gets a new message at once.
     pub(crate) has_long_polls: bool,
+    /// `messageIndexEnable`: a query by key can find messages.
+    pub(crate) has_key_index: bool,
 }
 
 /// The body of a response to GET_BROKER_CONFIG: `name=value` lines.
@@ -53,6 +55,7 @@ impl StoreSettings {
             has_write_buffer: config.is_true("transientStorePoolEnable"),
             has_light_queues: config.is_true("enableLmq") || config.is_true("enableMultiDispatch"),
             has_long_polls: config.value("longPollingEnable") != Some(b"false"),
+            has_key_index: config.value("messageIndexEnable") != Some(b"false"),
         }
     }
 }

@@ -1,0 +1,96 @@
+//! What has happened after a delivery. The proxies only look the message up, as every release can,
+//! and the proxy that has received the request asks the brokers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use futures_util::future::join_all;
+
+use super::extract::ApiCall;
+use super::messages::{by_id, find};
+use super::{AdminServices, Api, Reply};
+use crate::admin::consumption::delivery::{Delivery, deliveries_of};
+use crate::admin::consumption::report;
+use crate::api::client::Request;
+use crate::api::consumption::{Consumption, ConsumptionQuery};
+use crate::api::messages::{Message, Messages};
+use crate::api::problem::Problem;
+use crate::api::series::MAX_RUNS;
+use crate::api::{Merged, path};
+use crate::peers::Extent;
+use crate::remoting::send::is_retry_topic;
+use crate::upstream::consumer_queries::ConsumerQueries;
+
+const MAX_ID_BYTES: usize = 1_024;
+
+pub(crate) async fn show(State(api): Api, call: ApiCall) -> Reply<Consumption> {
+    let ConsumptionQuery { id } = call.query()?;
+    if id.len() > MAX_ID_BYTES {
+        return Err(Problem::of("id", format!("is longer than {MAX_ID_BYTES} bytes")));
+    }
+    let Ok(_permit) = api.consumer_lookups.try_acquire() else {
+        return Err(Problem::unavailable(
+            "this proxy is asking the brokers about other messages; retry in a few seconds",
+        ));
+    };
+    let Merged { body: found, unanswered, problems } = look_up(&api, &call, &id).await?;
+    let mut deliveries = Vec::new();
+    for message in &found.messages {
+        // A lookup also returns the retries of the message.
+        if message.id == id || found.messages.len() == 1 || !is_retry(message) {
+            deliveries.extend(deliveries_of(message));
+        }
+    }
+    let more = found.more || deliveries.len() > MAX_RUNS;
+    deliveries.truncate(MAX_RUNS);
+    if api.status.settings.retry_delays.is_enabled() {
+        for delivery in &mut deliveries {
+            delivery.waiting_retries = waiting_retries(&api, &call, delivery).await;
+        }
+    }
+    let queries = ConsumerQueries::new(Arc::clone(&api.status.broker_registry));
+    let mut reports = Vec::new();
+    for delivery in &deliveries {
+        reports.push(report(&queries, delivery));
+    }
+    let body = Consumption { deliveries: join_all(reports).await, more };
+    Ok(Json(Merged { body, unanswered, problems }))
+}
+
+/// Like `GET /timers/{id}`, so the token's topics limit it.
+async fn look_up(
+    api: &AdminServices,
+    call: &ApiCall,
+    id: &str,
+) -> Result<Merged<Messages>, Problem> {
+    let mut call = call.clone();
+    call.request = Request::get(&path::of_message(id));
+    call.peers = call.peers.for_messages(Extent::Names);
+    let selector = by_id(api, id, &call)?;
+    let Json(found) = Box::pin(find(api, &selector, None, call)).await?;
+    Ok(found)
+}
+
+/// Only a retry that is found is reported, so a failed lookup changes no verdict.
+async fn waiting_retries(
+    api: &AdminServices,
+    call: &ApiCall,
+    delivery: &Delivery,
+) -> BTreeMap<String, i64> {
+    let mut waiting = BTreeMap::new();
+    let Some(key) = delivery.unique_keys.first() else { return waiting };
+    let Ok(found) = look_up(api, call, key).await else { return waiting };
+    for message in found.body.messages {
+        let is_waiting = message.state.is_held() && is_retry(&message);
+        if is_waiting && let (Some(topic), Some(due_ms)) = (message.topic, message.due_ms) {
+            waiting.insert(topic, due_ms);
+        }
+    }
+    waiting
+}
+
+fn is_retry(message: &Message) -> bool {
+    message.topic.as_ref().is_some_and(|it| is_retry_topic(it.as_bytes()))
+}

@@ -1,0 +1,183 @@
+//! Asks the brokers about consumer groups and stored messages. No request creates a group, a topic
+//! or an offset.
+//!
+//! A query by key returns whole messages, so it uses connections of its own, which close on drop.
+
+mod responses;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::{Instant, timeout_at};
+
+pub(crate) use self::responses::{Answer, Membership, StoredCopy};
+use super::broker_metadata::BrokerRegistry;
+use super::client::Client;
+use crate::acl::Grant;
+use crate::api::consumption::{UnknownCause, WhyUnknown};
+use crate::remoting::code::request::{
+    GET_CONSUMER_CONNECTION_LIST, GET_MAX_OFFSET, QUERY_CONSUMER_OFFSET, QUERY_MESSAGE,
+    QUERY_TOPIC_CONSUME_BY_WHO,
+};
+use crate::remoting::code::response::TOPIC_NOT_EXIST;
+use crate::remoting::command::Command;
+use crate::util::slowdown::RequestTimeout;
+
+const MAX_CONCURRENT_REQUESTS: usize = 8;
+const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(3);
+const TOTAL_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(10);
+
+/// The queries for one request to the admin API. They share one deadline.
+pub(crate) struct ConsumerQueries {
+    brokers: Arc<BrokerRegistry>,
+    /// By broker name. A failed connect is not repeated.
+    connections: BTreeMap<String, OnceCell<Answer<Client>>>,
+    requests: Semaphore,
+    deadline: Instant,
+}
+
+impl ConsumerQueries {
+    pub(crate) fn new(brokers: Arc<BrokerRegistry>) -> Self {
+        let names = brokers.cluster.masters().into_keys();
+        Self {
+            connections: names.map(|name| (name, OnceCell::new())).collect(),
+            brokers,
+            requests: Semaphore::new(MAX_CONCURRENT_REQUESTS),
+            deadline: Instant::now() + TOTAL_TIMEOUT.get(),
+        }
+    }
+
+    /// The groups that are subscribed to the topic now, or that have an offset for it.
+    pub(crate) async fn groups(&self, broker: &str, topic: &str) -> Answer<BTreeSet<String>> {
+        let request = new_request(QUERY_TOPIC_CONSUME_BY_WHO, &[("topic", topic)]);
+        let response = self.send(broker, request).await?;
+        responses::groups(&response).map_err(|why| about(broker, why))
+    }
+
+    pub(crate) async fn membership(
+        &self,
+        broker: &str,
+        group: &str,
+        topic: &str,
+    ) -> Answer<Membership> {
+        let request = new_request(GET_CONSUMER_CONNECTION_LIST, &[("consumerGroup", group)]);
+        let response = self.send(broker, request).await?;
+        responses::membership(&response, topic).map_err(|why| about(broker, why))
+    }
+
+    /// `None` if the group has committed no progress.
+    pub(crate) async fn committed_offset(
+        &self,
+        broker: &str,
+        group: &str,
+        topic: &str,
+        queue: i32,
+    ) -> Answer<Option<u64>> {
+        let queue = queue.to_string();
+        let request = new_request(
+            QUERY_CONSUMER_OFFSET,
+            &[("consumerGroup", group), ("topic", topic), ("queueId", queue.as_str())],
+        );
+        let response = self.send(broker, request).await?;
+        responses::committed_offset(&response).map_err(|why| about(broker, why))
+    }
+
+    /// The offset that the queue's next message will get.
+    pub(crate) async fn end_offset(&self, broker: &str, topic: &str, queue: i32) -> Answer<u64> {
+        let queue = queue.to_string();
+        let request = new_request(GET_MAX_OFFSET, &[("topic", topic), ("queueId", queue.as_str())]);
+        let response = self.send(broker, request).await?;
+        responses::offset(&response).map_err(|why| about(broker, why))
+    }
+
+    /// The latest message with this unique key. A broker serves this even for a write-only topic,
+    /// which a dead-letter topic is in older releases.
+    pub(crate) async fn find(
+        &self,
+        broker: &str,
+        topic: &str,
+        key: &str,
+    ) -> Answer<Option<StoredCopy>> {
+        let (limit, end) = (responses::MAX_MESSAGES.to_string(), i64::MAX.to_string());
+        let request = new_request(
+            QUERY_MESSAGE,
+            &[
+                ("topic", topic),
+                ("key", key),
+                ("maxNum", limit.as_str()),
+                ("beginTimestamp", "0"),
+                ("endTimestamp", end.as_str()),
+            ],
+        );
+        let response = self.send(broker, request).await?;
+        let found = responses::latest_copy(&response, topic, key);
+        let found = found.map_err(|why| about(&format!("{topic} at {broker}"), why))?;
+        let store = self.brokers.current_config(broker).and_then(|it| it.store);
+        if found.is_none() && store.is_some_and(|it| !it.has_key_index) {
+            return Err(UnknownCause::NotIndexed.with(format!("{broker}: messageIndexEnable")));
+        }
+        Ok(found)
+    }
+
+    /// The brokers that have the topic.
+    pub(crate) async fn brokers_of(&self, topic: &str) -> Answer<BTreeSet<String>> {
+        let query = async {
+            let _permit = self.requests.acquire().await;
+            self.brokers.nameservers.route(topic.as_bytes()).await
+        };
+        let response = match timeout_at(self.deadline, query).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(err)) => return Err(UnknownCause::Unreachable.with(err)),
+            Err(_) => return Err(out_of_time("name server")),
+        };
+        if response.header.code != TOPIC_NOT_EXIST {
+            return responses::route_brokers(&response).map_err(|why| about("name server", why));
+        }
+        if self.brokers.cluster.is_blank() {
+            return Err(UnknownCause::Unreachable.with("the name server lists no broker"));
+        }
+        Ok(BTreeSet::new())
+    }
+
+    async fn send(&self, broker: &str, request: Command) -> Answer<Command> {
+        match timeout_at(self.deadline, self.exchange(broker, request)).await {
+            Ok(response) => response,
+            Err(_) => Err(out_of_time(broker)),
+        }
+    }
+
+    async fn exchange(&self, broker: &str, request: Command) -> Answer<Command> {
+        let connection = self.connections.get(broker).ok_or_else(|| no_master(broker))?;
+        let client = connection.get_or_init(|| self.connect(broker)).await.clone()?;
+        let request = client.sign(request, Some(Grant::for_consumer_queries()));
+        let _permit = self.requests.acquire().await;
+        // Silence closes the connection, so the other requests to this broker fail at once.
+        let response = client.request(request, RESPONSE_TIMEOUT.get()).await;
+        response.map_err(|err| UnknownCause::Unreachable.with(format!("{broker}: {err}")))
+    }
+
+    async fn connect(&self, broker: &str) -> Answer<Client> {
+        let address = self.brokers.cluster.master(broker).ok_or_else(|| no_master(broker))?;
+        let client = self.brokers.pool.own(&address).await;
+        client.map_err(|err| UnknownCause::Unreachable.with(format!("{broker}: {err}")))
+    }
+}
+
+fn new_request(code: i32, fields: &[(&str, &str)]) -> Command {
+    Command::request(code, fields, Bytes::new())
+}
+
+fn about(subject: &str, why: WhyUnknown) -> WhyUnknown {
+    why.cause.with(format!("{subject}: {}", why.detail))
+}
+
+fn no_master(broker: &str) -> WhyUnknown {
+    UnknownCause::Unreachable.with(format!("{broker} has no master"))
+}
+
+fn out_of_time(server: &str) -> WhyUnknown {
+    let seconds = TOTAL_TIMEOUT.get().as_secs();
+    UnknownCause::Unreachable.with(format!("{server}: the lookup's {seconds} s have passed"))
+}
