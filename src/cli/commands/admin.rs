@@ -1,6 +1,7 @@
 //! The commands that send one request to a running proxy's admin API, and print the response.
 
 pub(super) mod connection;
+mod consumers;
 pub(crate) mod flags;
 mod host_settings;
 mod render;
@@ -44,6 +45,8 @@ pub(crate) struct AdminCommand {
     pub(crate) is_lookup_by_id: bool,
     /// Tried after the fallbacks.
     id_in_topic: Option<Box<IdInTopic>>,
+    /// Also asks what has happened after the delivery of the message that it finds.
+    pub(crate) shows_consumers: bool,
     /// A lookup of the messages, and a delay from now that must not make any of them earlier.
     pub(crate) postponement: Option<Box<(Self, String)>>,
     render: fn(&Response, &Method) -> Rendered,
@@ -87,6 +90,7 @@ fn command<T: Render>(request: Request) -> AdminCommand {
         fallbacks: Vec::new(),
         is_lookup_by_id: false,
         id_in_topic: None,
+        shows_consumers: false,
         postponement: None,
         render: render::<T>,
     }
@@ -144,13 +148,16 @@ pub(crate) async fn run(proxy: &AdminOptions, command: &AdminCommand) -> anyhow:
         return Ok(ExitCode::from(report(problem, false) as u8));
     }
     let response = command.send(proxy).await?;
-    let json: serde_json::Value = serde_json::from_slice(response.0.body())
+    let mut json: serde_json::Value = serde_json::from_slice(response.0.body())
         .context("the server is not a timer proxy")
         .with_context(|| proxy.no_response())?;
-    let (text, exit) = match (command.render)(&response, &command.request.method) {
+    let (mut text, exit) = match (command.render)(&response, &command.request.method) {
         Ok(rendered) => rendered,
         Err(problem) => (String::new(), report(problem, proxy.json)),
     };
+    if command.shows_consumers {
+        consumers::add(proxy, &response, &mut text, &mut json).await;
+    }
     let text = if proxy.json { format!("{json:#}\n") } else { text };
     std::io::stdout().write_all(text.as_bytes()).context("cannot write to stdout")?;
     Ok(ExitCode::from(exit as u8))

@@ -99,6 +99,8 @@ pub(crate) enum AdminSubcommand {
     /// Look up a message by id, key or name and show its state.
     ///
     /// Also finds delivered and cancelled messages, for as long as the proxy's --history.
+    /// For one delivered message, or the runs of a series, it shows each consumer group's progress
+    /// and dead letters.
     ///
     /// Exit codes: 0 found, 1 failed, 4 not found.
     Find {

@@ -147,7 +147,12 @@ impl SelectorArgs {
         };
         let requests = readings.into_iter().map(lookup).collect();
         let id_in_topic = self.id_in_topic(Request::get);
-        AdminCommand { is_lookup_by_id, id_in_topic, ..first_match::<Messages>(requests) }
+        AdminCommand {
+            is_lookup_by_id,
+            id_in_topic,
+            shows_consumers: true,
+            ..first_match::<Messages>(requests)
+        }
     }
 
     fn reschedule(self, due: String, expect: Option<usize>) -> AdminCommand {
