@@ -60,7 +60,7 @@ mod waiting_cancels;
 mod worker;
 
 pub(crate) use self::broker_facts::{BrokerFacts, disk_usage, master_config};
-pub(crate) use self::connection::topic_of;
+pub(crate) use self::connection::{create_topic_command, topic_of};
 pub(crate) use self::context::JournalParts;
 pub(crate) use self::queue::Unavailable;
 pub(crate) use self::reassignments::Reassignment;

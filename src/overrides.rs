@@ -27,6 +27,7 @@ use self::roster::RosterEntry;
 pub(crate) use self::roster::{ListedQueue, Listing, drop_command};
 pub(crate) use self::series_pauses::series_key;
 use crate::clock::EpochMs;
+use crate::util::shell::ShellCommand;
 
 /// All operator overrides, by topic or broker name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -118,9 +119,10 @@ impl Overrides {
 
 /// The consequence of an entry in [`Overrides::name_targets`], and its remedy.
 pub(crate) fn explain_name_target(address: &str) -> String {
+    let remove = ShellCommand::new("peers").flag("--remove", address);
     format!(
         "named messages may have been evacuated to {address}, which is not a peer, so no named \
          send is confirmed here. Evacuate all peers before you send names there. When those \
-         messages have completed, and no more are sent there, run `peers --remove {address}`"
+         messages have completed, and no more are sent there, run `{remove}`"
     )
 }

@@ -39,6 +39,7 @@ const SCRIPTS: &[(&str, &str)] = scripts![
     "parked",
     "route",
     "series",
+    "shell",
     "status",
     "text",
     "time-input",

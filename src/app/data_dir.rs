@@ -18,6 +18,7 @@ use crate::dispatch::attempt_bound::{AttemptBound, last_write_lead_ms};
 use crate::journal::JournalSetup;
 use crate::metrics::Metrics;
 use crate::store::{DirectoryState, OpenError, Opening, Options, Store};
+use crate::util::shell::ShellCommand;
 
 impl App {
     /// Fails as a start would if the directory cannot be opened, but changes nothing.
@@ -106,8 +107,8 @@ fn explain_open_error(err: OpenError, dir: &Path) -> anyhow::Error {
         return err.into();
     };
     let remedy = match dir.exists() {
-        true => format!("chown -R {user} {}", dir.display()),
-        false => format!("install -d -o {user} {}", dir.display()),
+        true => ShellCommand::new("chown -R").argument(&user.to_string()).path(dir),
+        false => ShellCommand::new("install -d").flag("-o", &user.to_string()).path(dir),
     };
     let why = format!(
         "{} belongs to user {owner}, but this process runs as user {user}; run `{remedy}`, or \

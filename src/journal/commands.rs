@@ -17,6 +17,7 @@ use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::overrides::{Listing, Membership, Overrides, drop_command};
 use crate::store::BrokerTotals;
+use crate::util::shell::ShellCommand;
 
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -157,8 +158,8 @@ impl Journal {
         match totals.filter(|_| !queue.is_own()) {
             Some(BrokerTotals { messages, .. }) => bail!(
                 "{messages} messages of {journal} are still pending here: evacuate them, or wait \
-                 until they are delivered. Its series move to this proxy after `peers --remove \
-                 {journal}`"
+                 until they are delivered. Its series move to this proxy after `{}`",
+                ShellCommand::new("peers").flag("--remove", journal)
             ),
             None => Ok(()),
         }

@@ -20,6 +20,7 @@ use crate::clock::since_boot;
 use crate::config::times::stamp;
 use crate::overrides::drop_command;
 use crate::store::BrokerTotals;
+use crate::util::shell::ShellCommand;
 
 /// A standby that is further behind cannot take over in time.
 const MAX_LAG: Duration = Duration::from_secs(5);
@@ -239,36 +240,38 @@ impl<'a> QueueReport<'a> {
 /// `None` if the wait needs no remedy, or if the queue's problem already includes one.
 pub(super) fn explain_readiness_wait(queue: &Queue, wait: CopiesWait) -> Option<String> {
     let Queue { journal, broker, .. } = queue;
+    let take_over = ShellCommand::new("journal").flag("--force-takeover", journal);
+    let acknowledge = ShellCommand::new("journal").flag("--acknowledge-loss", journal);
     match wait {
         CopiesWait::Reading | CopiesWait::Rejected => None,
         CopiesWait::MissingEntries => Some(format!(
             "the broker has deleted or lost entries, so this standby lacks messages until the owner \
              has written them again. Keep the owner's data directory. This new proxy is not ready \
-             until then, unless you run `journal --force-takeover {journal}`; if {journal} is \
+             until then, unless you run `{take_over}`; if {journal} is \
              retired, remove it from --standby-for or --group"
         )),
         CopiesWait::Backfill => Some(format!(
             "{journal} has not written all of its earlier messages and cancels yet; its status says \
              if --journal-max-disk has paused that. Keep its data directory. This new proxy is not \
-             ready until then; if that disk is gone, run `journal --force-takeover {journal}`"
+             ready until then; if that disk is gone, run `{take_over}`"
         )),
         CopiesWait::SetAside => Some(format!(
             "the broker has lost entries, and a peer has the messages in journal/set-aside/. Keep \
              its data directory. This new proxy is not ready until you have restored them and run \
-             `journal --acknowledge-loss {journal}`"
+             `{acknowledge}`"
         )),
         CopiesWait::NoMaster => Some(format!(
             "a peer may have messages that this new proxy cannot copy while the broker has no \
              master. Keep that peer's data directory. This proxy is not ready until the broker \
              returns, unless you run `{}`, which makes the peer set its copies aside, or \
-             `journal --force-takeover {journal}`, after which a rolling update loses them",
+             `{take_over}`, after which a rolling update loses them",
             drop_command(journal, broker)
         )),
         CopiesWait::SilentPeer(peer) => Some(format!(
             "the brokers have lost this journal or never had it, and the peer {peer} does not \
              respond, so it may have the only copy of its messages. Keep that peer's data \
              directory. This new proxy is not ready until the peer responds; if {journal} has \
-             never run, or its disk is gone, run `journal --force-takeover {journal}`"
+             never run, or its disk is gone, run `{take_over}`"
         )),
     }
 }

@@ -26,6 +26,7 @@ use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
+use crate::util::shell::ShellCommand;
 
 const TOPIC_PREFIX: &str = "RTP_JOURNAL_";
 const PRODUCER_GROUP: &str = "RTP_JOURNAL";
@@ -38,6 +39,12 @@ const MASTER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn topic_of(name: &str) -> String {
     format!("{TOPIC_PREFIX}{name}")
+}
+
+/// Creates a journal's topic on the broker at `address`.
+pub(crate) fn create_topic_command(address: &str, topic: &str) -> ShellCommand {
+    let command = ShellCommand::new("mqadmin updateTopic").flag("-b", address).flag("-t", topic);
+    command.flag("-r", "1").flag("-w", "1")
 }
 
 /// `None` unless the topic is a journal's.
@@ -299,7 +306,7 @@ impl BrokerQueue for MasterConnection {
             }
             self.append(Bytes::from_static(PROBE), false).await.map(drop).map_err(|err| {
                 let Self { address, topic, .. } = self;
-                let command = format!("mqadmin updateTopic -b {address} -t {topic} -r 1 -w 1");
+                let command = create_topic_command(address, topic);
                 anyhow!("cannot create the topic ({err:#}); run `{command}`")
             })
         })

@@ -26,6 +26,7 @@ use crate::shutdown::Stopping;
 use crate::store::{Changed, Completion, Found, Held, Identity};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
+use crate::util::shell::ShellCommand;
 
 /// The services that the journal depends on.
 pub(crate) struct JournalParts {
@@ -145,10 +146,11 @@ impl JournalContext {
     pub(super) fn explain_loss(&self, queue: &Queue) -> Option<String> {
         let Queue { journal, broker, .. } = queue;
         let found = stamp(self.parts.overrides.snapshot().unacknowledged_loss_ms(journal, broker)?);
+        let acknowledge = ShellCommand::new("journal").flag("--acknowledge-loss", journal);
         Some(format!(
             "entries had expired, or were lost or unreadable, at {found}, so messages may be \
              missing; if the former owner's data directory exists, start a proxy on it. \
-             `journal --acknowledge-loss {journal}` clears this report"
+             `{acknowledge}` clears this report"
         ))
     }
 

@@ -17,6 +17,7 @@ use super::tail::Tail;
 use crate::api::journal::JournalQueue;
 use crate::overrides::{Listing, drop_command};
 use crate::sync::Mutex;
+use crate::util::shell::ShellCommand;
 
 /// Longer than the takeover timeout, so that a configured standby claims the queue first.
 const SILENT_LEASES: u32 = 2;
@@ -193,7 +194,8 @@ impl Orphans {
     fn describe_orphan(&self, name: &QueueName, is_of_group: bool) -> JournalQueue {
         let QueueName { journal, broker } = name;
         let drop = drop_command(journal, broker);
-        let remedy = format!("start {journal}, or a proxy with `--standby-for {journal}`");
+        let standby = ShellCommand::new("serve").flag("--standby-for", journal);
+        let remedy = format!("start {journal}, or a proxy with `{standby}`");
         let problem = match is_of_group {
             true => format!(
                 "it has no owner, so its messages are not delivered: {remedy}. To give them up, \

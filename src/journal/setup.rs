@@ -32,6 +32,7 @@ use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
 use crate::util::random::new_rng;
+use crate::util::shell::ShellCommand;
 
 /// The part of the journal that must exist before the store is opened.
 pub(crate) struct JournalSetup {
@@ -62,8 +63,8 @@ impl JournalSetup {
         let states = read_states(&settings.config.data_dir)?;
         let Some(OwnerState { proxy, .. }) = states.first() else { return Ok(()) };
         let journals: BTreeSet<_> = states.iter().map(|state| state.journal.as_str()).collect();
-        let retire: Vec<_> =
-            journals.iter().map(|name| format!("`journal --retire {name}`")).collect();
+        let command = |name: &str| ShellCommand::new("journal").flag("--retire", name);
+        let retire: Vec<_> = journals.iter().map(|name| format!("`{}`", command(name))).collect();
         let dir = settings.config.data_dir.display();
         let retire = retire.join(" and ");
         ensure!(

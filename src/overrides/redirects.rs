@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Override, Overrides};
 use crate::clock::EpochMs;
-use crate::util::shell::shell_word;
+use crate::util::shell::ShellCommand;
 
 /// The number of brokers that a suggestion lists.
 const MAX_LISTED: usize = 8;
@@ -54,8 +54,8 @@ impl Overrides {
 }
 
 /// The subcommand and its arguments, ready to be pasted into a shell.
-pub(crate) fn redirect_command(from: &str, to: &str) -> String {
-    format!("redirect {} {}", shell_word(from), shell_word(to))
+pub(crate) fn redirect_command(from: &str, to: &str) -> ShellCommand {
+    ShellCommand::new("redirect").argument(from).argument(to)
 }
 
 /// Picks another master in `cluster`. If `cluster` is `None`, picks one only if all masters are in
@@ -131,6 +131,9 @@ mod tests {
 
     #[test]
     fn a_name_cannot_inject_a_shell_command() {
-        assert_eq!(redirect_command("a'; b", "broker-c"), r"redirect 'a'\''; b' broker-c");
+        assert_eq!(
+            redirect_command("a'; b", "broker-c").to_string(),
+            r"redirect 'a'\''; b' broker-c"
+        );
     }
 }

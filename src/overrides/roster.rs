@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 
 use super::Overrides;
 use crate::clock::EpochMs;
-use crate::util::shell::shell_word;
+use crate::util::shell::ShellCommand;
 
 /// The latest change of one journal queue in the roster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -120,7 +120,7 @@ impl Overrides {
 
 /// The subcommand and its arguments, ready to be pasted into a shell.
 pub(crate) fn drop_command(journal: &str, broker: &str) -> String {
-    format!("journal --drop {} --broker {}", shell_word(journal), shell_word(broker))
+    ShellCommand::new("journal").flag("--drop", journal).flag("--broker", broker).to_string()
 }
 
 #[cfg(test)]

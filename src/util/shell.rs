@@ -1,9 +1,169 @@
-//! Quotes user-supplied text for the commands that messages suggest.
+//! Builds the commands that messages suggest, so that a shell passes each value on unchanged.
+//!
+//! The console has the same rules in `shell.js`.
 
-pub(crate) fn shell_word(text: &str) -> String {
+use std::fmt;
+use std::path::Path;
+
+/// A command that is ready to be pasted into a shell. Only literals reach it unquoted.
+#[derive(Debug, Clone)]
+pub(crate) struct ShellCommand {
+    name: &'static str,
+    parts: Vec<Part>,
+}
+
+#[derive(Debug, Clone)]
+enum Part {
+    /// With its value, and already quoted.
+    Flag(String),
+    Argument(String),
+}
+
+impl ShellCommand {
+    pub(crate) fn new(name: &'static str) -> Self {
+        Self { name, parts: Vec::new() }
+    }
+
+    #[must_use]
+    pub(crate) fn switch(mut self, flag: &'static str) -> Self {
+        self.parts.push(Part::Flag(flag.to_owned()));
+        self
+    }
+
+    #[must_use]
+    pub(crate) fn flag(mut self, flag: &'static str, value: &str) -> Self {
+        self.parts.push(Part::Flag(flag_with_value(flag, value)));
+        self
+    }
+
+    #[must_use]
+    pub(crate) fn argument(mut self, value: &str) -> Self {
+        self.parts.push(Part::Argument(value.to_owned()));
+        self
+    }
+
+    /// A positional topic, for which every command also takes `--topic`.
+    #[must_use]
+    pub(crate) fn topic(self, topic: &str) -> Self {
+        if topic.starts_with('-') { self.flag("--topic", topic) } else { self.argument(topic) }
+    }
+
+    #[must_use]
+    pub(crate) fn path(self, path: &Path) -> Self {
+        self.argument(&path.to_string_lossy())
+    }
+}
+
+impl fmt::Display for ShellCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let looks_like_flag =
+            |part: &Part| matches!(part, Part::Argument(value) if value.starts_with('-'));
+        let needs_separator = self.parts.iter().any(looks_like_flag);
+        let mut words = vec![self.name.to_owned()];
+        let mut last_words = Vec::new();
+        for part in &self.parts {
+            match part {
+                Part::Flag(text) => words.push(text.clone()),
+                Part::Argument(value) if needs_separator => last_words.push(quote(value)),
+                Part::Argument(value) => words.push(quote(value)),
+            }
+        }
+        if needs_separator {
+            words.push("--".to_owned());
+            words.append(&mut last_words);
+        }
+        f.write_str(&words.join(" "))
+    }
+}
+
+/// Fills in the `{name}` words of a command. Each follows its flag, or is a positional topic.
+pub(crate) fn fill_command<'a>(template: &str, value_of: impl Fn(&str) -> &'a str) -> String {
+    let mut words: Vec<String> = Vec::new();
+    let mut previous = "";
+    for word in template.split(' ') {
+        let name = word.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+        match name.map(&value_of) {
+            None => words.push(word.to_owned()),
+            Some(value) if previous.starts_with("--") => {
+                words.pop();
+                words.push(flag_with_value(previous, value));
+            }
+            Some(value) if value.starts_with('-') => words.push(flag_with_value("--topic", value)),
+            Some(value) => words.push(quote(value)),
+        }
+        previous = word;
+    }
+    words.join(" ")
+}
+
+/// A separate word that starts with `-` would be read as another flag.
+fn flag_with_value(flag: &str, value: &str) -> String {
+    let separator = if value.starts_with('-') { '=' } else { ' ' };
+    format!("{flag}{separator}{}", quote(value))
+}
+
+fn quote(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:@%/".contains(&byte);
-    match !text.is_empty() && text.bytes().all(is_plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    if !text.is_empty() && text.bytes().all(is_plain) {
+        return text.to_owned();
+    }
+    // A backquote would end the command in a message, and terminals do not show control characters.
+    let needs_escape = |character: char| character == '`' || character.is_ascii_control();
+    if !text.contains(needs_escape) {
+        return format!("'{}'", text.replace('\'', r"'\''"));
+    }
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if needs_escape(character) || matches!(character, '\'' | '\\') {
+            escaped += &format!("\\{:03o}", u32::from(character));
+        } else {
+            escaped.push(character);
+        }
+    }
+    format!("$'{escaped}'")
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    pub(crate) const AWKWARD_VALUES: [&str; 8] = [
+        "%RETRY%shop",
+        "%RETRY%a|true",
+        "-x",
+        "--a b",
+        "it's $HOME; *",
+        "a`true`'\\n",
+        "tab\t1",
+        "订单{broker}",
+    ];
+
+    /// The words that bash makes of a command.
+    pub(crate) fn split(command: &str) -> Vec<String> {
+        let script = format!(r"printf '%s\0' {command}");
+        let output = Command::new("bash").arg("-c").arg(script).output().unwrap();
+        let words = String::from_utf8(output.stdout).unwrap();
+        words.split_terminator('\0').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn a_shell_passes_each_value_on_unchanged() {
+        for value in AWKWARD_VALUES {
+            let named = ShellCommand::new("run").topic(value).flag("--name", value).to_string();
+            let forced = ShellCommand::new("redirect").argument(value).switch("--force");
+            let forced = forced.to_string();
+            assert_eq!(named, fill_command("run {topic} --name {name}", |_| value));
+            assert!(!named.contains(['`', '\t']), "{named}");
+            if value.starts_with('-') {
+                let (topic, name) = (format!("--topic={value}"), format!("--name={value}"));
+                assert_eq!(split(&named), ["run", topic.as_str(), name.as_str()]);
+                assert_eq!(split(&forced), ["redirect", "--force", "--", value]);
+            } else {
+                assert_eq!(split(&named), ["run", value, "--name", value]);
+                assert_eq!(split(&forced), ["redirect", value, "--force"]);
+            }
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Checks of the source layout and of the documentation.
 
+mod commands;
 mod documents;
 mod generated;
 mod imports;

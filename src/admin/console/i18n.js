@@ -2,6 +2,7 @@
 
 /** @import {Condition} from "./types.js" */
 
+import { fillCommand } from "./shell.js";
 import { zhConditions } from "./zh-conditions.js";
 import { zh } from "./zh.js";
 
@@ -38,7 +39,10 @@ export function conditionTexts({ id, code, params, title, remedy }) {
   const texts = language() !== "en" && isKnown && zhConditions[code];
   if (!texts) return { title, remedy };
   const valueOf = (/** @type {string} */ name) => params[name] ?? "?";
-  return { title: fill(texts.title, valueOf).join(""), remedy: fill(texts.remedy, valueOf).join("") };
+  const parts = texts.remedy
+    .split("`")
+    .map((part, index) => (index % 2 ? fillCommand(part, valueOf) : fill(part, valueOf).join("")));
+  return { title: fill(texts.title, valueOf).join(""), remedy: parts.join("`") };
 }
 
 /** @param {number} count */

@@ -36,7 +36,8 @@ pub(super) fn add_commands(
         let command = suggest_redirect(from, to, masters);
         let hint = match to {
             Some(to) if cause.kind == CauseKind::NoLease && redirected.is_some() => {
-                format!("if it is lost for good, run `{} --force`", redirect_command(from, to))
+                let forced = redirect_command(from, to).switch("--force");
+                format!("if it is lost for good, run `{forced}`")
             }
             Some(to) if successor == Some(to) => format!(
                 "{to} is new, but its store could not be matched with that of {from}; if it \

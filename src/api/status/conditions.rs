@@ -6,6 +6,7 @@ use utoipa::ToSchema;
 
 use super::codes::{ConditionCode, Severity};
 use crate::api::is_default;
+use crate::util::shell::fill_command;
 
 /// What a condition concerns.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -67,11 +68,27 @@ impl ConditionParams {
         all.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)))
     }
 
-    /// Substitutes the parameters into `template`. Braces inside a value are not expanded.
+    fn value_of(&self, name: &str) -> &str {
+        self.pairs().find(|(it, _)| *it == name).map_or("?", |(_, value)| value)
+    }
+
+    /// Substitutes the parameters into `template`, and quotes them in its backquoted commands.
     fn fill(&self, template: &str) -> String {
-        let value_of = |name| self.pairs().find(|(it, _)| *it == name).map_or("?", |(_, it)| it);
+        let mut parts = Vec::new();
+        for (at, part) in template.split('`').enumerate() {
+            if at % 2 == 1 {
+                parts.push(fill_command(part, |name| self.value_of(name)));
+            } else {
+                parts.push(self.fill_prose(part));
+            }
+        }
+        parts.join("`")
+    }
+
+    /// Braces inside a value are not expanded.
+    fn fill_prose(&self, template: &str) -> String {
         let parts = template.split(['{', '}']).enumerate();
-        parts.map(|(at, part)| if at % 2 == 1 { value_of(part) } else { part }).collect()
+        parts.map(|(at, part)| if at % 2 == 1 { self.value_of(part) } else { part }).collect()
     }
 }
 
@@ -149,6 +166,46 @@ pub(crate) fn consolidate(conditions: &mut Vec<Condition>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::util::shell::tests::{AWKWARD_VALUES, split};
+
+    /// The words that a program must receive for a command whose parameters are all `value`.
+    fn expected_words(template: &str, value: &str) -> Vec<String> {
+        let mut words: Vec<String> = Vec::new();
+        for word in template.split(' ') {
+            if !word.contains('{') {
+                words.push(word.to_owned());
+            } else if !value.starts_with('-') {
+                words.push(value.to_owned());
+            } else if let Some(flag) = words.last_mut().filter(|it| it.starts_with("--")) {
+                *flag = format!("{flag}={value}");
+            } else {
+                assert_eq!(word, "{topic}", "only a topic may be positional: {template}");
+                words.push(format!("--topic={value}"));
+            }
+        }
+        words
+    }
+
+    #[test]
+    fn the_commands_of_every_remedy_keep_their_values() {
+        let mut checked = 0;
+        for value in AWKWARD_VALUES {
+            let some = || Some(value.to_owned());
+            let params =
+                ConditionParams { broker: some(), topic: some(), journal: some(), peer: some() };
+            for code in ConditionCode::ALL {
+                let remedy = code.about(params.clone()).remedy;
+                let parts = code.definition().remedy.split('`').zip(remedy.split('`'));
+                for (template, command) in parts.skip(1).step_by(2) {
+                    if template.contains('{') {
+                        assert_eq!(split(command), expected_words(template, value), "{command}");
+                        checked += 1;
+                    }
+                }
+            }
+        }
+        assert!(checked >= 6 * AWKWARD_VALUES.len(), "{checked}");
+    }
 
     #[test]
     fn a_name_is_not_read_as_a_placeholder() {

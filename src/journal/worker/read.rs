@@ -15,6 +15,7 @@ use crate::journal::entry::{Entry, Unreadable, ValidEntry, digest, is_framed};
 use crate::journal::header::EntryHeader;
 use crate::journal::keys::PLAINTEXT;
 use crate::journal::view::{LastEntry, QueueView};
+use crate::util::shell::ShellCommand;
 
 /// The most that brokers return.
 const PULL_COUNT: u64 = 32;
@@ -249,10 +250,10 @@ impl QueueContext {
     }
 
     pub(super) fn force_hint(&self) -> String {
+        let take_over = ShellCommand::new("journal").flag("--force-takeover", &self.queue.journal);
         format!(
-            "To go on without them, run `journal --force-takeover {}`, which can lose messages or \
-             restore cancelled ones",
-            self.queue.journal
+            "To go on without them, run `{take_over}`, which can lose messages or restore \
+             cancelled ones"
         )
     }
 

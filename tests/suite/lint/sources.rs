@@ -13,7 +13,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("config", &["clock"]),
     ("util", &["clock", "config", "disk", "sync"]),
     ("net", &["clock", "config", "metrics", "sync", "task", "util"]),
-    ("api", &["config", "net", "sync", "task"]),
+    ("api", &["config", "net", "sync", "task", "util"]),
     ("overload", &[]),
     ("remoting", &[]),
     ("acl", &["config", "remoting", "task", "util"]),

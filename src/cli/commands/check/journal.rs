@@ -9,7 +9,9 @@ use crate::acl::{Grant, is_denial};
 use crate::api::journal::Replication;
 use crate::clock::SystemClock;
 use crate::config::units::{Millis, approximate_size};
-use crate::journal::{BrokerFacts, JournalSetup, disk_usage, master_config, topic_of};
+use crate::journal::{
+    BrokerFacts, JournalSetup, create_topic_command, disk_usage, master_config, topic_of,
+};
 use crate::metrics::Metrics;
 use crate::remoting::code::request::{
     GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO, IMMEDIATE_PULL_FIELDS, PULL_MESSAGE,
@@ -84,7 +86,7 @@ async fn check_broker(checker: &Checker<'_>, subject: &str, address: &str) -> an
         let own = [("topic", &*topic), ("queueId", "0"), ("queueOffset", "0"), ("maxMsgNums", "1")];
         let response =
             ask(&client, PULL_MESSAGE, &[&IMMEDIATE_PULL_FIELDS[..], &own].concat()).await?;
-        let create = format!("`mqadmin updateTopic -b {address} -t {topic} -r 1 -w 1`");
+        let create = format!("`{}`", create_topic_command(address, &topic));
         match response.header.code {
             code if is_denial(code, &response.remark()) => report.fail(
                 subject,

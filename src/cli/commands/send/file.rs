@@ -18,6 +18,7 @@ use crate::clock::EpochMs;
 use crate::intercept::recurrence::Recurrence;
 use crate::timers::export_format::{ExportEntry, ExportRecord};
 use crate::util::line_reader::LineReader;
+use crate::util::shell::ShellCommand;
 
 const SENT_EXTENSION: &str = "sent";
 
@@ -112,7 +113,10 @@ pub(super) async fn send_all(
     };
     match unsent {
         0 => say!("{counts}"),
-        _ => note!("{counts}, {unsent} not sent; retry with send --from {}", rest.display()),
+        _ => {
+            let retry = ShellCommand::new("send").flag("--from", &rest.to_string_lossy());
+            note!("{counts}, {unsent} not sent; retry with {retry}");
+        }
     }
     if unconfirmed > 0 {
         note!(

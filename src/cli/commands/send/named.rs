@@ -9,7 +9,7 @@ use crate::clock::EpochMs;
 use crate::intercept::name_report::{NameReport, Replaceable, ReportedMessage};
 use crate::intercept::schedule::{KEPT_REMARK, NameMode};
 use crate::remoting::command::Command;
-use crate::util::shell::shell_word;
+use crate::util::shell::ShellCommand;
 
 const CANCELLED: &str = "cancelled: no message of this name is pending any more";
 const UNREPORTED: &str = "this proxy is too old to say what it has replaced; check with `find`";
@@ -22,11 +22,10 @@ pub(super) fn blocked_report(response: &Command) -> Option<NameReport> {
 pub(super) fn describe_blocked(report: &NameReport) -> anyhow::Result<(SendOutcome, String)> {
     let TopicAndName { topic, name } = &report.of;
     if report.blocked_by == Some(Replaceable::Single) {
+        let command = ShellCommand::new("run").topic(topic).flag("--name", name);
         bail!(
             "nothing was sent: {name} is a series, which this message would end; deliver an extra \
-             occurrence with `run {} --name={}`, or end the series by adding --mode replace",
-            shell_word(topic),
-            shell_word(name)
+             occurrence with `{command}`, or end the series by adding --mode replace"
         );
     }
     let pending = if report.had_series { "series" } else { "message" };
@@ -74,11 +73,9 @@ fn effects_of(report: &NameReport, mode: NameMode) -> Vec<String> {
         effects.push(format!("{verb} the series of this name"));
     }
     if report.is_paused {
-        effects.push(format!(
-            "a pause skips that occurrence; lift it with `resume {} --name={}`",
-            shell_word(&report.of.topic),
-            shell_word(&report.of.name)
-        ));
+        let TopicAndName { topic, name } = &report.of;
+        let command = ShellCommand::new("resume").topic(topic).flag("--name", name);
+        effects.push(format!("a pause skips that occurrence; lift it with `{command}`"));
     }
     effects
 }

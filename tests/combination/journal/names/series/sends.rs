@@ -41,7 +41,7 @@ fn only_an_explicit_mode_ends_a_series_at_a_peer() {
     for mode in ["--mode=cancel", "--mode=replace"] {
         run.register(B, NAME);
         let id = series_id(&run.test);
-        assert_says(&send(&run.test, &[], 1), &format!("`run {TOPIC} --name={NAME}`"));
+        assert_says(&send(&run.test, &[], 1), &format!("`run {TOPIC} --name {NAME}`"));
         send(&run.test, &["--mode=keep"], 1);
         assert_eq!(series_id(&run.test), id);
         assert_says(&send(&run.test, &[mode, "--delay=1h"], 0), &format!("ended the series {id}"));
