@@ -23,6 +23,7 @@ const SCRIPTS: &[(&str, &str)] = scripts![
     "chart",
     "cluster",
     "conditions",
+    "consumption",
     "dialog",
     "dom",
     "focus",

@@ -7,6 +7,7 @@
 import { actorText, isShownByActor } from "./actors.js";
 import { request } from "./api.js";
 import { loadAuditLog } from "./audit-log.js";
+import { consumptionSection } from "./consumption.js";
 import { openDialog } from "./dialog.js";
 import { definitions, dim, html, toolbar } from "./dom.js";
 import { formatExactTime, formatPrincipal, formatProxy, formatRelative } from "./format.js";
@@ -141,6 +142,7 @@ const render = (message, body, log) => [
   html("h3", {}, t("Timeline")),
   timeline(message, log ?? []),
   !log && dim(t("The audit log could not be read, so cancel and reschedule requests are missing.")),
+  consumptionSection(message),
   ...contents(message, body),
 ];
 

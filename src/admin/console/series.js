@@ -5,6 +5,7 @@
 /** @import {Text} from "./i18n.js" */
 
 import { changeButton, queryString } from "./api.js";
+import { consumptionSection } from "./consumption.js";
 import { openDialog } from "./dialog.js";
 import { badge, dim, field, html, input, searchForm, table, toolbar } from "./dom.js";
 import { formatDuration, formatPrincipal, formatTime } from "./format.js";
@@ -34,7 +35,8 @@ function outcomeBadge({ outcome, count, merged }) {
 }
 
 /** @param {Message} message */
-function lastRun({ name = "", series }) {
+function lastRun(message) {
+  const { name = "", series } = message;
   const runs = series?.runs ?? [];
   if (!runs[0]) return dim(t("None yet"));
   /** @type {Column<Run>[]} */
@@ -48,7 +50,8 @@ function lastRun({ name = "", series }) {
   link.addEventListener("click", (event) => {
     event.preventDefault();
     const note = dim(t("A merged run also stands for later occurrences that were missed."));
-    openDialog({ title: t("Recent runs of {name}", { name }), content: [table(columns, runs), note] });
+    const content = [table(columns, runs), note, consumptionSection(message)];
+    openDialog({ title: t("Recent runs of {name}", { name }), content });
   });
   return html("div", {}, link, dim(outcomeBadge(runs[0])));
 }

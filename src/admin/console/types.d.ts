@@ -175,6 +175,44 @@ export interface Message {
   proxy?: string;
 }
 
+export interface WhyUnknown {
+  cause:
+    | "denied"
+    | "broadcasting"
+    | "no-offset"
+    | "not-indexed"
+    | "no-unique-key"
+    | "beyond-queue"
+    | "unreachable"
+    | "failed";
+  detail?: string;
+}
+
+export type Verdict = "yes" | "no" | "unknown";
+
+export interface GroupReport {
+  group: string;
+  passed: Verdict;
+  passedUnknown?: WhyUnknown;
+  lag?: number;
+  earlierMessages?: number;
+  offline?: boolean;
+  tagExcluded?: boolean;
+  deadLetter: Verdict;
+  deadLetterUnknown?: WhyUnknown;
+  deadLetterMs?: number;
+  retries?: number;
+  nextRetryMs?: number;
+}
+
+export interface DeliveryReport {
+  /** Only for a run of a series. */
+  runDueMs?: number;
+  groups: GroupReport[];
+  moreGroups?: number;
+  groupsUnknown?: WhyUnknown;
+}
+
 export type Outcome = "never" | "moved" | "delivered" | "maybe" | "undecided";
 
 export interface Bar {
@@ -212,6 +250,7 @@ export interface Responses {
   activity: Merged & { stepMs: number; intervals: Interval[] };
   brokers: Merged & { brokers: Broker[] };
   changes: Merged & { changes: AuditEntry[] };
+  consumption: Merged & { deliveries: DeliveryReport[] };
   forecast: Merged & { bars: Bar[]; fastestPerSecond: number; later?: number };
   journal: Merged & { journals: Journal[] };
   peers: Merged & { peers: Peer[]; local?: ProxyHealth };
