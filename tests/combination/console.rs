@@ -3,6 +3,7 @@
 mod access;
 mod audit_log;
 mod conditions;
+mod consumption;
 mod display;
 mod messages;
 mod overrides;

@@ -7,6 +7,7 @@ mod boundary_values;
 mod bursts;
 mod client_features;
 mod console;
+mod consumption;
 mod crash;
 mod delay_properties;
 mod deleted_topics;

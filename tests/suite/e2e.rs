@@ -17,6 +17,7 @@ mod cancel_rounds;
 mod chained;
 pub(crate) mod cluster_binding;
 mod completed_messages;
+mod consumption;
 mod delivered_bytes;
 mod descriptors;
 mod external;

@@ -4,6 +4,7 @@
 mod acl;
 mod broker;
 mod config;
+mod consumer_groups;
 mod discovery_groups;
 mod namesrv;
 mod queues;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use self::broker::Broker;
 pub use self::broker::{BrokerOptions, COMMITTED, HALF_TOPIC};
 pub use self::config::{Config, QUEUES, Release};
+pub use self::consumer_groups::ConsumerGroup;
 use self::discovery_groups::DiscoveryGroups;
 use self::namesrv::OtherRole;
 use crate::accounts::Account;
@@ -268,6 +270,15 @@ impl Model {
         let broker = &mut self.state().broker;
         let body = body(broker.queues.get(topic, 0).records.len() as u64).into();
         broker.append(Record { topic: topic.into(), body, ..Record::default() });
+    }
+
+    /// Stores a message again in another topic, as for a retry or a dead letter.
+    pub fn store_copy(&self, topic: &str, record: &Record) -> Record {
+        self.state().broker.append(Record { topic: topic.into(), queue: 0, ..record.clone() })
+    }
+
+    pub fn set_group(&self, name: &str, group: ConsumerGroup) {
+        self.state().broker.groups.insert(name.into(), group);
     }
 
     /// The offset of the next message in queue 0.

@@ -15,6 +15,7 @@ pub mod request {
     pub const SEND_V1: i32 = 10;
     pub const PULL: i32 = 11;
     pub const QUERY: i32 = 12;
+    pub const CONSUMER_OFFSET: i32 = 14;
     pub const CREATE_TOPIC: i32 = 17;
     pub const CONFIG: i32 = 26;
     pub const RUNTIME_INFO: i32 = 28;
@@ -29,8 +30,10 @@ pub mod request {
     pub const CHECK_BACK: i32 = 39;
     pub const ROUTE: i32 = 105;
     pub const CLUSTER_INFO: i32 = 106;
+    pub const CONSUMER_CONNECTIONS: i32 = 203;
     pub const PRODUCER_LIST: i32 = 204;
     pub const KV_LIST: i32 = 219;
+    pub const GROUPS_OF_TOPIC: i32 = 300;
     pub const SEND: i32 = 310;
     pub const SEND_BATCH: i32 = 320;
     pub const RECALL: i32 = 370;
@@ -53,6 +56,7 @@ pub mod response {
     pub const PULL_AGAIN: i32 = 20;
     pub const OFFSET_MOVED: i32 = 21;
     pub const NOT_FOUND: i32 = 22;
+    pub const NOT_ONLINE: i32 = 206;
     pub const NOT_CANCELLED: i32 = 604;
 }
 

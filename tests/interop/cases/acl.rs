@@ -126,6 +126,17 @@ fn recall_requires_permission_to_send() {
     assert_eq!(proxy.metric("store_pending"), 0);
 }
 
+/// The proxy's account can list the groups, but lacks SUB.
+fn assert_dead_letters_are_unknown(proxy: &ProxyProcess, key: &str) {
+    let find_group = || {
+        let found = proxy.run(&["find", key]).stdout;
+        found.lines().find(|line| line.starts_with("  group")).map(str::to_owned)
+    };
+    let describe = || format!("a group in {:?}", proxy.run(&["find", key]));
+    let line = poll_until(RECEIVE_TIMEOUT, describe, find_group);
+    assert!(line.contains("dead letter unknown: the broker's ACL denies"), "{line}");
+}
+
 #[test]
 fn proxy_signs_modified_messages_of_authorized_senders() {
     let cluster = Cluster::start_with_acl("4.7.1", ACCOUNTS);
@@ -158,6 +169,7 @@ fn proxy_signs_modified_messages_of_authorized_senders() {
     for (kind, _) in kinds {
         find(&messages, kind);
     }
+    assert_dead_letters_are_unknown(&proxy, &find(&messages, "TIMER_DELAY_MS").uniq_key);
 
     run_go_client(&proxy, "6f1c0a0e5d7b4f0f").expect("all Go sends are accepted");
     let messages = consumer.messages(11, RECEIVE_TIMEOUT);

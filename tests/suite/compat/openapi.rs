@@ -45,6 +45,7 @@ const REQUESTS: &[(&str, &str, &str, &str)] = &[
     ("get", "/api/v1/timers/AC110001close", "?body=true", ""),
     ("get", "/api/v1/timers/AC110000close", "", ""),
     ("get", "/api/v1/timers/nobody", "", ""),
+    ("get", "/api/v1/consumption", "?id=AC110000close", ""),
     ("patch", "/api/v1/timers/AC110001close", "", r#"{"due": "5m"}"#),
     ("delete", "/api/v1/timers/AC110000close", "", ""),
     ("delete", "/api/v1/timers", "?topic=Orders&from=0&to=1h", ""),

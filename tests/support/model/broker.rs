@@ -1,11 +1,12 @@
 //! The state of the model broker: commit log, topics, timers and half messages. It keeps the stock
 //! quirks that matter to a proxy, such as losing a half message that has a delay.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, json};
 
 use super::config::{Config, QUEUES, Release};
+use super::consumer_groups::{self, ConsumerGroup};
 use super::queues::Queues;
 use crate::child_guard::now_ms;
 use crate::wire::response::{ERROR, FORBIDDEN, ILLEGAL, NO_TOPIC, NOT_FOUND, OK, UNSUPPORTED};
@@ -76,6 +77,7 @@ pub(super) struct Broker {
     pub(super) log: Vec<Record>,
     pub(super) queues: Queues,
     pub(super) topics: BTreeSet<String>,
+    pub(super) groups: BTreeMap<String, ConsumerGroup>,
     /// Due times and records of the broker's own delayed messages.
     timers: Vec<(i64, Record)>,
     /// The latest copy of every unresolved half message.
@@ -98,6 +100,7 @@ impl Broker {
             log,
             queues,
             topics,
+            groups: BTreeMap::new(),
             timers,
             open,
             transaction_ends,
@@ -154,6 +157,9 @@ impl Broker {
             // One consumer is registered on two connections.
             request::CONSUMER_LIST => {
                 Packet::new(OK, &[]).with_body(r#"{"consumerIdList":["a@1","b@2","a@1"]}"#)
+            }
+            request::GROUPS_OF_TOPIC | request::CONSUMER_CONNECTIONS | request::CONSUMER_OFFSET => {
+                consumer_groups::read(&self.groups, request)
             }
             ALL_TOPICS => {
                 let topics = Map::from_iter(self.topics.iter().map(|it| (it.clone(), json!({}))));

@@ -50,6 +50,12 @@ final class Consumers {
             // By name: 4.3.0 does not have it.
             ClientConfig.class.getMethod("setNamespace", String.class).invoke(consumer, request.text("namespace"));
         }
+        if (request.flag("broadcast", false)) {
+            // By name: the enum is in another package since 5.1.
+            Class<?> model = consumer.getMessageModel().getClass();
+            Object broadcasting = model.getField("BROADCASTING").get(null);
+            DefaultMQPushConsumer.class.getMethod("setMessageModel", model).invoke(consumer, broadcasting);
+        }
         boolean fails = request.has("maxRetries");
         if (fails) {
             consumer.setMaxReconsumeTimes((int) request.number("maxRetries"));

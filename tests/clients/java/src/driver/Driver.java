@@ -30,7 +30,7 @@ import java.util.function.Consumer;
  * load.start      producer topic threads [limit numbered, and what else a send has]: synchronous sends or transactions, each
  *                 until it succeeds; numbered appends 0, 1, 2 and so on to the body
  * load.stop       producer                              replies sent failed slowestMs slowest
- * consumer.start  name namesrv topic [group expression sql timeoutMs vip heartbeatMs routePollMs await namespace;
+ * consumer.start  name namesrv topic [group expression sql timeoutMs vip heartbeatMs routePollMs await namespace broadcast;
  *                 maxRetries: it fails every message, with this limit]   then events "message"
  * consumer.stop   name
  * topic.read      namesrv topic from: the next offset by queue id   replies messages, with a pull consumer
