@@ -13,6 +13,7 @@ pub(crate) mod client;
 pub(crate) mod compat;
 pub(crate) mod consumption;
 pub(crate) mod copies;
+pub(crate) mod expired;
 pub(crate) mod journal;
 pub(crate) mod messages;
 pub(crate) mod names;
@@ -64,6 +65,8 @@ pub(crate) mod path {
     pub(crate) const FORECAST: &str = "/api/v1/forecast";
     pub(crate) const PARKED: &str = "/api/v1/parked";
     pub(crate) const REDRIVE: &str = "/api/v1/parked/redrive";
+    pub(crate) const EXPIRED: &str = "/api/v1/expired";
+    pub(crate) const DELIVER_EXPIRED: &str = "/api/v1/expired/deliver";
     pub(crate) const PAUSES: &str = "/api/v1/pauses";
     pub(crate) const SERIES_PAUSES: &str = "/api/v1/series/pauses";
     pub(crate) const RATES: &str = "/api/v1/rates";

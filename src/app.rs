@@ -60,7 +60,6 @@ use crate::session::local_requests::LocalRequests;
 use crate::shutdown::{Stop, Stopping};
 use crate::store::{Notice, OpenError, Opening, Recovery, Store};
 use crate::task::JoinSetExt;
-use crate::timers::ExpiryService;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::util::budget::Budget;
 
@@ -416,8 +415,7 @@ impl App {
         let (parked_lanes, save) =
             ParkedLanes::load(disk, &config.data_dir, context.clock.wall_ms());
         self.tasks.spawn_long_lived(save.map(Ok));
-        let timers = Arc::clone(&context.services.timers);
-        let expiry = Arc::new(ExpiryService::new(timers, context.metrics.expiry.clone()));
+        let expiry = Arc::clone(&context.services.expiry);
         self.tasks.spawn_long_lived(Arc::clone(&expiry).run_gauge_updates().map(Ok));
         let (series, checker) = self.series_advancer();
         self.tasks.spawn_long_lived(checker.map(Ok));

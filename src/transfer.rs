@@ -19,6 +19,7 @@ mod cancelled;
 mod dedup;
 mod destination;
 mod evacuator;
+mod expired;
 mod export;
 mod export_cursor;
 mod handoff_files;
@@ -36,6 +37,7 @@ use std::io;
 
 pub(crate) use self::cancel_records::send_to_any_peer as send_cancels_to_peer;
 pub(crate) use self::evacuator::{Evacuator, EvacuatorHandle, SendReport};
+pub(crate) use self::expired::ExpiredMessages;
 pub(crate) use self::export::export;
 pub(crate) use self::export_cursor::ExportCursor;
 pub(crate) use self::handoff_files::HandoffFiles;

@@ -10,6 +10,7 @@ pub(super) mod changes;
 pub(super) mod compat;
 pub(super) mod consumption;
 mod errors;
+pub(super) mod expired;
 pub(super) mod extract;
 pub(super) mod journal;
 pub(super) mod messages;
@@ -36,7 +37,7 @@ use crate::api::problem::Problem;
 use crate::names::NameService;
 use crate::peers::Peers;
 use crate::timers::{CancelRounds, TimerService};
-use crate::transfer::{EvacuatorHandle, Importer, SavedFiles};
+use crate::transfer::{EvacuatorHandle, ExpiredMessages, Importer, SavedFiles};
 
 type Api = State<Arc<AdminServices>>;
 type Reply<T> = Result<Json<Merged<T>>, Problem>;
@@ -51,6 +52,7 @@ pub(crate) struct AdminServices {
     pub(crate) importer: Arc<Importer>,
     pub(crate) evacuation: EvacuatorHandle,
     pub(crate) saved_files: Arc<SavedFiles>,
+    pub(crate) expired: Arc<ExpiredMessages>,
     pub(crate) status: Arc<StatusService>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) consumer_lookups: Semaphore,

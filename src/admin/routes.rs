@@ -10,6 +10,7 @@ use axum::{Json, Router};
 use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 
 use super::auth::{BodyLimits, RoutePolicy, authorize};
+use super::handlers::expired;
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
     AdminServices, access, bulk_cancel, cancel_steps, changes, compat, consumption, journal,
@@ -30,6 +31,7 @@ use crate::api::compat::{
 };
 use crate::api::consumption::{Consumption, ConsumptionQuery};
 use crate::api::copies::ChangeCopies;
+use crate::api::expired::{DiscardQuery, ExpiredHandled, ExpiredQuery, ExpiredTopics};
 use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, NameQuery};
 use crate::api::names::{NameResults, NameSteps};
@@ -58,6 +60,7 @@ pub(super) fn table() -> Vec<Route> {
         ("messages", consumption_routes()),
         ("peers", peer_routes().into_iter().map(Route::fenced).collect()),
         ("transfers", transfer_routes()),
+        ("transfers", expired_routes()),
         ("status", status_routes()),
         ("overrides", override_routes()),
         ("journals", journal_routes()),
@@ -233,6 +236,26 @@ fn transfer_routes() -> Vec<Route> {
             .named("resolveHandoff", "resolve a handoff in doubt")
             .query::<ResolveQuery>()
             .returns::<HandoffResolved>(),
+    ]
+}
+
+fn expired_routes() -> Vec<Route> {
+    vec![
+        Route::new(Get, path::EXPIRED, expired::list)
+            .named("listExpired", "the saved expired messages by topic")
+            .query::<ExpiredQuery>()
+            .returns_merged::<ExpiredTopics>()
+            .slow(),
+        Route::new(Delete, path::EXPIRED, expired::discard)
+            .named("discardExpired", "discard them, after a preview")
+            .query::<DiscardQuery>()
+            .returns_merged::<ExpiredHandled>()
+            .slow(),
+        Route::new(Post, path::DELIVER_EXPIRED, expired::deliver)
+            .named("deliverExpired", "deliver the saved expired messages")
+            .query::<ExpiredQuery>()
+            .returns_merged::<ExpiredHandled>()
+            .slow(),
     ]
 }
 

@@ -8,6 +8,7 @@ pub(super) mod forecast;
 pub(super) mod health;
 mod listing;
 mod missing_brokers;
+pub(super) mod overrides;
 mod send_conditions;
 mod unfinished;
 
@@ -170,7 +171,8 @@ impl StatusService {
     pub(super) async fn status(&self) -> Result<Status, LookupError> {
         // First, so that roles and conditions show the results of all work that is not listed.
         let unfinished = Some(self.unfinished().await);
-        Ok(Status { unfinished, ..self.status_of(&self.overview().await?) })
+        let overrides = Some(overrides::of_proxy(&self.overrides.current(), self.timers.now_ms()));
+        Ok(Status { unfinished, overrides, ..self.status_of(&self.overview().await?) })
     }
 
     pub(super) fn status_of(&self, overview: &Overview) -> Status {

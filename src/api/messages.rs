@@ -147,7 +147,7 @@ pub(crate) struct Series {
     /// Up to five, newest first.
     #[serde(default)]
     pub(crate) runs: Vec<DescribedRun>,
-    /// Set if its next occurrence will be skipped.
+    /// Set while it is paused, or if its next occurrence will be skipped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) paused: Option<SeriesPause>,
     /// With `paused`: the due time of the first occurrence that is not skipped, if there is one.

@@ -3,6 +3,7 @@
 mod codes;
 mod compat;
 mod conditions;
+mod overrides;
 mod summary;
 mod unfinished;
 
@@ -14,6 +15,7 @@ use utoipa::{IntoParams, ToSchema};
 
 pub(crate) use self::codes::{ConditionCode, Severity};
 pub(crate) use self::conditions::{Condition, ConditionParams, consolidate};
+pub(crate) use self::overrides::{ActiveOverride, OverrideKind};
 pub(crate) use self::unfinished::{Unfinished, Work};
 use super::journal::JournalQueue;
 use super::{Merge, combine, is_default};
@@ -98,6 +100,8 @@ pub(crate) struct Status {
     pub(crate) conditions: Option<Vec<Condition>>,
     /// The background work that is running or blocked. Releases up to 0.5.0 do not have this field.
     pub(crate) unfinished: Option<Vec<Unfinished>>,
+    /// The overrides that are in effect. Releases up to 0.5.0 do not have this field.
+    pub(crate) overrides: Option<Vec<ActiveOverride>>,
     pub(crate) causes: Vec<Cause>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) warnings: BTreeSet<String>,
@@ -216,6 +220,9 @@ pub(crate) struct Topic {
     /// Missing without a `--max-pending`. With peers, it is that of the fullest proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) quota: Option<QuotaUse>,
+    /// The quota that an operator has set in place of `--max-pending`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) max_pending: Option<u32>,
     /// Proxies that still deliver this paused topic.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) not_paused_at: Vec<String>,
@@ -257,6 +264,7 @@ impl Merge for Topic {
         combine(&mut self.next_due, other.next_due, Ord::min);
         combine(&mut self.limit, other.limit, Ord::max);
         combine(&mut self.quota, other.quota, Ord::max);
+        combine(&mut self.max_pending, other.max_pending, Ord::max);
         combine(&mut self.paused, other.paused, |own, _| own);
     }
 }

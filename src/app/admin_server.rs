@@ -27,7 +27,7 @@ use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
 use crate::namesrv::endpoints::{Endpoints, join_host_port};
 use crate::setup::SetupMonitor;
 use crate::task::JoinSetExt;
-use crate::transfer::{Evacuator, Importer, Reassigner, SavedFiles};
+use crate::transfer::{Evacuator, ExpiredMessages, Importer, Reassigner, SavedFiles};
 use crate::upstream::discovery_groups::ProxyId;
 
 impl App {
@@ -78,6 +78,7 @@ impl App {
         let access = AccessPolicy::new(self.admin, context.credentials.tokens.clone());
         let audit = AuditLogger::in_dir(&settings.config.data_dir, Arc::clone(&context.clock));
         let saved_files = self.start_saved_files();
+        let expired = self.expired_messages(&importer);
         let cancels = Arc::clone(self.requests.cancels());
         let request_gate = Arc::clone(&self.sessions.request_gate);
         let gate = AdminGate::new(request_gate, context.descriptors.clone());
@@ -88,6 +89,7 @@ impl App {
             importer,
             evacuation,
             saved_files,
+            expired,
             status,
             peers,
             consumer_lookups: Semaphore::new(MAX_CONSUMER_LOOKUPS),
@@ -108,6 +110,16 @@ impl App {
         ));
         self.tasks.spawn_long_lived(Arc::clone(&importer).recover().map(Ok));
         importer
+    }
+
+    fn expired_messages(&self, importer: &Arc<Importer>) -> Arc<ExpiredMessages> {
+        let services = &self.context.services;
+        Arc::new(ExpiredMessages::new(
+            Arc::clone(&services.expiry),
+            Arc::clone(importer),
+            Arc::clone(&services.timers),
+            Arc::clone(&services.peers),
+        ))
     }
 
     fn work_sources(&self, importer: &Arc<Importer>, gate: StartupGate) -> Vec<WorkSource> {

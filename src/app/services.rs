@@ -23,13 +23,14 @@ use crate::session;
 use crate::session::local_requests::{LocalRequestParts, LocalRequests};
 use crate::store::Store;
 use crate::task::JoinSetExt;
-use crate::timers::{CancelRounds, DelayLevelSource, TimerService, TimerSettings};
+use crate::timers::{CancelRounds, DelayLevelSource, ExpiryService, TimerService, TimerSettings};
 use crate::transfer::{Evacuator, HandoffFiles};
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::order::{self, OrderSettings};
 
 pub(super) struct SharedServices {
     pub(super) timers: Arc<TimerService>,
+    pub(super) expiry: Arc<ExpiryService>,
     pub(super) overrides: Arc<OverrideStore>,
     pub(super) peers: Arc<Peers>,
     pub(super) handoff_files: Arc<HandoffFiles>,
@@ -91,7 +92,8 @@ impl SharedServices {
             metrics,
         )?;
         let setup_conditions = watch::Sender::default();
-        Ok((Self { timers, overrides, peers, handoff_files, setup_conditions }, evacuator))
+        let expiry = Arc::new(ExpiryService::new(Arc::clone(&timers), metrics.expiry.clone()));
+        Ok((Self { timers, expiry, overrides, peers, handoff_files, setup_conditions }, evacuator))
     }
 }
 

@@ -18,6 +18,17 @@ impl Overrides {
         self.series_pauses.get(&key).filter(covers)
     }
 
+    /// The pause that has not ended yet, unless it is a skip.
+    pub(crate) fn running_series_pause(
+        &self,
+        topic: &[u8],
+        name: &str,
+        now_ms: EpochMs,
+    ) -> Option<&Pause> {
+        let key = series_key(&String::from_utf8_lossy(topic), name);
+        self.series_pauses.get(&key).filter(|it| now_ms <= it.until_ms && !it.is_skip())
+    }
+
     /// Sorted by topic.
     pub(crate) fn paused_series(&self, now_ms: EpochMs) -> impl Iterator<Item = SeriesQuery> {
         self.series_pauses.iter().filter_map(move |(key, pause)| {

@@ -1,18 +1,21 @@
 //! Saves and completes the messages that are too late to be delivered.
 
+mod contents;
 mod files;
-mod line_counter;
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
+pub(crate) use self::contents::{FileSummary, SavedLines};
+use self::contents::{SummaryCache, select_lines};
 use self::files::ExpiredFiles;
-use self::line_counter::LineCounter;
 use super::{TimerService, export_format};
 use crate::clock::EpochMs;
 use crate::dispatch::send_checks::Expirer;
@@ -27,6 +30,8 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct ExpiryService {
     timers: Arc<TimerService>,
     files: Arc<Mutex<ExpiredFiles>>,
+    /// Locked before `files`.
+    summaries: Arc<Mutex<SummaryCache>>,
     metrics: ExpiryMetrics,
     log: LogLimiter,
 }
@@ -36,26 +41,78 @@ impl ExpiryService {
         let files =
             ExpiredFiles::new(timers.store.disk().clone(), timers.settings.expired_dir.clone());
         let files = Arc::new(Mutex::new(files));
-        Self { timers, files, metrics, log: LogLimiter::default() }
+        let summaries = Arc::new(Mutex::new(SummaryCache::default()));
+        Self { timers, files, summaries, metrics, log: LogLimiter::default() }
     }
 
     /// Updates the gauges periodically, because an operator may delete files. Never returns.
     pub(crate) async fn run_gauge_updates(self: Arc<Self>) {
-        let counter = Arc::new(Mutex::new(LineCounter::default()));
         loop {
             // After an error, the gauges keep their values.
-            if let Ok(paths) = self.with_files(ExpiredFiles::unsent).await {
-                let files = paths.len();
-                let counter = Arc::clone(&counter);
-                if let Ok(lines) = spawn_blocking(move || counter.lock().count(paths)).await {
-                    self.metrics
-                        .unsent_messages
-                        .set(lines.max(files).try_into().unwrap_or(i64::MAX));
-                }
-                self.metrics.files.set(files.try_into().unwrap_or(i64::MAX));
-            }
+            drop(self.summarize().await);
             sleep(COUNT_INTERVAL).await;
         }
+    }
+
+    /// What each file holds, the oldest first. Also updates the gauges.
+    pub(crate) async fn summarize(&self) -> io::Result<Vec<FileSummary>> {
+        self.summarize_listed(ExpiredFiles::unsent).await
+    }
+
+    /// Like [`Self::summarize`]. Messages that expire later go to other files.
+    pub(crate) async fn close_files(&self) -> io::Result<Vec<FileSummary>> {
+        self.summarize_listed(ExpiredFiles::close).await
+    }
+
+    async fn summarize_listed(
+        &self,
+        list: fn(&mut ExpiredFiles) -> io::Result<Vec<PathBuf>>,
+    ) -> io::Result<Vec<FileSummary>> {
+        let files = Arc::clone(&self.files);
+        let summaries = Arc::clone(&self.summaries);
+        let metrics = self.metrics.clone();
+        let summarize = move || -> io::Result<Vec<FileSummary>> {
+            // Held throughout, so that an earlier count cannot overwrite a later one.
+            let mut summaries = summaries.lock();
+            let paths = list(&mut files.lock())?;
+            let all = summaries.summarize(paths);
+            let messages: u64 = all.iter().map(|it| it.contents.count(None)).sum();
+            metrics.unsent_messages.set(messages.try_into().unwrap_or(i64::MAX));
+            metrics.files.set(all.len().try_into().unwrap_or(i64::MAX));
+            Ok(all)
+        };
+        spawn_blocking(summarize).await?
+    }
+
+    /// Selects the lines of one topic, or all lines.
+    pub(crate) async fn read(
+        &self,
+        file: &FileSummary,
+        topic: Option<&str>,
+    ) -> io::Result<SavedLines> {
+        let path = file.path.clone();
+        let topic = topic.map(str::to_owned);
+        spawn_blocking(move || select_lines(&path, topic.as_deref())).await?
+    }
+
+    /// Durably replaces the lines of a closed file. Without any, it deletes the file.
+    pub(crate) async fn rewrite(&self, file: &FileSummary, lines: Vec<Bytes>) -> io::Result<()> {
+        let path = file.path.clone();
+        let disk = self.timers.store.disk().clone();
+        let dir = self.timers.settings.expired_dir.clone();
+        let rewrite = move || -> io::Result<()> {
+            if lines.is_empty() {
+                disk.unlink(&path)?;
+                return disk.sync_dir(&dir);
+            }
+            let mut text = Vec::new();
+            for line in &lines {
+                text.extend_from_slice(line);
+                text.push(b'\n');
+            }
+            disk.replace(&path, &text)
+        };
+        spawn_blocking(rewrite).await?
     }
 
     async fn with_files<T: Send + 'static>(

@@ -59,8 +59,10 @@ test_names_and_expiry() {
     await "$NAME find late" '^state +expired'
     run guide/named-messages.md '--state expired'
     expect late
-    run guide/named-messages.md 'send --from' 2026-12-20T03-30-00.000Z '*'
-    expect 'sent +1|1 .*sent'
+    run guide/named-messages.md 'proxy expired'
+    expect '^Orders +1 '
+    run guide/named-messages.md '--deliver'
+    expect 'queued for delivery: 1'
 }
 
 test_traffic_control() {

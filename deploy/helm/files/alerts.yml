@@ -310,8 +310,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: messages have expired, and were not delivered"
           description: >-
-            They were later than SCHEDULE_EXPIRE_MS or --expire-after allows. Deliver the files in
-            expired/ with `send --from`, or delete them.
+            They were later than SCHEDULE_EXPIRE_MS or --expire-after allows. Run `expired --deliver`
+            or `expired --discard`, or use the console.
       - alert: TimerProxyTopicQuota
         expr: rocketmq_timer_proxy:cause{code="topic-quota"}
         annotations:

@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use super::extract::{ApiCall, bounded};
 use super::{Api, Reply};
 use crate::admin::status::forecast::{DAY_MS, bars, default_bars};
+use crate::admin::status::overrides;
 use crate::api::activity::Activity;
 use crate::api::problem::Problem;
 use crate::api::status::{
@@ -30,7 +31,9 @@ pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
     let excluded: Vec<_> =
         all.unanswered.iter().chain(all.errors.iter().map(|(proxy, _)| proxy)).cloned().collect();
     let unreported = unreported_work(&all);
+    let in_effect = overrides::of_group(&all.bodies);
     let mut merged = all.merge()?;
+    merged.body.overrides = Some(in_effect);
     merged.body.says = merged.body.summary(&excluded);
     let listed = merged.body.unfinished.get_or_insert_default();
     for work in unreported {

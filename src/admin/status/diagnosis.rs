@@ -49,8 +49,8 @@ pub(crate) fn topics(
             by: pause.by.clone(),
         });
     }
-    for topic in overrides.quotas.keys() {
-        topics.entry(topic.clone()).or_default();
+    for (topic, quota) in &overrides.quotas {
+        topics.entry(topic.clone()).or_default().max_pending = Some(*quota);
     }
     for (topic, limit) in &overrides.rates {
         topics.entry(topic.clone()).or_default().limit = Some(*limit);

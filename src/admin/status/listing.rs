@@ -186,6 +186,12 @@ impl StatusService {
                 if let Some(pause) = overrides.series_pause(&hold.lane.topic, name, hold.due_ms) {
                     series.paused = Some(pause.into());
                     series.next_delivery = next_delivery_ms(hold, pause).map(stamp);
+                } else if let Some(pause) =
+                    overrides.running_series_pause(&hold.lane.topic, name, self.timers.now_ms())
+                {
+                    // It ends before the next occurrence.
+                    series.paused = Some(pause.into());
+                    series.next_delivery = Some(stamp(hold.due_ms));
                 }
             }
         }

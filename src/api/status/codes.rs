@@ -244,7 +244,7 @@ condition_codes! {
     MessagesExpired = "messages-expired" {
         severity: Ticket,
         title: "Expired messages were saved to files instead of being delivered",
-        remedy: "Deliver each file in expired/ with `send --from FILE`, or delete it.",
+        remedy: "`expired` lists them. Run `expired --deliver` or `expired --discard`.",
     }
     HandoffInDoubt = "handoff-in-doubt" {
         severity: Page,

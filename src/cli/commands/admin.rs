@@ -184,7 +184,10 @@ fn report(problem: Problem, is_quiet: bool) -> Exit {
     if !is_quiet {
         let (mut text, detail) = (Text::default(), as_flags(&problem.detail));
         if problem.is_preview() {
-            Messages { messages: problem.preview.samples, ..Messages::default() }.render(&mut text);
+            let samples = Messages { messages: problem.preview.samples, ..Messages::default() };
+            if !samples.messages.is_empty() {
+                samples.render(&mut text);
+            }
             text.line(detail);
         } else {
             text.field("error", detail);

@@ -59,6 +59,19 @@ impl Hold {
         self.add_mark(&Mark::Expiry(lateness_ms));
     }
 
+    /// Turns a saved expired message into a new one that is due now and does not expire. It keeps
+    /// its name only if it is not due yet, which means that a wrong clock has expired it.
+    pub(crate) fn renew_after_expiry(&mut self, now_ms: EpochMs) {
+        let is_due = self.due_ms <= now_ms;
+        self.remove_marks(|mark| match mark {
+            Mark::Name(_) | Mark::Stamp(_) => is_due,
+            Mark::RetryOf(_) => false,
+            _ => true,
+        });
+        self.due_ms = self.due_ms.max(now_ms);
+        self.set_expiry_ms(NEVER_EXPIRES);
+    }
+
     pub(crate) fn is_series(&self) -> bool {
         self.mark_of_kind(kind::SERIES).is_some()
     }

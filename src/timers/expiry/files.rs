@@ -41,6 +41,12 @@ impl ExpiredFiles {
         self.list()
     }
 
+    /// Like [`Self::unsent`], and nothing is appended to these files afterwards.
+    pub(super) fn close(&mut self) -> io::Result<Vec<PathBuf>> {
+        self.current = None;
+        self.unsent()
+    }
+
     /// `send --from` renames a file to `.sent`, and leaves its unsent lines in a `.rest` file.
     fn list(&self) -> io::Result<Vec<PathBuf>> {
         let Some(entries) = access::if_exists(access::read_dir(&self.dir))? else {

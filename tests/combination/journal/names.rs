@@ -11,6 +11,7 @@ mod modes;
 mod network;
 mod order;
 mod peers;
+mod saved_expired;
 mod saved_files;
 mod seeded;
 pub(super) mod sender;

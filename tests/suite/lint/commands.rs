@@ -3,7 +3,13 @@
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// The first has templates for `fill_command`. The others have backquotes that start no command.
-const EXEMPT: [&str; 3] = ["api/status/codes.rs", "api/status/conditions.rs", "util/shell.rs"];
+const EXEMPT: [&str; 5] = [
+    "api/status/codes.rs",
+    "api/status/conditions.rs",
+    "admin/handlers/cancel_list.rs",
+    "cli/settings_file.rs",
+    "util/shell.rs",
+];
 /// How the commands of other programs start, and those that are printed without backquotes.
 const COMMAND_STARTS: [&str; 6] =
     ["mqadmin ", "chown ", "chmod ", "install -", "curl ", "send --from "];

@@ -74,6 +74,23 @@ pub(crate) struct SeriesArgs {
     name: String,
 }
 
+// No doc comment: clap would use it as the description of the command.
+#[derive(Debug, Args)]
+pub(crate) struct ExpiredArgs {
+    /// Select only this topic.
+    #[arg(long)]
+    topic: Option<String>,
+    /// Deliver the messages now.
+    #[arg(long, conflicts_with_all = ["discard", "confirm"])]
+    deliver: bool,
+    /// Delete the messages for good.
+    #[arg(long)]
+    discard: bool,
+    /// Confirmation token, printed by --discard. Discards the previewed messages.
+    #[arg(long, value_name = "TOKEN", requires = "discard")]
+    confirm: Option<String>,
+}
+
 /// Selects messages by id, key or name.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SelectorArgs {
@@ -315,6 +332,13 @@ pub(crate) enum AdminSubcommand {
     /// A message is parked after its broker has rejected it for the proxy's --park-after. It stays
     /// on disk and is retried every hour, or immediately with `redrive`.
     Parked,
+    /// List, deliver or discard the saved expired messages.
+    ///
+    /// Covers the proxy and its peers. A delivered message is a new one, which does not expire and
+    /// replaces nothing. --discard first prints a count and a token for --confirm.
+    ///
+    /// Exit codes: 0 done, 1 unconfirmed, incomplete or failed (safe to retry).
+    Expired(ExpiredArgs),
     /// List the peer proxies and whether they are reachable.
     Peers {
         /// Remove a permanently lost peer, by address, store id or name, so that cancels no longer

@@ -1,6 +1,8 @@
 //! Formats admin API responses for a terminal.
 
+mod expired;
 mod journal;
+mod overrides;
 mod status;
 
 use std::fmt::Display;

@@ -2,11 +2,12 @@
 
 use hyper::Method;
 
-use super::{AdminSubcommand, SelectorArgs};
+use super::{AdminSubcommand, ExpiredArgs, SelectorArgs};
 use crate::api::changes::{
     CancelRangeQuery, ChangeByKeyQuery, ChangeByNameQuery, Changed, Reschedule, Time,
 };
 use crate::api::client::Request;
+use crate::api::expired::{DiscardQuery, ExpiredHandled, ExpiredQuery, ExpiredTopics};
 use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::messages::{KeyQuery, ListQuery, Messages, NameQuery};
 use crate::api::overrides::{
@@ -48,6 +49,7 @@ impl AdminSubcommand {
             Self::Topics => command::<Topics>(Request::get(path::TOPICS)),
             Self::Brokers => command::<Brokers>(Request::get(path::BROKERS)),
             Self::Parked => command::<Messages>(Request::get(path::PARKED)),
+            Self::Expired(args) => expired(args),
             Self::Observed => command::<Observations>(Request::get(path::OBSERVED)),
             Self::Forecast { topic, step, from, to } => {
                 let query = ForecastQuery { topic, step, from, to, ..ForecastQuery::default() };
@@ -223,6 +225,16 @@ fn quota(topic: String, Limit(messages): Limit) -> AdminCommand {
     let set = |max_pending| put(path::QUOTAS).json(&QuotaRequest { max_pending });
     let request = messages.map_or_else(|| delete(path::QUOTAS), set);
     command::<RateSet>(request.query(&TopicQuery { topic }))
+}
+
+fn expired(ExpiredArgs { topic, deliver, discard, confirm }: ExpiredArgs) -> AdminCommand {
+    if deliver {
+        command::<ExpiredHandled>(post(path::DELIVER_EXPIRED).query(&ExpiredQuery { topic }))
+    } else if discard {
+        command::<ExpiredHandled>(delete(path::EXPIRED).query(&DiscardQuery { topic, confirm }))
+    } else {
+        command::<ExpiredTopics>(Request::get(path::EXPIRED).query(&ExpiredQuery { topic }))
+    }
 }
 
 fn journal(path: &str, name: String) -> AdminCommand {

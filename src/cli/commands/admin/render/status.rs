@@ -1,6 +1,6 @@
 //! Formats the response of `status`.
 
-use super::{Render, Text, journal, json_name, nonzero};
+use super::{Render, Text, journal, json_name, nonzero, overrides};
 use crate::api::status::{Condition, ConditionCode, Status, Unfinished};
 
 const MAX_EFFECTS: usize = 10;
@@ -23,6 +23,7 @@ impl Render for Status {
         text.field("not ready", Vec::from_iter(self.missing.clone()).join(", "));
         text.field("name servers", Vec::from_iter(self.name_servers.clone()).join(";"));
         render_conditions(&self.conditions(), text);
+        overrides::render(self.overrides.as_deref().unwrap_or_default(), text);
         if !self.journals.is_empty() {
             text.line("");
             journal::render_queues(&self.journals, text);

@@ -1,0 +1,110 @@
+//! Lists, delivers and discards the expired messages that this proxy and its peers have saved.
+
+use std::io;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+
+use super::extract::ApiCall;
+use super::overrides::{MAX_NAME_BYTES, check_length, unknown_topic};
+use super::{AdminServices, Api, Reply};
+use crate::api::expired::{DiscardQuery, ExpiredHandled, ExpiredQuery, ExpiredTopics};
+use crate::api::problem::Problem;
+use crate::api::{Merge, Merged};
+use crate::shutdown::Stage;
+use crate::task::spawn_boxed;
+
+const MAX_TOKEN_BYTES: usize = 4_096;
+
+pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Reply<ExpiredTopics> {
+    let topic = checked_topic(call.query::<ExpiredQuery>()?.topic)?;
+    let local = async { api.expired.list(topic.as_deref()).await.map_err(read_error) };
+    run_everywhere(&mut call, local).await.map(Json)
+}
+
+pub(crate) async fn deliver(State(api): Api, mut call: ApiCall) -> Reply<ExpiredHandled> {
+    let topic = checked_topic(call.query::<ExpiredQuery>()?.topic)?;
+    let expired = Arc::clone(&api.expired);
+    let selected = topic.clone();
+    let work = async move { expired.deliver(selected.as_deref()).await };
+    change(&api, &mut call, topic.as_deref(), work).await.map(Json)
+}
+
+pub(crate) async fn discard(State(api): Api, mut call: ApiCall) -> Reply<ExpiredHandled> {
+    let DiscardQuery { topic, confirm } = call.query()?;
+    let topic = checked_topic(topic)?;
+    let tokens = check_length("confirm", confirm.unwrap_or_default(), MAX_TOKEN_BYTES)?;
+    let expired = Arc::clone(&api.expired);
+    let selected = topic.clone();
+    let work = async move { expired.discard(selected.as_deref(), &tokens).await };
+    let all = change(&api, &mut call, topic.as_deref(), work).await?;
+    let is_preview =
+        all.body.discarded == 0 && all.body.reasons.is_empty() && !all.body.confirm.is_empty();
+    if is_preview && !call.is_forwarded() {
+        return Err(preview(all));
+    }
+    Ok(Json(all))
+}
+
+fn checked_topic(topic: Option<String>) -> Result<Option<String>, Problem> {
+    topic.map(|it| check_length("topic", it, MAX_NAME_BYTES)).transpose()
+}
+
+fn read_error(err: io::Error) -> Problem {
+    Problem::internal(format!("cannot read expired/ in the data directory: {err}"))
+}
+
+/// The local `work` completes even if the caller gives up.
+async fn change(
+    api: &AdminServices,
+    call: &mut ApiCall,
+    topic: Option<&str>,
+    work: impl Future<Output = io::Result<ExpiredHandled>> + Send + 'static,
+) -> Result<Merged<ExpiredHandled>, Problem> {
+    let is_stopping = api.status.stopping.stage() > Stage::Running;
+    let local = async move {
+        if is_stopping {
+            return Err(Problem::unavailable("this proxy is stopping; retry when it has stopped"));
+        }
+        spawn_boxed(work).await.map_err(Problem::internal)?.map_err(read_error)
+    };
+    let mut all = run_everywhere(call, local).await?;
+    if all.body.has_found_nothing()
+        && let Some(topic) = topic
+    {
+        all.body.warning = unknown_topic(api, call, topic).await;
+    }
+    Ok(all)
+}
+
+/// No standby has a silent peer's files, so each peer counts.
+async fn run_everywhere<T: Merge>(
+    call: &mut ApiCall,
+    local: impl Future<Output = Result<T, Problem>>,
+) -> Result<Merged<T>, Problem> {
+    let mut responses = call.peers.gather(&call.request, local).await;
+    for (_, problem) in responses.errors.iter_mut().filter(|it| it.1.is_not_found()) {
+        let detail = "its release does not have this command; upgrade it";
+        *problem = Problem::new(StatusCode::NOT_IMPLEMENTED, detail);
+    }
+    responses.merge()
+}
+
+fn preview(all: Merged<ExpiredHandled>) -> Problem {
+    let Merged { body: ExpiredHandled { remaining, confirm, .. }, unanswered, problems } = all;
+    let missing = [unanswered.clone(), problems].concat().join(", ");
+    let without = match missing.as_str() {
+        "" => String::new(),
+        proxies => format!(", without those of {proxies}"),
+    };
+    let mut problem = Problem::conflict(format!(
+        "expired messages: {remaining}{without}. A discard cannot be undone. Nothing was discarded \
+         yet: repeat it with confirm={confirm}"
+    ));
+    problem.unanswered = unanswered;
+    problem.preview.count = usize::try_from(remaining).unwrap_or(usize::MAX);
+    problem.preview.confirm = confirm;
+    problem
+}

@@ -1,0 +1,56 @@
+//! Formats the overrides of a status, each with the command that removes it.
+
+use super::{Text, cell, json_name, named, nonzero, series_pause};
+use crate::api::status::{ActiveOverride, OverrideKind};
+use crate::util::shell::ShellCommand;
+
+const MAX_ROWS: usize = 50;
+
+pub(super) fn render(all: &[ActiveOverride], text: &mut Text) {
+    if all.is_empty() {
+        return;
+    }
+    let (shown, others) = all.split_at(all.len().min(MAX_ROWS));
+    text.line("");
+    text.table(shown, |it| {
+        [
+            ("OVERRIDE", json_name(it.kind)),
+            ("OF", cell(&it.subject)),
+            ("NAME", it.name.clone()),
+            ("MISSING AT", Some(it.missing_at.join(", "))),
+            ("REMOVE WITH", removal(it).and_then(cell)),
+            ("DETAILS", details(it)),
+        ]
+    });
+    text.optional("further overrides in --json", nonzero(others.len()));
+}
+
+fn details(entry: &ActiveOverride) -> Option<String> {
+    match entry.kind {
+        OverrideKind::Pause => {
+            let pause = entry.pause.as_ref()?;
+            let until = Text::date(pause.until.as_ref()?);
+            let reason = named(":", Some(&pause.reason)).unwrap_or_default();
+            Some(format!("until {until}, by {}{reason}", pause.by))
+        }
+        OverrideKind::SeriesPause => entry.pause.as_ref().map(series_pause),
+        OverrideKind::RateLimit => Some(format!("{} per second and proxy", entry.limit?)),
+        OverrideKind::Quota => Some(format!("{} messages per proxy", entry.limit?)),
+        OverrideKind::Redirect => named("to", entry.to.as_ref()),
+        OverrideKind::Other => None,
+    }
+}
+
+fn removal(entry: &ActiveOverride) -> Option<ShellCommand> {
+    let for_topic = |name: &'static str| ShellCommand::new(name).topic(&entry.subject);
+    match entry.kind {
+        OverrideKind::Pause => Some(for_topic("resume")),
+        OverrideKind::SeriesPause => Some(for_topic("resume").flag("--name", entry.name.as_ref()?)),
+        OverrideKind::RateLimit => Some(for_topic("rate").argument("off")),
+        OverrideKind::Quota => Some(for_topic("quota").argument("off")),
+        OverrideKind::Redirect => {
+            Some(ShellCommand::new("redirect").argument(&entry.subject).argument("off"))
+        }
+        OverrideKind::Other => None,
+    }
+}

@@ -1,0 +1,257 @@
+//! Delivers or discards this proxy's saved expired messages.
+//!
+//! A line is delivered by importing it as a new message, and leaves its file only when the import is
+//! durable. The new message's id is derived from the line. After a crash between those steps, the
+//! importer therefore recognizes the repeat.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+
+use super::TransferError;
+use super::import::Importer;
+use super::import_source::ImportSource;
+use super::peer_check::PeerCheck;
+use crate::api::Merge;
+use crate::api::expired::{ExpiredHandled, ExpiredTopics};
+use crate::api::transfer::ImportOutcome;
+use crate::peers::Peers;
+use crate::store::{Held, TimerId};
+use crate::timers::export_format::{self, ImportedMessage};
+use crate::timers::{ExpiryService, FileSummary, SavedLines, TimerService};
+use crate::util::background::run_in_background;
+
+const PAGE_LINES: usize = 2_000;
+/// No page starts later, so that the response reaches a waiting peer in time.
+const TIME_LIMIT: Duration = Duration::from_secs(15);
+
+pub(crate) struct ExpiredMessages {
+    expiry: Arc<ExpiryService>,
+    importer: Arc<Importer>,
+    timers: Arc<TimerService>,
+    peers: Arc<Peers>,
+    /// Only one request at a time rewrites files.
+    permit: Semaphore,
+}
+
+impl ExpiredMessages {
+    pub(crate) fn new(
+        expiry: Arc<ExpiryService>,
+        importer: Arc<Importer>,
+        timers: Arc<TimerService>,
+        peers: Arc<Peers>,
+    ) -> Self {
+        Self { expiry, importer, timers, peers, permit: Semaphore::new(1) }
+    }
+
+    pub(crate) async fn list(&self, topic: Option<&str>) -> io::Result<ExpiredTopics> {
+        let mut all = ExpiredTopics::default();
+        for file in self.expiry.summarize().await? {
+            all.merge(file.contents);
+        }
+        if let Some(name) = topic {
+            all.topics.retain(|it| it.topic == name);
+        }
+        Ok(all)
+    }
+
+    /// Must not be cancelled, because a rewrite would then outlast the permit.
+    pub(crate) async fn deliver(&self, topic: Option<&str>) -> io::Result<ExpiredHandled> {
+        let deadline = Instant::now() + TIME_LIMIT;
+        let _permit = self.permit.acquire().await;
+        let mut handled = ExpiredHandled::default();
+        for file in self.closed_files(topic).await? {
+            if Instant::now() >= deadline {
+                handled.more = true;
+                handled.remaining += file.contents.count(topic);
+            } else if let Err(err) = self.deliver_file(&file, topic, deadline, &mut handled).await {
+                add_failure(&mut handled, &file, topic, &err);
+            }
+        }
+        self.expiry.summarize().await?;
+        Ok(handled)
+    }
+
+    /// Discards the messages that one of the `tokens` has previewed, and previews the others. Must
+    /// not be cancelled.
+    pub(crate) async fn discard(
+        &self,
+        topic: Option<&str>,
+        tokens: &str,
+    ) -> io::Result<ExpiredHandled> {
+        let _permit = self.permit.acquire().await;
+        let files = self.closed_files(topic).await?;
+        let (confirmed, others) = files.split_at(count_confirmed(&files, topic, tokens));
+        let mut handled = ExpiredHandled::default();
+        for file in confirmed {
+            match self.discard_file(file, topic).await {
+                Ok(()) => handled.discarded += file.contents.count(topic),
+                Err(err) => add_failure(&mut handled, file, topic, &err),
+            }
+        }
+        if !others.is_empty() {
+            handled.remaining += others.iter().map(|it| it.contents.count(topic)).sum::<u64>();
+            handled.confirm = token_of(others, topic);
+        }
+        self.expiry.summarize().await?;
+        Ok(handled)
+    }
+
+    async fn closed_files(&self, topic: Option<&str>) -> io::Result<Vec<FileSummary>> {
+        let mut files = self.expiry.close_files().await?;
+        files.retain(|file| file.contents.count(topic) > 0);
+        Ok(files)
+    }
+
+    async fn discard_file(&self, file: &FileSummary, topic: Option<&str>) -> io::Result<()> {
+        let kept = match topic {
+            Some(_) => self.expiry.read(file, topic).await?.others,
+            None => Vec::new(),
+        };
+        self.expiry.rewrite(file, kept).await
+    }
+
+    async fn deliver_file(
+        &self,
+        file: &FileSummary,
+        topic: Option<&str>,
+        deadline: Instant,
+        handled: &mut ExpiredHandled,
+    ) -> io::Result<()> {
+        let SavedLines { selected, others } = self.expiry.read(file, topic).await?;
+        let mut left = Vec::new();
+        for page in selected.chunks(PAGE_LINES) {
+            if Instant::now() >= deadline {
+                handled.more = true;
+                left.extend_from_slice(page);
+                continue;
+            }
+            match self.import(page.to_vec()).await {
+                Ok(outcomes) => left.extend(count_outcomes(page, outcomes, handled)),
+                Err(err) => {
+                    handled.add_reason(err.to_string());
+                    left.extend_from_slice(page);
+                }
+            }
+        }
+        let remaining = left.len();
+        if remaining < selected.len() {
+            self.expiry.rewrite(file, [others, left].concat()).await?;
+        }
+        handled.remaining += remaining as u64;
+        Ok(())
+    }
+
+    /// One outcome for each line.
+    async fn import(&self, lines: Vec<Bytes>) -> Result<Vec<ImportOutcome>, TransferError> {
+        let timers = Arc::clone(&self.timers);
+        let (body, errors) = run_in_background(move || renew_all(&lines, &timers)).await?;
+        // The line proves that no proxy has the new message, unless one says so.
+        let source = ImportSource::File { again: true };
+        let peers = PeerCheck { peers: self.peers.fan_out(), ignores_missing: true };
+        let results = Arc::clone(&self.importer).import(body, source, false, peers).await?;
+        let mut results = results.into_iter();
+        let mut outcomes = Vec::with_capacity(errors.len());
+        for error in errors {
+            outcomes.push(match error {
+                Some(cause) => ImportOutcome::Refused(cause),
+                None => results.next().map_or(ImportOutcome::Undecided, |it| it.outcome),
+            });
+        }
+        Ok(outcomes)
+    }
+}
+
+/// Returns the lines that must stay in their file.
+fn count_outcomes(
+    lines: &[Bytes],
+    outcomes: Vec<ImportOutcome>,
+    handled: &mut ExpiredHandled,
+) -> Vec<Bytes> {
+    let mut left = Vec::new();
+    for (line, outcome) in lines.iter().zip(outcomes) {
+        match outcome {
+            ImportOutcome::Held(_) => handled.queued += 1,
+            ImportOutcome::Known(_) => handled.skipped += 1,
+            ImportOutcome::Refused(cause) => {
+                handled.add_reason(cause);
+                left.push(line.clone());
+            }
+            ImportOutcome::Undecided => {
+                handled.add_reason("the disk has not confirmed a write; retry".to_owned());
+                left.push(line.clone());
+            }
+        }
+    }
+    left
+}
+
+fn add_failure(
+    handled: &mut ExpiredHandled,
+    file: &FileSummary,
+    topic: Option<&str>,
+    err: &io::Error,
+) {
+    handled.remaining += file.contents.count(topic);
+    handled.add_reason(format!("cannot read or update {}: {err}", file.path.display()));
+}
+
+/// The body of an import, and for each line why the body lacks it.
+fn renew_all(lines: &[Bytes], timers: &TimerService) -> (Bytes, Vec<Option<String>>) {
+    let mut body = Vec::new();
+    let mut errors = Vec::with_capacity(lines.len());
+    for line in lines {
+        match renew(line, timers) {
+            Ok(renewed) => {
+                body.extend_from_slice(&renewed);
+                errors.push(None);
+            }
+            Err(err) => errors.push(Some(format!("a line is not a valid message: {err}"))),
+        }
+    }
+    (body.into(), errors)
+}
+
+/// The line of the new message. The importer would skip the saved one, which has completed.
+fn renew(line: &[u8], timers: &TimerService) -> anyhow::Result<Vec<u8>> {
+    let account = timers.settings.account.as_deref();
+    let now_ms = timers.now_ms();
+    let ImportedMessage { origins, mut hold, .. } = export_format::read(line, account, now_ms)?;
+    // The first origin is the same at each proxy that has saved the message.
+    let origin = origins.first().map_or("", |it| it.mark.as_str());
+    // In the range of the ids that stores issue, and above those that are not unique.
+    let id = TimerId((1 << 60) | (xxh3_64(origin.as_bytes()) >> 4));
+    hold.renew_after_expiry(now_ms);
+    let mut renewed = Vec::new();
+    export_format::write_backup(&Held { id, hold }, account, &mut renewed)?;
+    Ok(renewed)
+}
+
+/// Identifies these closed files as they are now, and the topic.
+fn token_of(files: &[FileSummary], topic: Option<&str>) -> String {
+    let mut hasher = Xxh3::new();
+    hasher.update(topic.unwrap_or_default().as_bytes());
+    for file in files {
+        hasher.update(file.path.as_os_str().as_encoded_bytes());
+        hasher.update(&file.len.to_le_bytes());
+    }
+    format!("{}-{:016x}", files.len(), hasher.digest())
+}
+
+/// How many of the oldest files one of the tokens covers. The other tokens are those of peers.
+fn count_confirmed(files: &[FileSummary], topic: Option<&str>, tokens: &str) -> usize {
+    for token in tokens.split(',') {
+        let count = token.split_once('-').and_then(|(count, _)| count.parse::<usize>().ok());
+        if let Some(previewed) = count.and_then(|count| files.get(..count))
+            && token_of(previewed, topic) == token
+        {
+            return previewed.len();
+        }
+    }
+    0
+}
