@@ -26,6 +26,7 @@ const SCRIPTS: &[(&str, &str)] = scripts![
     "consumption",
     "dialog",
     "dom",
+    "expired",
     "focus",
     "format",
     "i18n",

@@ -8,6 +8,7 @@ mod display;
 mod messages;
 mod overrides;
 mod parked;
+mod remedies;
 mod reverse_proxy;
 mod series;
 mod translations;

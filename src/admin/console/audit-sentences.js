@@ -50,6 +50,12 @@ const ACTIONS = {
   "DELETE redirects": "remove the redirect of broker {from}",
   "POST parked/redrive": ({ topic }) =>
     topic ? "retry the parked messages of topic {topic}" : "retry all parked messages",
+  "POST expired/deliver": ({ topic }) =>
+    topic ? "deliver the expired messages of topic {topic}" : "deliver all expired messages",
+  "DELETE expired": ({ topic, confirm }) => {
+    if (!confirm) return "preview a discard of expired messages";
+    return topic ? "discard the expired messages of topic {topic}" : "discard all expired messages";
+  },
   "PUT overrides": "merge another proxy's overrides",
   "POST import": "import messages",
   "POST import/check": "check an import",

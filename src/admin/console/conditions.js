@@ -5,9 +5,10 @@
 /** @import {Text} from "./i18n.js" */
 
 import { badge, html, prose, toolbar } from "./dom.js";
+import { expiredButton } from "./expired.js";
 import { formatProxy, localizeTimes } from "./format.js";
 import { conditionTexts, language, messageCount, t } from "./i18n.js";
-import { redirectButton, redriveButton, removeLimitButton, resumeButton } from "./overrides.js";
+import { quotaButton, redirectButton, redriveButton, removeLimitButton, resumeButton } from "./overrides.js";
 import { href, messagesLink } from "./route.js";
 
 /** Further causes and effects are collapsed. */
@@ -60,6 +61,11 @@ function actions({ code, params: { broker = "", topic = "" } }) {
       return [list("overdue")];
     case "handoff-in-doubt":
       return [list("in-doubt")];
+    case "topic-quota":
+    case "quota-exceeded":
+      return [quotaButton(topic)];
+    case "messages-expired":
+      return [expiredButton()];
     case "topic-paused":
       return [resumeButton(topic)];
     case "rate-limited":

@@ -10,10 +10,12 @@ import { loadAuditLog } from "./audit-log.js";
 import { consumptionSection } from "./consumption.js";
 import { openDialog } from "./dialog.js";
 import { definitions, dim, html, toolbar } from "./dom.js";
+import { expiredButton } from "./expired.js";
 import { formatExactTime, formatPrincipal, formatProxy, formatRelative } from "./format.js";
 import { t, translateParts } from "./i18n.js";
 import { actionButtons } from "./message-actions.js";
 import { isCompleted, messagePath, orEmpty, ruleText, stateBadge, stateText } from "./message-search.js";
+import { describePause } from "./overrides.js";
 import { Panel, missingProxies } from "./panel.js";
 import { waitingReason } from "./parked.js";
 import { escapeName } from "./text.js";
@@ -21,13 +23,11 @@ import { escapeName } from "./text.js";
 /** A few compressed kilobytes can be gigabytes of text. */
 const MAX_BODY_LENGTH = 64 * 1024;
 const AUDIT_ENTRIES = 1_000;
-const RESEND_COMMAND = "rocketmq-timer-proxy send --from FILE";
 
 /** @type {Record<EndedAs, Text>} */
 const ENDINGS = {
   replaced: "A replaced message was withdrawn by a later message with the same name.",
-  expired:
-    "An expired message was later than its expiry allows. It is saved in expired/ in the data directory of its proxy. To resend it, run {command}.",
+  expired: "An expired message was later than its expiry allows. It is saved until you handle it. {action}",
 };
 
 /** @typedef {{text: string, isBase64?: boolean, isCut: boolean}} Body */
@@ -59,7 +59,7 @@ async function readBody({ body, bodyBase64, compressed }) {
 }
 
 /** @param {EndedAs} endedAs */
-export const endingNote = (endedAs) => dim(...translateParts(ENDINGS[endedAs], () => html("code", {}, RESEND_COMMAND)));
+export const endingNote = (endedAs) => dim(...translateParts(ENDINGS[endedAs], expiredButton));
 
 /** The first clause of `why` repeats `endedAs`. The rest may warn of a possible delivery. @param {Message} message */
 const furtherReason = ({ endedAs, why }) => (endedAs ? why?.split("; ").slice(1).join("; ") : why);
@@ -129,6 +129,7 @@ const render = (message, body, log) => [
     [t("Topic"), message.topic],
     [t("Name"), escapeName(message.name ?? "")],
     [t("Repeats"), ruleText(message)],
+    [t("Pause"), message.series?.paused && describePause(message.series.paused)],
     [t("Retry number"), String(message.retry ?? "")],
     [t("Tag"), escapeName(message.tag ?? "")],
     [t("Keys"), escapeName(message.keys ?? "")],

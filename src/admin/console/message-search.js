@@ -36,8 +36,11 @@ const COMPLETED_STATES = ["delivered", "cancelled", "replaced", "expired", "move
 /** @param {string} text */
 const isName = (text) => NAME.test(text) && new TextEncoder().encode(text).length <= MAX_NAME_BYTES;
 
-/** @param {Message} message */
-const appearance = ({ state, endedAs }) => STATES[endedAs ?? state];
+/** @param {Message} message @returns {[Tone, Text]} */
+function appearance({ state, endedAs, series }) {
+  if (state === "pending" && series?.paused && !series.paused.skip) return ["warning", "Paused"];
+  return STATES[endedAs ?? state];
+}
 
 /** @param {Message} message */
 export const stateText = (message) => t(appearance(message)[1]);

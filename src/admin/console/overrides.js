@@ -1,9 +1,9 @@
-// Pauses, rate limits, redirects and redrives: their dialogs, and the list of those in effect.
+// Pauses, rate limits, quotas, redirects and redrives: their dialogs, and the list of those in effect.
 
-/** @import {Broker, OverrideSet, Topic} from "./types.js" */
+/** @import {ActiveOverride, Broker, OverrideSet, SeriesPause, Topic} from "./types.js" */
 /** @import {Child} from "./dom.js" */
 
-import { changeButton, get, queryString, request } from "./api.js";
+import { changeButton, get, getStatus, queryString, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
 import { badge, dim, field, html, input, notice, present, prose, select, table, toolbar } from "./dom.js";
 import { formatPrincipal, formatProxy, formatTime } from "./format.js";
@@ -12,6 +12,7 @@ import { Panel, combineMissing, missingProxies } from "./panel.js";
 import { parseTime } from "./time-input.js";
 
 const MAX_RATE = 1_000_000;
+const MAX_QUOTA = 2 ** 32 - 1;
 
 /** Returns what the operator must know about the result. @param {string} method @param {string} path @param {unknown} [body] */
 export async function apply(method, path, body) {
@@ -86,6 +87,51 @@ export function removeLimitButton(topic) {
   return confirmButton(label, "remove-limit", title, text, "DELETE", `rates${queryString({ topic })}`);
 }
 
+/** @param {string} topic Empty lets the operator name one. @param {number} [current] */
+export function quotaButton(topic, current, label = t("Change quota")) {
+  return changeButton(label, "quota", () => {
+    const quota = input("quota", String(current ?? ""), { type: "number", min: 1, max: MAX_QUOTA, required: true });
+    return openTopicDialog(topic, {
+      title: t("Change quota"),
+      note: t("The quota applies to each proxy until you reset it. Delayed sends beyond it are rejected."),
+      fields: [field(t("Pending messages"), quota)],
+      submitLabel: t("Change quota"),
+      path: "quotas",
+      body: () => ({ maxPending: quota.valueAsNumber }),
+    });
+  });
+}
+
+/** @param {string} topic */
+export function resetQuotaButton(topic) {
+  const text = t("The proxy's --max-pending applies again.");
+  const title = t("Reset the quota of {topic}?", { topic });
+  return confirmButton(t("Reset quota"), "reset-quota", title, text, "DELETE", `quotas${queryString({ topic })}`);
+}
+
+/** @param {SeriesPause} pause */
+export function pauseText({ until, skip }) {
+  if (!until) return t("Paused");
+  if (skip) return t("Skips the occurrence at {time}", { time: formatTime(until) });
+  // The response has the last millisecond of the pause.
+  return t("Paused until {time}", { time: formatTime(Date.parse(until) + 1) });
+}
+
+/** With its author and reason. @param {SeriesPause} pause */
+export function describePause(pause) {
+  const period = pause.until ? pauseText(pause) : t("Paused until it is resumed");
+  const text = t("{period}, by {who}", { period, who: formatPrincipal(pause.by) });
+  return pause.reason ? `${text}: ${pause.reason}` : text;
+}
+
+/** @param {string} topic @param {string} name */
+function resumeSeriesButton(topic, name) {
+  const title = t("Resume {topic}?", { topic: name });
+  const text = t("Skipped occurrences are not delivered later.");
+  const path = `series/pauses${queryString({ topic, name })}`;
+  return confirmButton(t("Resume"), "resume-series", title, text, "DELETE", path);
+}
+
 /** @param {string} topic Empty for all topics. */
 export function redriveButton(topic, label = t("Retry parked")) {
   const text = t("Those that the broker still rejects stay parked.");
@@ -130,7 +176,7 @@ export function removeRedirectButton(from) {
   return confirmButton(label, "remove-redirect", title, text, "DELETE", `redirects${queryString({ from })}`);
 }
 
-/** @typedef {{kind: string, name: string, text: string, missingAt?: string[], actions: Child[]}} Override */
+/** @typedef {{kind: string, name: string, series?: string, text: string, missingAt?: string[], actions: Child[]}} Override */
 
 /** @param {Topic} topic @returns {Override[]} */
 function topicOverrides({ topic, paused, limit, notPausedAt, notLimitedAt }) {
@@ -158,6 +204,20 @@ function brokerOverrides({ broker, redirectedTo, forced, why }) {
   ];
 }
 
+/** The kinds that the topics and brokers do not have. @param {ActiveOverride} override @returns {Override[]} */
+function statusOverrides({ kind, subject, name, pause, limit, missingAt }) {
+  if (kind === "series-pause" && name && pause) {
+    const actions = [resumeSeriesButton(subject, name)];
+    return [{ kind: t("Series paused"), name: subject, series: name, text: describePause(pause), missingAt, actions }];
+  }
+  if (kind === "quota" && limit) {
+    const text = t("{limit} pending messages per proxy", { limit });
+    const actions = [quotaButton(subject, limit), resetQuotaButton(subject)];
+    return [{ kind: t("Quota"), name: subject, text, missingAt, actions }];
+  }
+  return [];
+}
+
 /** @param {Override} override */
 function describe({ text, missingAt }) {
   const missing =
@@ -168,22 +228,31 @@ function describe({ text, missingAt }) {
 export function overridesPanel() {
   return new Panel({
     id: "overrides",
-    heading: [html("h2", {}, t("Overrides")), toolbar(pauseButton(""), limitButton("", null))],
+    heading: [
+      html("h2", {}, t("Overrides")),
+      toolbar(pauseButton(""), limitButton("", null), quotaButton("", undefined, t("Set a quota"))),
+    ],
     async load() {
-      const [topics, brokers] = await Promise.all([get("topics"), get("brokers")]);
-      return { ...combineMissing(topics, brokers), topics: topics.topics, brokers: brokers.brokers };
+      const [topics, brokers, status] = await Promise.all([get("topics"), get("brokers"), getStatus()]);
+      const overrides = status.overrides ?? [];
+      return { ...combineMissing(topics, brokers, status), topics: topics.topics, brokers: brokers.brokers, overrides };
     },
-    render({ topics, brokers }) {
-      const all = [...brokers.flatMap(brokerOverrides), ...topics.flatMap(topicOverrides)];
-      if (all.length === 0) return [dim(t("No pause, rate limit or redirect is in effect."))];
+    render({ topics, brokers, overrides }) {
+      const all = [
+        ...brokers.flatMap(brokerOverrides),
+        ...topics.flatMap(topicOverrides),
+        ...overrides.flatMap(statusOverrides),
+      ];
+      if (all.length === 0) return [dim(t("No pause, rate limit, quota or redirect is in effect."))];
       /** @type {import("./dom.js").Column<Override>[]} */
       const columns = [
         { label: t("Override"), cell: (it) => badge("warning", it.kind) },
         { label: t("Topic or broker"), cell: (it) => it.name },
+        { label: t("Series"), isOptional: true, cell: (it) => it.series },
         { label: t("Details"), kind: "text", cell: describe },
         { label: "", kind: "actions", cell: (it) => toolbar(...it.actions) },
       ];
-      return [table(columns, all, (it) => `${it.kind} ${it.name}`)];
+      return [table(columns, all, (it) => [it.kind, it.name, it.series].join(" ").trim())];
     },
   });
 }

@@ -1,6 +1,6 @@
 // Every series with its rule and recent runs, and the actions on one of them.
 
-/** @import {Message, Run, SeriesPause, View} from "./types.js" */
+/** @import {Message, Run, View} from "./types.js" */
 /** @import {Column, Tone} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
@@ -13,7 +13,7 @@ import { t } from "./i18n.js";
 import { runNowButton } from "./message-actions.js";
 import { loadPage, ruleText, stateBadge } from "./message-search.js";
 import { pager } from "./messages.js";
-import { apply } from "./overrides.js";
+import { apply, pauseText } from "./overrides.js";
 import { Panel } from "./panel.js";
 import { href, navigate } from "./route.js";
 import { parseTime } from "./time-input.js";
@@ -54,14 +54,6 @@ function lastRun(message) {
     openDialog({ title: t("Recent runs of {name}", { name }), content });
   });
   return html("div", {}, link, dim(outcomeBadge(runs[0])));
-}
-
-/** @param {SeriesPause} pause */
-function pauseText({ until, skip }) {
-  if (!until) return t("Paused");
-  if (skip) return t("Skips the occurrence at {time}", { time: formatTime(until) });
-  // The response has the last millisecond of the pause.
-  return t("Paused until {time}", { time: formatTime(Date.parse(until) + 1) });
 }
 
 /** @param {Message} message */

@@ -7,7 +7,15 @@ import { get } from "./api.js";
 import { badge, dim, field, html, input, table, toolbar } from "./dom.js";
 import { formatDuration, formatNumber, formatTime } from "./format.js";
 import { t } from "./i18n.js";
-import { limitButton, overridesPanel, pauseButton, redriveButton, resumeButton } from "./overrides.js";
+import {
+  limitButton,
+  overridesPanel,
+  pauseButton,
+  quotaButton,
+  redriveButton,
+  resetQuotaButton,
+  resumeButton,
+} from "./overrides.js";
 import { Panel } from "./panel.js";
 import { href, messagesLink } from "./route.js";
 
@@ -27,11 +35,13 @@ function state({ paused, limit, oldestMs, parked, quota }) {
 }
 
 /** @param {Topic} topic */
-const actions = ({ topic, paused, limit, parked }) =>
+const actions = ({ topic, paused, limit, parked, quota, maxPending }) =>
   toolbar(
     parked > 0 && redriveButton(topic),
     paused ? resumeButton(topic) : pauseButton(topic),
     limitButton(topic, limit),
+    quotaButton(topic, maxPending ?? quota?.limit, t("Quota")),
+    maxPending !== undefined && resetQuotaButton(topic),
   );
 
 /** @param {number} count @param {string} topic @param {string} state */

@@ -41,6 +41,31 @@ export interface Journal {
   copies: number;
 }
 
+export interface ActiveOverride {
+  kind: "pause" | "series-pause" | "rate-limit" | "quota" | "redirect" | "other";
+  subject: string;
+  name?: string;
+  pause?: SeriesPause;
+  limit?: number;
+  missingAt?: string[];
+}
+
+export interface ExpiredTopic {
+  topic: string;
+  messages: number;
+  firstDueMs: number;
+  lastDueMs: number;
+}
+
+export interface ExpiredHandled extends Merged {
+  queued: number;
+  skipped: number;
+  discarded: number;
+  remaining: number;
+  more: boolean;
+  reasons?: string[];
+}
+
 export interface Status extends Merged {
   pending: number;
   overdue: number;
@@ -52,6 +77,7 @@ export interface Status extends Merged {
   atMs: number;
   missing: string[];
   conditions: Condition[];
+  overrides: ActiveOverride[] | null;
   journals?: Journal[];
 }
 
@@ -66,6 +92,8 @@ export interface Topic {
   limit: number | null;
   paused: { since: string; until: string; reason: string; by: string } | null;
   quota?: { percent: number; limit: number };
+  /** The quota that an operator has set. */
+  maxPending?: number;
   notPausedAt?: string[];
   notLimitedAt?: string[];
 }
@@ -251,6 +279,7 @@ export interface Responses {
   brokers: Merged & { brokers: Broker[] };
   changes: Merged & { changes: AuditEntry[] };
   consumption: Merged & { deliveries: DeliveryReport[] };
+  expired: Merged & { topics: ExpiredTopic[]; unreadable: number };
   forecast: Merged & { bars: Bar[]; fastestPerSecond: number; later?: number };
   journal: Merged & { journals: Journal[] };
   peers: Merged & { peers: Peer[]; local?: ProxyHealth };

@@ -129,7 +129,7 @@ export const zhConditions = {
   },
   "messages-expired": {
     title: "有文件保存着已过期而未投递的消息",
-    remedy: "请用 `send --from FILE` 逐个投递 expired/ 中的文件，或将其删除。",
+    remedy: "`expired` 可列出这些消息。请运行 `expired --deliver` 或 `expired --discard`。",
   },
   "handoff-in-doubt": {
     title: "迁移被中断，相关消息暂不投递",

@@ -5,7 +5,7 @@ use crate::scenario::{Fault, HOUR};
 use crate::wire::request::{SEND, SEND_BATCH};
 use crate::wire::response::ILLEGAL;
 
-const NONE: &str = "No pause, rate limit or redirect is in effect.";
+const NONE: &str = "No pause, rate limit, quota or redirect is in effect.";
 
 /// Confirms a dialog. With a peer down, it stays open to say so.
 fn confirm(console: &Console, is_peer_down: bool) {

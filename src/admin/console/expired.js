@@ -1,0 +1,120 @@
+// The saved expired messages by topic, and the dialogs that deliver or discard them.
+
+/** @import {ExpiredHandled, ExpiredTopic, Merged, Responses} from "./types.js" */
+/** @import {Column} from "./dom.js" */
+
+import { ApiError, changeButton, get, queryString, request } from "./api.js";
+import { errorText, notifyChanged, openDialog } from "./dialog.js";
+import { button, dim, html, notice, present, table, toolbar } from "./dom.js";
+import { formatNumber, formatTime } from "./format.js";
+import { messageCount, t } from "./i18n.js";
+import { Panel, missingProxies } from "./panel.js";
+
+/** @param {ExpiredHandled} result */
+function resultNotices(result) {
+  const { queued, skipped, discarded, remaining, reasons = [] } = result;
+  const proxies = missingProxies(result);
+  return present([
+    queued > 0 && notice("good", t("Queued for delivery: {messages}.", { messages: messageCount(queued) })),
+    skipped > 0 &&
+      dim(t("Skipped, because queued before or replaced: {messages}.", { messages: messageCount(skipped) })),
+    discarded > 0 && notice("good", t("Discarded: {messages}.", { messages: messageCount(discarded) })),
+    remaining > 0 && notice("warning", t("Still saved: {messages}.", { messages: messageCount(remaining) })),
+    ...reasons.map((it) => notice("bad", it)),
+    proxies && notice("warning", t("Without the messages that are known only to {proxies}.", { proxies })),
+    queued + skipped + discarded + remaining === 0 && dim(t("No message matches.")),
+  ]).map((it) => html("div", {}, it));
+}
+
+/** A request has a time limit, so this repeats it while it makes progress. @param {string} topic */
+async function deliver(topic) {
+  const total = { queued: 0, skipped: 0 };
+  try {
+    for (;;) {
+      const result = /** @type {ExpiredHandled} */ (await request("POST", `expired/deliver${queryString({ topic })}`));
+      total.queued += result.queued;
+      total.skipped += result.skipped;
+      if (!result.more || result.queued + result.skipped === 0) return resultNotices({ ...result, ...total });
+    }
+  } finally {
+    notifyChanged();
+  }
+}
+
+/** @param {string} topic Empty for all topics. */
+function deliverButton(topic) {
+  const label = topic ? t("Deliver now") : t("Deliver all");
+  const title = topic
+    ? t("Deliver the expired messages of {topic} now?", { topic })
+    : t("Deliver all expired messages now?");
+  const content = () => [
+    dim(t("They are delivered even if their names were replaced or cancelled since.")),
+    dim(t("This cannot be undone. A topic's pause and rate limit still apply.")),
+  ];
+  return changeButton(label, "deliver-expired", () =>
+    openDialog({ title, content: content(), submitLabel: label, submit: () => deliver(topic) }),
+  );
+}
+
+/** Without a valid token, the proxy responds with a preview. @param {string} topic @param {string} [confirm] */
+async function discard(topic, confirm) {
+  return resultNotices(await request("DELETE", `expired${queryString({ topic, confirm })}`));
+}
+
+/** @param {string} topic @param {string} title @param {Merged & {count?: number, confirm?: string}} preview */
+function confirmDiscard(topic, title, preview) {
+  const proxies = missingProxies(preview);
+  return openDialog({
+    title,
+    content: [
+      notice("warning", t("This deletes {messages} for good.", { messages: messageCount(preview.count ?? 0) })),
+      proxies && notice("warning", t("Without the messages that are known only to {proxies}.", { proxies })),
+    ],
+    submitLabel: t("Discard"),
+    isDestructive: true,
+    submit: () => discard(topic, preview.confirm).finally(notifyChanged),
+  });
+}
+
+/** @param {string} topic Empty for all topics. */
+function discardButton(topic) {
+  const title = topic ? t("Discard the expired messages of {topic}?", { topic }) : t("Discard all expired messages?");
+  return changeButton(topic ? t("Discard") : t("Discard all"), "discard-expired", () =>
+    discard(topic).then(
+      (content) => openDialog({ title, content }),
+      (error) => {
+        if (error instanceof ApiError && error.status === 409) return confirmDiscard(topic, title, error.missing);
+        return openDialog({ title, content: [notice("bad", errorText(error))] });
+      },
+    ),
+  );
+}
+
+/** @param {Responses["expired"]} expired */
+function render({ topics, unreadable }) {
+  if (topics.length === 0 && unreadable === 0) return [dim(t("No expired message is saved."))];
+  /** @type {Column<ExpiredTopic>[]} */
+  const columns = [
+    { label: t("Topic"), cell: (it) => it.topic },
+    { label: t("Messages"), kind: "number", cell: (it) => formatNumber(it.messages) },
+    { label: t("First due"), kind: "time", cell: (it) => formatTime(it.firstDueMs) },
+    { label: t("Last due"), kind: "time", cell: (it) => formatTime(it.lastDueMs) },
+    { label: "", kind: "actions", cell: (it) => toolbar(deliverButton(it.topic), discardButton(it.topic)) },
+  ];
+  return [
+    topics.length > 0 && table(columns, topics, (it) => it.topic),
+    unreadable > 0 && notice("warning", t("Lines that cannot be read: {count}.", { count: unreadable })),
+    html("div", { id: "all-expired", class: "toolbar" }, deliverButton(""), discardButton("")),
+  ];
+}
+
+async function openExpired() {
+  const panel = new Panel({ id: "expired", load: () => get("expired"), render });
+  const refresh = () => panel.refresh();
+  document.addEventListener("proxy-changed", refresh);
+  refresh();
+  await openDialog({ id: "expired-dialog", title: t("Expired messages"), content: [panel.element] });
+  document.removeEventListener("proxy-changed", refresh);
+}
+
+export const expiredButton = () => button(t("Deliver or discard"), { "data-action": "expired" }, openExpired);
