@@ -1,4 +1,5 @@
 // The conditions of the status: one banner for each cause, with its remedy, its buttons and its effects.
+// Outside Overview, one line stands for all of them.
 
 /** @import {Condition} from "./types.js" */
 /** @import {Child, Tone} from "./dom.js" */
@@ -114,31 +115,38 @@ function effectItem(effect) {
   return html("div", { class: "effect", "data-key": key }, content, buttons);
 }
 
-/** @param {Condition} cause @param {Child[]} controls @param {Child[]} content */
-function banner(cause, controls, content) {
+/** @param {Condition} cause @param {Condition[]} conditions */
+function banner(cause, conditions) {
   const { tone, label } = SEVERITIES[cause.severity];
   const title = html("h3", {}, prose(conditionTexts(cause).title));
   const summary = html("div", {}, badge(tone, t(label)), " ", title, extent(cause));
-  const heading = html("div", { class: "cause" }, summary, toolbar(...controls));
-  return html("article", { class: `condition ${tone}`, "data-key": cause.id }, heading, ...content);
-}
-
-/** @param {Condition} cause @param {Condition[]} conditions */
-function fullBanner(cause, conditions) {
+  const heading = html("div", { class: "cause" }, summary, toolbar(...actions(cause)));
   const effects = conditions.filter((it) => it.causedBy === cause.id).map(effectItem);
   const items = collapseRest(`${cause.id} effects`, effects, MAX_EFFECTS, "{count} more effects");
   const list = items.length > 0 && html("div", { class: "effects" }, html("h4", {}, t("Effects")), ...items);
-  return banner(cause, actions(cause), [remedy(cause), observation(cause), list]);
+  const attributes = { class: `condition ${tone}`, "data-key": cause.id };
+  return html("article", attributes, heading, remedy(cause), observation(cause), list);
 }
 
-/** @param {Condition} cause */
-const briefBanner = (cause) => banner(cause, [html("a", { href: href("") }, t("Show remedy"))], []);
-
-/** @param {Condition[]} conditions @param {boolean} isBrief One line for each cause that needs an operator. */
-export function conditionList(conditions, isBrief) {
-  const causes = causesOf(conditions);
-  const banners = isBrief
-    ? causes.filter((it) => it.severity !== "info").map(briefBanner)
-    : causes.map((it) => fullBanner(it, conditions));
+/** @param {Condition[]} conditions */
+export function conditionList(conditions) {
+  const banners = causesOf(conditions).map((it) => banner(it, conditions));
   return html("div", { id: "conditions" }, ...collapseRest("causes", banners, MAX_CAUSES, "{count} more causes"));
+}
+
+/** A link to Overview that counts the causes that need an operator, and names the worst. @param {Condition[]} conditions */
+export function conditionLine(conditions) {
+  const problems = causesOf(conditions).filter((it) => it.severity !== "info");
+  const worst = problems.find((it) => it.severity === "page") ?? problems[0];
+  if (!worst) return null;
+  const { tone, label } = SEVERITIES[worst.severity];
+  const count = problems.length;
+  return html(
+    "a",
+    { id: "problems", class: `condition ${tone}`, href: href("") },
+    badge(tone, t(label)),
+    html("strong", {}, count === 1 ? t("1 problem") : t("{count} problems", { count })),
+    html("span", { class: "title" }, conditionTexts(worst).title),
+    html("span", { class: "link" }, t("Show in Overview")),
+  );
 }

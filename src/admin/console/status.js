@@ -5,7 +5,7 @@
 /** @import {Text} from "./i18n.js" */
 
 import { getStatus } from "./api.js";
-import { causesOf, conditionList } from "./conditions.js";
+import { causesOf, conditionLine, conditionList } from "./conditions.js";
 import { html } from "./dom.js";
 import { formatDuration, formatNumber } from "./format.js";
 import { messageCount, t } from "./i18n.js";
@@ -77,6 +77,6 @@ export const statusPanel = (isBrief) =>
     render(status) {
       const { tone, text } = headline(status);
       const summary = html("div", { class: `summary ${tone}` }, html("h2", {}, text), counters(status));
-      return [summary, conditionList(status.conditions, isBrief)];
+      return [summary, isBrief ? conditionLine(status.conditions) : conditionList(status.conditions)];
     },
   });

@@ -83,3 +83,31 @@ fn full_disk_is_the_headline_and_unknown_codes_stay_in_english() {
     assert_eq!(texts, json!([english, english]));
     console.finish();
 }
+
+#[test]
+fn outside_overview_all_problems_share_one_line() {
+    let mut console = journaled_pair();
+    console.proxies[1].kill();
+    console.proxies[0].settings.listen = "127.0.0.1:0".into();
+    console.proxies[0].settings.min_free = "1TiB".into();
+    console.proxies[0].restart();
+    let page = &console.page;
+    console.open_until("", "#status h2", "Delayed sends are failing");
+    let fits = "const line = document.querySelector('#problems');
+        return line.offsetHeight < 45 && line.scrollWidth <= line.clientWidth";
+    for (language, count, severity) in [("en", " problems", "Urgent"), ("zh-CN", " 个问题", "紧急")]
+    {
+        page.click(&format!("[name=language] [value={language}]"));
+        for (width, height) in [(1366, 768), (390, 740)] {
+            page.resize(width, height);
+            console.open_until("messages", "#problems strong", count);
+            page.wait_for_text("#problems .badge", severity);
+            page.wait_for_count(".condition", 1);
+            assert_eq!(page.run(fits), true, "{language} {width}");
+        }
+    }
+    page.click("#problems");
+    page.wait_for_text("#conditions", "磁盘空间不足");
+    page.wait_for_count("#problems", 0);
+    console.finish();
+}
