@@ -10,6 +10,7 @@ mod overrides;
 mod parked;
 mod remedies;
 mod reverse_proxy;
+mod selection;
 mod series;
 mod translations;
 

@@ -84,6 +84,17 @@ export async function bulkCancel(ids) {
   };
 }
 
+/** One page of this proxy's messages. `next` is empty on the last one. @param {Query} query */
+export async function exportPage(query) {
+  const response = await send("GET", `export${queryString(query)}`);
+  return {
+    lines: await response.text().catch(failWithoutResponse),
+    next: response.headers.get("x-timer-proxy-next") ?? "",
+    isPartial: response.headers.has("x-timer-proxy-partial"),
+    excludes: response.headers.get("x-timer-proxy-excludes") ?? "",
+  };
+}
+
 /** Prompts for a token until the proxy accepts one. @param {string} method @param {string} path @param {string} [body] */
 async function send(method, path, body) {
   for (;;) {

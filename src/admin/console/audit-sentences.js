@@ -26,6 +26,8 @@ const ACTIONS = {
     if (name !== undefined) return "cancel the message named {messageName} in topic {topic}";
     return confirm ? "cancel the messages of topic {topic}" : "preview a cancel of the messages of topic {topic}";
   },
+  "DELETE selection": ({ cursor }) =>
+    cursor ? "continue to cancel the messages of topic {topic}" : "cancel the messages of topic {topic}",
   "PATCH timers": ({ key, name }) =>
     key === undefined && name !== undefined
       ? "reschedule the message named {messageName} in topic {topic} to {due}"
@@ -131,14 +133,28 @@ function valueNode(name, values) {
   if (name === "id") return messagesLink(value, { key: value, id: value });
   if (["key", "messageName", "first"].includes(name)) return messagesLink(value, { key: value, topic: values.topic });
   if (name === "reason") return html("bdi", {}, shorten(value, MAX_REASON_LENGTH));
-  const isTime = ["due", "until", "dueFrom", "dueBefore"].includes(name);
+  const isTime = ["due", "until", "dueFrom", "dueBefore", "sentFrom", "sentTo"].includes(name);
   return html("strong", {}, shortName(isTime ? describeTime(value, values.at) : value));
+}
+
+/** The criteria that only a selection has. @param {Values} values */
+function selectionClauses({ sentFrom, sentTo, client, contains, series }) {
+  /** @type {Text[]} */
+  const clauses = [];
+  if (sentFrom) clauses.push(", sent from {sentFrom}");
+  if (sentTo) clauses.push(", sent before {sentTo}");
+  if (client) clauses.push(", from client {client}");
+  if (contains) clauses.push(", with {contains} in the name or a key");
+  if (series === "include") clauses.push(", including series");
+  if (series === "only") clauses.push(", only series");
+  return clauses;
 }
 
 /** @param {AuditEntry} entry */
 export function auditSentence(entry) {
   const { route, values } = parseRequest(entry);
-  const range = route === "DELETE timers" ? { dueFrom: values.from, dueBefore: values.to } : {};
+  const isSelection = route === "DELETE selection";
+  const range = isSelection || route === "DELETE timers" ? { dueFrom: values.from, dueBefore: values.to } : {};
   // A peer forwards a recall with its own token.
   const who = route === "POST recall" && entry.forwarded ? t("a client") : formatPrincipal(entry.who);
   const all = { ...values, ...range, who, messageName: values.name, at: entry.at, request: entry.request };
@@ -152,6 +168,7 @@ export function auditSentence(entry) {
     ...(values.tag ? fill(", with tag {tag}") : []),
     ...(range.dueFrom ? fill(", due from {dueFrom}") : []),
     ...(range.dueBefore ? fill(", due before {dueBefore}") : []),
+    ...(isSelection ? selectionClauses(values).flatMap(fill) : []),
     ...(values.reason ? fill(", with the reason “{reason}”") : []),
   );
   const parts = translateParts("{who} asked to {action}.", (name) =>

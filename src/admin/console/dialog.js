@@ -14,6 +14,8 @@ import { t } from "./i18n.js";
  * @property {string} [submitLabel]
  * @property {boolean} [isDestructive]
  * @property {boolean} [isRequired] It has no button that closes it.
+ * @property {Node} [progress] It stays usable while the request runs.
+ * @property {(confirm: HTMLButtonElement) => void} [onOpen] Gets the submit button, which it may disable.
  * @property {() => Promise<Node[] | void>} [submit] Returns a result to show, or nothing to close the dialog.
  */
 
@@ -21,7 +23,7 @@ import { t } from "./i18n.js";
 export const errorText = (error) => (error instanceof Error ? error.message : String(error));
 
 /** Resolves when the dialog has closed. @param {DialogOptions} options @returns {Promise<void>} */
-export function openDialog({ title, content, id, submitLabel, isDestructive, isRequired, submit }) {
+export function openDialog({ title, content, id, submitLabel, isDestructive, isRequired, progress, onOpen, submit }) {
   const opener = focusedPlace();
   const body = html("div", { class: "content" }, ...content);
   const failure = html("div");
@@ -29,7 +31,7 @@ export function openDialog({ title, content, id, submitLabel, isDestructive, isR
   const confirm = html("button", { class: isDestructive ? "danger" : "primary", "data-action": "submit" }, submitLabel);
   const controls = html("fieldset", {}, body, failure, html("menu", {}, !isRequired && close, submit && confirm));
   const heading = html("h2", {}, title);
-  const form = html("form", {}, heading, controls);
+  const form = html("form", {}, heading, progress, controls);
   const dialog = html("dialog", { id, "aria-label": title }, form);
 
   form.addEventListener("submit", async (event) => {
@@ -59,6 +61,7 @@ export function openDialog({ title, content, id, submitLabel, isDestructive, isR
   document.body.append(dialog);
   dialog.showModal();
   dialog.querySelector("input")?.select();
+  onOpen?.(confirm);
   return new Promise((resolve) => {
     dialog.addEventListener("close", () => {
       dialog.remove();

@@ -4,23 +4,23 @@
 /** @import {Child, Column, Tone} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
-import { ApiError, bulkCancel, changeButton, request } from "./api.js";
+import { ApiError, bulkCancel, changeButton, queryString, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
-import { badge, dim, field, html, input, notice, prose, table } from "./dom.js";
+import { badge, definitions, dim, field, html, input, notice, prose, table } from "./dom.js";
 import { formatEditableTime, formatRelative, formatTime, localizeTimes } from "./format.js";
 import { messageCount, t } from "./i18n.js";
-import { messageLabel, messagePath } from "./message-search.js";
+import { messageLabel, messagePath, ruleText } from "./message-search.js";
 import { missingProxies } from "./panel.js";
 import { shorten } from "./text.js";
 import { parseTime } from "./time-input.js";
 
 const CONCURRENT_REQUESTS = 4;
 const IDS_PER_BULK_CANCEL = 1_000;
-const MAX_ROWS = 500;
+export const MAX_ROWS = 500;
 const MAX_NAMES_LENGTH = 300;
 
 /** From the best to the worst. @type {Record<Outcome | "failed", [Tone, Text]>} */
-const OUTCOMES = {
+export const OUTCOMES = {
   never: ["good", "Cancelled: will not be delivered"],
   moved: ["good", "Rescheduled"],
   delivered: ["warning", "Too late: already delivered"],
@@ -28,16 +28,19 @@ const OUTCOMES = {
   undecided: ["bad", "Undecided: try again"],
   failed: ["bad", "Not changed"],
 };
-const ORDER = /** @type {(keyof typeof OUTCOMES)[]} */ (Object.keys(OUTCOMES));
+export const ORDER = /** @type {(keyof typeof OUTCOMES)[]} */ (Object.keys(OUTCOMES));
 
 /** @typedef {{message: Message, outcome: keyof typeof OUTCOMES, why?: string, missing?: string}} Result */
-/** @typedef {{method: string, body?: {due: string}, success: Outcome, successText?: Text, isBulk?: boolean}} Change */
+/** @typedef {{method: string, path?: string, body?: {due: string}, success: Outcome, successText?: Text, isBulk?: boolean}} Change */
 
 /** @param {Message} message @param {Change} change @returns {Promise<Result>} */
-async function changeOne(message, { method, body }) {
+async function changeOne(message, { method, path = messagePath(message.id), body }) {
   try {
-    const changed = /** @type {Changed} */ (await request(method, messagePath(message.id), body));
-    const [worst] = changed.messages.sort((a, b) => ORDER.indexOf(b.outcome) - ORDER.indexOf(a.outcome));
+    const changed = /** @type {Changed} */ (await request(method, path, body));
+    // A name also matches the earlier runs of its series.
+    const ended = changed.messages.filter((it) => it.seriesEnded);
+    const results = ended.length > 0 ? ended : changed.messages;
+    const [worst] = results.sort((a, b) => ORDER.indexOf(b.outcome) - ORDER.indexOf(a.outcome));
     const outcome = worst?.outcome ?? "undecided";
     // A proxy that gave no result may hold a copy, which would still be delivered.
     const isUnconfirmed = !changed.complete && OUTCOMES[outcome][0] === "good";
@@ -49,7 +52,7 @@ async function changeOne(message, { method, body }) {
 }
 
 /** @param {unknown} error @returns {Omit<Result, "message">} */
-function failure(error) {
+export function failure(error) {
   const isRejected = error instanceof ApiError && error.status >= 400 && error.status < 500;
   return { outcome: isRejected ? "failed" : "undecided", why: errorText(error) };
 }
@@ -93,7 +96,7 @@ const firstRows = (columns, rows) => [
 ];
 
 /** @returns {Column<Message>[]} */
-const previewColumns = () => [
+export const previewColumns = () => [
   { label: t("Topic"), cell: (it) => it.topic },
   { label: t("Keys"), cell: messageLabel },
   { label: t("Due"), kind: "time", cell: (it) => formatTime(it.dueMs) },
@@ -121,14 +124,22 @@ function report(results, { success, successText }) {
   return [html("div", { id: "outcomes" }, ...summary, partial, ...firstRows(columns, others))];
 }
 
+/** @param {string[]} names */
+const nameList = (names) => shorten(names.join(", "), MAX_NAMES_LENGTH);
+
+/** @param {number} count @param {string[]} names Those that are known. */
+export function seriesEndNotice(count, names) {
+  const shown = nameList(count > names.length ? [...names, "…"] : names);
+  return notice("bad", t("This ends {count} series for good: {names}", { count, names: shown }));
+}
+
 /** @param {Message[]} messages */
 function seriesNotice(messages, isCancel = false) {
-  const series = messages.filter((it) => it.series);
-  if (series.length === 0) return null;
-  const names = shorten(series.map((it) => it.name).join(", "), MAX_NAMES_LENGTH);
-  return isCancel
-    ? notice("bad", t("This ends {count} series for good: {names}", { count: series.length, names }))
-    : notice("neutral", t("These series continue by their rules from the new time: {names}", { names }));
+  const names = messages.filter((it) => it.series).map((it) => it.name ?? "");
+  if (names.length === 0) return null;
+  if (isCancel) return seriesEndNotice(names.length, names);
+  const text = t("These series continue by their rules from the new time: {names}", { names: nameList(names) });
+  return notice("neutral", text);
 }
 
 /** @typedef {{title: Text, label: Text, content: Child[], isDestructive?: boolean, change: () => Change}} Action */
@@ -209,6 +220,25 @@ export const runNowButton = (series) =>
       label: "Run now",
       content: [dim(t("This passes a pause of the series, but not one of its topic. It ends a postponement."))],
       change: () => ({ method: "PATCH", body: { due: "0s" }, success: "moved", successText: "Due now" }),
+    }),
+  );
+
+/** Cancels by name, because the id changes whenever the series is registered again. @param {Message} series */
+export const cancelSeriesButton = (series) =>
+  changeButton(t("Cancel series"), "cancel-series", () =>
+    confirmChange([series], () => {}, {
+      title: "Cancel this series?",
+      label: "Cancel series",
+      content: [
+        dim(t("Its next occurrence and all later ones are not delivered. A new registration starts it again.")),
+        definitions([[t("Repeats"), ruleText(series)]]),
+      ],
+      isDestructive: true,
+      change: () => ({
+        method: "DELETE",
+        path: `timers${queryString({ topic: series.topic, name: series.name })}`,
+        success: "never",
+      }),
     }),
   );
 

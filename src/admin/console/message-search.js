@@ -1,6 +1,6 @@
 // Loads one page of the messages that match a filter.
 
-/** @import {Merged, Message, Messages, ShownState} from "./types.js" */
+/** @import {Merged, Message, Messages, Page, ShownState} from "./types.js" */
 /** @import {Tone} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
@@ -8,9 +8,11 @@ import { ApiError, get, request } from "./api.js";
 import { badge } from "./dom.js";
 import { t } from "./i18n.js";
 import { combineMissing, missingProxies } from "./panel.js";
+import { criteriaOf } from "./selection.js";
 import { parseTime } from "./time-input.js";
 
-/** @typedef {Record<"topic" | "state" | "from" | "to" | "key" | "size" | "after", string>} Filter */
+/** @typedef {"topic" | "tag" | "from" | "to" | "sentFrom" | "sentTo" | "client" | "contains"} Criterion */
+/** @typedef {Record<Criterion | "key" | "state" | "size" | "after", string>} Filter */
 
 /** @type {Record<ShownState, [Tone, Text]>} */
 export const STATES = {
@@ -31,7 +33,16 @@ export const STATES = {
 const ID = /^[\w+/=-]{16,}$/;
 const NAME = /^[^\p{White_Space}\p{Cc}]+$/u;
 const MAX_NAME_BYTES = 128;
+/** Of a tag, and of the text that a name or key contains. */
+export const MAX_TEXT_BYTES = 255;
 const COMPLETED_STATES = ["delivered", "cancelled", "replaced", "expired", "moved", "ended"];
+
+/** @param {Record<string, string>} query @returns {Filter} */
+export function readFilter(query) {
+  const { key = "", contains = "", topic = "", tag = "", state = "", client = "" } = query;
+  const { from = "", to = "", sentFrom = "", sentTo = "", size = "", after = "" } = query;
+  return { key, contains, topic, tag, state, client, from, to, sentFrom, sentTo, size, after };
+}
 
 /** @param {string} text */
 const isName = (text) => NAME.test(text) && new TextEncoder().encode(text).length <= MAX_NAME_BYTES;
@@ -107,27 +118,44 @@ async function lookUp({ key, topic }) {
   return { ...combineMissing(...responses), messages: [] };
 }
 
-/** The API applies only the topic to a lookup. @param {Filter} filter @returns {(message: Message) => boolean} */
-function matcher({ topic, state, from, to }) {
+/** An unknown time is only in the unlimited range. @param {string} from @param {string} to @returns {(atMs: number) => boolean} */
+function rangeMatcher(from, to) {
   const [fromMs, toMs] = [from ? parseTime(from).atMs : -Infinity, to ? parseTime(to).atMs : Infinity];
+  return (atMs) => (!from && !to) || (atMs >= fromMs && atMs < toMs);
+}
+
+/** @param {Filter} filter @param {Message} message */
+function matchesTexts({ topic, tag, client, contains }, message) {
+  const address = message.client ?? "";
+  const host = address.replace(/:\d+$/, "").replace(/^\[(.*)\]$/, "$1");
+  return (
+    (!topic || (message.topic ?? topic) === topic) &&
+    (!tag || message.tag === tag) &&
+    (!client || client === address || client === host) &&
+    (!contains || [message.name, message.keys, message.uniqueKey].some((it) => it?.includes(contains)))
+  );
+}
+
+/** The API applies only the topic to a lookup. @param {Filter} filter @returns {(message: Message) => boolean} */
+function matcher(filter) {
+  const { state } = filter;
+  const isInRange = rangeMatcher(filter.from, filter.to);
+  const isSentInRange = rangeMatcher(filter.sentFrom, filter.sentTo);
   const states = state === "overdue" ? ["overdue", "in-flight", "parked"] : [state];
   return (message) => {
     const atMs = isCompleted(state) ? Date.parse(message.ended ?? "") : (message.dueMs ?? NaN);
-    const isInRange = (!from && !to) || (atMs >= fromMs && atMs < toMs);
     // As in a list, `cancelled` includes replaced and expired messages.
     const isListedSeries = state === "series" && !!message.series && !isCompleted(message.state);
     const hasState = !state || states.includes(message.state) || state === message.endedAs || isListedSeries;
-    return isInRange && hasState && (!topic || (message.topic ?? topic) === topic);
+    const hasTimes = isInRange(atMs) && isSentInRange(Date.parse(message.accepted ?? ""));
+    return hasTimes && hasState && matchesTexts(filter, message);
   };
 }
 
-/** `hidden`: matches of the search that the other fields exclude. @param {Filter} filter @returns {Promise<Messages & {hidden?: number}>} */
+/** For a filter that needs no scan. @param {Filter} filter @returns {Promise<Page>} */
 export async function loadPage(filter) {
-  const { topic, state, size, after } = filter;
-  if (!filter.key) {
-    const [from, to] = [filter.from, filter.to].map((it) => it && parseTime(it).forApi);
-    return get("timers", { topic, state, from, to, after, limit: size });
-  }
+  const { state, size, after } = filter;
+  if (!filter.key) return get("timers", { ...criteriaOf(filter), state, after, limit: size });
   const found = await lookUp(filter);
   const matches = found.messages.filter(matcher(filter)).sort((a, b) => (a.dueMs ?? 0) - (b.dueMs ?? 0));
   const start = Math.max(0, Number.parseInt(after) || 0);
@@ -137,6 +165,7 @@ export async function loadPage(filter) {
     messages: matches.slice(start, end),
     next: end < matches.length ? String(end) : null,
     more: found.more,
+    matched: matches.length,
     hidden: found.messages.length - matches.length,
   };
 }

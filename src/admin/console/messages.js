@@ -1,20 +1,30 @@
 // The message table: its filter, pages and selection. The URL has the filter, the page and the open message.
 
-/** @import {Message, Messages, View} from "./types.js" */
+/** @import {Message, Messages, Page, View} from "./types.js" */
 /** @import {Column} from "./dom.js" */
 /** @import {Filter} from "./message-search.js" */
 
 import { access, get } from "./api.js";
 import { errorText } from "./dialog.js";
-import { button, dim, field, html, input, searchForm, select, shortName, table } from "./dom.js";
+import { button, dim, field, html, input, notice, searchForm, select, shortName, table } from "./dom.js";
 import { formatEditableTime, formatProxy, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { actionButtons } from "./message-actions.js";
 import { endingNote, openDetail } from "./message-detail.js";
-import { STATES, isCompleted, loadPage, messageLabel, ruleText, stateBadge } from "./message-search.js";
+import {
+  MAX_TEXT_BYTES,
+  STATES,
+  isCompleted,
+  messageLabel,
+  readFilter,
+  ruleText,
+  stateBadge,
+} from "./message-search.js";
 import { Panel, missingProxies } from "./panel.js";
 import { parkedToolbar, waitingReason } from "./parked.js";
 import { currentRoute, href, navigate } from "./route.js";
+import { SelectionBar } from "./selection-bar.js";
+import { isSelectable, needsScan } from "./selection.js";
 import { shorten } from "./text.js";
 import { parseTime } from "./time-input.js";
 
@@ -30,19 +40,22 @@ const MAX_LABEL_LENGTH = 100;
 const hrefOf = (filter, id) =>
   href(currentRoute().view, { ...filter, size: filter.size === DEFAULT_SIZE ? "" : filter.size, id });
 
-/** The URL has times in UTC, so that a link means the same in every zone. @param {string} name @param {string} value */
-function timeInput(name, value) {
+/** The URL has times in UTC, so that a link means the same in every zone. @param {string} name @param {string} value @param {string} placeholder */
+function timeInput(name, value, placeholder) {
   const shown = (value.endsWith("Z") && formatEditableTime(value)) || value;
-  const element = input(name, shown, { placeholder: name === "from" ? "2027-01-05 10:00" : "2h" });
+  const element = input(name, shown, { placeholder });
   element.addEventListener("input", () => element.setCustomValidity(""));
   return element;
 }
 
-/** @param {HTMLInputElement} element */
-function readTime(element) {
+/** @param {HTMLInputElement} element @param {boolean} [isPast] A duration from now must be negative. */
+function readTime(element, isPast = false) {
   const text = element.value.trim();
   try {
     const time = text && parseTime(text);
+    if (isPast && time && time.isRelative && time.atMs > Date.now()) {
+      throw new Error(t("This time is in the future. For an hour ago, write -1h."));
+    }
     return time && !time.isRelative ? time.forApi : text;
   } catch (error) {
     element.setCustomValidity(errorText(error));
@@ -54,11 +67,16 @@ function readTime(element) {
 function filterForm(filter) {
   const key = input("key", filter.key, { type: "search", placeholder: "order-4711", maxlength: MAX_KEY_LENGTH });
   const topic = input("topic", filter.topic, { list: "topic-names" });
+  const contains = input("contains", filter.contains, { placeholder: "4711", maxlength: MAX_TEXT_BYTES });
+  const tag = input("tag", filter.tag, { maxlength: MAX_TEXT_BYTES });
+  const client = input("client", filter.client, { placeholder: "10.0.0.7" });
   const topicNames = html("datalist", { id: "topic-names" });
   const listed = Object.entries(STATES).filter(([name]) => !UNLISTED_STATES.includes(name));
   const states = Object.fromEntries(listed.map(([name, [, label]]) => [name, t(label)]));
   const state = select("state", { "": t("Any held"), ...states }, filter.state);
-  const [from, to] = [timeInput("from", filter.from), timeInput("to", filter.to)];
+  const [from, to] = [timeInput("from", filter.from, "2027-01-05 10:00"), timeInput("to", filter.to, "2h")];
+  const sentFrom = timeInput("sentFrom", filter.sentFrom, "-1h");
+  const sentTo = timeInput("sentTo", filter.sentTo, "2027-01-05 10:00");
   const [fromLabel, toLabel] = [html("span"), html("span")];
   const updateLabels = () => {
     fromLabel.textContent = isCompleted(state.value) ? t("Completed from") : t("Due from");
@@ -67,16 +85,31 @@ function filterForm(filter) {
   };
   const fields = [
     field(t("Key, name or id"), key),
+    field(t("Name or key contains"), contains),
     field(t("Topic"), topic),
+    field(t("Tag"), tag),
     field(t("State"), state),
+    field(t("Client"), client),
     html("label", { class: "field" }, fromLabel, from),
     html("label", { class: "field" }, toLabel, to),
+    field(t("Sent from"), sentFrom),
+    field(t("Sent before"), sentTo),
     topicNames,
   ];
   const search = () => {
-    const names = { key: key.value.trim().split(" ")[0] ?? "", topic: topic.value.trim() };
-    const range = { from: readTime(from), to: readTime(to) };
-    if (form.reportValidity()) navigate(hrefOf({ ...filter, ...names, ...range, state: state.value, after: "" }));
+    const entered = {
+      key: key.value.trim().split(" ")[0] ?? "",
+      contains: contains.value.trim(),
+      topic: topic.value.trim(),
+      tag: tag.value.trim(),
+      state: state.value,
+      client: client.value.trim(),
+      from: readTime(from),
+      to: readTime(to),
+      sentFrom: readTime(sentFrom, true),
+      sentTo: readTime(sentTo, true),
+    };
+    if (form.reportValidity()) navigate(hrefOf({ ...filter, ...entered, after: "" }));
   };
   const clear = button(t("Clear"), { "data-action": "clear" }, () => navigate(href("messages")));
   const form = searchForm(fields, search, clear);
@@ -194,12 +227,31 @@ function selectableTable(filter, messages, selected) {
   ];
 }
 
-/** @param {Filter} filter @param {Messages} page */
+/** @param {Filter} filter @param {Page} page */
 function emptyText(filter, page) {
+  if (page.isStopped) return t("Nothing was found before the search was stopped.");
   if (missingProxies(page)) return t("Not found at the proxies that responded.");
   if (page.lost) return t("No readable message matches.");
   return filter.after ? t("No more messages.") : t("No message matches.");
 }
+
+/** A key that finds nothing may be part of one. @param {Filter} filter */
+function containsButton(filter) {
+  const contains = filter.key;
+  if (!contains || new TextEncoder().encode(contains).length > MAX_TEXT_BYTES) return null;
+  const wanted = { ...filter, key: "", contains, after: "" };
+  // The range of a completed state is not one of due times.
+  const target = isSelectable(wanted) ? wanted : { ...wanted, state: "", from: "", to: "" };
+  const label = t("Search for names and keys that contain “{text}”", { text: shorten(contains, MAX_LABEL_LENGTH) });
+  return button(label, { class: "primary", "data-action": "contains" }, () => navigate(hrefOf(target)));
+}
+
+/** @param {Filter} filter @param {Page} page */
+const emptyPage = (filter, page) => [
+  dim(emptyText(filter, page)),
+  !page.hidden && containsButton(filter),
+  needsScan(filter) && dim(t("This searches held messages. To find a completed one, enter its whole key, name or id.")),
+];
 
 /** Explains the replaced and expired messages of a page. @param {string} state @param {Message[]} messages */
 function endingNotes(state, messages) {
@@ -212,21 +264,24 @@ function endingNotes(state, messages) {
 
 /** @param {Record<string, string>} query @returns {View} */
 export function messagesView(query) {
-  const { topic = "", state = "", from = "", to = "", key = "", size = "", after = "", id } = query;
-  const filter = { key, topic, state, from, to, size: SIZES.includes(size) ? size : DEFAULT_SIZE, after };
+  const { size = "", id } = query;
+  const filter = readFilter({ ...query, size: SIZES.includes(size) ? size : DEFAULT_SIZE });
+  const { topic, state, from, to, key, after } = filter;
+  const bar = new SelectionBar(filter);
   const selected = new Set();
   // With a further filter, "all" would be more than the list shows.
   const listsAllParked = state === "parked" && !key && !from && !to;
   const panel = new Panel({
     id: "messages",
-    heading: [filterForm(filter)],
+    heading: [filterForm(filter), bar.element],
     partialText: "Without the messages that are known only to {proxies}.",
     // Rows must not move while an operator selects them.
     isStatic: true,
-    load: () => loadPage(filter),
+    load: () => bar.load(),
     render: (page) => [
+      page.warning && notice("warning", page.warning),
       listsAllParked && (page.messages.length > 0 || Boolean(page.lost)) && parkedToolbar(topic),
-      ...(page.messages.length > 0 ? selectableTable(filter, page.messages, selected) : [dim(emptyText(filter, page))]),
+      ...(page.messages.length > 0 ? selectableTable(filter, page.messages, selected) : emptyPage(filter, page)),
       ...endingNotes(state, page.messages),
       page.hidden
         ? dim(t("The other filters hide {messages} with this key or name.", { messages: messageCount(page.hidden) }))

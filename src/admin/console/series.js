@@ -10,8 +10,8 @@ import { openDialog } from "./dialog.js";
 import { badge, dim, field, html, input, searchForm, table, toolbar } from "./dom.js";
 import { formatDuration, formatPrincipal, formatTime } from "./format.js";
 import { t } from "./i18n.js";
-import { runNowButton } from "./message-actions.js";
-import { loadPage, ruleText, stateBadge } from "./message-search.js";
+import { cancelSeriesButton, runNowButton } from "./message-actions.js";
+import { MAX_TEXT_BYTES, loadPage, readFilter, ruleText, stateBadge } from "./message-search.js";
 import { pager } from "./messages.js";
 import { apply, pauseText } from "./overrides.js";
 import { Panel } from "./panel.js";
@@ -78,6 +78,7 @@ function actions(message) {
     return toolbar(
       dialogButton("Resume", "resume", [text], () => apply("DELETE", path)),
       runNowButton(message),
+      cancelSeriesButton(message),
     );
   }
   const [until, reason] = [input("until", ""), input("reason", "")];
@@ -93,6 +94,7 @@ function actions(message) {
     dialogButton("Pause", "pause", form, pause),
     dialogButton("Skip", "skip", [skipText], () => apply("PUT", path, { for: "next" })),
     runNowButton(message),
+    cancelSeriesButton(message),
   );
 }
 
@@ -110,13 +112,14 @@ const columns = () => [
 ];
 
 /** @param {Record<string, string>} query @returns {View} */
-export function seriesView({ key = "", topic = "", size = "50", after = "" }) {
-  const filter = { key, topic, size, after, state: "series", from: "", to: "" };
-  const [name, topicName] = [input("key", key, { type: "search" }), input("topic", topic)];
-  const search = () => navigate(href("series", { key: name.value.trim(), topic: topicName.value.trim() }));
+export function seriesView({ key = "", contains = key, topic = "", size = "50", after = "" }) {
+  const filter = readFilter({ contains, topic, size, after, state: "series" });
+  const name = input("contains", contains, { type: "search", maxlength: MAX_TEXT_BYTES });
+  const topicName = input("topic", topic);
+  const search = () => navigate(href("series", { contains: name.value.trim(), topic: topicName.value.trim() }));
   const panel = new Panel({
     id: "series",
-    heading: [searchForm([field(t("Name"), name), field(t("Topic"), topicName)], search)],
+    heading: [searchForm([field(t("Name or key contains"), name), field(t("Topic"), topicName)], search)],
     // A registration moves its row, which must not happen under the pointer.
     isStatic: true,
     load: () => loadPage(filter),

@@ -200,6 +200,8 @@ export interface Message {
   body?: string;
   bodyBase64?: string;
   compressed?: boolean;
+  /** Only in a search: the due time and the position, which order the messages. */
+  place?: string;
   proxy?: string;
 }
 
@@ -243,6 +245,38 @@ export interface DeliveryReport {
 
 export type Outcome = "never" | "moved" | "delivered" | "maybe" | "undecided";
 
+export interface ChangeResult {
+  id?: string;
+  outcome: Outcome;
+  why?: string;
+  seriesEnded?: boolean;
+}
+
+/** The messages and names are this step's. The numbers include the earlier steps. */
+export interface SearchStep extends Merged {
+  messages: Message[];
+  matched: number;
+  series?: number;
+  seriesNames?: string[];
+  scanned: number;
+  total: number;
+  cursor: string | null;
+  confirm?: string;
+  warning?: string;
+}
+
+export type CancelStep = Changed & { saved?: string; cursor: string | null };
+
+/** What the message table shows. */
+export interface Page extends Messages {
+  /** On all pages. */
+  matched?: number;
+  /** Matches of the key that the other fields exclude. */
+  hidden?: number;
+  isStopped?: boolean;
+  warning?: string;
+}
+
 export interface Bar {
   fromMs: number;
   toMs: number;
@@ -269,7 +303,7 @@ export interface AuditEntry {
 }
 
 export type Messages = Merged & { messages: Message[]; next?: string | null; more?: boolean };
-export type Changed = Merged & { messages: { outcome: Outcome; why?: string }[]; complete: boolean };
+export type Changed = Merged & { messages: ChangeResult[]; complete: boolean };
 export type OverrideSet = Merged & { warning?: string; redriven?: number };
 
 /** The response of each GET, by its path below /api/v1. */
@@ -283,6 +317,7 @@ export interface Responses {
   forecast: Merged & { bars: Bar[]; fastestPerSecond: number; later?: number };
   journal: Merged & { journals: Journal[] };
   peers: Merged & { peers: Peer[]; local?: ProxyHealth };
+  selection: SearchStep;
   status: Status;
   timers: Messages;
   topics: Merged & { topics: Topic[] };

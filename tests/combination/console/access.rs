@@ -40,7 +40,7 @@ fn read_only_token_sees_everything_and_changes_nothing() {
     page.click("#selection input");
     console.press(ROWS, "detail");
     page.wait_for_text("#body", "the body of order-0");
-    expect_disabled(&["cancel", "reschedule", "deliver"]);
+    expect_disabled(&["cancel", "reschedule", "deliver", "cancel-matching"]);
 
     console.press("#detail", "close");
     console.press("header", "sign-out");

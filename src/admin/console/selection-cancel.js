@@ -1,0 +1,232 @@
+// Cancels all messages of a selection: the preview, the steps of the cancel, and the report.
+
+/** @import {CancelStep, ChangeResult, Merged, Outcome, SearchStep} from "./types.js" */
+/** @import {Query} from "./api.js" */
+/** @import {Child, Column} from "./dom.js" */
+/** @import {Filter} from "./message-search.js" */
+/** @import {Task} from "./progress.js" */
+
+import { queryString, request } from "./api.js";
+import { errorText, notifyChanged, openDialog } from "./dialog.js";
+import { badge, dim, html, input, notice, present, prose, table } from "./dom.js";
+import { localizeTimes } from "./format.js";
+import { messageCount, t } from "./i18n.js";
+import { MAX_ROWS, ORDER, OUTCOMES, failure, previewColumns, seriesEndNotice } from "./message-actions.js";
+import { missingProxies } from "./panel.js";
+import { Progress } from "./progress.js";
+import { selectionSummary } from "./selection-summary.js";
+import { addMissing, runStep, search, selectionOf } from "./selection.js";
+
+const SAMPLES = 10;
+
+/** The sum of the steps. It keeps few results, because there may be millions. */
+class Tally {
+  /** @type {Map<string, number>} */
+  counts = new Map();
+  /** The first messages that were not cancelled. @type {ChangeResult[]} */
+  others = [];
+  /** @type {Set<string>} */
+  files = new Set();
+  /** @type {Merged} */
+  missing = {};
+  results = 0;
+  endedSeries = 0;
+  /** Every step so far has decided all its messages at all proxies. */
+  isComplete = true;
+  isFinished = false;
+  /** Why the last step failed. @type {unknown} */
+  error = null;
+
+  /** @param {CancelStep} step */
+  add(step) {
+    for (const result of step.messages) {
+      /** @type {Outcome} */
+      const outcome = ORDER.includes(result.outcome) ? result.outcome : "undecided";
+      this.counts.set(outcome, (this.counts.get(outcome) ?? 0) + 1);
+      if (outcome !== "never" && this.others.length < MAX_ROWS) this.others.push({ ...result, outcome });
+      if (result.seriesEnded) this.endedSeries++;
+    }
+    step.saved?.split(", ").forEach((it) => this.files.add(it));
+    this.results += step.messages.length;
+    this.missing = addMissing(this.missing, step);
+    this.isComplete &&= step.complete;
+    this.isFinished = !step.cursor;
+  }
+}
+
+/** @param {Query} query With the token. @param {number} expected @param {Task} task */
+async function cancelAll(query, expected, task) {
+  const tally = new Tally();
+  const warn = (/** @type {Event} */ event) => event.preventDefault();
+  addEventListener("beforeunload", warn);
+  /** @type {string | null} */
+  let cursor = null;
+  try {
+    do {
+      const text = t("{done} of {total}. Keep this page open.", { done: tally.results, total: expected });
+      task.report(text, tally.results, expected);
+      /** @type {string} */
+      const path = `selection${queryString({ ...query, cursor })}`;
+      /** @type {CancelStep} */
+      const step = await runStep(task, () => request("DELETE", path));
+      tally.add(step);
+      cursor = step.cursor;
+    } while (cursor && !task.isStopped());
+  } catch (error) {
+    tally.error = error;
+  }
+  removeEventListener("beforeunload", warn);
+  return tally;
+}
+
+/** Says why messages may be left. @param {Tally} tally @param {number} expected @returns {Child[]} */
+function limitNotices({ missing, results, isComplete, isFinished, error }, expected) {
+  const proxies = missingProxies(missing);
+  const rest = Math.max(0, expected - results);
+  const messages = messageCount(rest);
+  if (isFinished && isComplete) {
+    return [rest > 0 && notice("warning", t("No longer held or no longer matching · {messages}", { messages }))];
+  }
+  return [
+    error !== null && notice("bad", errorText(error)),
+    error !== null && failure(error).outcome === "undecided" && dim(t("The last step may have cancelled more.")),
+    proxies && notice("warning", t("No result from {proxies}, which may hold copies.", { proxies })),
+    ...(missing.lost ?? []).map((loss) => notice("bad", t("Incomplete: {loss}", { loss }))),
+    rest > 0 && notice("warning", t("Not reached · {messages}", { messages })),
+    notice("bad", t("The cancel is not complete. Repeat it for the remaining messages.")),
+  ];
+}
+
+/** @param {Set<string>} files @returns {Child[]} */
+function backupList(files) {
+  if (files.size === 0) return [];
+  const items = [...files].map((it) => html("li", {}, html("code", {}, it.replace("(here)", `(${t("this proxy")})`))));
+  return [
+    html("h3", {}, t("Backup files")),
+    dim(t("They are in each proxy's data directory. To undo the cancel, resend them with send --from.")),
+    html("ul", { id: "backups" }, ...items),
+  ];
+}
+
+/** @param {Tally} tally @param {number} expected */
+function report(tally, expected) {
+  const summary = ORDER.map((outcome) => {
+    const count = tally.counts.get(outcome) ?? 0;
+    const [tone, text] = OUTCOMES[outcome];
+    return count > 0 && notice(tone, `${t(text)} · ${messageCount(count)}`);
+  });
+  /** @type {Column<ChangeResult>[]} */
+  const columns = [
+    { label: t("Id"), cell: (it) => it.id },
+    { label: t("Outcome"), cell: (it) => badge(OUTCOMES[it.outcome][0], t(OUTCOMES[it.outcome][1])) },
+    { label: t("Reason"), kind: "text", cell: (it) => it.why && prose(localizeTimes(it.why)) },
+  ];
+  const [shown, total] = [tally.others.length, tally.results - (tally.counts.get("never") ?? 0)];
+  return html(
+    "div",
+    { id: "outcomes" },
+    ...summary,
+    tally.endedSeries > 0 && notice("neutral", t("Series ended: {count}", { count: tally.endedSeries })),
+    ...limitNotices(tally, expected),
+    total > shown && dim(t("Showing {shown} of {total}.", { shown, total })),
+    shown > 0 && table(columns, tally.others),
+    ...backupList(tally.files),
+  );
+}
+
+/** @param {SearchStep} found @returns {Child[]} */
+function previewContent(found) {
+  if (found.cursor) return [notice("warning", t("The preview was stopped. Nothing has been cancelled."))];
+  const { matched, messages, series = 0, seriesNames = [], lost = [] } = found;
+  const proxies = missingProxies(found);
+  const limits = [
+    found.warning && notice("warning", found.warning),
+    proxies && notice("warning", t("Without the messages that are known only to {proxies}.", { proxies })),
+    ...lost.map((loss) => notice("bad", t("Incomplete: {loss}", { loss }))),
+  ];
+  if (matched === 0) return [...limits, dim(t("No message matches."))];
+  return [
+    html("h3", {}, t("Cancel {messages}?", { messages: messageCount(matched) })),
+    dim(t("A cancelled message is never delivered. Each proxy first saves its messages to a backup file.")),
+    ...limits,
+    series > 0 && seriesEndNotice(series, seriesNames),
+    matched > messages.length && dim(t("Showing {shown} of {total}.", { shown: messages.length, total: matched })),
+    html("div", { id: "preview" }, table(previewColumns(), messages)),
+  ];
+}
+
+/** @param {Filter} filter */
+export function openCancelMatching(filter) {
+  const title = t("Cancel all matching");
+  if (!filter.topic) {
+    return openDialog({ title, content: [dim(t("A cancel covers one topic. Enter the topic, and search again."))] });
+  }
+  const progress = new Progress();
+  const withSeries = input("series", "include", { type: "checkbox" });
+  // The box gets the focus, so the Enter that opens the dialog must not confirm it.
+  withSeries.addEventListener("keydown", (event) => {
+    if (event.key === "Enter") event.preventDefault();
+  });
+  const preview = html("div", { "aria-live": "polite" });
+  /** @type {{query: Query, expected: number} | null} */
+  let confirmed = null;
+  /** Only the latest preview can be confirmed. */
+  let previews = 0;
+
+  /** @param {HTMLButtonElement} confirm */
+  async function showPreview(confirm) {
+    const current = ++previews;
+    confirmed = null;
+    confirm.disabled = true;
+    preview.replaceChildren();
+    try {
+      const selection = selectionOf(filter);
+      if (selection.series && !withSeries.checked) {
+        preview.replaceChildren(dim(t("Only series match. Tick the box to end them.")));
+        return;
+      }
+      selection.series ??= withSeries.checked ? "include" : "exclude";
+      const found = await progress.run((task) => {
+        task.report(t("Searching…"));
+        return search({ ...selection, preview: "true" }, SAMPLES, task);
+      });
+      if (current !== previews) return;
+      preview.replaceChildren(...present(previewContent(found)));
+      if (!found.confirm) return;
+      confirmed = { query: { ...selection, confirm: found.confirm }, expected: found.matched };
+      confirm.disabled = false;
+    } catch (error) {
+      if (current === previews) preview.replaceChildren(notice("bad", errorText(error)));
+    }
+  }
+
+  async function submit() {
+    if (!confirmed) return undefined;
+    const { query, expected } = confirmed;
+    const running = progress.run((task) => cancelAll(query, expected, task));
+    progress.focus();
+    const result = report(await running, expected);
+    notifyChanged();
+    if (progress.element.isConnected) return [result];
+    // Leaving the view has stopped the cancel, and the operator must still learn what it did.
+    openDialog({ title, content: [result] });
+    return undefined;
+  }
+
+  return openDialog({
+    title,
+    progress: progress.element,
+    content: [
+      selectionSummary(filter),
+      html("label", { class: "check" }, withSeries, t("Also end the series that match")),
+      preview,
+    ],
+    submitLabel: title,
+    isDestructive: true,
+    submit,
+    onOpen(confirm) {
+      withSeries.addEventListener("change", () => showPreview(confirm));
+      showPreview(confirm);
+    },
+  });
+}
