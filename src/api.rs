@@ -21,6 +21,7 @@ pub(crate) mod overrides;
 pub(crate) mod peers;
 pub(crate) mod problem;
 pub(crate) mod recall;
+pub(crate) mod selection;
 pub(crate) mod series;
 pub(crate) mod status;
 pub(crate) mod transactions;
@@ -36,6 +37,7 @@ pub(crate) mod path {
     pub(crate) const TIMERS: &str = "/api/v1/timers";
     pub(crate) const TIMER: &str = "/api/v1/timers/{id}";
     pub(crate) const BULK_CANCEL: &str = "/api/v1/timers/cancel";
+    pub(crate) const SELECTION: &str = "/api/v1/selection";
     pub(crate) const RECALL: &str = "/api/v1/recall";
     pub(crate) const CANCEL_STEPS: &str = "/api/v1/cancels";
     pub(crate) const COPIES: &str = "/api/v1/copies";

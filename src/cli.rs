@@ -7,6 +7,7 @@ mod compat;
 mod group;
 mod help;
 mod run;
+mod selection_flags;
 mod settings_file;
 mod sources;
 mod text;

@@ -105,6 +105,7 @@ pub use self::query::history::{End, Ending, Identity};
 pub use self::query::key_index::NotReady;
 pub(crate) use self::query::open_files::{max_open_slot_files, open_file_limit};
 pub use self::query::scan::Filter;
+pub(crate) use self::query::scan::search::{RecordTest, Search, SearchPosition, SearchStep};
 pub(crate) use self::query::scan::{MessagePage, PageOrder, Scan};
 pub(crate) use self::query::{KeyQuery, LookupError};
 pub use self::recovery::Recovery;

@@ -19,7 +19,9 @@ mod recent_changes;
 mod recent_topics;
 mod resolve;
 mod rounds;
+mod search;
 mod select;
+mod selection;
 mod selector;
 mod target;
 mod timer;
@@ -49,7 +51,9 @@ use self::recent_changes::RecentChanges;
 use self::recent_topics::RecentTopics;
 pub(crate) use self::resolve::Operation;
 pub(crate) use self::rounds::{CancelRounds, RoundOutcome};
+pub(crate) use self::search::{PreviewPin, Progress, SearchMatches};
 pub(crate) use self::select::{check_count, is_truncated};
+pub(crate) use self::selection::{RecordCriteria, Selection};
 pub(crate) use self::selector::Selector;
 pub(crate) use self::target::{Coverage, Target};
 pub(crate) use self::timer::{Timer, TimerState};
@@ -103,6 +107,11 @@ pub(crate) enum TimerError {
     Undecided(#[from] Undecided),
     #[error("the request needs confirmation")]
     Unconfirmed(Preview),
+    #[error(
+        "the preview has expired, or a proxy has restarted, joined or moved messages since; \
+         preview again"
+    )]
+    OutdatedPreview,
     #[error("nothing was cancelled: cannot write the backup: {0}")]
     Backup(#[from] std::io::Error),
 }

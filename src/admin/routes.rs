@@ -10,11 +10,11 @@ use axum::{Json, Router};
 use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 
 use super::auth::{BodyLimits, RoutePolicy, authorize};
-use super::handlers::expired;
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
-    AdminServices, access, bulk_cancel, cancel_steps, changes, compat, consumption, journal,
-    messages, names, overrides, peers, range_cancel, series, status, transactions, transfer,
+    AdminServices, access, bulk_cancel, cancel_steps, changes, compat, consumption, expired,
+    journal, messages, names, overrides, peers, range_cancel, selection, series, status,
+    transactions, transfer,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
@@ -42,6 +42,9 @@ use crate::api::overrides::{
 use crate::api::path;
 use crate::api::peers::{Introduction, PeerList, PeerRemoved, PeerState, RemovePeerQuery};
 use crate::api::problem::Problem;
+use crate::api::selection::{
+    CancelSelectionQuery, SearchQuery, SelectionCancelled, SelectionFound, SelectionQuery,
+};
 use crate::api::series::{SeriesPauseRequest, SeriesPauseSet, SeriesQuery};
 use crate::api::status::{Brokers, Config, Forecast, ForecastQuery, Observations, Status, Topics};
 use crate::api::transactions::{TransactionFound, TransactionQuery};
@@ -58,6 +61,7 @@ pub(super) fn table() -> Vec<Route> {
     let groups = [
         ("messages", message_routes().into_iter().map(Route::fenced).map(Route::gated).collect()),
         ("messages", consumption_routes()),
+        ("messages", selection_routes().into_iter().map(Route::fenced).collect()),
         ("peers", peer_routes().into_iter().map(Route::fenced).collect()),
         ("transfers", transfer_routes()),
         ("transfers", expired_routes()),
@@ -76,6 +80,7 @@ fn message_routes() -> Vec<Route> {
         Route::new(Get, path::TIMERS, messages::list)
             .named("listMessages", "list messages, or find them by key or name")
             .for_applications()
+            .query::<SelectionQuery>()
             .query::<ListQuery>()
             .or_query::<KeyQuery>()
             .or_query::<NameQuery>()
@@ -135,6 +140,24 @@ fn consumption_routes() -> Vec<Route> {
     ]
 }
 
+/// A step is long and has its own limit, so it takes no place of a send at the request gate.
+fn selection_routes() -> Vec<Route> {
+    vec![
+        Route::new(Get, path::SELECTION, selection::search)
+            .named("searchSelection", "search, count or preview a selection, one step at a time")
+            .query::<SelectionQuery>()
+            .query::<SearchQuery>()
+            .returns_merged::<SelectionFound>()
+            .slow(),
+        Route::new(Delete, path::SELECTION, selection::cancel)
+            .named("cancelSelection", "cancel a previewed selection, one step at a time")
+            .query::<SelectionQuery>()
+            .query::<CancelSelectionQuery>()
+            .returns_merged::<SelectionCancelled>()
+            .slow(),
+    ]
+}
+
 fn peer_routes() -> Vec<Route> {
     vec![
         Route::new(Post, path::RECALL, changes::recall)
@@ -178,6 +201,7 @@ fn transfer_routes() -> Vec<Route> {
     vec![
         Route::new(Get, path::EXPORT, transfer::export)
             .named("exportMessages", "export a page of this proxy's messages")
+            .query::<SelectionQuery>()
             .query::<ExportQuery>()
             .returns_text(JSON_LINES),
         Route::new(Post, path::IMPORT, transfer::import)

@@ -46,11 +46,6 @@ pub(crate) struct IdQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ListQuery {
-    pub(crate) topic: Option<String>,
-    /// Start of the time range: a date with time zone, epoch milliseconds, or a duration from now.
-    pub(crate) from: Option<String>,
-    /// End of the time range, exclusive.
-    pub(crate) to: Option<String>,
     #[param(inline)]
     pub(crate) state: Option<StateFilter>,
     /// Messages per page: 1 to 10000, default 100.

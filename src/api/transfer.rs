@@ -11,11 +11,6 @@ use super::Merge;
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ExportQuery {
-    pub(crate) topic: Option<String>,
-    /// The earliest due time: a date with time zone, epoch milliseconds, or a duration from now.
-    pub(crate) from: Option<String>,
-    /// The end of the due time range, exclusive.
-    pub(crate) to: Option<String>,
     /// The `x-timer-proxy-next` header of the previous page.
     pub(crate) after: Option<String>,
     /// Messages per page: 1 to 10000, default 5000.

@@ -186,8 +186,19 @@ fn cancel_by_time_rejects_key_flags() {
     };
     assert_eq!(error_for("--from 1h --to 2h"), None);
     assert_eq!(error_for("key --tag t --expect 3"), None);
-    for args in ["--to 2h --tag t", "--from 1h --expect 3", "key --from 1h", "key --confirm x"] {
+    for args in [
+        "--from 1h --expect 3",
+        "key --from 1h",
+        "key --confirm x",
+        "key --contains a",
+        "key --all",
+        "--name n --client ::1",
+    ] {
         assert!(error_for(args).is_some_and(|why| why.contains("cannot be used with")), "{args}");
+    }
+    assert_eq!(error_for("--all --to 2h --tag t --contains a --series only"), None);
+    for args in ["--to 2h --tag t", "--to 2h --contains a", "--to 2h --series exclude"] {
+        assert!(error_for(args).is_some_and(|why| why.contains("--all")), "{args}");
     }
     assert!(error_for("").is_some_and(|why| why.contains("--from <TIME>")));
 }

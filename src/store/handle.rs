@@ -29,6 +29,7 @@ use super::query::history::{
     Ending, History, HistoryMatches, HistoryQuery, HistoryRecord, Identity,
 };
 use super::query::key_index::NotReady;
+use super::query::scan::search::{Search, SearchPosition, SearchStep};
 use super::query::scan::{Filter, MessagePage, Scan, check_completions};
 use super::query::{Finder, Found, KeyQuery, LookupError, OnCorrupt};
 use super::queues::to_wheel::WheelHandle;
@@ -330,6 +331,22 @@ impl Store {
     /// Reads a page of pending messages. Consistency and cost are as for [`Store::list`].
     pub(crate) async fn scan(&self, scan: Scan) -> Result<MessagePage, LookupError> {
         self.shared.finder.scan_page(scan, self.set_aside_losses()?).await
+    }
+
+    /// Runs one step of a search. A message that is rescheduled meanwhile may be omitted.
+    pub(crate) async fn search(
+        &self,
+        search: Search,
+        position: SearchPosition,
+    ) -> Result<SearchStep, LookupError> {
+        let mut set_aside = self.set_aside_losses()?;
+        set_aside.retain(|loss| loss.overlaps(&search.filter.due_ms));
+        let replicator = self.shared.replicator.clone();
+        let is_superseded =
+            move |broker: &str| replicator.as_ref().is_some_and(|it| it.is_superseded(broker));
+        let mut step = self.shared.finder.search(search, position, is_superseded).await?;
+        step.losses.extend(set_aside);
+        Ok(step)
     }
 
     /// Calls `read` with the pending counts by topic and due time, including the messages that a

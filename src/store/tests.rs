@@ -25,6 +25,7 @@ mod repeated_crashes;
 mod replaced;
 mod restored_copies;
 mod scripted_journal;
+mod search;
 mod segment_removal;
 mod series;
 mod slot_compaction;

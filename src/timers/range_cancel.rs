@@ -48,7 +48,7 @@ impl RangeCancel<'_> {
         let sets = self.service.previews.confirmed_by(self.query, &self.scope);
         if !sets.is_empty() {
             let timers = self.find_previewed(&sets).await?;
-            return self.save_and_cancel(timers, targets, sets).await;
+            return self.cancel_sets(timers, targets, sets).await;
         }
         let (records, losses) =
             self.service.store.list_with_rescheduled(filter, MAX_MESSAGES + 1).await?;
@@ -78,7 +78,7 @@ impl RangeCancel<'_> {
             let ids: BTreeSet<_> =
                 sets.iter().flat_map(|it| &it.messages).map(|it| it.local_id).collect();
             timers.retain(|it| ids.contains(&it.local_id));
-            return self.save_and_cancel(timers, targets, sets).await;
+            return self.cancel_sets(timers, targets, sets).await;
         }
         let count = timers.len();
         let confirm = Vec::from_iter(sets.iter().map(|it| it.token.as_str())).join(",");
@@ -111,44 +111,54 @@ impl RangeCancel<'_> {
     }
 
     /// `sets` is not empty.
-    async fn save_and_cancel(
+    async fn cancel_sets(
         &self,
         timers: Vec<Timer>,
-        mut targets: [Target; 1],
+        targets: [Target; 1],
         sets: Vec<PreviewedSet>,
     ) -> Result<Changed, TimerError> {
         let more = sets.iter().any(|it| it.more);
         let confirmed: Vec<_> = sets.into_iter().map(|it| it.token).collect();
+        let changed =
+            self.service.save_and_cancel(timers, targets, &confirmed[0], self.actor).await?;
+        Ok(Changed { more: Some(more), confirmed, ..changed })
+    }
+}
+
+impl TimerService {
+    /// `label` becomes part of the backup's name.
+    pub(super) async fn save_and_cancel(
+        &self,
+        timers: Vec<Timer>,
+        mut targets: [Target; 1],
+        label: &str,
+        actor: &Actor,
+    ) -> Result<Changed, TimerError> {
         // Only what is in the backup may be cancelled.
         let is_held =
             |it: &Timer| it.state.may_be_held() && !matches!(it.state, TimerState::InDoubt(_));
         let (mut held, mut others): (Vec<_>, Vec<_>) = timers.into_iter().partition(is_held);
-        let read = self.service.read_content_hashes(held.iter_mut().chain(&mut others).collect());
+        let read = self.read_content_hashes(held.iter_mut().chain(&mut others).collect());
         with_deadline(Instant::now() + BULK_TIMEOUT.get(), read).await?;
         let mut saved = None;
         if !held.is_empty() {
-            let save = timeout(BACKUP_TIMEOUT, self.save(&held, &confirmed[0]));
+            let save = timeout(BACKUP_TIMEOUT, self.save_backup(&held, label));
             saved = Some(save.await.map_err(|_| LookupError::Busy)??);
         }
         let deadline = Instant::now() + BULK_TIMEOUT.get();
-        self.service
-            .execute_change(Operation::Cancel(self.actor), &mut targets, &mut held, deadline)
-            .await;
-        let results = self.service.results_of(
-            Operation::Cancel(self.actor),
-            &targets[0],
-            others.iter().chain(&held),
-        );
+        self.execute_change(Operation::Cancel(actor), &mut targets, &mut held, deadline).await;
+        let results =
+            self.results_of(Operation::Cancel(actor), &targets[0], others.iter().chain(&held));
         let changed = Changed::new(MatchedBy::Filter, results);
-        Ok(Changed { saved, more: Some(more), confirmed, ..changed })
+        Ok(Changed { saved, ..changed })
     }
 
     /// Reads one body at a time. Returns the file's path within the data directory.
-    async fn save(&self, timers: &[Timer], token: &str) -> io::Result<String> {
-        let name = format!("{}-{token}.jsonl", stamp(self.service.now_ms()).replace(':', "-"));
-        let path = self.service.settings.backup_dir.join(&name);
-        let account = self.service.settings.account.clone();
-        let store = self.service.store.clone();
+    async fn save_backup(&self, timers: &[Timer], label: &str) -> io::Result<String> {
+        let name = format!("{}-{label}.jsonl", stamp(self.now_ms()).replace(':', "-"));
+        let path = self.settings.backup_dir.join(&name);
+        let account = self.settings.account.clone();
+        let store = self.store.clone();
         let runtime = Handle::current();
         let ids: Vec<_> = timers.iter().map(|it| it.local_id).collect();
         // If the request is abandoned, nothing is cancelled, and no backup must be left.

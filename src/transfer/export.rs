@@ -13,7 +13,7 @@ use crate::store::{
     Filter, Found, Held, LookupError, Loss, Lsn, Place, Rescheduled, RunningExport, Scan,
 };
 use crate::timers::export_format::LineFormat;
-use crate::timers::{Timer, TimerService};
+use crate::timers::{Selection, Timer, TimerService};
 use crate::util::background::run_in_background;
 
 /// Above this many accepted messages per second, an export sleeps two thirds of the time.
@@ -29,17 +29,18 @@ pub(crate) struct ExportPage {
 
 /// The messages of one page: after the cursor and up to `next`, by their places at the start of the
 /// export.
-struct Selection {
+struct PageMessages {
     messages: BTreeMap<Place, Held>,
     next: Option<Place>,
     losses: Vec<Loss>,
 }
 
-/// Returns the page after `cursor`. The due times of `filter` apply unless the cursor has its own.
+/// Returns the page after `cursor`. The selection's due times apply unless the cursor has its own.
+/// A page can be empty although it is not the last.
 pub(crate) async fn export(
     timers: &TimerService,
     metrics: &Metrics,
-    mut filter: Filter,
+    Selection { mut filter, criteria }: Selection,
     cursor: Option<ExportCursor>,
     limit: usize,
 ) -> Result<ExportPage, TransferError> {
@@ -47,10 +48,11 @@ pub(crate) async fn export(
     let accepted = metrics.store_accepted.get();
     let after = cursor.map(|cursor| cursor.after);
     let (mut progress, earlier_losses) = begin_page(timers, &mut filter, cursor).await?;
-    let selection = select(timers, progress.export, &filter, after, limit).await?;
-    let Selection { messages, next, losses } = selection;
+    let PageMessages { mut messages, next, losses } =
+        select(timers, progress.export, &filter, after, limit).await?;
     let account = timers.settings.account.clone();
     let encode = move || {
+        messages.retain(|_, held| criteria.matches(&held.hold));
         let first = messages.values().take(limit);
         let page = encode_page(first, account.as_deref(), LineFormat::Exact);
         let last = messages.keys().take(page.messages).next_back().copied();
@@ -119,7 +121,7 @@ async fn select(
     filter: &Filter,
     after: Option<Place>,
     limit: usize,
-) -> Result<Selection, TransferError> {
+) -> Result<PageMessages, TransferError> {
     let store = &timers.store;
     let scan = Scan::new(filter, after, limit).with_bodies(true).before(export.start);
     let page = store.scan(scan).await?;
@@ -142,7 +144,7 @@ async fn select(
         |held: &Held| filter.topic.as_ref().is_none_or(|it| *it == held.hold.lane.topic);
     let rescheduled = read_rescheduled(timers, replaced).await?;
     messages.extend(rescheduled.into_iter().filter(|(_, held)| has_topic(held)));
-    Ok(Selection { messages, next, losses: page.losses })
+    Ok(PageMessages { messages, next, losses: page.losses })
 }
 
 /// How many of the messages fit a page; at least one, if there is any.

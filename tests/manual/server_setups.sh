@@ -96,10 +96,9 @@ test_peers() {
     expect '"outcome":"never"'
     expect '"complete":true'
     send_order
-    run guide/cancel.md 'export'
-    run guide/cancel.md 'jq'
-    run guide/cancel.md '@ids.txt' "\$TOKEN" token-of-the-operators
-    expect '^never '
+    run guide/cancel.md '--all' -2h '-2h --json | jq -r .confirm || test $? = 1'
+    run guide/cancel.md '--all' -2h "-2h --confirm $(<"$OUTPUT")"
+    expect '^outcomes: [0-9]+ never$'
     expect_pending 0
 
     run reference/http-api.md 'curl -H' "\$TOKEN" $token

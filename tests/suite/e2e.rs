@@ -49,6 +49,7 @@ mod repeated_commits;
 mod retried_sends;
 mod retry_delays;
 mod rollout;
+mod selection;
 mod sighup;
 mod store_hosts;
 mod time;

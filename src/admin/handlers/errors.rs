@@ -29,7 +29,9 @@ impl From<TimerError> for Problem {
             TimerError::Undecided(_) => StatusCode::SERVICE_UNAVAILABLE,
             TimerError::NotFound => StatusCode::NOT_FOUND,
             TimerError::KeyWithoutTopic(_) => StatusCode::BAD_REQUEST,
-            TimerError::AmbiguousId | TimerError::UnexpectedCount(_) => StatusCode::CONFLICT,
+            TimerError::AmbiguousId
+            | TimerError::UnexpectedCount(_)
+            | TimerError::OutdatedPreview => StatusCode::CONFLICT,
             TimerError::Backup(_) => StatusCode::INSUFFICIENT_STORAGE,
         };
         Self::new(status, err)

@@ -17,6 +17,7 @@ use crate::api::actor::Actor;
 use crate::api::client::Request;
 use crate::api::messages::parse_cursor;
 use crate::api::problem::Problem;
+use crate::api::selection::SelectionQuery;
 use crate::api::{Merge, NoQuery, header, path};
 use crate::clock::EpochMs;
 use crate::config::times::parse_time;
@@ -155,6 +156,22 @@ impl ApiCall {
         parse_query(self.uri.query().unwrap_or_default())
     }
 
+    /// Parses the parameters of a selection, and the others as `T`.
+    pub(super) fn selection_and<T: DeserializeOwned>(
+        &self,
+    ) -> Result<(SelectionQuery, T), Problem> {
+        let pairs = self.uri.query().unwrap_or_default().split('&');
+        let (selection, rest): (Vec<&str>, Vec<&str>) = pairs.partition(|pair| {
+            let mut decoded = form_urlencoded::parse(pair.as_bytes());
+            decoded.any(|(name, _)| SelectionQuery::PARAMETERS.iter().any(|it| *it == name))
+        });
+        Ok((parse_query(&selection.join("&"))?, parse_query(&rest.join("&"))?))
+    }
+
+    pub(super) fn extent(&self) -> Extent {
+        extent_of(&self.uri)
+    }
+
     /// Retries a user's request while a journal handover leaves it undecided.
     pub(super) async fn across_handover<T, F: Future<Output = Result<T, Problem>>>(
         self,
@@ -213,12 +230,22 @@ fn has_key_or_name(uri: &Uri) -> bool {
     has_param(uri, "key") || has_param(uri, "name")
 }
 
+/// Whether a search asks only for the number of messages in one topic, or in all.
+fn is_topic_count(uri: &Uri) -> bool {
+    let mut pairs = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    has_param(uri, "limit")
+        && pairs.all(|(name, value)| {
+            matches!((&*name, &*value), ("topic" | "cursor", _) | ("limit", "0"))
+        })
+}
+
 pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
     match uri.path() {
         path::TIMERS if has_key_or_name(uri) => Extent::Names,
         path::RECALL | path::CANCEL_STEPS | path::COPIES | path::NAMES | path::LIVE => {
             Extent::Names
         }
+        path::SELECTION if is_topic_count(uri) => Extent::Overview,
         path::CANCELLED_KEYS | path::TRANSACTIONS => Extent::Cancels,
         path::TIMERS | path::PARKED | path::SERIES_PAUSES => Extent::Overview,
         path::STATUS | path::TOPICS | path::BROKERS | path::FORECAST => Extent::Overview,
@@ -271,13 +298,22 @@ pub(super) fn time_range(
     to: Option<&str>,
     now_ms: EpochMs,
 ) -> Result<Range<EpochMs>, Problem> {
+    named_time_range(("from", from), ("to", to), now_ms)
+}
+
+/// Like [`time_range`]. Each bound comes with the name of its parameter.
+pub(super) fn named_time_range(
+    (from_name, from): (&'static str, Option<&str>),
+    (to_name, to): (&'static str, Option<&str>),
+    now_ms: EpochMs,
+) -> Result<Range<EpochMs>, Problem> {
     let time = |name, text: Option<&str>| {
         text.map(|it| parse_time(it, now_ms)).transpose().map_err(Problem::in_field(name))
     };
     let range =
-        time("from", from)?.unwrap_or(EpochMs::MIN)..time("to", to)?.unwrap_or(EpochMs::MAX);
+        time(from_name, from)?.unwrap_or(EpochMs::MIN)..time(to_name, to)?.unwrap_or(EpochMs::MAX);
     if range.start > range.end {
-        Err(Problem::of("from", "must not be later than `to`"))
+        Err(Problem::of(from_name, format!("must not be later than `{to_name}`")))
     } else {
         Ok(range)
     }

@@ -4,15 +4,17 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 
-use super::extract::{ApiCall, absolute_time, bounded, parse_after, time_range};
+use super::extract::{ApiCall, bounded, parse_after};
 use super::overrides::unknown_topic;
+use super::selection_parser::{parse_selection, with_absolute_times};
 use super::{AdminServices, Api, Reply};
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, NameQuery, StateFilter};
 use crate::api::problem::Problem;
+use crate::api::selection::WithSelection;
 use crate::intercept::schedule::check_name;
 use crate::peers::Extent;
-use crate::store::{Filter, Mark};
-use crate::timers::{MAX_MESSAGES, Selector, add_contents, is_truncated};
+use crate::store::Mark;
+use crate::timers::{MAX_MESSAGES, Selection, Selector, add_contents, is_truncated};
 use crate::util::background::run_in_background;
 
 const DEFAULT_PAGE_SIZE: usize = 100;
@@ -157,21 +159,23 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
         return Ok(find(&api, &by_key(topic, key, tag, &call)?, body, call).await.into_response());
     }
     call.check_is_operator("list messages")?;
-    let query: ListQuery = call.query()?;
-    let (from, to) = (query.from.as_deref(), query.to.as_deref());
-    let due_ms = time_range(from, to, api.timers.now_ms())?;
-    let (from, to) = (absolute_time(from, due_ms.start), absolute_time(to, due_ms.end));
-    call.request = call.request.query(&ListQuery { from, to, ..query.clone() });
+    let (given, query) = call.selection_and::<ListQuery>()?;
+    if given.needs_records() && query.state != Some(StateFilter::Series) {
+        let cause = "a list by state selects only by topic and time, except for series; leave out \
+                     the state, and search with GET /api/v1/selection";
+        return Err(Problem::of("the query", cause));
+    }
+    let selection = parse_selection(&given, api.timers.now_ms())?;
+    let fixed = with_absolute_times(&given, &selection);
+    call.request = call.request.query(&WithSelection { selection: fixed, rest: &query });
     let limit = bounded("limit", query.limit.unwrap_or(DEFAULT_PAGE_SIZE), 1..=MAX_MESSAGES)?;
-    let (filter, after) = (
-        Filter { topic: query.topic.clone().map(Into::into), due_ms },
-        parse_after(query.after.as_deref())?,
-    );
-    let local = || async { Ok(api.status.list(query.state, filter.clone(), after, limit).await?) };
+    let after = parse_after(query.after.as_deref())?;
+    let local =
+        || async { Ok(api.status.list(query.state, selection.clone(), after, limit).await?) };
     let mut page = read_on_all(&api, call.clone(), local).await?;
     if page.body.messages.is_empty()
         && after.is_none()
-        && let Some(topic) = &query.topic
+        && let Some(topic) = &given.topic
     {
         page.body.warning = unknown_topic(&api, &call, topic).await;
     }
@@ -188,7 +192,7 @@ pub(crate) async fn parked(State(api): Api, mut call: ApiCall) -> Reply<Messages
     let local = || async {
         let page = api
             .status
-            .list(Some(StateFilter::Parked), Filter::default(), None, DEFAULT_PAGE_SIZE)
+            .list(Some(StateFilter::Parked), Selection::default(), None, DEFAULT_PAGE_SIZE)
             .await?;
         Ok(Messages { count: Some(api.status.controls()?.parked().await.len()), ..page })
     };

@@ -4,12 +4,14 @@ use axum::extract::State;
 use axum::http::StatusCode;
 
 use super::changes::{change_by_key, extend_to_copies, finish, has_no_message_id, with_ids};
-use super::extract::{ApiCall, time_range};
+use super::extract::ApiCall;
 use super::overrides::unknown_topic;
+use super::selection_parser::parse_selection;
 use super::{AdminServices, Api, Reply};
 use crate::api::Merged;
 use crate::api::changes::{CancelRangeQuery, Changed, MessageResult, Outcome, Results};
 use crate::api::problem::Preview;
+use crate::api::selection::SelectionQuery;
 use crate::peers::{Extent, Responses};
 use crate::store::Filter;
 use crate::timers::{MAX_MESSAGES, Operation, RangeCancel};
@@ -29,8 +31,9 @@ pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
 
 async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> {
     let query: CancelRangeQuery = call.query()?;
-    let due_ms = time_range(query.from.as_deref(), query.to.as_deref(), api.timers.now_ms())?;
-    let filter = Filter { topic: Some(query.topic.clone().into()), due_ms };
+    let CancelRangeQuery { topic, from, to, .. } = query.clone();
+    let range = SelectionQuery::of_range(Some(topic), from, to);
+    let filter = parse_selection(&range, api.timers.now_ms())?.filter;
     let mut all = run_rounds(api, &mut call, query.clone(), &filter).await;
     for (_, changed) in &mut all.bodies {
         // Earlier releases do not say whether they reached their limit.
@@ -68,6 +71,15 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
     if query.confirm.is_none() && changed.body.results.is_empty() {
         changed.body.warning = unknown_topic(api, &call, &query.topic).await;
     }
+    finish_with_copies(api, changed, call).await
+}
+
+/// The last step of a cancel by due time or by selection.
+pub(super) async fn finish_with_copies(
+    api: &AdminServices,
+    changed: Merged<Changed>,
+    mut call: ApiCall,
+) -> Reply<Changed> {
     // Copies are looked up by key. While a journal loads, such lookups are served separately from
     // lists.
     call.peers = call.peers.for_messages(Extent::Names);

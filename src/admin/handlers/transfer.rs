@@ -10,7 +10,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 
 use super::Api;
-use super::extract::{ApiCall, bounded, invalid_cursor, parse_after, parse_body, time_range};
+use super::extract::{ApiCall, bounded, invalid_cursor, parse_after, parse_body};
+use super::selection_parser::parse_selection;
 use crate::api::header;
 use crate::api::problem::Problem;
 use crate::api::transfer::{
@@ -18,11 +19,11 @@ use crate::api::transfer::{
     ImportChecked, ImportQuery, MigrationReport, MigrationRequest, MigrationReserved, ResolveQuery,
 };
 use crate::config::is_address;
-use crate::config::times::stamp;
+use crate::config::times::{parse_time, stamp};
 use crate::peers::Extent;
 use crate::remoting::message_id;
 use crate::shutdown::Stage;
-use crate::store::{Filter, TimerId};
+use crate::store::TimerId;
 use crate::timers::MAX_MESSAGES;
 use crate::transfer::{
     self, EvacuationTarget, ExportCursor, ImportSource, PeerCheck, SendReport, TransferError,
@@ -39,17 +40,24 @@ fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
 }
 
 pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, Problem> {
-    let ExportQuery { topic, from, to, after, limit } = call.query()?;
+    let (mut given, ExportQuery { after, limit }) = call.selection_and::<ExportQuery>()?;
     let parse = |text: String| ExportCursor::parse(&text).ok_or_else(invalid_cursor);
     let cursor = after.map(parse).transpose()?;
-    let mut filter = Filter { topic: topic.map(Into::into), ..Filter::default() };
-    if !cursor.is_some_and(|cursor| cursor.has_range()) {
-        filter.due_ms = time_range(from.as_deref(), to.as_deref(), api.timers.now_ms())?;
+    if cursor.is_some_and(|cursor| cursor.has_range()) {
+        (given.from, given.to) = (None, None);
     }
+    // The cursor fixes only the due times.
+    for (name, time) in [("sentFrom", &given.sent_from), ("sentTo", &given.sent_to)] {
+        if time.as_ref().is_some_and(|it| parse_time(it, 0).ok() != parse_time(it, 1).ok()) {
+            let cause = "would change from page to page; give a date or epoch milliseconds";
+            return Err(Problem::of(name, cause));
+        }
+    }
+    let selection = parse_selection(&given, api.timers.now_ms())?;
     let limit = page_size(limit)?;
     api.timers.store.load_all();
     let is_recovering = api.peers.journal_scope().is_some_and(|it| it.unrecovered().is_some());
-    let page = transfer::export(&api.timers, &api.status.metrics, filter, cursor, limit).await?;
+    let page = transfer::export(&api.timers, &api.status.metrics, selection, cursor, limit).await?;
     let next = page.next.map(|cursor| [(header::NEXT, cursor.to_string())]);
     let partial = (page.is_partial || is_recovering).then_some([(header::PARTIAL, "true")]);
     let excludes =

@@ -11,19 +11,21 @@ use crate::dispatch::lane::Parked;
 use crate::intercept::recurrence::Recurrence;
 use crate::overrides::Pause;
 use crate::store::{
-    End, Filter, Found, HistoryFilter, HistoryQuery, Hold, LookupError, LossReport, Place, TimerId,
+    End, Filter, Found, HistoryFilter, HistoryQuery, HistoryRecord, Hold, LookupError, LossReport,
+    Place, TimerId,
 };
-use crate::timers::{MAX_BULK_RECORDS, Timer, TimerState};
+use crate::timers::{MAX_BULK_RECORDS, RecordCriteria, Selection, Timer, TimerState};
 use crate::util::background::run_in_background;
 
 const MAX_SERIES_BATCH: usize = 8_192;
 
 impl StatusService {
     /// Lists held messages by due time, or completed ones by completion time, newest first.
+    /// The record criteria apply only to series.
     pub(crate) async fn list(
         &self,
         state: Option<StateFilter>,
-        mut filter: Filter,
+        Selection { mut filter, criteria }: Selection,
         after: Option<Place>,
         limit: usize,
     ) -> Result<Messages, LookupError> {
@@ -53,7 +55,9 @@ impl StatusService {
                 (self.dispatched(true, &filter, after, limit, &mut lost).await?, Vec::new())
             }
             Some(StateFilter::InDoubt) => (self.in_doubt(&filter, after, limit).await?, Vec::new()),
-            Some(StateFilter::Series) => (self.series(&filter, after, limit).await?, Vec::new()),
+            Some(StateFilter::Series) => {
+                (self.series(&filter, &criteria, after, limit).await?, Vec::new())
+            }
             Some(StateFilter::Delivered) => (Vec::new(), completed(End::Delivered, None).await?),
             Some(StateFilter::Cancelled) => (Vec::new(), completed(End::Cancelled, None).await?),
             Some(StateFilter::Replaced) => {
@@ -63,6 +67,20 @@ impl StatusService {
                 (Vec::new(), completed(End::Cancelled, Some(EndedAs::Expired)).await?)
             }
         };
+        let messages = self.describe_page(records, history, state).await?;
+        let next =
+            messages.last().filter(|_| messages.len() == limit).and_then(|last| last.place.clone());
+        Ok(Messages { messages, next, lost: lost.lines(), ..Messages::default() })
+    }
+
+    /// Describes the messages of a list, each with its cursor.
+    pub(crate) async fn describe_page(
+        &self,
+        records: Vec<Found>,
+        history: Vec<HistoryRecord>,
+        state: Option<StateFilter>,
+    ) -> Result<Vec<Message>, LookupError> {
+        let now_ms = self.timers.now_ms();
         let service = self.timers.clone();
         let describe = move || {
             let mut timers = Timer::join(records, history);
@@ -78,9 +96,7 @@ impl StatusService {
         let (timers, mut messages) =
             run_in_background(describe).await.map_err(|err| LookupError::Io(err.to_string()))?;
         self.add_delivery_state(&timers, &mut messages).await;
-        let next =
-            messages.last().filter(|_| messages.len() == limit).and_then(|last| last.place.clone());
-        Ok(Messages { messages, next, lost: lost.lines(), ..Messages::default() })
+        Ok(messages)
     }
 
     /// Lists parked messages if `parked` is set, and in-flight messages otherwise.
@@ -125,6 +141,7 @@ impl StatusService {
     async fn series(
         &self,
         filter: &Filter,
+        criteria: &RecordCriteria,
         after: Option<Place>,
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
@@ -138,8 +155,9 @@ impl StatusService {
             let records = store
                 .find_local_ids(batch.iter().map(|it| it.1).collect(), MAX_BULK_RECORDS)
                 .await?;
-            let (wanted, other): (Vec<_>, _) =
-                records.into_iter().partition(|it| filter.due_ms.contains(&it.held.hold.due_ms));
+            let (wanted, other): (Vec<_>, _) = records.into_iter().partition(|it| {
+                filter.due_ms.contains(&it.held.hold.due_ms) && criteria.matches(&it.held.hold)
+            });
             let mut timers = Vec::from_iter(wanted.into_iter().map(Timer::from));
             self.timers.inspect_or_fail(&mut timers).await?;
             timers.retain(|it| it.state.may_be_held());

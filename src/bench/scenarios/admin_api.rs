@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
+use crate::api::selection::SelectionFound;
 use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
 use crate::bench::http_cancels::cancel_all;
 use crate::bench::ledger::TimingLedger;
@@ -43,6 +44,7 @@ pub(super) fn add_figures(
     http.request_ok("GET", &first, "", MAX_RETRIES)?;
     with_background_sends(proxy, messages, 1_024, |ledger| {
         let sample = measure_list_impact(sample, &mut http, ledger)?;
+        let sample = measure_search(sample, &mut http, ledger, messages)?;
         measure_endpoints(sample, proxy, &mut http, messages)
     })
 }
@@ -92,6 +94,37 @@ fn measure_list_impact(
     let p99 = |times: &[_]| ledger.response_times_in(times).quantile_ms(0.99);
     let sample = sample.measured("answer_p99_ms", p99(&idle));
     Ok(sample.measured("answer_while_listing_p99_ms", p99(&listing)))
+}
+
+/// Searches every record for one key, and measures the latency of delayed sends meanwhile.
+fn measure_search(
+    sample: Sample,
+    http: &mut AdminConn,
+    ledger: &TimingLedger,
+    messages: usize,
+) -> anyhow::Result<Sample> {
+    if http.request("GET", "/api/v1/selection?limit=0", "")?.0 == 404 {
+        return Ok(sample);
+    }
+    let first = format!("/api/v1/selection?contains={}", unique_key(messages / 2));
+    let (start, clock) = (ledger.now(), SystemClock::new());
+    let (mut path, mut longest) = (first.clone(), Duration::ZERO);
+    loop {
+        let step_start = clock.monotonic();
+        let step: SelectionFound = serde_json::from_slice(&http.get(&path)?)?;
+        longest = longest.max(clock.monotonic() - step_start);
+        let Some(cursor) = step.progress.cursor else {
+            ensure!(step.matched > 0, "the search has missed its message");
+            break;
+        };
+        path = format!("{first}&cursor={cursor}");
+    }
+    let (seconds, period) = (clock.monotonic().as_secs_f64(), start..ledger.now());
+    let p99_ms = ledger.response_times_in(std::slice::from_ref(&period)).quantile_ms(0.99);
+    Ok(sample
+        .measured("search_s", seconds)
+        .measured("longest_search_step_ms", longest.as_secs_f64() * 1e3)
+        .measured("answer_while_searching_p99_ms", p99_ms))
 }
 
 fn measure_endpoints(

@@ -5,6 +5,7 @@ mod consumers;
 pub(crate) mod flags;
 mod host_settings;
 mod render;
+mod selection;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -14,11 +15,11 @@ use hyper::{Method, StatusCode};
 
 pub(crate) use self::connection::AdminOptions;
 pub(crate) use self::render::Render;
-use crate::api::Merged;
+use self::selection::SelectionCommand;
 use crate::api::client::{Request, Response};
 use crate::api::messages::{Message, Messages};
-use crate::api::path;
 use crate::api::problem::Problem;
+use crate::api::{Merged, path};
 use crate::cli::text::Text;
 use crate::clock::{Clock, SystemClock};
 use crate::config::times::parse_time;
@@ -49,6 +50,8 @@ pub(crate) struct AdminCommand {
     pub(crate) shows_consumers: bool,
     /// A lookup of the messages, and a delay from now that must not make any of them earlier.
     pub(crate) postponement: Option<Box<(Self, String)>>,
+    /// Replaces `request` by as many steps as it needs.
+    steps: Option<Box<SelectionCommand>>,
     render: fn(&Response, &Method) -> Rendered,
 }
 
@@ -92,7 +95,14 @@ fn command<T: Render>(request: Request) -> AdminCommand {
         id_in_topic: None,
         shows_consumers: false,
         postponement: None,
+        steps: None,
         render: render::<T>,
+    }
+}
+
+impl From<SelectionCommand> for AdminCommand {
+    fn from(steps: SelectionCommand) -> Self {
+        Self { steps: Some(Box::new(steps)), ..command::<Messages>(Request::get(path::SELECTION)) }
     }
 }
 
@@ -144,6 +154,9 @@ fn is_rejected_at_gate(response: &Response) -> bool {
 }
 
 pub(crate) async fn run(proxy: &AdminOptions, command: &AdminCommand) -> anyhow::Result<ExitCode> {
+    if let Some(steps) = &command.steps {
+        return Ok(ExitCode::from(steps.run(proxy).await? as u8));
+    }
     if let Some(problem) = command.check_postponement(proxy).await? {
         return Ok(ExitCode::from(report(problem, false) as u8));
     }
@@ -158,9 +171,13 @@ pub(crate) async fn run(proxy: &AdminOptions, command: &AdminCommand) -> anyhow:
     if command.shows_consumers {
         consumers::add(proxy, &response, &mut text, &mut json).await;
     }
-    let text = if proxy.json { format!("{json:#}\n") } else { text };
-    std::io::stdout().write_all(text.as_bytes()).context("cannot write to stdout")?;
+    print(proxy, &text, &json)?;
     Ok(ExitCode::from(exit as u8))
+}
+
+fn print(proxy: &AdminOptions, text: &str, json: &serde_json::Value) -> anyhow::Result<()> {
+    let text = if proxy.json { format!("{json:#}\n") } else { text.to_owned() };
+    std::io::stdout().write_all(text.as_bytes()).context("cannot write to stdout")
 }
 
 fn render<T: Render>(response: &Response, method: &Method) -> Rendered {

@@ -22,15 +22,15 @@ pub(crate) use self::flags::TransferCommand;
 use self::takeover::{await_load, is_loading};
 use crate::api::client::Request;
 use crate::api::path;
+use crate::api::selection::SelectionQuery;
 use crate::api::status::{ConditionCode, Status};
-use crate::api::transfer::{
-    EvacuateQuery, Evacuated, ExportQuery, ImportOutcome, ImportQuery, ImportResult,
-};
+use crate::api::transfer::{EvacuateQuery, Evacuated, ImportOutcome, ImportQuery, ImportResult};
 use crate::cli::commands::admin::AdminOptions;
 use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
 use crate::cli::text::{Text, escaped};
 use crate::cli::utf16_input::to_utf8;
 use crate::clock::{Clock, SystemClock};
+use crate::config::times::{parse_time, stamp};
 use crate::timers::export_format::ExportEntry;
 use crate::util::line_reader::LineReader;
 use crate::util::text::plural;
@@ -83,9 +83,7 @@ pub(crate) async fn run(
     command: TransferCommand,
 ) -> anyhow::Result<ExitCode> {
     match command {
-        TransferCommand::Export { topic, from, to } => {
-            export(proxy, ExportQuery { topic, from, to, ..ExportQuery::default() }).await
-        }
+        TransferCommand::Export { selection } => export(proxy, selection.into()).await,
         TransferCommand::Import { file, again, ignore_peers } => {
             let [again, ignore_peers] = [again, ignore_peers].map(|it| it.then_some(true));
             let query = ImportQuery { again, ignore_peers };
@@ -128,12 +126,17 @@ async fn hand_off(
     }
 }
 
-async fn export(proxy: &AdminOptions, query: ExportQuery) -> anyhow::Result<ExitCode> {
+async fn export(proxy: &AdminOptions, mut selection: SelectionQuery) -> anyhow::Result<ExitCode> {
     if stdout().is_terminal() {
         bail!("export writes to stdout; redirect it to a file, as in export > timers.jsonl");
     }
     let (mut out, mut progress) = (BufWriter::new(stdout().lock()), TransferProgress::new());
-    let mut pages = ExportPages::new(proxy, query);
+    let now_ms = SystemClock::new().wall_ms();
+    // Every page must have the same send times.
+    for time in [&mut selection.sent_from, &mut selection.sent_to].into_iter().flatten() {
+        *time = stamp(parse_time(time, now_ms)?);
+    }
+    let mut pages = ExportPages::new(proxy, selection, None);
     let result = loop {
         let lines = match pages.next().await {
             Ok(Some(lines)) => lines,

@@ -81,6 +81,8 @@ impl From<io::Error> for ReadFailure {
 }
 
 type Visit<'a> = &'a mut dyn FnMut(&[LaneKey], &[SlotEntry]) -> bool;
+/// Also gets the offset at which the block ends.
+type VisitBlock<'a> = &'a mut dyn FnMut(&[LaneKey], &[SlotEntry], u64) -> bool;
 
 impl PendingReader<'_> {
     /// Calls `visit` with batches of pending entries and their lane table. A
@@ -92,6 +94,48 @@ impl PendingReader<'_> {
         visit: Visit<'_>,
     ) -> io::Result<Option<Loss>> {
         let Err(failure) = self.read_file(state, visit) else { return Ok(None) };
+        self.loss_of(state, failure)
+    }
+
+    /// Like [`Self::read`], for the blocks of an unsealed file from `offset` on, until `visit`
+    /// returns `false`.
+    pub(in super::super) fn read_from(
+        &self,
+        state: &FileState,
+        offset: u64,
+        visit: VisitBlock<'_>,
+    ) -> io::Result<Option<Loss>> {
+        match self.read_blocks_from(state, offset, visit) {
+            Ok(true) => Ok(None),
+            // Only the count of the whole file tells whether a corrupt block has lost anything.
+            Ok(false) => self.read(state, &mut |_, _| true),
+            Err(failure) => self.loss_of(state, failure),
+        }
+    }
+
+    /// Returns whether the blocks were intact.
+    fn read_blocks_from(
+        &self,
+        state: &FileState,
+        offset: u64,
+        visit: VisitBlock<'_>,
+    ) -> Result<bool, ReadFailure> {
+        let file = SlotFile::open_to_read(self.dir, state.number)?;
+        let listed = self.completions(state, early_completions::read(self.dir, state))?;
+        let mut is_intact = file.file.metadata()?.len() >= state.len;
+        for header in file.blocks(offset.max(state.split)..state.len, state.len) {
+            is_intact &= header.corruptions.is_empty();
+            let pending = pending_in_block(&header, &listed, self.completions);
+            let pending: Vec<_> =
+                pending.filter(|entry| self.is_in_range(entry)).copied().collect();
+            if !visit(header.lanes.lanes(), &pending, header.end) {
+                break;
+            }
+        }
+        Ok(is_intact)
+    }
+
+    fn loss_of(&self, state: &FileState, failure: ReadFailure) -> io::Result<Option<Loss>> {
         let path = self.dir.slot_path(state.number);
         let path = path.display();
         let mut kind = LossKind::Unreadable;

@@ -283,6 +283,19 @@ pub(crate) fn is_harmless_when_corrupt(bytes: &[u8], lsn: Lsn) -> bool {
     }
 }
 
+/// Decodes a message without its body from the first bytes of its record. The CRC is not checked,
+/// so the result may only serve to skip the record.
+pub(crate) fn decode_unverified_head(head: &[u8], lsn: Lsn) -> Option<Held> {
+    if u64_at(head, 8) != Some(lsn.0) {
+        return None;
+    }
+    let mut bytes = head.to_vec();
+    let body_len = HEADER_LEN + 44;
+    bytes.get_mut(body_len..body_len + 4)?.fill(0);
+    let buffer = Bytes::from(bytes);
+    Record { kind: RecordKind::Hold, lsn, bytes: &buffer }.try_decode_message(&buffer)
+}
+
 /// Size of the trailer that a RESCHEDULE record adds to the HOLD layout.
 pub(crate) const RESCHEDULE_TRAILER_LEN: u64 = 16;
 

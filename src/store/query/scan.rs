@@ -1,6 +1,8 @@
 //! Lists pending messages while the store keeps accepting and delivering. Only the requested page
 //! is kept in memory.
 
+mod record_test;
+pub(in crate::store) mod search;
 mod snapshot;
 
 use std::collections::BinaryHeap;

@@ -5,12 +5,13 @@ mod requests;
 use std::path::PathBuf;
 
 use clap::builder::ArgPredicate;
-use clap::{ArgGroup, ArgMatches, Args, Command, FromArgMatches, Subcommand};
+use clap::{Arg, ArgGroup, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 
 use crate::api::messages::StateFilter;
 use crate::api::transfer::Owner;
 use crate::cli::commands::admin::AdminOptions;
 use crate::cli::commands::transfer::TransferCommand;
+use crate::cli::selection_flags::SelectionArgs;
 use crate::cli::sources::as_setting;
 use crate::cli::value_parsers::{Limit, host_port, quota, rate, schedule_name, time};
 use crate::config;
@@ -111,6 +112,19 @@ pub(crate) struct SelectorArgs {
     tag: Option<String>,
 }
 
+/// A cancel must reject every criterion that it would not apply.
+fn restrict_cancel_selection(arg: Arg) -> Arg {
+    let id = arg.get_id().to_string();
+    match id.as_str() {
+        "from" | "to" => arg.requires("topic").conflicts_with("name"),
+        "tag" => arg.requires("topic").requires("key_or_all"),
+        "sent_from" | "sent_to" | "client" | "contains" | "series" => {
+            arg.requires("all").conflicts_with_all(["name", "schedule_name", "expect"])
+        }
+        _ => arg,
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminSubcommand {
     /// Look up a message by id, key or name and show its state.
@@ -124,18 +138,13 @@ pub(crate) enum AdminSubcommand {
         #[command(flatten)]
         selector: SelectorArgs,
     },
-    /// List held messages by due time.
+    /// List or search held messages, by due time.
+    ///
+    /// Selecting by more than topic and due time reads every message of those topics and times. It
+    /// prints its progress, and Ctrl-C stops it. With --state, that works only for series.
     List {
-        /// List only this topic.
-        #[arg(long)]
-        topic: Option<String>,
-        /// List messages due at or after this time: a date (2026-12-20T03:30:00+08:00), Unix
-        /// milliseconds, or a duration from now (30m, -1h).
-        #[arg(long, value_name = "TIME", value_parser = time)]
-        from: Option<String>,
-        /// List messages due before this time, in the same formats as --from.
-        #[arg(long, value_name = "TIME", value_parser = time)]
-        to: Option<String>,
+        #[command(flatten)]
+        selection: SelectionArgs,
         /// List only messages in this state, or only series. Completed messages are listed most recent first.
         #[arg(long)]
         state: Option<StateFilter>,
@@ -146,14 +155,17 @@ pub(crate) enum AdminSubcommand {
         #[arg(long, value_name = "CURSOR")]
         after: Option<String>,
     },
-    /// Cancel held messages by id, key, name or due time range.
+    /// Cancel held messages by id, key, name or selection.
     ///
-    /// With --from or --to, it first prints a preview and a token for --confirm. The proxy backs up
-    /// those messages to cancelled/ in its data directory; `send --from` restores them.
+    /// With --all, --from or --to, it first prints a preview and a token for --confirm. The proxy
+    /// backs up those messages to cancelled/ in its data directory; `send --from` restores them.
+    /// Without --all, a time range includes series, and ends after 10000 messages per proxy.
     ///
     /// Exit codes: 0 cancelled, 1 undecided, incomplete or failed (safe to retry), 3 a message was
     /// or may have been delivered, 4 not found.
-    #[command(group(ArgGroup::new("which").required(true).multiple(true).args(["name", "schedule_name", "from", "to"])))]
+    #[command(group(ArgGroup::new("which").required(true).multiple(true).args(["name", "schedule_name", "from", "to", "all"])))]
+    #[command(group(ArgGroup::new("key_or_all").args(["name", "all"])))]
+    #[command(mut_args(restrict_cancel_selection))]
     Cancel {
         /// Message id, unique key or recall handle; with --topic, a message key.
         #[arg(id = "name", value_name = "ID_OR_KEY")]
@@ -161,22 +173,15 @@ pub(crate) enum AdminSubcommand {
         /// Cancel the message with this SCHEDULE_NAME.
         #[arg(id = "schedule_name", long = "name", value_name = "NAME", requires = "topic", conflicts_with_all = ["name", "tag", "from", "to", "confirm"], value_parser = schedule_name)]
         name: Option<String>,
-        /// Cancel the messages of this topic that have the key or name, or are due in the time range.
-        #[arg(long)]
-        topic: Option<String>,
-        /// When cancelling by key, cancel only messages with this tag.
-        #[arg(long, requires = "topic", conflicts_with_all = ["from", "to"])]
-        tag: Option<String>,
+        /// Cancel every message of --topic that the other flags select. Series are left out, unless
+        /// --series says otherwise.
+        #[arg(long, requires = "topic", conflicts_with_all = ["name", "schedule_name", "expect"])]
+        all: bool,
+        #[command(flatten)]
+        selection: SelectionArgs,
         /// Expected number of matches. Required if more than 100 messages have the key.
         #[arg(long, value_name = "COUNT", requires = "topic", conflicts_with_all = ["from", "to"])]
         expect: Option<usize>,
-        /// Cancel messages due at or after this time: a date (2026-12-20T03:30:00+08:00), Unix
-        /// milliseconds, or a duration from now (30m, -1h).
-        #[arg(long, value_name = "TIME", requires = "topic", conflicts_with = "name", value_parser = time)]
-        from: Option<String>,
-        /// Cancel messages due before this time, in the same formats as --from.
-        #[arg(long, value_name = "TIME", requires = "topic", conflicts_with = "name", value_parser = time)]
-        to: Option<String>,
         /// Confirmation token, printed when run without --confirm. Cancels the previewed messages.
         #[arg(long, value_name = "TOKEN", conflicts_with = "name")]
         confirm: Option<String>,

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::takeover::{await_load, is_loading};
 use crate::api::client::Request;
+use crate::api::selection::{SelectionQuery, WithSelection};
 use crate::api::transfer::ExportQuery;
 use crate::api::{header, path};
 use crate::cli::commands::admin::AdminOptions;
@@ -12,7 +13,7 @@ use crate::cli::text::escaped;
 
 pub(super) struct ExportPages<'a> {
     proxy: &'a AdminOptions,
-    query: ExportQuery,
+    query: WithSelection<ExportQuery>,
     pub(super) has_begun: bool,
     /// A journal whose messages may be missing.
     unrecovered: Option<String>,
@@ -21,13 +22,18 @@ pub(super) struct ExportPages<'a> {
 }
 
 impl<'a> ExportPages<'a> {
-    pub(super) fn new(proxy: &'a AdminOptions, query: ExportQuery) -> Self {
+    pub(super) fn new(
+        proxy: &'a AdminOptions,
+        selection: SelectionQuery,
+        limit: Option<usize>,
+    ) -> Self {
+        let query = WithSelection { selection, rest: ExportQuery { after: None, limit } };
         Self { proxy, query, has_begun: false, unrecovered: None, excluded: None }
     }
 
     /// The lines of the next page. `None` means that the export is complete.
     pub(super) async fn next(&mut self) -> anyhow::Result<Option<Bytes>> {
-        if self.has_begun && self.query.after.is_none() {
+        if self.has_begun && self.query.rest.after.is_none() {
             let Some(name) = &self.unrecovered else { return Ok(None) };
             bail!(
                 "the journal {} is being recovered, or a broker of it has been unreachable since \
@@ -47,7 +53,7 @@ impl<'a> ExportPages<'a> {
             self.has_begun = true;
             self.unrecovered =
                 self.unrecovered.take().or_else(|| page.journal_scope()?.unrecovered().cloned());
-            self.query.after = page.header(header::NEXT);
+            self.query.rest.after = page.header(header::NEXT);
             self.excluded = page.header(header::EXCLUDES);
             return Ok(Some(lines));
         }

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use clap::Subcommand;
 
 use super::migrate::MigrateArgs;
-use crate::cli::value_parsers::{host_port, time};
+use crate::cli::selection_flags::SelectionArgs;
+use crate::cli::value_parsers::host_port;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TransferCommand {
@@ -18,16 +19,8 @@ pub(crate) enum TransferCommand {
     /// that could be read.
     #[command(visible_alias = "backup")]
     Export {
-        /// Export only this topic.
-        #[arg(long)]
-        topic: Option<String>,
-        /// Export messages due at or after this time: a date (2026-12-20T03:30:00+08:00), Unix
-        /// milliseconds, or a duration from now (30m, -1h).
-        #[arg(long, value_name = "TIME", value_parser = time)]
-        from: Option<String>,
-        /// Export messages due before this time, in the same formats as --from.
-        #[arg(long, value_name = "TIME", value_parser = time)]
-        to: Option<String>,
+        #[command(flatten)]
+        selection: SelectionArgs,
     },
     /// Restore messages from an export file.
     ///

@@ -18,7 +18,8 @@ use tokio::time::Instant;
 use self::stay_rules::StayRules;
 use super::TransferProgress;
 use super::export_pages::ExportPages;
-use crate::api::transfer::{ExportQuery, ExportedMessage, MigrationReport};
+use crate::api::selection::SelectionQuery;
+use crate::api::transfer::{ExportedMessage, MigrationReport};
 use crate::app::Signals;
 use crate::cli::commands::admin::AdminOptions;
 use crate::cli::commands::send::ProducerArgs;
@@ -148,9 +149,8 @@ async fn check_brokers(producer: &mut Producer) -> anyhow::Result<()> {
 
 impl Migration<'_> {
     async fn run(&mut self) -> anyhow::Result<()> {
-        let (topic, limit) = (self.options.topic.clone(), Some(PAGE_MESSAGES));
-        let query = ExportQuery { topic, limit, ..ExportQuery::default() };
-        let mut pages = ExportPages::new(self.proxy, query);
+        let selection = SelectionQuery::of_range(self.options.topic.clone(), None, None);
+        let mut pages = ExportPages::new(self.proxy, selection, Some(PAGE_MESSAGES));
         while let Some(lines) = pages.next().await? {
             let page = self.prepare_page(&lines).await?;
             if !self.options.confirm {

@@ -143,7 +143,7 @@ impl Finder {
     }
 
     /// Scans the timerlog. Returns the completions that may be missing from the completed sets.
-    fn scan_log(
+    pub(super) fn scan_log(
         &self,
         cut: &LogSnapshot,
         log: &[Arc<Segment>],

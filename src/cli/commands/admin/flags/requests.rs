@@ -16,11 +16,14 @@ use crate::api::overrides::{
 };
 use crate::api::path;
 use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
+use crate::api::selection::{SelectionQuery, WithSelection};
 use crate::api::series::{SeriesPauseSet, SeriesQuery, UNTIL_NEXT};
 use crate::api::status::{Brokers, Forecast, ForecastQuery, Live, Observations, Status, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus, ResolveQuery};
 use crate::cli::commands::admin::render::ManualRun;
+use crate::cli::commands::admin::selection::SelectionCommand;
 use crate::cli::commands::admin::{AdminCommand, IdInTopic, Render, command};
+use crate::cli::selection_flags::SelectionArgs;
 use crate::cli::value_parsers::Limit;
 use crate::intercept::schedule::check_name;
 use crate::remoting::message_id;
@@ -29,16 +32,20 @@ impl AdminSubcommand {
     pub(crate) fn into_command(self) -> AdminCommand {
         match self {
             Self::Find { selector } => selector.find(),
-            Self::List { topic, from, to, state, limit, after } => {
-                let query = ListQuery { topic, from, to, state, limit, after };
-                command::<Messages>(Request::get(path::TIMERS).query(&query))
+            Self::List { selection, state, limit, after } => {
+                list(selection.into(), ListQuery { state, limit, after })
             }
-            Self::Cancel { id_or_key, name, topic, tag, expect, .. }
+            Self::Cancel { all: true, selection, confirm, .. } => match confirm {
+                Some(token) => SelectionCommand::Cancel(selection.into(), token).into(),
+                None => SelectionCommand::Preview(selection.into()).into(),
+            },
+            Self::Cancel { id_or_key, name, selection, expect, .. }
                 if id_or_key.is_some() || name.is_some() =>
             {
+                let SelectionArgs { topic, tag, .. } = selection;
                 SelectorArgs { id_or_key, name, topic, tag }.change(delete, expect)
             }
-            Self::Cancel { topic, from, to, confirm, .. } => {
+            Self::Cancel { selection: SelectionArgs { topic, from, to, .. }, confirm, .. } => {
                 let query =
                     CancelRangeQuery { topic: topic.unwrap_or_default(), from, to, confirm };
                 command::<Changed>(delete(path::TIMERS).query(&query))
@@ -190,6 +197,13 @@ impl SelectorArgs {
 fn first_match<T: Render>(mut requests: Vec<Request>) -> AdminCommand {
     let first = requests.remove(0);
     AdminCommand { fallbacks: requests, ..command::<T>(first) }
+}
+
+fn list(selection: SelectionQuery, rest: ListQuery) -> AdminCommand {
+    if rest.state.is_none() {
+        return SelectionCommand::List(selection, rest).into();
+    }
+    command::<Messages>(Request::get(path::TIMERS).query(&WithSelection { selection, rest }))
 }
 
 fn pause(

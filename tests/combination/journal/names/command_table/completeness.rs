@@ -29,12 +29,12 @@ const READ_ONLY: [&str; 13] = [
 const COMMON_FLAGS: &str = "admin admin-ca help json local-time settings token-file topic";
 const NEUTRAL_FLAGS: [(&str, &str); 11] = [
     ("audit", "namesrv since access-key secret-key-file"),
-    ("cancel", "tag expect from"),
+    ("cancel", "tag expect from sent-from sent-to client contains"),
     ("evacuate", "ids"),
-    ("export", "from to"),
+    ("export", "from to tag sent-from sent-to client contains series"),
     ("find", "tag"),
     ("forecast", "step from to"),
-    ("list", "from state limit after"),
+    ("list", "from state limit after tag sent-from sent-to client contains series"),
     ("migrate", "tls access-key secret-key-file"),
     ("pause", "reason"),
     ("reschedule", "tag expect"),

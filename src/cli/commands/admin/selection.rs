@@ -1,0 +1,248 @@
+//! `list` and `cancel --all`: repeat the steps of a search or a cancel, and add up their results.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hyper::Method;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::connection::AdminOptions;
+use super::render::Render;
+use super::{Exit, print, report};
+use crate::api::changes::{Changed, Outcome, Results};
+use crate::api::client::{Request, Response};
+use crate::api::messages::{ListQuery, MatchedBy, Messages};
+use crate::api::problem::Problem;
+use crate::api::selection::{
+    CancelSelectionQuery, ScanProgress, SearchQuery, SelectionCancelled, SelectionFound,
+    SelectionQuery, WithSelection,
+};
+use crate::api::series::first_names;
+use crate::api::{Merged, path};
+use crate::cli::text::Text;
+use crate::clock::since_boot;
+
+const DEFAULT_LIMIT: usize = 100;
+const SAMPLES: usize = 10;
+/// A cancel shows this many messages for each outcome, and counts the rest.
+const MAX_SHOWN: u64 = 100;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(crate) enum SelectionCommand {
+    List(SelectionQuery, ListQuery),
+    Preview(SelectionQuery),
+    Cancel(SelectionQuery, String),
+}
+
+/// Sends the steps of one search or cancel.
+struct Steps<'a> {
+    proxy: &'a AdminOptions,
+    selection: &'a SelectionQuery,
+    next_report: Duration,
+}
+
+impl<'a> Steps<'a> {
+    fn new(proxy: &'a AdminOptions, selection: &'a SelectionQuery) -> Self {
+        Self { proxy, selection, next_report: since_boot() + PROGRESS_INTERVAL }
+    }
+
+    /// The proxy's refusal is a [`Problem`].
+    async fn send<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        rest: impl Serialize,
+    ) -> anyhow::Result<Merged<T>> {
+        let query = WithSelection { selection: self.selection.clone(), rest };
+        let response = self.proxy.send(Request::new(method, path::SELECTION).query(&query)).await?;
+        match response.json() {
+            Err(problem) if problem.is_not_found() => {
+                anyhow::bail!("the proxy runs a release without selections; upgrade it")
+            }
+            step => Ok(step?),
+        }
+    }
+
+    fn report(&mut self, progress: &ScanProgress, count: u64, verb: &str) {
+        if since_boot() >= self.next_report {
+            self.next_report = since_boot() + PROGRESS_INTERVAL;
+            note!("{} of {} messages searched, {count} {verb}", progress.scanned, progress.total);
+        }
+    }
+
+    async fn search(&mut self, mut query: SearchQuery) -> anyhow::Result<Merged<SelectionFound>> {
+        let mut all = Merged::complete(SelectionFound::default());
+        loop {
+            let step: Merged<SelectionFound> = self.send(Method::GET, &query).await?;
+            let step = all.add_missing(step);
+            let earlier = std::mem::replace(&mut all.body, step);
+            all.body.messages.extend(earlier.messages);
+            all.body.series_names.extend(earlier.series_names);
+            all.body.lost.extend(earlier.lost);
+            all.body.keep_earliest(query.limit.unwrap_or(DEFAULT_LIMIT));
+            query.cursor.clone_from(&all.body.progress.cursor);
+            if query.cursor.is_none() {
+                return Ok(all);
+            }
+            self.report(&all.body.progress, all.body.matched, "found");
+        }
+    }
+}
+
+impl SelectionCommand {
+    pub(super) async fn run(&self, proxy: &AdminOptions) -> anyhow::Result<Exit> {
+        let result = match self {
+            Self::List(selection, query) => list(Steps::new(proxy, selection), query).await,
+            Self::Preview(selection) => preview(Steps::new(proxy, selection)).await,
+            Self::Cancel(selection, token) => cancel(Steps::new(proxy, selection), token).await,
+        };
+        let problem = match result {
+            Ok(exit) => return Ok(exit),
+            Err(err) => err.downcast::<Problem>()?,
+        };
+        let json = serde_json::to_value(&problem)?;
+        let exit = report(problem, proxy.json);
+        print(proxy, "", &json)?;
+        Ok(exit)
+    }
+}
+
+async fn list(mut steps: Steps<'_>, query: &ListQuery) -> anyhow::Result<Exit> {
+    let page = if steps.selection.needs_records() {
+        search_page(&mut steps, query).await?
+    } else {
+        indexed_page(&mut steps, query).await?
+    };
+    let response = Response(hyper::Response::new(page.to_string().into()));
+    let (text, exit) = super::render::<Messages>(&response, &Method::GET)?;
+    print(steps.proxy, &text, &page)?;
+    Ok(exit)
+}
+
+async fn search_page(steps: &mut Steps<'_>, query: &ListQuery) -> anyhow::Result<Value> {
+    let ListQuery { limit, after, .. } = query.clone();
+    let Merged { body, unanswered, problems } =
+        steps.search(SearchQuery { limit, after, ..SearchQuery::default() }).await?;
+    let SelectionFound { messages, matched, lost, warning, .. } = body;
+    let mut next = None;
+    if messages.len() == limit.unwrap_or(DEFAULT_LIMIT) && matched > messages.len() as u64 {
+        next = messages.last().and_then(|last| last.place.clone());
+    }
+    let count = usize::try_from(matched).ok();
+    let body = Messages { messages, next, count, lost, warning, ..Messages::default() };
+    Ok(serde_json::to_value(Merged { body, unanswered, problems })?)
+}
+
+/// Adds the total, unless the page is the whole list, or a proxy cannot count.
+async fn indexed_page(steps: &mut Steps<'_>, query: &ListQuery) -> anyhow::Result<Value> {
+    let all = WithSelection { selection: steps.selection.clone(), rest: query };
+    let response = steps.proxy.send(Request::get(path::TIMERS).query(&all)).await?;
+    let mut page: Value = response.json()?;
+    if page["next"].is_null() && query.after.is_none() {
+        return Ok(page);
+    }
+    let count = steps.search(SearchQuery { limit: Some(0), ..SearchQuery::default() }).await;
+    if let (Ok(count), Some(fields)) = (count, page.as_object_mut())
+        && !count.is_partial()
+    {
+        fields.insert("count".to_owned(), count.body.matched.into());
+    }
+    Ok(page)
+}
+
+async fn preview(mut steps: Steps<'_>) -> anyhow::Result<Exit> {
+    let query = SearchQuery { limit: Some(SAMPLES), preview: Some(true), ..SearchQuery::default() };
+    let all = steps.search(query).await?;
+    let SelectionFound { messages, matched, series, series_names, confirm, warning, .. } =
+        all.body.clone();
+    let mut text = Text::default();
+    Messages { messages, warning, ..Messages::default() }.render(&mut text);
+    add_missing(&mut text, &all);
+    if all.is_partial() {
+        text.line("INCOMPLETE: the proxies listed above may have more matching messages");
+    }
+    if series > 0 {
+        let names = first_names(series_names.iter().take(SAMPLES));
+        text.line(format!("This ends {series} series for good, such as {names}."));
+    }
+    if let Some(token) = &confirm {
+        text.line(format!(
+            "matching messages: {matched}. Nothing was cancelled yet: repeat it with --confirm \
+             {token}"
+        ));
+    }
+    print(steps.proxy, &text.0, &serde_json::to_value(&all)?)?;
+    Ok(if confirm.is_some() || all.is_partial() { Exit::Failed } else { Exit::Done })
+}
+
+/// The results of all steps of a cancel.
+struct CancelTotals {
+    /// Has the first messages of each outcome, and every series that has ended.
+    shown: Merged<Changed>,
+    counts: BTreeMap<Outcome, u64>,
+    saved: Vec<String>,
+}
+
+impl CancelTotals {
+    fn add(&mut self, step: Changed) {
+        self.saved.extend(step.saved);
+        for result in step.results.messages {
+            let count = self.counts.entry(result.outcome).or_default();
+            *count += 1;
+            if *count <= MAX_SHOWN || result.series_ended {
+                self.shown.body.results.messages.push(result);
+            }
+        }
+    }
+}
+
+async fn cancel(mut steps: Steps<'_>, token: &str) -> anyhow::Result<Exit> {
+    let shown = Merged::complete(Changed::new(MatchedBy::Filter, Results::default()));
+    let mut totals = CancelTotals { shown, counts: BTreeMap::new(), saved: Vec::new() };
+    let mut query = CancelSelectionQuery { confirm: token.to_owned(), cursor: None };
+    loop {
+        let step = match steps.send::<SelectionCancelled>(Method::DELETE, &query).await {
+            Ok(step) => totals.shown.add_missing(step),
+            Err(err) if query.cursor.is_none() => return Err(err),
+            // The results of the earlier steps must still be shown.
+            Err(err) => {
+                totals.shown.problems.push(format!("{err:#}"));
+                break;
+            }
+        };
+        totals.add(step.changed);
+        let cancelled = totals.counts.get(&Outcome::Cancelled).copied().unwrap_or(0);
+        steps.report(&step.progress, cancelled, "cancelled");
+        query.cursor = step.progress.cursor;
+        if query.cursor.is_none() {
+            break;
+        }
+    }
+    let CancelTotals { mut shown, counts, saved } = totals;
+    let exit = shown.body.exit(&Method::DELETE, shown.is_partial());
+    let mut text = Text::default();
+    shown.body.render(&mut text);
+    let counts = BTreeMap::from_iter(counts.into_iter().map(|(it, count)| (it.as_str(), count)));
+    let outcomes = Vec::from_iter(counts.iter().map(|(name, count)| format!("{count} {name}")));
+    text.field("outcomes", outcomes.join(", "));
+    saved.iter().for_each(|files| text.field("saved", files));
+    add_missing(&mut text, &shown);
+    if exit == Exit::Failed {
+        text.line("INCOMPLETE: matching messages may remain; it is safe to repeat the command");
+    }
+    shown.body.complete = exit != Exit::Failed;
+    if !saved.is_empty() {
+        shown.body.saved = Some(saved.join(", "));
+    }
+    let mut json = serde_json::to_value(&shown)?;
+    json["outcomes"] = json!(counts);
+    print(steps.proxy, &text.0, &json)?;
+    Ok(exit)
+}
+
+fn add_missing<T>(text: &mut Text, all: &Merged<T>) {
+    text.field("unanswered", all.unanswered.join(", "));
+    text.field("problems", all.problems.join(", "));
+}

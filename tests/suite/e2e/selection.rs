@@ -1,0 +1,104 @@
+//! Searching, exporting and cancelling a selection.
+
+use serde_json::{Value, json};
+
+use super::harness::{Proxy, START, TestClock, hold_all, namesrv_for};
+use super::peers::{call_all_peers, proxy};
+use super::timer_api::{order, outcomes};
+use crate::support::peer::ScriptedPeer;
+
+/// The responses of all steps.
+async fn steps(proxy: &Proxy, method: &str, query: &str) -> Vec<Value> {
+    let (mut all, mut cursor) = (Vec::new(), String::new());
+    loop {
+        let path = format!("/api/v1/selection?{query}{cursor}");
+        let step = call_all_peers(proxy, method, &path, "").await;
+        assert!(step["problems"].is_null(), "{step}");
+        let next = step["cursor"].as_str().map(|it| format!("&cursor={it}"));
+        all.push(step);
+        let Some(next) = next else { return all };
+        cursor = next;
+    }
+}
+
+async fn search(proxy: &Proxy, query: &str) -> Value {
+    steps(proxy, "GET", query).await.pop().unwrap()
+}
+
+async fn preview(proxy: &Proxy, query: &str, expected: u32) -> String {
+    let preview = search(proxy, &format!("{query}&preview=true")).await;
+    assert_eq!(preview["matched"], expected, "{preview}");
+    format!("{query}&confirm={}", preview["confirm"].as_str().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pair_cancels_only_what_matched_at_the_preview() {
+    let broker = ScriptedPeer::broker().await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let first = proxy(&namesrv, Vec::new()).await;
+    let second = proxy(&namesrv, vec![first.app.admin.to_string()]).await;
+    let sends = vec![order(4711, "bad", 60_000), order(2, "good", 60_000), order(3, "bad", 70_000)];
+    hold_all(&mut first.client().await, sends).await;
+    hold_all(&mut second.client().await, vec![order(4, "bad", 80_000)]).await;
+
+    let after_start = format!("sentFrom={}", START + 1);
+    for (query, matched) in [
+        ("tag=bad", 3),
+        ("contains=r-471", 1),
+        ("tag=bad&from=65s", 2),
+        ("client=192.0.2.1", 0),
+        (after_start.as_str(), 0),
+        ("sentTo=1s&topic=Orders", 4),
+    ] {
+        assert_eq!(search(&second, query).await["matched"], matched, "{query}");
+    }
+    let page = search(&second, "tag=bad&limit=2").await;
+    let place = page["messages"][1]["place"].as_str().unwrap();
+    let rest = search(&second, &format!("tag=bad&limit=2&after={place}")).await;
+    assert_eq!(
+        (&rest["messages"][0]["keys"], &rest["matched"]),
+        (&json!("order-4 shop-1"), &json!(3))
+    );
+    assert_eq!(first.get("/api/v1/export?tag=good").await.1.lines().count(), 1);
+
+    let confirmed = preview(&second, "topic=Orders&tag=bad&to=5m", 3).await;
+    hold_all(&mut first.client().await, vec![order(5, "bad", 60_000)]).await;
+    let moved = "/api/v1/timers?topic=Orders&key=order-3";
+    call_all_peers(&second, "PATCH", moved, r#"{"due": "1h"}"#).await;
+    let other = format!("/api/v1/selection?{}", confirmed.replace("tag=bad&", ""));
+    assert_eq!(second.http("DELETE", &other, "").await.0, 400);
+
+    let done = steps(&second, "DELETE", &confirmed).await;
+    assert_eq!(Vec::from_iter(done.iter().flat_map(outcomes)), ["never"; 3]);
+    first.pending(2).await;
+    second.pending(0).await;
+    second.stop().await;
+    first.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancel_of_several_steps_saves_every_message() {
+    const COUNT: u32 = 6_500;
+    let broker = ScriptedPeer::broker().await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
+    let mut client = proxy.client().await;
+    for first in (0..COUNT).step_by(500) {
+        hold_all(&mut client, (first..first + 500).map(|it| order(it, "bad", 60_000)).collect())
+            .await;
+    }
+    for path in ["selection?tag=bad&preview=true", "timers?tag=bad", "export?sentFrom=-1h"] {
+        assert_eq!(proxy.get(&format!("/api/v1/{path}")).await.0, 400, "{path}");
+    }
+
+    let confirmed = preview(&proxy, "topic=Orders", COUNT).await;
+    let done = steps(&proxy, "DELETE", &confirmed).await;
+    assert!(done.len() > 1 && done.iter().all(|step| step["complete"] == true));
+    let mut saved = 0;
+    for file in done.iter().filter_map(|step| step["saved"].as_str()) {
+        let path = proxy.dir().path().join("data").join(file);
+        saved += std::fs::read_to_string(path).unwrap().lines().count();
+    }
+    assert_eq!(saved, COUNT as usize);
+    proxy.pending(0).await;
+    proxy.stop().await;
+}
