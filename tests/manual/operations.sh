@@ -16,7 +16,7 @@ test_cancels() {
     run guide/send.md 'send --topic'
     run guide/cancel.md 'find'
     expect ' pending '
-    run guide/cancel.md '--to 1h' 1h '1h || test $? = 1'
+    shell "$NAME cancel --topic Orders --to 1h 2>&1 || test \$? = 1"
     expect '--confirm'
     shell "$NAME list --json | jq -r '.messages[0].id'"
     run guide/cancel.md 'reschedule' ID "$(<"$OUTPUT")"

@@ -96,8 +96,10 @@ test_peers() {
     expect '"outcome":"never"'
     expect '"complete":true'
     send_order
-    run guide/cancel.md '--all' -2h '-2h --json | jq -r .confirm || test $? = 1'
-    run guide/cancel.md '--all' -2h "-2h --confirm $(<"$OUTPUT")"
+    local cancel_all
+    cancel_all=$(take guide/cancel.md '--all')
+    shell "$cancel_all --json | jq -r .confirm || test \$? = 1"
+    shell "$cancel_all --confirm $(<"$OUTPUT")"
     expect '^outcomes: [0-9]+ never$'
     expect_pending 0
 

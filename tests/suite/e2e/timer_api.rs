@@ -308,7 +308,11 @@ async fn cli_finds_cancels_and_reschedules() {
         (&["find", "AC110007close"][..], 0, "state      pending\n"),
         (&["find", "order-7"], 0, "uniqueKey  AC110007close\n"),
         (&["find", "order-9"], 4, "error: no such message is known"),
-        (&["list", "--topic", "Orders", "--limit", "1"], 0, "order-7 shop-1\nnext: 1800000060000."),
+        (
+            &["list", "--topic", "Orders", "--limit", "1"],
+            0,
+            "shop-1\ncount: 2\nnext: 1800000060000.",
+        ),
         (&["topics"], 0, "Orders  pending 2  overdue 0  next about 2027-01-15T08:01:00.000Z\n"),
         (&["reschedule", "AC110007close", "--due", "1h"], 0, "  moved\n"),
         (&["cancel", by_key[0], by_key[1], by_key[2]], 0, "  never\n"),
