@@ -24,7 +24,7 @@ pub(crate) struct SelectionQuery {
     pub(crate) sent_to: Option<String>,
     /// The producer's IP address, with or without its port.
     pub(crate) client: Option<String>,
-    /// Text that the name, a key or the unique key contains.
+    /// Text that the name or a key contains.
     #[param(max_length = 255)]
     pub(crate) contains: Option<String>,
     /// By default, a preview and a cancel exclude series, and other requests include them.

@@ -30,7 +30,7 @@ pub(crate) struct SelectionArgs {
     /// Select messages from the producer at this IP address, with or without its port.
     #[arg(long, value_name = "ADDRESS")]
     client: Option<String>,
-    /// Select messages whose name, key or unique key contains this text.
+    /// Select messages whose name or key contains this text.
     #[arg(long, value_name = "TEXT")]
     contains: Option<String>,
     /// Whether to select series [default: include, but exclude for `cancel --all`].

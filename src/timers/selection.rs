@@ -46,10 +46,11 @@ impl RecordCriteria {
     }
 }
 
-/// The proxy's own marks among the keys do not count.
+/// The proxy's own marks among the keys do not count. Nor does the unique key, whose random digits
+/// would match an order's number by chance.
 fn contains(hold: &Hold, text: &[u8]) -> bool {
     let name = hold.name().unwrap_or_default().as_bytes();
-    let fields = [producer_keys(&hold.keys), name, &hold.unique_key[..]];
+    let fields = [producer_keys(&hold.keys), name];
     fields.into_iter().any(|field| memmem::find(field, text).is_some())
 }
 

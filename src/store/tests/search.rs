@@ -49,7 +49,10 @@ fn each_criterion_matches_in_the_log_and_in_slot_files() {
     let containing = |text: &str| RecordCriteria { contains: Some(text.to_owned()), ..all() };
     let cases: [(RecordCriteria, fn(&mut Hold)); 6] = [
         (containing("4711"), |it| it.keys = "a 订单-4711".into()),
-        (containing("C0FFEE"), |it| it.unique_key = "00C0FFEE00".into()),
+        (containing("C0FFEE"), |it| {
+            it.keys = "C0FFEE".into();
+            it.unique_key = "004711".into();
+        }),
         (containing("night"), |it| it.set_name("at-night", Stamp { time: 0x4711, store: 1 })),
         (RecordCriteria { sent_ms: Some(NOW - 5..NOW), ..all() }, |it| it.accepted_ms -= 5),
         (RecordCriteria { client: Some(([10, 0, 0, 7].into(), None)), ..all() }, |it| {
