@@ -11,6 +11,8 @@ use crate::api::names::Stamp;
 use crate::api::selection::SeriesFilter;
 use crate::timers::RecordCriteria;
 
+type Edit = fn(&mut Hold);
+
 /// Ends after the first batch.
 fn step(store: &Store, criteria: &RecordCriteria, position: SearchPosition) -> SearchStep {
     retry_until_ready(|| {
@@ -47,7 +49,7 @@ fn find(store: &Store, criteria: &RecordCriteria) -> Vec<TimerId> {
 fn each_criterion_matches_in_the_log_and_in_slot_files() {
     let all = RecordCriteria::default;
     let containing = |text: &str| RecordCriteria { contains: Some(text.to_owned()), ..all() };
-    let cases: [(RecordCriteria, fn(&mut Hold)); 6] = [
+    let cases: [(RecordCriteria, Edit); 6] = [
         (containing("4711"), |it| it.keys = "a 订单-4711".into()),
         (containing("C0FFEE"), |it| {
             it.keys = "C0FFEE".into();

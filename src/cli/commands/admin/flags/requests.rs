@@ -73,14 +73,7 @@ impl AdminSubcommand {
                 let request = rate.map_or_else(|| delete(path::RATES), set);
                 command::<RateSet>(request.query(&TopicQuery { topic }))
             }
-            Self::Redirect { from, to, .. } if to == "off" => {
-                command::<RedirectSet>(delete(path::REDIRECTS).query(&UndoRedirectQuery { from }))
-            }
-            Self::Redirect { from, to, permanent, force } => {
-                let [permanent, force] = [permanent, force].map(|it| it.then_some(true));
-                let query = RedirectQuery { from, to, permanent, force };
-                command::<RedirectSet>(put(path::REDIRECTS).query(&query))
-            }
+            Self::Redirect { from, to, permanent, force } => redirect(from, to, permanent, force),
             Self::Quota { topic, messages } => quota(topic, messages),
             Self::Redrive { topic } => {
                 command::<Redriven>(post(path::REDRIVE).query(&OptionalTopicQuery { topic }))
@@ -204,6 +197,15 @@ fn list(selection: SelectionQuery, rest: ListQuery) -> AdminCommand {
         return SelectionCommand::List(selection, rest).into();
     }
     command::<Messages>(Request::get(path::TIMERS).query(&WithSelection { selection, rest }))
+}
+
+fn redirect(from: String, to: String, permanent: bool, force: bool) -> AdminCommand {
+    if to == "off" {
+        return command::<RedirectSet>(delete(path::REDIRECTS).query(&UndoRedirectQuery { from }));
+    }
+    let [permanent, force] = [permanent, force].map(|it| it.then_some(true));
+    let query = RedirectQuery { from, to, permanent, force };
+    command::<RedirectSet>(put(path::REDIRECTS).query(&query))
 }
 
 fn pause(
