@@ -181,9 +181,6 @@ impl Removal {
     ) {
         if record.is_short_tombstone() {
             self.set_ended_as(EndedAs::Replaced);
-            if let Some(details) = &record.details {
-                self.set_ended_by(details.changed_by.ended.clone());
-            }
             (_, record) = self.history_record(record.completion());
         }
         let (reminder, guard) = self.reminder.take().unzip();

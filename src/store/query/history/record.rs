@@ -135,17 +135,12 @@ impl HistoryRecord {
         Some(record)
     }
 
-    /// Leaves only what a journal needs to drop a replaced message, and who has replaced it.
+    /// Leaves only what a journal needs to drop a replaced message.
     pub(in crate::store) fn shorten(&mut self) {
         self.keys.clear();
-        if let Some(HistoryDetails { due_ms, accepted_ms, changed_by, .. }) = self.details.take() {
-            let changed_by = ChangedBy { ended: changed_by.ended, rescheduled: None };
-            self.details = Some(HistoryDetails {
-                due_ms,
-                accepted_ms,
-                changed_by,
-                ..HistoryDetails::default()
-            });
+        if let Some(HistoryDetails { due_ms, accepted_ms, .. }) = self.details {
+            self.details =
+                Some(HistoryDetails { due_ms, accepted_ms, ..HistoryDetails::default() });
         }
     }
 
@@ -463,6 +458,14 @@ mod tests {
         let end = 4 + u32_at(&with, 0).unwrap() as usize;
         assert_eq!(with[..end], without[..end]);
         assert_eq!(string_at(&with[end..], 1), Some(&b"T"[..]));
+    }
+
+    #[test]
+    fn a_short_tombstone_has_no_actors() {
+        let mut records = sample_records();
+        records.retain(|it| !it.details.as_ref().unwrap().changed_by.is_empty());
+        records[0].shorten();
+        assert!(records[0].details.as_ref().unwrap().changed_by.is_empty());
     }
 
     #[test]
