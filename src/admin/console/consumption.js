@@ -82,13 +82,36 @@ function deliveryParts(delivery) {
   return [time && html("h4", {}, t("Run of {time}", { time })), ...groupList(delivery)];
 }
 
-/** A section that asks the brokers, or nothing if the message has no delivery. @param {Message} message */
-export function consumptionSection({ id, delivered, series }) {
+/** With the groups to which it applies. Nothing if no group shows a problem. @param {DeliveryReport} delivery */
+export function worstFinding({ groups, groupsUnknown }) {
+  /** @type {[Node, (group: GroupReport) => boolean][]} */
+  const worstFirst = [
+    [badge("bad", t("Dead letter")), (it) => it.deadLetter === "yes"],
+    [badge("warning", t("Failed at least once")), (it) => Boolean(it.retries ?? it.nextRetryMs)],
+    [badge("warning", t("Has not passed it")), (it) => it.passed === "no"],
+    [badge("neutral", t("Unknown")), (it) => it.passed === "unknown" || it.deadLetter === "unknown"],
+  ];
+  for (const [finding, applies] of worstFirst) {
+    const names = groups.filter(applies).map((it) => it.group);
+    if (names.length > 0) return html("div", {}, finding, dim(names.join(", ")));
+  }
+  return groupsUnknown && badge("neutral", t("Unknown"));
+}
+
+/**
+ * A section that asks the brokers, or nothing if the message has no delivery.
+ * @param {Message} message @param {(deliveries: DeliveryReport[]) => void} [onLoad]
+ */
+export function consumptionSection({ id, delivered, series }, onLoad) {
   if (!delivered && !series?.runs?.some((it) => it.outcome === "delivered")) return null;
   const panel = new Panel({
     id: "consumption",
     heading: [html("h3", {}, t("After the delivery"))],
-    load: () => get("consumption", { id }),
+    load: async () => {
+      const consumption = await get("consumption", { id });
+      onLoad?.(consumption.deliveries);
+      return consumption;
+    },
     render: ({ deliveries }) => [
       ...deliveries.flatMap(deliveryParts),
       dim(t("An offset that has passed a message does not prove that it was handled.")),

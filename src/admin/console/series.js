@@ -1,11 +1,11 @@
 // Every series with its rule and recent runs, and the actions on one of them.
 
-/** @import {Message, Run, View} from "./types.js" */
+/** @import {DeliveryReport, Message, Run, View} from "./types.js" */
 /** @import {Column, Tone} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
 import { changeButton, queryString } from "./api.js";
-import { consumptionSection } from "./consumption.js";
+import { consumptionSection, worstFinding } from "./consumption.js";
 import { openDialog } from "./dialog.js";
 import { badge, dim, field, html, input, searchForm, table, toolbar } from "./dom.js";
 import { formatDuration, formatPrincipal, formatTime } from "./format.js";
@@ -34,24 +34,36 @@ function outcomeBadge({ outcome, count, merged }) {
   return badge(tone, merged ? t("{outcome}, merged", { outcome: text }) : text);
 }
 
+/** @param {Run[]} runs @param {DeliveryReport[]} deliveries */
+function runTable(runs, deliveries) {
+  /** @param {Run} run */
+  const finding = (run) => {
+    const delivery = deliveries.find((it) => it.runDueMs === run.dueMs);
+    return delivery && worstFinding(delivery);
+  };
+  /** @type {Column<Run>[]} */
+  const columns = [
+    { label: t("Due"), kind: "time", cell: (it) => formatTime(it.dueMs) },
+    { label: t("Outcome"), cell: outcomeBadge },
+    { label: t("After the delivery"), kind: "text", isOptional: true, cell: finding },
+    { label: t("Lateness"), kind: "number", cell: (it) => formatDuration(it.latenessMs) },
+    { label: t("Unique key"), cell: (it) => it.outcome === "delivered" && it.uniqueKey },
+  ];
+  return table(columns, runs);
+}
+
 /** @param {Message} message */
 function lastRun(message) {
   const { name = "", series } = message;
   const runs = series?.runs ?? [];
   if (!runs[0]) return dim(t("None yet"));
-  /** @type {Column<Run>[]} */
-  const columns = [
-    { label: t("Due"), kind: "time", cell: (it) => formatTime(it.dueMs) },
-    { label: t("Outcome"), cell: outcomeBadge },
-    { label: t("Lateness"), kind: "number", cell: (it) => formatDuration(it.latenessMs) },
-    { label: t("Unique key"), cell: (it) => it.outcome === "delivered" && it.uniqueKey },
-  ];
   const link = html("a", { href: location.hash, "data-action": "runs" }, formatTime(runs[0].dueMs));
   link.addEventListener("click", (event) => {
     event.preventDefault();
+    const list = html("div", { id: "runs" }, runTable(runs, []));
     const note = dim(t("A merged run also stands for later occurrences that were missed."));
-    const content = [table(columns, runs), note, consumptionSection(message)];
-    openDialog({ title: t("Recent runs of {name}", { name }), content });
+    const consumers = consumptionSection(message, (deliveries) => list.replaceChildren(runTable(runs, deliveries)));
+    openDialog({ title: t("Recent runs of {name}", { name }), content: [list, note, consumers] });
   });
   return html("div", {}, link, dim(outcomeBadge(runs[0])));
 }

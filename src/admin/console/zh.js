@@ -385,6 +385,7 @@ export const zh = {
   "Not subscribed to this tag": "未订阅此 Tag",
   "Dead letter": "死信",
   "No dead letter": "没有死信",
+  "Failed at least once": "至少消费失败一次",
   "Failed, reached retry {count}": "消费失败，已到第 {count} 次重试",
   "Failed, retry at {time}": "消费失败，{time} 重试",
   Unknown: "未知",

@@ -31,5 +31,6 @@ fn a_message_and_a_run_show_their_consumer_groups() {
     console.open_until("series", "#series", "已投递");
     console.press("#series", "runs");
     page.wait_for_text("#consumption .badge.bad", "死信");
+    page.wait_for_text("#runs .badge.bad", "死信");
     console.finish();
 }

@@ -160,6 +160,8 @@ async fn find_shows_that_a_run_has_failed() {
     for text in ["jobs: DEAD LETTER", "its offset has passed"] {
         assert!(found.succeeded() && found.stdout.contains(text), "{found:?}");
     }
+    let run = found.stdout.lines().find(|line| line.starts_with("run ")).unwrap();
+    assert!(run.contains(", consumers: DEAD LETTER (jobs), key "), "{found:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,6 +4,7 @@
 use serde_json::Value;
 
 use super::connection::AdminOptions;
+use super::render::run_line;
 use crate::api::client::{Request, Response};
 use crate::api::consumption::{
     Consumption, ConsumptionQuery, DeliveryReport, GroupReport, Verdict, WhyUnknown,
@@ -11,7 +12,7 @@ use crate::api::consumption::{
 use crate::api::messages::{Message, Messages};
 use crate::api::path;
 use crate::api::series::RunOutcome;
-use crate::cli::text::Text;
+use crate::cli::text::{Text, escaped};
 use crate::remoting::send::is_retry_topic;
 
 const LABEL: &str = "consumers";
@@ -29,6 +30,7 @@ pub(super) async fn add(
     let mut lines = Text::default();
     let (field, value) = match request(proxy, &message.id).await {
         Ok(consumption) => {
+            mark_runs(message, &consumption, text);
             render(&consumption, &mut lines);
             ("consumption", serde_json::to_value(consumption).unwrap_or_default())
         }
@@ -73,6 +75,37 @@ async fn request(proxy: &AdminOptions, id: &str) -> Result<Consumption, String> 
         }
         problem.detail
     })
+}
+
+/// Adds the worst finding about each run to the run's own line.
+fn mark_runs(message: &Message, consumption: &Consumption, text: &mut String) {
+    for described in message.series.iter().flat_map(|it| &it.runs) {
+        let due_ms = Some(described.run.due_ms);
+        let delivery = consumption.deliveries.iter().find(|it| it.run_due_ms == due_ms);
+        if let Some(finding) = delivery.and_then(worst_finding) {
+            let marked = escaped(&run_line(described, Some(finding.as_str())));
+            *text = text.replacen(&run_line(described, None), &marked, 1);
+        }
+    }
+}
+
+/// With the groups to which it applies. `None` if no group shows a problem.
+fn worst_finding(delivery: &DeliveryReport) -> Option<String> {
+    type Applies = fn(&GroupReport) -> bool;
+    let worst_first: [(&str, Applies); 4] = [
+        ("DEAD LETTER", |it| it.dead_letter == Verdict::Yes),
+        ("FAILED at least once", |it| it.retries.is_some() || it.next_retry_ms.is_some()),
+        ("NOT PASSED", |it| it.passed == Verdict::No),
+        ("unknown", |it| it.passed == Verdict::Unknown || it.dead_letter == Verdict::Unknown),
+    ];
+    for (finding, applies) in worst_first {
+        let groups = delivery.groups.iter().filter(|it| applies(it));
+        let names = Vec::from_iter(groups.map(|it| it.group.as_str()));
+        if !names.is_empty() {
+            return Some(format!("{finding} ({})", names.join(", ")));
+        }
+    }
+    if delivery.groups_unknown.is_some() { Some("unknown".to_owned()) } else { None }
 }
 
 fn render(consumption: &Consumption, text: &mut Text) {

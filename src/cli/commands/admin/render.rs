@@ -15,7 +15,7 @@ use crate::api::changes::{Changed, Outcome};
 use crate::api::messages::{MatchedBy, Message, Messages, Series};
 use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
 use crate::api::peers::{PeerList, PeerRemoved};
-use crate::api::series::{Run, RunOutcome, SeriesPause, SeriesPauseSet, first_names};
+use crate::api::series::{DescribedRun, Run, RunOutcome, SeriesPause, SeriesPauseSet, first_names};
 use crate::api::status::{Brokers, Forecast, Live, Observations, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus};
 use crate::cli::text::{Text, truncated};
@@ -104,6 +104,12 @@ fn run(&Run { due_ms, lateness_ms, outcome, merged, count }: &Run) -> String {
     format!("{} {outcome}{count}{merged}", Text::time(due_ms))
 }
 
+/// `consumers` is what has gone wrong after the delivery.
+pub(super) fn run_line(described: &DescribedRun, consumers: Option<&str>) -> String {
+    let consumers = named(", consumers:", consumers).unwrap_or_default();
+    format!("{:<10} {}{consumers}, key {}", "run", run(&described.run), described.unique_key)
+}
+
 impl Render for Message {
     fn render(&self, text: &mut Text) {
         let it = self.clone();
@@ -145,7 +151,7 @@ impl Render for Message {
             named(&format!("{name:<10}"), value).into_iter().for_each(|line| text.line(line));
         }
         for it in self.series.iter().flat_map(|it| &it.runs) {
-            text.line(format!("{:<10} {}, key {}", "run", run(&it.run), it.unique_key));
+            text.line(run_line(it, None));
         }
     }
 }
