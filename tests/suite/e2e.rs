@@ -20,6 +20,7 @@ mod completed_messages;
 mod consumption;
 mod delivered_bytes;
 mod descriptors;
+mod expired_steps;
 mod external;
 mod failover;
 mod forecast;

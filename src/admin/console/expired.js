@@ -26,15 +26,17 @@ function resultNotices(result) {
   ]).map((it) => html("div", {}, it));
 }
 
-/** A request has a time limit, so this repeats it while it makes progress. @param {string} topic */
+/** A request has a time limit, so this repeats it as long as fewer messages remain. @param {string} topic */
 async function deliver(topic) {
   const total = { queued: 0, skipped: 0 };
+  let remainingBefore = Infinity;
   try {
     for (;;) {
       const result = /** @type {ExpiredHandled} */ (await request("POST", `expired/deliver${queryString({ topic })}`));
       total.queued += result.queued;
       total.skipped += result.skipped;
-      if (!result.more || result.queued + result.skipped === 0) return resultNotices({ ...result, ...total });
+      if (!result.more || result.remaining >= remainingBefore) return resultNotices({ ...result, ...total });
+      remainingBefore = result.remaining;
     }
   } finally {
     notifyChanged();

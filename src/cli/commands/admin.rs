@@ -2,6 +2,7 @@
 
 pub(super) mod connection;
 mod consumers;
+mod expired;
 pub(crate) mod flags;
 mod host_settings;
 mod render;
@@ -48,6 +49,7 @@ pub(crate) struct AdminCommand {
     id_in_topic: Option<Box<IdInTopic>>,
     /// Also asks what has happened after the delivery of the message that it finds.
     pub(crate) shows_consumers: bool,
+    delivers_expired: bool,
     /// A lookup of the messages, and a delay from now that must not make any of them earlier.
     pub(crate) postponement: Option<Box<(Self, String)>>,
     /// Replaces `request` by as many steps as it needs.
@@ -94,6 +96,7 @@ fn command<T: Render>(request: Request) -> AdminCommand {
         is_lookup_by_id: false,
         id_in_topic: None,
         shows_consumers: false,
+        delivers_expired: false,
         postponement: None,
         steps: None,
         render: render::<T>,
@@ -108,6 +111,9 @@ impl From<SelectionCommand> for AdminCommand {
 
 impl AdminCommand {
     async fn send(&self, proxy: &AdminOptions) -> anyhow::Result<Response> {
+        if self.delivers_expired {
+            return Box::pin(expired::deliver(proxy, &self.request)).await;
+        }
         let mut response = proxy.send(self.request.clone()).await?;
         for fallback in &self.fallbacks {
             // 503 means that a peer did not respond. The argument may still match as a key or name.

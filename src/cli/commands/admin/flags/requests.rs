@@ -245,7 +245,8 @@ fn quota(topic: String, Limit(messages): Limit) -> AdminCommand {
 
 fn expired(ExpiredArgs { topic, deliver, discard, confirm }: ExpiredArgs) -> AdminCommand {
     if deliver {
-        command::<ExpiredHandled>(post(path::DELIVER_EXPIRED).query(&ExpiredQuery { topic }))
+        let request = post(path::DELIVER_EXPIRED).query(&ExpiredQuery { topic });
+        AdminCommand { delivers_expired: true, ..command::<ExpiredHandled>(request) }
     } else if discard {
         command::<ExpiredHandled>(delete(path::EXPIRED).query(&DiscardQuery { topic, confirm }))
     } else {

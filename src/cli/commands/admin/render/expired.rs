@@ -32,7 +32,7 @@ impl Render for ExpiredHandled {
             text.field("reason", reason);
         }
         if self.more {
-            text.line("the time for one request has run out; repeat the command for the rest");
+            text.line("the delivery has stopped early; repeat the command for the rest");
         }
         if !self.confirm.is_empty() {
             text.line("the preview did not cover all messages; repeat it without --confirm");

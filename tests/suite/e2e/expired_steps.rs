@@ -1,0 +1,35 @@
+//! `expired --deliver` repeats its request until no message remains, or until it makes no progress.
+
+use serde_json::json;
+
+use crate::support::fault::FaultRelay;
+use crate::support::http::Response;
+use crate::support::model::{Config, Model};
+use crate::support::process::Settings;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delivery_continues_as_long_as_fewer_messages_remain() {
+    let broker = Model::start(Config::default());
+    let proxy = FaultRelay::spawn_http(None);
+    let mut settings = Settings::temporary(crate::BINARY, broker.namesrv_address());
+    settings.admin = proxy.address();
+    // What remains after each step. A further request fails.
+    for (steps, code, printed) in [
+        (vec![4, 2, 0], 0, "queued for delivery: 6\n"),
+        (vec![4, 4, 0], 1, "queued for delivery: 4\nINCOMPLETE: still saved: 4\n"),
+        (vec![4], 1, "queued for delivery: 2\nINCOMPLETE: still saved: 4\n"),
+    ] {
+        let mut steps = steps.into_iter();
+        proxy.set_hook(move |exchange| {
+            let Some(left) = steps.next() else { return };
+            let step = json!({
+                "queued": 2, "skipped": 0, "discarded": 0, "remaining": left, "more": left > 0,
+            });
+            exchange.respond(Response { status: 200, headers: Vec::new(), body: step.to_string() });
+        });
+        let output = settings.run(&["expired", "--deliver"]);
+        assert_eq!(output.code, Some(code), "{output:?}");
+        assert!(output.stdout.starts_with(printed), "{output:?}");
+        assert!(output.stderr.contains("2 queued for delivery, 4 still saved"), "{output:?}");
+    }
+}
