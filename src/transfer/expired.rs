@@ -108,11 +108,9 @@ impl ExpiredMessages {
         Ok(files)
     }
 
+    /// Fails for a file that cannot be read, because the preview has not counted its messages.
     async fn discard_file(&self, file: &FileSummary, topic: Option<&str>) -> io::Result<()> {
-        let kept = match topic {
-            Some(_) => self.expiry.read(file, topic).await?.others,
-            None => Vec::new(),
-        };
+        let kept = self.expiry.read(file, topic).await?.others;
         self.expiry.rewrite(file, kept).await
     }
 

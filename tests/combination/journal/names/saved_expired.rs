@@ -91,6 +91,17 @@ fn a_discard_covers_only_its_topic_and_what_its_preview_has_counted() {
     let path = format!("expired?confirm={}", preview["confirm"].as_str().unwrap());
     assert_eq!(test.handle_expired("DELETE", &path, 200)["discarded"], 1);
     assert!(!test.reports_expired());
+
+    // No preview has counted the messages of a file that is too large to be read.
+    let sparse = file.with_extension("sparse");
+    fs::File::create(&sparse).unwrap().set_len(513 << 20).unwrap();
+    fs::rename(&sparse, &file).unwrap();
+    let preview = test.handle_expired("DELETE", "expired", 409);
+    let path = format!("expired?confirm={}", preview["confirm"].as_str().unwrap());
+    let refused = test.handle_expired("DELETE", &path, 200);
+    assert!(refused["discarded"] == 0 && refused["remaining"] == 1, "{refused}");
+    fs::remove_file(&file).unwrap();
+    assert_eq!(test.handle_expired("GET", "expired", 200)["unreadable"], 0);
     test.finish(&[&later]);
 }
 
