@@ -25,7 +25,7 @@ use crate::upstream::consumer_queries::ConsumerQueries;
 
 const MAX_ID_BYTES: usize = 1_024;
 
-pub(crate) async fn show(State(api): Api, call: ApiCall) -> Reply<Consumption> {
+pub(crate) async fn show(State(api): Api, mut call: ApiCall) -> Reply<Consumption> {
     let ConsumptionQuery { id } = call.query()?;
     if id.len() > MAX_ID_BYTES {
         return Err(Problem::of("id", format!("is longer than {MAX_ID_BYTES} bytes")));
@@ -46,6 +46,8 @@ pub(crate) async fn show(State(api): Api, call: ApiCall) -> Reply<Consumption> {
     let more = found.more || deliveries.len() > MAX_RUNS;
     deliveries.truncate(MAX_RUNS);
     if api.status.settings.retry_delays.is_enabled() {
+        // Otherwise each run would wait for a silent peer again.
+        call.peers.skip(unanswered.iter().cloned().collect());
         for delivery in &mut deliveries {
             delivery.waiting_retries = waiting_retries(&api, &call, delivery).await;
         }
