@@ -5,6 +5,8 @@
 use std::fmt;
 use std::path::Path;
 
+use unicode_general_category::{GeneralCategory, get_general_category};
+
 /// A command that is ready to be pasted into a shell. Only literals reach it unquoted.
 #[derive(Debug, Clone)]
 pub(crate) struct ShellCommand {
@@ -107,20 +109,27 @@ fn quote(text: &str) -> String {
     if !text.is_empty() && text.bytes().all(is_plain) {
         return text.to_owned();
     }
-    // A backquote would end the command in a message, and terminals do not show control characters.
-    let needs_escape = |character: char| character == '`' || character.is_ascii_control();
     if !text.contains(needs_escape) {
         return format!("'{}'", text.replace('\'', r"'\''"));
     }
     let mut escaped = String::new();
     for character in text.chars() {
         if needs_escape(character) || matches!(character, '\'' | '\\') {
-            escaped += &format!("\\{:03o}", u32::from(character));
+            for byte in character.encode_utf8(&mut [0; 4]).bytes() {
+                escaped += &format!("\\{byte:03o}");
+            }
         } else {
             escaped.push(character);
         }
     }
     format!("$'{escaped}'")
+}
+
+/// A backquote would end the command in a message. The others are invisible, and would be printed
+/// in a notation that a shell does not read.
+fn needs_escape(character: char) -> bool {
+    let category = get_general_category(character);
+    character == '`' || matches!(category, GeneralCategory::Control | GeneralCategory::Format)
 }
 
 #[cfg(test)]
@@ -146,6 +155,13 @@ pub(crate) mod tests {
         let output = Command::new("bash").arg("-c").arg(script).output().unwrap();
         let words = String::from_utf8(output.stdout).unwrap();
         words.split_terminator('\0').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn an_invisible_character_is_written_as_its_bytes() {
+        let quoted = quote("a\u{200c}b");
+        assert_eq!(quoted, r"$'a\342\200\214b'");
+        assert_eq!(split(&quoted), ["a\u{200c}b"]);
     }
 
     #[test]

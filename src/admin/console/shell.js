@@ -1,12 +1,12 @@
 // Puts values into a command so that a shell passes them on unchanged, by the rules of src/util/shell.rs.
 
 /** @param {string} character */
-const needsEscape = (character) => character === "`" || character < " " || character === "\x7f";
+const needsEscape = (character) => /[`\p{Cc}\p{Cf}]/u.test(character);
 
 /** @param {string} character */
 function escapeOctal(character) {
   if (!needsEscape(character) && !"'\\".includes(character)) return character;
-  return `\\${character.charCodeAt(0).toString(8).padStart(3, "0")}`;
+  return [...new TextEncoder().encode(character)].map((it) => `\\${it.toString(8).padStart(3, "0")}`).join("");
 }
 
 /** @param {string} text */
