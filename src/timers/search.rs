@@ -193,8 +193,7 @@ impl TimerService {
         }
         let pin = progress.pin.ok_or(TimerError::OutdatedPreview)?;
         let export = ExportId(pin.export);
-        let is_tracked = self.store.exports().replaced(export, None, 0).is_some();
-        if !is_tracked || pin.ownership != self.ownership(scope) {
+        if !self.store.exports().renew(export) || pin.ownership != self.ownership(scope) {
             return Err(TimerError::OutdatedPreview);
         }
         let topic = selection.filter.topic.clone().unwrap_or_default();
