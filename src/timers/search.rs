@@ -221,7 +221,8 @@ impl TimerService {
         }
         // Unindexed records are never delivered.
         if let Some(loss) = losses.iter().find(|loss| loss.kind != LossKind::Unindexed) {
-            changed.results.messages.push(MessageResult::undecided(loss.to_string()));
+            let why = format!("{loss}. To complete the cancel, select due times without that time");
+            changed.results.messages.push(MessageResult::undecided(why));
         }
         Ok(changed)
     }
