@@ -81,6 +81,8 @@ impl<'a> Steps<'a> {
             all.body.messages.extend(earlier.messages);
             all.body.series_names.extend(earlier.series_names);
             all.body.lost.extend(earlier.lost);
+            all.body.lost.sort_unstable();
+            all.body.lost.dedup();
             all.body.keep_earliest(query.limit.unwrap_or(DEFAULT_LIMIT));
             query.cursor.clone_from(&all.body.progress.cursor);
             if query.cursor.is_none() {
