@@ -132,7 +132,7 @@ function matchesTexts({ topic, tag, client, contains }, message) {
     (!topic || (message.topic ?? topic) === topic) &&
     (!tag || message.tag === tag) &&
     (!client || client === address || client === host) &&
-    (!contains || [message.name, message.keys, message.uniqueKey].some((it) => it?.includes(contains)))
+    (!contains || [message.name, message.keys].some((it) => it?.includes(contains)))
   );
 }
 
