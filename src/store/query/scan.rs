@@ -263,10 +263,7 @@ impl Finder {
             let PageCollector { first, mut losses, .. } = collector;
             // After the scan, because a marker is created before its messages leave the checkpoint.
             losses.extend(dropped_losses(&self.files.dir.far)?.into_iter().map(|(_, loss)| loss));
-            if self.queue.exports.has_interrupted_reschedules() {
-                let cause = "the disk failed while they were rescheduled; restart the proxy";
-                losses.push(Loss::of_log(&self.files.dir.log, cause));
-            }
+            losses.extend(self.interrupted_reschedules());
             let mut listed = first.into_sorted_vec();
             let next = scan.cut_page(&mut listed);
             let due_ms = scan.page_range(next);
@@ -275,6 +272,14 @@ impl Finder {
             self.read_listed(&listed, scan.with_bodies, &mut page)?;
             Ok(page)
         })
+    }
+
+    fn interrupted_reschedules(&self) -> Option<Loss> {
+        if !self.queue.exports.has_interrupted_reschedules() {
+            return None;
+        }
+        let cause = "the disk failed while they were rescheduled; restart the proxy";
+        Some(Loss::of_log(&self.files.dir.log, cause))
     }
 
     /// Adds each listed message to the page, or to its losses if the record is damaged.

@@ -190,10 +190,7 @@ impl RunningStep<'_> {
             let dropped = dropped_losses(&finder.files.dir.far)?;
             result.losses.extend(dropped.into_iter().map(|(_, loss)| loss));
         }
-        if finder.queue.exports.has_interrupted_reschedules() {
-            let cause = "the disk failed while they were rescheduled; restart the proxy";
-            result.losses.push(Loss::of_log(&finder.files.dir.log, cause));
-        }
+        result.losses.extend(finder.interrupted_reschedules());
         result.losses.retain(|loss| loss.overlaps(&self.search.filter.due_ms));
         Ok(result)
     }
@@ -315,12 +312,7 @@ impl RunningStep<'_> {
                 matches!(is_finished, Ok(true))
             })?
         };
-        // Files are removed once the slot file has left the checkpoint, or has been sealed.
-        let latest = finder.latest_state(state.number)?;
-        if let Some(loss) = loss {
-            if latest.sealed != state.sealed {
-                return Err(io::ErrorKind::NotFound.into());
-            }
+        if let Some(loss) = finder.check_read(state, loss)? {
             self.add_loss(loss);
         }
         is_finished

@@ -232,16 +232,25 @@ impl Finder {
                 yield_cpu();
                 entries.last().is_none_or(|last| last.key() < visitor.end())
             })?;
-            // Files are removed once the slot file has left the checkpoint, or has been sealed.
-            let latest = self.latest_state(state.number)?;
-            if let Some(loss) = loss {
-                if latest.sealed != state.sealed {
-                    return Err(io::ErrorKind::NotFound.into());
-                }
+            if let Some(loss) = self.check_read(state, loss)? {
                 visitor.on_loss(loss)?;
             }
         }
         Ok(())
+    }
+
+    /// Call it after reading a slot file. Restarts the scan if its files may have been removed,
+    /// which happens once it has left the checkpoint, or has been sealed.
+    pub(super) fn check_read(
+        &self,
+        state: &FileState,
+        loss: Option<Loss>,
+    ) -> io::Result<Option<Loss>> {
+        let latest = self.latest_state(state.number)?;
+        if loss.is_some() && latest.sealed != state.sealed {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Ok(loss)
     }
 
     /// Fails with `NotFound`, which restarts the scan, if the slot file is no longer in use.
