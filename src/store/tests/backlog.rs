@@ -42,7 +42,7 @@ fn hold_all(fixture: &StoreFixture, holds: &[Hold]) -> Vec<Hold> {
 }
 
 /// Holds the messages and waits until they are in slot files.
-fn hold_in_slot_files(fixture: &StoreFixture, holds: &[Hold]) {
+pub(super) fn hold_in_slot_files(fixture: &StoreFixture, holds: &[Hold]) {
     for chunk in holds.chunks(1_000) {
         assert_eq!(hold_all(fixture, chunk), []);
         fixture.flush_to_slots(0);

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use super::far::{DAY, HOUR, MINUTE};
+use super::backlog::hold_in_slot_files;
+use super::far::{DAY, HOUR, MINUTE, wait_until};
 use super::keys::retry_until_ready;
 use super::withdraw::cancel;
 use super::*;
@@ -106,5 +107,35 @@ fn steps_cover_the_messages_that_were_pending_at_the_start() {
     assert!(matches!(cancel(&mut fixture, &mut Vec::new(), cancelled), Changed::Done { .. }));
     ids.push(later);
     assert_eq!(find(&fixture.store, &all), ids);
+    fixture.close();
+}
+
+#[test]
+fn a_search_resumes_inside_a_file_that_is_sealed_before_or_between_its_steps() {
+    const COUNT: usize = 2_500;
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = StoreFixture::open(options(dir.path()));
+    let due_ms = NOW + 3 * HOUR;
+    // The index has another order than the file, and its chunks end among equal due times.
+    let holds = (0..7).cycle().take(COUNT).map(|offset_ms| hold(due_ms + offset_ms, b"x"));
+    hold_in_slot_files(&fixture, &Vec::from_iter(holds));
+    let all = RecordCriteria::default();
+    let first_step = || step(&fixture.store, &all, SearchPosition::first(fixture.store.log_end()));
+    let next_file = |step: SearchStep| serde_json::to_value(step.next).unwrap()["file"].clone();
+    wait_until("the slot file", || next_file(first_step())["record"].as_u64() > Some(0));
+    let unsealed = first_step();
+    assert!((1..COUNT).contains(&unsealed.found.len()));
+    let ids = find(&fixture.store, &all);
+    assert_eq!((ids.len(), BTreeSet::from_iter(&ids).len()), (COUNT, COUNT));
+
+    fixture.clock.set_wall(due_ms - 5 * MINUTE + 1);
+    wait_until("the sealed file", || next_file(first_step())["place"][1].as_u64() > Some(0));
+    assert!(first_step().found.len() < COUNT);
+    assert_eq!(find(&fixture.store, &all), ids);
+
+    let mut resumed = find_from(&fixture.store, &all, unsealed.next.unwrap());
+    resumed.extend(unsealed.found.iter().map(|it| it.held.id));
+    resumed.sort_unstable();
+    assert_eq!(resumed, ids);
     fixture.close();
 }
