@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::harness::{Proxy, START, TestClock, hold_all, namesrv_for};
 use super::peers::{call_all_peers, proxy};
 use super::timer_api::{order, outcomes};
+use super::transfer_cancels::import;
 use crate::support::peer::ScriptedPeer;
 
 /// The responses of all steps.
@@ -101,4 +102,36 @@ async fn a_cancel_of_several_steps_saves_every_message() {
     assert_eq!(saved, COUNT as usize);
     proxy.pending(0).await;
     proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_proxy_imports_the_backup_of_a_cancel() {
+    let (broker, clock) = (ScriptedPeer::broker().await, TestClock::new());
+    let source = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    let target = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    let sends = vec![order(1, "bad", 60_000), order(2, "good", 60_000), order(3, "bad", 70_000)];
+    hold_all(&mut source.client().await, sends).await;
+    let confirmed = preview(&source, "topic=Orders&tag=bad", 2).await;
+    let done = steps(&source, "DELETE", &confirmed).await;
+    source.pending(1).await;
+    let mut backup = String::new();
+    for file in done.iter().filter_map(|step| step["saved"].as_str()) {
+        let path = source.dir().path().join("data").join(file);
+        backup.push_str(&std::fs::read_to_string(path).unwrap());
+    }
+
+    // At its own proxy, an import does not undo the cancel.
+    assert_eq!(import(&source, "", &backup).await, ["known"; 2]);
+    assert_eq!(import(&target, "", &backup).await, ["held"; 2]);
+    let restored = search(&target, "tag=bad").await;
+    let messages = restored["messages"].as_array().unwrap().iter();
+    assert_eq!(
+        Vec::from_iter(messages.map(|it| json!([it["keys"], it["dueMs"]]))),
+        [json!(["order-1 shop-1", START + 60_000]), json!(["order-3 shop-1", START + 70_000])]
+    );
+    clock.set(START + 70_000);
+    target.delivered(2).await;
+    source.delivered(1).await;
+    target.stop().await;
+    source.stop().await;
 }

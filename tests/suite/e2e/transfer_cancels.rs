@@ -13,7 +13,7 @@ use crate::support::process::ProxyProcess;
 
 const HOUR: u32 = 3_600_000;
 
-async fn import(proxy: &Proxy, query: &str, file: &str) -> Vec<String> {
+pub(super) async fn import(proxy: &Proxy, query: &str, file: &str) -> Vec<String> {
     let (status, results) = proxy.http("POST", &format!("/api/v1/import{query}"), file).await;
     assert_eq!(status, 200, "{results}");
     results.lines().map(|line| line.split(' ').next().unwrap().to_owned()).collect()
