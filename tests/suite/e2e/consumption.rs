@@ -211,15 +211,17 @@ async fn find_works_with_a_proxy_that_lacks_the_route() {
     let broker = start_broker();
     let proxy = ProxyProcess::start(settings(&broker));
     deliver(&proxy, None).await;
-    let relay = FaultRelay::spawn_http(Some(proxy.admin.clone()));
-    relay.set_hook(|mut exchange| {
-        exchange.request.path = exchange.request.path.replace("/consumption", "/absent");
-        exchange.pass();
+    // The relay has a runtime of its own.
+    let found = tokio::task::block_in_place(|| {
+        let relay = FaultRelay::spawn_http(Some(proxy.admin.clone()));
+        relay.set_hook(|mut exchange| {
+            exchange.request.path = exchange.request.path.replace("/consumption", "/absent");
+            exchange.pass();
+        });
+        let mut older = proxy.settings.clone();
+        older.admin = relay.address();
+        older.run(&["find", "K"])
     });
-    let mut older = proxy.settings.clone();
-    older.admin = relay.address();
-
-    let found = older.run(&["find", "K"]);
     for text in ["state      delivered", "consumers  unknown: this proxy's release"] {
         assert!(found.succeeded() && found.stdout.contains(text), "{found:?}");
     }

@@ -4,14 +4,12 @@ use serde_json::json;
 
 use crate::support::fault::FaultRelay;
 use crate::support::http::Response;
-use crate::support::model::{Config, Model};
 use crate::support::process::Settings;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delivery_continues_as_long_as_fewer_messages_remain() {
-    let broker = Model::start(Config::default());
+#[test]
+fn a_delivery_continues_as_long_as_fewer_messages_remain() {
     let proxy = FaultRelay::spawn_http(None);
-    let mut settings = Settings::temporary(crate::BINARY, broker.namesrv_address());
+    let mut settings = Settings::temporary(crate::BINARY, "unused");
     settings.admin = proxy.address();
     // What remains after each step. A further request fails.
     for (steps, code, printed) in [
