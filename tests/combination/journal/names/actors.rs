@@ -128,7 +128,7 @@ impl Test {
     }
 
     #[track_caller]
-    fn reschedule_name(&self, at: Side, name: &str, due: &str) {
+    pub(super) fn reschedule_name(&self, at: Side, name: &str, due: &str) {
         let request = Request::api("PATCH", &format!("timers?topic={TOPIC}&name={name}"));
         self.expect_change(at, request.body(&json!({"due": due}).to_string()));
     }

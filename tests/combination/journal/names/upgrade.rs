@@ -43,10 +43,18 @@ fn names_outlast_a_rolling_upgrade() {
     test.accept(A, &named("paid", "cancel", 0));
     test.end(&half, Decision::Commit);
     test.await_transactions();
+    let [moved, ended] = ["moved", "ended"].map(|name| named(name, "replace", HOUR));
+    for message in [&moved, &ended] {
+        let path = format!("timers/{}", test.accept(A, message).get("msgId"));
+        assert_eq!(test.group.api(A, "PATCH", &path, r#"{"due": "2h"}"#).status, 200);
+    }
+    test.accept(A, &named("ended", "cancel", 0));
 
-    // The earlier release reads the short tombstones and the floors.
+    // The earlier release reads the short tombstones and the floors, and skips the actors.
     test.group.lose(A);
     test.group.await_owner(B, A);
+    test.await_state(B, &moved, "pending");
+    test.await_state(B, &ended, "cancelled");
     assert_eq!(test.lookup(B, NAME).iter().filter(|row| row["state"] == "pending").count(), 1);
     test.start(A);
     test.group.await_recovery();
@@ -57,7 +65,7 @@ fn names_outlast_a_rolling_upgrade() {
     assert_response(&test.accept(A, &named("kept", "keep", HOUR)), OK, "kept");
     test.apply(B, "cancel");
     assert_eq!(test.group.members[A].endpoint.import(&exported), ["known"]);
-    test.finish(&[&kept, &half.0]);
+    test.finish(&[&kept, &moved, &half.0]);
 }
 
 #[test]
@@ -80,12 +88,17 @@ fn release_0_3_0_opens_a_directory_without_series() {
     let mut test = Test::single(&[]);
     test.apply(A, "replace");
     let pending = test.apply(A, "replace");
-    test.accept(A, &named("paid", "replace", HOUR));
+    test.reschedule_name(A, NAME, "2h");
+    let paid = named("paid", "replace", HOUR);
+    test.accept(A, &paid);
     test.accept(A, &named("paid", "cancel", 0));
     test.group.stop(A);
     test.group.members[A].settings.binary = from_env(RELEASE_0_3_0);
     test.start(A);
+    // It skips the actors in the mark and in the history.
     test.await_state(A, &pending, "pending");
+    test.await_state(A, &paid, "cancelled");
+    assert_eq!(test.lookup(A, "paid")[0]["topic"], TOPIC);
     test.finish(&[&pending]);
 }
 
