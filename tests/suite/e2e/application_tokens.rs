@@ -91,7 +91,7 @@ async fn every_other_request_is_forbidden() {
     }
     allowed.sort_unstable();
     let expected = "cancelList cancelMessage cancelMessages changeCopies findMessage getAccess \
-        getOpenApi listMessages rescheduleMessage rescheduleMessages runCancelSteps";
+        getConsumption getOpenApi listMessages rescheduleMessage rescheduleMessages runCancelSteps";
     assert_eq!(allowed.join(" "), expected);
     for request in [
         "GET /api/v1/export",

@@ -134,7 +134,8 @@ async fn rejections_page_until_the_operator_raises_the_quota() {
 
     assert_eq!(call_api(&proxy, "PUT", "quotas?topic=Orders", r#"{"maxPending":0}"#).await.0, 400);
     assert!(run(&proxy, "quota Orders 3").contains("limit: 3\n"));
-    assert!(!run(&proxy, "status").contains("quota"));
+    let status = run(&proxy, "status");
+    assert!(!status.contains("quota-") && status.contains("quota"), "{status}");
     proxy.restart();
     let client = &mut RawClient::connect(discover_broker(&proxy).await.0).await;
     call_api(&proxy, "GET", "topics", "").await;
