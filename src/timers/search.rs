@@ -57,6 +57,8 @@ enum Stage {
 pub(crate) struct Progress {
     stage: Stage,
     pub(crate) pin: Option<PreviewPin>,
+    /// A preview has the same pin, but its position says nothing about what was cancelled.
+    pub(crate) is_cancel: bool,
     pub(crate) matched: u64,
     pub(crate) series: u64,
     pub(crate) scanned: u64,
@@ -66,7 +68,7 @@ pub(crate) struct Progress {
 impl Progress {
     fn new(before: Lsn, pin: Option<PreviewPin>, total: u64) -> Self {
         let stage = Stage::Records(SearchPosition::first(before));
-        Self { stage, pin, matched: 0, series: 0, scanned: 0, total }
+        Self { stage, pin, is_cancel: false, matched: 0, series: 0, scanned: 0, total }
     }
 
     pub(crate) fn is_finished(&self) -> bool {
@@ -137,7 +139,10 @@ impl TimerService {
     }
 
     pub(crate) fn begin_cancel(&self, pin: PreviewPin) -> Progress {
-        Progress::new(Lsn(pin.before), Some(pin), self.store.pending())
+        Progress {
+            is_cancel: true,
+            ..Progress::new(Lsn(pin.before), Some(pin), self.store.pending())
+        }
     }
 
     fn ownership(&self, scope: &JournalScope) -> u32 {

@@ -174,7 +174,7 @@ async fn cancel_here(
 ) -> Result<SelectionCancelled, Problem> {
     let pin = *token.parts.get(&api.peers.store).ok_or(TimerError::OutdatedPreview)?;
     let mut progress = match cursor.parts.get(&api.peers.store) {
-        Some(progress) if progress.pin == Some(pin) => *progress,
+        Some(progress) if progress.is_cancel && progress.pin == Some(pin) => *progress,
         Some(_) => return Err(Problem::of("cursor", "is not from a cancel with this token")),
         None => api.timers.begin_cancel(pin),
     };

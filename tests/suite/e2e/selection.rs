@@ -92,6 +92,12 @@ async fn a_cancel_of_several_steps_saves_every_message() {
     }
 
     let confirmed = preview(&proxy, "topic=Orders", COUNT).await;
+    let previews = steps(&proxy, "GET", "topic=Orders&series=include&preview=true").await;
+    let (cursor, token) = (&previews[0]["cursor"], &previews.last().unwrap()["confirm"]);
+    let (cursor, token) = (cursor.as_str().unwrap(), token.as_str().unwrap());
+    let mixed = format!("topic=Orders&series=include&confirm={token}&cursor={cursor}");
+    assert_eq!(proxy.http("DELETE", &format!("/api/v1/selection?{mixed}"), "").await.0, 400);
+
     let done = steps(&proxy, "DELETE", &confirmed).await;
     assert!(done.len() > 1 && done.iter().all(|step| step["complete"] == true));
     let mut saved = 0;
