@@ -133,8 +133,7 @@ export const zhConditions = {
   },
   "handoff-in-doubt": {
     title: "迁移被中断，相关消息暂不投递",
-    remedy:
-      "请启动目标定时代理；如果它已永久丢失，请使用 `handoff` 命令。`migrate` 中断后请使用 `handoff`。",
+    remedy: "请启动目标定时代理；如果它已永久丢失，请使用 `handoff` 命令。`migrate` 中断后请使用 `handoff`。",
   },
   "no-name-server": {
     title: "所有 NameServer 均无响应",
