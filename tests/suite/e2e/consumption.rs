@@ -212,16 +212,17 @@ async fn find_works_with_a_proxy_that_lacks_the_route() {
     let proxy = ProxyProcess::start(settings(&broker));
     deliver(&proxy, None).await;
     // The relay has a runtime of its own.
-    let found = tokio::task::block_in_place(|| {
-        let relay = FaultRelay::spawn_http(Some(proxy.admin.clone()));
+    let (admin, mut older) = (proxy.admin.clone(), proxy.settings.clone());
+    let find = tokio::task::spawn_blocking(move || {
+        let relay = FaultRelay::spawn_http(Some(admin));
         relay.set_hook(|mut exchange| {
             exchange.request.path = exchange.request.path.replace("/consumption", "/absent");
             exchange.pass();
         });
-        let mut older = proxy.settings.clone();
         older.admin = relay.address();
         older.run(&["find", "K"])
     });
+    let found = find.await.unwrap();
     for text in ["state      delivered", "consumers  unknown: this proxy's release"] {
         assert!(found.succeeded() && found.stdout.contains(text), "{found:?}");
     }
