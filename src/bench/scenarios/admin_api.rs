@@ -96,7 +96,8 @@ fn measure_list_impact(
     Ok(sample.measured("answer_while_listing_p99_ms", p99(&listing)))
 }
 
-/// Searches every record for one key, and measures the latency of delayed sends meanwhile.
+/// Searches for text that every message has in a key, and measures the latency of delayed sends
+/// meanwhile.
 fn measure_search(
     sample: Sample,
     http: &mut AdminConn,
@@ -106,7 +107,7 @@ fn measure_search(
     if http.request("GET", "/api/v1/selection?limit=0", "")?.0 == 404 {
         return Ok(sample);
     }
-    let first = format!("/api/v1/selection?contains={}", unique_key(messages / 2));
+    let first = "/api/v1/selection?contains=4711".to_owned();
     let (start, clock) = (ledger.now(), SystemClock::new());
     let (mut path, mut longest) = (first.clone(), Duration::ZERO);
     loop {
@@ -114,7 +115,7 @@ fn measure_search(
         let step: SelectionFound = serde_json::from_slice(&http.get(&path)?)?;
         longest = longest.max(clock.monotonic() - step_start);
         let Some(cursor) = step.progress.cursor else {
-            ensure!(step.matched > 0, "the search has missed its message");
+            ensure!(step.matched >= messages as u64, "the search has missed messages");
             break;
         };
         path = format!("{first}&cursor={cursor}");
