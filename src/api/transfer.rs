@@ -163,11 +163,21 @@ pub(crate) struct CheckedMessage {
 pub(crate) struct ImportChecked {
     /// For each message, the outcome of an import at that peer. Null if the peer would accept it.
     pub(crate) outcomes: Vec<Option<ImportOutcome>>,
+    /// The positions that are refused because a peer holds the message.
+    #[serde(skip)]
+    pub(crate) held: Vec<usize>,
+}
+
+impl ImportChecked {
+    pub(crate) fn new(outcomes: Vec<Option<ImportOutcome>>) -> Self {
+        Self { outcomes, held: Vec::new() }
+    }
 }
 
 impl Merge for ImportChecked {
     /// A completion settles a message, whatever the other proxies say.
     fn merge(&mut self, other: Self) {
+        self.held.extend(other.held);
         for (own, other) in self.outcomes.iter_mut().zip(other.outcomes) {
             if own.is_none() || other == Some(ImportOutcome::Known(None)) {
                 *own = other;
@@ -176,11 +186,13 @@ impl Merge for ImportChecked {
     }
 
     fn label(&mut self, proxy: &str) {
-        for outcome in self.outcomes.iter_mut().flatten() {
+        for (position, outcome) in self.outcomes.iter_mut().enumerate() {
+            let Some(outcome) = outcome else { continue };
             let cause = match outcome {
                 ImportOutcome::Known(None) => continue,
                 // "Known" would suggest that the peer's copy is no longer needed.
                 ImportOutcome::Known(Some(_)) | ImportOutcome::Held(_) => {
+                    self.held.push(position);
                     format!("the proxy at {proxy} holds it; to move it here, evacuate that proxy")
                 }
                 ImportOutcome::Refused(cause) => format!("the proxy at {proxy} reports: {cause}"),

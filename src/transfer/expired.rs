@@ -151,7 +151,8 @@ impl ExpiredMessages {
         let (body, errors) = run_in_background(move || renew_all(&lines, &timers)).await?;
         // The line proves that no proxy has the new message, unless one says so.
         let source = ImportSource::File { again: true };
-        let peers = PeerCheck { peers: self.peers.fan_out(), ignores_missing: true };
+        let peers =
+            PeerCheck { peers: self.peers.fan_out(), ignores_missing: true, skips_held: true };
         let results = Arc::clone(&self.importer).import(body, source, false, peers).await?;
         let mut results = results.into_iter();
         let mut outcomes = Vec::with_capacity(errors.len());

@@ -21,6 +21,8 @@ pub(crate) struct PeerCheck {
     pub(crate) peers: FanOut,
     /// Whether peers that give no result are ignored.
     pub(crate) ignores_missing: bool,
+    /// Whether a message that a peer holds is skipped instead of rejected.
+    pub(crate) skips_held: bool,
 }
 
 impl PeerCheck {
@@ -31,7 +33,7 @@ impl PeerCheck {
         messages: &[MessageIdentity],
         again: bool,
     ) -> Result<Vec<Option<ImportOutcome>>, TransferError> {
-        let nothing_known = ImportChecked { outcomes: vec![None; messages.len()] };
+        let nothing_known = ImportChecked::new(vec![None; messages.len()]);
         if !self.peers.has_peers() {
             return Ok(nothing_known.outcomes);
         }
@@ -58,7 +60,15 @@ impl PeerCheck {
             (responses, missing) = ask_once().await;
         }
         let merged = responses.merge().map_err(|err| TransferError::PeersUnchecked(err.detail))?;
-        Ok(merged.body.outcomes)
+        let ImportChecked { mut outcomes, held } = merged.body;
+        if self.skips_held {
+            for position in held {
+                if let Some(outcome) = outcomes.get_mut(position) {
+                    *outcome = Some(ImportOutcome::Known(None));
+                }
+            }
+        }
+        Ok(outcomes)
     }
 }
 
@@ -96,5 +106,5 @@ pub(crate) async fn check(
     timers.store.check_none_set_aside(&Filter::default().due_ms)?;
     let source = ImportSource::File { again: request.again };
     let known = known_outcome::find(timers, &messages, source).await?;
-    Ok(ImportChecked { outcomes: known.into_iter().map(|it| it.outcome).collect() })
+    Ok(ImportChecked::new(known.into_iter().map(|it| it.outcome).collect()))
 }

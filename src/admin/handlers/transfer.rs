@@ -91,6 +91,7 @@ pub(crate) async fn import(
         _ => ImportSource::File { again },
     };
     let peers = PeerCheck {
+        skips_held: false,
         peers: call.peers.for_messages(Extent::AllMessages),
         ignores_missing: again || query.ignore_peers == Some(true),
     };
