@@ -231,7 +231,7 @@ function selectableTable(filter, messages, selected) {
 function emptyText(filter, page) {
   if (page.isStopped) return t("Nothing was found before the search was stopped.");
   if (missingProxies(page)) return t("Not found at the proxies that responded.");
-  if (page.lost) return t("No readable message matches.");
+  if (page.lost?.length) return t("No readable message matches.");
   return filter.after ? t("No more messages.") : t("No message matches.");
 }
 
