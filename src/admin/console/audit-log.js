@@ -27,7 +27,8 @@ export async function loadAuditLog(kind, limit) {
 /** @param {AuditEntry} entry */
 function result(entry) {
   const { route, values } = parseRequest(entry);
-  const isPreview = route === "DELETE timers" && !values.key && !values.name && !values.confirm && entry.status === 409;
+  const hasPreview = route === "DELETE expired" || (route === "DELETE timers" && !values.key && !values.name);
+  const isPreview = hasPreview && !values.confirm && entry.status === 409;
   if (entry.status < 300 || isPreview) return badge("neutral", t("Handled"));
   if (entry.status === 404) return badge("warning", t("Not found"));
   return badge("bad", entry.status < 500 ? t("Rejected") : t("Not confirmed"));
