@@ -63,7 +63,7 @@ function lastRun(message) {
     const list = html("div", { id: "runs" }, runTable(runs, []));
     const note = dim(t("A merged run also stands for later occurrences that were missed."));
     const consumers = consumptionSection(message, (deliveries) => list.replaceChildren(runTable(runs, deliveries)));
-    openDialog({ title: t("Recent runs of {name}", { name }), content: [list, note, consumers] });
+    openDialog({ id: "runs-dialog", title: t("Recent runs of {name}", { name }), content: [list, note, consumers] });
   });
   return html("div", {}, link, dim(outcomeBadge(runs[0])));
 }
