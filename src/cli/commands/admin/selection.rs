@@ -232,7 +232,7 @@ async fn cancel(mut steps: Steps<'_>, token: &str) -> anyhow::Result<Exit> {
     saved.iter().for_each(|files| text.field("saved", files));
     add_missing(&mut text, &shown);
     if exit == Exit::Failed {
-        text.line("INCOMPLETE: matching messages may remain; it is safe to repeat the command");
+        text.line("INCOMPLETE: matching messages may remain; repeat it without --confirm");
     }
     shown.body.complete = exit != Exit::Failed;
     if !saved.is_empty() {
