@@ -52,7 +52,8 @@ impl TimerState {
             Self::Held | Self::Rescheduled | Self::Cancelled | Self::Delivered => return None,
             Self::MaybeDelivered => {
                 "it may have been delivered: an attempt got no response, it was due when the \
-                 proxy restarted or took it over, or a forced redirect bypasses the journal".into()
+                 proxy restarted or took it over, a forced redirect bypasses the journal, or \
+                 `migrate` had reserved it".into()
             }
             Self::Transferred(to) if Transferred::is_cluster(to) => {
                 format!("migrated to {to}, which delivers it; no proxy can change it any more")

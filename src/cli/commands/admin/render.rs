@@ -475,7 +475,8 @@ impl Render for HandoffResolved {
         text.field("kept here", self.kept);
         if self.forced && self.kept > 0 {
             text.line(
-                "never start the target on its old data directory: it may deliver duplicates",
+                "if the target is a proxy, never start it on its old data directory: it may \
+                 deliver duplicates. After `migrate`, the cluster may deliver these messages too",
             );
         }
     }
