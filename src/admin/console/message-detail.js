@@ -83,7 +83,7 @@ function timeline(message, log) {
   const events = [
     [message.accepted, t("Accepted"), message.client],
     [message.rescheduled, t("Rescheduled"), actorText(message.rescheduledBy)],
-    [message.dueMs, isSkipped ? t("Skipped") : t("Due")],
+    [message.dueMs, isSkipped ? t("To be skipped") : t("Due")],
     [message.expires, t("Expires")],
     ...later.map((at) => /** @type {[string, string]} */ ([at, t("Due again")])),
     [message.series?.until, t("End of the series")],

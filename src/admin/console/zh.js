@@ -318,6 +318,7 @@ export const zh = {
   Expires: "过期时间",
   Series: "周期消息",
   Skipped: "已跳过",
+  "To be skipped": "将跳过",
   "{outcome}, merged": "{outcome}（已合并）",
   "None yet": "尚无",
   "A merged run also stands for later occurrences that were missed.": "已合并的记录也代表其后错过的触发。",
