@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
+use rand::Rng;
 
 use self::producer::Producer;
 use crate::cli::text::escaped;
@@ -26,6 +27,7 @@ use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::SendField;
 use crate::timers::export_format::ExportRecord;
+use crate::util::random::new_rng;
 
 const DEFAULT_BODY: &str = "test message";
 /// The values of `--mode`. A series is requested with `--repeat`.
@@ -202,6 +204,14 @@ fn for_restore(mut record: ExportRecord, now_ms: EpochMs) -> ExportRecord {
     record
 }
 
+/// In the Java client's layout: address, process, class loader, time in the month and counter. The
+/// process is not zero, which would make it an offset id. A time of zero lets a broker's query cover
+/// the whole month.
+fn new_unique_key() -> String {
+    let (address, class_loader, counter): (u32, u32, u16) = new_rng().random();
+    format!("{address:08X}FFFF{class_loader:08X}00000000{counter:04X}")
+}
+
 impl SendArgs {
     /// The message that the flags describe. Clap requires `--topic` unless `--from` is given.
     fn record(&self, now_ms: EpochMs) -> anyhow::Result<ExportRecord> {
@@ -214,7 +224,9 @@ impl SendArgs {
         let until = self.until.as_ref().map(|it| parse_time(it, now_ms).map(|ms| ms.to_string()));
         let until = until.transpose().context("--until")?;
         let mode = if self.repeat.is_some() { Some(NameMode::Repeat) } else { self.mode };
+        let unique_key = new_unique_key();
         let properties = [
+            (name::UNIQ_KEY, Some(unique_key.as_str())),
             (name::KEYS, self.keys.as_deref()),
             (name::TAGS, self.tag.as_deref()),
             (name::SCHEDULE_NAME, self.name.as_deref()),
