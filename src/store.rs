@@ -99,7 +99,7 @@ pub(crate) use self::query::bulk_lookup::BulkQuery;
 pub(crate) use self::query::bulk_lookup::SoleMatch;
 pub(crate) use self::query::history::{
     ChangedBy, Completed, EncodedLabels, HistoryDetails, HistoryFilter, HistoryGap, HistoryQuery,
-    HistoryRecord,
+    HistoryRecord, HistoryTest,
 };
 pub use self::query::history::{End, Ending, Identity};
 pub use self::query::key_index::NotReady;

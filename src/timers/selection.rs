@@ -1,4 +1,4 @@
-//! Which held messages a list, count, export or cancel concerns.
+//! Which messages a list, count, export or cancel concerns.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
@@ -8,7 +8,7 @@ use memchr::memmem;
 use crate::api::selection::SeriesFilter;
 use crate::clock::EpochMs;
 use crate::remoting::stored;
-use crate::store::{Filter, Hold, producer_keys};
+use crate::store::{Filter, HistoryDetails, HistoryTest, Hold, producer_keys};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Selection {
@@ -34,28 +34,54 @@ impl RecordCriteria {
     }
 
     pub(crate) fn matches(&self, hold: &Hold) -> bool {
-        self.sent_ms.as_ref().is_none_or(|range| range.contains(&hold.accepted_ms))
-            && self.contains.as_ref().is_none_or(|text| contains(hold, text.as_bytes()))
-            && self.client.is_none_or(|(ip, port)| is_from(hold, ip, port))
+        self.was_sent_by(hold.client.as_bytes(), hold.accepted_ms)
+            && self.has_text(hold)
             && self.tag.as_ref().is_none_or(|tag| stored::tag(&hold.header) == Some(tag.as_bytes()))
-            && match self.series {
-                SeriesFilter::Include => true,
-                SeriesFilter::Exclude => !hold.is_series(),
-                SeriesFilter::Only => hold.is_series(),
-            }
+            && self.admits_kind(hold.is_series())
+    }
+
+    /// The proxy's own marks among the keys do not count. Nor does the unique key, whose random
+    /// digits would match an order's number by chance.
+    fn has_text(&self, hold: &Hold) -> bool {
+        let Some(text) = &self.contains else { return true };
+        let name = hold.name().unwrap_or_default();
+        contains([producer_keys(&hold.keys), name.as_bytes()], text)
+    }
+
+    fn was_sent_by(&self, client: &[u8], accepted_ms: EpochMs) -> bool {
+        self.sent_ms.as_ref().is_none_or(|range| range.contains(&accepted_ms))
+            && self.client.is_none_or(|(ip, port)| is_from(client, ip, port))
+    }
+
+    fn admits_kind(&self, is_series: bool) -> bool {
+        match self.series {
+            SeriesFilter::Include => true,
+            SeriesFilter::Exclude => !is_series,
+            SeriesFilter::Only => is_series,
+        }
     }
 }
 
-/// The proxy's own marks among the keys do not count. Nor does the unique key, whose random digits
-/// would match an order's number by chance.
-fn contains(hold: &Hold, text: &[u8]) -> bool {
-    let name = hold.name().unwrap_or_default().as_bytes();
-    let fields = [producer_keys(&hold.keys), name];
-    fields.into_iter().any(|field| memmem::find(field, text).is_some())
+impl HistoryTest for RecordCriteria {
+    fn matches_completed(&self, details: &HistoryDetails) -> bool {
+        let (keys, name, tag) = match details.labels.decode() {
+            Some(labels) => (labels.keys, labels.name.unwrap_or_default(), labels.tag),
+            None => Default::default(),
+        };
+        self.was_sent_by(&details.client, details.accepted_ms)
+            && self.contains.as_ref().is_none_or(|text| contains([keys, name], text))
+            && self.tag.as_ref().is_none_or(|wanted| tag == Some(wanted.as_bytes()))
+            && self.admits_kind(details.labels.is_series())
+    }
 }
 
-fn is_from(hold: &Hold, ip: IpAddr, port: Option<u16>) -> bool {
-    hold.client.parse::<SocketAddr>().is_ok_and(|client| {
+fn contains(fields: [&[u8]; 2], text: &str) -> bool {
+    fields.into_iter().any(|field| memmem::find(field, text.as_bytes()).is_some())
+}
+
+fn is_from(client: &[u8], ip: IpAddr, port: Option<u16>) -> bool {
+    let text = std::str::from_utf8(client).unwrap_or_default();
+    text.parse::<SocketAddr>().is_ok_and(|client| {
         client.ip().to_canonical() == ip && port.is_none_or(|port| port == client.port())
     })
 }

@@ -240,17 +240,28 @@ function containsButton(filter) {
   const contains = filter.key;
   if (!contains || new TextEncoder().encode(contains).length > MAX_TEXT_BYTES) return null;
   const wanted = { ...filter, key: "", contains, after: "" };
-  // The range of a completed state is not one of due times.
-  const target = isSelectable(wanted) ? wanted : { ...wanted, state: "", from: "", to: "" };
+  const target = isSelectable(wanted) || isCompleted(wanted.state) ? wanted : { ...wanted, state: "" };
   const label = t("Search for names and keys that contain “{text}”", { text: shorten(contains, MAX_LABEL_LENGTH) });
   return button(label, { class: "primary", "data-action": "contains" }, () => navigate(hrefOf(target)));
+}
+
+/** A scan covers only held messages. @param {Filter} filter */
+function completedButtons(filter) {
+  // The range of a completed state is not one of due times.
+  const open = (/** @type {string} */ state) => navigate(hrefOf({ ...filter, state, from: "", to: "", after: "" }));
+  return html(
+    "div",
+    { class: "toolbar" },
+    button(t("Search delivered messages"), { "data-action": "search-delivered" }, () => open("delivered")),
+    button(t("Search cancelled messages"), { "data-action": "search-cancelled" }, () => open("cancelled")),
+  );
 }
 
 /** @param {Filter} filter @param {Page} page */
 const emptyPage = (filter, page) => [
   dim(emptyText(filter, page)),
   !page.hidden && containsButton(filter),
-  needsScan(filter) && dim(t("This searches held messages. To find a completed one, enter its whole key, name or id.")),
+  needsScan(filter) && completedButtons(filter),
 ];
 
 /** Explains the replaced and expired messages of a page. @param {string} state @param {Message[]} messages */

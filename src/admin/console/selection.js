@@ -12,15 +12,16 @@ import { combineMissing } from "./panel.js";
 import { parseTime } from "./time-input.js";
 
 const SELECTABLE_STATES = ["", "pending", "overdue", "series"];
+const RECORD_LISTS = ["series", "delivered", "cancelled", "replaced", "expired"];
 const ATTEMPTS_PER_STEP = 10;
 const NOW = "0s";
 
 /** Whether a selection has exactly the messages that the filter lists. @param {Filter} filter */
 export const isSelectable = ({ key, state }) => !key && SELECTABLE_STATES.includes(state);
 
-/** No index has these fields, except for series. @param {Filter} filter */
+/** No index has these fields. A list of series or completed messages applies them itself. @param {Filter} filter */
 export function needsScan({ key, state, tag, sentFrom, sentTo, client, contains }) {
-  return !key && state !== "series" && [tag, sentFrom, sentTo, client, contains].some(Boolean);
+  return !key && !RECORD_LISTS.includes(state) && [tag, sentFrom, sentTo, client, contains].some(Boolean);
 }
 
 /** The fields that lists and selections share. @param {Filter} filter @returns {Query} */

@@ -238,8 +238,8 @@ export const zh = {
   "Stopped at {percent}%. Found so far: {messages}": "已在 {percent}% 处停止，已找到 {messages}",
   "Nothing was found before the search was stopped.": "搜索停止前未找到消息。",
   "Search for names and keys that contain “{text}”": "搜索包含“{text}”的名称和 Key",
-  "This searches held messages. To find a completed one, enter its whole key, name or id.":
-    "此搜索只涵盖未结束的消息。要查找已结束的消息，请输入完整的 Key、名称或 ID。",
+  "Search delivered messages": "搜索已投递的消息",
+  "Search cancelled messages": "搜索已取消的消息",
   "In this state, tag, client, time of the send and text apply only together with a key.":
     "在此状态下，Tag、客户端、发送时间和包含的文本只能与 Key 一起使用。",
   "Cancel all matching": "取消全部匹配项",

@@ -160,9 +160,11 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
     }
     call.check_is_operator("list messages")?;
     let (given, query) = call.selection_and::<ListQuery>()?;
-    if given.needs_records() && query.state != Some(StateFilter::Series) {
-        let cause = "a list by state selects only by topic and time, except for series; leave out \
-                     the state, and search with GET /api/v1/selection";
+    let reads_records =
+        query.state.is_some_and(|it| it == StateFilter::Series || it.is_completed());
+    if given.needs_records() && !reads_records {
+        let cause = "a list of held messages selects only by topic and time; leave out the state, \
+                     and search with GET /api/v1/selection";
         return Err(Problem::of("the query", cause));
     }
     let selection = parse_selection(&given, api.timers.now_ms())?;

@@ -21,7 +21,7 @@ const MAX_SERIES_BATCH: usize = 8_192;
 
 impl StatusService {
     /// Lists held messages by due time, or completed ones by completion time, newest first.
-    /// The record criteria apply only to series.
+    /// The record criteria apply only to series and to completed messages.
     pub(crate) async fn list(
         &self,
         state: Option<StateFilter>,
@@ -39,7 +39,11 @@ impl StatusService {
             let before = after.map(|(at_ms, position)| (at_ms, TimerId(position.0)));
             let Filter { topic, due_ms: at_ms } = filter.clone();
             let filter = HistoryFilter { end, ended_as, topic, at_ms, before };
-            store.query_history(HistoryQuery::recent(filter), limit)
+            let mut query = HistoryQuery::recent(filter);
+            if !criteria.is_empty() {
+                query = query.passing(criteria.clone());
+            }
+            store.query_history(query, limit)
         };
         let mut lost = LossReport::default();
         let (records, history) = match state {

@@ -74,12 +74,18 @@ pub(crate) struct HistoryQuery {
     /// Key hashes, as in [`Identity`].
     keys: BTreeSet<u64>,
     filter: Option<HistoryFilter>,
+    test: Option<Box<dyn HistoryTest>>,
     due_ms: Option<Range<EpochMs>>,
     ended_from_ms: Option<EpochMs>,
     /// The records with one of these ids or keys that a takeover has not loaded yet.
     pub(in crate::store) unloaded: Vec<HistoryRecord>,
     /// Leaves out [`History::replaced`].
     pub(crate) skips_replaced: bool,
+}
+
+/// A further condition for the records of a list.
+pub(crate) trait HistoryTest: std::fmt::Debug + Send + Sync {
+    fn matches_completed(&self, details: &HistoryDetails) -> bool;
 }
 
 /// Selects the most recent records with a given kind of completion.
@@ -144,6 +150,11 @@ impl HistoryQuery {
         self
     }
 
+    /// Matches only the records that pass `test`.
+    pub(crate) fn passing(self, test: impl HistoryTest + 'static) -> Self {
+        Self { test: Some(Box::new(test)), ..self }
+    }
+
     /// Matches only the records with a due time in this range.
     pub(crate) fn due_in(self, due_ms: Range<EpochMs>) -> Self {
         Self { due_ms: Some(due_ms), ..self }
@@ -164,6 +175,12 @@ impl HistoryQuery {
         let times = self.due_ms.as_ref().zip(record.details.as_ref());
         times.is_none_or(|(range, details)| range.contains(&details.due_ms))
             && self.filter.as_ref().is_none_or(|filter| filter.matches(record))
+            && self.passes_test(record)
+    }
+
+    fn passes_test(&self, record: &HistoryRecord) -> bool {
+        let Some(test) = &self.test else { return true };
+        record.details.as_ref().is_some_and(|details| test.matches_completed(details))
     }
 
     /// Whether it selects the most recent records, and no id or key.

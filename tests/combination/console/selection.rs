@@ -69,7 +69,7 @@ fn every_criterion_narrows_the_list_and_its_total() {
         console.open(&format!("messages?{query}"));
         page.wait_for_text("#total", &format!("Total: {count} messages"));
     }
-    console.open("messages?state=delivered&tag=close");
+    console.open("messages?state=parked&tag=close");
     page.wait_for_text("#messages[data-state=failed]", "only together with a key");
     page.type_into("[name=sentFrom]", &format!("1h{ENTER}"));
     page.wait_for_count("[name=sentFrom]:invalid", 1);
@@ -79,6 +79,12 @@ fn every_criterion_narrows_the_list_and_its_total() {
     console.press("#messages", "contains");
     page.wait_for_text(ROWS, "订单-4711");
     assert_eq!(page.run("return location.hash"), "#/messages?contains=4711");
+
+    console.api("DELETE", "timers?topic=Bills&key=%E8%AE%A2%E5%8D%95-4711", "");
+    page.reload();
+    console.press("#messages", "search-cancelled");
+    page.wait_for_text(ROWS, "订单-4711");
+    page.wait_for_text("#total", "Total: 1 message");
     console.finish();
 }
 

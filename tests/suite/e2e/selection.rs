@@ -71,6 +71,18 @@ async fn a_pair_cancels_only_what_matched_at_the_preview() {
 
     let done = steps(&second, "DELETE", &confirmed).await;
     assert_eq!(Vec::from_iter(done.iter().flat_map(outcomes)), ["never"; 3]);
+    for (query, count) in [
+        ("tag=bad", 3),
+        ("tag=good", 0),
+        ("contains=r-471", 1),
+        ("client=127.0.0.1&sentTo=1s", 3),
+        ("client=192.0.2.1", 0),
+        ("series=only", 0),
+    ] {
+        let path = format!("/api/v1/timers?state=cancelled&{query}");
+        let page = call_all_peers(&second, "GET", &path, "").await;
+        assert_eq!(page["messages"].as_array().unwrap().len(), count, "{query}");
+    }
     first.pending(2).await;
     second.pending(0).await;
     second.stop().await;

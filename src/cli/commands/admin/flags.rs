@@ -141,7 +141,8 @@ pub(crate) enum AdminSubcommand {
     /// List or search held messages, by due time.
     ///
     /// Selecting by more than topic and due time reads every message of those topics and times. It
-    /// prints its progress, and Ctrl-C stops it. With --state, that works only for series.
+    /// prints its progress, and Ctrl-C stops it. With --state, that works only for series and for
+    /// completed messages.
     List {
         #[command(flatten)]
         selection: SelectionArgs,

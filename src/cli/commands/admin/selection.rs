@@ -129,7 +129,7 @@ async fn search_page(steps: &mut Steps<'_>, query: &ListQuery) -> anyhow::Result
         steps.search(SearchQuery { limit, after, ..SearchQuery::default() }).await?;
     let SelectionFound { messages, matched, lost, warning, .. } = body;
     if matched == 0 {
-        note!("this searches held messages; for a completed one, run `find` with its whole key");
+        note!("this searches held messages; for others, add --state delivered or cancelled");
     }
     let mut next = None;
     if messages.len() == limit.unwrap_or(DEFAULT_LIMIT) && matched > messages.len() as u64 {
