@@ -2,7 +2,7 @@
 //! into memory shortly before they are due.
 //!
 //! ```text
-//! writer ─► inbox ─► round: copy timerlog records to slot files ─► checkpoint ─► free segments
+//! writer ─► inbox ─► cycle: copy timerlog records to slot files ─► checkpoint ─► free segments
 //!                    split day files into hour files
 //! boundary advances ─► seal files (sorted index) ─► load entries into the wheel, in due order
 //! completions ─► inbox ─► completed sets, at the next checkpoint ─► remove finished files
@@ -75,9 +75,9 @@ use crate::disk::access::{ShortageWait, wait_during_shortages};
 use crate::disk::failure::is_temporary;
 use crate::util::background::enable_yielding;
 
-/// How long updates wait in the inbox before a round starts, unless they concern many slots.
-const ROUND_DELAY_MS: i64 = 15_000;
-/// Retry interval while the disk is full. Holds are rejected until a round finds free space.
+/// How long updates wait in the inbox before a cycle starts, unless they concern many slots.
+const CYCLE_DELAY_MS: i64 = 15_000;
+/// Retry interval while the disk is full. Holds are rejected until a cycle finds free space.
 const DISK_FULL_RETRY_MS: i64 = 3_000;
 
 /// Makes this thread wait for file descriptors. Otherwise the far levels would treat a file that
@@ -131,7 +131,7 @@ pub(super) struct Far {
     on_checkpoint: OnCheckpoint,
     catalog: Catalog,
     boundaries: Boundaries,
-    /// A previous near boundary, which may be later than the current one. The next round also seals
+    /// A previous near boundary, which may be later than the current one. The next cycle also seals
     /// the files before it. Otherwise an unsealed file's slot and LSN range could match a near
     /// message that the file does not contain.
     former_near: Option<EpochMs>,
@@ -141,9 +141,9 @@ pub(super) struct Far {
     oldest: Lsn,
     /// The position of the last [`LogRelease`].
     released: Lsn,
-    /// When to run the next round if nothing triggers one earlier.
-    round_at: Option<EpochMs>,
-    /// Whether the last round failed because the disk was full.
+    /// When to run the next cycle if nothing triggers one earlier.
+    cycle_at: Option<EpochMs>,
+    /// Whether the last cycle failed because the disk was full.
     disk_full: bool,
     /// Whether a write or sync of the far levels has failed.
     failed: bool,
@@ -205,8 +205,8 @@ impl Far {
             position: recovered.position,
             oldest: recovered.oldest,
             released: Lsn(0),
-            // The first round reports to the timerlog which messages are in slot files.
-            round_at: Some(EpochMs::MIN),
+            // The first cycle reports to the timerlog which messages are in slot files.
+            cycle_at: Some(EpochMs::MIN),
             disk_full: false,
             failed: false,
             next_spill_at: EpochMs::MIN,
@@ -221,14 +221,14 @@ impl Far {
 
     /// Seals the files that the near boundary has reached, before the loader starts.
     pub(super) fn catch_up(&mut self) {
-        // Copying recently accepted messages can be slow, so leave it to the first round.
+        // Copying recently accepted messages can be slow, so leave it to the first cycle.
         self.schedule_uncopied();
         let outcome = self.pass(0);
         if outcome.is_ok() {
             self.ctx.loader.set_sealed_until(self.boundaries.near);
         }
         self.finish_job(outcome);
-        self.round_at = Some(EpochMs::MIN);
+        self.cycle_at = Some(EpochMs::MIN);
     }
 
     /// Runs the far thread. After a failure that is not temporary the store rejects new holds, but
@@ -261,9 +261,9 @@ impl Far {
         }
     }
 
-    /// Runs a round and one step of a split, so that neither can starve the other.
+    /// Runs a cycle and one step of a split, so that neither can starve the other.
     fn advance(&mut self) -> io::Result<()> {
-        self.round()?;
+        self.cycle()?;
         self.ctx.loader.set_sealed_until(self.boundaries.near);
         self.split()
     }
@@ -283,7 +283,7 @@ impl Far {
     }
 
     /// Copies new messages, seals the files that the near boundary has reached, and commits both.
-    fn round(&mut self) -> io::Result<()> {
+    fn cycle(&mut self) -> io::Result<()> {
         self.drain_inbox();
         loop {
             // A disk that was just full probably has little free space.
@@ -304,7 +304,7 @@ impl Far {
         Ok(())
     }
 
-    /// Like [`Far::round`], but copies only the first `count` uncopied messages.
+    /// Like [`Far::cycle`], but copies only the first `count` uncopied messages.
     fn pass(&mut self, count: usize) -> io::Result<()> {
         let position = self.uncopied.get(count).map_or(self.position, UncopiedMessage::lsn);
         let mut delta = self.catalog.begin();
@@ -362,7 +362,7 @@ impl Far {
         }
     }
 
-    /// Drops the completed messages that a failed round or the start has left uncopied.
+    /// Drops the completed messages that a failed cycle or the start has left uncopied.
     fn drop_completed(&mut self, completions: &mut Vec<Place>) {
         let is_uncopied = |(_, lsn): &mut Place| contains(&self.uncopied, *lsn);
         let dropped = BTreeSet::from_iter(completions.extract_if(.., is_uncopied).map(|it| it.1));
@@ -386,7 +386,7 @@ impl Far {
             Err(err) if is_temporary(&err) => {}
             outcome => self.finish_job(outcome),
         }
-        self.round_at = Some(self.ctx.clock.wall_ms().saturating_add(DISK_FULL_RETRY_MS));
+        self.cycle_at = Some(self.ctx.clock.wall_ms().saturating_add(DISK_FULL_RETRY_MS));
     }
 
     /// Puts uncopied messages due before the near boundary into the wheel. Their records are
@@ -485,8 +485,8 @@ impl Far {
         self.ctx.metrics.store_slot_files.set(self.catalog.files().count() as i64);
         // Data made obsolete by this checkpoint is only released by the next, so schedule one.
         let needs_another = changed || !self.catalog.obsolete_files().is_empty();
-        self.round_at =
-            needs_another.then(|| self.ctx.clock.wall_ms().saturating_add(ROUND_DELAY_MS));
+        self.cycle_at =
+            needs_another.then(|| self.ctx.clock.wall_ms().saturating_add(CYCLE_DELAY_MS));
         Ok(())
     }
 }

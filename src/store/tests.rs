@@ -93,7 +93,7 @@ impl StoreFixture {
         Self::start(options, ManualClock::new(NOW))
     }
 
-    /// On a new directory, waits for the far thread's first round. Otherwise its checkpoint would
+    /// On a new directory, waits for the far thread's first cycle. Otherwise its checkpoint would
     /// cover a varying number of the test's records.
     fn start(options: Options, clock: ManualClock) -> Self {
         let is_new = !options.dir.join("FORMAT").exists();

@@ -92,7 +92,7 @@ impl Writer {
             let closing = work.closed;
             if self.ctx.queue.poisoned().is_some() {
                 self.deliver_only(work);
-            } else if let Err(err) = self.round(work, closing) {
+            } else if let Err(err) = self.handle_work(work, closing) {
                 self.poison(&err);
             }
             if closing {
@@ -116,7 +116,7 @@ impl Writer {
         Linger { requests: self.last_batch, timeout: (self.last_sync / 2).min(MAX_LINGER) }
     }
 
-    fn round(&mut self, work: WriterWork, closing: bool) -> io::Result<()> {
+    fn handle_work(&mut self, work: WriterWork, closing: bool) -> io::Result<()> {
         self.ctx.space.check(self.ctx.clock.monotonic());
         self.ctx.counts.set_disk_full(self.rejected > 0 || self.ctx.space.rejection().is_some());
         let idle = work.holds == 0 && work.completions.is_empty() && work.cancels.is_empty();

@@ -103,7 +103,7 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Removes files left by an interrupted round. Its work is redone.
+    /// Removes files left by an interrupted cycle. Its work is redone.
     fn remove_unreferenced(&self) -> io::Result<()> {
         for path in unreferenced_files(&self.dir.far, &self.checkpoint)? {
             tracing::debug!(file = %path.display(), "removing unreferenced file");

@@ -12,7 +12,7 @@ use super::checkpoint::FileState;
 use super::compat;
 use super::completed_bytes::{CompletedBytes, Measurement};
 use super::slot_file::{BlockBuilder, HEADER_LEN, SlotFile};
-use super::{Far, ROUND_DELAY_MS};
+use super::{CYCLE_DELAY_MS, Far};
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
 use crate::disk::temporary;
@@ -112,7 +112,7 @@ impl SlotCompactor {
 
     pub(super) fn is_due(&self, now: EpochMs) -> bool {
         // A step that is far ahead means that the clock was set back.
-        self.next_step_ms.is_some_and(|at| at <= now || at > now + ROUND_DELAY_MS)
+        self.next_step_ms.is_some_and(|at| at <= now || at > now + CYCLE_DELAY_MS)
     }
 
     /// Called after each checkpoint, which may have added completions.
@@ -127,10 +127,10 @@ impl Far {
     /// Runs one step.
     pub(super) fn compact_slots(&mut self, now: EpochMs) -> io::Result<()> {
         self.compactor.next_step_ms = None;
-        let round_at = self.round_at;
+        let cycle_at = self.cycle_at;
         let outcome = self.compaction_step(now);
-        // A checkpoint reschedules the next round, but must not postpone it.
-        self.round_at = round_at.into_iter().chain(self.round_at).min();
+        // A checkpoint reschedules the next cycle, but must not postpone it.
+        self.cycle_at = cycle_at.into_iter().chain(self.cycle_at).min();
         let pause_ms = match outcome {
             Ok(None) => return Ok(()),
             Ok(Some(pause_ms)) => pause_ms,
@@ -138,7 +138,7 @@ impl Far {
                 tracing::warn!(%err, "cannot compact a slot file for now; retrying");
                 self.abort_compaction();
                 self.discard_uncommitted()?;
-                ROUND_DELAY_MS
+                CYCLE_DELAY_MS
             }
             Err(err) => return Err(err),
         };
@@ -168,7 +168,7 @@ impl Far {
         }
         let source = self.compactor.rewrite.as_ref().map(|rewrite| rewrite.source);
         let Some(source) = source else {
-            return Ok(self.measure_step(now)?.or(Some(ROUND_DELAY_MS)));
+            return Ok(self.measure_step(now)?.or(Some(CYCLE_DELAY_MS)));
         };
         let source = self.catalog.get(source).copied().filter(|state| self.can_compact(state, now));
         match source {

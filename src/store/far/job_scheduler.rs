@@ -3,12 +3,12 @@
 use std::io;
 
 use super::copy_from_log::{DISK_FULL_PASS_BYTES, count_fitting};
-use super::{Far, ROUND_DELAY_MS, unreferenced_files};
+use super::{CYCLE_DELAY_MS, Far, unreferenced_files};
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
 use crate::store::queues::to_far::FarInboxStatus;
 
-/// A round syncs up to three files for each slot. So under load, rounds are this far apart for each
+/// A cycle syncs up to three files for each slot. So under load, cycles are this far apart for each
 /// slot, up to the maximum. Most cancelled messages are then never copied.
 const SPACING_PER_SLOT_MS: i64 = 500;
 const MAX_SPACING_MS: i64 = 300_000;
@@ -29,12 +29,12 @@ impl Far {
         } else if self.should_spill() && self.next_spill_at <= now {
             self.spill(now)?;
         } else if (status.should_flush && !self.disk_full)
-            || self.next_round_ms(now, status).is_some_and(|at| at <= now)
+            || self.next_cycle_ms(now, status).is_some_and(|at| at <= now)
         {
             self.advance()?;
-        } else if self.round_at.is_some_and(|at| at <= now) {
-            match self.spacing_ms(status) > ROUND_DELAY_MS {
-                // A checkpoint alone releases what the last round has made obsolete.
+        } else if self.cycle_at.is_some_and(|at| at <= now) {
+            match self.spacing_ms(status) > CYCLE_DELAY_MS {
+                // A checkpoint alone releases what the last cycle has made obsolete.
                 true => self.commit(self.catalog.begin(), self.catalog.position())?,
                 false => self.advance()?,
             }
@@ -46,7 +46,7 @@ impl Far {
         Ok(())
     }
 
-    /// On a full disk, a split continues only after a round has succeeded.
+    /// On a full disk, a split continues only after a cycle has succeeded.
     fn should_split(&self) -> bool {
         !self.disk_full && self.days_to_split().next().is_some()
     }
@@ -70,8 +70,8 @@ impl Far {
     /// When a job is due at the latest.
     pub(super) fn next_deadline(&self, now: EpochMs, status: FarInboxStatus) -> Option<EpochMs> {
         let deadlines = [
-            self.next_round_ms(now, status),
-            self.round_at,
+            self.next_cycle_ms(now, status),
+            self.cycle_at,
             self.should_split().then_some(now),
             self.compactor.deadline(),
             self.should_spill().then_some(self.next_spill_at),
@@ -80,22 +80,22 @@ impl Far {
         deadlines.into_iter().flatten().min()
     }
 
-    /// When the updates in the inbox need a round. It does not wait once they stop arriving.
-    fn next_round_ms(&self, now: EpochMs, status: FarInboxStatus) -> Option<EpochMs> {
+    /// When the updates in the inbox need a cycle. It does not wait once they stop arriving.
+    fn next_cycle_ms(&self, now: EpochMs, status: FarInboxStatus) -> Option<EpochMs> {
         let since_ms = status.since_ms.filter(|_| !self.disk_full)?;
         // A time in the future means that the clock was set back.
         let after = |at: EpochMs, delay_ms| if at > now { now } else { at + delay_ms };
-        Some(after(since_ms, self.spacing_ms(status)).min(after(status.latest_ms, ROUND_DELAY_MS)))
+        Some(after(since_ms, self.spacing_ms(status)).min(after(status.latest_ms, CYCLE_DELAY_MS)))
     }
 
     fn spacing_ms(&self, status: FarInboxStatus) -> i64 {
         let spacing_ms = MAX_SPACING_MS.min(status.slots as i64 * SPACING_PER_SLOT_MS);
-        let may_wait = spacing_ms > ROUND_DELAY_MS
+        let may_wait = spacing_ms > CYCLE_DELAY_MS
             && status.position.0 < self.catalog.position().0 + MAX_SPACED_LOG_BYTES
             && self.uncopied.is_empty()
             && !self.disk_full
             && !self.ctx.dir.disk.is_short_of_space(&self.ctx.dir.far);
-        if may_wait { spacing_ms } else { ROUND_DELAY_MS }
+        if may_wait { spacing_ms } else { CYCLE_DELAY_MS }
     }
 
     /// Removes uncommitted data and writes a checkpoint. Copies as many messages as fit into half

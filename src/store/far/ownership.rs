@@ -52,7 +52,7 @@ pub(super) struct CommittedFiles {
     pub(super) by_time: FilesByTime,
     pub(super) sealed: BTreeMap<u32, Arc<SealedSlot>>,
     set_aside: Vec<FileState>,
-    /// The messages that are only in the timerlog, sorted. Most were cancelled before a round.
+    /// The messages that are only in the timerlog, sorted. Most were cancelled before a cycle.
     retained: Vec<Lsn>,
 }
 

@@ -1,5 +1,5 @@
 //! Detects a checkpoint that is older than the slot files. Startup removes unreferenced data, which
-//! is safe only if it came from an interrupted round and so still exists elsewhere.
+//! is safe only if it came from an interrupted cycle and so still exists elsewhere.
 
 use std::io;
 use std::path::{Path, PathBuf};

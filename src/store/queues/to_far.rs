@@ -42,7 +42,7 @@ pub(crate) struct FarUpdates {
     since_ms: Option<EpochMs>,
     /// When the newest update arrived.
     latest_ms: EpochMs,
-    /// The slots whose files a round would write.
+    /// The slots whose files a cycle would write.
     slots: HashSet<Slot>,
     /// Whether the far thread has been notified that a delivery backlog is filling memory.
     backlogged: bool,

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::path::PathBuf;
 
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE, wait_until};
 use super::withdraw::{cancel, change, poll_notices};
 use super::*;
 use crate::disk::DiskOp;
@@ -145,7 +145,7 @@ impl Scene {
             scene.hold(MIDNIGHT + 50 * DAY, &[0; 100_000]);
         }
         scene.hold_groups();
-        scene.set_time(START - ROUND_INTERVAL.as_millis() as i64);
+        scene.set_time(START - CYCLE_INTERVAL.as_millis() as i64);
         scene.set_time(START);
         scene.hold_deliveries();
         scene.hold_groups();
@@ -306,11 +306,11 @@ fn seal() {
     block_far_thread(SEAL_TIME, "Rename .idx");
 }
 
-/// Blocks the far thread from the end of its next round on.
-fn block_after_round(scene: &Scene) {
+/// Blocks the far thread from the end of its next cycle on.
+fn block_after_cycle(scene: &Scene) {
     scene.gate.block("store-far");
     scene.fixture.clock.set_wall(scene.first_stop_ms);
-    wait_until("the end of the round", || {
+    wait_until("the end of the cycle", || {
         let Some(operation) = scene.gate.blocked_at() else { return false };
         let is_last = operation == "Rename checkpoint.";
         if is_last {
@@ -324,7 +324,7 @@ fn block_after_round(scene: &Scene) {
 #[test]
 fn split() {
     let mut scene = Scene::new(MIDNIGHT);
-    block_after_round(&scene);
+    block_after_cycle(&scene);
     scene.run("Create .slot", StoreFixture::is_far_thread_idle);
 }
 
@@ -337,7 +337,7 @@ fn slot_compaction() {
         files(scene.dir.path(), ".log")[0].as_str() > "000000000006.log"
     });
     scene.fixture.await_writer();
-    block_after_round(&scene);
+    block_after_cycle(&scene);
     scene.run("Rename .slot", StoreFixture::is_far_thread_idle);
 }
 
@@ -346,7 +346,7 @@ fn a_checkpoint_that_fails_after_its_messages_were_changed() {
     let mut scene = Scene::new(START + MINUTE);
     scene.gate.block("store-far");
     scene.fixture.clock.set_wall(scene.first_stop_ms);
-    wait_until("the round", || scene.gate.blocked_at().is_some());
+    wait_until("the cycle", || scene.gate.blocked_at().is_some());
     scene.change_and_deliver();
     scene.gate.state.lock().is_full = true;
     scene.gate.open();
@@ -358,7 +358,7 @@ fn a_checkpoint_that_fails_after_its_messages_were_changed() {
 }
 
 #[test]
-fn a_withdrawal_during_a_failed_round_is_undone_by_a_restart() {
+fn a_withdrawal_during_a_failed_cycle_is_undone_by_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let gate = Arc::new(Gate::default());
     let fixture = StoreFixture::open(gated_options(dir.path(), &gate));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE, wait_until};
 use super::withdraw::{cancel, change};
 use super::*;
 
@@ -34,7 +34,7 @@ pub(super) fn roll_the_log(fixture: &mut StoreFixture, dir: &Path) {
         fixture.hold(hold(fixture.clock.wall_ms(), &[0; 8_000])).unwrap();
         fixture.wait_due(1).into_iter().for_each(|due| fixture.store.complete(due));
         fixture.await_writer();
-        fixture.clock.advance(ROUND_INTERVAL / 10);
+        fixture.clock.advance(CYCLE_INTERVAL / 10);
         !files(dir, ".log").contains(&oldest)
     });
 }
@@ -74,7 +74,7 @@ fn a_record_outlasts_its_message_without_history_or_free_space_until_it_expires(
         fixture.clock.set_wall(NOW + delay + 2 * DAY);
         wait_until("the expiry", || !is_cancelled(&fixture, id));
         assert!(causes(&fixture, id, &hold(0, b"")).1 > NOW + delay);
-        fixture.advance_until("the deletion", ROUND_INTERVAL / 10, || {
+        fixture.advance_until("the deletion", CYCLE_INTERVAL / 10, || {
             far_files(dir.path(), "cancels").is_empty()
         });
         fixture.close();
@@ -120,7 +120,7 @@ fn roll_checkpoint(fixture: &StoreFixture) {
         .map(|id| block_on(fixture.store.cancel(id)))
         .unwrap()
         .unwrap();
-    fixture.advance_until("a checkpoint", ROUND_INTERVAL / 10, || {
+    fixture.advance_until("a checkpoint", CYCLE_INTERVAL / 10, || {
         fixture.metrics.store_checkpoints.get() > before
     });
 }
@@ -154,7 +154,7 @@ fn a_delivered_message_cannot_be_cancelled_after_the_clock_goes_back() {
     fixture.flush_to_slots(0);
     fixture.clock.set_wall(due_ms);
     fixture.wait_due(1).into_iter().for_each(|due| fixture.store.complete(due));
-    fixture.advance_until("the removal of the file", ROUND_INTERVAL / 10, || {
+    fixture.advance_until("the removal of the file", CYCLE_INTERVAL / 10, || {
         far_files(dir.path(), "slot").is_empty()
     });
     fixture.close();
@@ -194,7 +194,7 @@ impl WithCompletions {
             true => "done",
             false => "ends",
         });
-        fixture.advance_until("the completions", ROUND_INTERVAL / 1_000, || completions.exists());
+        fixture.advance_until("the completions", CYCLE_INTERVAL / 1_000, || completions.exists());
         let outdated = fs::read(&completions).unwrap();
         let reschedule = move |store: &Store| block_on(store.reschedule(rescheduled, NOW + DAY));
         assert_eq!(change(&mut fixture, &mut Vec::new(), reschedule), NEVER);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
-use super::far::{DAY, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, wait_until};
 use super::keys::retry_until_ready;
 use super::withdraw::change;
 use super::*;
@@ -49,7 +49,7 @@ fn check(pending: Vec<Hold>, traffic: impl Fn(&mut StoreFixture, TimerId)) {
     }
     fixture.clock.advance(Duration::from_mins(30));
     wait_until("the directory to fit the formula", || {
-        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.clock.advance(CYCLE_INTERVAL);
         block_on(fixture.store.sync()).unwrap();
         let is_indexed = block_on(fixture.store.find_key(None, b"none", 1)).is_ok();
         let is_copied = fixture.metrics.store_slot_files.get() > 0;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use memchr::memmem;
 
-use super::far::{DAY, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, wait_until};
 use super::*;
 
 /// Fills segments with messages that complete immediately.
@@ -33,7 +33,7 @@ pub(super) fn wait_for_compaction(fixture: &mut StoreFixture) -> u64 {
     fixture.clock.advance(Duration::from_secs(20 * 60));
     let mut fillers = 0;
     wait_until("segment removal", || {
-        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.clock.advance(CYCLE_INTERVAL);
         fixture.hold(hold(fixture.clock.wall_ms() + DAY, b"later")).unwrap();
         fillers += 1;
         fixture.metrics.store_segments.get() < 5
@@ -71,7 +71,7 @@ fn straggler_is_compacted_once_and_stays_readable() {
     let file = slot_file_with(dir.path(), b"stays");
     fixture.store.complete(straggler);
     wait_until("removal of the slot file", || {
-        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.clock.advance(CYCLE_INTERVAL);
         hold_and_complete(&mut fixture, 1);
         !file.exists()
     });
@@ -131,7 +131,7 @@ fn mostly_live_segments_are_not_compacted() {
         fixture.clock.advance(Duration::from_secs(10 * 60));
         fixture.hold(hold(fixture.clock.wall_ms() + DAY, b"later")).unwrap();
     }
-    fixture.advance_until("rounds", ROUND_INTERVAL, || {
+    fixture.advance_until("cycles", CYCLE_INTERVAL, || {
         fixture.metrics.store_checkpoints.get() > before + 3
     });
     assert_eq!((fixture.metrics.store_moved.get(), pending.len()), (0, 60));

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex};
 
 use super::crash::snapshot;
-use super::far::{DAY, MINUTE, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, MINUTE, wait_until};
 use super::*;
 use crate::disk::DiskOp;
 
@@ -349,8 +349,8 @@ fn completions_survive_checkpoints_failing_on_a_full_disk() {
         }
     };
     fill(&fixture);
-    let rounds = |done: &dyn Fn() -> bool| {
-        fixture.advance_until("rounds", ROUND_INTERVAL / 5, done);
+    let cycles = |done: &dyn Fn() -> bool| {
+        fixture.advance_until("cycles", CYCLE_INTERVAL / 5, done);
     };
     let orphans = ["slot", "idx", "done", "ends"].map(|kind| format!("far/0000009999.{kind}"));
     let orphans = orphans.map(|name| dir.path().join(name));
@@ -358,12 +358,12 @@ fn completions_survive_checkpoints_failing_on_a_full_disk() {
         .iter()
         .for_each(|path| std::fs::write(path, b"of a file that no checkpoint names").unwrap());
     let attempts = disk.attempts.load(Ordering::SeqCst);
-    rounds(&|| disk.attempts.load(Ordering::SeqCst) > attempts + 4);
+    cycles(&|| disk.attempts.load(Ordering::SeqCst) > attempts + 4);
     assert_eq!(orphans.iter().filter(|path| path.exists()).count(), 0);
     disk.full.store(false, Ordering::SeqCst);
     for last in [false, true] {
         let before = fixture.metrics.store_checkpoints.get();
-        rounds(&|| fixture.metrics.store_checkpoints.get() > before + 1);
+        cycles(&|| fixture.metrics.store_checkpoints.get() > before + 1);
         if !last {
             fixture.store.complete(dues[1]);
             fill(&fixture);

@@ -8,8 +8,8 @@ use crate::store::level::Boundaries;
 pub(super) const MINUTE: i64 = 60_000;
 pub(super) const HOUR: i64 = 60 * MINUTE;
 pub(super) const DAY: i64 = 24 * HOUR;
-/// The maximum delay before the far thread starts a round.
-pub(super) const ROUND_INTERVAL: Duration = Duration::from_secs(15);
+/// The maximum delay before the far thread starts a cycle.
+pub(super) const CYCLE_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
@@ -60,11 +60,11 @@ impl StoreFixture {
         });
     }
 
-    /// Triggers a round and waits until at most `max_near` messages remain in memory.
+    /// Triggers a cycle and waits until at most `max_near` messages remain in memory.
     pub(super) fn flush_to_slots(&self, max_near: i64) {
         self.await_writer();
-        self.clock.advance(ROUND_INTERVAL);
-        wait_until("a round", || self.metrics.store_near.get() <= max_near);
+        self.clock.advance(CYCLE_INTERVAL);
+        wait_until("a cycle", || self.metrics.store_near.get() <= max_near);
         self.await_far_thread();
     }
 }
@@ -112,7 +112,7 @@ fn every_level_releases_at_the_exact_due_time() {
         fixture.advance_until("the completion", Duration::from_millis(5), || {
             fixture.store.pending() == 0
         });
-        fixture.advance_until("removal of the slot file", ROUND_INTERVAL, || {
+        fixture.advance_until("removal of the slot file", CYCLE_INTERVAL, || {
             far_files(dir.path(), ".slot") == 0
         });
         fixture.close();
@@ -173,7 +173,7 @@ fn uses_slot_files_again_after_the_clock_is_corrected() {
     wait_until("a slot file", || {
         fixture.hold(hold(NOW + DAY, b"x")).unwrap();
         held += 1;
-        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.clock.advance(CYCLE_INTERVAL);
         fixture.metrics.store_slot_files.get() > 0
     });
     fixture.clock.set_wall(NOW + DAY - 1);
@@ -195,7 +195,7 @@ fn hold_on_all_levels(fixture: &StoreFixture, in_slots: bool) -> Vec<EpochMs> {
     }
     if in_slots {
         fixture.await_writer();
-        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.clock.advance(CYCLE_INTERVAL);
         wait_until("files", || fixture.metrics.store_slot_files.get() > 0);
     }
     dues

@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE, wait_until};
 use super::*;
 
 /// The time at which the fixture store is closed.
@@ -33,7 +33,7 @@ fn far_store() -> (tempfile::TempDir, BTreeSet<u64>) {
     // This hold syncs the completion, so that it can reach the completed set.
     pending.insert(fixture.hold(hold(NOW + 40 * DAY, b"the last")).unwrap().0);
     let done = dir.path().join("far/0000000001.done");
-    fixture.advance_until("a completed set", ROUND_INTERVAL / 10, || done.exists());
+    fixture.advance_until("a completed set", CYCLE_INTERVAL / 10, || done.exists());
     fixture.flush_to_slots(3);
     fixture.close();
     (dir, pending)
@@ -201,7 +201,7 @@ fn a_cancel_is_kept_although_the_index_is_corrupt() {
     pending.remove(&id);
     // After two checkpoints, recovery no longer reads the completion from the timerlog.
     let checkpoints = fixture.metrics.store_checkpoints.get();
-    fixture.advance_until("two checkpoints", ROUND_INTERVAL / 10, || {
+    fixture.advance_until("two checkpoints", CYCLE_INTERVAL / 10, || {
         fixture.metrics.store_checkpoints.get() > checkpoints + 1
     });
     fixture.close();
@@ -338,7 +338,7 @@ fn reports_a_missing_slot_file_and_releases_the_rest() {
         let checkpoints = fixture.metrics.store_checkpoints.get();
         wait_until("three checkpoints", || {
             fixture.hold(hold(NOW + delay + 20 * DAY, b"later")).unwrap();
-            fixture.clock.advance(ROUND_INTERVAL);
+            fixture.clock.advance(CYCLE_INTERVAL);
             fixture.metrics.store_checkpoints.get() >= checkpoints + 3
         });
         fixture.close();
@@ -372,7 +372,7 @@ fn a_restored_slot_file_delivers_no_cancelled_message() {
     wait_until("three checkpoints", || {
         fixture.hold(hold(due_ms + 20 * DAY, b"later")).unwrap();
         later += 1;
-        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.clock.advance(CYCLE_INTERVAL);
         fixture.metrics.store_checkpoints.get() >= checkpoints + 3
     });
     // It is delivered once the file is back, so a cancel must not call it ended.
@@ -394,7 +394,7 @@ fn a_slot_file_that_is_never_restored_stays_named() {
     fs::remove_file(far_file(dir.path(), "2.slot")).unwrap();
     let markers = || crate::store::far::dropped_losses(&dir.path().join("far")).unwrap();
     let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + 32 * DAY));
-    fixture.advance_until("the marker", ROUND_INTERVAL, || !markers().is_empty());
+    fixture.advance_until("the marker", CYCLE_INTERVAL, || !markers().is_empty());
     fixture.close();
     assert!(markers()[0].1.due_ms.contains(&(NOW + 30 * HOUR)));
 }

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use super::crash_images::{
     CrashImage, CrashImages, CrashRecorder, Discrepancies, Ledger, MAX_DELAY_MS, check_recovery,
 };
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE, wait_until};
 use super::*;
 use crate::store::level::Boundaries;
 
@@ -96,7 +96,7 @@ fn compaction_workload(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>) {
             hold_all(fixture, ledger, &[MAX_DELAY_MS - (fixture.clock.wall_ms() - NOW)], b"later");
             let before = fixture.metrics.store_checkpoints.get();
             fixture.store.shared.queue.move_boundaries(Boundaries::at(fixture.clock.wall_ms()));
-            fixture.clock.advance(ROUND_INTERVAL);
+            fixture.clock.advance(CYCLE_INTERVAL);
             wait_until("a checkpoint", || fixture.metrics.store_checkpoints.get() > before);
         }
     }
@@ -136,7 +136,7 @@ fn full_disk_workload(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>) {
             hold_all(fixture, ledger, &[1, 7 * MINUTE, 25 * MINUTE, 3 * HOUR, 30 * DAY], &[7; 900]);
             let before = fixture.metrics.store_checkpoints.get();
             fixture.await_writer();
-            fixture.clock.advance(ROUND_INTERVAL);
+            fixture.clock.advance(CYCLE_INTERVAL);
             wait_until("a checkpoint", || {
                 // A slow thread may schedule its retry of a full disk from the advanced time.
                 fixture.clock.advance(Duration::from_millis(1));

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 
 use rustix::io::Errno;
 
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE, wait_until};
 use super::withdraw::poll_notices;
 use super::*;
 use crate::disk::DiskOp;
@@ -121,7 +121,7 @@ impl Workload {
         let before = self.fixture.metrics.store_checkpoints.get();
         self.hold(400 * DAY);
         self.fixture.await_writer();
-        self.fixture.clock.advance(ROUND_INTERVAL);
+        self.fixture.clock.advance(CYCLE_INTERVAL);
         wait_until("a checkpoint", || {
             self.tick();
             self.fixture.metrics.store_checkpoints.get() > before || self.is_poisoned()

@@ -1,6 +1,6 @@
 //! Lookups by id and key on all levels, across restarts and key index failures.
 
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE, wait_until};
 use super::*;
 use crate::store::BulkQuery;
 use crate::store::query::key_index::dir_of;
@@ -202,7 +202,7 @@ fn finds_compacted_messages() {
     assert_eq!(fixture.find_key(None, "far", 10).len(), 1);
     fixture.clock.advance(Duration::from_secs(20 * 60));
     wait_until("removal of the straggler's segment", || {
-        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.clock.advance(CYCLE_INTERVAL);
         fixture.hold(hold(fixture.clock.wall_ms() + DAY, b"later")).unwrap();
         !files(dir.path(), ".log").contains(&"000000000000.log".to_owned())
     });
@@ -324,7 +324,7 @@ fn reopened_with_far_messages(dir: &Path) -> (StoreFixture, Vec<TimerId>) {
     let ids: Vec<_> = (0..200).map(|number| hold(number).unwrap()).collect();
     fixture.flush_to_slots(0);
     wait_until("removal of the first segment", || {
-        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.clock.advance(CYCLE_INTERVAL);
         std::thread::sleep(Duration::from_millis(10));
         !files(dir, ".log").contains(&"000000000000.log".to_owned())
     });
@@ -498,7 +498,7 @@ fn sweep_removes_completed_messages_from_the_index() {
     for due in fixture.wait_due(20) {
         fixture.store.complete(due);
     }
-    fixture.advance_until("removal of the slot file", ROUND_INTERVAL, || {
+    fixture.advance_until("removal of the slot file", CYCLE_INTERVAL, || {
         fixture.metrics.store_slot_files.get() == 0
     });
     wait_until("the index to be swept", || count_index_entries(dir.path()) == Some(0));

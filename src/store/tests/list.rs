@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng};
 use rustix::io::Errno;
 
 use super::compaction::{wait_for_compaction, with_straggler};
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE, wait_until};
 use super::keys::retry_until_ready;
 use super::withdraw::{cancel, change, poll_notices};
 use super::*;
@@ -261,7 +261,7 @@ fn step(
             let id = fixture.hold(hold_for(topic, due_ms, rng.random_range(0..3_000))).unwrap();
             pending.insert((due_ms, id, Bytes::from_static(topic.as_bytes())));
         }
-        10..13 => fixture.clock.advance(ROUND_INTERVAL),
+        10..13 => fixture.clock.advance(CYCLE_INTERVAL),
         13 => {
             let wait = *[15 * MINUTE, 3 * HOUR, 5 * DAY].choose(rng).unwrap();
             fixture.clock.set_wall(fixture.clock.wall_ms() + rng.random_range(0..wait));

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
 
 use super::crash::snapshot;
-use super::far::{DAY, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, wait_until};
 use super::withdraw::{cancel, change};
 use super::*;
 use crate::disk::DiskOp;
@@ -50,17 +50,17 @@ fn hold_five(fixture: &StoreFixture) -> [TimerId; 5] {
     [(); 5].map(|()| fixture.hold(hold(DUE_MS, b"x")).unwrap())
 }
 
-/// Cancels the middle three of five messages while a round copies them, and crashes before its
+/// Cancels the middle three of five messages while a cycle copies them, and crashes before its
 /// checkpoint. Returns the directory and the restarted store.
-fn crash_during_a_round_with_cancels() -> (TempDir, StoreFixture) {
+fn crash_during_a_cycle_with_cancels() -> (TempDir, StoreFixture) {
     let dir = tempfile::tempdir().unwrap();
     let gate = Arc::new(SlotWriteGate::default());
     let mut fixture = StoreFixture::open(Options { fault: gate.clone(), ..options(dir.path()) });
     let ids = hold_five(&fixture);
     let closed = gate.lock.lock();
     fixture.await_writer();
-    fixture.clock.advance(ROUND_INTERVAL);
-    wait_until("the round", || gate.is_reached.load(Ordering::SeqCst));
+    fixture.clock.advance(CYCLE_INTERVAL);
+    wait_until("the cycle", || gate.is_reached.load(Ordering::SeqCst));
     for id in &ids[1..4] {
         assert_eq!(cancel(&mut fixture, &mut Vec::new(), *id), DONE);
     }
@@ -92,8 +92,8 @@ fn release_first_segment(fixture: &StoreFixture, dir: &Path) {
 }
 
 #[test]
-fn cancels_during_an_interrupted_round_count_once_after_a_second_crash() {
-    let (dir, fixture) = crash_during_a_round_with_cancels();
+fn cancels_during_an_interrupted_cycle_count_once_after_a_second_crash() {
+    let (dir, fixture) = crash_during_a_cycle_with_cancels();
     release_first_segment(&fixture, dir.path());
     let pending = fixture.store.pending();
     let crashed = snapshot(dir.path());
@@ -104,7 +104,7 @@ fn cancels_during_an_interrupted_round_count_once_after_a_second_crash() {
 }
 
 #[test]
-fn a_message_cancelled_before_its_round_cannot_be_rescheduled_after_a_crash() {
+fn a_message_cancelled_before_its_cycle_cannot_be_rescheduled_after_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = StoreFixture::open(options(dir.path()));
     let id = hold_five(&fixture)[2];
@@ -120,7 +120,7 @@ fn a_message_cancelled_before_its_round_cannot_be_rescheduled_after_a_crash() {
 
 #[test]
 fn a_count_with_cancels_that_no_slot_file_has_is_corrected() {
-    let (dir, fixture) = crash_during_a_round_with_cancels();
+    let (dir, fixture) = crash_during_a_cycle_with_cancels();
     release_first_segment(&fixture, dir.path());
     let pending = fixture.store.pending();
     let segment = std::fs::read(dir.path().join(FIRST_SEGMENT)).unwrap();

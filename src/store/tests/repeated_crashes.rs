@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng};
 use super::crash_images::{
     CrashImage, CrashRecorder, Discrepancies, Ledger, MAX_DELAY_MS, check_recovery,
 };
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL};
+use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE};
 use super::far_crash::{complete, hold_all};
 use super::withdraw::{cancel, change};
 use super::*;
@@ -46,7 +46,7 @@ fn step(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>, rng: &mut StdRng) {
             fixture.clock.set_wall(now_ms.min(NOW + MAX_DELAY_MS / 2));
         }
         8 => change_one(fixture, ledger, rng),
-        9 => cancel_during_a_round(fixture, ledger),
+        9 => cancel_during_a_cycle(fixture, ledger),
         _ => {
             for due in fixture.poll_due() {
                 // Leave some overdue, as if their broker were down.
@@ -75,12 +75,12 @@ fn change_one(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>, rng: &mut StdR
     cancel_one(fixture, ledger, id);
 }
 
-/// Starts a round, and meanwhile cancels a message between two others that it copies to one file.
-fn cancel_during_a_round(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>) {
+/// Starts a cycle, and meanwhile cancels a message between two others that it copies to one file.
+fn cancel_during_a_cycle(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>) {
     hold_all(fixture, ledger, &[30 * DAY; 2], b"x");
     let id = *ledger.lock().unwrap().accepted.last().unwrap();
     hold_all(fixture, ledger, &[30 * DAY], b"x");
-    fixture.clock.advance(ROUND_INTERVAL);
+    fixture.clock.advance(CYCLE_INTERVAL);
     cancel_one(fixture, ledger, id);
 }
 

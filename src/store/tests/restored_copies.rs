@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE, wait_until};
 use super::*;
 
 type Files = BTreeMap<PathBuf, Vec<u8>>;
@@ -50,9 +50,9 @@ fn simulate_day(fixture: &mut StoreFixture, pending: &mut BTreeMap<u64, EpochMs>
         let due_within = |ms| pending.values().filter(|due_ms| **due_ms < now + ms).count();
         let (due_count, near_count) = (due_within(MINUTE), due_within(2 * MINUTE));
         fixture.await_writer();
-        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.clock.advance(CYCLE_INTERVAL);
         let dues = fixture.wait_due(due_count);
-        wait_until("a round", || fixture.metrics.store_near.get() <= near_count as i64);
+        wait_until("a cycle", || fixture.metrics.store_near.get() <= near_count as i64);
         for due in dues {
             pending.remove(&due.lsn.0);
             fixture.store.complete(due);
@@ -135,7 +135,7 @@ fn stale_or_foreign_file_affects_only_its_own_messages() {
     }
 }
 
-/// Otherwise newer slot files would be removed as leftovers of an interrupted round.
+/// Otherwise newer slot files would be removed as leftovers of an interrupted cycle.
 #[test]
 fn rejects_checkpoints_older_than_the_slot_files() {
     let [before, now] = daily_backups();

@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, channel};
 use super::change_routes::services;
 use super::crash::snapshot;
 use super::disk_faults::{ENOSPC, FaultSwitch};
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, WAIT_TIMEOUT, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE, WAIT_TIMEOUT, wait_until};
 use super::keys::retry_until_ready;
 use super::withdraw::{cancel, change};
 use super::*;
@@ -237,7 +237,7 @@ fn past_occurrences_take_no_space() {
     let (mut fixture, id) = run_series(options(dir.path()), 2_000);
     assert_eq!(find_by_key(&fixture), [id]);
     assert_eq!(fixture.store.cancel_bytes(), 0);
-    fixture.advance_until("the removal of their files", ROUND_INTERVAL / 10, || {
+    fixture.advance_until("the removal of their files", CYCLE_INTERVAL / 10, || {
         files(dir.path(), ".log").len() <= 5 && bytes_in(&dir.path().join("far")) < 50_000
     });
     fixture = restart(fixture, dir.path());
@@ -259,7 +259,7 @@ fn a_lookup_reads_one_record_of_a_series_per_segment() {
             let latest = fixture.find(id).unwrap();
             for query in [KeyQuery::name(b"T", "report"), KeyQuery::series(None)] {
                 wait_until("the removal of past slot files", || {
-                    fixture.clock.advance(ROUND_INTERVAL / 10);
+                    fixture.clock.advance(CYCLE_INTERVAL / 10);
                     let request = PageRequest::first(query.clone(), 100);
                     let page = block_on(fixture.store.shared.finder.read_page_of(request));
                     page.is_ok_and(|it| {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::FileExt;
 
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE, wait_until};
 use super::keys::retry_until_ready;
 use super::withdraw::{cancel, change};
 use super::*;
@@ -133,10 +133,11 @@ fn repeated_rescheduling_does_not_grow_the_slot_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = StoreFixture::open(options(dir.path()));
     let ids: Vec<_> = (0..40).map(|number| fixture.hold(keyed(DUE_MS, number)).unwrap()).collect();
-    for round in 1..=12 {
+    for offset_ms in 1..=12 {
         fixture.flush_to_slots(0);
         for id in ids.iter().copied() {
-            let reschedule = move |store: &Store| block_on(store.reschedule(id, DUE_MS + round));
+            let reschedule =
+                move |store: &Store| block_on(store.reschedule(id, DUE_MS + offset_ms));
             let outcome = change(&mut fixture, &mut Vec::new(), reschedule);
             assert_eq!(outcome, Changed::Done { maybe_sent: false });
         }
@@ -176,7 +177,7 @@ fn a_cancelled_message_stays_cancelled_when_a_newer_file_covers_its_time() {
     fixture.flush_to_slots(0);
     cancel(&mut fixture, &mut Vec::new(), id);
     fixture.clock.set_wall(NOW + 2 * HOUR + MINUTE);
-    // The second round starts after the completion has been recorded.
+    // The second cycle starts after the completion has been recorded.
     for number in [1, 2] {
         fixture.hold(keyed(due_ms + (2 - number) * DAY, 1)).unwrap();
         fixture.flush_to_slots(0);
@@ -200,7 +201,7 @@ fn a_file_with_an_unreadable_pending_message_is_left_as_it_is() {
     let later: Vec<_> = (0..600).map(|n| fixture.hold(keyed(DUE_MS + DAY, n)).unwrap()).collect();
     fixture.flush_to_slots(0);
     let pending = &pending | &cancel_most(&mut fixture, &later);
-    fixture.advance_until("the compaction", ROUND_INTERVAL / 100, || {
+    fixture.advance_until("the compaction", CYCLE_INTERVAL / 100, || {
         fixture.metrics.store_reclaimed_bytes.get() > 0
     });
     let now_ms = fixture.clock.wall_ms();

@@ -1,6 +1,6 @@
 //! Cancel, reschedule and withdrawal work at every stage and do not affect other messages.
 
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE, wait_until};
 use super::keys::retry_until_ready;
 use super::*;
 use crate::disk::DiskOp;
@@ -280,7 +280,7 @@ fn withdrawn_message_is_pending_again_after_a_restart() {
         assert!(matches!(found.recv().unwrap(), Withdrawn::Here { maybe_sent: false, .. }));
         let checkpoints = fixture.metrics.store_checkpoints.get();
         fixture.hold(hold(due_ms, b"d")).unwrap();
-        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.clock.advance(CYCLE_INTERVAL);
         wait_until("a checkpoint", || fixture.metrics.store_checkpoints.get() > checkpoints);
         fixture.close();
         let released = released_after_restart(dir.path(), due_ms - 1, &[due_ms]);
@@ -434,7 +434,7 @@ fn a_cancel_does_not_wait_for_a_checkpoint() {
     let (release, stalled) = std::sync::mpsc::channel();
     *stall.0.lock().unwrap() = Some(stalled);
     fixture
-        .advance_until("the checkpoint", ROUND_INTERVAL / 10, || stall.0.lock().unwrap().is_none());
+        .advance_until("the checkpoint", CYCLE_INTERVAL / 10, || stall.0.lock().unwrap().is_none());
     let in_inbox = send(&fixture);
     for id in [in_file, in_inbox] {
         assert_eq!(cancel(&mut fixture, &mut Vec::new(), id), Changed::Done { maybe_sent: false });

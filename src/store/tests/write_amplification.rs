@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
 
-use super::far::{DAY, MINUTE, ROUND_INTERVAL, wait_until};
+use super::far::{CYCLE_INTERVAL, DAY, MINUTE, wait_until};
 use super::*;
 use crate::disk::DiskOp;
 use crate::store::log::segment_allocator::ZERO_FILL_STEP_BYTES;
 
-/// The messages accepted between two far rounds at 1,000 per second.
+/// The messages accepted between two far cycles at 1,000 per second.
 const COUNT: usize = 15_000;
 
 /// Sums the bytes written, by directory and file type.
@@ -72,7 +72,7 @@ fn write_amplification(delay: i64) -> f64 {
         for before in [8 * DAY, 5 * MINUTE] {
             let checkpoints = fixture.metrics.store_checkpoints.get();
             fixture.clock.set_wall(NOW + delay - before);
-            wait_until("a round", || fixture.metrics.store_checkpoints.get() > checkpoints);
+            wait_until("a cycle", || fixture.metrics.store_checkpoints.get() > checkpoints);
         }
     }
     fixture.clock.set_wall(last);
@@ -80,7 +80,7 @@ fn write_amplification(delay: i64) -> f64 {
         completed += complete_due(&mut fixture);
         completed == COUNT
     });
-    fixture.advance_until("an empty store", ROUND_INTERVAL, || {
+    fixture.advance_until("an empty store", CYCLE_INTERVAL, || {
         fixture.store.pending() == 0 && fixture.metrics.store_slot_files.get() == 0
     });
     fixture.close();

@@ -13,7 +13,7 @@ use crate::timeouts::step::Step;
 use crate::timeouts::{FILLER_DELAY_MS, TOPIC, Target};
 
 /// Longer than the proxy waits before it copies far messages to slot files.
-const ROUND_MS: i64 = 16_000;
+const CYCLE_MS: i64 = 16_000;
 /// About 40 seconds.
 const PATIENT_POLLS: usize = 400;
 /// Longer than any delay.
@@ -95,10 +95,10 @@ impl Runner<'_> {
         let metric = "store_checkpoints_total";
         let before = self.proxy.metric(metric).unwrap();
         // Unless something has changed, there is none.
-        self.hurry(ROUND_MS, 3, |this| this.exceeds(metric, before));
+        self.hurry(CYCLE_MS, 3, |this| this.exceeds(metric, before));
         let has_copied = |this: &Self| this.exceeds("store_far_bytes_total", 0);
         if !has_copied(self) {
-            self.hurry(ROUND_MS, self.polls(0), has_copied);
+            self.hurry(CYCLE_MS, self.polls(0), has_copied);
         }
     }
 
@@ -111,7 +111,7 @@ impl Runner<'_> {
     }
 
     pub(super) fn await_spill(&mut self) {
-        if self.hurry(ROUND_MS, self.polls(30), |this| this.exceeds("store_backlog_lanes", 0)) {
+        if self.hurry(CYCLE_MS, self.polls(30), |this| this.exceeds("store_backlog_lanes", 0)) {
             self.report.count("store: backlog spilled");
         }
     }
@@ -135,7 +135,7 @@ impl Runner<'_> {
     pub(super) fn damage(&mut self, kind: Completions, damage: Damage) {
         let has_files = |this: &Self| !this.far_files(kind.extension()).is_empty();
         if !has_files(self) {
-            self.hurry(ROUND_MS, self.polls(3), has_files);
+            self.hurry(CYCLE_MS, self.polls(3), has_files);
         }
         self.proxy.process.kill();
         let mut originals = Vec::new();

@@ -186,7 +186,7 @@ impl Populated {
                 self.messages.insert(name.to_string(), State::Pending { due_ms });
             }
             drop(producer);
-            until("a round", || proxy.metrics.store_checkpoints.get() >= 2).await;
+            until("a cycle", || proxy.metrics.store_checkpoints.get() >= 2).await;
             proxy.stop().await;
         }
     }

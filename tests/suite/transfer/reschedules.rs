@@ -144,7 +144,7 @@ async fn messages_move_between_files_while_days_pass() {
             assert_eq!(call_api(&admin, "PATCH", &path, &due).await.status, 200);
         }
         clock.advance(DAY);
-        until("a round of the far thread", || slot_files() > 0).await;
+        until("a cycle of the far thread", || slot_files() > 0).await;
     }
     until("the split", || slot_files() > 10).await;
     exported.sort();

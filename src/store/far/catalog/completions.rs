@@ -154,7 +154,7 @@ impl Catalog {
     /// Writes a completed set if it has changed.
     pub(super) fn write_completed_set(&mut self, sealed: &SealedSlot) -> io::Result<()> {
         let file = (sealed.number(), true);
-        // A failed round may have written a set, which has been discarded since.
+        // A failed cycle may have written a set, which has been discarded since.
         self.completion_files.remove(&file);
         if let Some((path, bytes)) = self.encode_changed_set(sealed) {
             self.dir.disk.replace(&path, &bytes)?;

@@ -10,7 +10,7 @@ use crate::scenario::{HOUR, Kind, Message, MessageId, Property, Send};
 const BATCHES: usize = 20;
 const BATCH_SIZE: usize = 100;
 
-/// Kills the proxy and waits for a metric of the new process. A start runs a round at once, which
+/// Kills the proxy and waits for a metric of the new process. A start runs a cycle at once, which
 /// otherwise takes 15 seconds.
 fn restart_until(pair: &mut Pair, side: Side, metric: &str, reached: impl Fn(i64) -> bool) {
     pair.kill(side);
