@@ -36,7 +36,7 @@ pub(crate) mod recent_runs;
 pub(crate) mod renames;
 mod send_attempt;
 pub(crate) mod send_checks;
-mod send_round;
+mod send_wave;
 pub(crate) mod series;
 pub mod source;
 pub(crate) mod startup_gate;

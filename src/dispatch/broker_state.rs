@@ -69,7 +69,7 @@ impl DispatchBroker {
         }
     }
 
-    /// Submits a lane's jobs as one unit. If the worker saw only part of a round, it would send the
+    /// Submits a lane's jobs as one unit. If the worker saw only part of a wave, it would send the
     /// rest concurrently.
     pub(super) fn start(&mut self, jobs: Vec<SendJob>) {
         if jobs.is_empty() {

@@ -1,7 +1,7 @@
 //! The per-broker task that connects, reads bodies, sends requests and reports the outcomes.
 //!
 //! All I/O for a broker happens here, so a slow broker delays no other. Jobs are read in chunks and
-//! sent in arrival order. Jobs that a lane started together form a [`SendRound`].
+//! sent in arrival order. Jobs that a lane started together form a [`SendWave`].
 //! Poison message suspects are sent separately.
 //! [`super::dispatcher`] decides what happens after an attempt.
 
@@ -27,7 +27,7 @@ use super::isolated_send::{IsolatedResult, ping};
 use super::master_watch::MasterWatch;
 use super::send_attempt::{SendJob, SendOutcome, prepare_send};
 use super::send_checks::CheckResults;
-use super::send_round::{RequestResult, SendRound};
+use super::send_wave::{RequestResult, SendWave};
 use super::source::Source;
 use crate::remoting::command::Command;
 use crate::shutdown::Stage;
@@ -42,7 +42,7 @@ const READ_CHUNK_MESSAGES: usize = 64;
 /// How often the master is looked up again while attempts are in flight and none completes. A
 /// frozen leader causes no error before the request timeout, and may be replaced much sooner.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Flow control counts a round as one request. So a round is pipelined only while fewer requests
+/// Flow control counts a wave as one request. So a wave is pipelined only while fewer requests
 /// than this are in flight, and only after a response that took less than this time.
 const PIPELINE_BELOW_REQUESTS: usize = 128;
 const PIPELINE_BELOW_LATENCY: RequestTimeout = RequestTimeout::from_millis(100);
@@ -126,14 +126,14 @@ impl<S: Source> BrokerWorker<S> {
                         // Fail the queued jobs too, so that they cannot overtake these.
                         self.notify_all(&mut waiting.pipelined, outcome);
                     }
-                    let rounds = self.build_rounds(std::mem::take(&mut loading), loaded)?;
-                    let sending = rounds.into_iter().map(|round| Either::Right(self.send_next(round)));
+                    let waves = self.build_waves(std::mem::take(&mut loading), loaded)?;
+                    let sending = waves.into_iter().map(|wave| Either::Right(self.send_next(wave)));
                     requests.extend(sending);
                 }
                 Some(result) = requests.next() => {
                     progressed = true;
                     let rest = self.on_request_done(result, requests.len()).into_iter();
-                    requests.extend(rest.map(|round| Either::Right(self.send_next(round))));
+                    requests.extend(rest.map(|wave| Either::Right(self.send_next(wave))));
                 }
                 Some(isolated_result) = OptionFuture::from(isolated.as_mut()) => {
                     isolated = None;
@@ -163,16 +163,16 @@ impl<S: Source> BrokerWorker<S> {
             self.notify_all(queued, &SendOutcome::NotStarted);
         }
         let mut jobs: Vec<SendJob> = Vec::new();
-        let same_round = |jobs: &[SendJob], queued: &VecDeque<SendJob>| {
-            jobs.last().zip(queued.front()).is_some_and(same_round)
+        let same_wave = |jobs: &[SendJob], queued: &VecDeque<SendJob>| {
+            jobs.last().zip(queued.front()).is_some_and(same_wave)
         };
-        while (jobs.len() < READ_CHUNK_MESSAGES || same_round(&jobs, queued))
+        while (jobs.len() < READ_CHUNK_MESSAGES || same_wave(&jobs, queued))
             && let Some(job) = queued.pop_front_if(|job| self.budget.try_reserve(job.bytes()))
         {
             jobs.push(job);
         }
-        // If the budget split a round, return the remainder so that it is not sent concurrently.
-        while same_round(&jobs, queued)
+        // If the budget split a wave, return the remainder so that it is not sent concurrently.
+        while same_wave(&jobs, queued)
             && let Some(job) = queued.pop_front()
         {
             self.notify(job, SendOutcome::NotStarted);
@@ -222,12 +222,12 @@ impl<S: Source> BrokerWorker<S> {
         })
     }
 
-    /// Groups loaded messages into rounds. Jobs that cannot be sent are reported immediately.
-    fn build_rounds(
+    /// Groups loaded messages into waves. Jobs that cannot be sent are reported immediately.
+    fn build_waves(
         &mut self,
         jobs: Vec<SendJob>,
         loaded: Result<LoadedJobs, SendOutcome>,
-    ) -> Result<Vec<SendRound>, DispatchError> {
+    ) -> Result<Vec<SendWave>, DispatchError> {
         let LoadedJobs { client, config, held, mut checked } = match loaded {
             Ok(loaded) => loaded,
             Err(outcome) => {
@@ -242,7 +242,7 @@ impl<S: Source> BrokerWorker<S> {
         }
         let target = config.and_then(|config| self.batch_target(&config));
         let lacks_acl = target.as_ref().is_some_and(|target| self.lacks_acl(target));
-        let mut rounds: Vec<Vec<(SendJob, Command)>> = Vec::with_capacity(jobs.len());
+        let mut waves: Vec<Vec<(SendJob, Command)>> = Vec::with_capacity(jobs.len());
         for (mut job, (due, held)) in jobs.into_iter().zip(held) {
             assert_eq!(job.attempt.due, due, "read results must be in request order");
             let prepared = checked
@@ -258,16 +258,16 @@ impl<S: Source> BrokerWorker<S> {
             if lacks_acl {
                 unsign(&mut send, &mut job.credentials);
             }
-            let last = rounds
+            let last = waves
                 .last_mut()
-                .filter(|round| round.last().is_some_and(|(last, _)| same_round((last, &job))));
+                .filter(|wave| wave.last().is_some_and(|(last, _)| same_wave((last, &job))));
             match last {
-                Some(round) => round.push((job, send)),
-                None => rounds.push(vec![(job, send)]),
+                Some(wave) => wave.push((job, send)),
+                None => waves.push(vec![(job, send)]),
             }
         }
-        let round = |messages| SendRound::new(messages, client.clone(), target.clone());
-        Ok(rounds.into_iter().map(round).collect())
+        let wave = |messages| SendWave::new(messages, client.clone(), target.clone());
+        Ok(waves.into_iter().map(wave).collect())
     }
 
     /// Describes the connected broker, if it supports batches.
@@ -290,13 +290,13 @@ impl<S: Source> BrokerWorker<S> {
         }
     }
 
-    /// Sends the next request of a round.
-    fn send_next(&self, round: SendRound) -> impl Future<Output = RequestResult> + use<S> {
-        round.send_next(Arc::clone(&self.context.clock), self.context.retries.clone())
+    /// Sends the next request of a wave.
+    fn send_next(&self, wave: SendWave) -> impl Future<Output = RequestResult> + use<S> {
+        wave.send_next(Arc::clone(&self.context.clock), self.context.retries.clone())
     }
 
-    /// Reports the finished jobs. Returns the rest of their round, in parts that run concurrently.
-    fn on_request_done(&mut self, result: RequestResult, in_flight: usize) -> Vec<SendRound> {
+    /// Reports the finished jobs. Returns the rest of their wave, in parts that run concurrently.
+    fn on_request_done(&mut self, result: RequestResult, in_flight: usize) -> Vec<SendWave> {
         let RequestResult { jobs, outcome, rest, batch_rejected_by, batch_accepted } = result;
         self.record_batch_rejection(batch_rejected_by);
         if batch_accepted {
@@ -337,6 +337,6 @@ impl<S: Source> BrokerWorker<S> {
 }
 
 /// Whether two adjacent jobs were started together.
-fn same_round((next, last): (&SendJob, &SendJob)) -> bool {
+fn same_wave((next, last): (&SendJob, &SendJob)) -> bool {
     next.attempt.together && last.attempt.together && next.attempt.due.lane == last.attempt.due.lane
 }

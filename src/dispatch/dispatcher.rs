@@ -62,10 +62,10 @@ const BODY_BUDGET_BYTES: usize = 64 << 20;
 const BROKER_WINDOW: usize = 1_024;
 /// Unbatched messages that a lane may start before it yields to the broker's next lane.
 const MAX_SINGLES_PER_TURN: usize = 16;
-/// A round exceeds `MIN_ROUND` messages only while the broker has fewer than this many in flight.
+/// A wave exceeds `MIN_WAVE` messages only while the broker has fewer than this many in flight.
 /// Other topics wait behind them in the broker's queue.
-const ROUND_BUDGET: usize = 512;
-const MIN_ROUND: usize = 64;
+const WAVE_BUDGET: usize = 512;
+const MIN_WAVE: usize = 64;
 /// How long parked messages wait for an automatic retry.
 const REDRIVE_AFTER: Duration = Duration::from_secs(3600);
 /// How long a graceful shutdown waits for outstanding responses.
@@ -421,7 +421,7 @@ impl<S: Source> Dispatcher<S> {
             let slots = MAX_SINGLES_PER_TURN
                 .min(BROKER_WINDOW - broker.in_flight)
                 .min(broker.flow.free_slots());
-            let limit = limit.min(ROUND_BUDGET.saturating_sub(broker.in_flight).max(MIN_ROUND));
+            let limit = limit.min(WAVE_BUDGET.saturating_sub(broker.in_flight).max(MIN_WAVE));
             let (attempts, may_have_more) = state.start(slots, limit, &self.suspects, now, wall);
             self.gates.consume(&state.key.topic, attempts.len());
             for attempt in &attempts {

@@ -99,12 +99,12 @@ mod tests {
     fn limit_doubles_while_broker_keeps_up() {
         for latency in [S / 1_000, 5 * S] {
             let mut flow = FlowControl::default();
-            let mut rounds = Vec::new();
-            while rounds.last() != Some(&MAX_LIMIT) {
-                rounds.push(start(&mut flow));
+            let mut limits = Vec::new();
+            while limits.last() != Some(&MAX_LIMIT) {
+                limits.push(start(&mut flow));
                 (0..flow.in_flight).for_each(|_| flow.on_finish(Some(latency)));
             }
-            assert_eq!(rounds, [16, 32, 64, 128, 256, 512, 1_024]);
+            assert_eq!(limits, [16, 32, 64, 128, 256, 512, 1_024]);
             flow.on_idle();
             assert_eq!(start(&mut flow), INITIAL_LIMIT);
         }

@@ -15,7 +15,7 @@ use super::event::DispatchError;
 use super::master_watch::MasterWatch;
 use super::send_attempt::{SILENCE_TIMEOUT, SendJob, SendOutcome, prepare_send};
 use super::send_checks::CheckResults;
-use super::send_round::SendRound;
+use super::send_wave::SendWave;
 use super::source::Source;
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
@@ -58,8 +58,8 @@ impl<S: Source> BrokerContext<S> {
                 Ok(send) => send,
                 Err(outcome) => break (outcome, None),
             };
-            let round = SendRound::new(vec![(job, send)], client.clone(), target.clone());
-            let sending = round.send_next(Arc::clone(&self.clock), self.retries.clone());
+            let wave = SendWave::new(vec![(job, send)], client.clone(), target.clone());
+            let sending = wave.send_next(Arc::clone(&self.clock), self.retries.clone());
             let result = master.send(&client, sending).await;
             let (mut jobs, outcome) = (result.jobs, result.outcome);
             job = jobs

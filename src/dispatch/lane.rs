@@ -4,7 +4,7 @@
 //! time. Each message is in exactly one state: waiting, in flight (an [`Attempt`] that must be
 //! returned), rejected, or parked.
 //!
-//! Due messages start together as a round, and the next round waits for it, so that the broker
+//! Due messages start together as a wave, and the next wave waits for it, so that the broker
 //! stores them in order. A rejected message does not block the others. Only a late lane that cannot
 //! batch pipelines several requests. An ordered lane sends only its earliest message, and later
 //! ones wait even while it is being rejected. Driven by [`super::dispatcher`].
@@ -218,7 +218,7 @@ impl Lane {
         Some(self.begin_attempt(due, None, false))
     }
 
-    /// Starts the next batch, in send order. It is empty while a round is in flight or batching is
+    /// Starts the next batch, in send order. It is empty while a wave is in flight or batching is
     /// off, and smaller for a busy broker.
     pub fn start_batch(&mut self, now: Duration, wall: EpochMs) -> Vec<Attempt> {
         self.start_batch_up_to(MAX_BATCH_MESSAGES, now, wall)

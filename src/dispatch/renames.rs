@@ -52,10 +52,10 @@ pub(crate) struct RenameDetector {
     parts: RenameParts,
     file: StateFile<BrokerStores>,
     stores: BrokerStores,
-    /// The masters at the start of the current round of probes, and when the next one starts.
+    /// The masters at the start of the current poll, and when the next one starts.
     masters: Masters,
-    next_round: Instant,
-    /// The responses in the current round, and in the one before it.
+    next_poll: Instant,
+    /// The responses in the current poll, and in the one before it.
     running: BTreeMap<String, ProbeResult>,
     previous: BTreeMap<String, ProbeResult>,
     missing: watch::Sender<MissingBrokers>,
@@ -73,7 +73,7 @@ impl RenameDetector {
             parts,
             file,
             masters,
-            next_round: Instant::now(),
+            next_poll: Instant::now(),
             running: BTreeMap::new(),
             previous: BTreeMap::new(),
             missing: watch::Sender::default(),
@@ -125,9 +125,9 @@ impl RenameDetector {
 
     async fn probe(&mut self) {
         let masters = masters_of(&self.parts.cluster);
-        if masters != self.masters || Instant::now() >= self.next_round {
+        if masters != self.masters || Instant::now() >= self.next_poll {
             self.masters = masters;
-            self.next_round = Instant::now() + PROBE_INTERVAL;
+            self.next_poll = Instant::now() + PROBE_INTERVAL;
             self.previous = std::mem::take(&mut self.running);
         }
         let is_due = |name| self.running.get(name).is_none_or(|it| it.log == LogStart::Empty);

@@ -52,7 +52,7 @@ pub(super) struct SendJob {
     pub(super) deadline_ms: EpochMs,
     /// Set from the broker's response.
     pub(super) stored_at: Option<QueuePosition>,
-    /// Whether any message of its round could share a request. Set when the round is packed.
+    /// Whether any message of its wave could share a request. Set when the wave is packed.
     pub(super) can_share: Option<bool>,
     /// The broker may have stored the message during this attempt without confirming it.
     pub(super) maybe_stored: bool,
@@ -134,7 +134,7 @@ pub(super) enum SendOutcome {
     Expired(Box<Held>),
     /// The message waits this long, for the disk or for a series' registration; nothing was sent.
     Postponed(Duration),
-    /// The process is shutting down, the round was cut short or the lease has ended; nothing was sent.
+    /// The process is shutting down, the wave was cut short or the lease has ended; nothing was sent.
     NotStarted,
 }
 

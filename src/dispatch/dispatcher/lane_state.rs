@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::ROUND_BUDGET;
+use super::WAVE_BUDGET;
 use crate::clock::EpochMs;
 use crate::dispatch::broker_state::DispatchBroker;
 use crate::dispatch::broker_table::BrokerIndex;
@@ -75,7 +75,7 @@ pub(super) struct LaneRouting {
     /// The lane waits, because of `write_rejected` and because failover is not possible.
     pub(super) unwritable: bool,
     /// Number of failover targets that have failed.
-    pub(super) round: u32,
+    pub(super) failed_targets: u32,
     /// When to reevaluate the routing if no event occurs.
     pub(super) recheck_at: Option<Duration>,
     /// When the cached route expires.
@@ -131,9 +131,9 @@ impl LaneState {
         let last = attempts.last().map(|attempt| attempt.due.lsn);
         let job = |mut attempt: Attempt| {
             // Many lanes with a few messages each are a burst too.
-            attempt.in_burst |= broker.in_flight >= ROUND_BUDGET;
+            attempt.in_burst |= broker.in_flight >= WAVE_BUDGET;
             let isolated = suspects.contains(attempt.due.lsn);
-            // A round counts as one request until its last message finishes. Suspects do not
+            // A wave counts as one request until its last message finishes. Suspects do not
             // count, because they use a separate connection.
             let is_counted = !isolated && (!attempt.together || last == Some(attempt.due.lsn));
             let permit = self.permit.as_ref().map(|permit| permit.start_attempt());
@@ -179,7 +179,7 @@ impl LaneRouting {
             && let Some(target) = &mut self.target
         {
             target.failed = true;
-            self.round = self.round.wrapping_add(1);
+            self.failed_targets = self.failed_targets.wrapping_add(1);
         }
     }
 
@@ -188,7 +188,7 @@ impl LaneRouting {
         let recovered = broker == self.home && self.failing_since.take().is_some();
         if recovered {
             self.on_trial = false;
-            self.round = 0;
+            self.failed_targets = 0;
         }
         recovered
     }
@@ -245,11 +245,11 @@ mod tests {
         routing.target = target("b");
         routing.on_failure(B, B, 2 * S);
         assert!(routing.target.as_ref().is_some_and(|target| target.failed));
-        assert_eq!(routing.round, 1);
+        assert_eq!(routing.failed_targets, 1);
         // The lane has switched targets, so late failures from the old one do not count.
         routing.target = target("c");
         routing.on_failure(B, C, 2 * S);
         assert!(routing.target.as_ref().is_some_and(|target| !target.failed));
-        assert_eq!((routing.round, routing.failing_for(2 * S)), (1, Some(S)));
+        assert_eq!((routing.failed_targets, routing.failing_for(2 * S)), (1, Some(S)));
     }
 }

@@ -58,7 +58,7 @@ impl<S: Source> Dispatcher<S> {
             failing: state.routing.failing_for(now),
             route: route.as_deref(),
             current: target.map(|target| target.broker.as_str()),
-            round: state.routing.round,
+            round: state.routing.failed_targets,
         };
         let redirected = self.gates.overrides.redirects.get(home);
         let choice = match &state.routing.target {

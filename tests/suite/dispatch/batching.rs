@@ -213,6 +213,6 @@ async fn burst_does_not_starve_other_lanes() {
     harness.make_due(vec![harness.store.hold(&send_v2("Punctual", 0, "", "now"), "a", past())]);
     harness.store.until_completed(8_001).await;
     let position = bodies(&broker.requests()).iter().position(|body| body == "now").unwrap();
-    // It waits at most for the in-flight messages and one round of each lane.
+    // It waits at most for the in-flight messages and one wave of each lane.
     assert!(position - seen < 5_000, "{position} - {seen}");
 }

@@ -11,7 +11,7 @@ use crate::e2e::harness::{START, TestClock};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer, ack_sends};
 
-/// Four full rounds.
+/// Four full waves.
 const MESSAGES: usize = 1_024;
 
 /// The broker responds only to the first `responses` messages.
@@ -43,7 +43,7 @@ fn numbers(broker: &ScriptedPeer) -> Vec<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_round_takes_two_requests_if_the_broker_has_several_threads() {
+async fn a_late_wave_takes_two_requests_if_the_broker_has_several_threads() {
     let (broker, harness) = start_burst(4, 1_000, MESSAGES).await;
     harness.store.until_completed(MESSAGES).await;
     let sizes: Vec<_> = broker.requests_of(320).iter().map(|it| it.bodies().len()).collect();
@@ -61,7 +61,7 @@ async fn the_order_is_kept_within_a_second_and_for_a_broker_with_one_thread() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_round_is_pipelined_if_the_broker_has_one_thread() {
+async fn a_late_wave_is_pipelined_if_the_broker_has_one_thread() {
     let (broker, _harness) = start_burst(1, 1_000, 32).await;
     broker.until_requests(320, 256).await;
     assert_eq!(numbers(&broker), Vec::from_iter(0..256));

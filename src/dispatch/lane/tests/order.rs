@@ -16,7 +16,7 @@ fn next(lane: &mut Lane, wall: EpochMs) -> Vec<Attempt> {
 }
 
 #[test]
-fn messages_due_during_a_round_form_the_next_round() {
+fn messages_due_during_a_wave_form_the_next_round() {
     let mut lane = lane_of(&[(10, 1)]);
     let first = next(&mut lane, 10);
     assert_eq!(lsns(&first), [1]);
@@ -33,13 +33,13 @@ fn messages_due_during_a_round_form_the_next_round() {
 #[test]
 fn rejected_message_is_skipped_but_failed_one_is_not() {
     let mut lane = lane_of(&[(10, 1), (10, 2), (10, 3)]);
-    let mut round = next(&mut lane, 10);
+    let mut wave = next(&mut lane, 10);
     // The broker rejects the first message and then fails. The second was sent, the third was not.
-    assert!(!lane.refused(round.remove(0), Parked::Refused(17), S, &lane_config()));
-    lane.failed(round.remove(0), false, S, &lane_config(), 1.0);
+    assert!(!lane.refused(wave.remove(0), Parked::Refused(17), S, &lane_config()));
+    lane.failed(wave.remove(0), false, S, &lane_config(), 1.0);
     lane.push(due(10, 4));
     assert!(next(&mut lane, 10).is_empty());
-    lane.untried(round.remove(0), S);
+    lane.untried(wave.remove(0), S);
     lane.hurry(S);
     // One trial message goes first.
     let trial = next(&mut lane, 10);

@@ -43,7 +43,7 @@ impl Producer {
         let mut results = vec![not_sent; sends.len()];
         let mut open = Vec::from_iter(0..sends.len());
         loop {
-            self.send_round(sends, &open, deadline, &mut results).await;
+            self.send_once(sends, &open, deadline, &mut results).await;
             open.retain(|at| matches!(results[*at], SendResult::Busy(_)));
             let has_unknown = results.iter().any(|it| matches!(it, SendResult::Unknown(_)));
             if open.is_empty() || has_unknown || Instant::now() >= deadline {
@@ -53,7 +53,7 @@ impl Producer {
         }
     }
 
-    async fn send_round(
+    async fn send_once(
         &mut self,
         sends: &[PreparedSend],
         positions: &[usize],

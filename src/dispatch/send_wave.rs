@@ -1,7 +1,7 @@
-//! Sends a round: the messages that a lane started together. Its requests are sent sequentially to
-//! preserve their order. Messages are combined during a burst, or once the round turns out slow.
+//! Sends a wave: the messages that a lane started together. Its requests are sent sequentially to
+//! preserve their order. Messages are combined during a burst, or once the wave turns out slow.
 //!
-//! A late round may have many short batches, as when half of the bodies are compressed. They are
+//! A late wave may have many short batches, as when half of the bodies are compressed. They are
 //! merged for a broker with several send threads, and pipelined for a broker with one.
 //!
 //! A rejected batch is split and retried immediately, without counting as a rejection of its
@@ -27,11 +27,11 @@ use crate::upstream::client::Client;
 
 /// A message below this size is never too large for a single-message batch.
 const SAFE_BATCH_BYTES: usize = 64 << 10;
-/// A round combines its messages if this many requests remain after [`SLOW_ROUND`].
-const SLOW_ROUND_REQUESTS: usize = 16;
-const SLOW_ROUND: Duration = Duration::from_millis(50);
+/// A wave combines its messages if this many requests remain after [`SLOW_WAVE`].
+const SLOW_WAVE_REQUESTS: usize = 16;
+const SLOW_WAVE: Duration = Duration::from_millis(50);
 
-pub(super) struct SendRound {
+pub(super) struct SendWave {
     client: Client,
     /// Set if the broker supports batches.
     target: Option<Arc<BatchTarget>>,
@@ -43,18 +43,18 @@ pub(super) struct SendRound {
     is_unordered: bool,
 }
 
-/// The result of one request in a round.
+/// The result of one request in a wave.
 pub(super) struct RequestResult {
     pub(super) jobs: Vec<SendJob>,
     pub(super) outcome: SendOutcome,
-    /// The unsent remainder of the round.
-    pub(super) rest: SendRound,
+    /// The unsent remainder of the wave.
+    pub(super) rest: SendWave,
     /// Set if the broker accepted a plain send after rejecting the same message in a batch.
     pub(super) batch_rejected_by: Option<Arc<BatchTarget>>,
     pub(super) batch_accepted: bool,
 }
 
-impl SendRound {
+impl SendWave {
     /// `messages` pairs each job with its single send request.
     pub(super) fn new(
         messages: Vec<(SendJob, Command)>,
@@ -81,9 +81,9 @@ impl SendRound {
     fn combine_if_slow(&mut self, wall_ms: EpochMs) {
         let combine = match self.combine {
             None | Some(Combine::AnyPosition) => return,
-            _ if self.groups.len() < SLOW_ROUND_REQUESTS => return,
+            _ if self.groups.len() < SLOW_WAVE_REQUESTS => return,
             _ if self.is_late(wall_ms) && self.send_threads() > Some(1) => Combine::AnyPosition,
-            Some(Combine::SameBornTime) if self.started.elapsed() >= SLOW_ROUND => {
+            Some(Combine::SameBornTime) if self.started.elapsed() >= SLOW_WAVE => {
                 Combine::AnyBornTime
             }
             Some(_) => return,
@@ -111,10 +111,10 @@ impl SendRound {
             Some(Combine::AnyPosition) => self.is_unordered,
             Some(Combine::SameBornTime) | None => false,
         };
-        is_allowed && self.groups.len() >= SLOW_ROUND_REQUESTS && self.is_late(wall_ms)
+        is_allowed && self.groups.len() >= SLOW_WAVE_REQUESTS && self.is_late(wall_ms)
     }
 
-    /// Returns one round for each remaining request.
+    /// Returns one wave for each remaining request.
     pub(super) fn split(self) -> impl Iterator<Item = Self> {
         let Self { client, target, groups, combine, started, is_unordered } = self;
         groups.into_iter().map(move |group| Self {
@@ -131,7 +131,7 @@ impl SendRound {
         self.groups.is_empty()
     }
 
-    /// Abandons the round and returns its unsent jobs.
+    /// Abandons the wave and returns its unsent jobs.
     pub(super) fn into_jobs(self) -> impl Iterator<Item = SendJob> {
         self.groups.into_iter().flat_map(|group| group.jobs)
     }
