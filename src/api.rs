@@ -180,16 +180,16 @@ impl<T> Merged<T> {
         !self.unanswered.is_empty() || !self.problems.is_empty()
     }
 
-    /// Adds the proxies that gave no result in another round of the same request, and returns its body.
-    pub(crate) fn add_missing<U>(&mut self, round: Merged<U>) -> U {
+    /// Adds the proxies that gave no result in another exchange of the same request, and returns its body.
+    pub(crate) fn add_missing<U>(&mut self, other: Merged<U>) -> U {
         let add = |all: &mut Vec<String>, more: Vec<String>| {
             all.extend(more);
             all.sort_unstable();
             all.dedup();
         };
-        add(&mut self.unanswered, round.unanswered);
-        add(&mut self.problems, round.problems);
-        round.body
+        add(&mut self.unanswered, other.unanswered);
+        add(&mut self.problems, other.problems);
+        other.body
     }
 }
 

@@ -345,7 +345,7 @@ impl App {
         let handshake = context.handshake(&context.credentials.tls.clients);
         let descriptors = context.descriptors.clone();
         self.drain_tasks.spawn_long_lived(async move {
-            peer_state::first_round(&mut ports).await;
+            peer_state::await_peer_poll(&mut ports).await;
             facade::run(ports, parts, handshake, descriptors).await;
             Ok(())
         });

@@ -99,7 +99,7 @@ pub(crate) struct Peers {
     sync_schedule: SyncSchedule,
     token: TokenSource,
     journal: OnceLock<PeerJournal>,
-    /// The journal scopes of the peers in the last round.
+    /// The journal scopes of the peers in the last poll.
     last_scopes: ArcSwap<Vec<JournalScope>>,
     handover: Handover,
     /// Separate, because a list can miss an owner that a lookup does not need.
@@ -222,7 +222,7 @@ impl Peers {
         Some(snapshot)
     }
 
-    /// Whether a peer has reported in the last round that it owns this queue. `None` if its report
+    /// Whether a peer has reported in the last poll that it owns this queue. `None` if its report
     /// does not tell.
     pub(crate) fn is_owned_by_peer(&self, journal: &str, queue: u64) -> Option<bool> {
         scope::has_owner(&self.last_scopes.load(), journal, queue)

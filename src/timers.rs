@@ -40,7 +40,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::change::UNSTORED_TIMEOUT;
 pub(crate) use self::completeness::{SendStage, check_not_evacuated};
-pub(crate) use self::copies::{CopyRound, Originals};
+pub(crate) use self::copies::{CopyStage, Originals};
 pub(crate) use self::describe::{add_contents, text};
 pub(crate) use self::expiry::{ExpiryService, FileSummary, SavedLines};
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};

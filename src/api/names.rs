@@ -267,7 +267,7 @@ impl NameResult {
         self.has_failed |= other.has_failed;
     }
 
-    /// Merges two rounds of a step. Keeps the findings that only the first round may have seen.
+    /// Merges two exchanges of a step. Keeps the findings that only the first one may have seen.
     pub(crate) fn followed_by(self, mut second: Self) -> Self {
         second.occurrences.extend(self.occurrences);
         second.history.include(self.history);
@@ -282,7 +282,7 @@ impl NameResult {
         }
     }
 
-    /// Finishes the last round of a step: a message that has moved makes the result undecided.
+    /// Finishes the last exchange of a step: a message that has moved makes the result undecided.
     pub(crate) fn into_final(self) -> Self {
         let moved = self.has_moved.then(|| "a message has moved to another proxy".to_owned());
         Self { undecided: self.undecided.or(moved), ..self }

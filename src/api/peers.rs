@@ -143,16 +143,16 @@ pub(crate) enum Encryption {
     Required,
 }
 
-/// What the peers have said in the last round of introductions.
+/// What the peers have said in the last poll.
 #[derive(Debug, Default)]
 pub(crate) struct PeerStates {
     pub(crate) responses: Vec<PeerState>,
     pub(crate) moved_hosts: Vec<String>,
-    /// A peer has advertised a host name, in this round or an earlier one.
+    /// A peer has advertised a host name, in this poll or an earlier one.
     pub(crate) has_host_names: bool,
     /// Whether every peer has responded, and none with an unpublished state.
     pub(crate) is_complete: bool,
-    /// False until the first round has ended.
+    /// False until the first poll has ended.
     pub(crate) is_known: bool,
 }
 

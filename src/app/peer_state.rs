@@ -16,15 +16,15 @@ use crate::util::slowdown::RequestTimeout;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Half of a client's timeout for a route.
-const FIRST_ROUND_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
+const PEER_POLL_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
 /// Without a journal, sends can wait for a start of this length, so the clients need not move.
 const SHORT_START: RequestTimeout = RequestTimeout::from_millis(1_500);
 
 /// Waits briefly for the peers' states. Until then, a proxy that is starting could only name itself.
-pub(super) async fn first_round(ports: &mut [NameServerPort]) {
+pub(super) async fn await_peer_poll(ports: &mut [NameServerPort]) {
     // The last port is updated last. Without peers, its sender is already dropped.
     let Some((_, routing)) = ports.last_mut() else { return };
-    drop(timeout(FIRST_ROUND_TIMEOUT.get(), routing.wait_for(|it| it.knows_peers)).await);
+    drop(timeout(PEER_POLL_TIMEOUT.get(), routing.wait_for(|it| it.knows_peers)).await);
 }
 
 /// Updates the routing at each name server port. Never returns.

@@ -28,7 +28,7 @@ const PAUSE_WITHOUT_ACCOUNT: Duration = Duration::from_secs(5 * 60);
 const MAX_ABSENCE: Duration = Duration::from_secs(60);
 /// With two, the proxies have a broker in common even if one of them cannot reach the first.
 const BROKERS_PER_CLUSTER: usize = 2;
-const TOPICS_PER_ROUND: usize = 1_000;
+const TOPICS_PER_POLL: usize = 1_000;
 /// How many proxies, and how many topics of each, a report names.
 const MAX_NAMED: usize = 5;
 
@@ -197,7 +197,7 @@ impl SharedTopicMonitor {
         }
         let mut topics = Vec::from_iter(recent);
         topics.sort_by_key(|topic| checks.get(*topic).map(|it| it.at));
-        for topic in topics.into_iter().take(TOPICS_PER_ROUND) {
+        for topic in topics.into_iter().take(TOPICS_PER_POLL) {
             let mut shared_with = BTreeSet::new();
             for client in &clients {
                 let Ok(users) = members(client, DiscoveryGroup::of_topic(topic)).await else {

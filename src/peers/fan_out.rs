@@ -32,7 +32,8 @@ fn with_last_owners<T>(peers: &Peers, own: &JournalScope, read: impl FnOnce(Owne
     read(Owners { scopes: &scopes, members: &members, is_in_group: peers.is_in_group() })
 }
 
-/// Forwards one request to the peers, possibly in several rounds.
+/// Forwards one request to the peers, possibly in several exchanges. An exchange asks each peer
+/// once.
 #[derive(Clone)]
 pub(crate) struct FanOut {
     /// `None`: only this proxy responds.
@@ -43,13 +44,13 @@ pub(crate) struct FanOut {
     /// Whom the peers record for the changes that they make.
     actor: Actor,
     timeout: Duration,
-    /// Peers that did not respond. Later rounds skip them.
+    /// Peers that did not respond. Later exchanges skip them.
     unanswered: BTreeSet<String>,
     /// The peers without a store id that have responded.
     legacy: HashSet<SocketAddr>,
     /// Set if the request concerns messages, for which a journal's owner responds.
     extent: Option<Extent>,
-    /// The journal scopes of this proxy and of the peers that responded in the last round.
+    /// The journal scopes of this proxy and of the peers that responded in the last exchange.
     scopes: Vec<JournalScope>,
 }
 
@@ -141,7 +142,7 @@ impl FanOut {
         all
     }
 
-    /// Why a message that the last round has not found may exist, although no response is missing.
+    /// Why a message that the last exchange has not found may exist, although no response is missing.
     pub(crate) fn unsearched(&self) -> Option<String> {
         let peers = self.local.as_ref().filter(|_| self.extent.is_some())?;
         let Some(journal) = self.scopes.iter().flat_map(|scope| &scope.unread).next() else {
@@ -178,7 +179,7 @@ impl FanOut {
         missing.into_iter().collect()
     }
 
-    /// The peers to skip: the last round did not need them, and they would only delay this one. The
+    /// The peers to skip: the last exchange did not need them, and they would only delay this one. The
     /// background synchronization detects when they return.
     fn peers_to_skip(
         &self,
@@ -242,7 +243,7 @@ impl FanOut {
         self.combine(own_scope, remote)
     }
 
-    /// The rest of [`Self::change`], after its first round.
+    /// The rest of [`Self::change`], after its first exchange.
     pub(crate) async fn follow_transfers<T: HasResults, F: Future<Output = Result<T, Problem>>>(
         &mut self,
         first: Responses<T>,
@@ -271,7 +272,7 @@ impl FanOut {
         Ok(merged)
     }
 
-    /// Whether the owner of every journal has responded in the last round.
+    /// Whether the owner of every journal has responded in the last exchange.
     fn has_all_journals(&self) -> bool {
         let is_owned = |name: &String| JournalScope::is_owned_among(&self.scopes, name);
         let mut followed = self.scopes.iter().flat_map(|scope| &scope.followed);

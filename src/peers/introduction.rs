@@ -70,7 +70,7 @@ impl Peers {
         if !self.is_enabled() || !(has_own_name || earlier.has_host_names) {
             return;
         }
-        // A peer may have returned since the last round. One that has not responded may be at an
+        // A peer may have returned since the last poll. One that has not responded may be at an
         // address that this proxy does not know yet.
         let is_settled = |it: Arc<PeerStates>| {
             !Arc::ptr_eq(&it, &earlier) && it.is_complete && it.moved_hosts.is_empty()
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_round_is_incomplete_while_a_peer_has_not_published_its_state() {
+    async fn a_poll_is_incomplete_while_a_peer_has_not_published_its_state() {
         let published = PeerState { store: "b".to_owned(), ..<_>::default() };
         for (state, is_complete) in [(published, true), (PeerState::default(), false)] {
             let address = start_peer_with_state("b", "first", state).await;
@@ -300,13 +300,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let peers = peers_of("other-pod", &dir);
         let mut stop = std::pin::pin!(peers.await_name_caches());
-        let mut ends_after_round = async |is_complete, moved_hosts| {
+        let mut ends_after_poll = async |is_complete, moved_hosts| {
             peers.states.store(Arc::new(PeerStates { is_complete, moved_hosts, ..<_>::default() }));
             timeout(Duration::from_secs(2), &mut stop).await.is_ok()
         };
-        assert!(!ends_after_round(true, vec![]).await, "this round has preceded the stop");
-        assert!(!ends_after_round(false, vec![]).await);
-        assert!(!ends_after_round(true, vec!["pod".to_owned()]).await);
-        assert!(ends_after_round(true, vec![]).await);
+        assert!(!ends_after_poll(true, vec![]).await, "this poll has preceded the stop");
+        assert!(!ends_after_poll(false, vec![]).await);
+        assert!(!ends_after_poll(true, vec!["pod".to_owned()]).await);
+        assert!(ends_after_poll(true, vec![]).await);
     }
 }

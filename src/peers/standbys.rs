@@ -21,7 +21,7 @@ impl Peers {
         self.journal.get().is_some_and(|it| it.has_standbys)
     }
 
-    /// Whether the peers have reported in the last round that they own all queues of this journal.
+    /// Whether the peers have reported in the last poll that they own all queues of this journal.
     pub(crate) fn is_journal_at_peers(&self, journal: &str) -> bool {
         let scopes = self.last_scopes.load_full();
         JournalScope::is_owned_among(scopes.iter(), journal)

@@ -25,13 +25,13 @@ use crate::dispatch::startup_gate::StartupGuard;
 use crate::net::dns;
 use crate::overrides::Overrides;
 
-/// How often each address is sampled in the first round. Later rounds take one sample.
+/// How often each address is sampled in the first poll. Later polls take one sample.
 const FIRST_SAMPLES: usize = 12;
-/// Short, because a silent peer must not delay the round. The next round samples again.
+/// Short, because a silent peer must not delay the poll. The next poll samples again.
 const SAMPLE_TIMEOUT: Duration = Duration::from_millis(400);
 
 impl Peers {
-    /// Deliveries start after the first round, so a proxy that was down catches up first.
+    /// Deliveries start after the first poll, so a proxy that was down catches up first.
     pub(crate) async fn synchronize(
         self: Arc<Self>,
         overrides: Arc<OverrideStore>,
@@ -151,7 +151,7 @@ impl Peers {
         Merged { body, unanswered, problems }
     }
 
-    /// One condition for each peer that gave no valid response in the last round.
+    /// One condition for each peer that gave no valid response in the last poll.
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         let condition = |(peer, cause): (&String, &String)| {
             if let Some(address) = parse_label(peer) {

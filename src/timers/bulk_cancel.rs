@@ -156,7 +156,7 @@ impl TimerService {
         let copies = self.delivered_copies(&timers).await?;
         let mut of_copies = vec![BTreeSet::new(); copies.timers.len()];
         for (positions, own) in matched.iter().zip(&copies.indexes_by_send) {
-            // The copies of a message that was named by its id are changed in a second round.
+            // The copies of a message that was named by its id are changed in a second stage.
             let keys = positions.iter().filter(|at| ids[**at].is_none());
             own.iter().flatten().for_each(|copy| of_copies[*copy].extend(keys.clone()));
         }

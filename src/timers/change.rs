@@ -70,7 +70,7 @@ impl TimerService {
         let mut is_replaced_series = true;
         for timer in timers {
             is_replaced_series &= target.is_replaced_series(timer);
-            // Such a selection does not include the copies, so a second round needs their identity.
+            // Such a selection does not include the copies, so a second stage needs their identity.
             let is_original =
                 timer.has_id(target.id) || matches!(target.coverage, Coverage::Topic(_));
             let new_due_ms =

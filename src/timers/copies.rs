@@ -11,7 +11,7 @@ use futures_util::future::try_join_all;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub(crate) use self::everywhere::{CopyRound, Originals};
+pub(crate) use self::everywhere::{CopyStage, Originals};
 use super::change::UNSTORED_TIMEOUT;
 use super::describe::text;
 use super::resolve::{Operation, with_deadline};

@@ -2,7 +2,7 @@
 //!
 //! A recall selects the messages with its key, chooses the target among them, and only then
 //! cancels. Usually the key has one message, and no body is read. In a group, all proxies report
-//! their candidates, and a second round cancels the chosen one and its copies.
+//! their candidates, and a second stage cancels the chosen one and its copies.
 
 mod compat;
 mod decision;
@@ -321,7 +321,7 @@ impl<'a> RecallRequest<'a> {
         Box::pin(self.cancel_selected(peers, first)).await
     }
 
-    /// Decides among the candidates of all proxies, and runs the second round.
+    /// Decides among the candidates of all proxies, and runs the second stage.
     async fn cancel_selected(
         &self,
         peers: &mut FanOut,

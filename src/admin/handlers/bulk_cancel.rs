@@ -20,7 +20,7 @@ use crate::api::{Merged, header, path};
 use crate::intercept::schedule::check_name;
 use crate::remoting::message_id;
 use crate::store::Mark;
-use crate::timers::{CopyRound, Operation, Originals, Selector};
+use crate::timers::{CopyStage, Operation, Originals, Selector};
 
 /// Their floors are written together, within the timeout of one change.
 const NAMES_PER_PAGE: usize = 5_000;
@@ -159,7 +159,7 @@ async fn cancel_everywhere(
     if call.caller != Caller::Peer {
         let originals = names.iter().zip(&mut merged.body.0).flat_map(named_by_id).collect();
         let cancel = Operation::Cancel(actor);
-        let missing = CopyRound::new(&api.timers, &mut call.peers, cancel).extend(originals).await;
+        let missing = CopyStage::new(&api.timers, &mut call.peers, cancel).extend(originals).await;
         merged.add_missing(missing);
     }
     Ok((merged, call))

@@ -25,7 +25,7 @@ use crate::clock::EpochMs;
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::Millis;
 use crate::timers::{
-    self, CopyRound, MAX_MESSAGES, Operation, Originals, RecallRequest, Selector, TimerError,
+    self, CopyStage, MAX_MESSAGES, Operation, Originals, RecallRequest, Selector, TimerError,
     check_count,
 };
 
@@ -380,7 +380,7 @@ pub(super) fn with_ids(
 }
 
 /// Applies the change to retry copies, and returns the proxies that gave no result. Does nothing
-/// for a peer's request, because that peer runs the second round.
+/// for a peer's request, because that peer runs the second stage.
 pub(super) async fn extend_to_copies(
     api: &AdminServices,
     operation: Operation<'_>,
@@ -390,7 +390,7 @@ pub(super) async fn extend_to_copies(
     if call.caller == Caller::Peer {
         originals.clear();
     }
-    CopyRound::new(&api.timers, &mut call.peers, operation).extend(originals).await
+    CopyStage::new(&api.timers, &mut call.peers, operation).extend(originals).await
 }
 
 /// Finalizes the response, unless the caller is a peer that merges it with others first.
@@ -459,7 +459,7 @@ pub(crate) async fn recall(
     Ok(Json(request.run_here(step.transpose()?.as_ref()).await?))
 }
 
-/// Handles the second round of a change that another proxy coordinates.
+/// Handles the second stage of a change that another proxy coordinates.
 pub(crate) async fn change_copies(
     State(api): Api,
     call: ApiCall,

@@ -34,7 +34,7 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
     let CancelRangeQuery { topic, from, to, .. } = query.clone();
     let range = SelectionQuery::of_range(Some(topic), from, to);
     let filter = parse_selection(&range, api.timers.now_ms())?.filter;
-    let mut all = run_rounds(api, &mut call, query.clone(), &filter).await;
+    let mut all = run_exchanges(api, &mut call, query.clone(), &filter).await;
     for (_, changed) in &mut all.bodies {
         // Earlier releases do not say whether they reached their limit.
         let Results { messages, transferred, .. } = &changed.results;
@@ -104,10 +104,10 @@ async fn cancel_copies(
     finish(changed, &call)
 }
 
-/// A proxy first uses the tokens of its own previews. It needs another round for a journal that it
-/// has gained since. Rounds also repeat across a handover, even if no token is left, because the
+/// A proxy first uses the tokens of its own previews. It needs another exchange for a journal that it
+/// has gained since. Exchanges also repeat across a handover, even if no token is left, because the
 /// result is incomplete while an owner is missing.
-async fn run_rounds(
+async fn run_exchanges(
     api: &AdminServices,
     call: &mut ApiCall,
     mut query: CancelRangeQuery,
@@ -130,10 +130,10 @@ async fn run_rounds(
             query.confirm = has_next_token.then(|| unused.join(","));
             wait = api.peers.handover_wait_for(peers.extent());
         }
-        let needs_round = peers.has_peers()
+        let needs_exchange = peers.has_peers()
             && !has_unreported_token(&all)
             && (has_next_token || (is_undecided(&all) && wait.should_repeat().await));
-        if !needs_round {
+        if !needs_exchange {
             all.bodies.splice(..0, finished);
             return all;
         }

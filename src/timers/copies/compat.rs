@@ -8,7 +8,7 @@ use hyper::Method;
 use tokio::time::Instant;
 
 use super::content_hash;
-use super::everywhere::CopyRound;
+use super::everywhere::CopyStage;
 use crate::api::changes::{Changed, MessageResult, Reschedule, Time};
 use crate::api::client::Request;
 use crate::api::copies::SendIdentity;
@@ -26,7 +26,7 @@ const NO_UNIQUE_KEY: &str = "its unique key is not known, so a peer of an earlie
 const OUT_OF_TIME: &str = "a peer of an earlier release could not be checked for copies in time; \
     repeat the request with fewer messages, or with their unique keys";
 
-impl CopyRound<'_> {
+impl CopyStage<'_> {
     /// Looks up the message to fill in `result.send`, which older peers do not report.
     pub(crate) async fn identify_at_older_peer(&mut self, name: &str, result: &mut MessageResult) {
         let Some(id) = message_id::decode(name).filter(|_| self.peers.has_peers()) else { return };

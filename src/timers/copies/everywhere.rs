@@ -1,6 +1,6 @@
 //! Extends a cancel or reschedule to the copies of its messages, at this proxy and at its peers.
 //!
-//! Only a message's owner knows what its copies have in common, so this is a second round. Each
+//! Only a message's owner knows what its copies have in common, so this is a second stage. Each
 //! message then has the worst outcome of its copies.
 
 use std::collections::HashMap;
@@ -17,11 +17,11 @@ use crate::peers::FanOut;
 use crate::timers::resolve::Operation;
 use crate::timers::{BULK_TIMEOUT, MAX_MESSAGES, MAX_UNCONFIRMED, TimerService};
 
-/// The results of the first round that need a second one, each with the id that selected it.
+/// The results of the first stage that need a second one, each with the id that selected it.
 pub(crate) type Originals<'a> = Vec<(String, &'a mut MessageResult)>;
 
-/// The second round of one request.
-pub(crate) struct CopyRound<'a> {
+/// The second stage of one request.
+pub(crate) struct CopyStage<'a> {
     pub(super) timers: &'a TimerService,
     pub(super) peers: &'a mut FanOut,
     pub(super) operation: Operation<'a>,
@@ -31,7 +31,7 @@ pub(crate) struct CopyRound<'a> {
     pub(super) missing: Merged<()>,
 }
 
-impl<'a> CopyRound<'a> {
+impl<'a> CopyStage<'a> {
     pub(crate) fn new(
         timers: &'a TimerService,
         peers: &'a mut FanOut,
@@ -111,8 +111,8 @@ fn has_unmatched_transfer(merged: &mut Merged<BulkResults>) -> bool {
     })
 }
 
-/// Merges the copies' results into `original`. A decided result from the first round, in `known`,
-/// takes precedence over the second round's.
+/// Merges the copies' results into `original`. A decided result from the first stage, in `known`,
+/// takes precedence over the second stage's.
 fn include_copies(
     original: &mut MessageResult,
     LineResult { results: mut copies, many }: LineResult,

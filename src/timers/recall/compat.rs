@@ -6,7 +6,7 @@ use crate::api::changes::{MessageResult, Recalled};
 use crate::api::copies::SendIdentity;
 use crate::api::recall::{CandidateState, Fit, RecallCandidate};
 use crate::peers::FanOut;
-use crate::timers::{CopyRound, MAX_UNCONFIRMED, Operation};
+use crate::timers::{CopyStage, MAX_UNCONFIRMED, Operation};
 
 pub(super) const AMBIGUOUS_WITH_OLDER_PEER: &str = "messages with different content have this \
     unique key and due time, and a peer of an earlier release may have cancelled its own; look \
@@ -19,10 +19,10 @@ impl RecallRequest<'_> {
         peers: &mut FanOut,
         results: Vec<MessageResult>,
     ) -> Vec<RecallCandidate> {
-        let mut round = CopyRound::new(self.service, peers, Operation::Inspect);
+        let mut stage = CopyStage::new(self.service, peers, Operation::Inspect);
         let mut candidates = Vec::new();
         for mut result in results.into_iter().take(MAX_UNCONFIRMED) {
-            round.identify_at_older_peer(&result.id.clone(), &mut result).await;
+            stage.identify_at_older_peer(&result.id.clone(), &mut result).await;
             let Some(send) = result.send else { continue };
             let fit = fit_of(self.recall, &send);
             let send = SendIdentity { unique_key: None, ..*send };
@@ -47,7 +47,7 @@ impl RecallRequest<'_> {
         let unique_key = Some(self.recall.key.clone());
         original.send = Some(Box::new(SendIdentity { unique_key, ..chosen.send }));
         let originals = vec![(original.id.clone(), original)];
-        let missing = CopyRound::new(self.service, peers, Operation::Cancel(self.actor))
+        let missing = CopyStage::new(self.service, peers, Operation::Cancel(self.actor))
             .extend(originals)
             .await;
         merged.add_missing(missing);
