@@ -1,9 +1,9 @@
-//! The timing wheel of the near level, with one slot per second. The current time is passed in, so
+//! The timing wheel of the near level, with one bucket per second. The current time is passed in, so
 //! tests can simulate years instantly.
 //!
-//! A slot is an unsorted list of 32-byte entries. It is opened, that is sorted by (due, LSN), just
+//! A bucket is an unsorted list of 32-byte entries. It is opened, that is sorted by (due, LSN), just
 //! before it starts. An insert is therefore an append regardless of the delay, while messages are
-//! released with millisecond precision and in order of acceptance. Empty slots are not stored.
+//! released with millisecond precision and in order of acceptance. Empty buckets are not stored.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BinaryHeap};
 use crate::clock::EpochMs;
 use crate::store::message::{Due, Place};
 
-/// Width of a slot.
-const SLOT_MS: i64 = 1_000;
-/// Slots are sorted this early, so that sorting a million entries does not make them late.
+/// Width of a bucket.
+const BUCKET_MS: i64 = 1_000;
+/// Buckets are sorted this early, so that sorting a million entries does not make them late.
 const OPEN_AHEAD_MS: i64 = 200;
 
 /// Records are prefetched this early. A slow disk reads hundreds of scattered ones in that time.
@@ -24,15 +24,15 @@ const READ_AHEAD_BYTES: u64 = 256 << 20;
 /// Pending messages by due time.
 #[derive(Debug, Default)]
 pub(crate) struct Wheel {
-    /// Slots not opened yet, by due time divided by [`SLOT_MS`].
-    slots: BTreeMap<i64, Vec<Due>>,
-    /// Slots below this number have been opened.
+    /// Buckets not opened yet, by due time divided by [`BUCKET_MS`].
+    buckets: BTreeMap<i64, Vec<Due>>,
+    /// Buckets below this number have been opened.
     opened_to: i64,
-    /// Slots below this number have been prefetched.
+    /// Buckets below this number have been prefetched.
     prefetched_to: i64,
-    /// Messages of the opened slots in descending order, so the next one is popped from the end.
+    /// Messages of the opened buckets in descending order, so the next one is popped from the end.
     open: Vec<Due>,
-    /// Messages inserted after their slot was opened.
+    /// Messages inserted after their bucket was opened.
     late: BinaryHeap<Reverse<Due>>,
 }
 
@@ -43,23 +43,23 @@ impl Wheel {
 
     /// Adds a message. If it is already due, the next [`Wheel::advance`] returns it.
     pub(crate) fn insert(&mut self, due: Due) {
-        let slot = due.due_ms.div_euclid(SLOT_MS);
-        if slot < self.opened_to {
+        let bucket = due.due_ms.div_euclid(BUCKET_MS);
+        if bucket < self.opened_to {
             self.late.push(Reverse(due));
         } else {
-            self.slots.entry(slot).or_default().push(due);
+            self.buckets.entry(bucket).or_default().push(due);
         }
     }
 
     /// Removes and returns the message, if present.
     pub(crate) fn remove(&mut self, (due_ms, lsn): Place) -> Option<Due> {
-        let slot = due_ms.div_euclid(SLOT_MS);
-        if slot >= self.opened_to {
-            let dues = self.slots.get_mut(&slot)?;
+        let bucket = due_ms.div_euclid(BUCKET_MS);
+        if bucket >= self.opened_to {
+            let dues = self.buckets.get_mut(&bucket)?;
             let at = dues.iter().position(|due| due.lsn == lsn)?;
             let due = dues.swap_remove(at);
             if dues.is_empty() {
-                self.slots.remove(&slot);
+                self.buckets.remove(&bucket);
             }
             return Some(due);
         }
@@ -74,9 +74,12 @@ impl Wheel {
     }
 
     pub(crate) fn contains(&self, (due_ms, lsn): Place) -> bool {
-        let slot = due_ms.div_euclid(SLOT_MS);
-        if slot >= self.opened_to {
-            return self.slots.get(&slot).is_some_and(|dues| dues.iter().any(|due| due.lsn == lsn));
+        let bucket = due_ms.div_euclid(BUCKET_MS);
+        if bucket >= self.opened_to {
+            return self
+                .buckets
+                .get(&bucket)
+                .is_some_and(|dues| dues.iter().any(|due| due.lsn == lsn));
         }
         self.open.binary_search_by(|due| (due_ms, lsn).cmp(&(due.due_ms, due.lsn))).is_ok()
             || self.late.iter().any(|due| due.0.lsn == lsn)
@@ -84,7 +87,7 @@ impl Wheel {
 
     /// Moves the messages due at `now_ms` to `out`, in (due, LSN) order.
     pub(crate) fn advance(&mut self, now_ms: EpochMs, out: &mut Vec<Due>) {
-        self.open_slots(now_ms.saturating_add(OPEN_AHEAD_MS).div_euclid(SLOT_MS));
+        self.open_buckets(now_ms.saturating_add(OPEN_AHEAD_MS).div_euclid(BUCKET_MS));
         while let Some(next) = self.first().filter(|next| next.due_ms <= now_ms) {
             out.push(next);
             if self.late.peek() == Some(&Reverse(next)) {
@@ -95,12 +98,12 @@ impl Wheel {
         }
     }
 
-    /// Returns the messages to prefetch, once per slot and up to [`READ_AHEAD_BYTES`].
+    /// Returns the messages to prefetch, once per bucket and up to [`READ_AHEAD_BYTES`].
     pub(crate) fn next_prefetch(&mut self, now_ms: EpochMs) -> Vec<Due> {
-        let end = now_ms.saturating_add(READ_AHEAD_MS).div_euclid(SLOT_MS).saturating_add(1);
+        let end = now_ms.saturating_add(READ_AHEAD_MS).div_euclid(BUCKET_MS).saturating_add(1);
         let from = std::mem::replace(&mut self.prefetched_to, end);
         let mut budget = READ_AHEAD_BYTES;
-        let upcoming = self.slots.range(from.min(end)..end).flat_map(|(_, dues)| dues);
+        let upcoming = self.buckets.range(from.min(end)..end).flat_map(|(_, dues)| dues);
         let fits = |due: &&Due| {
             budget = budget.saturating_sub(due.len.into());
             budget > 0
@@ -108,29 +111,29 @@ impl Wheel {
         upcoming.take_while(fits).copied().collect()
     }
 
-    /// The next time at which a message is due or a slot must be sorted or prefetched.
+    /// The next time at which a message is due or a bucket must be sorted or prefetched.
     pub(crate) fn next_deadline(&self) -> Option<EpochMs> {
         let open = self.first().map(|due| due.due_ms);
-        let before = |slot: &i64, ms| slot.saturating_mul(SLOT_MS).saturating_sub(ms);
-        let sorted = self.slots.keys().next().map(|slot| before(slot, OPEN_AHEAD_MS));
-        let prefetch = self.slots.range(self.prefetched_to..).next();
-        let prefetch = prefetch.map(|(slot, _)| before(slot, READ_AHEAD_MS));
+        let before = |bucket: &i64, ms| bucket.saturating_mul(BUCKET_MS).saturating_sub(ms);
+        let sorted = self.buckets.keys().next().map(|bucket| before(bucket, OPEN_AHEAD_MS));
+        let prefetch = self.buckets.range(self.prefetched_to..).next();
+        let prefetch = prefetch.map(|(bucket, _)| before(bucket, READ_AHEAD_MS));
         open.into_iter().chain(sorted).chain(prefetch).min()
     }
 
-    /// The next message among the opened slots.
+    /// The next message among the opened buckets.
     fn first(&self) -> Option<Due> {
         let late = self.late.peek().map(|Reverse(due)| *due);
         self.open.last().copied().into_iter().chain(late).min()
     }
 
-    /// Opens every slot up to `last`.
-    fn open_slots(&mut self, last: i64) {
+    /// Opens every bucket up to `last`.
+    fn open_buckets(&mut self, last: i64) {
         if last < self.opened_to {
             return;
         }
-        let unopened = self.slots.split_off(&last.saturating_add(1));
-        let opening = std::mem::replace(&mut self.slots, unopened);
+        let unopened = self.buckets.split_off(&last.saturating_add(1));
+        let opening = std::mem::replace(&mut self.buckets, unopened);
         self.opened_to = last.saturating_add(1);
         if !opening.is_empty() {
             self.open.extend(opening.into_values().flatten());
@@ -209,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn slot_is_prefetched_once_and_on_time() {
+    fn bucket_is_prefetched_once_and_on_time() {
         let mut wheel = Wheel::new();
         wheel.insert(due(10_500, 1));
         assert_eq!(wheel.next_prefetch(1_000), []);
@@ -246,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn fires_at_the_exact_millisecond_across_slot_boundaries() {
+    fn fires_at_the_exact_millisecond_across_bucket_boundaries() {
         for at in [999, 1_000, 1_001, 1_999, 2_000] {
             let mut wheel = Wheel::new();
             wheel.insert(due(at, 1));
