@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::failure::Failure;
 use super::{Disk, access};
 
-/// The reserve grows in steps of this size, so that it can partly refill on a nearly full disk.
+/// The reserve grows in steps of this size, so that it can partly recover on a nearly full disk.
 const STEP_BYTES: u64 = 16 << 10;
 /// Extra space to release for a write. It covers partial blocks and file system metadata.
 const MARGIN_BYTES: u64 = 256 << 10;
@@ -20,13 +20,13 @@ pub(crate) struct SpaceReserve {
 }
 
 impl SpaceReserve {
-    /// Sets nothing aside until [`Self::refill`] is called.
+    /// Sets nothing aside until [`Self::replenish`] is called.
     pub(crate) fn new(disk: Disk, path: PathBuf, full_len: u64) -> Self {
         Self { disk, path, full_len }
     }
 
     /// Grows the reserve to its full size. An error leaves it partly filled.
-    pub(crate) fn refill(&self) -> io::Result<()> {
+    pub(crate) fn replenish(&self) -> io::Result<()> {
         let file = match access::open_to_write(&self.path) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => self.disk.create(&self.path)?,
             file => file?,
@@ -80,13 +80,13 @@ mod tests {
             true => Ok(()),
             false => Err(io::ErrorKind::StorageFull.into()),
         };
-        reserve.refill().unwrap();
+        reserve.replenish().unwrap();
         reserve.write_with(1, || Err(io::ErrorKind::PermissionDenied.into())).unwrap_err();
         reserve.write_with(MIB + 1, write_if_released).unwrap_err();
         assert_eq!(len(), MIB);
         reserve.write_with(STEP_BYTES, write_if_released).unwrap();
         assert_eq!(len(), MIB - STEP_BYTES - MARGIN_BYTES);
-        reserve.refill().unwrap();
+        reserve.replenish().unwrap();
         assert_eq!(len(), MIB);
     }
 }

@@ -83,7 +83,7 @@ impl DiskBacklog {
 
     /// Returns the lanes that have drained to half of their limit, and their earliest message on
     /// disk.
-    pub(super) fn lanes_to_refill(&self) -> (HashSet<LaneKey>, Option<Place>) {
+    pub(super) fn lanes_with_capacity(&self) -> (HashSet<LaneKey>, Option<Place>) {
         let limit = self.lane_limit();
         let ready = self.stops.iter().filter(|(lane, _)| self.ctx.lanes.loaded(lane) <= limit / 2);
         let (lanes, stops): (_, Vec<_>) = ready.map(|(lane, key)| (lane.clone(), *key)).unzip();

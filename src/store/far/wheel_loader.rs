@@ -120,7 +120,7 @@ impl WheelLoader {
             }
             // A lane's stop must not advance while a spill may lower it.
             if !self.is_spilling {
-                self.refill();
+                self.load_backlog();
             }
             self.load_unscanned();
             if wants_wakeup || self.backlog.is_empty() {
@@ -163,8 +163,8 @@ impl WheelLoader {
     }
 
     /// Loads the backlog of lanes that have capacity again.
-    fn refill(&mut self) {
-        let (mut ready, Some(from)) = self.backlog.lanes_to_refill() else { return };
+    fn load_backlog(&mut self) {
+        let (mut ready, Some(from)) = self.backlog.lanes_with_capacity() else { return };
         let mut scanned = MergeIterator::default();
         for file in self.ownership.files().sealed.values().filter(|it| it.slot().end_ms() > from.0)
         {

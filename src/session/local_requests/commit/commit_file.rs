@@ -23,7 +23,7 @@ use crate::task::spawn_blocking;
 const RESERVE_BYTES: u64 = 8 << 20;
 /// The minimum pause between saves. After a slower save, the pause is as long as that save.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
-/// How often a failed save is repeated, and a used reserve is refilled.
+/// How often a failed save is repeated, and a used reserve is replenished.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Serialize, Deserialize)]
@@ -127,7 +127,7 @@ impl CommitFile {
             }
             writer.is_closed = is_last;
             let result = writer.save(&this.open);
-            if !is_last && let Err(err) = writer.reserve.refill() {
+            if !is_last && let Err(err) = writer.reserve.replenish() {
                 tracing::debug!(%err, "cannot reserve disk space for open commits");
             }
             result
