@@ -45,7 +45,7 @@ pub(super) enum Urgency {
 pub(super) struct OwnerFiles {
     disk: Disk,
     dir: PathBuf,
-    /// Locked during a required save, so that refilling the reserve cannot take the freed space.
+    /// Locked during a required save, so that replenishing the reserve cannot take the freed space.
     reserve: Arc<Mutex<SpaceReserve>>,
 }
 
@@ -159,7 +159,7 @@ impl OwnerFiles {
                 Urgency::Required => reserve.lock().write_with(FILE_BYTES, write)?,
                 Urgency::Optional => write()?,
             }
-            if let Err(err) = reserve.lock().refill() {
+            if let Err(err) = reserve.lock().replenish() {
                 tracing::debug!(%err, "cannot reserve disk space for journal/owned");
             }
             Ok(())
