@@ -1,6 +1,6 @@
 //! The admin API's requests and responses, shared by the server, its peers and the command line.
 //!
-//! Responses tolerate unknown fields, and fields added since release 89519ed have defaults, so that
+//! Responses tolerate unknown fields, and fields added since release 0.1.0 have defaults, so that
 //! proxies of different releases can be peers.
 
 pub(crate) mod access;
@@ -95,7 +95,7 @@ pub(crate) mod path {
 }
 
 pub(crate) mod header {
-    /// Marks a forwarded request, which is not forwarded again. Release 89519ed sends `1`.
+    /// Marks a forwarded request, which is not forwarded again. Release 0.1.0 sends `1`.
     pub(crate) const PEER: &str = "x-timer-proxy-peer";
     /// The value of [`PEER`] from a proxy that understands transferred messages.
     pub(crate) const PEER_VERSION: &str = "2";
@@ -180,7 +180,8 @@ impl<T> Merged<T> {
         !self.unanswered.is_empty() || !self.problems.is_empty()
     }
 
-    /// Adds the proxies that gave no result in another exchange of the same request, and returns its body.
+    /// Adds the proxies that gave no result in another exchange of the same request, and returns
+    /// its body.
     pub(crate) fn add_missing<U>(&mut self, other: Merged<U>) -> U {
         let add = |all: &mut Vec<String>, more: Vec<String>| {
             all.extend(more);

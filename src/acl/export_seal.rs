@@ -2,7 +2,7 @@
 //! proxy signs is authenticated with the account's secret.
 //!
 //! The seal is the value of the reserved field, and covers the code, every field name and value
-//! with its length, and the body. Release 89519ed uses a legacy seal, a RocketMQ signature, which
+//! with its length, and the body. Release 0.1.0 uses a legacy seal, a RocketMQ signature, which
 //! covers only the concatenated values and so does not fix where the topic begins. That seal is
 //! still written for that release, and accepted only on lines that never had the stronger one.
 

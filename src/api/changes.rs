@@ -283,7 +283,7 @@ impl Results {
         if self.transferred.is_empty() {
             return;
         }
-        // Release 89519ed gives imported messages new ids, so they cannot be matched one by one.
+        // Release 0.1.0 gives imported messages new ids, so they cannot be matched one by one.
         if retry.messages.iter().any(|it| it.accepted_ms.is_none()) {
             self.transferred.retain(|it| !legacy_owners.contains(&it.to));
         }

@@ -134,7 +134,8 @@ pub(super) enum SendOutcome {
     Expired(Box<Held>),
     /// The message waits this long, for the disk or for a series' registration; nothing was sent.
     Postponed(Duration),
-    /// The process is shutting down, the wave was cut short or the lease has ended; nothing was sent.
+    /// The process is shutting down, the wave was cut short or the lease has ended; nothing was
+    /// sent.
     NotStarted,
 }
 

@@ -55,7 +55,7 @@ impl TransactionMarks {
             true => (vec![any.clone(), checked, anywhere.clone()], vec![any, anywhere]),
             false => (vec![any, at_offset.clone(), anywhere], vec![at_offset, checked]),
         };
-        // The marks of release 89519ed, except the one that consists of an offset alone.
+        // The marks of release 0.1.0, except the one that consists of an offset alone.
         let key = String::from_utf8_lossy(properties[0]);
         let text = format!("{}@{broker}@{key}", half.born_ms).replace(' ', "_");
         let legacy = |kind| Mark::LegacyTransaction(kind, &text).to_string();

@@ -157,7 +157,7 @@ impl NameService {
             NamedCommit::Void => return Ok(()),
             NamedCommit::Held { latest_due_ms } => withdrawal.latest_due_ms = latest_due_ms,
             NamedCommit::Unknown => {
-                // Release bbe34d13 may have held the message itself with a lower stamp.
+                // Release 0.2.0 (format 4) may have held the message itself with a lower stamp.
                 let found = self.run_for_commit(&of, FIND_HIGHEST).await;
                 withdrawal.below = stamp.min(found.highest);
                 undecided = found.undecided;

@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 use super::Overrides;
 use crate::clock::EpochMs;
 
-/// Whether a proxy belongs to its group. Release 0cd96f6 does not record this.
+/// Whether a proxy belongs to its group. Release 0.2.0 (format 3) does not record this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Membership {

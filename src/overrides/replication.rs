@@ -15,7 +15,7 @@ type VersionMap = BTreeMap<String, EpochMs>;
 /// One value per journal queue, keyed by journal and broker name. The key order depends on the map.
 type ByQueue<T> = BTreeMap<String, BTreeMap<String, T>>;
 
-/// When each override was last set or removed. Those of release 89519ed have no entry.
+/// When each override was last set or removed. Those of release 0.1.0 have no entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Versions {
     paused: BTreeMap<String, i64>,

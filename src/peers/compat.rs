@@ -1,4 +1,4 @@
-//! Works with peers of earlier releases. Those of 89519ed have no store id, so a transferred message
+//! Works with peers of earlier releases. Those of 0.1.0 have no store id, so a transferred message
 //! names its new owner only by address.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -32,7 +32,7 @@ impl Peers {
     }
 }
 
-/// Releases up to 7d84e73d do not report their brokers, so their first name server is asked.
+/// Releases up to 0.3.0 do not report their brokers, so their first name server is asked.
 /// `None` if that fails.
 pub(super) async fn brokers_of_older_peer(
     peer: &AdminClient,
@@ -59,7 +59,8 @@ pub(super) async fn brokers_of_older_peer(
     timeout(limit, ask).await.ok().flatten().filter(|it| !it.is_empty())
 }
 
-/// Release bbe34d13 waits for an address that it has never reached, unless an owner lists it.
+/// Release 0.2.0 (format 4) waits for an address that it has never reached, unless an owner lists
+/// it.
 pub(super) fn add_represented(scope: &mut JournalScope, members: &PeerMembers) {
     let is_replaced = |name: &String| *name != scope.name && scope.owned.contains(name);
     if scope.owned.iter().any(is_replaced) {

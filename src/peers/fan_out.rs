@@ -142,7 +142,8 @@ impl FanOut {
         all
     }
 
-    /// Why a message that the last exchange has not found may exist, although no response is missing.
+    /// Why a message that the last exchange has not found may exist, although no response is
+    /// missing.
     pub(crate) fn unsearched(&self) -> Option<String> {
         let peers = self.local.as_ref().filter(|_| self.extent.is_some())?;
         let Some(journal) = self.scopes.iter().flat_map(|scope| &scope.unread).next() else {
@@ -179,8 +180,8 @@ impl FanOut {
         missing.into_iter().collect()
     }
 
-    /// The peers to skip: the last exchange did not need them, and they would only delay this one. The
-    /// background synchronization detects when they return.
+    /// The peers to skip: the last exchange did not need them, and they would only delay this one.
+    /// The background synchronization detects when they return.
     fn peers_to_skip(
         &self,
         peers: &Peers,

@@ -209,7 +209,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
     for (peer, response) in responses {
         match response.json() {
             Ok(body) => all.push(body),
-            // Release 89519ed has no routes for overrides and journals.
+            // Release 0.1.0 has no routes for overrides and journals.
             Err(problem) if problem.is_not_found() => {}
             Err(problem) => drop(errors.insert(peer, problem.to_string())),
         }

@@ -5,11 +5,11 @@
 //! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten, 7 transaction, 8 unrecorded,
 //!    9 unconfirmed, 10 unconfirmed and possibly sent, 11 settled, 12 key request
 //! 45 u8 origins │ 46 u8 ended as: 1 replaced by name, 2 expired │ 47 u8 flags: 1 floor, 2 transient
-//! 48 u64 hash of the unique key, or zero; release bbe34d13 also wrote that of a name
+//! 48 u64 hash of the unique key, or zero; 0.2.0 (format 4) also wrote that of a name
 //! ```
 //!
-//! A floor has cause 7, and the time of its stamp at offset 48. Release bbe34d13 accepts it as the
-//! record of an unknown transaction.
+//! A floor has cause 7, and the time of its stamp at offset 48. Release 0.2.0 (format 4) accepts it
+//! as the record of an unknown transaction.
 
 mod compat;
 
@@ -68,8 +68,8 @@ pub(crate) enum CancelCause {
     Unconfirmed { maybe_sent: bool },
     /// The unconfirmed cancel at `place` has been resolved.
     Settled,
-    /// Release bbe34d13 confirmed a change by key although a proxy had not responded. The record's
-    /// hashes identify a [`super::KeyRequest`] instead of a message.
+    /// Release 0.2.0 (format 4) confirmed a change by key although a proxy had not responded. The
+    /// record's hashes identify a [`super::KeyRequest`] instead of a message.
     KeyRequest,
     /// The floor of the name that the key identifies. A commit or import must not hold a message
     /// with that name and a stamp before `time`.

@@ -54,7 +54,7 @@ impl Store {
 }
 
 impl KeyRequest {
-    /// The request as release bbe34d13 recorded it when the proxy of `journal` missed it.
+    /// The request as release 0.2.0 (format 4) recorded it when the proxy of `journal` missed it.
     pub(crate) fn missed_by(self, journal: &str) -> Self {
         Self { selector_hash: xxh3_64_with_seed(journal.as_bytes(), self.selector_hash), ..self }
     }

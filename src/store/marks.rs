@@ -18,7 +18,7 @@
 //! 0x01 e :{text}                   the recent runs of a series; 0.4.0 keeps it, and does not index it
 //! 0x01 e ={text}                   who last rescheduled it; 0.5.0 keeps it, and does not index it
 //! 0x01 c {offset or hash}         a retry of the message with this log offset or unique key
-//! 0x01 t {text}                    a committed transaction; 89519ed wrote `a` and `f` instead
+//! 0x01 t {text}                    a committed transaction; 0.1.0 wrote `a` and `f` instead
 //! ```
 //!
 //! A message has a new local id in each store that holds it: the LSN of its HOLD record there. Each
@@ -40,8 +40,8 @@ use super::message::{Held, Hold, TimerId};
 use crate::api::names::Stamp;
 use crate::clock::EpochMs;
 
-/// Stores created by release 1e5166b all count from 0, and stay below this (64 TiB of log). Later
-/// ones start at a random position below 2^61.
+/// Stores created by the first 0.1.0 release all count from 0, and stay below this (64 TiB of log).
+/// Later ones start at a random position below 2^61.
 const FIRST_UNIQUE_ID: u64 = 1 << 46;
 
 /// The letters of the marks that are searched for by kind.

@@ -1,4 +1,5 @@
-//! A proxy of release bbe34d13 asks its peers for their cancels when it returns after a takeover.
+//! A proxy of release 0.2.0 (format 4) asks its peers for their cancels when it returns after a
+//! takeover.
 
 use std::cmp::Reverse;
 

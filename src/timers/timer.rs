@@ -73,7 +73,7 @@ pub(crate) struct Timer {
     pub(crate) id: TimerId,
     /// Its id in this store, which differs after an import.
     pub(crate) local_id: TimerId,
-    /// 0 in the history of release 1e5166b.
+    /// 0 in the history of the first 0.1.0 release.
     pub(crate) accepted_ms: EpochMs,
     pub(crate) state: TimerState,
     /// Records outlive their messages until the disk space is reclaimed.

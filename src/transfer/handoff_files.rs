@@ -39,7 +39,7 @@ pub(super) struct Outgoing {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Intent {
     pub(super) target: String,
-    /// Unknown for a target of release 89519ed.
+    /// Unknown for a target of release 0.1.0.
     pub(super) target_store: Option<String>,
     pub(super) started_ms: EpochMs,
     /// Later than `started_ms` if the clock has been set back.
@@ -65,7 +65,8 @@ pub(super) struct HandoffReceipt {
     pub(super) unsettled: Vec<[String; 3]>,
     /// Their records, if any, have at least this log position.
     pub(super) position: u64,
-    /// False if the receipt was written by release 0cd96f6, which did not import cancel records.
+    /// False if the receipt was written by release 0.2.0 (format 3), which did not import cancel
+    /// records.
     #[serde(default)]
     pub(super) has_cancels: bool,
 }

@@ -9,7 +9,7 @@ pub(crate) enum ImportSource {
     File {
         again: bool,
     },
-    /// A proxy of release 89519ed, whose retries are indistinguishable from first attempts.
+    /// A proxy of release 0.1.0, whose retries are indistinguishable from first attempts.
     LegacyHandoff,
     Handoff {
         store: u64,

@@ -29,7 +29,7 @@ pub(super) fn encode_page<'a>(
 ) -> EncodedPage {
     let mut page = EncodedPage::default();
     for mut held in messages.map(Cow::Borrowed) {
-        // The importer derives this mark again. Release 89519ed would index it wrongly.
+        // The importer derives this mark again. Release 0.1.0 would index it wrongly.
         if held.hold.original_id().is_some() {
             held.to_mut().hold.set_original_id(None);
         }

@@ -36,7 +36,7 @@ pub(super) struct TargetClient {
     client: AdminClient,
     token: Option<String>,
     own_store: String,
-    /// Unknown for release 89519ed.
+    /// Unknown for release 0.1.0.
     pub(super) store: Option<String>,
     has_journal: bool,
     pub(super) line_format: LineFormat,

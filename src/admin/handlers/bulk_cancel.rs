@@ -203,7 +203,7 @@ fn result_lines(
     text
 }
 
-/// The results of a line that is an id. Release 89519ed reports no ids.
+/// The results of a line that is an id. Release 0.1.0 reports no ids.
 fn named_by_id<'a>((name, result): (&&str, &'a mut LineResult)) -> Originals<'a> {
     let Some(id) = message_id::decode(name).map(message_id::short) else { return Vec::new() };
     let results = result.results.messages.iter_mut();

@@ -1,4 +1,4 @@
-//! The routes that only peers of release bbe34d13 use.
+//! The routes that only peers of release 0.2.0 (format 4) use.
 
 use std::sync::Arc;
 

@@ -31,7 +31,7 @@ use crate::util::text_file;
 pub(super) enum Caller {
     User,
     Peer,
-    /// A peer of release 89519ed.
+    /// A peer of release 0.1.0.
     LegacyPeer,
 }
 

@@ -104,9 +104,9 @@ async fn cancel_copies(
     finish(changed, &call)
 }
 
-/// A proxy first uses the tokens of its own previews. It needs another exchange for a journal that it
-/// has gained since. Exchanges also repeat across a handover, even if no token is left, because the
-/// result is incomplete while an owner is missing.
+/// A proxy first uses the tokens of its own previews. It needs another exchange for a journal that
+/// it has gained since. Exchanges also repeat across a handover, even if no token is left, because
+/// the result is incomplete while an owner is missing.
 async fn run_exchanges(
     api: &AdminServices,
     call: &mut ApiCall,

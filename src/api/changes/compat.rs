@@ -1,4 +1,4 @@
-//! Converts results for peers of earlier releases. Release 89519ed reports no ids for bulk cancels
+//! Converts results for peers of earlier releases. Release 0.1.0 reports no ids for bulk cancels
 //! and recalls.
 
 use super::{BulkResults, LineResult, MessageResult, Outcome, RecallOutcome, Recalled, Results};
@@ -17,7 +17,7 @@ impl MessageResult {
     }
 }
 
-/// Release 89519ed responds to a peer with the lines of text that users get.
+/// Release 0.1.0 responds to a peer with the lines of text that users get.
 pub(super) fn bulk_results(body: &[u8]) -> BulkResults {
     BulkResults(String::from_utf8_lossy(body).lines().map(name_result).collect())
 }
@@ -31,7 +31,7 @@ fn name_result(line: &str) -> LineResult {
     LineResult { results: Results::without_id(outcome, None), many: word == "many" }
 }
 
-/// Release 89519ed reports only the summary.
+/// Release 0.1.0 reports only the summary.
 pub(super) fn add_recall_result(recalled: &mut Recalled) {
     if !recalled.results.is_empty() {
         return;

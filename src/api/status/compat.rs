@@ -1,4 +1,4 @@
-//! Derives conditions from the status of releases 89519ed and 0cd96f6, which report none.
+//! Derives conditions from the status of releases 0.1.0 and 0.2.0 (format 3), which report none.
 
 use super::{CauseKind, Condition, ConditionCode, ConditionParams, Severity, Status};
 

@@ -9,7 +9,8 @@ use crate::store::message_key::MessageKey;
 /// When [`CancelCause::Unrecorded`] records expire: in 2100. A fixed time keeps them in one file.
 /// It is part of the journal's format, whose tombstones have no field for the cause.
 pub(super) const UNRECORDED_UNTIL_MS: EpochMs = 4_102_444_800_000;
-/// How long release bbe34d13 kept a request's record. Used to derive the time of the request.
+/// How long release 0.2.0 (format 4) kept a request's record. Used to derive the time of the
+/// request.
 const KEY_REQUEST_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
 
 impl CancelRecord {

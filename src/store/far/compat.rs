@@ -1,5 +1,5 @@
-//! Reads the tombstones that release 0cd96f6 has left for the completed messages that it removed
-//! in a compaction. Cancel records have replaced them.
+//! Reads the tombstones that release 0.2.0 (format 3) has left for the completed messages that it
+//! removed in a compaction. Cancel records have replaced them.
 //!
 //! ```text
 //! far/{end of the slot, epoch ms}.tombstones: sorted u64 hashes │ u32 CRC-32 of them

@@ -1,9 +1,10 @@
-//! The timing wheel of the near level, with one bucket per second. The current time is passed in, so
-//! tests can simulate years instantly.
+//! The timing wheel of the near level, with one bucket per second. The current time is passed in,
+//! so tests can simulate years instantly.
 //!
-//! A bucket is an unsorted list of 32-byte entries. It is opened, that is sorted by (due, LSN), just
-//! before it starts. An insert is therefore an append regardless of the delay, while messages are
-//! released with millisecond precision and in order of acceptance. Empty buckets are not stored.
+//! A bucket is an unsorted list of 32-byte entries. It is opened, that is sorted by (due, LSN),
+//! just before it starts. An insert is therefore an append regardless of the delay, while messages
+//! are released with millisecond precision and in order of acceptance. Empty buckets are not
+//! stored.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -1,4 +1,4 @@
-//! Reaches copies at peers of releases 89519ed and 0cd96f6, with lookups and changes by id.
+//! Reaches copies at peers of releases 0.1.0 and 0.2.0 (format 3), with lookups and changes by id.
 
 use std::future::{Ready, ready};
 

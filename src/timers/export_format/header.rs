@@ -17,7 +17,7 @@ use crate::remoting::stored;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LineFormat {
     Exact,
-    /// For releases up to 0cd96f6. Invalid UTF-8 becomes U+FFFD, as it does on delivery.
+    /// For releases up to 0.2.0 (format 3). Invalid UTF-8 becomes U+FFFD, as it does on delivery.
     TextOnly,
 }
 

@@ -39,7 +39,7 @@ pub(super) struct Line<'a> {
     pub(super) id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) topic: Option<String>,
-    /// Backups only: release 89519ed rejects it in an export.
+    /// Backups only: release 0.1.0 rejects it in an export.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) queue: Option<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -64,7 +64,8 @@ pub(super) struct Line<'a> {
     /// The ext fields of the send request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) fields: Option<TextMap>,
-    /// The stored header, if `language` and `fields` cannot hold it. Release 0cd96f6 rejects it.
+    /// The stored header, if `language` and `fields` cannot hold it. Release 0.2.0 (format 3)
+    /// rejects it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) header_base64: Option<String>,
     /// Backups only, like `queue`.

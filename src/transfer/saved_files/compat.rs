@@ -1,5 +1,6 @@
-//! Release bbe34d13 kept copies of its peers' saved files in `peer-files/STORE/`. No new ones are
-//! accepted. The existing ones become this proxy's own files once that store is no longer a peer.
+//! Release 0.2.0 (format 4) kept copies of its peers' saved files in `peer-files/STORE/`. No new
+//! ones are accepted. The existing ones become this proxy's own files once that store is no longer
+//! a peer.
 
 use std::collections::BTreeSet;
 use std::io;

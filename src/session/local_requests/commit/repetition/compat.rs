@@ -1,4 +1,5 @@
-//! Searches for a transaction at peers of releases 89519ed and 0cd96f6, which have no route for it.
+//! Searches for a transaction at peers of releases 0.1.0 and 0.2.0 (format 3), which have no route
+//! for it.
 
 use std::future::ready;
 use std::time::Duration;
