@@ -76,7 +76,9 @@ pub(super) fn list_files(conf: &Path) -> Vec<PathBuf> {
                 // It may hold a stricter definition. Listing it makes `AclRules::read` fail on it.
                 let is_absent =
                     matches!(err.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
-                found.extend((!is_absent).then_some(folder));
+                if !is_absent {
+                    found.push(folder);
+                }
                 continue;
             }
         };
@@ -176,7 +178,8 @@ impl AclRules {
         let ext = |name| String::from_utf8_lossy(request.header.ext.get(name).map_or(&[], |it| it));
         let denied = match right {
             AccessRight::Connect => None,
-            AccessRight::Topic => (!permits(account, request)).then(|| topic_name(request)),
+            AccessRight::Topic if permits(account, request) => None,
+            AccessRight::Topic => Some(topic_name(request)),
             AccessRight::SendBack { needs_topic } => {
                 let group =
                     (AclAction::Subscribe, format!("{RETRY_PREFIX}{}", ext("group")).into());

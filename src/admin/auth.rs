@@ -171,8 +171,9 @@ pub(super) async fn authorize(
     let is_application = matches!(permission, Permission::Application(_));
     parts.extensions.insert(permission);
     parts.extensions.insert(route);
-    let Some(audited) = limits.audited_bytes.filter(|_| is_change(&parts.method)) else {
-        return next.run(Request::from_parts(parts, body)).await;
+    let audited = match limits.audited_bytes {
+        Some(bytes) if is_change(&parts.method) => bytes,
+        _ => return next.run(Request::from_parts(parts, body)).await,
     };
     let max_bytes = limits.max_bytes;
     let forwarded = parts.headers.contains_key(header::PEER);
@@ -189,7 +190,8 @@ pub(super) async fn authorize(
         text_file::decode(start).unwrap_or_else(|_| String::from_utf8_lossy(start)).into_owned();
     // In its own task, because a change that completes after its client disconnects must be logged.
     let run_and_log = tokio::spawn(async move {
-        let fence = parts.extensions.get::<FenceToken>().filter(|_| route.is_fenced).cloned();
+        let fence =
+            if route.is_fenced { parts.extensions.get::<FenceToken>().cloned() } else { None };
         let is_large = body.len() >= LARGE_BODY_BYTES;
         let run = next.run(Request::from_parts(parts, Body::from(body)));
         let run = async { if is_large { run_compute_heavy(run).await } else { run.await } };

@@ -145,7 +145,9 @@ impl Route {
         }
         for mut other in others {
             other.required = Required::False;
-            all.extend(all.iter().all(|own| own.name != other.name).then_some(other));
+            if all.iter().all(|own| own.name != other.name) {
+                all.push(other);
+            }
         }
         self
     }

@@ -238,8 +238,10 @@ impl StatusService {
 
     /// `None` unless the proxy runs with `--mode observe`.
     pub(super) fn observations(&self) -> Option<Observations> {
-        let (all, others) =
-            (self.settings.adoption.mode == Mode::Observe).then(|| self.observed.snapshot())?;
+        if self.settings.adoption.mode != Mode::Observe {
+            return None;
+        }
+        let (all, others) = self.observed.snapshot();
         let observed = all.into_iter().map(|(kind, seen)| Observation {
             client: kind.client,
             topic: kind.topic,

@@ -283,9 +283,11 @@ impl NameResult {
     }
 
     /// Finishes the last exchange of a step: a message that has moved makes the result undecided.
-    pub(crate) fn into_final(self) -> Self {
-        let moved = self.has_moved.then(|| "a message has moved to another proxy".to_owned());
-        Self { undecided: self.undecided.or(moved), ..self }
+    pub(crate) fn into_final(mut self) -> Self {
+        if self.has_moved && self.undecided.is_none() {
+            self.undecided = Some("a message has moved to another proxy".to_owned());
+        }
+        self
     }
 
     /// The time that the name's next stamp must exceed.

@@ -223,7 +223,8 @@ async fn check_format(
     let unknown: Vec<_> = lines.filter(|(_, it)| it.results.is_empty() && !it.many).collect();
     let matched = list.len() - unknown.len();
     let may_lack_topic = topic.is_none() && matched == 0 && !call.scope.is_limited();
-    if let Some((name, _)) = unknown.first().filter(|_| may_lack_topic)
+    if may_lack_topic
+        && let Some((name, _)) = unknown.first()
         && is_key(api, call, None, &name.text).await
     {
         return Err(format_error(name, "it is a message key, so give the topic as well", matched));

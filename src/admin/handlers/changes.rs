@@ -353,7 +353,8 @@ async fn change_at_one_proxy(
         return None;
     }
     let request = |may_delegate: bool| {
-        call.request.clone().query(&query.expecting((is_pending || !may_delegate).then_some(0)))
+        let expect = if is_pending || !may_delegate { Some(0) } else { None };
+        call.request.clone().query(&query.expecting(expect))
     };
     let remote = call.peers.ask_after_search(scope.as_ref(), request).await;
     if !remote.errors.iter().all(|(_, problem)| problem.is_not_found()) {

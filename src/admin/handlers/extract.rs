@@ -287,9 +287,11 @@ pub(super) fn bounded(
     value: usize,
     limits: RangeInclusive<usize>,
 ) -> Result<usize, Problem> {
-    let error =
-        || Problem::of(name, format!("must be from {} to {}", limits.start(), limits.end()));
-    limits.contains(&value).then_some(value).ok_or_else(error)
+    if !limits.contains(&value) {
+        let why = format!("must be from {} to {}", limits.start(), limits.end());
+        return Err(Problem::of(name, why));
+    }
+    Ok(value)
 }
 
 /// Parses a time range. A missing bound is unlimited.

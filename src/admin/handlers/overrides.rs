@@ -289,7 +289,10 @@ pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSe
         Ok(RedirectSet { from: from.clone(), to: Some(to), overdue, warning: None })
     };
     let mut all = call.run_on_owners(local).await?;
-    all.body.warning = name_warning.filter(|_| all.body.overdue == Some(0)).or(journal_warning);
+    all.body.warning = match all.body.overdue {
+        Some(0) => name_warning.or(journal_warning),
+        _ => journal_warning,
+    };
     Ok(all)
 }
 

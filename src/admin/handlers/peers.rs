@@ -61,7 +61,9 @@ pub(crate) async fn remove(State(api): Api, call: ApiCall) -> Reply<PeerRemoved>
     let is_listed = overrides.snapshot().roster.contains_key(&address);
     let is_removed = is_listed || !removed.is_empty();
     let mut names: Vec<_> = removed.into_iter().filter_map(|member| member.journal).collect();
-    names.extend(is_listed.then(|| address.clone()));
+    if is_listed {
+        names.push(address.clone());
+    }
     let local = async {
         let is_selected =
             |store: &str, target: &str| is_by_operator && (store == address || target == address);
@@ -77,9 +79,12 @@ pub(crate) async fn remove(State(api): Api, call: ApiCall) -> Reply<PeerRemoved>
             journal.flush_overrides().await;
         }
         api.peers.members.save().await.map_err(write_error("peers.json"))?;
-        let unknown =
-            || Problem::not_found("no such peer; the peers command lists the known peers");
-        is_removed.then_some(PeerRemoved { removed: address }).ok_or_else(unknown)
+        if !is_removed {
+            return Err(Problem::not_found(
+                "no such peer; the peers command lists the known peers",
+            ));
+        }
+        Ok(PeerRemoved { removed: address })
     };
     call.run_on_owners(local).await
 }

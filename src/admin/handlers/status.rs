@@ -76,12 +76,12 @@ pub(crate) async fn topics(State(api): Api, call: ApiCall) -> Reply<Topics> {
     let mut merged = all.merge()?;
     for topic in &mut merged.body.topics {
         for (proxy, paused, limited) in &overrides {
-            topic.not_paused_at.extend(
-                (topic.paused.is_some() && !paused.contains(&topic.topic)).then(|| proxy.clone()),
-            );
-            topic.not_limited_at.extend(
-                (topic.limit.is_some() && !limited.contains(&topic.topic)).then(|| proxy.clone()),
-            );
+            if topic.paused.is_some() && !paused.contains(&topic.topic) {
+                topic.not_paused_at.push(proxy.clone());
+            }
+            if topic.limit.is_some() && !limited.contains(&topic.topic) {
+                topic.not_limited_at.push(proxy.clone());
+            }
         }
     }
     Ok(Json(merged))

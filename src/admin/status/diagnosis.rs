@@ -64,7 +64,10 @@ pub(crate) fn topics(
     let mut topics: Vec<_> = topics.into_values().collect();
     topics.sort_by_key(|state| {
         let is_paused = state.paused.is_some();
-        let oldest = state.oldest_ms.filter(|_| !is_paused).unwrap_or(EpochMs::MAX);
+        let oldest = match state.oldest_ms {
+            Some(oldest_ms) if !is_paused => oldest_ms,
+            _ => EpochMs::MAX,
+        };
         (oldest, is_paused, std::cmp::Reverse(state.pending))
     });
     topics
@@ -196,7 +199,10 @@ fn waiting_for<'a>(broker: &str, all: impl Iterator<Item = &'a Backlog> + Clone)
     let messages = all.clone().map(|backlog| backlog.overdue).sum();
     let oldest_ms = all.filter_map(|backlog| backlog.oldest_ms).min();
     let broker = Some(broker.to_owned());
-    (messages > 0).then(|| Cause { broker, messages, oldest_ms, ..Cause::default() })
+    if messages == 0 {
+        return None;
+    }
+    Some(Cause { broker, messages, oldest_ms, ..Cause::default() })
 }
 
 pub(super) fn redirect_remedy(from: &str, to: &str) -> Remedy {

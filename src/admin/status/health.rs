@@ -331,7 +331,9 @@ pub(in crate::admin) fn basic_ready(
 
 fn unmet_latches(readiness: &Readiness, stopping: &Stopping) -> Vec<&'static str> {
     let mut missing = readiness.missing();
-    missing.extend((stopping.stage() > Stage::Running).then_some("running"));
+    if stopping.stage() > Stage::Running {
+        missing.push("running");
+    }
     missing
 }
 
@@ -385,7 +387,9 @@ fn conditions_of_metrics(metrics: &Metrics) -> Vec<Condition> {
         (ConditionCode::CommitsSetAside, metrics.transactions_set_aside.get().unsigned_abs()),
         (ConditionCode::MessagesExpired, metrics.expiry.unsent_messages.get().unsigned_abs()),
     ] {
-        all.extend((count > 0).then(|| code.condition().with_count(count)));
+        if count > 0 {
+            all.push(code.condition().with_count(count));
+        }
     }
     all
 }

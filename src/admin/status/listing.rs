@@ -72,8 +72,10 @@ impl StatusService {
             }
         };
         let messages = self.describe_page(records, history, state).await?;
-        let next =
-            messages.last().filter(|_| messages.len() == limit).and_then(|last| last.place.clone());
+        let next = match messages.last() {
+            Some(last) if messages.len() == limit => last.place.clone(),
+            _ => None,
+        };
         Ok(Messages { messages, next, lost: lost.lines(), ..Messages::default() })
     }
 
@@ -197,7 +199,7 @@ impl StatusService {
     /// the reason why they are waiting.
     pub(crate) async fn add_delivery_state(&self, timers: &[Timer], messages: &mut [Message]) {
         for (timer, message) in timers.iter().zip(&mut *messages) {
-            let record = timer.record.as_ref().filter(|_| message.state.is_held());
+            let record = if message.state.is_held() { timer.record.as_ref() } else { None };
             let deadline_ms = record.and_then(|it| self.timers.expiry_deadline_ms(&it.held.hold));
             message.expires = deadline_ms.map(stamp);
             if let Some((series, hold)) =
@@ -221,7 +223,10 @@ impl StatusService {
             timers.iter().zip(messages).filter(|(_, it)| it.state == MessageState::Overdue);
         let mut overdue: HashMap<_, _> =
             overdue.filter_map(|(timer, it)| Some((timer.record.as_ref()?.lsn, it))).collect();
-        let Some(controls) = self.controls().ok().filter(|_| !overdue.is_empty()) else { return };
+        if overdue.is_empty() {
+            return;
+        }
+        let Ok(controls) = self.controls() else { return };
         for (lsn, delivery) in controls.delivery_statuses(overdue.keys().copied().collect()).await {
             let Some(message) = overdue.get_mut(&lsn) else { continue };
             (message.refusals, message.why) =

@@ -46,7 +46,10 @@ pub(super) fn add_commands(
             _ => format!("if it will not return under this name, run {command}"),
         };
         // A plain redirect is safe with a journal too: it needs the lease.
-        cause.remedy = to.filter(|_| redirected.is_none()).map(|to| redirect_remedy(from, to));
+        cause.remedy = match to {
+            Some(to) if redirected.is_none() => Some(redirect_remedy(from, to)),
+            _ => None,
+        };
         cause.why = format!("{} ({hint})", cause.why.trim_end_matches(FORCE_HINT));
     }
 }

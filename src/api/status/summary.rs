@@ -33,7 +33,9 @@ impl Status {
             (self.parked, "parked"),
             (self.paused, "overdue in paused topics"),
         ] {
-            parts.extend((number > 0).then(|| format!("{} {state}", count(number, "is", "are"))));
+            if number > 0 {
+                parts.push(format!("{} {state}", count(number, "is", "are")));
+            }
         }
         parts.extend(self.journal_summary());
         if !excluded.is_empty() {
@@ -102,9 +104,13 @@ impl Status {
         }
         let unprotected =
             self.journals.iter().map(|it| it.unprotected).fold(0, u64::saturating_add);
-        let unprotected = (unprotected > 0)
-            .then(|| format!("{} not protected by the journal", count(unprotected, "is", "are")));
-        unprotected.into_iter().chain(parts).collect()
+        let mut summary = Vec::new();
+        if unprotected > 0 {
+            summary
+                .push(format!("{} not protected by the journal", count(unprotected, "is", "are")));
+        }
+        summary.extend(parts);
+        summary
     }
 }
 
