@@ -391,7 +391,9 @@ impl App {
         self.tasks.spawn_long_lived(pool.clone().follow(cluster.watch()).map(Ok));
         let config = &context.settings.config;
         let mut lane_config = LaneConfig::new(config.park_after);
-        lane_config.batches_after = lane_config.batches_after.filter(|_| config.storm_batches);
+        if !config.storm_batches {
+            lane_config.batches_after = None;
+        }
         let (stop, stopping) = crate::shutdown::stop();
         self.final_steps.dispatch = Some(stop);
         let (dispatcher, controls) = Dispatcher::new(dispatcher::Parts {

@@ -129,8 +129,10 @@ impl App {
         let timers = Arc::clone(&self.context.services.timers);
         let deliveries = move || {
             if !gate.is_closed() {
-                let is_starting = timers.settings.attempts.is_starting();
-                return is_starting.then(|| Unfinished::new(Work::Deliveries));
+                if timers.settings.attempts.is_starting() {
+                    return Some(Unfinished::new(Work::Deliveries));
+                }
+                return None;
             }
             let doubt = timers.in_doubt.load().as_ref().map(|it| it.cause.clone());
             let save_error = overrides.save_error().map(|it| it.to_string());

@@ -65,7 +65,11 @@ pub(super) async fn open_brokers(
     let store = store.clone();
     let readiness = readiness.clone();
     let has_pending =
-        Arc::new(move || readiness.has(Latch::Recovered).then(|| store.pending() > 0));
+        Arc::new(
+            move || {
+                if readiness.has(Latch::Recovered) { Some(store.pending() > 0) } else { None }
+            },
+        );
     let (servers, options) = (nameservers.clone(), credentials.broker_options());
     let pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options.clone());
     let cluster =

@@ -60,7 +60,7 @@ impl JournalSettings {
 
     /// The journals that this proxy follows even if the roster lacks them. It may include its own.
     pub(crate) fn configured_names(&self) -> impl Iterator<Item = &String> {
-        let standbys = self.standbys.iter().filter(|_| self.stands_by_for_all());
+        let standbys = if self.stands_by_for_all() { self.standbys.as_slice() } else { &[] };
         self.standby_for.iter().chain(standbys)
     }
 

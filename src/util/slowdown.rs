@@ -13,7 +13,10 @@ use std::time::Duration;
 const VARIABLE: &str = "ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN";
 
 static FACTOR: LazyLock<u32> = LazyLock::new(|| {
-    let value = std::env::var(VARIABLE).ok().filter(|_| cfg!(unoptimized));
+    if !cfg!(unoptimized) {
+        return 1;
+    }
+    let value = std::env::var(VARIABLE).ok();
     value.and_then(|text| text.parse().ok()).unwrap_or(1).max(1)
 });
 

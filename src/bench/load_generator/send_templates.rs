@@ -90,7 +90,7 @@ impl SendTemplates {
         due_ms: EpochMs,
     ) -> &[u8] {
         let index = xxhash_rust::xxh3::xxh3_64(&id.to_le_bytes()) as usize % self.templates.len();
-        let other_topic = self.other_topic.as_mut().filter(|_| is_for_other_topic(id));
+        let other_topic = if is_for_other_topic(id) { self.other_topic.as_mut() } else { None };
         let (topic, queue) = match self.traffic {
             Traffic::OneQueue => (0, 0),
             Traffic::Orders { topics } => (id % topics, id / topics % QUEUES),

@@ -64,7 +64,7 @@ pub(super) fn with_background_sends(
         let holds = scope.spawn(|| {
             load.run_closed_loop(Shape::ONE_AT_A_TIME, |_| {
                 thread::sleep(SEND_INTERVAL);
-                (!stopped.load(Ordering::Relaxed)).then_some(due)
+                if stopped.load(Ordering::Relaxed) { None } else { Some(due) }
             })
         });
         let figures = measure(&load.ledger);

@@ -249,8 +249,10 @@ impl<R: Read> ImportPager<R> {
 
     /// Why the file is incomplete. Call it after the last page.
     fn defect(self) -> Option<String> {
-        let missing = "the last line, with the message count, is missing";
-        self.defect.or((self.is_empty || self.checker.needs_trailer()).then(|| missing.to_owned()))
+        if self.defect.is_none() && (self.is_empty || self.checker.needs_trailer()) {
+            return Some("the last line, with the message count, is missing".to_owned());
+        }
+        self.defect
     }
 
     /// Returns the line numbers and the bytes of the next page, or `None` at end of file.
@@ -279,7 +281,10 @@ impl<R: Read> ImportPager<R> {
             }
         }
 
-        Ok((!numbers.is_empty()).then_some((numbers, page)))
+        if numbers.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some((numbers, page)))
     }
 }
 
@@ -323,8 +328,10 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
     loop {
         let (page, was_loading) =
             hand_off(proxy, &EvacuateQuery { to: to.to_owned(), after, limit: None }).await?;
-        for [old, new] in page.ids.iter().filter(|_| ids) {
-            say!("{old} {new}");
+        if ids {
+            for [old, new] in &page.ids {
+                say!("{old} {new}");
+            }
         }
         if page.twice > 0 {
             bail!(

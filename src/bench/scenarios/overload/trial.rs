@@ -117,7 +117,7 @@ impl<'a> Run<'a> {
             ..self.bench.workload(system.direct, 0)
         };
         let other_load = Workload { topic: &other_topic, ledger: Arc::clone(&ledger), ..load };
-        let admin = system.admin.filter(|_| self.plan.kind == OverloadKind::Http);
+        let admin = if self.plan.kind == OverloadKind::Http { system.admin } else { None };
         let canceller = admin.map(|admin| HttpCanceller::start(admin, &load));
         let applications = [
             self.main_application(system, &times, &load, canceller.as_ref())?,

@@ -48,7 +48,7 @@ impl AdminOptions {
         let request = request.header(header::CLI, Some("1"));
         let result = self.exchange(request.token(token.as_deref())).await;
         let is_accepted = result.as_ref().is_ok_and(|it| it.0.status() != StatusCode::UNAUTHORIZED);
-        if let Some(hint) = hint.filter(|_| !is_accepted) {
+        if !is_accepted && let Some(hint) = hint {
             note!("note: {hint}");
         }
         result

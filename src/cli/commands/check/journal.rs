@@ -37,7 +37,10 @@ pub(super) async fn check_journal(checker: &Checker<'_>, masters: &BTreeMap<Stri
     let Checker { report, settings, signed, .. } = checker;
     let setup = || JournalSetup::new(settings, signed.account.clone());
     report.require("journal", report.with_logged_warnings("journal", setup));
-    for (name, address) in masters.iter().filter(|_| settings.journal.is_enabled) {
+    if !settings.journal.is_enabled {
+        return;
+    }
+    for (name, address) in masters {
         let subject = format!("journal on broker {name}");
         if let Err(err) = check_broker(checker, &subject, address).await {
             report.fail(&subject, format!("{err:#}"));
@@ -115,9 +118,13 @@ async fn check_broker(checker: &Checker<'_>, subject: &str, address: &str) -> an
 /// shows whether a slave is connected.
 async fn check_slave(checker: &Checker<'_>, subject: &str, client: &Client, config: &BrokerConfig) {
     let Checker { report, settings, .. } = checker;
-    // By default, a broker has a topic with its own name.
-    let topics = [topic_of(&settings.journal.name)].into_iter().chain(config.name.clone());
-    for topic in topics.filter(|_| config.kind.has(Capability::HidesRolledBack)) {
+    let mut topics = Vec::new();
+    if config.kind.has(Capability::HidesRolledBack) {
+        topics.push(topic_of(&settings.journal.name));
+        // By default, a broker has a topic with its own name.
+        topics.extend(config.name.clone());
+    }
+    for topic in topics {
         let probe = rolled_back_send(&topic, "WAIT\u{1}true", 1);
         let probe = client.sign(probe, Some(Grant::for_operator()));
         let Ok(response) = client.call(probe, REPLICATION_TIMEOUT).await else { break };

@@ -44,7 +44,7 @@ impl RunningProxy {
                  apply these settings, or give a second proxy its own directory",
             ),
         }
-        let admin = admin.filter(|_| stats.is_some());
+        let admin = if stats.is_some() { admin } else { None };
         Self { stats, store_id, admin, admin_port: settings.config.admin.port() }
     }
 
@@ -68,15 +68,21 @@ impl RunningProxy {
             stats.flag("broker-map").parse().is_ok_and(|map: BrokerMap| map.touches(port));
         let is_external = stats.flag("external-listen").ends_with(&format!(":{port}"));
         let is_used = port == self.admin_port || port == listen || is_external || is_mapped;
-        (is_used || listen != 0).then_some(is_used)
+        if !is_used && listen == 0 {
+            return None;
+        }
+        Some(is_used)
     }
 }
 
 fn admin_client(settings: &Settings) -> Option<AdminClient> {
     let address = Some(connect_address(settings.config.admin)).filter(|it| is_local(it.ip()))?;
-    let identity = settings.tls.own.as_ref().filter(|_| settings.tls.admin == ClientTls::Required);
-    let tls =
-        identity.map(|it| UpstreamConnector::pinned(&it.cert).map(Arc::new)).transpose().ok()?;
+    let tls = match &settings.tls.own {
+        Some(identity) if settings.tls.admin == ClientTls::Required => {
+            Some(Arc::new(UpstreamConnector::pinned(&identity.cert).ok()?))
+        }
+        _ => None,
+    };
     Some(AdminClient::new(address, &address.to_string(), tls))
 }
 

@@ -29,7 +29,10 @@ struct HighestStamps(HashMap<u128, Stamp>);
 impl HighestStamps {
     /// Expired messages are sent without their names.
     fn name_of(record: &ExportRecord, now_ms: EpochMs) -> Option<(u128, Stamp)> {
-        record.name_and_stamp().filter(|_| !record.has_expired(now_ms))
+        if record.has_expired(now_ms) {
+            return None;
+        }
+        record.name_and_stamp()
     }
 
     fn add(&mut self, record: &ExportRecord, now_ms: EpochMs) {

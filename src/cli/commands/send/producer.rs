@@ -95,7 +95,7 @@ impl SendDestination {
 impl Producer {
     pub(crate) async fn new(namesrv: &str, options: &ProducerArgs) -> anyhow::Result<Self> {
         let settings = NameServerSettings::default();
-        let tls = options.tls.then(UpstreamConnector::unverified).transpose()?.map(Arc::new);
+        let tls = if options.tls { Some(Arc::new(UpstreamConnector::unverified()?)) } else { None };
         let (key, file) = (options.access_key.as_deref(), options.secret_key_file.as_deref());
         let connect_options =
             ConnectOptions { tls, account: ProxyAccount::read_if_given(key, file)? };
