@@ -94,7 +94,10 @@ impl AttemptBound {
 
     /// The time of the last write by an earlier release, if one has used this store.
     pub(crate) fn upgraded_ms(&self) -> Option<EpochMs> {
-        let period = self.unrecorded.filter(|_| self.store.has_unrecorded_ids())?;
+        let period = self.unrecorded?;
+        if !self.store.has_unrecorded_ids() {
+            return None;
+        }
         Some(period.until_ms.saturating_sub(NEAR_RANGE_MS))
     }
 
@@ -132,7 +135,7 @@ impl AttemptBound {
             if is_recovered {
                 self.is_starting.store(false, SeqCst);
             }
-            if let Some(err) = result.as_ref().err().filter(|_| !is_failing) {
+            if !is_failing && let Err(err) = &result {
                 tracing::warn!(%err, "cannot write {}", self.file.display());
             }
             is_failing = result.is_err();
@@ -189,7 +192,7 @@ impl AttemptBound {
         self.recorded_offset_ms.fetch_min(offset_ms, SeqCst);
         let reached_ms = self.reached_ms.load(SeqCst);
         let running = Running::new(boot_ms, offset_ms, wall_ms.saturating_add(HEARTBEAT_LEAD_MS));
-        let running = Some(running).filter(|_| !is_last);
+        let running = if is_last { None } else { Some(running) };
         let earlier = self.periods().collect();
         // Save the original estimate until recovery finishes, so that a restart reuses it.
         let unrecorded = self.unrecorded().filter(|it| it.log_end.is_some()).or(self.unrecorded);

@@ -140,8 +140,12 @@ impl DelayProperties {
     fn obsolete(&self, drops_timer: bool) -> Vec<&'static str> {
         let is_ahead = |time| time > Some(self.due_ms);
         let mut names = vec![name::TIMER_DELAY_SEC, name::TIMER_DELAY_MS];
-        names.extend(is_ahead(self.start_ms).then_some(name::START_DELIVER_TIME));
-        names.extend((drops_timer || is_ahead(self.deliver_ms)).then_some(name::TIMER_DELIVER_MS));
+        if is_ahead(self.start_ms) {
+            names.push(name::START_DELIVER_TIME);
+        }
+        if drops_timer || is_ahead(self.deliver_ms) {
+            names.push(name::TIMER_DELIVER_MS);
+        }
         names
     }
 
@@ -151,7 +155,9 @@ impl DelayProperties {
         // A later time is wrong, as after a reschedule to the time of its arrival.
         let was_delayed = self.due_ms != accepted_ms || self.reported_ms > Some(self.due_ms);
         let mut obsolete = self.obsolete(drops_timer);
-        obsolete.extend(was_delayed.then_some(name::DUE_TIMESTAMP));
+        if was_delayed {
+            obsolete.push(name::DUE_TIMESTAMP);
+        }
         let times = [self.start_ms, self.deliver_ms];
         let has_other_time = times != [None; 2] && !times.contains(&Some(self.due_ms));
         if remove(header, &obsolete)

@@ -43,7 +43,10 @@ impl<S: Source> Dispatcher<S> {
                 DispatchEvent::Probed { broker, up } => self.on_probe_result(broker, up),
             }
             handled += 1;
-            next = (handled < MAX_EVENTS_PER_PASS).then(|| self.events.try_recv().ok()).flatten();
+            if handled >= MAX_EVENTS_PER_PASS {
+                break;
+            }
+            next = self.events.try_recv().ok();
         }
         for broker in std::mem::take(&mut self.unresponsive) {
             self.fail_waiting(broker);
