@@ -174,8 +174,10 @@ impl NameService {
                     true => found.highest.max(name.floor()) > *stamp,
                     false => found.survivor.is_some_and(|it| it.is_protected && it.stamp > *stamp),
                 };
-                let cause = found.undecided.filter(|_| !is_replaced);
-                replaced.push(cause.map_or(Ok(is_replaced), |cause| Err(anyhow!(cause))));
+                replaced.push(match found.undecided {
+                    Some(cause) if !is_replaced => Err(anyhow!(cause)),
+                    _ => Ok(is_replaced),
+                });
             }
         }
         Some(replaced)

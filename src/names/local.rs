@@ -98,7 +98,9 @@ impl NameService {
         };
         result.include(running);
         self.include_series(&mut result, &records);
-        if let Some(newest) = newest.filter(|_| search.wants_survivor) {
+        if search.wants_survivor
+            && let Some(newest) = newest
+        {
             let lane = &newest.held.hold.lane;
             // Without the lease, a standby may have delivered or cancelled the message.
             if self.journal.as_ref().is_some_and(|journal| journal.may_be_replaced(&lane.broker)) {
@@ -108,8 +110,9 @@ impl NameService {
                 result.survivor = Box::pin(self.as_survivor(newest)).await;
             }
         }
-        if let Some((journal, newest)) =
-            self.journal.as_ref().zip(newest).filter(|_| search.wants_floor)
+        if search.wants_floor
+            && let Some(journal) = &self.journal
+            && let Some(newest) = newest
         {
             // This message can make a commit void, so wait for it to be journaled.
             drop(Box::pin(journal.confirm(&newest.held.hold.lane, newest.lsn)).await);
@@ -162,11 +165,10 @@ impl NameService {
             && !hold.is_maybe_sent()
             && !timers.maybe_sent_before_start(record.lsn, hold)
             && timers.expiry_deadline_ms(hold).is_none_or(|at_ms| timers.now_ms() <= at_ms);
-        is_usable.then(|| Survivor {
-            id: record.held.public_id().0,
-            stamp: hold.stamp(),
-            is_protected,
-        })
+        if !is_usable {
+            return None;
+        }
+        Some(Survivor { id: record.held.public_id().0, stamp: hold.stamp(), is_protected })
     }
 
     /// Stops the earlier sends that are still on their way.
@@ -190,8 +192,11 @@ impl NameService {
         self.begin_withdrawal(&name, withdrawal);
         // Concurrent replaces share one withdrawal. A cancel needs the outcome of each message.
         let is_shared = !withdrawal.cause.is_cancel() && only_broker.is_none();
-        let number =
-            is_shared.then(|| name.request_replace(replacement_of(withdrawal), &withdrawal.actor));
+        let number = if is_shared {
+            Some(name.request_replace(replacement_of(withdrawal), &withdrawal.actor))
+        } else {
+            None
+        };
         let Ok(_permit) = timeout_at(deadline, name.withdrawal_permit()).await else {
             return NameResult::undecided(
                 "an earlier cancel or replace of this name has not finished",
@@ -203,7 +208,9 @@ impl NameService {
             Some(None) => return self.empty_result(),
         };
         let mut targets = [target_of(of)];
-        targets[0].request.take_if(|_| only_broker.is_some());
+        if only_broker.is_some() {
+            targets[0].request = None;
+        }
         let mut records =
             match self.open_records(of, &mut targets, SendStage::Queued, deadline).await {
                 Ok(records) => records,

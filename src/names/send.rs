@@ -524,7 +524,10 @@ impl NameService {
             |it: &NameGuard| NameStep { of: it.of.clone(), action: NameAction::Find(search) };
         let rounds = if search.wants_floor { &self.commit_rounds } else { &self.send_rounds };
         let must_find_series = send.registers_series() || send.is_limited();
-        let series_floor = || send.names.first().filter(|_| must_find_series).map(NameGuard::floor);
+        let series_floor = || match send.names.first() {
+            Some(name) if must_find_series => Some(name.floor()),
+            _ => None,
+        };
         loop {
             let floor_before = series_floor();
             let steps = send.names.iter().map(step).collect();

@@ -139,7 +139,10 @@ impl Stamper<'_> {
     ) -> Option<Stamp> {
         let time = found.recent_half.checked_sub(1)?;
         let highest = self.entries.get(&name.of)?.floor.max(found.highest);
-        (time > highest.time).then_some(Stamp { time, ..self.now })
+        if time <= highest.time {
+            return None;
+        }
+        Some(Stamp { time, ..self.now })
     }
 
     /// A stamp after `known_time`, and above those of the running requests. `None` if there is none.
@@ -193,7 +196,7 @@ impl NameGuard {
         stamp: Stamp,
         submit: impl FnOnce() -> T,
     ) -> Option<T> {
-        self.with_entry(|entry| (entry.floor <= stamp).then(submit))
+        self.with_entry(|entry| if entry.floor <= stamp { Some(submit()) } else { None })
     }
 
     /// Registers a replace, so that the next replace to run does the withdrawal for both. Returns

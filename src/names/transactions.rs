@@ -78,10 +78,12 @@ impl NameService {
         }
         let voided = || Results::without_id(ChangeOutcome::Cancelled, Some(VOIDED.to_owned()));
         let is_complete = check_not_evacuated(&self.overrides.snapshot(), &self.peers).is_ok();
-        Ok(entries
-            .iter()
-            .map(|it| (is_complete && self.open_halves.contains(&it.of)).then(voided))
-            .collect())
+        let mut results = Vec::with_capacity(entries.len());
+        for entry in &entries {
+            let is_voided = is_complete && self.open_halves.contains(&entry.of);
+            results.push(if is_voided { Some(voided()) } else { None });
+        }
+        Ok(results)
     }
 
     /// Makes later requests get higher stamps. The name's entry sees their withdrawals, so a prompt
@@ -129,7 +131,7 @@ impl NameService {
         let found = self.run_for_commit(&name.of, FIND_HIGHEST).await;
         if found.highest > stamp {
             return Ok(None);
-        } else if let Some(cause) = found.undecided.filter(|_| !is_prompt) {
+        } else if !is_prompt && let Some(cause) = found.undecided {
             bail!(cause);
         }
         hold.set_name(&name.of.name, stamp);
