@@ -403,8 +403,9 @@ impl Admission {
     /// Returns the policy with the applicable level table. An error matters only for messages with
     /// a delay level; all others can use `configured`. A table is never guessed.
     pub(crate) fn policy<'a>(&self, configured: &'a Policy) -> Result<Cow<'a, Policy>, Rejection> {
-        let Some(state) = self.state.as_ref().filter(|_| self.uses_broker_levels) else {
-            return Ok(Cow::Borrowed(configured));
+        let state = match &self.state {
+            Some(state) if self.uses_broker_levels => state,
+            _ => return Ok(Cow::Borrowed(configured)),
         };
         let broker = &self.broker.name;
         // The table of an earlier connection is a guess: the broker may now have another one.

@@ -216,7 +216,7 @@ impl Window {
         self.requests += 1;
         self.total_latency += latency;
         self.was_above_minimum |= !load.is_at_minimum;
-        (self.cost >= length).then(|| std::mem::take(self))
+        if self.cost >= length { Some(std::mem::take(self)) } else { None }
     }
 }
 

@@ -144,7 +144,9 @@ pub(crate) fn with_replicas(
             .range(replica(i64::MIN)..=replica(i64::MAX))
             .map(|(it, address)| format!("{quote}{}{quote}:{}", it.id, json_string(address)))
             .collect();
-        if let Some(span) = replicas_span.filter(|_| !entries.is_empty()) {
+        if !entries.is_empty()
+            && let Some(span) = replicas_span
+        {
             replacements.push((span, json_object(entries)));
         }
     }

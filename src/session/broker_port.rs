@@ -124,7 +124,10 @@ pub(super) async fn connect(
 
 /// Connects to the broker. With `vip`, tries its VIP port first and falls back to the main port.
 async fn open(address: &str, vip: bool) -> io::Result<TcpStream> {
-    let Some(vip) = vip.then(|| vip_address(address)).flatten() else {
+    if !vip {
+        return dns::connect(address).await;
+    }
+    let Some(vip) = vip_address(address) else {
         return dns::connect(address).await;
     };
     match dns::connect(&vip).await {

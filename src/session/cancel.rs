@@ -79,6 +79,7 @@ impl RequestContext {
             (Err(err), Some(send)) => send.error_response(err.code, &err.remark),
             (Err(err), None) => Some(request.reply(err.code, Some(&err.remark))),
         };
-        self.respond((response.filter(|_| !request.is_oneway()), None), reservation.permit);
+        let response = if request.is_oneway() { None } else { response };
+        self.respond((response, None), reservation.permit);
     }
 }

@@ -189,7 +189,10 @@ impl RequestContext {
         policy: &Policy,
     ) -> Option<ValidatedMessages> {
         let Decision::Hold { due_ms, kind } = *decision else { return None };
-        let view = Send::of(&send.header).filter(|_| scope != HoldScope::Held && !is_half(send))?;
+        let view = Send::of(&send.header)?;
+        if scope == HoldScope::Held || is_half(send) {
+            return None;
+        }
         let may_have_names = may_have_schedule(view.properties().bytes())
             || (view.is_batch() && may_have_schedule(&send.body));
         if !may_have_names || !self.shared.extras.requests.as_ref()?.names().may_have_messages() {
@@ -197,7 +200,7 @@ impl RequestContext {
         }
         let messages = self.validate_messages(send, arrival, due_ms, kind, policy).ok()?;
         let has_names = messages.namings().next().is_some();
-        has_names.then_some(messages)
+        if has_names { Some(messages) } else { None }
     }
 
     pub(super) fn count_relayed(&self, why: &'static str) {
@@ -220,7 +223,8 @@ impl RequestContext {
             return None;
         };
         let mut messages = self.validate_messages(send, arrival, arrival, kind, policy).ok()?;
-        self.check_late(send, &mut messages, time).is_err().then_some(messages)
+        let is_late = self.check_late(send, &mut messages, time).is_err();
+        if is_late { Some(messages) } else { None }
     }
 
     /// The message, if earlier ones of its queue are due and not delivered yet.
@@ -237,7 +241,10 @@ impl RequestContext {
         let ordered = shared.is_ordered(send);
         let has_backlog = shared.parts.bound.borrow().refusal(&broker.cluster).is_none()
             && shared.parts.holder.is_leaving(&lane(send, &broker.name, ordered), arrival);
-        has_backlog.then(|| self.validate_messages(send, arrival, due_ms, kind, policy).ok())?
+        if !has_backlog {
+            return None;
+        }
+        self.validate_messages(send, arrival, due_ms, kind, policy).ok()
     }
 
     /// Records what `--mode hold` would have done.

@@ -140,9 +140,12 @@ impl Session {
     pub(super) fn track_relayed(&self, peek: Option<HeaderPeek>, header: &[u8]) {
         if let Some(peek) = peek {
             let is_half = request::SENDS.contains(&peek.code) && scan::may_be_half(header);
-            let requests = self.shared.extras.requests.as_ref().filter(|_| is_half);
-            let key =
-                requests.and_then(|it| Some(it.relayed_halves.hash(scan::unique_key(header)?)));
+            let key = match &self.shared.extras.requests {
+                Some(requests) if is_half => {
+                    scan::unique_key(header).map(|key| requests.relayed_halves.hash(key))
+                }
+                _ => None,
+            };
             self.track_request(peek, key);
         }
     }

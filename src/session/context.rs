@@ -100,8 +100,10 @@ impl RequestContext {
             let config = self.admission.state.as_ref().map(|state| state.config.peek());
             self.pending_response(request, &config.unwrap_or(ConfigState::Unknown))
                 .error_response(*code, remark)
+        } else if request.is_oneway() {
+            None
         } else {
-            (!request.is_oneway()).then(|| request.reply(*code, Some(remark)))
+            Some(request.reply(*code, Some(remark)))
         };
         self.respond((response, None), reservation.permit);
     }

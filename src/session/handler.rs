@@ -372,7 +372,8 @@ impl RequestContext {
         self.spawn(async move {
             let (response, lookup_permit) = work.await;
             drop(reservation.budget);
-            this.respond((response.filter(|_| !is_oneway), lookup_permit), reservation.permit);
+            let response = if is_oneway { None } else { response };
+            this.respond((response, lookup_permit), reservation.permit);
         });
     }
 

@@ -152,8 +152,8 @@ impl RequestContext {
                 cancels.push((position, recall));
                 continue;
             } else if !cancels_name(&member) {
-                largest =
-                    largest.max(validate(&member.send, single.is_none().then_some(position))?);
+                let batch_position = if single.is_none() { Some(position) } else { None };
+                largest = largest.max(validate(&member.send, batch_position)?);
             }
             held.push(member);
         }
@@ -234,10 +234,10 @@ impl RequestContext {
         if let Some((requests, mut send)) = shared.extras.requests.as_ref().zip(messages.named) {
             let members: Vec<_> = held.iter().map(|it| to_member(it, record)).collect();
             let is_single = Send::of(&request.header).is_some_and(|view| !view.is_batch());
-            if let Some(hold) = members.first().and_then(Member::hold).filter(|_| is_single) {
-                pending = pending.with_recall_handle(hold);
-            }
             if is_single {
+                if let Some(hold) = members.first().and_then(Member::hold) {
+                    pending = pending.with_recall_handle(hold);
+                }
                 send.set_replaceable(Replaceable::of(&request.header));
             }
             let named = NamedRequest { send: *send, members, recalls, pending };
@@ -245,7 +245,7 @@ impl RequestContext {
         }
         let is_mixed = !recalls.is_empty() || held.iter().any(|member| member.kind.is_none());
         let holds: Vec<_> = held.iter().map(record).collect();
-        if let Some(requests) = shared.extras.requests.as_ref().filter(|_| is_mixed) {
+        if is_mixed && let Some(requests) = &shared.extras.requests {
             return self.hold_mixed_batch(requests, holds, recalls, pending, reservation);
         }
         let callbacks = self.responses.batch_callbacks(pending, reservation, holds.len());
@@ -256,7 +256,10 @@ impl RequestContext {
     fn count_held(&self, send: &Command, kind: &'static str) {
         let SessionParts { policy, metrics, clock, .. } = &self.shared.parts;
         metrics.intercept_held.get_or_create(&Why { why: kind }).inc();
-        let Some(view) = Send::of(&send.header).filter(|_| kind == name::DELAY) else { return };
+        if kind != name::DELAY {
+            return;
+        }
+        let Some(view) = Send::of(&send.header) else { return };
         let Ok(policy) = self.admission.policy(policy) else { return };
         let Some(level) = level_above_table(view.properties(), &policy) else { return };
         metrics.intercept_level_above_table.inc();

@@ -434,8 +434,11 @@ impl<'a> Inbound<'a> {
         let (serialize, header) = (frame.serialize(), frame.header());
         let peek = HeaderPeek::parse(serialize, header).or_else(|| {
             // Brokers also accept uppercase keys such as `CODE`.
-            let is_text = serialize == SerializeType::Json;
-            is_text.then(|| HeaderPeek::parse(serialize, &header.to_ascii_lowercase())).flatten()
+            if serialize == SerializeType::Json {
+                HeaderPeek::parse(serialize, &header.to_ascii_lowercase())
+            } else {
+                None
+            }
         });
         let Some(peek) = peek.filter(|peek| !peek.is_response()) else {
             return Err(unreadable_error(err));
@@ -460,7 +463,7 @@ impl<'a> Inbound<'a> {
     }
 
     fn protocol_error(&self, err: FrameError, bytes: &[u8]) -> CloseReason {
-        let foreign = (!self.has_valid_prefix).then(|| foreign_protocol(bytes)).flatten();
+        let foreign = if self.has_valid_prefix { None } else { foreign_protocol(bytes) };
         let label = foreign.unwrap_or(match err {
             FrameError::TooLong(_) => "frame too long",
             FrameError::TooShort(_) => "frame too short",
@@ -542,8 +545,10 @@ fn delay_candidate(
         || is_send && scan::any_property_name(serialize, header, is_misspelled)
     {
         Some(DelayCandidate::Header)
+    } else if scan::may_be_batch(serialize, header) {
+        Some(DelayCandidate::Body)
     } else {
-        scan::may_be_batch(serialize, header).then_some(DelayCandidate::Body)
+        None
     }
 }
 

@@ -46,7 +46,10 @@ impl SendTime {
 impl RequestContext {
     /// Call it when the request arrives. `None` for a one-way send, which is never retried.
     pub(super) fn send_time(&self, request: &Command, arrival_ms: EpochMs) -> Option<SendTime> {
-        let born_ms = Send::of(&request.header).filter(|_| !request.is_oneway())?.born_ms();
+        if request.is_oneway() {
+            return None;
+        }
+        let born_ms = Send::of(&request.header)?.born_ms();
         let now = since_boot();
         let age = born_ms.map(|ms| self.producer_clock.lock().observe(ms, arrival_ms, now));
         let age = age.unwrap_or_default();

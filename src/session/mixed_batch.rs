@@ -179,6 +179,7 @@ fn failure(failed: Option<Vec<(String, Rejection)>>) -> Option<(i32, String)> {
             let stored = "The other messages of the batch are stored; do not send them again";
             Some((*code, format!("failed cancels: {count}; {key}: {remark}. {stored}")))
         }
-        None => (!failed.is_empty()).then(unconfirmed),
+        None if failed.is_empty() => None,
+        None => Some(unconfirmed()),
     }
 }

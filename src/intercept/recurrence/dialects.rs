@@ -90,7 +90,8 @@ pub(super) fn rule(text: &str) -> Translated {
 
 /// Lists a range that passes the end of its field, such as the hours `22-2` in Quartz.
 fn unwrap_range(item: &str, (first, last): (usize, usize)) -> Option<String> {
-    let month = |name| MONTHS.iter().position(|it| *it == name).filter(|_| last == MONTHS.len());
+    let is_month_field = last == MONTHS.len();
+    let month = |name| if is_month_field { MONTHS.iter().position(|it| *it == name) } else { None };
     let value = |text| month(text).map(|at| at + 1).or_else(|| str::parse(text).ok());
     let (range, step) = split_step(item)?;
     let (from, to) = range.split_once('-')?;
@@ -98,8 +99,11 @@ fn unwrap_range(item: &str, (first, last): (usize, usize)) -> Option<String> {
     let is_disputed = step > 1 && month(from).is_some();
     let (from, to): (usize, usize) = (value(from)?, value(to)?);
     let values = (from..=last).chain(first..=to).step_by(step).map(|it| it.to_string());
-    (first <= to && to < from && from <= last && !is_disputed)
-        .then(|| Vec::from_iter(values).join(","))
+    let passes_end = first <= to && to < from && from <= last;
+    if !passes_end || is_disputed {
+        return None;
+    }
+    Some(Vec::from_iter(values).join(","))
 }
 
 fn split_step(item: &str) -> Option<(&str, usize)> {
@@ -145,7 +149,10 @@ impl Dialect {
         };
         let days = from..=if to < from { to + 7 } else { to };
         let days = days.step_by(if ignores_step { 1 } else { step });
-        (range != "7-7").then(|| days.map(|day| (day % 7, suffix)).collect())
+        if range == "7-7" {
+            return None;
+        }
+        Some(days.map(|day| (day % 7, suffix)).collect())
     }
 
     fn weekday(self, text: &str) -> Option<usize> {

@@ -45,8 +45,11 @@ impl ClientRouting {
         let serving = || peers.iter().filter(|it| is_usable(it));
         // Pick the next peer in store id order, so that no proxy gets the clients of all others.
         let next = serving().min_by_key(|it| (it.store < own.store, &it.store));
-        let target = next.filter(|_| routes_to_peer || !is_usable(own));
-        let mut usable = Vec::from_iter(serving().chain(is_usable(own).then_some(own)));
+        let target = if routes_to_peer || !is_usable(own) { next } else { None };
+        let mut usable = Vec::from_iter(serving());
+        if is_usable(own) {
+            usable.push(own);
+        }
         usable.sort_by_key(|it| &it.store);
         self.should_leave = !own.serving && next.is_some();
         self.addresses = target.into_iter().flat_map(addresses_of).collect();

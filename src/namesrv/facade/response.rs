@@ -180,7 +180,7 @@ impl Responder {
     ) -> Result<Option<FacadeResponse>, ErrorReply> {
         let body = if command.header.code == GET_BROKER_CLUSTER_INFO {
             let brokers = self.parts.cluster.watch().borrow().clone();
-            (!brokers.is_empty()).then(|| cluster_body(&brokers).into())
+            if brokers.is_empty() { None } else { Some(cluster_body(&brokers).into()) }
         } else {
             topic(command)
                 .and_then(|topic| self.parts.routes.last(topic, expects_standard_json(command)))

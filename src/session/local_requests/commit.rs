@@ -379,8 +379,11 @@ impl HoldAttempt<'_> {
         let is_due_at_broker = message.is_none();
         // A peer may be retrying the same commit, and would not notice if the broker executed it.
         let is_shared = may_be_repeated && self.parts.peers.is_enabled();
-        let overdue = || committed_message(half, half.born_ms, &policy).filter(|_| is_shared);
-        let Some(message) = message.or_else(overdue) else { return Ok(None) };
+        let message = match message {
+            None if is_shared => committed_message(half, half.born_ms, &policy),
+            message => message,
+        };
+        let Some(message) = message else { return Ok(None) };
         // Another proxy that gets a check-back would not find an unjournaled message.
         if let Some(journal) = &self.parts.journal
             && open_since.is_none_or(|since| since.elapsed() < JOURNAL_TIMEOUT)
@@ -408,7 +411,8 @@ impl HoldAttempt<'_> {
         // A relative delay counts from the commit.
         let is_overdue =
             committed_message(half, now_ms, policy).is_none_or(|it| it.due_ms <= now_ms);
-        (is_late && is_overdue && message.schedule.expire_ms.is_none()).then_some(message)
+        let has_expired = is_late && is_overdue && message.schedule.expire_ms.is_none();
+        if has_expired { Some(message) } else { None }
     }
 
     /// A message with a delay level needs its broker's table.

@@ -118,7 +118,10 @@ pub(crate) fn target_of(request: &Command) -> Result<Recall, String> {
 /// The `TIMER_DEL_UNIQKEY` of a send, which is then not delivered itself. With a name, it is rejected.
 pub(crate) fn cancel_key<'a>(send: &Send<'a>) -> Option<&'a [u8]> {
     let key = send.properties().get(name::TIMER_DEL_UNIQKEY)?;
-    (!send.is_batch() && send.properties().get(name::SCHEDULE_NAME).is_none()).then_some(key)
+    if send.is_batch() || send.properties().get(name::SCHEDULE_NAME).is_some() {
+        return None;
+    }
+    Some(key)
 }
 
 pub(crate) fn cancel_target(send: &Command) -> Option<Recall> {

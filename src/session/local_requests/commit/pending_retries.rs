@@ -186,7 +186,8 @@ impl OpenCommit {
         retry.identity = commit.identity;
         retry.failure = Some(failure.to_owned());
         let pending = retry.pending.take().map(|it| it.with_keys_of(commit.all_keys.take()));
-        retry.pending = pending.or(commit.all_keys.take()).filter(|_| !commit.needs_rollback);
+        let pending = pending.or(commit.all_keys.take());
+        retry.pending = if commit.needs_rollback { None } else { pending };
         if retry.saved.progress != progress {
             Arc::make_mut(&mut retry.saved).progress = progress;
             self.registry.record_change(&all);
@@ -227,7 +228,10 @@ impl Drop for OpenCommit {
 }
 
 fn offset_of(request: &Command) -> Option<u64> {
-    ext_number(request, "commitLogOffset").filter(|_| !is_check_back(request))
+    if is_check_back(request) {
+        return None;
+    }
+    ext_number(request, "commitLogOffset")
 }
 
 #[cfg(test)]

@@ -84,7 +84,7 @@ impl LocalRequests {
             Ok(request) if saved.request_len() <= MAX_RETRIED_BYTES => commit.request = request,
             _ => return self.log_abandoned(&commit.key, "the request is too large to keep"),
         }
-        let pending = (!commit.needs_rollback).then_some(pending);
+        let pending = if commit.needs_rollback { None } else { Some(pending) };
         let Commit { key, request, identity, .. } = &commit;
         match self.commits.open.insert(key, request, saved, pending, *identity) {
             Some(open) => drop(self.commits.retries.spawn(Arc::clone(self).retry(commit, open))),
