@@ -234,7 +234,10 @@ impl Peers {
 
     /// For a standby without peers: why a message that it does not find may still be pending.
     fn owned_elsewhere(&self) -> Option<String> {
-        let followed = self.journal_scope().filter(|_| !self.is_enabled())?.followed;
+        if self.is_enabled() {
+            return None;
+        }
+        let followed = self.journal_scope()?.followed;
         let names = followed.into_iter().reduce(|all, name| format!("{all} or {name}"))?;
         Some(format!(
             "not found here, but {names} may hold it: send the request there, or set --peers"

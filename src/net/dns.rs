@@ -77,8 +77,11 @@ impl Host {
 
     /// How much longer callers wait because no lookup has finished yet.
     fn first_lookup_wait(&self, now: Duration) -> Duration {
-        let started = self.started.filter(|_| self.addresses.is_empty() && self.error.is_none());
-        started.map_or(Duration::ZERO, |at| (at + FIRST_LOOKUP_WAIT).saturating_sub(now))
+        let has_result = !self.addresses.is_empty() || self.error.is_some();
+        match self.started {
+            Some(at) if !has_result => (at + FIRST_LOOKUP_WAIT).saturating_sub(now),
+            _ => Duration::ZERO,
+        }
     }
 
     fn answer(&self, port: u16) -> io::Result<Vec<SocketAddr>> {

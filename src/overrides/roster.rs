@@ -105,7 +105,7 @@ impl Overrides {
                 Listing::Ended | Listing::Dropped => None,
             },
             dropped: listing == Listing::Dropped,
-            dropped_owner: last_owner.filter(|_| listing == Listing::Dropped).cloned(),
+            dropped_owner: if listing == Listing::Dropped { last_owner.cloned() } else { None },
         };
         self.roster.entry(journal.to_owned()).or_default().insert(broker.to_owned(), entry);
     }

@@ -32,7 +32,10 @@ impl Overrides {
     /// Sorted by topic.
     pub(crate) fn paused_series(&self, now_ms: EpochMs) -> impl Iterator<Item = SeriesQuery> {
         self.series_pauses.iter().filter_map(move |(key, pause)| {
-            let (topic, name) = key.rsplit_once(' ').filter(|_| now_ms < pause.until_ms)?;
+            if pause.until_ms <= now_ms {
+                return None;
+            }
+            let (topic, name) = key.rsplit_once(' ')?;
             Some(SeriesQuery { topic: topic.to_owned(), name: name.to_owned() })
         })
     }

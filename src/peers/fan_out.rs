@@ -145,7 +145,7 @@ impl FanOut {
     /// Why a message that the last exchange has not found may exist, although no response is
     /// missing.
     pub(crate) fn unsearched(&self) -> Option<String> {
-        let peers = self.local.as_ref().filter(|_| self.extent.is_some())?;
+        let (Some(peers), Some(_)) = (&self.local, &self.extent) else { return None };
         let Some(journal) = self.scopes.iter().flat_map(|scope| &scope.unread).next() else {
             return peers.owned_elsewhere();
         };
@@ -160,8 +160,9 @@ impl FanOut {
     fn missing_responses(&self) -> Vec<String> {
         let mut missing = self.unanswered.clone();
         let is_for_owners = self.extent.is_some() && !self.scopes.is_empty();
-        let Some(peers) = self.local.as_ref().filter(|_| is_for_owners) else {
-            return missing.into_iter().collect();
+        let peers = match &self.local {
+            Some(peers) if is_for_owners => peers,
+            _ => return missing.into_iter().collect(),
         };
         let members = if missing.is_empty() { BTreeMap::new() } else { peers.members.all() };
         let owners =
@@ -323,7 +324,9 @@ impl FanOut {
             let name = peer.client.name;
             let Some(response) = response.filter(|it| !self.is_ignored(own_scope, address, it))
             else {
-                self.unanswered.extend(peer.is_configured.then(|| address.to_string()));
+                if peer.is_configured {
+                    self.unanswered.insert(address.to_string());
+                }
                 continue;
             };
             let process = peers.record_responder(address, &response, sent_at);

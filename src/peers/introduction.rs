@@ -166,9 +166,10 @@ impl Peers {
         name: String,
     ) -> (String, Result<Response, ClientError>) {
         let live = Request::get(path::LIVE);
-        let others = self.names.iter().filter(|_| self.verifier.uses_tls());
-        let names = [&name].into_iter().chain(others);
-        let clients = Vec::from_iter(names.map(|it| self.verifier.client(address, it)));
+        let mut clients = vec![self.verifier.client(address, &name)];
+        if self.verifier.uses_tls() {
+            clients.extend(self.names.iter().map(|it| self.verifier.client(address, it)));
+        }
         let mut results =
             join_all(clients.iter().map(|it| it.send(&live, PING_TIMEOUT.get()))).await;
         let first = results.iter().position(Result::is_ok).unwrap_or(0);

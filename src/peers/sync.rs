@@ -81,7 +81,8 @@ impl Peers {
             } else if last_push.as_ref() != Some(&state) {
                 let responses = fan_out.send(|_| push_request(&state.0)).await;
                 let accepted = responses.iter().filter(|(_, it)| it.0.status().is_success());
-                last_push = (accepted.count() >= state.1.len()).then_some(state);
+                let is_accepted_by_all = accepted.count() >= state.1.len();
+                last_push = if is_accepted_by_all { Some(state) } else { None };
             }
             self.connections.close_expired();
             self.sync_schedule.finish_and_wait(served).await;

@@ -183,12 +183,13 @@ impl BrokerKind {
     pub(crate) fn unlisted_warning(self) -> Option<String> {
         let (_, oldest) = RELEASES[0];
         let (_, newest) = RELEASES[RELEASES.len() - 1];
-        self.release().is_none().then(|| {
-            format!(
-                "{self} is not a supported release ({oldest} to {newest}): it gets no batches, and \
+        if self.release().is_some() {
+            return None;
+        }
+        Some(format!(
+            "{self} is not a supported release ({oldest} to {newest}): it gets no batches, and \
                  delayed transactions are rejected. Use a supported release or a newer proxy"
-            )
-        })
+        ))
     }
 }
 

@@ -103,7 +103,10 @@ impl NameServerCheck {
         let check = async |(address, broker): (String, KnownBroker)| {
             let is_running =
                 timeout(BROKER_TIMEOUT.get(), self.is_running(&address, &broker)).await;
-            matches!(is_running, Ok(Ok(true))).then_some(address)
+            match is_running {
+                Ok(Ok(true)) => Some(address),
+                _ => None,
+            }
         };
         let checks: FuturesUnordered<_> = known.into_iter().map(check).collect();
         checks.filter_map(std::future::ready).next().await

@@ -264,7 +264,9 @@ impl NameServers {
         let (request, mut attempts) = (&request, FuturesUnordered::new());
         let (mut failed, mut last_error) = (Vec::new(), None);
         loop {
-            if let Some(server) = waiting.next().filter(|_| Instant::now() < deadline) {
+            if let Some(server) = waiting.next()
+                && Instant::now() < deadline
+            {
                 attempts.push(async move {
                     let outcome = self.attempt(&server, request, deadline, Silence::Ends).await;
                     (server, outcome)

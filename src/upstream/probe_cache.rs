@@ -141,7 +141,7 @@ impl<A: Prober> ProbeCache<A> {
             cache.run_probes(&key, &sample).await;
             drop(permit);
         });
-        must_wait.then_some(verdict)
+        if must_wait { Some(verdict) } else { None }
     }
 
     /// Probes until a result is conclusive or the attempts run out. Callers wait only for the

@@ -41,8 +41,11 @@ impl Reachability {
 
     pub(crate) fn problem(&self, now: Duration) -> Option<String> {
         let is_silent = self.silent_since.is_some_and(|since| now >= since + SILENCE_LIMIT);
-        let silence = || is_silent.then(|| "it does not respond to requests".to_owned());
-        self.connect_error.clone().or_else(silence)
+        match &self.connect_error {
+            Some(error) => Some(error.clone()),
+            None if is_silent => Some("it does not respond to requests".to_owned()),
+            None => None,
+        }
     }
 
     pub(super) fn on_config_read(&mut self, is_complete: bool) {

@@ -87,7 +87,9 @@ impl ClusterPoller {
                 Ok(()) = list.changed() => {}
                 Some(Ok((server, requested, brokers))) = self.standby_requests.join_next() => {
                     self.busy_standbys.remove(&server);
-                    if let Some(brokers) = brokers.filter(|_| self.nameservers.is_listed(server)) {
+                    if let Some(brokers) = brokers
+                        && self.nameservers.is_listed(server)
+                    {
                         self.views.record(server, requested, brokers);
                         self.update_table();
                         self.save().await;
