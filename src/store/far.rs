@@ -471,12 +471,15 @@ impl Far {
         self.needs_recount |= !delta.sealed.is_empty();
         let safe_position = self.catalog.commit(delta, position, self.oldest)?;
         self.compactor.schedule(self.catalog.now_ms);
-        let release =
-            (safe_position != self.released || self.compaction.is_some()).then(|| LogRelease {
+        let release = if safe_position != self.released || self.compaction.is_some() {
+            Some(LogRelease {
                 generation: self.catalog.checkpoint.generation - 1,
                 position: safe_position,
                 compaction: self.compaction.take(),
-            });
+            })
+        } else {
+            None
+        };
         self.released = safe_position;
         (self.on_checkpoint)(&self.catalog.checkpoint, release);
         self.ctx.inbox.cancels.remove_before(position);
@@ -485,8 +488,11 @@ impl Far {
         self.ctx.metrics.store_slot_files.set(self.catalog.files().count() as i64);
         // Data made obsolete by this checkpoint is only released by the next, so schedule one.
         let needs_another = changed || !self.catalog.obsolete_files().is_empty();
-        self.cycle_at =
-            needs_another.then(|| self.ctx.clock.wall_ms().saturating_add(CYCLE_DELAY_MS));
+        self.cycle_at = if needs_another {
+            Some(self.ctx.clock.wall_ms().saturating_add(CYCLE_DELAY_MS))
+        } else {
+            None
+        };
         Ok(())
     }
 }

@@ -297,7 +297,7 @@ impl Store {
             cursor = Some(next);
         }
         if let Some(check) = page_check {
-            let last = found.last().filter(|_| found.len() == limit);
+            let last = if found.len() == limit { found.last() } else { None };
             check(last.map(|it| it.held.hold.due_ms));
         }
         Ok((found, losses))

@@ -306,7 +306,9 @@ impl Finder {
         let permits =
             if hashes.is_some() { &self.history_permits } else { &self.history_scan_permits };
         // Most queries match nothing, and need not wait for those that read files.
-        if let Some(hashes) = hashes.filter(|_| query.unloaded.is_empty()) {
+        if query.unloaded.is_empty()
+            && let Some(hashes) = hashes
+        {
             let check = move |it: &Self| {
                 it.history.may_contain(&hashes).map_err(|err| lookup_io_error(&err))
             };

@@ -84,13 +84,10 @@ impl Store {
         let place = (hold.due_ms, lsn);
         let cancels = CancelRecord::all_of(message, place, &hold.lane.broker, CancelCause::Unknown);
         let now_ms = self.shared.history.now_ms();
+        let has_journal = self.shared.replicator.is_some();
         Removal {
             transaction: CancelRecord::of_transaction(message, &hold.lane.broker, now_ms),
-            names: self
-                .shared
-                .replicator
-                .is_some()
-                .then(|| LookupHashes::of_message(held).collect()),
+            names: has_journal.then(|| LookupHashes::of_message(held).collect()),
             ..self.removal_of(self.shared.history.identity_of(held), cancels.collect(), &hold.lane)
         }
     }
@@ -191,8 +188,10 @@ impl Removal {
         let now_ms = self.history.now_ms();
         let settled = reminder.map(|it| it.with_cause(CancelCause::Settled));
         records.extend(settled.map(|it| it.with_extended_retention(now_ms, SETTLED_MARGIN_MS)));
-        let history =
-            self.history.replaced.clone().filter(|_| is_transient).unwrap_or(self.history);
+        let history = match &self.history.replaced {
+            Some(replaced) if is_transient => Arc::clone(replaced),
+            _ => Arc::clone(&self.history),
+        };
         let on_durable = move |outcome: Result<(), HoldError>| {
             if outcome.is_ok() {
                 history.insert(&record);
@@ -298,6 +297,9 @@ impl WaitingCancel {
 /// The completion goes with the last record, so it is never durable without the others.
 fn write(queue: &CommitQueue, records: Vec<CancelRecord>, due: Option<Due>, done: DurableCallback) {
     let last = records.len();
-    let queued = |(record, number)| QueuedCancel { due: due.filter(|_| number == last), record };
+    let queued = |(record, number)| {
+        let due = if number == last { due } else { None };
+        QueuedCancel { due, record }
+    };
     queue.complete_durably(records.into_iter().zip(1..).map(queued), done);
 }

@@ -192,7 +192,7 @@ impl TopicCounter {
     /// Returns `None` until the baseline has been added.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&DueHistogram) -> T) -> Option<T> {
         let state = self.state.lock();
-        state.has_baseline.then(|| read(&state.histogram))
+        if state.has_baseline { Some(read(&state.histogram)) } else { None }
     }
 }
 

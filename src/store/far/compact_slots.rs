@@ -218,10 +218,14 @@ impl Far {
                 let bytes = last.upper_bound(state, completions);
                 (is_unchecked && completions > 0) || bytes >= MIN_RECLAIMED_BYTES.max(state.len / 2)
             };
-            may_be_worthwhile(self.catalog.completion_count(state.number)).then_some(())?;
+            if !may_be_worthwhile(self.catalog.completion_count(state.number)) {
+                return None;
+            }
             let completed = self.catalog.completed_before(state.number, log_start);
-            may_be_worthwhile(completed.len() as u64)
-                .then(|| Measurement::new(state.number, completed))
+            if !may_be_worthwhile(completed.len() as u64) {
+                return None;
+            }
+            Some(Measurement::new(state.number, completed))
         };
         Ok(self.catalog.files().filter(|state| self.can_compact(state, now)).find_map(measure))
     }
@@ -267,7 +271,10 @@ impl Far {
                 let completed = u128::from(completed.min(state.messages));
                 let bytes = u128::from(state.len) * completed / u128::from(state.messages.max(1));
                 let bytes = u64::try_from(bytes).unwrap_or(state.len);
-                (bytes >= MIN_RECLAIMED_BYTES.max(state.len / 2)).then_some(state.len - bytes)
+                if bytes < MIN_RECLAIMED_BYTES.max(state.len / 2) {
+                    return None;
+                }
+                Some(state.len - bytes)
             };
             // The total is known without a scan.
             is_worthwhile(self.catalog.completion_count(state.number))?;

@@ -338,8 +338,10 @@ impl<'a> Record<'a> {
     fn complete_sections(&self) -> Option<(&[u8], &[u8])> {
         let completions = u32_at(self.bytes, HEADER_LEN)? as usize;
         let cancels = u32_at(self.bytes, HEADER_LEN + 4)? as usize;
-        let has_length = complete_len(completions, cancels) == self.bytes.len();
-        self.bytes.get(HEADER_LEN + 8..).filter(|_| has_length)?.split_at_checked(16 * completions)
+        if complete_len(completions, cancels) != self.bytes.len() {
+            return None;
+        }
+        self.bytes.get(HEADER_LEN + 8..)?.split_at_checked(16 * completions)
     }
 
     /// Decodes the completions of a COMPLETE record.

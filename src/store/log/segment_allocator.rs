@@ -209,9 +209,10 @@ impl AllocatorThread {
 
     /// Returns whether no segment remains to be removed.
     fn finish_removal(&mut self) -> bool {
-        let Some(seq) = self.pending_removal.filter(|_| self.sync_failure.is_none()) else {
-            return self.pending_removal.is_none();
-        };
+        let Some(seq) = self.pending_removal else { return true };
+        if self.sync_failure.is_some() {
+            return false;
+        }
         match self.remove(seq) {
             Ok(()) => self.record_removal(),
             Err(err) => {

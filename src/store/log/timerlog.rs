@@ -369,7 +369,10 @@ impl Timerlog {
         }
         let mostly_completed = segments >= MIN_SEGMENTS_TO_COMPACT && pending * 2 <= held;
         let worth_it = pending > 0 && (backlogged || mostly_completed);
-        let upto = self.format.lsn(last.filter(|_| worth_it)?.next(), 0);
+        if !worth_it {
+            return None;
+        }
+        let upto = self.format.lsn(last?.next(), 0);
         // Do not compact the same segments again just to retry unreadable records.
         if upto <= self.compacted_before {
             return None;

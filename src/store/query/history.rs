@@ -366,7 +366,7 @@ impl History {
         let interval = self.retention.clamp(LINGER, EXPIRY_INTERVAL);
         self.wakeup.wait_while_for(&mut buffer, is_idle, interval);
         if buffer.batch.block.is_empty() {
-            return buffer.running.then(Arc::default);
+            return if buffer.running { Some(Arc::default()) } else { None };
         }
         let should_linger = |buffer: &mut WriteBuffer| {
             buffer.running && !buffer.batch.is_awaited && buffer.batch.block.len() < BLOCK_BYTES
@@ -397,8 +397,8 @@ impl History {
         // Search memory first: a batch is only dropped from memory once it is in a file.
         let buffer = self.buffer.lock();
         let in_memory = [&buffer.batch, &*buffer.in_flight].map(|batch| {
-            let block = (!batch.block.is_empty()).then(|| batch.block.bytes());
-            (batch.base_ms, block.unwrap_or_default())
+            let block = if batch.block.is_empty() { Vec::new() } else { batch.block.bytes() };
+            (batch.base_ms, block)
         });
         drop(buffer);
         let oldest_ms = self.oldest_ms().max(query.ended_from_ms.unwrap_or(EpochMs::MIN));
@@ -436,7 +436,9 @@ impl History {
                 gaps.push(HistoryGap { file, until_ms, read_error });
             }
         }
-        if let Some(replaced) = self.replaced.as_ref().filter(|_| !query.skips_replaced) {
+        if !query.skips_replaced
+            && let Some(replaced) = &self.replaced
+        {
             // Its gaps are ignored, because any of its records may have been evicted anyway.
             replaced.find(query, limit)?.records.into_iter().for_each(|it| add(&mut found, it));
         }

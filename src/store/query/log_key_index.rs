@@ -196,7 +196,8 @@ impl ActiveKeyIndex {
             let first = *state.first_offsets.get(&hash)?;
             let later =
                 state.later_offsets.get(&hash).into_iter().flat_map(move |it| it.range(from..));
-            Some((first >= from).then_some(first).into_iter().chain(later.copied()))
+            let first = if first >= from { Some(first) } else { None };
+            Some(first.into_iter().chain(later.copied()))
         });
         let end = state.messages.last().map_or(0, |last| u64::from(*last) + 1);
         ActiveMatches { seq: state.seq, offsets: merge_sorted(lists, limit), end }
@@ -210,7 +211,10 @@ impl ActiveKeyIndex {
         offset: u64,
     ) -> Option<bool> {
         let state = self.caught_up(segments);
-        (seq >= state.seq).then(|| seq == state.seq && contains(&state.messages, offset))
+        if seq < state.seq {
+            return None;
+        }
+        Some(seq == state.seq && contains(&state.messages, offset))
     }
 
     fn caught_up(&self, segments: &Segments) -> MutexGuard<'_, State> {

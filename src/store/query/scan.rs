@@ -170,8 +170,11 @@ impl Scan {
 
     /// The due times that a page covers if it ends at `next`.
     fn page_range(&self, next: Option<Place>) -> Range<EpochMs> {
-        let last = next.filter(|_| matches!(self.order, PageOrder::Due(_)));
-        self.start().0..last.map_or(self.filter.due_ms.end, |(due_ms, _)| due_ms.saturating_add(1))
+        let end_ms = match (&self.order, next) {
+            (PageOrder::Due(_), Some((due_ms, _))) => due_ms.saturating_add(1),
+            _ => self.filter.due_ms.end,
+        };
+        self.start().0..end_ms
     }
 
     /// Limits the size of a page with bodies. Returns the cursor of the next page, if there may be
@@ -185,7 +188,10 @@ impl Scan {
         });
         listed.truncate(fit.count());
         let has_more = count == self.limit || listed.len() < count;
-        listed.last().filter(|_| has_more).map(|last| last.position)
+        if !has_more {
+            return None;
+        }
+        listed.last().map(|last| last.position)
     }
 }
 
@@ -208,14 +214,19 @@ struct PageEntry {
 impl PageCollector<'_> {
     /// The last sort key of the page, once it is full. Later messages do not fit.
     fn last_key(&self) -> Option<Place> {
-        self.first.peek().filter(|_| self.first.len() >= self.scan.limit).map(|last| last.sort_key)
+        if self.first.len() < self.scan.limit {
+            return None;
+        }
+        self.first.peek().map(|last| last.sort_key)
     }
 }
 
 impl PendingVisitor for PageCollector<'_> {
     fn end(&self) -> Place {
-        let last = self.last_key().filter(|_| matches!(self.scan.order, PageOrder::Due(_)));
-        last.unwrap_or_else(|| self.scan.filter.end())
+        match (&self.scan.order, self.last_key()) {
+            (PageOrder::Due(_), Some(last)) => last,
+            _ => self.scan.filter.end(),
+        }
     }
 
     fn visit(&mut self, file: u32, lanes: &[LaneKey], pending: &[SlotEntry]) {

@@ -96,7 +96,10 @@ impl HistoryRecord {
 
     /// Whether the message was replaced or expired. `None` for any other completion.
     pub(crate) fn ended_as(&self) -> Option<EndedAs> {
-        self.details.as_ref().filter(|_| self.completion().is_cancel())?.labels.ended_as()
+        if !self.completion().is_cancel() {
+            return None;
+        }
+        self.details.as_ref()?.labels.ended_as()
     }
 
     /// The latest due time that the message has had. `None` for version 1 records.
@@ -110,7 +113,7 @@ impl HistoryRecord {
     /// The hash of the unique key. It precedes the other hashes, and all other values are pairs.
     pub(crate) fn unique_key_hash(&self) -> Option<u64> {
         let ([LATEST_DUE, _, hashes @ ..] | hashes) = &self.keys[..];
-        hashes.first().copied().filter(|_| !hashes.len().is_multiple_of(2))
+        if hashes.len().is_multiple_of(2) { None } else { hashes.first().copied() }
     }
 
     /// A query that matches this record has one of these in [`super::HistoryQuery::hashes`].
@@ -124,8 +127,8 @@ impl HistoryRecord {
         let latest_due_ms = self.latest_due_ms()?;
         let record = CancelRecord::from_journal(key, latest_due_ms, broker, self.completion());
         let ended_as = self.ended_as();
-        let mut record =
-            record.with_unique_key_hash(self.unique_key_hash().filter(|_| ended_as.is_none()));
+        let key_hash = if ended_as.is_none() { self.unique_key_hash() } else { None };
+        let mut record = record.with_unique_key_hash(key_hash);
         record.ended_as = ended_as;
         // A floor is encoded as a transaction, with the time of its stamp as the acceptance time.
         let time = self.details.as_ref()?.accepted_ms.cast_unsigned();
