@@ -77,7 +77,9 @@ impl TimerService {
             return Err(LookupError::TooMany.into());
         }
         for ((target, timers), is_refused) in targets.iter_mut().zip(by_line).zip(&too_many) {
-            target.request.take_if(|_| *is_refused);
+            if *is_refused {
+                target.request = None;
+            }
             let is_id = timers.iter().all(|it| it.has_id(target.id));
             target.coverage = if is_id { Coverage::of_send(timers) } else { Coverage::Key };
         }

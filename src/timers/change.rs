@@ -73,14 +73,18 @@ impl TimerService {
             // Such a selection does not include the copies, so a second stage needs their identity.
             let is_original =
                 timer.has_id(target.id) || matches!(target.coverage, Coverage::Topic(_));
-            let new_due_ms =
-                operation.new_due_ms().filter(|_| timer.state == TimerState::Rescheduled);
+            let new_due_ms = match timer.state {
+                TimerState::Rescheduled => operation.new_due_ms(),
+                _ => None,
+            };
             let send = is_original.then(|| SendIdentity { new_due_ms, ..timer.send_identity() });
             self.add_result(operation, timer, send, &mut results);
         }
-        for result in results.messages.iter_mut().filter(|_| is_replaced_series) {
-            result.outcome = result.outcome.max(Outcome::MaybeDelivered);
-            result.why = Some(REPLACED_SERIES.to_owned());
+        if is_replaced_series {
+            for result in &mut results.messages {
+                result.outcome = result.outcome.max(Outcome::MaybeDelivered);
+                result.why = Some(REPLACED_SERIES.to_owned());
+            }
         }
         target.report(&mut results);
         results

@@ -63,9 +63,11 @@ impl Timer {
 
     /// See [`SendIdentity::copy_due_times`]. A first record need not be decoded for this.
     pub(super) fn copy_due_times(&self) -> Range<EpochMs> {
-        match self.first_record().filter(|_| self.history.is_none()) {
-            Some(first) => SendIdentity::due_at(first.due_ms).copy_due_times(),
-            None => self.send_identity().copy_due_times(),
+        match self.first_record() {
+            Some(first) if self.history.is_none() => {
+                SendIdentity::due_at(first.due_ms).copy_due_times()
+            }
+            _ => self.send_identity().copy_due_times(),
         }
     }
 

@@ -49,7 +49,10 @@ impl Timer {
         let is_transferred = matches!(self.state, TimerState::Transferred(_));
         let former_broker =
             || details.map(|it| if is_transferred { String::new() } else { text(&it.broker) });
-        let labels = details.filter(|_| hold.is_none()).and_then(|it| it.labels.decode());
+        let labels = match details {
+            Some(details) if hold.is_none() => details.labels.decode(),
+            _ => None,
+        };
         let rescheduling = self.rescheduling();
         Message {
             id: message_id::short(self.id.0),
@@ -161,7 +164,10 @@ impl Timer {
     }
 
     pub(crate) fn delivered(&self) -> Option<Delivered> {
-        let details = self.details().filter(|_| self.state == TimerState::Delivered)?;
+        if self.state != TimerState::Delivered {
+            return None;
+        }
+        let details = self.details()?;
         Some(Delivered {
             broker: text(&details.broker),
             queue: details.queue,
@@ -171,16 +177,22 @@ impl Timer {
 }
 
 fn retry_number(hold: &Hold) -> Option<u32> {
-    let header = is_retry_topic(&hold.lane.topic).then(|| stored::decode(&hold.header))?.ok()?;
+    if !is_retry_topic(&hold.lane.topic) {
+        return None;
+    }
+    let header = stored::decode(&hold.header).ok()?;
     let send = Send::of(&header).filter(|it| it.is_held_retry())?;
     text(send.field(SendField::ReconsumeTimes)?).parse().ok()
 }
 
 fn describe_series(hold: &Hold, is_held: bool, now_ms: EpochMs) -> Option<Series> {
-    let header = hold.is_series().then(|| stored::decode(&hold.header))?.ok()?;
+    if !hold.is_series() {
+        return None;
+    }
+    let header = stored::decode(&hold.header).ok()?;
     let rule = Recurrence::of(&header).ok()?;
     let [repeat, zone] = header.properties().find([name::SCHEDULE_REPEAT, name::SCHEDULE_ZONE]);
-    let first_ms = rule.next_after(hold.due_ms.max(now_ms)).filter(|_| is_held);
+    let first_ms = if is_held { rule.next_after(hold.due_ms.max(now_ms)) } else { None };
     let times = std::iter::successors(first_ms, |it| rule.next_after(*it));
     let describe = |run: Run| DescribedRun { run, unique_key: occurrence_key(hold, run.due_ms) };
     Some(Series {

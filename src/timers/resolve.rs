@@ -98,10 +98,10 @@ impl TimerService {
         deadline: Instant,
     ) {
         let mut open: Vec<_> = timers.iter_mut().collect();
-        let mut selected = self.selected_ids(&open).filter(|_| operation != Operation::Inspect);
+        let is_probe = operation == Operation::Inspect;
+        let mut selected = if is_probe { None } else { self.selected_ids(&open) };
         self.follow_reassignments(&mut open, &mut selected, deadline).await;
         open.retain(|it| it.state.may_be_held());
-        let is_probe = operation == Operation::Inspect;
         let mut last_retry = deadline;
         while !open.is_empty() {
             let probe_time = PROBE_TIMEOUT.get() + Duration::from_millis(open.len() as u64);
@@ -158,7 +158,10 @@ impl TimerService {
 
     /// `None` unless the message's cancel waits for a journal that is not writable.
     fn unconfirmed_state(&self, timer: &Timer) -> Option<TimerState> {
-        let record = timer.record.as_ref().filter(|_| self.store.is_unconfirmed(timer.local_id))?;
+        let record = timer.record.as_ref()?;
+        if !self.store.is_unconfirmed(timer.local_id) {
+            return None;
+        }
         let cause = self.store.begin_change(&record.held).err()?.to_string();
         Some(TimerState::Unknown(Undecided::Unconfirmed(cause)))
     }

@@ -164,9 +164,11 @@ impl CancelRounds {
                 CancelStep::Key { .. } => Instant::now() + CHANGE_TIMEOUT.get(),
             };
             let results = self.add_local(own, remote, deadline).await;
-            step.reply(match results.filter(|_| !scope.iter().any(ScopeSnapshot::has_missed)) {
-                Some(results) => RoundOutcome::Done(results),
-                None => RoundOutcome::Left { unanswered: peers.unanswered().clone() },
+            step.reply(match results {
+                Some(results) if !scope.iter().any(ScopeSnapshot::has_missed) => {
+                    RoundOutcome::Done(results)
+                }
+                _ => RoundOutcome::Left { unanswered: peers.unanswered().clone() },
             });
         };
         join_all(steps.iter_mut().zip(remote).map(finish)).await;
@@ -184,7 +186,8 @@ impl CancelRounds {
             results.label(LOCAL);
         }
         results.extend(remote);
-        results.messages.iter().any(|it| !it.id.is_empty()).then_some(results)
+        let has_message = results.messages.iter().any(|it| !it.id.is_empty());
+        if has_message { Some(results) } else { None }
     }
 }
 
@@ -204,7 +207,8 @@ async fn ask_peers(
     };
     let responses = peers.ask_after_search(scope, request).await;
     let is_complete = responses.errors.is_empty() && responses.unanswered.is_empty();
-    let empty = StepResults(vec![is_complete.then(Results::default); steps.len()]);
+    let result = if is_complete { Some(Results::default()) } else { None };
+    let empty = StepResults(vec![result; steps.len()]);
     responses.with_local(Ok(empty)).merge().map(|it| it.body.0).unwrap_or_default()
 }
 
@@ -253,11 +257,17 @@ impl TimerService {
         let found = timeout(SELECT_TIMEOUT.get(), search).await.ok().flatten();
         let mut found = found.into_iter().flatten();
         let select = |((step, actor), mut target): ((&CancelStep, &Actor), Target)| {
-            let timer = match found.next().filter(|_| target.cause.is_none())? {
+            let sole_match = found.next()?;
+            if target.cause.is_some() {
+                return None;
+            }
+            let timer = match sole_match {
                 SoleMatch::None => None,
                 SoleMatch::One(record) if !self.may_be_in_flight(&record) => {
-                    let timer =
-                        Some(record.into()).filter(|it| self.blocked_state(it).is_none())?;
+                    let timer: Timer = record.into();
+                    if self.blocked_state(&timer).is_some() {
+                        return None;
+                    }
                     target.coverage = self.coverage_of(step, actor, &timer)?;
                     Some(timer)
                 }
@@ -271,7 +281,10 @@ impl TimerService {
     /// `None` if a recall may be meant for another message.
     fn coverage_of(&self, step: &CancelStep, actor: &Actor, timer: &Timer) -> Option<Coverage> {
         let CancelStep::Recall(recall) = step else { return Some(Coverage::Key) };
-        RecallRequest::new(self, recall, actor).is_target(timer).then(|| Coverage::of_send([timer]))
+        if !RecallRequest::new(self, recall, actor).is_target(timer) {
+            return None;
+        }
+        Some(Coverage::of_send([timer]))
     }
 
     /// `None` if the message has moved to another proxy.
@@ -283,7 +296,7 @@ impl TimerService {
         let cancel = Operation::Cancel(actor);
         self.execute_change(cancel, targets, timer.as_mut_slice(), deadline).await;
         let results = self.results_of(cancel, &targets[0], timer.iter());
-        results.transferred.is_empty().then_some(results)
+        if results.transferred.is_empty() { Some(results) } else { None }
     }
 }
 

@@ -103,7 +103,7 @@ impl Evacuator {
     /// Returns the handle and the task. Nothing is delivered until messages in doubt are withdrawn.
     pub(crate) fn start(self, guard: StartupGuard) -> (EvacuatorHandle, impl Future<Output = ()>) {
         let (sender, commands) = mpsc::channel(4);
-        let guard = self.open.is_some().then_some(guard);
+        let guard = if self.open.is_some() { Some(guard) } else { None };
         (EvacuatorHandle(sender), self.run(commands, guard))
     }
 

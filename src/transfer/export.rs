@@ -97,8 +97,11 @@ async fn begin_page(
     };
     if progress.state == ExportState::Failed {
         let losses = store.exports().add_losses(progress.export.id, Vec::new());
-        let named = (!losses.is_empty()).then(|| losses.to_string());
-        let cause = named.unwrap_or_else(|| "the proxy's log names what is left out".to_owned());
+        let cause = if losses.is_empty() {
+            "the proxy's log names what is left out".to_owned()
+        } else {
+            losses.to_string()
+        };
         return Err(TransferError::PartialExport(cause));
     }
     filter.due_ms = after.0..progress.end_ms;

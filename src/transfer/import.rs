@@ -174,7 +174,9 @@ impl Importer {
             self.timers.store.check_none_set_aside(&Filter::default().due_ms)?;
             let destinations = self.redirect(&mut lines);
             let brokers = self.journaled_brokers(&lines, &destinations)?;
-            if let Some(journal) = self.journal.as_ref().filter(|_| !lines.is_empty()) {
+            if !lines.is_empty()
+                && let Some(journal) = &self.journal
+            {
                 journal.await_recovery().await.map_err(TransferError::JournalUnavailable)?;
             }
             if lacks_cancels {
@@ -456,8 +458,10 @@ fn parse(
         let (id, outcome) = match export_format::read(line, account, now_ms) {
             Err(cause) => {
                 // An earlier attempt may have accepted the line, and its receipt is keyed by id.
-                let id =
-                    matches!(source, ImportSource::Handoff { .. }).then(|| id_of(line)).flatten();
+                let id = match source {
+                    ImportSource::Handoff { .. } => id_of(line),
+                    _ => None,
+                };
                 let id = id.unwrap_or_else(|| format!("line-{number}"));
                 (id, ImportOutcome::Refused(cause.to_string()))
             }

@@ -129,7 +129,8 @@ fn outcome_from_gap(
     source: ImportSource,
 ) -> Option<(Rank, ImportOutcome)> {
     // The source of a handoff knows that the message is pending.
-    let gap = gap.filter(|_| source == (ImportSource::File { again: false }))?;
+    let ImportSource::File { again: false } = source else { return None };
+    let gap = gap?;
     let cause =
         format!("it may have been delivered: {gap}. To hold it anyway, repeat with --again");
     Some((Rank::MaybeDelivered, ImportOutcome::Refused(cause)))

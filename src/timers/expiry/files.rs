@@ -139,7 +139,10 @@ impl CurrentFile {
             return None;
         }
         let file = File::options().write(true).open(&self.path).ok()?;
-        (file.metadata().ok()?.len() == self.len).then_some((file, self))
+        if file.metadata().ok()?.len() != self.len {
+            return None;
+        }
+        Some((file, self))
     }
 }
 
