@@ -110,6 +110,17 @@ struct Plan {
     due_ms: Option<EpochMs>,
 }
 
+/// A request whose messages have their outcomes from the store.
+struct Submission<'a> {
+    plan: Plan,
+    /// One outcome for each submitted message.
+    stored: Vec<Outcome>,
+    is_series: bool,
+    /// See [`NamedSend::digests`].
+    digests: Option<SeriesDigests>,
+    registration: Option<Registration<'a>>,
+}
+
 impl Member {
     pub(crate) fn hold(&self) -> Option<&Hold> {
         match self {
@@ -321,6 +332,32 @@ impl NamePlan {
     }
 }
 
+impl Submission<'_> {
+    fn is_refused(&self) -> bool {
+        self.stored.iter().any(|it| matches!(it, Outcome::Refused(_)))
+    }
+
+    fn is_unsynced(&self) -> bool {
+        self.stored.iter().any(|it| matches!(it, Outcome::Unconfirmed { .. }))
+    }
+
+    /// The result before any withdrawal.
+    fn to_applied(&self) -> Applied {
+        let outcome = |source: &Source| match source {
+            Source::Submitted(at) => self.stored[*at].clone(),
+            Source::Known(outcome) => outcome.clone(),
+        };
+        Applied {
+            outcomes: self.plan.sources.iter().map(outcome).collect(),
+            submitted: self.stored.len(),
+            kept: self.plan.kept,
+            late: None,
+            undecided: None,
+            report: None,
+        }
+    }
+}
+
 impl NameService {
     /// Call it when a request arrives, before it waits for anything.
     pub(crate) fn begin(
@@ -356,92 +393,120 @@ impl NameService {
         members: Vec<Member>,
         submit: impl FnOnce(Vec<Hold>) -> F,
     ) -> Result<Applied, NotApplied> {
-        let store = self.timers.store.store_id();
         send.members = members;
-        let is_series = send.registers_series();
-        let deadline = send.started + SUBMIT_TIMEOUT.get();
-        let has_keep = send.members.iter().any(|member| matches!(member, Member::Keep(..)));
-        let awaits_commits = has_keep || send.replaceable == Some(Replaceable::Nothing);
-        let search = NameSearch { wants_survivor: has_keep, awaits_commits, ..<_>::default() };
-        let (found, records) = self.search(&send, search).await.map_err(NotApplied::Unavailable)?;
-        send.check_replaceable(&found)?;
-        send.check_series(&found).map_err(NotApplied::Illegal)?;
-        self.check_may_submit(&send.broker, deadline).map_err(NotApplied::Unavailable)?;
-        let digests = send.digests();
-        let planned = self.table.stamp(send.arrival_ms, store, |stamper| {
-            let mut plan = send.plan(&found, stamper)?;
-            let registration = plan.holds.first().and_then(|it| Registration::begin(self, it));
-            let stored = submit(std::mem::take(&mut plan.holds));
-            Some((plan, stored, registration))
-        });
-        let _was_set = send.progress.submitted.set(());
-        let (plan, stored, registration) =
-            planned.ok_or_else(|| NotApplied::Unavailable(anyhow!(NO_STAMP_LEFT)))?;
-        let stored = stored.await;
-        let outcome = |source: &Source| match source {
-            Source::Submitted(at) => stored[*at].clone(),
-            Source::Known(outcome) => outcome.clone(),
-        };
-        let mut applied = Applied {
-            outcomes: plan.sources.iter().map(outcome).collect(),
-            submitted: stored.len(),
-            kept: plan.kept,
-            late: None,
-            undecided: None,
-            report: None,
-        };
-        if stored.iter().any(|it| matches!(it, Outcome::Refused(_))) {
+        let (found, records) = self.search_and_check(&send).await?;
+        let mut submission = self.stamp_and_submit(&mut send, &found, submit).await?;
+        let mut applied = submission.to_applied();
+        if submission.is_refused() {
             return Ok(applied);
         }
-        self.metrics.kept.inc_by(plan.kept as u64);
-        let steps = send.withdrawals(&plan, &found);
-        // An incomplete search may have missed a higher stamp.
-        applied.undecided = found.iter().find_map(|it| it.undecided.clone());
-        let is_unsynced = stored.iter().any(|it| matches!(it, Outcome::Unconfirmed { .. }));
-        let mut withdrawn = NameResult::default();
-        if is_unsynced {
-            applied.undecided = Some("the new message is not synced yet".to_owned());
-        } else if self.has_unjournaled_hold(&send.broker, &stored) {
-            applied.undecided = Some("the new message is not journaled yet".to_owned());
-            Box::pin(self.withdraw_from_own_queue(&send, steps, &mut applied)).await;
-        } else if is_series && applied.undecided.is_some() {
-            // A series that the search has missed may have an overdue occurrence to pass on.
-            Box::pin(self.withdraw_from_own_queue(&send, steps, &mut applied)).await;
-        } else {
-            let records = records.filter(|_| plan.sources.len() == 1);
-            withdrawn = self.withdraw(&send, steps, &found, records, &mut applied).await;
-            if let (Some(registration), [Outcome::Held(id) | Outcome::Unreplicated { id, .. }]) =
-                (registration, &stored[..])
-                && let Err(err) = Box::pin(registration.finish(*id, &found[0], &withdrawn)).await
-            {
-                applied.undecided = Some(err.to_string());
-            }
+        self.metrics.kept.inc_by(applied.kept as u64);
+        let withdrawn =
+            self.withdraw_older(&send, &mut submission, &found, records, &mut applied).await;
+        applied.report = self.report(&send, &submission, &found, &withdrawn);
+        if !submission.is_series {
+            send.log_replaced_series(&submission.plan, &found, &withdrawn);
         }
-        applied.report = self.report(&send, &plan, &found, &withdrawn, digests);
-        if !is_series {
-            send.log_replaced_series(&plan, &found, &withdrawn);
-        }
-        if is_unsynced {
+        if submission.is_unsynced() {
             self.keep_until_synced(std::mem::take(&mut send.names));
         }
         self.record_unconfirmed(&applied);
         Ok(applied)
     }
 
-    /// `digests` are those of the series that the send has registered.
+    /// Searches for the request's names, and checks that it may be submitted now.
+    async fn search_and_check(
+        &self,
+        send: &NamedSend,
+    ) -> Result<(Vec<NameResult>, Option<Matches>), NotApplied> {
+        let deadline = send.started + SUBMIT_TIMEOUT.get();
+        let has_keep = send.members.iter().any(|member| matches!(member, Member::Keep(..)));
+        let awaits_commits = has_keep || send.replaceable == Some(Replaceable::Nothing);
+        let search = NameSearch { wants_survivor: has_keep, awaits_commits, ..<_>::default() };
+        let (found, records) = self.search(send, search).await.map_err(NotApplied::Unavailable)?;
+        send.check_replaceable(&found)?;
+        send.check_series(&found).map_err(NotApplied::Illegal)?;
+        self.check_may_submit(&send.broker, deadline).map_err(NotApplied::Unavailable)?;
+        Ok((found, records))
+    }
+
+    /// Stamps the members and passes them to the store under one lock, then waits for the outcomes.
+    async fn stamp_and_submit<F: Future<Output = Vec<Outcome>>>(
+        &self,
+        send: &mut NamedSend,
+        found: &[NameResult],
+        submit: impl FnOnce(Vec<Hold>) -> F,
+    ) -> Result<Submission<'_>, NotApplied> {
+        // The plan takes the members.
+        let is_series = send.registers_series();
+        let digests = send.digests();
+        let store = self.timers.store.store_id();
+        let planned = self.table.stamp(send.arrival_ms, store, |stamper| {
+            let mut plan = send.plan(found, stamper)?;
+            let registration = plan.holds.first().and_then(|it| Registration::begin(self, it));
+            let stored = submit(std::mem::take(&mut plan.holds));
+            Some((plan, stored, registration))
+        });
+        let _was_set = send.progress.submitted.set(());
+        let Some((plan, stored, registration)) = planned else {
+            return Err(NotApplied::Unavailable(anyhow!(NO_STAMP_LEFT)));
+        };
+        let stored = stored.await;
+        Ok(Submission { plan, stored, is_series, digests, registration })
+    }
+
+    /// Withdraws the messages that the request cancels or replaces, as far as that is safe, and
+    /// finishes the registration of a series. Records in `applied` what is late or undecided.
+    async fn withdraw_older(
+        &self,
+        send: &NamedSend,
+        submission: &mut Submission<'_>,
+        found: &[NameResult],
+        records: Option<Matches>,
+        applied: &mut Applied,
+    ) -> NameResult {
+        if submission.is_unsynced() {
+            applied.undecided = Some("the new message is not synced yet".to_owned());
+            return NameResult::default();
+        }
+        let steps = send.withdrawals(&submission.plan, found);
+        if self.has_unjournaled_hold(&send.broker, &submission.stored) {
+            applied.undecided = Some("the new message is not journaled yet".to_owned());
+            Box::pin(self.withdraw_from_own_queue(send, steps, applied)).await;
+            return NameResult::default();
+        }
+        // An incomplete search may have missed a higher stamp.
+        applied.undecided = found.iter().find_map(|it| it.undecided.clone());
+        if submission.is_series && applied.undecided.is_some() {
+            // A series that the search has missed may have an overdue occurrence to pass on.
+            Box::pin(self.withdraw_from_own_queue(send, steps, applied)).await;
+            return NameResult::default();
+        }
+        let has_one_member = submission.plan.sources.len() == 1;
+        let records = if has_one_member { records } else { None };
+        let withdrawn = self.withdraw(send, steps, found, records, applied).await;
+        if let Some(registration) = submission.registration.take()
+            && let [Outcome::Held(id) | Outcome::Unreplicated { id, .. }] = &submission.stored[..]
+            && let Err(err) = Box::pin(registration.finish(*id, &found[0], &withdrawn)).await
+        {
+            applied.undecided = Some(err.to_string());
+        }
+        withdrawn
+    }
+
     fn report(
         &self,
         send: &NamedSend,
-        plan: &Plan,
+        submission: &Submission<'_>,
         found: &[NameResult],
         withdrawn: &NameResult,
-        digests: Option<SeriesDigests>,
     ) -> Option<Box<NameReport>> {
         let (Some(_), [name], [found]) = (send.replaceable, &send.names[..], found) else {
             return None;
         };
+        let Submission { plan, digests, .. } = submission;
         let mut report = report_of_search(&name.of, found);
-        add_withdrawal(&mut report, withdrawn, digests);
+        add_withdrawal(&mut report, withdrawn, *digests);
         report.due_ms = plan.due_ms;
         report.is_paused =
             digests.is_some() && plan.due_ms.is_some_and(|it| self.is_paused(&name.of, it));
