@@ -64,12 +64,12 @@ pub(super) async fn open_brokers(
     let is_empty = async { is_new || recovers_empty(store).await };
     let store = store.clone();
     let readiness = readiness.clone();
-    let has_pending =
-        Arc::new(
-            move || {
-                if readiness.has(Latch::Recovered) { Some(store.pending() > 0) } else { None }
-            },
-        );
+    let has_pending = Arc::new(move || {
+        if !readiness.has(Latch::Recovered) {
+            return None;
+        }
+        Some(store.pending() > 0)
+    });
     let (servers, options) = (nameservers.clone(), credentials.broker_options());
     let pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options.clone());
     let cluster =

@@ -188,7 +188,7 @@ impl BrokerKind {
         }
         Some(format!(
             "{self} is not a supported release ({oldest} to {newest}): it gets no batches, and \
-                 delayed transactions are rejected. Use a supported release or a newer proxy"
+             delayed transactions are rejected. Use a supported release or a newer proxy"
         ))
     }
 }

@@ -106,8 +106,8 @@ impl Status {
             self.journals.iter().map(|it| it.unprotected).fold(0, u64::saturating_add);
         let mut summary = Vec::new();
         if unprotected > 0 {
-            summary
-                .push(format!("{} not protected by the journal", count(unprotected, "is", "are")));
+            let subject = count(unprotected, "is", "are");
+            summary.push(format!("{subject} not protected by the journal"));
         }
         summary.extend(parts);
         summary
