@@ -379,6 +379,7 @@ impl Run {
         client.since = self.world.now() + TICK * self.rng.random_range(0..6);
         client.task = match &client.task {
             Task::Send => {
+                self.world.shared.ledger.lock().confirm_send(client.last_message);
                 let below = if client.is_named { client.last_message } else { usize::MAX };
                 Task::Change(Change::new(&client.key, client.broker, below))
             }

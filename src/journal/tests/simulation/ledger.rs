@@ -82,7 +82,7 @@ pub(super) struct Message {
     pub(super) occurrences: Vec<EpochMs>,
     /// A change of its key was confirmed after it was sent.
     pub(super) is_covered: bool,
-    /// It got no code 0, and the contract lets it take effect after a change.
+    /// Its client has not got code 0, and the contract lets it take effect after a change.
     pub(super) may_escape: bool,
     /// The guarantees apply from then on.
     is_acknowledged: bool,
@@ -145,6 +145,11 @@ impl Ledger {
         tracing::debug!(index, "acknowledged");
         self.messages[index].is_acknowledged = true;
         self.outcome.acknowledged += 1;
+    }
+
+    /// The client has got code 0, so every later change must reach the message.
+    pub(super) fn confirm_send(&mut self, index: usize) {
+        self.messages[index].may_escape = false;
     }
 
     pub(super) fn start_copy_of(&mut self, journal: &str) {
