@@ -17,11 +17,12 @@ mod store;
 mod workload;
 mod world;
 
-use self::faults::{Losses, run, run_with};
+use self::faults::{Losses, run, run_from_startup, run_with};
 use self::ledger::{Outcome, Violation};
 use self::world::Defect;
 
 const SEEDS: u64 = 9;
+const STARTUP_SEEDS: u64 = 9;
 /// One for each event.
 const GROUP_SEEDS: u64 = 16;
 /// The search for a defect ends at the first seed that shows it.
@@ -55,6 +56,26 @@ fn random_faults_keep_the_guarantees() {
         assert!(mean(|it| it.advances) >= 10);
         assert!(mean(|it| it.lookups_during_loads) >= 1);
     }
+}
+
+#[test]
+fn random_faults_during_startup_keep_the_guarantees() {
+    assert_seeds_pass(STARTUP_SEEDS, |seed| run_from_startup(seed, Losses::of_seed(seed)));
+}
+
+/// Runs consecutive seeds, and prints each one that fails.
+#[track_caller]
+fn assert_seeds_pass(default_count: u64, run: impl Fn(u64) -> Outcome) {
+    let seeds = std::env::var("JOURNAL_SEEDS").map_or(default_count, |it| it.parse().unwrap());
+    let first_seed = test_support::seed::seed();
+    let mut failed = Vec::new();
+    for seed in (0..seeds).map(|index| first_seed.wrapping_add(index)) {
+        if let Some(violation) = run(seed).violation {
+            println!("seed {seed}: {violation:?}");
+            failed.push(seed);
+        }
+    }
+    assert!(failed.is_empty(), "{} of {seeds} seeds failed: {failed:?}", failed.len());
 }
 
 #[test]

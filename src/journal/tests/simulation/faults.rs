@@ -14,6 +14,10 @@ use crate::api::journal::Replication;
 use crate::journal::host::Deferral;
 
 const FAULTY_TICKS: u32 = 750;
+/// The faults that follow one during startup.
+const FAULTY_TICKS_AFTER_STARTUP: u32 = 150;
+/// About as long as a pair takes to claim its queues and to find those of its peer.
+const STARTUP_TICKS: u32 = 12;
 const MAX_DELAY_MS: i64 = 9_000;
 /// The machine that runs a third standby, or a copy of another machine's directory.
 const SPARE: usize = 2;
@@ -63,6 +67,19 @@ const FAULTS: [Fault; 14] = [
     Fault::Loss,
 ];
 
+const STARTUP_FAULTS: [Fault; 10] = [
+    Fault::Freeze,
+    Fault::Cut,
+    Fault::Crash,
+    Fault::Crash,
+    Fault::Shutdown,
+    Fault::FullDisk,
+    Fault::BrokerRestart,
+    Fault::BusyBroker,
+    Fault::AddBroker,
+    Fault::Loss,
+];
+
 struct Run {
     world: World,
     rng: StdRng,
@@ -94,36 +111,67 @@ pub(super) fn run_with(
     defect: Option<Defect>,
     is_extended: bool,
 ) -> Outcome {
-    let mut rng = StdRng::seed_from_u64(seed);
-    let replication = if losses == Losses::Disks { Replication::Sync } else { Replication::None };
-    let limit = LEASE * [0, 3, 60, 60][usize::try_from(seed / 3 % 4).unwrap()];
-    let deferral = Deferral { lookahead: LEASE / 2, limit };
-    let mut world =
-        World::start(Shared { deferral, defect, ..Shared::new(rng.random(), replication) });
-    world.allows_set_aside = losses == Losses::Expiry;
-    let mut run = Run {
-        world,
-        rng,
-        losses,
-        is_extended,
-        start_at: Default::default(),
-        backups: Default::default(),
-        recovering_since: None,
-    };
-    for _ in 0..FAULTY_TICKS {
-        run.step();
-        if run.world.has_failed() {
-            return run.world.outcome();
-        }
-    }
-    run.end_faults();
+    let mut run = Run::start(seed, losses, defect, is_extended);
     run.world.settle();
-    run.world.drain();
-    run.world.await_series();
-    run.world.outcome()
+    run.world.allows_set_aside = losses == Losses::Expiry;
+    run.run_for(FAULTY_TICKS);
+    run.finish()
+}
+
+/// A shorter run whose first fault comes while the pair starts for the first time.
+pub(super) fn run_from_startup(seed: u64, losses: Losses) -> Outcome {
+    let mut run = Run::start(seed, losses, None, true);
+    run.world.allows_set_aside = losses == Losses::Expiry;
+    // Most steps of a first start take place in its first ticks.
+    let latest = run.rng.random_range(0..=STARTUP_TICKS);
+    let ticks = run.rng.random_range(0..=latest);
+    run.run_for(ticks);
+    let fault = *STARTUP_FAULTS.choose(&mut run.rng).unwrap();
+    let machine = run.rng.random_range(0..JOURNALS.len());
+    run.inject_at(fault, machine);
+    run.run_for(FAULTY_TICKS_AFTER_STARTUP);
+    run.finish()
 }
 
 impl Run {
+    fn start(seed: u64, losses: Losses, defect: Option<Defect>, is_extended: bool) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let replication =
+            if losses == Losses::Disks { Replication::Sync } else { Replication::None };
+        let limit = LEASE * [0, 3, 60, 60][usize::try_from(seed / 3 % 4).unwrap()];
+        let deferral = Deferral { lookahead: LEASE / 2, limit };
+        let shared = Shared { deferral, defect, ..Shared::new(rng.random(), replication) };
+        Self {
+            world: World::start_unsettled(shared),
+            rng,
+            losses,
+            is_extended,
+            start_at: Default::default(),
+            backups: Default::default(),
+            recovering_since: None,
+        }
+    }
+
+    fn run_for(&mut self, ticks: u32) {
+        for _ in 0..ticks {
+            if self.world.has_failed() {
+                return;
+            }
+            self.step();
+        }
+    }
+
+    fn finish(mut self) -> Outcome {
+        if self.world.has_failed() {
+            return self.world.outcome();
+        }
+        self.end_faults();
+        self.world.settle();
+        self.world.drain();
+        self.world.await_series();
+        self.world.outcome()
+    }
+
     fn step(&mut self) {
         let now = self.world.now();
         self.recovering_since.take_if(|since| now > *since && self.world.problem().is_none());
@@ -199,6 +247,10 @@ impl Run {
             Some(_) => SPARE,
             None => self.rng.random_range(0..MACHINES),
         };
+        self.inject_at(fault, machine);
+    }
+
+    fn inject_at(&mut self, fault: Fault, machine: usize) {
         let broker = self.any_broker();
         let duration = TICK * self.rng.random_range(1..200);
         let now = self.world.now();

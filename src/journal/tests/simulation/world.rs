@@ -143,6 +143,22 @@ impl State {
 impl World {
     /// Starts the group, and waits until each owns its queue.
     pub(super) fn start(shared: Shared) -> Self {
+        let mut world = Self::start_unsettled(shared);
+        world.settle();
+        world
+    }
+
+    /// Starts the group. No process has run yet.
+    pub(super) fn start_unsettled(shared: Shared) -> Self {
+        let mut world = Self::new(shared);
+        for machine in 0..world.shared.names.len() {
+            world.start_process(machine);
+        }
+        world
+    }
+
+    /// Machines with empty directories and without processes.
+    pub(super) fn new(shared: Shared) -> Self {
         let trace = std::env::var_os("JOURNAL_TRACE").map(|_| {
             let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::DEBUG);
             let subscriber = subscriber.without_time().with_target(false).with_ansi(false);
@@ -164,10 +180,6 @@ impl World {
         for machine in 0..MACHINES {
             world.replace_directory(machine, None);
         }
-        for machine in 0..world.shared.names.len() {
-            world.start_process(machine);
-        }
-        world.settle();
         world
     }
 
