@@ -12,7 +12,10 @@ mod files;
 mod group;
 mod ledger;
 mod lookups;
+mod older_release;
 mod process;
+mod readiness;
+mod renames;
 mod store;
 mod workload;
 mod world;
@@ -25,6 +28,8 @@ const SEEDS: u64 = 9;
 const STARTUP_SEEDS: u64 = 9;
 /// One for each event.
 const GROUP_SEEDS: u64 = 16;
+/// One for each transition.
+const TRANSITION_SEEDS: u64 = 4;
 /// The search for a defect ends at the first seed that shows it.
 const MAX_DEFECT_SEEDS: u64 = 60;
 /// Few freezes leave an unjournaled message whose retry is cancelled. This one does.
@@ -93,6 +98,11 @@ fn a_group_stays_safe_and_available_through_each_event() {
         }
     }
     assert!(failed.is_empty(), "{} of {seeds} seeds failed: {failed:?}", failed.len());
+}
+
+#[test]
+fn a_group_stays_safe_through_each_transition() {
+    assert_seeds_pass(TRANSITION_SEEDS, group::transitions::run);
 }
 
 #[test]

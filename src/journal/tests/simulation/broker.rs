@@ -4,20 +4,22 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use rand::Rng;
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::older_release::expected_offset;
 use super::world::{Defect, LEASE, Shared};
 use crate::api::journal::Replication;
 use crate::journal::broker_facts::BrokerFacts;
-use crate::journal::entry::ANY_OFFSET;
+use crate::journal::entry::{ANY_OFFSET, EntryCodec};
 use crate::journal::host::{
     BrokerFuture, BrokerQueue, Connection, Connector, Pulled, QueueAddress,
 };
 use crate::upstream::UpstreamError;
+use crate::upstream::cluster::Cluster;
 
 /// Small, so that some messages need several parts.
 const PART_BYTES: usize = 1_200;
@@ -37,6 +39,8 @@ pub(super) struct Broker {
     /// A restart ends all connections.
     restarts: u32,
     down_until: Duration,
+    /// It has a new name from then on.
+    pub(super) renamed_at: Option<Duration>,
     /// Its connections stay open, but it responds to nothing until then.
     pub(super) frozen_until: Duration,
     /// It rejects appends until then.
@@ -132,29 +136,45 @@ impl Broker {
 pub(super) struct Network {
     pub(super) shared: Arc<Shared>,
     pub(super) machine: usize,
+    pub(super) cluster: Cluster,
 }
 
 struct BrokerConnection {
     shared: Arc<Shared>,
     machine: usize,
+    cluster: Cluster,
+    /// The broker's address.
     broker: String,
+    /// The name under which the proxy's table has listed it.
+    listed_name: String,
+    unlisted_name: Option<String>,
     topic: String,
+    codec: EntryCodec,
     restarts: u32,
 }
 
 impl Connector for Network {
     fn connect<'a>(&'a self, address: QueueAddress<'a>) -> BrokerFuture<'a, Connection> {
         Box::pin(async move {
-            let broker = address.other_broker.unwrap_or(address.broker);
-            let restarts = self.shared.state.lock().brokers[broker].restarts;
-            let connection = BrokerConnection {
+            let name = address.other_broker.unwrap_or(address.broker);
+            let broker = self.cluster.master(name).context("the broker has no master")?;
+            let restarts = self.shared.state.lock().brokers[&broker].restarts;
+            let mut connection = BrokerConnection {
                 shared: Arc::clone(&self.shared),
                 machine: self.machine,
-                broker: broker.to_owned(),
+                cluster: self.cluster.clone(),
+                broker,
+                listed_name: name.to_owned(),
+                unlisted_name: None,
                 topic: address.topic.to_owned(),
+                codec: EntryCodec::new(address.topic, address.broker),
                 restarts,
             };
             connection.call(None, |_| Ok(())).await?;
+            let reported_name = self.shared.state.lock().name_of(&connection.broker);
+            if reported_name != name {
+                connection.unlisted_name = Some(reported_name);
+            }
             Ok(Arc::new(connection) as Connection)
         })
     }
@@ -183,6 +203,8 @@ impl BrokerConnection {
         entry: Option<&Bytes>,
         handle: impl FnOnce(&mut Broker) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
+        let is_listed = self.cluster.master(&self.listed_name).is_some();
+        ensure!(is_listed, "{} is no longer the master", self.broker);
         let latency = self.latency();
         if let Some(entry) = entry.filter(|_| latency >= REQUEST_TIMEOUT) {
             let mut state = self.shared.state.lock();
@@ -226,8 +248,13 @@ impl BrokerQueue for BrokerConnection {
         BrokerFacts { replication, part_bytes: PART_BYTES, ..BrokerFacts::of(&Default::default()) }
     }
 
+    fn unlisted_name(&self) -> Option<&str> {
+        self.unlisted_name.as_deref()
+    }
+
     fn append(&self, body: Bytes, wait: bool) -> BrokerFuture<'_, (i32, u64)> {
         Box::pin(async move {
+            self.shared.state.lock().older_release.on_append(self.machine, &self.codec, &body);
             let now = self.shared.state.lock().now;
             let store = |broker: &mut Broker| {
                 if now < broker.busy_until || broker.busy_appends > 0 {
@@ -241,20 +268,25 @@ impl BrokerQueue for BrokerConnection {
             let (code, offset) = self.call(Some(&body), store).await?;
             let digest = &mut self.shared.ledger.lock().outcome.digest;
             *digest = xxh3_64_with_seed(&body, *digest);
-            let expected = body.get(6..14).map(|it| u64::from_be_bytes(it.try_into().unwrap()));
+            let expected = expected_offset(&body);
             let lies = self.shared.defect == Some(Defect::ExpectedOffset);
             Ok((code, expected.filter(|it| lies && *it != ANY_OFFSET).unwrap_or(offset)))
         })
     }
 
     fn pull(&self, offset: u64, count: u64) -> BrokerFuture<'_, Pulled> {
-        Box::pin(self.call(None, move |broker| {
+        let read = move |broker: &mut Broker| {
             let queue = broker.queue(&self.topic);
             let index = |at: u64| usize::try_from(at.checked_sub(queue.min)?).ok();
             let entry = |at| queue.entries.get(index(at)?).cloned();
             let bodies = (offset..offset + count).map_while(entry).collect();
             Ok(Pulled { bodies, min: queue.min, max: queue.max() })
-        }))
+        };
+        Box::pin(async move {
+            let mut pulled = self.call(None, read).await?;
+            self.shared.state.lock().older_release.on_pull(self.machine, &mut pulled.bodies);
+            Ok(pulled)
+        })
     }
 
     fn await_message(&self, offset: u64, _: Duration) -> BrokerFuture<'_, ()> {

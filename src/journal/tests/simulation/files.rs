@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::future::{BoxFuture, ready};
 
 use super::ledger::index_of;
+use super::store::RECORD_BYTES;
 use super::world::{Defect, Shared};
 use crate::clock::EpochMs;
 use crate::dispatch::override_store::OverrideStorage;
@@ -18,13 +19,15 @@ use crate::journal::host::{
 };
 use crate::journal::owner_state::{OwnerState, Urgency};
 use crate::overrides::Overrides;
-use crate::store::{CancelRecord, Completion, Found, Held, TimerId};
+use crate::store::{CancelRecord, Completion, Found, Held, Hold, Lsn, TimerId};
 use crate::sync::Mutex;
 
 /// What survives a crash.
 #[derive(Clone, Default)]
 pub(super) struct Directory {
     pub(super) log_end: u64,
+    /// Where the log ended when the journal was first turned on.
+    pub(super) first_log_end: u64,
     pub(super) has_been_ready: bool,
     pub(super) messages: BTreeMap<TimerId, Found>,
     /// The records of the latest completed messages, whose space is not reclaimed yet.
@@ -42,6 +45,13 @@ pub(super) struct Directory {
 }
 
 impl Directory {
+    /// Stores a message as a proxy without a journal does.
+    pub(super) fn add_message(&mut self, hold: Hold) {
+        let id = TimerId(self.log_end);
+        self.messages.insert(id, Found { lsn: Lsn(self.log_end), held: Held { id, hold } });
+        self.log_end += RECORD_BYTES;
+    }
+
     /// Returns whether the message was pending.
     pub(super) fn complete(&mut self, id: TimerId) -> bool {
         let Some(record) = self.messages.remove(&id) else { return false };

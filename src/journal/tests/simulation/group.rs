@@ -2,7 +2,9 @@
 //! It checks the availability that the contract promises, as well as its safety.
 
 mod network;
+mod operator;
 mod requests;
+pub(super) mod transitions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +15,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::oneshot;
 
 use self::network::Network;
+use self::operator::Operator;
 use self::requests::{Change, SendRequest};
 use super::ledger::{Outcome, Violation};
 use super::world::{BROKERS, Defect, LEASE, Shared, TICK, World};
@@ -122,32 +125,51 @@ struct Run {
     clients: Vec<Client>,
     /// When the event ends.
     until: Duration,
+    operator: Operator,
+    /// The time limits of the requests count from then on.
+    excused_until: Duration,
 }
 
 pub(super) fn run(seed: u64, event: Event, defect: Option<Defect>) -> Outcome {
     let mut rng = StdRng::seed_from_u64(seed);
-    let names = &NAMES[..rng.random_range(2..=3)];
-    let shared = Shared { names, defect, ..Shared::new(rng.random(), Replication::Sync) };
-    shared.state.lock().brokers.entry(BROKERS[1].to_owned()).or_default();
-    let world = World::start(shared);
-    let client = |number: usize| Client {
-        key: format!("key-{number}"),
-        broker: BROKERS[number % 2],
-        is_named: number < 2,
-        task: Task::Send,
-        since: world.now(),
-        attempt: None,
-        avoided: None,
-        last_message: 0,
-    };
-    let clients = (0..KEYS).map(client).collect();
-    let network = Network::new(Arc::clone(&world.shared));
-    let mut run = Run { world, network, rng, event, clients, until: Duration::ZERO };
+    let world = World::start(Shared { defect, ..two_brokers(&mut rng) });
+    let mut run = Run::new(world, rng, event, KEYS);
     run.run_event();
     run.finish()
 }
 
+/// A group of two or three proxies on two brokers that replicate.
+fn two_brokers(rng: &mut StdRng) -> Shared {
+    let names = &NAMES[..rng.random_range(2..=3)];
+    let shared = Shared { names, ..Shared::new(rng.random(), Replication::Sync) };
+    shared.state.lock().brokers.entry(BROKERS[1].to_owned()).or_default();
+    shared
+}
+
 impl Run {
+    fn new(world: World, rng: StdRng, event: Event, clients: usize) -> Self {
+        let client = |number: usize| Client {
+            key: format!("key-{number}"),
+            broker: BROKERS[number % 2],
+            is_named: number < 2,
+            task: Task::Send,
+            since: world.now(),
+            attempt: None,
+            avoided: None,
+            last_message: 0,
+        };
+        Self {
+            clients: (0..clients).map(client).collect(),
+            network: Network::new(Arc::clone(&world.shared)),
+            world,
+            rng,
+            event,
+            until: Duration::ZERO,
+            operator: Operator::default(),
+            excused_until: Duration::ZERO,
+        }
+    }
+
     fn run_event(&mut self) {
         let warm_up = TICK * self.rng.random_range(20..40);
         self.run_for(warm_up);
@@ -299,6 +321,7 @@ impl Run {
             let mut clients = std::mem::take(&mut self.clients);
             clients.iter_mut().for_each(|client| self.step(client));
             self.clients = clients;
+            self.operator.step(&self.world, &self.network, &mut self.rng);
             self.network.deliver(&self.world);
             self.world.tick();
         }
@@ -325,16 +348,15 @@ impl Run {
 
     fn deadline_of(&self, client: &Client) -> Duration {
         let recovery = takeover_timeout(LEASE) + RECOVERY_MARGIN;
+        let since = client.since.max(self.excused_until);
         match self.event {
             event if event.is_at_broker() && client.broker == BROKERS[0] => {
-                client.since.max(self.until) + recovery
+                since.max(self.until) + recovery
             }
             // The simulated lease is shorter than the limit of a handover.
-            Event::BrokerFreezeDuringStop if self.world.now() < self.until => {
-                client.since + LEASE / 2
-            }
-            event if event.is_at_broker() || event.is_planned() => client.since + HANDOVER_LIMIT,
-            _ => client.since + recovery,
+            Event::BrokerFreezeDuringStop if self.world.now() < self.until => since + LEASE / 2,
+            event if event.is_at_broker() || event.is_planned() => since + HANDOVER_LIMIT,
+            _ => since + recovery,
         }
     }
 
@@ -361,8 +383,9 @@ impl Run {
             Task::Send => {
                 let delay_ms = self.rng.random_range(500..4_000);
                 let due_ms = self.world.shared.wall_ms() + delay_ms;
+                let broker = self.world.name_in_routes(machine, client.broker);
                 let mut ledger = self.world.shared.ledger.lock();
-                let index = ledger.add(NAMES[machine], client.broker, due_ms);
+                let index = ledger.add(NAMES[machine], &broker, due_ms);
                 ledger.messages[index].key.clone_from(&client.key);
                 drop(ledger);
                 client.last_message = index;

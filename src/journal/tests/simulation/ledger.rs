@@ -18,6 +18,11 @@ pub(super) enum Violation {
     MissedByLookup {
         message: usize,
     },
+    /// A proxy on a new directory has become ready while a peer had the only copy.
+    ReadyWithoutCopy {
+        message: usize,
+        at: String,
+    },
     Early {
         message: usize,
     },
@@ -84,6 +89,8 @@ pub(super) struct Message {
     pub(super) is_covered: bool,
     /// Its client has not got code 0, and the contract lets it take effect after a change.
     pub(super) may_escape: bool,
+    /// It was accepted before its journal was last turned on.
+    pub(super) predates_journal: bool,
     /// The guarantees apply from then on.
     is_acknowledged: bool,
     /// Its directory was copied and started before then, and each copy delivers it. Or an operator
@@ -150,6 +157,12 @@ impl Ledger {
     /// The client has got code 0, so every later change must reach the message.
     pub(super) fn confirm_send(&mut self, index: usize) {
         self.messages[index].may_escape = false;
+    }
+
+    pub(super) fn turn_journal_on(&mut self, journal: &str) {
+        for message in &mut self.messages {
+            message.predates_journal |= message.journal == journal;
+        }
     }
 
     pub(super) fn start_copy_of(&mut self, journal: &str) {

@@ -71,8 +71,8 @@ impl Process {
         let (stop, stopping) = stop();
         let parts = parts(&disk, stopping);
         let states = disk.directory.lock().states.values().cloned().collect();
-        let context =
-            JournalContext::new(parts, settings, host(&store), Keyring::default(), Some(lock));
+        let host = host(&store, parts.cluster.clone());
+        let context = JournalContext::new(parts, settings, host, Keyring::default(), Some(lock));
         let supervisor = Supervisor::new(context, queues, states);
         let app = Application::new(supervisor.journal(), store);
         let supervisor = tokio::spawn(supervisor.run());
@@ -156,15 +156,20 @@ impl Process {
     }
 }
 
-fn host(store: &MemoryStore) -> Host {
+fn host(store: &MemoryStore, cluster: Cluster) -> Host {
     let shared = Arc::clone(&store.disk.shared);
+    let directory = store.disk.directory.lock();
     Host {
         store: Box::new(store.clone()),
         files: Box::new(store.disk.clone()),
-        brokers: Box::new(Network { shared: Arc::clone(&shared), machine: store.disk.machine }),
+        brokers: Box::new(Network {
+            shared: Arc::clone(&shared),
+            machine: store.disk.machine,
+            cluster,
+        }),
         has_peers: true,
-        first_log_end: Some(0),
-        has_been_ready: store.disk.directory.lock().has_been_ready,
+        first_log_end: Some(directory.first_log_end),
+        has_been_ready: directory.has_been_ready,
         deferral: shared.deferral,
         new_rng: Box::new(move || StdRng::seed_from_u64(shared.state.lock().rng.random())),
     }

@@ -23,7 +23,7 @@ use crate::store::{
 };
 use crate::sync::Mutex;
 
-const RECORD_BYTES: u64 = 256;
+pub(super) const RECORD_BYTES: u64 = 256;
 /// Small, so that most listings have several pages.
 const PAGE_MESSAGES: usize = 5;
 

@@ -12,7 +12,9 @@ use tracing::subscriber::DefaultGuard;
 use super::broker::Broker;
 use super::files::{Directory, MemoryDisk};
 use super::ledger::{Ledger, Outcome, Violation, index_of};
+use super::older_release::OlderRelease;
 use super::process::{JOURNALS, Process};
+use super::renames::{master_id, new_name_of};
 use crate::api::journal::{Replication, Role};
 use crate::clock::{Clock, EpochMs, ManualClock, simulate_boot};
 use crate::journal::host::Deferral;
@@ -62,6 +64,7 @@ pub(super) struct Shared {
 pub(super) struct State {
     pub(super) now: Duration,
     pub(super) rng: StdRng,
+    /// By address, which is also a broker's first name.
     pub(super) brokers: BTreeMap<String, Broker>,
     /// Some packets and syncs take very long.
     pub(super) loses_packets: bool,
@@ -73,6 +76,7 @@ pub(super) struct State {
     pub(super) full_until: [Duration; MACHINES],
     /// The time that a store takes for the work that grows with a queue's history.
     pub(super) history_delay: Duration,
+    pub(super) older_release: OlderRelease,
 }
 
 pub(super) struct Machine {
@@ -82,6 +86,8 @@ pub(super) struct Machine {
     pub(super) process: Option<Process>,
     /// Identifies the directory's LOCK file.
     pub(super) lock: u64,
+    /// The messages that its new directory must have when it becomes ready.
+    pub(super) awaited_messages: Vec<usize>,
 }
 
 pub(super) struct World {
@@ -106,6 +112,7 @@ impl Shared {
             link_cut_until: BTreeMap::new(),
             full_until: Default::default(),
             history_delay: Duration::ZERO,
+            older_release: OlderRelease::default(),
         };
         Self {
             state: Mutex::new(state),
@@ -130,8 +137,15 @@ impl State {
     }
 
     pub(super) fn addresses(&self) -> BTreeMap<BrokerId, String> {
-        let id = |name: &String| BrokerId { cluster: "c".to_owned(), name: name.clone(), id: 0 };
-        self.brokers.keys().map(|name| (id(name), name.clone())).collect()
+        let entry = |address: &String| (master_id(&self.name_of(address)), address.clone());
+        self.brokers.keys().map(entry).collect()
+    }
+
+    pub(super) fn name_of(&self, address: &str) -> String {
+        match self.brokers[address].renamed_at {
+            Some(at) if at <= self.now => new_name_of(address),
+            _ => address.to_owned(),
+        }
     }
 
     pub(super) fn disk_latency(&mut self) -> Duration {
@@ -169,6 +183,7 @@ impl World {
             directory: Arc::default(),
             process: None,
             lock: 0,
+            awaited_messages: Vec::new(),
         };
         let mut world = Self {
             shared: Arc::new(shared),
@@ -211,10 +226,11 @@ impl World {
         let machine = &mut self.machines[machine];
         machine.directory = Arc::new(Mutex::new(copy.unwrap_or(empty)));
         machine.lock += 1;
+        machine.awaited_messages.clear();
     }
 
     pub(super) fn start_process(&mut self, machine: usize) {
-        let Machine { name, directory, process, lock } = &mut self.machines[machine];
+        let Machine { name, directory, process, lock, .. } = &mut self.machines[machine];
         assert!(process.is_none(), "the directory is locked");
         tracing::info!(machine, name, "starting");
         let shared = Arc::clone(&self.shared);
@@ -242,6 +258,7 @@ impl World {
             broker.store_late_appends(now);
         }
         drop(state);
+        self.follow_renames();
         for machine in &mut self.machines {
             let Some(process) = &mut machine.process else { continue };
             process.step(now);
@@ -252,6 +269,7 @@ impl World {
                 machine.process = None;
             }
         }
+        self.check_readiness();
         if now.as_millis().is_multiple_of(5 * TICK.as_millis()) {
             self.check_leases();
         }
@@ -421,7 +439,10 @@ fn check_messages(ledger: &mut Ledger, owner: &Machine, queue: &Queue) {
     let stored: BTreeSet<_> =
         directory.messages.values().map(|it| index_of(&it.held.hold)).collect();
     let missing = ledger.messages.iter().enumerate().position(|(index, it)| {
+        // A standby may have taken the queue over before the backfill reached it.
+        let may_be_elsewhere = it.predates_journal && !queue.is_own();
         it.is_pending()
+            && !may_be_elsewhere
             && !stored.contains(&index)
             && it.journal == queue.journal
             && it.broker == queue.broker
