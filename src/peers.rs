@@ -31,7 +31,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use dashmap::DashMap;
 use hyper::Method;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::addresses::LOAD_BALANCED_PROBLEM;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
-use rand::Rng;
+use rand::RngExt;
 
 use super::host::{Host, JournalStore, StoreFuture};
 use super::keys::Keyring;

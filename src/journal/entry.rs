@@ -14,7 +14,7 @@
 
 use aws_lc_rs::aead::{Aad, Nonce};
 use bytes::{Buf, BufMut, Bytes};
-use rand::Rng;
+use rand::RngExt;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::header::{EntryHeader, EntryKind};
@@ -78,7 +78,7 @@ impl EntryCodec {
         offset: u64,
         (header, records): (&EntryHeader, &[u8]),
         key: &JournalKey,
-        rng: &mut impl Rng,
+        rng: &mut impl RngExt,
     ) -> Option<Bytes> {
         let mut out = Vec::with_capacity(records.len() + 1_024);
         let salt = rng.random();

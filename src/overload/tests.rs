@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{advance, sleep};
 
 use super::fair_queue::{MAX_HOLD_WAIT, MAX_WAITING_BYTES};

@@ -10,7 +10,7 @@ use std::ops::{Bound, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::loss::LossReport;
 use super::message::{Lsn, Place, TimerId};

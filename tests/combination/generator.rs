@@ -8,7 +8,7 @@ pub(crate) mod store;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::accounts::{Account, Sender};
 use crate::scenario::{

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use rocketmq_timer_proxy::clock::EpochMs;
 use rocketmq_timer_proxy::remoting::command::Command;
 

@@ -1,6 +1,6 @@
 //! Kills the proxy with SIGKILL at random times under load.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::harness::{Harness, kill_count};
 use crate::support::seed::seed;

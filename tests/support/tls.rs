@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, DnType, IsCa, KeyPair, date_time_ymd,
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd,
 };
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -22,8 +22,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 pub struct TestCa {
     pub file: PathBuf,
     name: String,
-    cert: Certificate,
-    key: KeyPair,
+    issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
 /// The paths of a certificate and its private key.
@@ -39,10 +38,10 @@ impl TestCa {
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
-        let cert = params.self_signed(&key).unwrap();
+        let issuer = CertifiedIssuer::self_signed(params, key).unwrap();
         let file = dir.join(format!("{name}.pem"));
-        fs::write(&file, cert.pem()).unwrap();
-        Self { file, name: name.to_owned(), cert, key }
+        fs::write(&file, issuer.pem()).unwrap();
+        Self { file, name: name.to_owned(), issuer }
     }
 
     /// Issues a certificate for `host`.
@@ -67,7 +66,7 @@ impl TestCa {
         let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
         change(&mut params);
         let key = KeyPair::generate().unwrap();
-        let cert = params.signed_by(&key, &self.cert, &self.key).unwrap();
+        let cert = params.signed_by(&key, &self.issuer).unwrap();
         let file = |what| self.file.with_file_name(format!("{}-{name}.{what}.pem", self.name));
         let cert_files = CertFiles { cert: file("cert"), key: file("key") };
         fs::write(&cert_files.cert, cert.pem()).unwrap();
@@ -77,7 +76,7 @@ impl TestCa {
 
     fn roots(&self) -> RootCertStore {
         let mut roots = RootCertStore::empty();
-        roots.add(self.cert.der().clone()).unwrap();
+        roots.add(self.issuer.der().clone()).unwrap();
         roots
     }
 

@@ -52,9 +52,9 @@ fn measure_tls(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let dir = scratch.fresh_dir("certificate")?;
     let dir = dir.to_str().context("--data-dir is not valid UTF-8")?;
     let (cert_file, key_file) = (format!("{dir}/cert.pem"), format!("{dir}/key.pem"));
-    let CertifiedKey { cert, key_pair } = generate_simple_self_signed(["localhost".to_owned()])?;
+    let CertifiedKey { cert, signing_key } = generate_simple_self_signed(["localhost".to_owned()])?;
     fs::write(&cert_file, cert.pem())?;
-    fs::write(&key_file, key_pair.serialize_pem())?;
+    fs::write(&key_file, signing_key.serialize_pem())?;
 
     let (relay, copy) = start_copy_relay(scratch, &bench.binary, stub, &[&cert_file, &key_file])?;
     // Permissive, because the benchmark looks up the broker address in plaintext.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
-use rand::Rng;
+use rand::RngExt;
 
 use self::producer::Producer;
 use crate::cli::text::escaped;

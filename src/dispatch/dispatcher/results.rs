@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::lane_state::{LaneState, QueueChoice, RejectionStreak};
 use super::{DispatchEvent, Dispatcher, REDRIVE_AFTER};

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 
 use super::lane_state::{FailoverTarget, LaneRouting, LaneState, QueueChoice};
 use super::{DispatchEvent, Dispatcher, route_lookup};

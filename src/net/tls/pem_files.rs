@@ -146,9 +146,9 @@ mod tests {
 
     /// A certificate and its key, in PEM format.
     fn pair() -> [String; 2] {
-        let rcgen::CertifiedKey { cert, key_pair } =
+        let rcgen::CertifiedKey { cert, signing_key } =
             generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
-        [cert.pem(), key_pair.serialize_pem()]
+        [cert.pem(), signing_key.serialize_pem()]
     }
 
     fn write(dir: &Path, [cert, key]: [&str; 2]) -> Identity {

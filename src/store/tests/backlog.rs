@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::far::{HOUR, MINUTE, wait_until};
 use super::*;

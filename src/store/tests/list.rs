@@ -6,7 +6,7 @@ use std::sync::Mutex;
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rustix::io::Errno;
 
 use super::compaction::{wait_for_compaction, with_straggler};

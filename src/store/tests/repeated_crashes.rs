@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::crash_images::{
     CrashImage, CrashRecorder, Discrepancies, Ledger, MAX_DELAY_MS, check_recovery,

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use bytes::{Bytes, BytesMut};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::json::{MAX_ESCAPED_BYTES, MAX_MAP_ENTRIES};
 use super::{ExportEntry, LineFormat, message_id, read, write, write_backup};

@@ -1,7 +1,7 @@
 //! Adds registrations and cancels of series to a generated scenario.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::scenario::{AclMode, Scenario, Step};
 

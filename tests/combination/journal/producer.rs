@@ -7,7 +7,7 @@ use std::thread::{scope, sleep};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 pub(super) use test_support::ledger::Promise;
 use test_support::ledger::{DueTimes, outcome};
 

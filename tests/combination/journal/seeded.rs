@@ -8,7 +8,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 
 use self::damage::Damage;

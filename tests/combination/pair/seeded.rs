@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::interceptor::Mode;
 use super::step::{By, Evacuation, Fault, Step};
@@ -171,7 +171,7 @@ impl Generator {
             3..6 => Step::Reschedule(at, by, id, self.delay()),
             6..8 => Step::Recall(at, self.message(Kind::Single)),
             _ => {
-                let ids = (0..self.kinds.len()).choose_multiple(&mut self.rng, 3);
+                let ids = (0..self.kinds.len()).sample(&mut self.rng, 3);
                 Step::CancelList(at, ids.into_iter().map(|id| (self.pick(&By::ALL), id)).collect())
             }
         }

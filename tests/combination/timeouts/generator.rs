@@ -3,7 +3,7 @@
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::step::{Attempt, By, Label, Step};
 use crate::clock::MINUTE;
@@ -59,7 +59,7 @@ impl Generator {
 
     fn send(&mut self) -> Vec<Step> {
         let label = self.label();
-        let delays: Vec<_> = DELAYS_MS.choose_multiple(&mut self.rng, 2).copied().collect();
+        let delays: Vec<_> = DELAYS_MS.sample(&mut self.rng, 2).copied().collect();
         // A copy whose absolute time has passed is relayed, and no cancel can know about it.
         let may_be_absolute = delays.iter().all(|&delay_ms| delay_ms > MINUTE);
         let property = match may_be_absolute && self.rng.random() {

@@ -2,7 +2,7 @@
 //! nothing based on a declared length alone, and keeps serving other clients.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rocketmq_timer_proxy::metrics::count;
 use rocketmq_timer_proxy::remoting::command::Command;
 use tokio::io::AsyncWriteExt;

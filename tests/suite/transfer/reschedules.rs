@@ -2,7 +2,7 @@
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{DAY, MINUTE, Node, bodies, body, call_api, next_cursor};
 use crate::e2e::harness::{Proxy, START, TestClock, hold_all, until};

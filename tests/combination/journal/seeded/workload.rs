@@ -1,6 +1,6 @@
 //! Runs the timeout workload around the outages.
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::backend::Backend;
 use crate::child_guard::poll_until;

@@ -1,7 +1,7 @@
 //! An operator who cancels the messages from before the journal. Unlike a client, the operator also
 //! uses proxies that are not ready, and does not repeat a cancel.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use tokio::sync::oneshot::{self, error::TryRecvError};

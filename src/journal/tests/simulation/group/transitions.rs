@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{Event, NAMES, Run, two_brokers};
 use crate::journal::tests::hold;
