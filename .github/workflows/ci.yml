@@ -19,7 +19,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests mount file systems and create namespaces, and need an init that reaps processes.
       options: --privileged --init --shm-size 8g
     steps:
@@ -31,6 +31,20 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.27"
+          cache: false
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: "25"
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "26"
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.15"
       # The workspace belongs to the runner's user, and the job runs as root.
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       # Dependencies, tools, clients and the binaries of earlier releases.
@@ -39,8 +53,8 @@ jobs:
           path: |
             ~/.cache/rocketmq-timer-proxy
             /usr/local/cargo/registry
-          key: rust-1.95-${{ inputs.suite }}-${{ hashFiles('Cargo.*', 'deploy/lib/*', 'tests/clients/**') }}
-          restore-keys: rust-1.95-
+          key: rust-1.100-${{ inputs.suite }}-${{ hashFiles('Cargo.*', 'deploy/lib/*', 'tests/clients/**') }}
+          restore-keys: rust-1.100-
       - if: ${{ !inputs.suite }}
         run: .ci/run
       - if: ${{ inputs.suite }}

@@ -2,6 +2,9 @@
 # Installs the drivers that tests/clients/README.md describes, each with its client, into the cache. A driver's
 # directory is complete or absent. Needs report.sh, cache.sh, install.sh and jars.sh, and ROOT (the clone).
 
+readonly PYTHON_MIN=3.15
+readonly NODE_MIN=26
+
 # The pom in tests/clients/java of each Java driver.
 declare -rA CLIENT_POMS=([ons]=ons-1.8.8.8.Final [spring]=2.3.6-spring [java5]=5.5.0)
 
@@ -42,11 +45,12 @@ install_linters() {
 }
 
 need_pip() {
-    python3 -m pip --version >/dev/null 2>&1 || apt_install python3-pip
+    need_version Python "$PYTHON_MIN" "$(python3 --version 2>/dev/null)"
+    python3 -m pip --version >/dev/null 2>&1 || fail "pip is needed: run python3 -m ensurepip"
 }
 
 need_npm() {
-    command -v npm >/dev/null || apt_install nodejs npm
+    need_version Node.js "$NODE_MIN" "$(node --version 2>/dev/null)"
 }
 
 # install_once NAME BUILD: calls BUILD NAME DIR, where DIR has a copy of the files of tests/clients/NAME.

@@ -1,13 +1,15 @@
 # shellcheck shell=bash
 # The Go program of tests/clients/go, with the stock Go client in it. Needs report.sh, cache.sh and install.sh.
 
+readonly GO_MIN=1.27
+
 # go_driver: where compile_go puts it; changes with any source.
 go_driver() {
     printf '%s/classes/go-%s' "$CACHE" "$(hash_of "$ROOT"/tests/clients/go/*)"
 }
 
 compile_go() {
-    command -v go >/dev/null || apt_install golang-go
+    need_version Go "$GO_MIN" "$(go env GOVERSION 2>/dev/null)"
     [[ -x $(go_driver) ]] || with_cache_lock compile_go_locked
 }
 

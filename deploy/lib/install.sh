@@ -2,7 +2,8 @@
 # Puts what is missing onto a Debian machine: a JDK, Maven, a C compiler, git, RocksDB, and Rust where a package brings one
 # that is new enough. Needs report.sh and cache.sh.
 
-readonly RUST_MIN=1.95
+readonly RUST_MIN=1.100
+# Java runs only stock brokers and clients, so the demo also works with the JDK of a legacy cluster.
 readonly JAVA_MIN=11
 # The releases of RocksDB that the crate in Cargo.toml goes with.
 readonly ROCKSDB_MAJOR=7
@@ -171,6 +172,14 @@ fetch_prometheus() {
 # at_least HAVE WANT: compares dotted versions.
 at_least() {
     [[ $(printf '%s\n%s\n' "$2" "$1" | sort -V | head -n 1) == "$2" ]]
+}
+
+# need_version NAME MINIMUM FOUND: for what Debian 12 has only in an older release. FOUND is the program's own output.
+need_version() {
+    local version=${3#"${3%%[0-9]*}"}
+    if [[ -z $version ]] || ! at_least "$version" "$2"; then
+        fail "$1 $2 or newer is needed, found: ${version:-none}. Install it, then run this again."
+    fi
 }
 
 # === apt ===

@@ -2,7 +2,7 @@
 # Jars of stock RocketMQ versions and the Java programs compiled against them, both in the cache and both complete or
 # absent: they are made beside their place and moved there when done. Needs report.sh and cache.sh, and ROOT (the clone).
 
-readonly DEPENDENCY_PLUGIN=org.apache.maven.plugins:maven-dependency-plugin:3.6.1
+readonly DEPENDENCY_PLUGIN=org.apache.maven.plugins:maven-dependency-plugin:3.11.0
 
 # pom_of VERSION: a VERSION such as 4.8.0-broker stands for the name server and broker of any release.
 # One such as 2.3.6-spring stands for RocketMQ-Spring. The VERSION openapi stands for openapi-generator.
