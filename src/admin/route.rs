@@ -36,6 +36,7 @@ pub(super) struct Route {
     /// Whether the route needs no authorization.
     is_public: bool,
     operation: Operation,
+    parameters: Vec<Parameter>,
     /// Add the schemas that `operation` refers to. They are large, so they are built only on request.
     schemas: Vec<fn(&mut NamedSchemas)>,
 }
@@ -55,7 +56,7 @@ impl Route {
             HttpMethod::Delete => (MethodFilter::DELETE, "DELETE"),
             _ => (MethodFilter::GET, "GET"),
         };
-        let mut operation = Operation::new();
+        let mut parameters = Vec::new();
         if path.ends_with("{id}") {
             let id = ParameterBuilder::new()
                 .name("id")
@@ -64,7 +65,7 @@ impl Route {
             let id = id
                 .description(Some("A message id, a unique key or a recall handle."))
                 .schema(Some(String::schema()));
-            operation.parameters = Some(vec![id.build()]);
+            parameters.push(id.build());
         }
         let mut route = Self {
             path,
@@ -73,7 +74,8 @@ impl Route {
             handler: on(filter, handler),
             policy: RoutePolicy::DEFAULT,
             is_public: false,
-            operation,
+            operation: Operation::new(),
+            parameters,
             schemas: Vec::new(),
         };
         let problem = route.reference::<Problem>();
@@ -132,14 +134,14 @@ impl Route {
 
     pub(super) fn query<T: IntoParams>(mut self) -> Self {
         self.policy.has_query = true;
-        self.operation.parameters.get_or_insert_default().extend(T::into_params(|| None));
+        self.parameters.extend(T::into_params(|| None));
         self
     }
 
     /// Adds an alternative set of query parameters. Parameters in only one set become optional.
     pub(super) fn or_query<T: IntoParams>(mut self) -> Self {
-        let (all, others) =
-            (self.operation.parameters.get_or_insert_default(), T::into_params(|| None));
+        let all = &mut self.parameters;
+        let others = T::into_params(|| None);
         for own in all.iter_mut().filter(|own| others.iter().all(|other| other.name != own.name)) {
             own.required = Required::False;
         }
@@ -199,7 +201,8 @@ impl Route {
             RequestBodyBuilder::new()
                 .required(Some(Required::True))
                 .content(content_type, Content::new(Some(schema)))
-                .build(),
+                .build()
+                .into(),
         );
         self
     }
@@ -242,7 +245,10 @@ pub(super) fn openapi(routes: Vec<Route>) -> OpenApi {
     let mut paths = Paths::new();
     let mut schemas = NamedSchemas::new();
     for mut route in routes.into_iter().filter(|route| !route.is_public) {
-        route.operation.parameters.iter_mut().flatten().for_each(forbid_empty);
+        for mut parameter in route.parameters {
+            forbid_empty(&mut parameter);
+            route.operation.parameters.get_or_insert_default().push(RefOr::T(parameter));
+        }
         paths.add_path_operation(route.path, vec![route.method], route.operation);
         route.schemas.into_iter().for_each(|add| add(&mut schemas));
     }

@@ -116,7 +116,7 @@ impl PendingCounts {
         self.pending.fetch_add(count, Ordering::Relaxed);
         let subtract = |far: u64| Some(far.saturating_sub(count));
         let (Ok(far) | Err(far)) =
-            self.far.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+            self.far.try_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
         // The total stays the sum of both counts, even if a recount has left these messages out.
         self.add_to_total(signed(count.saturating_sub(far)));
         self.near_gauge.inc_by(signed(count));
