@@ -8,64 +8,30 @@
 //! ```
 //!
 //! Each proxy name has one queue on each broker, and each queue has one owner at a time.
+//! Start with `queue/state.rs`, which says what a queue can be and what each state allows.
 
-mod availability;
-mod broker_facts;
-mod changed_copies;
-mod commands;
-mod conditions;
-mod connection;
+mod broker;
 mod context;
 mod copies;
-mod coverage;
-mod database;
-mod directory;
-mod encryption;
-mod entry;
-mod first_start;
-#[cfg(any(test, fuzzing))]
-pub(crate) mod fuzz;
-mod header;
+mod format;
+mod group;
 mod host;
-mod keys;
-mod last_holds;
-mod loader;
-mod memtable_budget;
-mod orphans;
-mod outbox;
-mod owner_state;
 mod queue;
-mod queue_ends;
-mod readiness;
-mod reassignments;
-mod record;
-mod relevance;
-mod roster;
-mod running_loads;
-mod scope;
+mod reports;
 mod service;
-mod setup;
-mod status;
-mod store_adapter;
-mod superseded;
+mod startup;
 mod supervisor;
-mod tail;
-mod threads;
-mod topic_routes;
-mod unfinished;
-mod unreachable_queues;
-mod unused_check;
-mod view;
-mod waiting_cancels;
 mod worker;
 
-pub(crate) use self::broker_facts::{BrokerFacts, disk_usage, master_config};
-pub(crate) use self::connection::{create_topic_command, topic_of};
+pub(crate) use self::broker::connection::{create_topic_command, topic_of};
+pub(crate) use self::broker::facts::{BrokerFacts, disk_usage, master_config};
 pub(crate) use self::context::JournalParts;
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::format::fuzz;
 pub(crate) use self::queue::Unavailable;
-pub(crate) use self::reassignments::Reassignment;
 pub(crate) use self::service::Journal;
-pub(crate) use self::setup::JournalSetup;
+pub(crate) use self::service::reassignments::Reassignment;
+pub(crate) use self::startup::setup::JournalSetup;
 
 #[cfg(test)]
 mod tests;

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::Context;
 use rand::RngExt;
 
+use super::format::keys::Keyring;
+use super::format::owner_state::ProcessRecord;
 use super::host::{Host, JournalStore, StoreFuture};
-use super::keys::Keyring;
-use super::outbox::Mode;
-use super::owner_state::ProcessRecord;
 use super::queue::Queue;
+use super::queue::outbox::Mode;
 use super::worker::state::Location;
 use crate::clock::{Clock, EpochMs};
 use crate::config::journal::JournalSettings;
@@ -52,7 +52,7 @@ pub(super) struct JournalContext {
 }
 
 impl JournalContext {
-    /// `lock`: see [`super::owner_state::lock_identity`].
+    /// `lock`: see [`super::format::owner_state::lock_identity`].
     pub(super) fn new(
         parts: JournalParts,
         settings: JournalSettings,

@@ -13,9 +13,14 @@
 //!
 //! The lookup keys of a message are its unique key and its message keys.
 
+pub(super) mod changed;
 mod checkpoint;
+pub(super) mod database;
 mod history;
 mod index_entry;
+pub(super) mod loader;
+mod memtable_budget;
+pub(super) mod running_loads;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -27,10 +32,10 @@ use bytes::Bytes;
 
 pub(super) use self::checkpoint::{ReplayPosition, ReplayUpdate, SavedCopies};
 use self::index_entry::IndexEntry;
+use super::format::last_holds::OwnerPosition;
+use super::format::record::{Record, has_details, take_record};
+use super::host::threads::READS;
 use super::host::{Table, TableBatch};
-use super::last_holds::OwnerPosition;
-use super::record::{Record, has_details, take_record};
-use super::threads::READS;
 use crate::clock::EpochMs;
 use crate::intercept::transaction_marks::is_transaction_mark;
 use crate::store::{CancelRecord, Completion, HistoryQuery, LookupHashes, MessageKey, TimerId};

@@ -3,6 +3,10 @@
 //! The program implements these traits with the disk and the network. The simulation implements
 //! them in memory, and so runs the same workers.
 
+pub(super) mod directory;
+pub(super) mod store_adapter;
+pub(super) mod threads;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -15,8 +19,8 @@ use futures_util::future::BoxFuture;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
-use super::broker_facts::BrokerFacts;
-use super::owner_state::{OwnerState, Urgency};
+use super::broker::facts::BrokerFacts;
+use super::format::owner_state::{OwnerState, Urgency};
 use crate::clock::EpochMs;
 use crate::store::{
     BrokerTotals, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError, LookupError,

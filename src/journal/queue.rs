@@ -1,5 +1,10 @@
 //! The shared state of each journal queue, and the table in which the store finds it.
 
+pub(super) mod outbox;
+pub(super) mod superseded;
+pub(super) mod unreachable;
+mod waiting_cancels;
+
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -14,15 +19,15 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::connection::topic_of;
+use self::outbox::{Confirmation, Mode, Outbox};
+use self::superseded::{SkippedChanges, Superseded};
+use super::broker::connection::topic_of;
+use super::copies::running_loads::RunningLoads;
 use super::copies::{Copies, SavedCopies};
-use super::header::EntryHeader;
-use super::last_holds::LastHolds;
-use super::outbox::{Confirmation, Mode, Outbox};
-use super::owner_state::file_stem;
-use super::record::put_change;
-use super::running_loads::RunningLoads;
-use super::superseded::{SkippedChanges, Superseded};
+use super::format::header::EntryHeader;
+use super::format::last_holds::LastHolds;
+use super::format::owner_state::file_stem;
+use super::format::record::put_change;
 use super::worker::state::SharedState;
 use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};

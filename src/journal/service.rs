@@ -1,5 +1,10 @@
 //! [`Journal`]: what sends, commits, imports and deliveries ask of the journal.
 
+mod availability;
+mod commands;
+pub(super) mod reassignments;
+mod scope;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -10,13 +15,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::context::JournalContext;
 use super::copies::Copies;
-use super::orphans::Orphans;
-use super::outbox::{Confirmation, Mode};
+use super::format::record::encode_cancels;
+use super::group::orphans::Orphans;
+use super::group::readiness::Readiness;
+use super::group::roster::Roster;
+use super::queue::outbox::{Confirmation, Mode};
+use super::queue::unreachable::publish_last_holds;
 use super::queue::{Queue, Queues, Unavailable};
-use super::readiness::Readiness;
-use super::record::encode_cancels;
-use super::roster::Roster;
-use super::unreachable_queues::publish_last_holds;
 use super::worker::ChangeApplier;
 use crate::api::journal::Role;
 use crate::clock::since_boot;

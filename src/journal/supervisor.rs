@@ -9,13 +9,13 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::broker::topic_routes::watch_topic_routes;
 use super::context::JournalContext;
-use super::coverage::Coverage;
-use super::outbox::Mode;
-use super::owner_state::OwnerState;
+use super::format::coverage::Coverage;
+use super::format::owner_state::OwnerState;
 use super::queue::Queues;
+use super::queue::outbox::Mode;
 use super::service::Journal;
-use super::topic_routes::watch_topic_routes;
 use super::worker::Worker;
 use crate::api::journal::Role;
 use crate::clock::since_boot;

@@ -20,12 +20,12 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tempfile::NamedTempFile;
 
-use super::coverage::Coverage;
-use super::entry::{Entry, EntryCodec, ValidEntry};
-use super::fuzz::encode_records;
-use super::header::{Base, EntryHeader, EntryKind};
-use super::keys::Keyring;
-use super::record::{Record, decode_all};
+use super::format::coverage::Coverage;
+use super::format::entry::{Entry, EntryCodec, ValidEntry};
+use super::format::fuzz::encode_records;
+use super::format::header::{Base, EntryHeader, EntryKind};
+use super::format::keys::Keyring;
+use super::format::record::{Record, decode_all};
 use crate::acl::ProxyAccount;
 use crate::store::{
     Completed, Completion, HistoryDetails, HistoryRecord, Hold, LaneKey, MessageKey, TimerId,

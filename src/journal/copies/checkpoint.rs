@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering;
 use serde::{Deserialize, Serialize};
 
 use super::Copies;
+use crate::journal::broker::view::LastEntry;
+use crate::journal::format::last_holds::OwnerPosition;
+use crate::journal::host::threads::FLUSHES;
 use crate::journal::host::{Table, TableBatch};
-use crate::journal::last_holds::OwnerPosition;
-use crate::journal::threads::FLUSHES;
-use crate::journal::view::LastEntry;
 use crate::overrides::Overrides;
 use crate::sync::Mutex;
 

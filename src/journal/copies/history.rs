@@ -8,8 +8,8 @@ use anyhow::{bail, ensure};
 use bytes::Bytes;
 
 use super::{Copies, TOMBSTONES, numbered};
+use crate::journal::format::record::{Record, take_record};
 use crate::journal::host::TableBatch;
-use crate::journal::record::{Record, take_record};
 use crate::store::HistoryRecord;
 
 const HISTORY_INDEX: u8 = b'x';

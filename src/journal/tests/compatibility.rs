@@ -2,7 +2,7 @@
 //! keep such entries across an upgrade. A new version gets samples of its own.
 
 use super::*;
-use crate::journal::entry::digest;
+use crate::journal::format::entry::digest;
 use crate::overrides::{Override, Overrides, Pause};
 
 const SECRET: &str = "sample-secret";

@@ -6,13 +6,13 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::clock::ManualClock;
+use crate::journal::broker::view::LastEntry;
+use crate::journal::copies::database::{Database, SharedMemory};
 use crate::journal::copies::{
     Copies, MESSAGES, ReplayPosition, ReplayUpdate, SavedCopies, TOMBSTONES, cancels_from,
 };
-use crate::journal::database::{Database, SharedMemory};
+use crate::journal::format::record::put_cancel;
 use crate::journal::host::{OnOpenError, Table, TableBatch};
-use crate::journal::record::put_cancel;
-use crate::journal::view::LastEntry;
 use crate::overrides::Overrides;
 use crate::store::{CancelRecord, HistoryQuery, LookupHashes};
 

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::config::journal::MAX_NAME_BYTES;
-use crate::journal::entry::{ANY_OFFSET, OVERHEAD_BYTES, PROBE, Unreadable, digest};
-use crate::journal::keys::PLAINTEXT;
+use crate::journal::format::entry::{ANY_OFFSET, OVERHEAD_BYTES, PROBE, Unreadable, digest};
+use crate::journal::format::keys::PLAINTEXT;
 
 const OFFSET: u64 = 7;
 const RECORDS: &[u8] = b"confidential records";

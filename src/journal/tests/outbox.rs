@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::clock::since_boot;
-use crate::journal::outbox::Confirmation::{self, Missing, Unreplicated};
-use crate::journal::outbox::{Acknowledgment, Batch, Mode, Outbox};
+use crate::journal::queue::outbox::Confirmation::{self, Missing, Unreplicated};
+use crate::journal::queue::outbox::{Acknowledgment, Batch, Mode, Outbox};
 use crate::store::CancelFallback;
 use crate::store::{Lsn, Replicated, StoredRecord};
 

@@ -6,10 +6,10 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::disk::Disk;
-use crate::journal::owner_state::{
+use crate::journal::broker::view::LastEntry;
+use crate::journal::format::owner_state::{
     OwnerFiles, OwnerState, ProcessRecord, Urgency, dir_of, lock_identity,
 };
-use crate::journal::view::LastEntry;
 
 fn data_dir() -> TempDir {
     let dir = tempfile::tempdir().unwrap();

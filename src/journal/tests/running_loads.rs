@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use super::copies::{apply, create, due};
 use super::*;
-use crate::journal::running_loads::{
+use crate::journal::copies::running_loads::{
     LoadRegistration, LoadRequest, MetadataStage, RunningLoad, RunningLoads,
 };
 use crate::peers::Extent;

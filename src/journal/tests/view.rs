@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::*;
-use crate::journal::entry::Unreadable;
-use crate::journal::view::{LastEntry, Observed, QueueView};
+use crate::journal::broker::view::{LastEntry, Observed, QueueView};
+use crate::journal::format::entry::Unreadable;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MILLISECOND: Duration = Duration::from_millis(1);

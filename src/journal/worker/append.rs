@@ -11,11 +11,11 @@ use super::context::QueueContext;
 use super::cursor::Cursor;
 use super::link::Link;
 use crate::clock::since_boot;
-use crate::journal::coverage::Coverage;
-use crate::journal::entry::{ANY_OFFSET, Entry, ValidEntry, digest};
-use crate::journal::header::{Base, EntryHeader, EntryKind};
-use crate::journal::keys::JournalKey;
-use crate::journal::view::{LastEntry, QueueView};
+use crate::journal::broker::view::{LastEntry, QueueView};
+use crate::journal::format::coverage::Coverage;
+use crate::journal::format::entry::{ANY_OFFSET, Entry, ValidEntry, digest};
+use crate::journal::format::header::{Base, EntryHeader, EntryKind};
+use crate::journal::format::keys::JournalKey;
 use crate::shutdown::Stage;
 
 /// Reading an entry costs a broker about as much as this many bytes.

@@ -9,10 +9,10 @@ use rand::rngs::StdRng;
 use super::state::Problem;
 use crate::api::journal::Role;
 use crate::clock::since_boot;
+use crate::journal::broker::view::QueueView;
 use crate::journal::context::JournalContext;
-use crate::journal::outbox::Mode;
+use crate::journal::queue::outbox::Mode;
 use crate::journal::queue::{Queue, Queues};
-use crate::journal::view::QueueView;
 use crate::metrics::journal::QueueMetrics;
 use crate::sync::Mutex;
 

@@ -1,7 +1,7 @@
 //! How far a worker has read or written its queue. It outlasts connections and phases.
 
-use crate::journal::entry::Entry;
-use crate::journal::view::QueueView;
+use crate::journal::broker::view::QueueView;
+use crate::journal::format::entry::Entry;
 
 #[derive(Default)]
 pub(super) struct Cursor {

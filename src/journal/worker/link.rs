@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::context::QueueContext;
 use super::state::Location;
 use crate::api::journal::Replication;
-use crate::journal::broker_facts::BrokerFacts;
-use crate::journal::entry::EntryCodec;
+use crate::journal::broker::facts::BrokerFacts;
+use crate::journal::format::entry::EntryCodec;
 use crate::journal::host::{Connection, QueueAddress};
 
 /// Clones share the connection.

@@ -15,10 +15,10 @@ use super::link::Link;
 use super::read::QueueTail;
 use crate::api::actor::{Actor, Means};
 use crate::clock::{EpochMs, since_boot};
+use crate::journal::broker::view::{LastEntry, QueueView};
 use crate::journal::context::JournalContext;
+use crate::journal::format::record::Record;
 use crate::journal::queue::Queue;
-use crate::journal::record::Record;
-use crate::journal::view::{LastEntry, QueueView};
 use crate::remoting::stored;
 use crate::store::{Completion, Found, Held, Identity, KeyChange, KeyRequest, PageOrder, TimerId};
 

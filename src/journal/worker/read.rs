@@ -11,10 +11,10 @@ use super::cursor::Cursor;
 use super::link::Link;
 use crate::api::journal::Replication;
 use crate::clock::since_boot;
-use crate::journal::entry::{Entry, Unreadable, ValidEntry, digest, is_framed};
-use crate::journal::header::EntryHeader;
-use crate::journal::keys::PLAINTEXT;
-use crate::journal::view::{LastEntry, QueueView};
+use crate::journal::broker::view::{LastEntry, QueueView};
+use crate::journal::format::entry::{Entry, Unreadable, ValidEntry, digest, is_framed};
+use crate::journal::format::header::EntryHeader;
+use crate::journal::format::keys::PLAINTEXT;
 use crate::util::shell::ShellCommand;
 
 /// The most that brokers return.

@@ -16,9 +16,9 @@ use super::context::QueueContext;
 use super::link::Link;
 use super::read::QueueTail;
 use super::state::Location;
-use crate::journal::entry::{Entry, EntryCodec, digest};
+use crate::journal::broker::view::QueueView;
+use crate::journal::format::entry::{Entry, EntryCodec, digest};
 use crate::journal::queue::Queue;
-use crate::journal::view::QueueView;
 use crate::overrides::{Overrides, QueueMove};
 
 const MAX_RULED_OUT: usize = 16;

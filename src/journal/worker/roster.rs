@@ -9,8 +9,8 @@ use anyhow::anyhow;
 
 use super::context::QueueContext;
 use super::read::QueueTail;
-use crate::journal::header::EntryKind;
-use crate::journal::view::{LastEntry, QueueView};
+use crate::journal::broker::view::{LastEntry, QueueView};
+use crate::journal::format::header::EntryKind;
 use crate::overrides::{Listing, Overrides};
 
 const UNKNOWN_OWNER: &str = "it is possible that another proxy has owned the queue after this one: \

@@ -26,11 +26,11 @@ use super::missed_changes::MissedChanges;
 use super::read::PrefetchedPage;
 use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
-use crate::journal::entry::PROBE;
-use crate::journal::header::{EntryHeader, EntryKind};
+use crate::journal::broker::view::QueueView;
+use crate::journal::format::entry::PROBE;
+use crate::journal::format::header::{EntryHeader, EntryKind};
 use crate::journal::host::OnOpenError;
-use crate::journal::outbox::Mode;
-use crate::journal::view::QueueView;
+use crate::journal::queue::outbox::Mode;
 use crate::overrides::Overrides;
 use crate::shutdown::Stage;
 

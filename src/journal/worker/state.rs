@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use crate::api::journal::Role;
 use crate::clock::EpochMs;
-use crate::journal::broker_facts::BrokerFacts;
-use crate::journal::header::{EntryHeader, EntryKind};
-use crate::journal::last_holds::OwnerPosition;
+use crate::journal::broker::facts::BrokerFacts;
+use crate::journal::format::header::{EntryHeader, EntryKind};
+use crate::journal::format::last_holds::OwnerPosition;
 use crate::sync::Mutex;
 
 /// A [`QueueState`] that the whole journal can read.
@@ -93,7 +93,7 @@ pub(in crate::journal) struct StandbyState {
 pub(in crate::journal) struct TenureState {
     /// The kind of the last entry, if an earlier process on this directory wrote it.
     pub resumes_after: Option<EntryKind>,
-    /// See [`crate::journal::running_loads::RunningLoad::is_deferred`].
+    /// See [`crate::journal::copies::running_loads::RunningLoad::is_deferred`].
     pub is_load_deferred: bool,
     /// The load did not finish, and the queue cannot be read to recover the remaining messages.
     pub is_load_interrupted: bool,

@@ -22,9 +22,9 @@ use self::rewrite::RewriteProgress;
 use super::roster::Successor;
 use super::standby::Standby;
 use super::state::{PhaseState, QueueState, SharedState, TenureState};
-use crate::journal::header::{Base, EntryHeader};
-use crate::journal::owner_state::OwnerState;
-use crate::journal::view::{LastEntry, QueueView};
+use crate::journal::broker::view::{LastEntry, QueueView};
+use crate::journal::format::header::{Base, EntryHeader};
+use crate::journal::format::owner_state::OwnerState;
 use crate::store::TimerId;
 
 /// The phase from this directory's claim until its store has none of the queue's messages.

@@ -13,8 +13,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::older_release::expected_offset;
 use super::world::{Defect, LEASE, Shared};
 use crate::api::journal::Replication;
-use crate::journal::broker_facts::BrokerFacts;
-use crate::journal::entry::{ANY_OFFSET, EntryCodec};
+use crate::journal::broker::facts::BrokerFacts;
+use crate::journal::format::entry::{ANY_OFFSET, EntryCodec};
 use crate::journal::host::{
     BrokerFuture, BrokerQueue, Connection, Connector, Pulled, QueueAddress,
 };

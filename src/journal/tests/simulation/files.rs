@@ -14,10 +14,10 @@ use super::world::{Defect, Shared};
 use crate::clock::EpochMs;
 use crate::dispatch::override_store::OverrideStorage;
 use crate::journal::copies::{LOOKUP_KEYS, MESSAGES};
+use crate::journal::format::owner_state::{OwnerState, Urgency};
 use crate::journal::host::{
     JournalFiles, OnOpenError, Table, TableBatch, TableFuture, TableVisitor,
 };
-use crate::journal::owner_state::{OwnerState, Urgency};
 use crate::overrides::Overrides;
 use crate::store::{CancelRecord, Completion, Found, Held, Hold, Lsn, TimerId};
 use crate::sync::Mutex;

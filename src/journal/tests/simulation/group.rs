@@ -20,8 +20,8 @@ use self::requests::{Change, SendRequest};
 use super::ledger::{Outcome, Violation};
 use super::world::{BROKERS, Defect, LEASE, Shared, TICK, World};
 use crate::api::journal::Replication;
+use crate::journal::broker::view::takeover_timeout;
 use crate::journal::service::is_in_handover;
-use crate::journal::view::takeover_timeout;
 use crate::peers::Extent;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::journal::entry::{Entry, EntryCodec, digest};
-use crate::journal::keys::Keyring;
+use crate::journal::format::entry::{Entry, EntryCodec, digest};
+use crate::journal::format::keys::Keyring;
 
 #[derive(Default)]
 pub(super) struct OlderRelease {

@@ -6,8 +6,8 @@ use anyhow::bail;
 use tokio::task::JoinHandle;
 
 use super::Standby;
-use crate::journal::threads::COMPACTIONS;
-use crate::journal::view::QueueView;
+use crate::journal::broker::view::QueueView;
+use crate::journal::host::threads::COMPACTIONS;
 use crate::journal::worker::Link;
 use crate::store::HoldError;
 use crate::task::spawn_boxed;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::clock::since_boot;
-use crate::journal::header::EntryKind;
-use crate::journal::view::{QueueView, heartbeat_interval};
+use crate::journal::broker::view::{QueueView, heartbeat_interval};
+use crate::journal::format::header::EntryKind;
 use crate::journal::worker::Link;
 
 /// Limits how long a standby may overlook a change that adds no entry, such as a new master.

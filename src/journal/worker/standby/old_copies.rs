@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use super::Standby;
 use super::replay::open_copies;
+use crate::journal::broker::view::QueueView;
 use crate::journal::copies::{Copies, MESSAGES};
-use crate::journal::header::EntryHeader;
+use crate::journal::format::header::EntryHeader;
+use crate::journal::format::record::Record;
 use crate::journal::host::OnOpenError;
-use crate::journal::record::Record;
-use crate::journal::view::QueueView;
 use crate::journal::worker::{QueueContext, SET_ASIDE_CAUSE};
 use crate::store::Held;
 

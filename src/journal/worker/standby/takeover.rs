@@ -7,10 +7,10 @@ use rand::RngExt;
 
 use super::Standby;
 use crate::clock::since_boot;
+use crate::journal::broker::view::LastEntry;
 use crate::journal::copies::Copies;
-use crate::journal::coverage::Coverage;
-use crate::journal::header::{EntryHeader, EntryKind};
-use crate::journal::view::LastEntry;
+use crate::journal::format::coverage::Coverage;
+use crate::journal::format::header::{EntryHeader, EntryKind};
 use crate::journal::worker::append::ClaimEntry;
 use crate::journal::worker::{Cursor, Link, MissedChanges, QueueContext};
 use crate::overrides::Overrides;

@@ -4,9 +4,9 @@ use tokio::time::sleep;
 
 use super::Tenure;
 use crate::clock::EpochMs;
-use crate::journal::owner_state::Urgency;
+use crate::journal::broker::view::LastEntry;
+use crate::journal::format::owner_state::Urgency;
 use crate::journal::queue::Queue;
-use crate::journal::view::LastEntry;
 use crate::journal::worker::{POLL_INTERVAL, QueueContext};
 use crate::store::LookupError;
 

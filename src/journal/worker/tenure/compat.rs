@@ -1,6 +1,6 @@
 //! Takes over the queues of earlier releases.
 
-use crate::journal::view::QueueView;
+use crate::journal::broker::view::QueueView;
 use crate::journal::worker::QueueContext;
 use crate::store::CancelRecord;
 

@@ -9,12 +9,14 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Tenure;
 use crate::api::journal::Role;
 use crate::clock::EpochMs;
+use crate::journal::broker::view::QueueView;
 use crate::journal::copies::Copies;
-use crate::journal::header::EntryHeader;
-use crate::journal::loader::{Loader, Precedence};
-use crate::journal::outbox::Mode;
-use crate::journal::running_loads::{LoadRegistration, LoadStage, MetadataStage, RunningLoad};
-use crate::journal::view::QueueView;
+use crate::journal::copies::loader::{Loader, Precedence};
+use crate::journal::copies::running_loads::{
+    LoadRegistration, LoadStage, MetadataStage, RunningLoad,
+};
+use crate::journal::format::header::EntryHeader;
+use crate::journal::queue::outbox::Mode;
 use crate::journal::worker::{Link, QueueContext};
 use crate::overrides::Overrides;
 use crate::sync::Mutex;

@@ -9,8 +9,8 @@ use tokio::time::sleep;
 use super::Tenure;
 use crate::api::journal::Replication;
 use crate::clock::since_boot;
-use crate::journal::header::{EntryHeader, EntryKind};
-use crate::journal::view::{LastEntry, QueueView, takeover_timeout};
+use crate::journal::broker::view::{LastEntry, QueueView, takeover_timeout};
+use crate::journal::format::header::{EntryHeader, EntryKind};
 use crate::journal::worker::read::{INDEX_LAG, QueueTail};
 use crate::journal::worker::{Cursor, Link, POLL_INTERVAL, QueueContext};
 

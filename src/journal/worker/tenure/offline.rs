@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering;
 
 use super::{Tenure, TenureStatus};
 use crate::api::journal::Role;
-use crate::journal::outbox::Mode;
+use crate::journal::broker::view::QueueView;
 use crate::journal::queue::Queue;
-use crate::journal::view::QueueView;
+use crate::journal::queue::outbox::Mode;
 use crate::journal::worker::QueueContext;
 use crate::overrides::Listing;
 use crate::store::BrokerTotals;

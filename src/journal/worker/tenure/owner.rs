@@ -12,11 +12,11 @@ use super::rewrite::{RewriteProgress, Rewriter};
 use super::{Tenure, TenureStatus};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
-use crate::journal::header::{Base, EntryHeader, EntryKind};
-use crate::journal::outbox::{Acknowledgment, Batch, Mode};
+use crate::journal::broker::view::{QueueView, heartbeat_interval};
+use crate::journal::format::header::{Base, EntryHeader, EntryKind};
+use crate::journal::format::record::put_overrides;
 use crate::journal::queue::Queue;
-use crate::journal::record::put_overrides;
-use crate::journal::view::{QueueView, heartbeat_interval};
+use crate::journal::queue::outbox::{Acknowledgment, Batch, Mode};
 use crate::journal::worker::{Cursor, Link, QueueContext};
 
 /// How often the position is saved while records are appended, and while none are.

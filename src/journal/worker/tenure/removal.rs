@@ -11,11 +11,11 @@ use tokio::time::sleep;
 use super::{Tenure, TenureStatus};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
-use crate::journal::coverage::{Coverage, Journaled};
-use crate::journal::header::EntryHeader;
-use crate::journal::outbox::Mode;
-use crate::journal::owner_state::Urgency;
-use crate::journal::view::{LastEntry, QueueView};
+use crate::journal::broker::view::{LastEntry, QueueView};
+use crate::journal::format::coverage::{Coverage, Journaled};
+use crate::journal::format::header::EntryHeader;
+use crate::journal::format::owner_state::Urgency;
+use crate::journal::queue::outbox::Mode;
 use crate::journal::worker::read::QueueTail;
 use crate::journal::worker::{
     Cursor, Link, MissedChanges, POLL_INTERVAL, QueueContext, SET_ASIDE_CAUSE,
@@ -32,7 +32,7 @@ const MAX_SUCCESSOR_WAIT_LEASES: u32 = 4;
 enum Knowledge {
     /// `is_complete`: the queue or its running owner still has every pending message.
     /// `diverged_at`: from there on, the coverage may describe a copy of the directory.
-    /// `journaled_before`: see [`crate::journal::owner_state::OwnerState::journaled_before`].
+    /// `journaled_before`: see [`crate::journal::format::owner_state::OwnerState::journaled_before`].
     Covers { coverage: Coverage, is_complete: bool, diverged_at: u64, journaled_before: u64 },
     /// It may have had them, but does not remember this directory.
     Forgotten,

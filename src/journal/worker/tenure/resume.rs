@@ -14,12 +14,12 @@ use super::rewrite::RewriteProgress;
 use super::{Tenure, TenureStatus};
 use crate::api::journal::Replication;
 use crate::clock::since_boot;
-use crate::journal::entry::Entry;
-use crate::journal::header::{EntryHeader, EntryKind};
-use crate::journal::outbox::Mode;
+use crate::journal::broker::view::{LastEntry, QueueView};
+use crate::journal::format::entry::Entry;
+use crate::journal::format::header::{EntryHeader, EntryKind};
+use crate::journal::format::record::Record;
 use crate::journal::queue::Queue;
-use crate::journal::record::Record;
-use crate::journal::view::{LastEntry, QueueView};
+use crate::journal::queue::outbox::Mode;
 use crate::journal::worker::read::INDEX_LAG;
 use crate::journal::worker::roster::Successor;
 use crate::journal::worker::{Cursor, Link, MissedChanges, Obstacle, POLL_INTERVAL, QueueContext};
@@ -324,7 +324,7 @@ impl Tenure {
 
 /// Whether the first resume after a start must wait for the proxy's other queues. A standby
 /// that owns one of them may respond for this queue too, using its list of last holds. A new
-/// message would make that list stale. See `journal/unreachable_queues.rs`.
+/// message would make that list stale. See `journal/queue/unreachable.rs`.
 fn awaits_handbacks(ctx: &QueueContext, view: &QueueView) -> bool {
     let last = view.header().filter(|it| it.process != ctx.journal.process.id);
     let kind = last.map(|it| it.kind).filter(|_| ctx.queue.is_own());

@@ -21,10 +21,10 @@ use futures_util::FutureExt;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::clock::{EpochMs, since_boot};
-use crate::journal::header::{Base, EntryHeader};
-use crate::journal::outbox::{Batch, is_loaded_copy};
-use crate::journal::record::{put_cancel, put_hold};
-use crate::journal::view::QueueView;
+use crate::journal::broker::view::QueueView;
+use crate::journal::format::header::{Base, EntryHeader};
+use crate::journal::format::record::{put_cancel, put_hold};
+use crate::journal::queue::outbox::{Batch, is_loaded_copy};
 use crate::journal::worker::{Link, POLL_INTERVAL, QueueContext};
 use crate::store::{CancelRecord, Held, Lsn, MessageKey, PageOrder, Place, StoredRecord};
 use crate::task::spawn_boxed;

@@ -6,9 +6,9 @@ use anyhow::Context;
 use tokio::task::JoinHandle;
 
 use super::Tenure;
-use crate::journal::outbox::Mode;
-use crate::journal::owner_state::Urgency;
-use crate::journal::view::{LastEntry, QueueView};
+use crate::journal::broker::view::{LastEntry, QueueView};
+use crate::journal::format::owner_state::Urgency;
+use crate::journal::queue::outbox::Mode;
 use crate::journal::worker::QueueContext;
 use crate::journal::worker::state::QueueState;
 use crate::task::spawn_boxed;

@@ -15,7 +15,7 @@ use super::network::Sockets;
 use crate::api::journal::JournalScope;
 use crate::clock::EpochMs;
 use crate::journal::host::JournalStore;
-use crate::journal::outbox::Mode;
+use crate::journal::queue::outbox::Mode;
 use crate::journal::tests::hold;
 use crate::journal::tests::simulation::ledger::{Ledger, Violation, index_of};
 use crate::journal::tests::simulation::workload::Application;

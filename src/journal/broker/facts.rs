@@ -1,0 +1,70 @@
+//! Extracts what the journal needs from a broker's configuration and runtime information.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+
+use crate::api::journal::Replication;
+use crate::journal::format::entry::OVERHEAD_BYTES;
+use crate::remoting::code::response;
+use crate::remoting::command::Command;
+use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
+
+const MAX_ENTRY_BYTES: usize = 1 << 20;
+
+/// The settings of a master that matter to a journal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct BrokerFacts {
+    pub(crate) replication: Replication,
+    pub(crate) retention: Duration,
+    pub(in crate::journal) has_long_polls: bool,
+    /// The most bytes of records in one entry.
+    pub(in crate::journal) part_bytes: usize,
+}
+
+/// Reads the response to GET_BROKER_CONFIG. Fails if the broker cannot have a journal.
+pub(crate) fn master_config(response: &Command, has_account: bool) -> anyhow::Result<BrokerConfig> {
+    let config = BrokerConfig::from_response(response);
+    ensure!(
+        has_account || config.as_ref().is_none_or(|it| it.acl == BrokerAclMode::Disabled),
+        "the broker has ACL enabled, so the journal needs an account to sign and encrypt its \
+         entries: set --access-key and --secret-key-file"
+    );
+    let config =
+        config.filter(|_| response.header.code == response::SUCCESS).with_context(|| {
+            format!("cannot read the broker's configuration: {}", first_line(&response.remark()))
+        })?;
+    ensure!(!config.store.is_some_and(|it| it.is_slave), "the broker is not a master");
+    Ok(config)
+}
+
+impl BrokerFacts {
+    pub(crate) fn of(config: &BrokerConfig) -> Self {
+        let store = config.store.unwrap_or_default();
+        let max_bytes = config.max_message_size.unwrap_or(MAX_ENTRY_BYTES);
+        Self {
+            replication: store.replication,
+            retention: store.retention,
+            has_long_polls: store.has_long_polls,
+            part_bytes: max_bytes.min(MAX_ENTRY_BYTES).saturating_sub(OVERHEAD_BYTES).max(256),
+        }
+    }
+
+    /// How often every pending message is written again.
+    pub(crate) fn compaction_period(&self) -> Duration {
+        self.retention / 3
+    }
+}
+
+/// The used fraction of a broker's disk, from the response to GET_BROKER_RUNTIME_INFO.
+pub(crate) fn disk_usage(runtime_info: &[u8]) -> Option<f64> {
+    let info: serde_json::Value = serde_json::from_slice(runtime_info).ok()?;
+    let ratio = |name| info["table"][name].as_str()?.parse::<f64>().ok().filter(|it| *it >= 0.0);
+    // DLedger brokers report -1 for the commit log if its directory has another name.
+    ["commitLogDiskRatio", "consumeQueueDiskRatio"].into_iter().filter_map(ratio).reduce(f64::max)
+}
+
+/// Brokers append a link to their FAQ or a stack trace.
+pub(in crate::journal) fn first_line(remark: &str) -> String {
+    remark.lines().next().unwrap_or_default().chars().take(200).collect()
+}

@@ -1,0 +1,73 @@
+//! Asks the name servers whether a broker that cannot be read has ever had a journal's topic.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use crate::journal::group::roster::Roster;
+use crate::journal::queue::Queue;
+use crate::remoting::code::request::GET_ROUTEINFO_BY_TOPIC;
+use crate::remoting::code::response::{SUCCESS, TOPIC_NOT_EXIST};
+use crate::remoting::command::Command;
+use crate::remoting::route::broker_addresses;
+use crate::upstream::client::Request;
+use crate::upstream::nameservers::NameServers;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether the broker has registered its topics, but no name server lists `topic` on it. This keeps
+/// a broken broker from blocking a journal that it has never had.
+///
+/// Every master registers a topic with its own name. Being listed is not enough: a slave registers
+/// no topics, so a name server that has restarted without the master knows none.
+pub(crate) async fn lacks_topic(nameservers: &NameServers, broker: &str, topic: &str) -> bool {
+    // Check the registration before and after: a master's topics are added and removed together.
+    let before = is_in_routes(nameservers, broker, broker).await;
+    let has_topic = is_in_routes(nameservers, broker, topic).await;
+    if has_topic.values().any(|has_topic| *has_topic) {
+        return false;
+    }
+    let after = is_in_routes(nameservers, broker, broker).await;
+    let has_registration =
+        |server| [&before, &after].iter().all(|it| it.get(server) == Some(&true));
+    has_topic.keys().any(has_registration)
+}
+
+/// Whether the topic's route has this broker, for each name server that responds.
+async fn is_in_routes(
+    nameservers: &NameServers,
+    broker: &str,
+    topic: &str,
+) -> BTreeMap<String, bool> {
+    let request = Command::request(GET_ROUTEINFO_BY_TOPIC, &[("topic", topic)], Bytes::new());
+    let mut by_server = BTreeMap::new();
+    for (server, response) in nameservers.ask_all(&Request::Command(request)).await {
+        let Ok(response) = response.map(|it| it.into_command()) else { continue };
+        let is_listed = match (response.header.code, broker_addresses(&response.body)) {
+            (SUCCESS, Ok(all)) => all.keys().any(|it| it.name == broker),
+            (TOPIC_NOT_EXIST, _) => false,
+            _ => continue,
+        };
+        by_server.insert(server, is_listed);
+    }
+    by_server
+}
+
+/// Keeps [`Queue::lacks_topic`] up to date. Never returns.
+pub(crate) async fn watch_topic_routes(Roster { context, queues }: Roster) {
+    let check = async |queue: &Arc<Queue>| {
+        let lacks_topic = context.is_unreadable_and_unlisted(queue)
+            && context.parts.cluster.master(&queue.broker).is_some()
+            && lacks_topic(&context.parts.nameservers, &queue.broker, &queue.topic()).await;
+        queue.lacks_topic.store(lacks_topic, Ordering::Release);
+    };
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        join_all(queues.all().iter().map(check)).await;
+    }
+}

@@ -1,0 +1,6 @@
+//! Which queues and proxies belong to the group, and when this proxy is ready to serve in it.
+
+pub(super) mod orphans;
+pub(super) mod readiness;
+mod relevance;
+pub(super) mod roster;

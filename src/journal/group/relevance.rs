@@ -1,0 +1,119 @@
+//! Decides which queues matter for `status` and lookups, and which may leave the roster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::api::journal::Role;
+use crate::journal::queue::Queue;
+use crate::journal::queue::outbox::Mode;
+use crate::journal::service::Journal;
+use crate::overrides::{Listing, Overrides};
+
+/// What is known about the brokers at one moment.
+struct Brokers {
+    /// The cluster of each master.
+    masters: BTreeMap<String, String>,
+    /// The clusters in which this proxy has read or claimed a queue.
+    used_clusters: BTreeSet<String>,
+    overrides: Arc<Overrides>,
+}
+
+impl Journal {
+    /// All queues, except for empty ones whose broker is gone or in a cluster that this proxy
+    /// cannot use.
+    pub(in crate::journal) fn relevant_queues(&self) -> Vec<Arc<Queue>> {
+        // Reading a queue may have added others to the roster.
+        self.roster.open_queues();
+        let mut queues = self.queues.all();
+        let masters = self.context.parts.cluster.master_clusters();
+        let is_used = |queue: &&Arc<Queue>| {
+            queue.mode() != Mode::Local || queue.state.read().history.has_been_read
+        };
+        let used = queues.iter().filter(is_used).filter_map(|queue| masters.get(&queue.broker));
+        let used_clusters = used.cloned().collect();
+        let overrides = self.context.parts.overrides.snapshot();
+        let brokers = Brokers { masters, used_clusters, overrides };
+        queues.retain(|queue| self.is_relevant(queue, &brokers));
+        queues
+    }
+
+    fn is_relevant(&self, queue: &Queue, brokers: &Brokers) -> bool {
+        let has_messages = queue.totals().messages > 0;
+        let has_copies = queue.copies.load().as_ref().is_some_and(|copies| copies.len() > 0);
+        if has_messages
+            || self.context.possible_location(queue).is_some()
+            || self.readiness.peer_reports_messages(queue)
+        {
+            return true;
+        }
+        let is_down = matches!(queue.role(), Role::Waiting | Role::Forced);
+        if is_down && queue.is_vacated(&brokers.overrides) {
+            return false;
+        }
+        let is_unused = queue.state.read().is_unused;
+        let listing = brokers.overrides.listing(&queue.journal, &queue.broker);
+        match (brokers.masters.get(&queue.broker), listing) {
+            (Some(_), Some(Listing::Dropped)) => !is_down,
+            (Some(_), Some(Listing::Ended))
+                if is_unused && !self.context.is_configured(&queue.journal) =>
+            {
+                false
+            }
+            (Some(cluster), _) => {
+                let used = &brokers.used_clusters;
+                used.is_empty() || used.contains(cluster) || !self.context.is_absent(queue)
+            }
+            // A peer on a new directory waits until the copies are set aside.
+            (None, Some(Listing::Dropped)) => has_copies,
+            (None, Some(Listing::Ended)) => false,
+            (None, listing) => {
+                queue.mode() != Mode::Local || (listing.is_some() && !is_unused) || has_copies
+            }
+        }
+    }
+
+    /// The queues whose broker is gone or being removed. They may leave the roster if the next count
+    /// finds them empty. `unloaded` has the lanes whose load an earlier process did not finish.
+    pub(in crate::journal) fn abandoned_queues(
+        &self,
+        unloaded: &BTreeSet<String>,
+    ) -> Vec<Arc<Queue>> {
+        let masters = self.context.parts.cluster.masters();
+        let overrides = self.context.parts.overrides.snapshot();
+        let mut queues = self.queues.all();
+        let is_directory_current = Self::is_directory_current(&queues);
+        queues.retain(|queue| {
+            let is_gone = !masters.is_empty()
+                && !masters.contains_key(&queue.broker)
+                && self.context.possible_location(queue).is_none();
+            let is_last_owner = match overrides.listing(&queue.journal, &queue.broker) {
+                Some(Listing::Owned(owner)) => owner == self.context.settings.name,
+                Some(Listing::Ended | Listing::Dropped) => false,
+                None => queue.mode() != Mode::Local,
+            };
+            let is_reassigned = self.is_reassigned(queue, &overrides);
+            let mode = queue.mode();
+            let has_changes = {
+                let outbox = queue.outbox.lock();
+                !outbox.is_empty() || outbox.awaits_slave()
+            };
+            let state = queue.state.read();
+            let has_all_messages = match mode {
+                Mode::Journaled | Mode::Forced => {
+                    let is_current = is_directory_current && !unloaded.contains(&queue.lane_broker);
+                    (state.history.has_been_owned || is_current) && queue.copies.load().is_none()
+                }
+                Mode::Local => state.is_unused,
+                Mode::Removing(_) | Mode::Retired => false,
+            };
+            let is_abandoned = is_reassigned || (is_gone && !state.role.is_owner());
+            is_abandoned && is_last_owner && has_all_messages && !has_changes
+        });
+        queues
+    }
+
+    /// Whether `/ready` must wait: messages are not recovered, or would not be journaled yet.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.readiness.is_starting(|| self.relevant_queues())
+    }
+}

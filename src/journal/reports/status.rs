@@ -1,0 +1,110 @@
+//! Reports the state of the queues to operators and metrics.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::conditions::QueueReport;
+use crate::api::journal::{JournalQueue, Replication, Role};
+use crate::api::status::{Condition, ConditionCode, ConditionParams};
+use crate::journal::queue::Queue;
+use crate::journal::service::Journal;
+
+const UNKNOWN_BROKER: &str = "*";
+pub(in crate::journal) const NOT_READ: &str =
+    "no broker has a master, so the journal has not been read";
+
+impl Journal {
+    pub(crate) fn describe(&self) -> Vec<JournalQueue> {
+        let (queues, overrides) = (self.reported_queues(), self.context.parts.overrides.snapshot());
+        // After a forced redirect, scripts wait for a row without messages.
+        let is_listed =
+            |it: &&Arc<Queue>| !it.is_vacated(&overrides) || overrides.is_forced(&it.broker);
+        let listed = queues.iter().filter(is_listed);
+        let mut rows: Vec<_> = listed.map(|queue| QueueReport::new(self, queue).row()).collect();
+        if !queues.iter().any(|queue| queue.is_own()) {
+            let name = &self.context.settings.name;
+            rows.push(JournalQueue {
+                journal: name.clone(),
+                broker: UNKNOWN_BROKER.to_owned(),
+                name: name.clone(),
+                unrecovered: true,
+                problems: vec![NOT_READ.to_owned()],
+                ..JournalQueue::default()
+            });
+        }
+        rows.extend(self.orphans.describe());
+        rows
+    }
+
+    /// A queue with a loss is reported even if its broker is gone.
+    fn reported_queues(&self) -> Vec<Arc<Queue>> {
+        let relevant = self.relevant_queues();
+        let mut queues = self.queues.all();
+        queues.retain(|queue| {
+            relevant.iter().any(|it| Arc::ptr_eq(it, queue))
+                || self.context.explain_loss(queue).is_some()
+        });
+        queues
+    }
+
+    /// The conditions of all queues.
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let mut all = Vec::new();
+        for queue in self.reported_queues() {
+            let report = QueueReport::new(self, &queue);
+            all.extend(report.problems());
+            all.extend(report.other_conditions());
+        }
+        for JournalQueue { journal, broker, problems, .. } in self.orphans.describe() {
+            let params = ConditionParams::of_queue(&journal, &broker);
+            all.push(ConditionCode::JournalOrphaned.about(params).with_detail(problems.join("; ")));
+        }
+        if self.has_set_aside_files.load(Ordering::Acquire) {
+            let dir = self.context.host.files.set_aside_dir();
+            let detail = format!(
+                "{} has set-aside messages; restore them with `import --again`",
+                dir.display()
+            );
+            all.push(ConditionCode::JournalSetAside.condition().with_detail(detail));
+        }
+        all
+    }
+
+    pub(in crate::journal) fn update_metrics(&self) {
+        let metrics = &self.context.parts.metrics.journal;
+        let relevant = self.reported_queues();
+        let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        let unloaded = count(self.queues.loads.remaining());
+        let reported = self.reported_unloaded.swap(unloaded, Ordering::AcqRel);
+        self.context.parts.metrics.store_pending.inc_by(unloaded - reported);
+        metrics.set_aside.set(self.has_set_aside_files.load(Ordering::Acquire).into());
+        metrics.orphans.set(count(self.orphans.describe().len() as u64));
+        for queue in self.queues.all() {
+            let is_relevant = relevant.iter().any(|it| Arc::ptr_eq(it, &queue));
+            let state = if is_relevant {
+                QueueReport::new(self, &queue).row()
+            } else {
+                JournalQueue::default()
+            };
+            let gauges = metrics.of(&queue.journal, &queue.broker);
+            gauges.owned.set(state.role.is_owner().into());
+            // An earlier loss does not keep a standby from taking over.
+            let can_take_over =
+                state.problems.len() == usize::from(self.context.explain_loss(&queue).is_some());
+            gauges.standby.set((state.role == Role::Standby && can_take_over).into());
+            gauges.lag_seconds.set(state.lag_ms.unwrap_or(0) as f64 / 1_000.0);
+            gauges.unprotected.set(count(state.unprotected));
+            gauges.copies.set(count(state.copies));
+            gauges.replay_bytes.set(count(state.replay_bytes));
+            gauges.replicated.set((state.replication != Some(Replication::None)).into());
+            gauges.problems.set(count(state.problems.len() as u64));
+        }
+    }
+
+    /// The brokers whose due messages wait for a lease, with the reason.
+    pub(crate) fn blocked_brokers(&self) -> Vec<(String, String)> {
+        let queues = self.queues.all().into_iter();
+        let blocked = queues.filter(|it| !it.outbox.lock().permit.allows(i64::MIN));
+        blocked.map(|queue| (queue.broker.clone(), queue.unavailable())).collect()
+    }
+}

@@ -1,0 +1,123 @@
+//! Decides how a send is handled while this proxy has no lease on its queue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::api::peers::{Encryption, PeerStates};
+use crate::clock::{EpochMs, since_boot};
+use crate::journal::Journal;
+use crate::journal::queue::Queue;
+use crate::journal::queue::outbox::Mode;
+use crate::net::fence::Fence;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A send arrived after all of this proxy's leases had expired, or after a takeover of its queue. A
+/// standby may be confirming changes, and the journal would not show whether they came before or
+/// after the send.
+pub(crate) struct CutOff;
+
+impl Journal {
+    pub(crate) fn fence(&self) -> &Fence {
+        &self.context.fence
+    }
+
+    pub(crate) fn encryption(&self) -> Encryption {
+        self.context.keys.encryption()
+    }
+
+    pub(crate) fn update_encryption(&self, peers: &PeerStates) {
+        if self.context.keys.has_account() {
+            self.context.keys.transition.update(peers);
+        }
+    }
+
+    /// Waits up to `--journal-wait` for a lease, so that a send during a handback gets code 0.
+    /// After one such wait has failed, sends get code 11 at once until the queue is writable.
+    pub(crate) async fn await_lease(&self, broker: &str) -> Result<(), CutOff> {
+        let queue = self.queues.of_lane(broker);
+        if queue.outbox.lock().is_writable() {
+            return Ok(());
+        }
+        let is_cut_off = self.is_cut_off() || self.is_cut_off_from(broker);
+        if !is_cut_off {
+            let (end, lease) = (queue.outbox.lock().stored_end(), self.context.settings.lease);
+            queue.skipped_changes.lock().on_send_without_lease(end, lease);
+        }
+        let deadline = since_boot() + self.context.settings.wait;
+        while queue.outbox.lock().expects_lease(deadline) {
+            sleep(POLL_INTERVAL).await;
+        }
+        let is_writable = queue.outbox.lock().is_writable();
+        if is_cut_off && !is_writable { Err(CutOff) } else { Ok(()) }
+    }
+
+    /// Whether this proxy should leave its clients to a peer that can serve them.
+    pub(crate) fn is_cut_off_while_peer_serves(&self) -> bool {
+        self.context.parts.peers.has_serving_peer() && self.is_cut_off_from_any()
+    }
+
+    /// Whether this proxy has lost all its leases, or cannot reach a broker that a peer can.
+    pub(crate) fn is_cut_off_from_any(&self) -> bool {
+        let queues = self.queues.of_journal(&self.context.settings.name);
+        self.is_cut_off() || queues.iter().any(|queue| self.is_cut_off_from(&queue.broker))
+    }
+
+    /// Whether a peer owns this proxy's queue on a broker that this proxy cannot reach.
+    fn is_cut_off_from(&self, broker: &str) -> bool {
+        let queue = self.queues.of_lane(broker);
+        queue.superseded.is_set() && queue.state.read().problem.is_some()
+    }
+
+    /// The broker of each queue that a peer has taken over, and its stale messages in this store.
+    pub(crate) fn stale_messages(&self) -> Vec<(String, u64)> {
+        let queues = self.queues.all().into_iter().filter(|it| it.superseded.is_set());
+        queues.map(|it| (it.broker.clone(), it.totals().messages)).collect()
+    }
+
+    pub(in crate::journal) fn update_superseded(&self, queue: &Queue) {
+        let has_lost_lease = {
+            let outbox = queue.outbox.lock();
+            *outbox.mode() == Mode::Journaled && outbox.lease_period().is_none()
+        };
+        let peers = &self.context.parts.peers;
+        if !has_lost_lease {
+            queue.superseded.set(false);
+        } else if let Some(is_owned) = peers.is_owned_by_peer(&queue.journal, queue.hash()) {
+            queue.superseded.set(is_owned);
+        }
+    }
+
+    /// Whether a standby may be confirming changes without this proxy.
+    pub(crate) fn may_be_replaced(&self, broker: &str) -> bool {
+        let queue = self.queues.of_lane(broker);
+        let may_have_standby = match queue.mode() {
+            Mode::Journaled | Mode::Removing(_) => !queue.outbox.lock().is_writable(),
+            Mode::Local => queue.has_other_owner(),
+            Mode::Forced | Mode::Retired => false,
+        };
+        may_have_standby && self.context.host.has_peers
+    }
+
+    /// Whether this process has had leases on its own queues, and all of them have run out.
+    fn is_cut_off(&self) -> bool {
+        let queues = self.queues.of_journal(&self.context.settings.name);
+        let claimed = queues.iter().filter(|queue| queue.mode() == Mode::Journaled);
+        let lease_end_ms = claimed.filter_map(|queue| queue.outbox.lock().lease_end_ms()).max();
+        lease_end_ms.is_some_and(|end_ms| end_ms < self.context.wall_ms())
+            && queues.iter().all(|queue| !queue.outbox.lock().is_writable())
+    }
+
+    /// The journals of other proxies for which this process has recorded a change, and when it last
+    /// did so.
+    pub(crate) fn last_recorded_changes(&self) -> Vec<(String, EpochMs)> {
+        let now_ms = self.context.wall_ms();
+        let last_change = |queue: &Arc<Queue>| {
+            let age = since_boot().saturating_sub((*queue.last_change_at.lock())?);
+            Some((queue.journal.clone(), now_ms - i64::try_from(age.as_millis()).ok()?))
+        };
+        self.queues.all().iter().filter_map(last_change).collect()
+    }
+}
