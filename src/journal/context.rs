@@ -1,5 +1,4 @@
-//! What the workers of all queues share, and what the roster, the name servers and a queue's worker
-//! together show about that queue.
+//! What the workers of all queues share, and where the name servers show a queue.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,22 +10,19 @@ use super::format::keys::Keyring;
 use super::format::owner_state::ProcessRecord;
 use super::host::{Host, JournalStore, StoreFuture};
 use super::queue::Queue;
-use super::queue::outbox::Mode;
-use super::worker::state::Location;
+use super::queue::state::{Location, QueueName, QueueState};
 use crate::clock::{Clock, EpochMs};
 use crate::config::journal::JournalSettings;
 use crate::config::times::stamp;
 use crate::dispatch::override_store::OverrideStore;
 use crate::metrics::Metrics;
 use crate::net::fence::Fence;
-use crate::overrides::Membership;
 use crate::peers::Peers;
 use crate::remoting::stored;
 use crate::shutdown::Stopping;
 use crate::store::{Changed, Completion, Found, Held, Identity};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
-use crate::util::shell::ShellCommand;
 
 /// The services that the journal depends on.
 pub(crate) struct JournalParts {
@@ -130,93 +126,40 @@ impl JournalContext {
         settings.name == name || settings.configured_names().any(|it| it == name)
     }
 
-    /// Whether the queue is known to have neither messages nor an owner.
-    pub(super) fn is_unused(&self, queue: &Queue) -> bool {
-        let is_unused = queue.state.read().is_unused;
-        is_unused || self.is_absent(queue)
-    }
-
-    /// Whether the queue may have messages that are neither here nor at a known owner.
-    pub(super) fn is_unrecovered(&self, queue: &Queue) -> bool {
-        let is_following = !queue.is_own() && queue.state.read().is_following();
-        let is_interrupted = queue.state.read().tenure().is_some_and(|it| it.is_load_interrupted);
-        is_interrupted || (queue.mode() == Mode::Local && !is_following && !self.is_unused(queue))
-    }
-
-    pub(super) fn explain_loss(&self, queue: &Queue) -> Option<String> {
-        let Queue { journal, broker, .. } = queue;
-        let found = stamp(self.parts.overrides.snapshot().unacknowledged_loss_ms(journal, broker)?);
-        let acknowledge = ShellCommand::new("journal").flag("--acknowledge-loss", journal);
-        Some(format!(
-            "entries had expired, or were lost or unreadable, at {found}, so messages may be \
-             missing; if the former owner's data directory exists, start a proxy on it. \
-             `{acknowledge}` clears this report"
-        ))
-    }
-
     /// Whether the queue is in the roster, is not recovered, and has no master to read it from.
-    pub(super) fn is_missing(&self, queue: &Queue) -> bool {
-        let overrides = self.parts.overrides.snapshot();
-        overrides.listed_owner(&queue.journal, &queue.broker).is_some()
-            && self.parts.cluster.master(&queue.broker).is_none()
-            && self.possible_location(queue).is_none()
-            && self.is_unrecovered(queue)
+    pub(super) fn is_missing(&self, state: &QueueState) -> bool {
+        let roster = self.parts.overrides.snapshot();
+        state.listed_owner(&roster).is_some()
+            && !self.is_reachable(state)
+            && state.is_unrecovered(&roster)
     }
 
-    /// Whether the queue cannot be read, and nothing says that it has ever been used.
-    pub(super) fn is_unreadable_and_unlisted(&self, queue: &Queue) -> bool {
-        let overrides = self.parts.overrides.snapshot();
-        let is_local = queue.mode() == Mode::Local && queue.copies.load().is_none();
-        is_local
-            && queue.state.read().is_unreadable()
-            && overrides.listed_owner(&queue.journal, &queue.broker).is_none()
-    }
-
-    /// Whether the queue is that of a proxy in `--standbys` that has never run, as in a group of one.
-    ///
-    /// Reports omit such a queue. Its worker still records a problem, which [`Self::is_absent`] and
-    /// readiness depend on.
-    pub(super) fn is_of_future_standby(&self, queue: &Queue) -> bool {
-        !queue.is_own()
-            && self.settings.standbys.contains(&queue.journal)
-            && self.is_unreadable_and_unlisted(queue)
-            && self.is_unused(queue)
-    }
-
-    /// Whether the queue cannot be read, but is known not to exist.
-    pub(super) fn is_absent(&self, queue: &Queue) -> bool {
-        queue.lacks_topic.load(Ordering::Acquire) && self.is_unreadable_and_unlisted(queue)
-    }
-
-    /// Whether the proxy that the journal is named for is another member of the group, and may have
-    /// messages that got code 0 and are not in the queue.
-    pub(super) fn lacks_acknowledged(&self, queue: &Queue) -> bool {
-        let is_lacking = !queue.is_own() && queue.state.read().last_entry.lacks_proxy_messages;
-        let overrides = &self.parts.overrides;
-        is_lacking && overrides.snapshot().membership(&queue.journal) != Some(Membership::Removed)
+    /// Whether the queue's broker has a master, under its own name or perhaps under another.
+    pub(super) fn is_reachable(&self, state: &QueueState) -> bool {
+        self.parts.cluster.master(&state.name.broker).is_some()
+            || self.possible_location(state).is_some()
     }
 
     /// Where to look for the queue. `None` if its own broker has a master, or no candidate has one.
-    pub(super) fn other_location(&self, queue: &Queue) -> Option<Location> {
-        let has_master = |name: &&String| self.parts.cluster.master(name).is_some();
-        if has_master(&&queue.broker) {
+    pub(super) fn other_location(&self, name: &QueueName) -> Option<Location> {
+        if self.parts.cluster.master(&name.broker).is_some() {
             return None;
         }
+        let has_master = |broker: &&String| self.parts.cluster.master(broker).is_some();
         let overrides = self.parts.overrides.snapshot();
-        let recorded = overrides.recorded_locations(&queue.journal, &queue.broker);
+        let recorded = overrides.recorded_locations(&name.journal, &name.broker);
         let recorded = recorded.into_iter().find(has_master);
-        let broker = recorded.or(overrides.redirects.get(&queue.broker).filter(has_master))?;
+        let broker = recorded.or(overrides.redirects.get(&*name.broker).filter(has_master))?;
         Some(Location {
             broker: broker.clone(),
             is_recorded: recorded.is_some(),
-            moved_ms: overrides.last_move(&queue.journal, &queue.broker).map(|it| it.at_ms),
+            moved_ms: overrides.last_move(&name.journal, &name.broker).map(|it| it.at_ms),
         })
     }
 
     /// The other broker that has the queue, or has not been ruled out yet.
-    pub(super) fn possible_location(&self, queue: &Queue) -> Option<String> {
-        let location = self.other_location(queue)?;
-        let is_ruled_out = queue.state.read().broker.ruled_out.contains(&location);
-        (!is_ruled_out).then_some(location.broker)
+    pub(super) fn possible_location(&self, state: &QueueState) -> Option<String> {
+        let location = self.other_location(&state.name)?;
+        if state.broker.ruled_out.contains(&location) { None } else { Some(location.broker) }
     }
 }

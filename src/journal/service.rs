@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::context::JournalContext;
 use super::copies::Copies;
@@ -19,7 +19,8 @@ use super::format::record::encode_cancels;
 use super::group::orphans::Orphans;
 use super::group::readiness::Readiness;
 use super::group::roster::Roster;
-use super::queue::outbox::{Confirmation, Mode};
+use super::queue::outbox::Confirmation;
+use super::queue::state::{Mode, QueueState};
 use super::queue::unreachable::publish_last_holds;
 use super::queue::{Queue, Queues, Unavailable};
 use super::worker::ChangeApplier;
@@ -43,8 +44,6 @@ pub(super) const CATCH_UP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(
 const FLOOR_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(300);
 /// An import may be many megabytes.
 const IMPORT_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
-const FORMER_QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) struct Journal {
     pub(super) context: Arc<JournalContext>,
@@ -152,17 +151,15 @@ impl Journal {
     /// Fails unless new messages for this broker are journaled at the moment.
     pub(crate) fn check_writable(&self, broker: &str) -> Result<(), Unavailable> {
         let queue = self.queues.of_lane(broker);
-        let is_writable = {
-            let outbox = queue.outbox.lock();
-            outbox.is_writable() || matches!(outbox.mode(), Mode::Retired | Mode::Forced)
-        };
+        let needs_no_lease = matches!(queue.mode(), Mode::Retired | Mode::Forced);
+        let is_writable = needs_no_lease || queue.outbox.lock().is_writable();
         if is_writable { Ok(()) } else { Err(Unavailable(queue.unavailable())) }
     }
 
     /// Like [`Self::check_writable`], but accepts a queue that this proxy has been unable to claim.
     pub(crate) fn check_not_recovering(&self, broker: &str) -> Result<(), Unavailable> {
-        let queue = self.queues.of_lane(broker);
-        let is_blocked = queue.mode() == Mode::Local && queue.state.read().problem.is_some();
+        let state = self.queues.of_lane(broker).state();
+        let is_blocked = state.mode == Mode::Local && state.problem.is_some();
         if is_blocked { Ok(()) } else { self.check_writable(broker) }
     }
 
@@ -245,29 +242,24 @@ impl Journal {
     /// of this proxy's queues on renamed brokers. An import could not recognize them before.
     pub(crate) async fn await_recovery(&self) -> Result<(), Unavailable> {
         self.queues.loads.load_all();
-        let deadline = Instant::now() + IMPORT_TIMEOUT.get();
-        let is_missing = |queue: &Queue| {
-            queue.is_own() && !matches!(queue.role(), Role::Owner | Role::Retired | Role::Forced)
-        };
-        let awaited = || {
-            let loading = self.queues.all().into_iter().filter(|it| it.role() == Role::Loading);
-            let former = self.roster.former_queues().into_iter().map(|(queue, _)| queue);
-            former.filter(|queue| is_missing(queue)).chain(loading).next()
-        };
-        while let Some(queue) = awaited() {
-            if Instant::now() >= deadline {
-                return Err(Unavailable(match queue.role() {
-                    Role::Loading => format!(
-                        "the messages of journal {} are being loaded; retry when `journal` shows \
-                         this proxy as their owner",
-                        queue.journal
-                    ),
-                    _ => queue.unavailable(),
-                }));
+        let is_awaited = |state: &QueueState| match state.role {
+            Role::Loading => true,
+            Role::Owner | Role::Retired | Role::Forced => false,
+            Role::Standby | Role::Removing | Role::Waiting => {
+                state.name.is_own && self.context.possible_location(state).is_some()
             }
-            sleep(FORMER_QUEUE_POLL_INTERVAL).await;
-        }
-        Ok(())
+        };
+        let Some(queue) = self.wait_while(IMPORT_TIMEOUT.get(), is_awaited).await else {
+            return Ok(());
+        };
+        Err(Unavailable(match queue.role() {
+            Role::Loading => format!(
+                "the messages of journal {} are being loaded; retry when `journal` shows this \
+                 proxy as their owner",
+                queue.journal
+            ),
+            _ => queue.unavailable(),
+        }))
     }
 
     /// Whether a queue that is not in this store has had a message with one of these marks.
@@ -289,7 +281,7 @@ impl Journal {
         }
         // The broker may have had any other name, if its rename has not been recognized yet.
         let others = self.queues.all().into_iter().filter(|queue| queue.broker != broker);
-        all_copies.extend(others.filter_map(|queue| queue.copies.load_full()));
+        all_copies.extend(others.filter_map(|queue| queue.state().copies.clone()));
         for copies in all_copies {
             let topic = Bytes::copy_from_slice(topic);
             let marks = marks.to_vec();
@@ -309,29 +301,19 @@ impl Journal {
     ) -> Result<Option<Arc<Copies>>, Unavailable> {
         // A standby may be waiting for the next entry.
         queue.wakeup.notify_one();
-        loop {
-            // The order of these reads matters: the worker drops the copies only when the store has
-            // them, or after it has cleared `caught_up_at`.
-            let mode = queue.mode();
-            let copies = queue.copies.load_full();
-            let is_current = queue.state.read().is_current_as_of(since);
-            let is_unchanged = copies.is_some() == queue.copies.load().is_some();
-            match mode {
-                Mode::Journaled if queue.outbox.lock().is_writable() => return Ok(copies),
-                Mode::Forced | Mode::Retired => return Ok(copies),
-                Mode::Local if is_current && is_unchanged => return Ok(copies),
-                // Waiting for a handback would release both proxies at the same instant.
-                Mode::Local if since_boot() < since + CATCH_UP_TIMEOUT.get() => {
-                    sleep(POLL_INTERVAL).await;
-                }
-                _ => {
-                    let name = &queue.journal;
-                    return Err(Unavailable(format!(
-                        "cannot tell yet whether {name} has held the message"
-                    )));
-                }
+        // Waiting for a handback would release both proxies at the same instant.
+        let is_behind = |it: &QueueState| it.mode == Mode::Local && !it.is_current_as_of(since);
+        if let Some(state) = queue.wait_while(since + CATCH_UP_TIMEOUT.get(), is_behind).await {
+            let is_current = match state.mode {
+                Mode::Local | Mode::Forced | Mode::Retired => true,
+                Mode::Journaled => queue.outbox.lock().is_writable(),
+                Mode::Removing(_) => false,
+            };
+            if is_current {
+                return Ok(state.copies.clone());
             }
         }
+        Err(Unavailable(format!("cannot tell yet whether {} has held the message", queue.journal)))
     }
 
     /// Makes the owned queues append the changed overrides now, instead of with a heartbeat.
@@ -342,8 +324,7 @@ impl Journal {
     /// Waits up to `--journal-wait` until the current overrides are in every owned queue.
     pub(crate) async fn flush_overrides(&self) {
         let version = self.context.parts.overrides.version();
-        let is_behind = |queue: &Queue| {
-            let state = queue.state.read();
+        let is_behind = |state: &QueueState| {
             state.role.is_owner() && state.tenure().is_some_and(|it| it.overrides_version < version)
         };
         self.publish_overrides();
@@ -353,7 +334,24 @@ impl Journal {
     /// Call it before a shutdown begins. If that interrupted a handback or a claim, the queue would
     /// have no owner until the takeover timeout.
     pub(crate) async fn finish_handovers(&self) {
-        self.wait_while(HANDOVER_TIMEOUT.get(), is_in_handover).await;
+        let limit = since_boot() + HANDOVER_TIMEOUT.get();
+        while since_boot() < limit
+            && let Some((queue, deadline)) = self.running_handover()
+        {
+            queue.wait_while(deadline.min(limit), |it| it.handover_since.is_some()).await;
+        }
+    }
+
+    /// A queue whose handover is still worth waiting for, and the end of that wait.
+    pub(super) fn running_handover(&self) -> Option<(Arc<Queue>, Duration)> {
+        for queue in self.queues.all() {
+            let Some(since) = queue.state().handover_since else { continue };
+            let deadline = since + HANDOVER_TIMEOUT.get();
+            if since_boot() < deadline {
+                return Some((queue, deadline));
+            }
+        }
+        None
     }
 
     /// Releases the owned queues. Call it after the last delivery, and before the store is closed.
@@ -375,9 +373,9 @@ impl Journal {
         let copies = self.queues.all().iter().filter_map(oldest).collect();
         self.context.is_closing.store(true, Ordering::Release);
         self.queues.wake_all();
-        let release = self.wait_while(STOP_TIMEOUT, |queue| queue.role().is_owner());
-        let (is_released, _) = join(release, timeout(STOP_TIMEOUT, keep_copies(copies))).await;
-        if !is_released {
+        let release = self.wait_while(STOP_TIMEOUT, |state| state.role.is_owner());
+        let (unreleased, _) = join(release, timeout(STOP_TIMEOUT, keep_copies(copies))).await;
+        if unreleased.is_some() {
             tracing::warn!("cannot release the journal; the latest deliveries may be repeated");
         }
         for queue in self.describe().iter().filter(|queue| queue.unprotected > 0) {
@@ -390,26 +388,22 @@ impl Journal {
         }
     }
 
-    /// Returns false if `condition` still holds for a queue after `limit`.
-    pub(super) async fn wait_while(
+    /// Waits until `condition` holds for no queue. After `limit`, returns one for which it does.
+    async fn wait_while(
         &self,
         limit: Duration,
-        condition: impl Fn(&Queue) -> bool,
-    ) -> bool {
-        let deadline = Instant::now() + limit;
-        while self.queues.all().iter().any(|queue| condition(queue)) {
-            if Instant::now() >= deadline {
-                return false;
+        condition: impl Fn(&QueueState) -> bool,
+    ) -> Option<Arc<Queue>> {
+        let deadline = since_boot() + limit;
+        loop {
+            // Reading a queue may have revealed a former name of its broker.
+            self.roster.add_former_queues();
+            let queue = self.queues.all().into_iter().find(|it| condition(&it.state()))?;
+            if queue.wait_while(deadline, &condition).await.is_none() {
+                return Some(queue);
             }
-            sleep(POLL_INTERVAL).await;
         }
-        true
     }
-}
-
-pub(super) fn is_in_handover(queue: &Queue) -> bool {
-    let since = queue.state.read().handover_since;
-    since.is_some_and(|since| since_boot() < since + HANDOVER_TIMEOUT.get())
 }
 
 /// Copies that the shutdown has no time to flush are kept as of their last flush.

@@ -14,7 +14,7 @@ use super::context::JournalContext;
 use super::format::coverage::Coverage;
 use super::format::owner_state::OwnerState;
 use super::queue::Queues;
-use super::queue::outbox::Mode;
+use super::queue::state::Mode;
 use super::service::Journal;
 use super::worker::Worker;
 use crate::api::journal::Role;
@@ -51,11 +51,7 @@ impl Supervisor {
     ) -> Self {
         for state in &states {
             let queue = queues.get(&state.journal, &state.broker);
-            let mut outbox = queue.outbox.lock();
-            outbox.set_mode(Mode::Journaled);
-            outbox.set_unreplicated_from(state.unreplicated_from_ms);
-            drop(outbox);
-            queue.state.restore_tenure(&state.last.header, &state.journal);
+            queue.restore_tenure(&state.last.header, state.unreplicated_from_ms);
         }
         let context = Arc::new(context);
         let journal = Arc::new(Journal::new(context, queues));
@@ -104,7 +100,10 @@ impl Supervisor {
             let now = since_boot();
             let queues = self.journal.queues.all();
             for queue in &queues {
-                queue.outbox.lock().expire_waiters(now);
+                let has_stalled = queue.outbox.lock().expire_waiters(now);
+                if has_stalled {
+                    queue.wake_waiters();
+                }
                 self.journal.update_superseded(queue);
             }
             if now >= next_metrics {
@@ -156,7 +155,7 @@ async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
         let mut renamed = HashSet::new();
         for queue in &queues {
             let coverage = queue.outbox.lock().protected();
-            let state = queue.state.read();
+            let state = queue.state();
             let coverage = if state.has_expired_base() { Coverage::default() } else { coverage };
             protected.insert(queue.lane_broker.clone(), coverage);
             // During a load, the message count is too low to compare with `replay_bytes`.
@@ -201,12 +200,13 @@ async fn delete_unused_copies(journal: Arc<Journal>) {
         sleep(UNOPENED_COPIES_TTL).await;
         let overrides = journal.context.parts.overrides.snapshot();
         let mut queues = journal.queues.all();
-        queues.retain(|it| {
+        queues.retain(|queue| {
+            let state = queue.state();
             // A restart may have interrupted the load of a claimed queue.
-            let is_claimed = !matches!(it.mode(), Mode::Local | Mode::Retired);
-            let may_need_load = is_claimed && !it.state.read().history.has_been_owned;
-            let is_listed = overrides.listed_owner(&it.journal, &it.broker).is_some();
-            may_need_load || (is_listed && journal.context.is_unrecovered(it))
+            let is_claimed = !matches!(state.mode, Mode::Local | Mode::Retired);
+            let may_need_load = is_claimed && !state.history.has_been_owned;
+            let is_listed = state.listed_owner(&overrides).is_some();
+            may_need_load || (is_listed && state.is_unrecovered(&overrides))
         });
         let kept: Vec<_> = queues.iter().map(|it| it.table_name()).collect();
         journal.context.host.files.delete_unopened_tables(&kept).await;

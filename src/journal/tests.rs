@@ -4,7 +4,6 @@ mod compatibility;
 mod copies;
 mod entries;
 mod headers;
-mod outbox;
 mod owner_state;
 mod records;
 mod running_loads;
@@ -31,7 +30,7 @@ use crate::store::{
     Completed, Completion, HistoryDetails, HistoryRecord, Hold, LaneKey, MessageKey, TimerId,
 };
 
-const NOW_MS: i64 = 1_800_000_000_000;
+pub(super) const NOW_MS: i64 = 1_800_000_000_000;
 
 fn codec() -> EntryCodec {
     EntryCodec::new("RTP_JOURNAL_a", "broker-a")
@@ -64,7 +63,7 @@ fn expect_valid(entry: Entry) -> ValidEntry {
     }
 }
 
-fn decode(records: Bytes) -> Option<Vec<Record>> {
+pub(super) fn decode(records: Bytes) -> Option<Vec<Record>> {
     Some(decode_all(records)?.into_iter().map(|(record, _)| record).collect())
 }
 
@@ -73,7 +72,7 @@ fn sample_path(name: &str) -> PathBuf {
 }
 
 /// The header in the samples. Its values are distinct, so swapped fields do not go unnoticed.
-fn header() -> EntryHeader {
+pub(super) fn header() -> EntryHeader {
     EntryHeader {
         lineage: 0xf1f2_f3f4_f5f6_f7f8,
         generation: 2,
@@ -107,7 +106,7 @@ fn header() -> EntryHeader {
 }
 
 /// A message as a reader decodes it: without a broker.
-fn hold(number: u64) -> Hold {
+pub(super) fn hold(number: u64) -> Hold {
     Hold {
         due_ms: NOW_MS + 60_000,
         accepted_ms: NOW_MS,
@@ -120,11 +119,11 @@ fn hold(number: u64) -> Hold {
     }
 }
 
-fn key(number: u64) -> MessageKey {
+pub(super) fn key(number: u64) -> MessageKey {
     MessageKey::of(TimerId(number), &hold(number))
 }
 
-fn completion(completion: Completion) -> HistoryRecord {
+pub(super) fn completion(completion: Completion) -> HistoryRecord {
     let details = HistoryDetails {
         due_ms: NOW_MS + 60_000,
         accepted_ms: NOW_MS,

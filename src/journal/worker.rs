@@ -17,7 +17,6 @@ mod read;
 mod renamed;
 mod roster;
 mod standby;
-pub(super) mod state;
 mod tenure;
 
 use std::sync::Arc;
@@ -35,7 +34,7 @@ use self::tenure::{Tenure, TenureStatus};
 use super::broker::view::QueueView;
 use super::context::JournalContext;
 use super::format::owner_state::OwnerState;
-use super::queue::outbox::Mode;
+use super::queue::state::{Mode, Problem, ProblemKind};
 use super::queue::{Queue, Queues};
 use crate::api::journal::Role;
 use crate::clock::since_boot;
@@ -99,11 +98,13 @@ impl Worker {
             let Err(err) = self.run_connection().await else { continue };
             ctx.queue.outbox.lock().revoke_lease();
             ctx.deliver_unless_replaced();
-            ctx.set_role(Role::Waiting);
+            ctx.queue.set_role(Role::Waiting);
             let is_outage = self.cursor.is_verified || err.is::<UpstreamError>();
-            ctx.queue.state.update(|it| it.broker.is_outage = is_outage);
+            ctx.queue.set_outage(is_outage);
             let err = self.work_offline().await.err().unwrap_or(err);
-            ctx.report_problem(Some(format!("{err:#}")), err.is::<Obstacle>());
+            let kind =
+                if err.is::<Obstacle>() { ProblemKind::Obstacle } else { ProblemKind::Fault };
+            ctx.report_problem(Some(Problem { cause: format!("{err:#}"), kind }));
             ctx.journal.parts.cluster.request_refresh();
             if std::mem::take(&mut self.cursor.has_caught_up) {
                 backoff.reset();
@@ -114,9 +115,9 @@ impl Worker {
             tenure.stop_load().await;
         }
         drop(self.phase);
-        ctx.release_copies();
+        ctx.queue.release_copies();
         let is_retired = ctx.queue.mode() == Mode::Retired;
-        ctx.set_role(if is_retired { Role::Retired } else { Role::Waiting });
+        ctx.queue.set_role(if is_retired { Role::Retired } else { Role::Waiting });
         let failure = ctx.journal.store().has_failed().then_some(
             "the store has failed, so this proxy has released its lease; restart it, on an empty \
              directory if the disk is broken",
@@ -125,8 +126,8 @@ impl Worker {
     }
 
     async fn run_connection(&mut self) -> anyhow::Result<()> {
-        let location = self.ctx.journal.other_location(&self.ctx.queue);
-        self.ctx.queue.state.update(|it| it.broker.is_renamed = location.is_some());
+        let location = self.ctx.journal.other_location(&self.ctx.queue.state().name);
+        self.ctx.queue.set_renamed(location.is_some());
         self.ctx.queue.stored.lock().is_empty = false;
         if self.ctx.is_ruled_out(location.as_ref()) && self.cursor.view.last.is_none() {
             return self.idle().await;
@@ -171,10 +172,10 @@ impl Worker {
             }
             let is_unused = max == 0 && self.cursor.view.last.is_none();
             if is_unused {
-                self.ctx.report_unused(true, started);
-                self.ctx.queue.state.update(|it| it.history.has_been_read = true);
+                self.ctx.queue.record_end(started, true);
+                self.ctx.queue.mark_read();
             } else {
-                self.ctx.queue.state.update(|it| it.is_unused = false);
+                self.ctx.queue.mark_used();
             }
             if self.ctx.queue.is_own() || !is_unused {
                 link.connection.create_topic().await?;
@@ -195,8 +196,8 @@ impl Worker {
     /// Waits for a change of the brokers or the redirect.
     async fn idle(&mut self) -> anyhow::Result<()> {
         self.ctx.deliver_unless_replaced();
-        self.ctx.set_role(Role::Waiting);
-        self.ctx.queue.state.update(|it| it.problem = None);
+        self.ctx.queue.set_role(Role::Waiting);
+        self.ctx.queue.replace_problem(None);
         self.work_offline().await?;
         sleep(IDLE_INTERVAL).await;
         Ok(())

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,13 +57,15 @@ async fn is_in_routes(
     by_server
 }
 
-/// Keeps [`Queue::lacks_topic`] up to date. Never returns.
+/// Tells each unreadable queue whether its topic is missing. Never returns.
 pub(crate) async fn watch_topic_routes(Roster { context, queues }: Roster) {
     let check = async |queue: &Arc<Queue>| {
-        let lacks_topic = context.is_unreadable_and_unlisted(queue)
+        let is_unlisted =
+            queue.state().is_unreadable_and_unlisted(&context.parts.overrides.snapshot());
+        let lacks_topic = is_unlisted
             && context.parts.cluster.master(&queue.broker).is_some()
             && lacks_topic(&context.parts.nameservers, &queue.broker, &queue.topic()).await;
-        queue.lacks_topic.store(lacks_topic, Ordering::Release);
+        queue.set_lacks_topic(lacks_topic);
     };
     loop {
         sleep(CHECK_INTERVAL).await;

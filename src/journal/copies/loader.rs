@@ -414,7 +414,7 @@ impl Loader {
                 self.wait_after(&cause.to_string()).await;
             }
         }
-        *self.queue.load_problem.lock() = None;
+        self.queue.set_load_problem(None);
         Ok(())
     }
 
@@ -429,7 +429,7 @@ impl Loader {
     }
 
     async fn wait_after(&self, cause: &str) {
-        *self.queue.load_problem.lock() = Some(cause.to_owned());
+        self.queue.set_load_problem(Some(cause.to_owned()));
         sleep(RETRY_INTERVAL).await;
     }
 }

@@ -7,12 +7,15 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::queue_readiness::{
+    CopiesWait, PeerResponses, QueueReadiness, has_messages, is_recovering,
+};
 use super::roster::Roster;
-use crate::api::journal::{JournalQueue, JournalScope, Role};
+use crate::api::journal::{JournalQueue, JournalScope};
 use crate::clock::since_boot;
 use crate::journal::queue::Queue;
-use crate::journal::queue::outbox::Mode;
-use crate::overrides::{Listing, Overrides};
+use crate::journal::queue::state::{QueueName, QueueState};
+use crate::overrides::Overrides;
 use crate::peers::PeerSurvey;
 use crate::store::LaneKey;
 use crate::sync::Mutex;
@@ -20,36 +23,6 @@ use crate::sync::Mutex;
 const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
 /// Longer than the 30 s for which Kubernetes caches the addresses of the peers.
 const MAX_GROUP_WAIT: Duration = Duration::from_secs(40);
-
-/// Why a queue keeps a proxy on a new directory from becoming ready.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum CopiesWait {
-    /// The queue is being read. No action is needed.
-    Reading,
-    /// The broker rejects the reads.
-    Rejected,
-    /// The owner may have messages that the entries lack.
-    MissingEntries,
-    /// The owner has messages from before its claim that it has not written yet.
-    Backfill,
-    /// The broker has lost the queue, and a peer has set its copies aside, or is about to.
-    SetAside,
-    /// The broker has no master, and a peer may have the messages.
-    NoMaster,
-    /// The brokers have lost the journal or never had it, and this peer may have its messages.
-    SilentPeer(String),
-}
-
-fn has_messages(row: &JournalQueue) -> bool {
-    row.messages > 0 || row.copies > 0
-}
-
-/// The peers' responses to the surveys.
-struct PeerResponses {
-    queues: Vec<JournalQueue>,
-    /// A peer that has not responded and may have messages.
-    silent: Option<String>,
-}
 
 pub(crate) struct Readiness {
     roster: Roster,
@@ -74,13 +47,15 @@ impl Readiness {
         // Check this before the queues, because the survey may add queues.
         let awaits_peers = self.awaits_survey() || self.awaits_group();
         let masters = self.roster.context.parts.cluster.masters();
-        let is_awaited = |queue: &Queue| queue.is_own() && self.is_recovering(queue);
+        let roster = self.roster.context.parts.overrides.snapshot();
+        let is_awaited = |queue: &Queue| queue.is_own() && is_recovering(&queue.state(), &roster);
+        let awaits_copies = |queue: &Queue| self.copies_wait(queue, &queue.state()).is_some();
         let has_master = |queue: &Queue| masters.contains_key(&queue.broker);
         // Check the former queues last, because loading a queue restores the redirects.
         let is_starting = awaits_peers
             || relevant_queues()
                 .iter()
-                .any(|it| (has_master(it) && is_awaited(it)) || self.copies_wait(it).is_some())
+                .any(|it| (has_master(it) && is_awaited(it)) || awaits_copies(it))
             || self.roster.former_queues().iter().any(|(queue, _)| is_awaited(queue));
         self.has_started.fetch_or(!is_starting && !masters.is_empty(), Ordering::AcqRel);
         is_starting
@@ -200,129 +175,31 @@ impl Readiness {
         *responses = Some(PeerResponses { queues, silent });
     }
 
-    /// `Some` while a peer may have messages that this new directory lacks. A silent peer counts,
-    /// because it may just be frozen.
-    pub(crate) fn copies_wait(&self, queue: &Queue) -> Option<CopiesWait> {
-        let context = &self.roster.context;
-        let is_overruled = queue.commands.skips_readiness_wait.load(Ordering::Acquire);
-        let mode = queue.mode();
-        if !self.is_new() || is_overruled {
+    /// `Some` while a peer may have messages that this new directory lacks.
+    pub(crate) fn copies_wait(&self, queue: &Queue, state: &QueueState) -> Option<CopiesWait> {
+        if !self.is_new() || queue.commands.skips_readiness_wait.load(Ordering::Acquire) {
             return None;
-        } else if self.has_lost_copies_at_peer(queue) {
-            return Some(CopiesWait::SetAside);
-        } else if !matches!(mode, Mode::Local | Mode::Retired) && context.lacks_acknowledged(queue)
-        {
-            return Some(CopiesWait::Backfill);
-        } else if mode != Mode::Local {
-            let silent = self.silent_peer().filter(|_| context.explain_loss(queue).is_some());
-            return silent.map(CopiesWait::SilentPeer);
         }
-        let is_reachable = context.parts.cluster.master(&queue.broker).is_some()
-            || context.possible_location(queue).is_some();
-        let state = queue.state.read();
-        let is_unread = state.standby().is_none_or(|it| it.caught_up_at.is_none());
-        let is_rejected = state.problem.is_some() && !state.broker.is_outage;
-        let (lacks_backfill, is_used) = (state.last_entry.lacks_backfill, !state.is_unused);
-        drop(state);
-        let is_followed = !queue.is_own() && !context.is_absent(queue);
-        if is_followed && self.may_lack_entries(queue) {
-            Some(CopiesWait::MissingEntries)
-        } else if is_unread && !is_reachable {
-            self.peer_may_have_messages(queue).then_some(CopiesWait::NoMaster)
-        } else if is_unread && is_followed {
-            Some(if is_rejected { CopiesWait::Rejected } else { CopiesWait::Reading })
-        } else if is_followed && is_used && (lacks_backfill || context.lacks_acknowledged(queue)) {
-            Some(CopiesWait::Backfill)
-        } else if queue.is_own() || self.is_known_journal(&queue.journal) {
-            None
-        } else {
-            // The broker may have lost its store.
-            self.silent_peer().map(CopiesWait::SilentPeer)
-        }
-    }
-
-    /// A peer sets its copies aside only after it has read this proxy's claim of the emptied queue.
-    fn has_lost_copies_at_peer(&self, queue: &Queue) -> bool {
-        let has_loss = self.roster.context.explain_loss(queue).is_some();
-        self.any_peer_reports(queue, |row| {
-            row.set_aside || (has_loss && row.unrecovered && row.copies > 0)
-        })
-    }
-
-    fn silent_peer(&self) -> Option<String> {
-        self.peer_responses.lock().as_ref()?.silent.clone()
-    }
-
-    fn is_known_journal(&self, journal: &str) -> bool {
-        let has_entries = |queue: &Arc<Queue>| queue.state.read().last_entry.owner.is_some();
-        self.roster.context.parts.overrides.snapshot().has_listings(journal)
-            || self.roster.queues.of_journal(journal).iter().any(has_entries)
-    }
-
-    fn may_lack_entries(&self, queue: &Queue) -> bool {
-        let overrides = self.roster.context.parts.overrides.snapshot();
-        let peer_reports_messages = self.peer_reports_messages(queue);
-        let state = queue.state.read();
-        // The broker may have lost its store.
-        let is_empty = state.is_unused && state.last_entry.owner.is_none();
-        match overrides.listing(&queue.journal, &queue.broker) {
-            Some(Listing::Owned(_)) if is_empty => true,
-            // Release 0cd96f6 has no roster.
-            None if is_empty && peer_reports_messages => true,
-            Some(Listing::Ended | Listing::Dropped) if state.is_unused => false,
-            _ => state.standby().is_some_and(|it| it.lacks_copies),
-        }
-    }
-
-    fn peer_may_have_messages(&self, queue: &Queue) -> bool {
-        let overrides = self.roster.context.parts.overrides.snapshot();
-        let Some(owner) = overrides.listed_owner(&queue.journal, &queue.broker) else {
-            // Release 0cd96f6 has no roster.
-            return self.peer_reports_messages(queue);
+        let context = &self.roster.context;
+        let has_entries = |queue: &Arc<Queue>| queue.state().last_entry.owner.is_some();
+        let has_journal_entries =
+            self.roster.queues.of_journal(&queue.journal).iter().any(has_entries);
+        let is_reachable = context.is_reachable(state);
+        let peers = self.peer_responses.lock();
+        let readiness = QueueReadiness {
+            state,
+            roster: &context.parts.overrides.snapshot(),
+            proxy: &context.settings.name,
+            peers: peers.as_ref(),
+            is_reachable,
+            has_journal_entries,
         };
-        // A peer that has just started has not counted its messages yet.
-        let has_claimed = |row: &JournalQueue| {
-            !row.unrecovered && !matches!(row.role, Role::Standby | Role::Retired)
-        };
-        let is_unknown = match &*self.peer_responses.lock() {
-            Some(responses) => responses.silent.is_some(),
-            None => owner != self.roster.context.settings.name,
-        };
-        is_unknown || self.any_peer_reports(queue, |row| has_messages(row) || has_claimed(row))
+        readiness.copies_wait()
     }
 
     /// Whether this directory is new, and a peer reports messages or copies for the queue.
-    pub(crate) fn peer_reports_messages(&self, queue: &Queue) -> bool {
-        self.is_new() && self.any_peer_reports(queue, has_messages)
-    }
-
-    /// Whether a peer's row for the queue meets the condition.
-    fn any_peer_reports(&self, queue: &Queue, condition: impl Fn(&JournalQueue) -> bool) -> bool {
-        let responses = self.peer_responses.lock();
-        let mut rows = responses.iter().flat_map(|it| &it.queues);
-        rows.any(|row| row.journal == queue.journal && row.broker == queue.broker && condition(row))
-    }
-
-    /// Whether one of this proxy's own queues may have messages that its store lacks.
-    fn is_recovering(&self, queue: &Queue) -> bool {
-        let is_unused = self.roster.context.is_unused(queue);
-        let mode = queue.mode();
-        let copies = queue.copies.load().as_ref().map(|copies| copies.len());
-        let state = queue.state.read();
-        if matches!(state.role, Role::Owner | Role::Retired | Role::Forced) {
-            return false;
-        } else if state.problem.is_none() || state.has_obstacle() || state.has_name_conflict {
-            return true;
-        }
-        match mode {
-            Mode::Local => {
-                let has_read_all =
-                    state.standby().is_some_and(|it| it.caught_up_at.is_some() && !it.lacks_copies);
-                !(is_unused || (has_read_all && copies == Some(0)))
-            }
-            Mode::Journaled | Mode::Forced => !state.broker.is_outage || copies.is_some(),
-            Mode::Removing(_) => true,
-            Mode::Retired => false,
-        }
+    pub(crate) fn peer_reports_messages(&self, name: &QueueName) -> bool {
+        let peers = self.peer_responses.lock();
+        self.is_new() && peers.iter().flat_map(|it| it.rows_of(name)).any(has_messages)
     }
 }

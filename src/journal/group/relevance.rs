@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::api::journal::Role;
 use crate::journal::queue::Queue;
-use crate::journal::queue::outbox::Mode;
+use crate::journal::queue::state::Mode;
 use crate::journal::service::Journal;
 use crate::overrides::{Listing, Overrides};
 
@@ -27,7 +27,8 @@ impl Journal {
         let mut queues = self.queues.all();
         let masters = self.context.parts.cluster.master_clusters();
         let is_used = |queue: &&Arc<Queue>| {
-            queue.mode() != Mode::Local || queue.state.read().history.has_been_read
+            let state = queue.state();
+            state.mode != Mode::Local || state.history.has_been_read
         };
         let used = queues.iter().filter(is_used).filter_map(|queue| masters.get(&queue.broker));
         let used_clusters = used.cloned().collect();
@@ -39,18 +40,19 @@ impl Journal {
 
     fn is_relevant(&self, queue: &Queue, brokers: &Brokers) -> bool {
         let has_messages = queue.totals().messages > 0;
-        let has_copies = queue.copies.load().as_ref().is_some_and(|copies| copies.len() > 0);
+        let state = queue.state();
+        let has_copies = state.copy_count() > 0;
         if has_messages
-            || self.context.possible_location(queue).is_some()
-            || self.readiness.peer_reports_messages(queue)
+            || self.context.possible_location(&state).is_some()
+            || self.readiness.peer_reports_messages(&state.name)
         {
             return true;
         }
-        let is_down = matches!(queue.role(), Role::Waiting | Role::Forced);
+        let is_down = matches!(state.role, Role::Waiting | Role::Forced);
         if is_down && queue.is_vacated(&brokers.overrides) {
             return false;
         }
-        let is_unused = queue.state.read().is_unused;
+        let is_unused = state.is_unused;
         let listing = brokers.overrides.listing(&queue.journal, &queue.broker);
         match (brokers.masters.get(&queue.broker), listing) {
             (Some(_), Some(Listing::Dropped)) => !is_down,
@@ -61,13 +63,13 @@ impl Journal {
             }
             (Some(cluster), _) => {
                 let used = &brokers.used_clusters;
-                used.is_empty() || used.contains(cluster) || !self.context.is_absent(queue)
+                used.is_empty() || used.contains(cluster) || !state.is_absent(&brokers.overrides)
             }
             // A peer on a new directory waits until the copies are set aside.
             (None, Some(Listing::Dropped)) => has_copies,
             (None, Some(Listing::Ended)) => false,
             (None, listing) => {
-                queue.mode() != Mode::Local || (listing.is_some() && !is_unused) || has_copies
+                state.mode != Mode::Local || (listing.is_some() && !is_unused) || has_copies
             }
         }
     }
@@ -83,25 +85,24 @@ impl Journal {
         let mut queues = self.queues.all();
         let is_directory_current = Self::is_directory_current(&queues);
         queues.retain(|queue| {
+            let state = queue.state();
             let is_gone = !masters.is_empty()
                 && !masters.contains_key(&queue.broker)
-                && self.context.possible_location(queue).is_none();
+                && self.context.possible_location(&state).is_none();
             let is_last_owner = match overrides.listing(&queue.journal, &queue.broker) {
                 Some(Listing::Owned(owner)) => owner == self.context.settings.name,
                 Some(Listing::Ended | Listing::Dropped) => false,
-                None => queue.mode() != Mode::Local,
+                None => state.mode != Mode::Local,
             };
             let is_reassigned = self.is_reassigned(queue, &overrides);
-            let mode = queue.mode();
             let has_changes = {
                 let outbox = queue.outbox.lock();
                 !outbox.is_empty() || outbox.awaits_slave()
             };
-            let state = queue.state.read();
-            let has_all_messages = match mode {
+            let has_all_messages = match state.mode {
                 Mode::Journaled | Mode::Forced => {
                     let is_current = is_directory_current && !unloaded.contains(&queue.lane_broker);
-                    (state.history.has_been_owned || is_current) && queue.copies.load().is_none()
+                    (state.history.has_been_owned || is_current) && state.copies.is_none()
                 }
                 Mode::Local => state.is_unused,
                 Mode::Removing(_) | Mode::Retired => false,

@@ -14,7 +14,7 @@ use crate::api::journal::Role;
 use crate::clock::EpochMs;
 use crate::config::journal::parse_name;
 use crate::journal::context::JournalContext;
-use crate::journal::queue::outbox::Mode;
+use crate::journal::queue::state::Mode;
 use crate::journal::queue::{Queue, Queues};
 use crate::overrides::{ListedQueue, Listing, Membership, Overrides};
 use crate::shutdown::Stage;
@@ -35,7 +35,7 @@ fn valid_queues(overrides: &Overrides) -> impl Iterator<Item = ListedQueue<'_>> 
 fn listing_time(queue: &Queue, overrides: &Overrides, now_ms: EpochMs) -> EpochMs {
     let is_first = overrides.listing(&queue.journal, &queue.broker).is_none();
     let has_lease = queue.outbox.lock().is_writable();
-    let last_entry_ms = queue.state.read().last_entry.written_ms;
+    let last_entry_ms = queue.state().last_entry.written_ms;
     last_entry_ms.filter(|_| is_first && !has_lease).unwrap_or(now_ms)
 }
 
@@ -142,7 +142,7 @@ impl Roster {
     fn unlisted_queues(&self, overrides: &Overrides) -> Vec<Arc<Queue>> {
         let mut queues = self.queues.all();
         queues.retain(|queue| {
-            let role = queue.state.read().public_role();
+            let role = queue.state().public_role();
             // After a freeze, the role outlasts the lease.
             let has_lease = role.is_owner() && queue.outbox.lock().is_writable();
             match overrides.listed_owner(&queue.journal, &queue.broker) {
@@ -203,7 +203,7 @@ impl Roster {
     pub(crate) fn former_queues(&self) -> Vec<(Arc<Queue>, String)> {
         self.add_former_queues();
         let locate = |queue: Arc<Queue>| {
-            let broker = self.context.possible_location(&queue)?;
+            let broker = self.context.possible_location(&queue.state())?;
             Some((queue, broker))
         };
         self.queues.all().into_iter().filter_map(locate).collect()

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::linger::Linger;
+use super::state::Mode;
 use super::waiting_cancels::WaitingCancels;
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::permit::DeliveryPermit;
@@ -24,20 +25,6 @@ use crate::store::{
 const MAX_BUFFERED_BYTES: usize = 64 << 20;
 /// How long the tombstone of a delivery waits to share an entry.
 const DELIVERY_LINGER: Duration = Duration::from_millis(10);
-
-/// The relation between the store's messages and the queue.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) enum Mode {
-    /// No message is journaled, so delivery needs no lease.
-    #[default]
-    Local,
-    Journaled,
-    /// `redirect --force`: they are delivered although the queue cannot be reached.
-    Forced,
-    /// This other proxy owns the queue, and its messages are being removed from the store.
-    Removing(Arc<str>),
-    Retired,
-}
 
 /// How far a record has got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,11 +103,10 @@ pub(crate) struct Acknowledgment {
 
 #[derive(Default)]
 pub(crate) struct Outbox {
+    /// Equal to the mode in the queue's state while the outbox is locked.
     mode: Mode,
     /// During a removal, the new owner lacks the messages that were accepted from this id on.
     unjournaled_from: Option<TimerId>,
-    /// Counts changes of the mode.
-    pub(crate) mode_changes: u64,
     pub(crate) permit: Arc<DeliveryPermit>,
     lease: Option<Duration>,
     /// Counts the leases that were revoked or have run out.
@@ -160,10 +146,6 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    pub(crate) fn mode(&self) -> &Mode {
-        &self.mode
-    }
-
     pub(crate) fn stored_end(&self) -> u64 {
         self.stored_end
     }
@@ -375,13 +357,16 @@ impl Outbox {
         }
     }
 
-    pub(crate) fn expire_waiters(&mut self, now: Duration) {
+    /// Returns whether this has stalled the queue.
+    pub(crate) fn expire_waiters(&mut self, now: Duration) -> bool {
+        let was_stalled = self.is_stalled;
         self.cancels.mark_overdue_delayed(now);
         for waiter in self.waiters.extract_if(.., |waiter| waiter.deadline <= now) {
             // An older record waits for the backfill, which says nothing about new ones.
             self.is_stalled |= waiter.lsn >= self.coverage.end;
             (waiter.callback)(Confirmation::Missing);
         }
+        self.is_stalled && !was_stalled
     }
 
     // === Called by the worker ===
@@ -397,12 +382,11 @@ impl Outbox {
         self.stored_end = self.stored_end.max(log_end);
     }
 
-    pub(crate) fn begin_removal(&mut self, owner: Arc<str>, unjournaled_from: TimerId) {
-        self.unjournaled_from = Some(unjournaled_from);
-        self.set_mode(Mode::Removing(owner));
+    pub(super) fn set_unjournaled_from(&mut self, id: TimerId) {
+        self.unjournaled_from = Some(id);
     }
 
-    pub(crate) fn set_mode(&mut self, mode: Mode) {
+    pub(super) fn set_mode(&mut self, mode: Mode) {
         if mode == self.mode {
             return;
         }
@@ -412,7 +396,6 @@ impl Outbox {
         self.code = 0;
         (self.coverage, self.replicated) = Default::default();
         self.load_limit_ms = None;
-        self.mode_changes += 1;
         if self.mode != Mode::Journaled {
             std::mem::take(&mut self.cancels).mark_all_delayed();
             for change in std::mem::take(&mut self.changes) {
@@ -505,13 +488,19 @@ impl Outbox {
         self.update_permit();
     }
 
-    /// Whether a send should wait for the lease. After one wait times out, later sends do not wait.
-    pub(crate) fn expects_lease(&mut self, deadline: Duration) -> bool {
-        let now = since_boot();
+    /// Whether a send should wait for the lease.
+    pub(crate) fn expects_lease(&self) -> bool {
+        self.lacks_lease() && !self.is_stalled
+    }
+
+    fn lacks_lease(&self) -> bool {
         let needs_lease = !matches!(self.mode, Mode::Forced | Mode::Retired);
-        let lacks_lease = needs_lease && self.lease.is_none_or(|end| end <= now);
-        self.is_stalled |= lacks_lease && now >= deadline;
-        lacks_lease && !self.is_stalled
+        needs_lease && self.lease.is_none_or(|end| end <= since_boot())
+    }
+
+    /// A wait for the lease has timed out, so later sends do not wait.
+    pub(crate) fn give_up_on_lease(&mut self) {
+        self.is_stalled |= self.lacks_lease();
     }
 
     pub(crate) fn deliver_unjournaled_until(&mut self, until: Duration) {
@@ -545,12 +534,6 @@ impl Outbox {
     /// The completions since the last call.
     pub(crate) fn take_completions(&mut self) -> Vec<LocalCompletion> {
         self.tracked.as_mut().map(std::mem::take).unwrap_or_default()
-    }
-
-    /// Makes new changes wait for the claim. Returns the remaining tracked completions.
-    pub(crate) fn end_following(&mut self) -> Vec<LocalCompletion> {
-        self.set_mode(Mode::Journaled);
-        self.tracked.take().unwrap_or_default()
     }
 
     pub(crate) fn stop_tracking(&mut self) {
@@ -662,3 +645,6 @@ pub(crate) fn is_loaded_copy(record: &StoredRecord<'_>) -> bool {
 
 /// A message that has completed without a tombstone, and its due time.
 pub(crate) type LocalCompletion = (MessageKey, Option<EpochMs>);
+
+#[cfg(test)]
+mod tests;

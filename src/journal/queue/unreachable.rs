@@ -13,7 +13,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::{sleep, timeout};
 
-use super::outbox::Mode;
+use super::state::Mode;
 use super::{Queue, Queues};
 use crate::clock::since_boot;
 use crate::journal::context::JournalContext;
@@ -46,14 +46,15 @@ impl UnreachableQueue {
     fn new(queue: Arc<Queue>, last_holds: Arc<LastHolds>) -> Option<Self> {
         let recently = since_boot().saturating_sub(UNREAD_TIMEOUT.get());
         // A standby in a long poll is at the end too.
-        let is_waiting = queue.state.read().applied_until > Some(since_boot());
-        let is_at_end = is_waiting || queue.state.read().is_current_as_of(recently);
+        let state = queue.state();
+        let is_waiting = state.applied_until > Some(since_boot());
+        let is_at_end = is_waiting || state.is_current_as_of(recently);
         if last_holds.was_writable && is_at_end {
             return None;
         }
         let copies = queue.latest_copies()?;
         let is_complete =
-            queue.mode() == Mode::Local && copies.position()?.has_reached(last_holds.from);
+            state.mode == Mode::Local && copies.position()?.has_reached(last_holds.from);
         is_complete.then_some(Self { queue, copies, last_holds })
     }
 
@@ -116,7 +117,7 @@ async fn readable_position(queue: &Queue) -> Option<OwnerPosition> {
     if !responds(queue).await {
         return None;
     }
-    let position = queue.state.read().last_entry.position?;
+    let position = queue.state().last_entry.position?;
     sleep(STANDBY_DELAY).await;
     responds(queue).await.then_some(position)
 }
@@ -168,7 +169,7 @@ pub(crate) async fn publish_last_holds(context: &JournalContext, all: &Queues) {
 }
 
 async fn list_last_holds(context: &JournalContext, queue: &Queue) -> anyhow::Result<LastHolds> {
-    let position = queue.state.read().last_entry.position;
+    let position = queue.state().last_entry.position;
     let mut from = position.context("this proxy has written no entry to the queue")?;
     from.lsn = from.lsn.saturating_sub(MAX_LAG_BYTES);
     let store = context.store();

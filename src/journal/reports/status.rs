@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use super::conditions::QueueReport;
 use crate::api::journal::{JournalQueue, Replication, Role};
 use crate::api::status::{Condition, ConditionCode, ConditionParams};
+use crate::clock::since_boot;
 use crate::journal::queue::Queue;
 use crate::journal::service::Journal;
 
@@ -20,7 +21,7 @@ impl Journal {
         let is_listed =
             |it: &&Arc<Queue>| !it.is_vacated(&overrides) || overrides.is_forced(&it.broker);
         let listed = queues.iter().filter(is_listed);
-        let mut rows: Vec<_> = listed.map(|queue| QueueReport::new(self, queue).row()).collect();
+        let mut rows: Vec<_> = listed.map(|queue| self.row(queue)).collect();
         if !queues.iter().any(|queue| queue.is_own()) {
             let name = &self.context.settings.name;
             rows.push(JournalQueue {
@@ -36,13 +37,49 @@ impl Journal {
         rows
     }
 
+    pub(super) fn report(&self, queue: &Queue) -> QueueReport {
+        // Check the old copies first, because they are dropped once their loss is recorded.
+        let has_old_copies = queue.old_copies.lock().upgrade().is_some_and(|it| it.len() > 0);
+        let state = queue.state();
+        let diagnostics = queue.diagnostics.lock().clone();
+        let (outbox_lag, code) = {
+            let outbox = queue.outbox.lock();
+            (outbox.lag(), outbox.code())
+        };
+        let settings = &self.context.settings;
+        QueueReport {
+            roster: self.context.parts.overrides.snapshot(),
+            now: since_boot(),
+            diagnostics,
+            totals: queue.totals(),
+            outbox_lag,
+            code,
+            copies_wait: self.readiness.copies_wait(queue, &state),
+            redirect_warning: self.redirect_warning(queue),
+            is_missing: self.context.is_missing(&state),
+            is_of_standby: settings.standbys.contains(&queue.journal),
+            is_load_deferred: self.queues.loads.is_deferred(&queue.lane_broker),
+            has_old_copies,
+            has_set_aside_files: self.has_set_aside_files.load(Ordering::Acquire),
+            accepts_async_replication: settings.accepts_async_replication,
+            state,
+        }
+    }
+
+    fn row(&self, queue: &Queue) -> JournalQueue {
+        self.report(queue).row(&self.context.settings.name)
+    }
+
+    fn has_loss(&self, queue: &Queue) -> bool {
+        queue.state().loss_ms(&self.context.parts.overrides.snapshot()).is_some()
+    }
+
     /// A queue with a loss is reported even if its broker is gone.
     fn reported_queues(&self) -> Vec<Arc<Queue>> {
         let relevant = self.relevant_queues();
         let mut queues = self.queues.all();
         queues.retain(|queue| {
-            relevant.iter().any(|it| Arc::ptr_eq(it, queue))
-                || self.context.explain_loss(queue).is_some()
+            relevant.iter().any(|it| Arc::ptr_eq(it, queue)) || self.has_loss(queue)
         });
         queues
     }
@@ -51,7 +88,7 @@ impl Journal {
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         let mut all = Vec::new();
         for queue in self.reported_queues() {
-            let report = QueueReport::new(self, &queue);
+            let report = self.report(&queue);
             all.extend(report.problems());
             all.extend(report.other_conditions());
         }
@@ -81,16 +118,11 @@ impl Journal {
         metrics.orphans.set(count(self.orphans.describe().len() as u64));
         for queue in self.queues.all() {
             let is_relevant = relevant.iter().any(|it| Arc::ptr_eq(it, &queue));
-            let state = if is_relevant {
-                QueueReport::new(self, &queue).row()
-            } else {
-                JournalQueue::default()
-            };
+            let state = if is_relevant { self.row(&queue) } else { JournalQueue::default() };
             let gauges = metrics.of(&queue.journal, &queue.broker);
             gauges.owned.set(state.role.is_owner().into());
             // An earlier loss does not keep a standby from taking over.
-            let can_take_over =
-                state.problems.len() == usize::from(self.context.explain_loss(&queue).is_some());
+            let can_take_over = state.problems.len() == usize::from(self.has_loss(&queue));
             gauges.standby.set((state.role == Role::Standby && can_take_over).into());
             gauges.lag_seconds.set(state.lag_ms.unwrap_or(0) as f64 / 1_000.0);
             gauges.unprotected.set(count(state.unprotected));

@@ -1,18 +1,13 @@
 //! Decides how a send is handled while this proxy has no lease on its queue.
 
 use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::time::sleep;
 
 use crate::api::peers::{Encryption, PeerStates};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::Journal;
 use crate::journal::queue::Queue;
-use crate::journal::queue::outbox::Mode;
+use crate::journal::queue::state::{Mode, QueueState};
 use crate::net::fence::Fence;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A send arrived after all of this proxy's leases had expired, or after a takeover of its queue. A
 /// standby may be confirming changes, and the journal would not show whether they came before or
@@ -47,8 +42,10 @@ impl Journal {
             queue.skipped_changes.lock().on_send_without_lease(end, lease);
         }
         let deadline = since_boot() + self.context.settings.wait;
-        while queue.outbox.lock().expects_lease(deadline) {
-            sleep(POLL_INTERVAL).await;
+        let expects_lease = |_: &QueueState| queue.outbox.lock().expects_lease();
+        if queue.wait_while(deadline, expects_lease).await.is_none() {
+            queue.outbox.lock().give_up_on_lease();
+            queue.wake_waiters();
         }
         let is_writable = queue.outbox.lock().is_writable();
         if is_cut_off && !is_writable { Err(CutOff) } else { Ok(()) }
@@ -67,35 +64,34 @@ impl Journal {
 
     /// Whether a peer owns this proxy's queue on a broker that this proxy cannot reach.
     fn is_cut_off_from(&self, broker: &str) -> bool {
-        let queue = self.queues.of_lane(broker);
-        queue.superseded.is_set() && queue.state.read().problem.is_some()
+        let state = self.queues.of_lane(broker).state();
+        state.is_superseded && state.problem.is_some()
     }
 
     /// The broker of each queue that a peer has taken over, and its stale messages in this store.
     pub(crate) fn stale_messages(&self) -> Vec<(String, u64)> {
-        let queues = self.queues.all().into_iter().filter(|it| it.superseded.is_set());
+        let queues = self.queues.all().into_iter().filter(|it| it.state().is_superseded);
         queues.map(|it| (it.broker.clone(), it.totals().messages)).collect()
     }
 
     pub(in crate::journal) fn update_superseded(&self, queue: &Queue) {
-        let has_lost_lease = {
-            let outbox = queue.outbox.lock();
-            *outbox.mode() == Mode::Journaled && outbox.lease_period().is_none()
-        };
+        let has_lost_lease =
+            queue.mode() == Mode::Journaled && queue.outbox.lock().lease_period().is_none();
         let peers = &self.context.parts.peers;
         if !has_lost_lease {
-            queue.superseded.set(false);
+            queue.set_superseded(false);
         } else if let Some(is_owned) = peers.is_owned_by_peer(&queue.journal, queue.hash()) {
-            queue.superseded.set(is_owned);
+            queue.set_superseded(is_owned);
         }
     }
 
     /// Whether a standby may be confirming changes without this proxy.
     pub(crate) fn may_be_replaced(&self, broker: &str) -> bool {
         let queue = self.queues.of_lane(broker);
-        let may_have_standby = match queue.mode() {
+        let state = queue.state();
+        let may_have_standby = match state.mode {
             Mode::Journaled | Mode::Removing(_) => !queue.outbox.lock().is_writable(),
-            Mode::Local => queue.has_other_owner(),
+            Mode::Local => state.has_other_owner(),
             Mode::Forced | Mode::Retired => false,
         };
         may_have_standby && self.context.host.has_peers

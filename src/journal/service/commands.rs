@@ -11,10 +11,9 @@ use super::reassignments::series_target;
 use super::{CATCH_UP_TIMEOUT, Journal};
 use crate::api::journal::Role;
 use crate::clock::since_boot;
-use crate::journal::group::readiness::CopiesWait;
+use crate::journal::group::queue_readiness::CopiesWait;
 use crate::journal::queue::Queue;
-use crate::journal::queue::outbox::Mode;
-use crate::journal::worker::state::QueueState;
+use crate::journal::queue::state::{Mode, QueueState};
 use crate::overrides::{Listing, Membership, Overrides, drop_command};
 use crate::store::BrokerTotals;
 use crate::util::shell::ShellCommand;
@@ -41,8 +40,8 @@ impl Journal {
     pub(crate) async fn retire(&self, name: &str) -> anyhow::Result<()> {
         let mut queues = self.named(name)?;
         queues.iter().for_each(|queue| self.queues.loads.load_all_of(&queue.lane_broker));
-        let is_loading = |it: &Queue| it.journal == name && it.role() == Role::Loading;
-        if !self.wait_while(RETIRE_TIMEOUT, is_loading).await {
+        let is_loading = |it: &QueueState| *it.name.journal == *name && it.role == Role::Loading;
+        if self.wait_while(RETIRE_TIMEOUT, is_loading).await.is_some() {
             bail!("the messages of {name} are being loaded. Repeat the command");
         }
         self.await_forced_redirects(name).await;
@@ -51,7 +50,7 @@ impl Journal {
         let since = since_boot();
         self.queues.wake_all();
         let is_behind = |it: &QueueState| it.standby().is_some() && !it.is_current_as_of(since);
-        let is_awaited = |it: &Queue| it.journal == name && is_behind(&it.state.read());
+        let is_awaited = |it: &QueueState| *it.name.journal == *name && is_behind(it);
         self.wait_while(CATCH_UP_TIMEOUT.get(), is_awaited).await;
         let totals = self.count_messages().await?;
         let mut elsewhere = None;
@@ -64,11 +63,11 @@ impl Journal {
         }
         queues.iter().for_each(|queue| queue.commands.wants_retire.store(true, Ordering::Release));
         self.queues.wake_all();
-        let is_active = |queue: &Queue| {
-            queue.role() != Role::Retired
-                && queues.iter().any(|it| it.lane_broker == queue.lane_broker)
-        };
-        self.wait_while(RETIRE_TIMEOUT, is_active).await;
+        let deadline = since_boot() + RETIRE_TIMEOUT;
+        for queue in &queues {
+            queue.wait_while(deadline, |state| state.role != Role::Retired).await;
+        }
+        let is_active = |queue: &Queue| queue.role() != Role::Retired;
         queues.iter().for_each(|queue| queue.commands.wants_retire.store(false, Ordering::Release));
         for queue in queues.iter().filter(|queue| !is_active(queue)) {
             if !self.context.parts.overrides.snapshot().has_left_roster(name, &queue.broker) {
@@ -92,23 +91,25 @@ impl Journal {
     /// A worker applies a forced redirect only after its next attempt to reach the broker.
     async fn await_forced_redirects(&self, name: &str) {
         let overrides = self.context.parts.overrides.snapshot();
-        let is_unapplied = |queue: &Queue| {
-            let is_waiting = queue.mode() == Mode::Journaled && queue.role() == Role::Waiting;
-            queue.journal == name && is_waiting && overrides.is_forced(&queue.broker)
+        let is_unapplied = |state: &QueueState| {
+            let is_waiting = state.mode == Mode::Journaled && state.role == Role::Waiting;
+            *state.name.journal == *name && is_waiting && overrides.is_forced(&state.name.broker)
         };
         self.wait_while(RETIRE_TIMEOUT, is_unapplied).await;
     }
 
     async fn await_series_pass(&self, name: &str) {
         let overrides = self.context.parts.overrides.snapshot();
-        for queue in self.queues.of_journal(name) {
-            let has_pass = series_target(&queue, &overrides).is_some();
+        let queues = self.queues.of_journal(name);
+        for queue in &queues {
+            let has_pass = series_target(queue, &overrides).is_some();
             queue.commands.awaits_reassignment.store(has_pass, Ordering::Release);
         }
-        let is_waiting = |it: &Queue| {
-            it.journal == name && it.commands.awaits_reassignment.load(Ordering::Acquire)
-        };
-        self.wait_while(RETIRE_TIMEOUT, is_waiting).await;
+        let deadline = since_boot() + RETIRE_TIMEOUT;
+        for queue in &queues {
+            let is_awaited = &queue.commands.awaits_reassignment;
+            queue.wait_while(deadline, |_| is_awaited.load(Ordering::Acquire)).await;
+        }
     }
 
     /// Removes a proxy from the group after a standby has retired its journal. Requests then no
@@ -123,17 +124,21 @@ impl Journal {
     }
 
     fn explain_other_owner(&self, queue: &Queue) -> Option<String> {
-        let state = queue.state.read();
-        let owner =
-            state.last_entry.owner.as_ref().filter(|_| state.is_following() && !state.is_unused)?;
+        let state = queue.state();
+        if !state.is_following() || state.is_unused {
+            return None;
+        }
+        let owner = state.last_entry.owner.as_ref()?;
         Some(format!("{owner} owns the journal {}: retire it there", queue.journal))
     }
 
     fn check_retire(&self, queue: &Queue, totals: Option<&BrokerTotals>) -> anyhow::Result<()> {
         let Queue { journal, broker, .. } = queue;
+        let state = queue.state();
+        let roster = self.context.parts.overrides.snapshot();
         if let Some(cause) = self.explain_other_owner(queue) {
             bail!(cause);
-        } else if self.context.is_missing(queue) {
+        } else if self.context.is_missing(&state) {
             bail!(
                 "the messages of {journal} on {broker} are not recovered: start that broker, or \
                  give them up with `{}`",
@@ -141,17 +146,17 @@ impl Journal {
             );
         }
         let has_no_master = self.context.parts.cluster.master(broker).is_none();
-        let has_left = self.context.parts.overrides.snapshot().has_left_roster(journal, broker);
-        let is_free = self.context.is_unused(queue)
-            || (has_no_master && queue.mode() == Mode::Local)
-            || (has_left && totals.is_none() && queue.role() == Role::Waiting);
+        let has_left = roster.has_left_roster(journal, broker);
+        let is_free = state.is_unused_or_absent(&roster)
+            || (has_no_master && state.mode == Mode::Local)
+            || (has_left && totals.is_none() && state.role == Role::Waiting);
         // The role of a forced queue is `Waiting` for a moment after each attempt to connect.
-        let is_forced = queue.mode() == Mode::Forced;
-        if !matches!(queue.role(), Role::Owner | Role::Retired) && !is_forced && !is_free {
+        let is_forced = state.mode == Mode::Forced;
+        if !matches!(state.role, Role::Owner | Role::Retired) && !is_forced && !is_free {
             let cause = queue.unavailable();
             bail!("{cause}. For a broker that is gone, run `redirect --force` first");
         }
-        if queue.role() == Role::Owner && queue.outbox.lock().awaits_slave() {
+        if state.role == Role::Owner && queue.outbox.lock().awaits_slave() {
             let cause = queue.explain_unreplicated();
             bail!("a failover could undo the retire and earlier cancels; {cause}");
         }
@@ -195,7 +200,7 @@ impl Journal {
                 "{messages} messages for {broker} are pending here: deliver them with `redirect \
                  --force`, and the queue is then dropped automatically"
             )
-        } else if let Some(other) = self.context.possible_location(queue) {
+        } else if let Some(other) = self.context.possible_location(&queue.state()) {
             bail!("{other} may have the queue of {broker}: {}", queue.unavailable())
         } else {
             Ok(())
@@ -240,13 +245,15 @@ impl Journal {
         let queues = self.named(name)?;
         let mut has_effect = false;
         for queue in &queues {
-            let ends_wait =
-                self.readiness.copies_wait(queue).is_some_and(|it| it != CopiesWait::Reading);
+            let state = queue.state();
+            let ends_wait = self
+                .readiness
+                .copies_wait(queue, &state)
+                .is_some_and(|it| it != CopiesWait::Reading);
             let had_ended_wait =
                 queue.commands.skips_readiness_wait.fetch_or(ends_wait, Ordering::AcqRel);
             has_effect |= ends_wait;
             let is_new_proxy = ends_wait || had_ended_wait;
-            let state = queue.state.read();
             // A standby that ends its readiness wait must not claim from a running owner. A rolling
             // update stops that owner next, and the queue lacks its messages.
             let must_spare_owner = is_new_proxy && state.may_have_running_owner();
@@ -258,7 +265,7 @@ impl Journal {
         if has_effect {
             return Ok(());
         }
-        if let Some(queue) = queues.iter().find(|queue| queue.state.read().problem.is_some()) {
+        if let Some(queue) = queues.iter().find(|queue| queue.state().problem.is_some()) {
             bail!("a forced takeover does not help: {}", queue.unavailable());
         }
         bail!("nothing blocks a takeover of {name}; it happens once its owner is silent")

@@ -11,7 +11,7 @@ use anyhow::bail;
 use super::Journal;
 use crate::api::journal::Role;
 use crate::journal::queue::Queue;
-use crate::journal::queue::outbox::Mode;
+use crate::journal::queue::state::Mode;
 use crate::overrides::{Membership, Overrides};
 use crate::shutdown::Stage;
 
@@ -72,8 +72,9 @@ impl Journal {
         let overrides = self.context.parts.overrides.snapshot();
         // Do not wait for the `former` queue if another standby owns it.
         let is_other = |owner: &String| ![&former.journal, &target.journal].contains(&owner);
-        let is_elsewhere = former.state.read().last_entry.owner.iter().any(is_other);
-        let former = Some(former).filter(|queue| !is_elsewhere && !self.context.is_unused(queue));
+        let is_elsewhere = former.state().last_entry.owner.iter().any(is_other);
+        let former = Some(former)
+            .filter(|queue| !is_elsewhere && !queue.state().is_unused_or_absent(&overrides));
         let leased_source = Some(source).filter(|it| it.role() != Role::Forced);
         let wanted =
             self.permanent_target(source, &overrides).or(series_target(source, &overrides));
@@ -149,6 +150,7 @@ impl Reassignment {
         let result = result.map_err(|err| format!("{err:#}"));
         let Queue { journal, broker, reassignment, commands, .. } = &*self.source;
         commands.awaits_reassignment.store(false, Ordering::Release);
+        self.source.wake_waiters();
         // The other messages and the cancels are still in the source.
         if self.is_for_series && result.is_ok() {
             *reassignment.lock() = None;
@@ -175,5 +177,5 @@ pub(in crate::journal) fn series_target<'a>(
 }
 
 fn mode_changes(queue: &Queue) -> u64 {
-    queue.outbox.lock().mode_changes
+    queue.state().mode_changes
 }

@@ -162,7 +162,7 @@ impl Link {
         header.part = 0;
         header.is_last_part = true;
         cursor.unfinished_claim = Some(header.owner);
-        self.ctx.queue.state.update(|it| it.handover_since = Some(since_boot()));
+        self.ctx.queue.begin_handover();
         let appended =
             self.append(cursor, (header, &[]), &self.ctx.owners_key(&cursor.view), true).await?;
         let entry = appended.zip(cursor.view.last.clone());
@@ -207,7 +207,7 @@ impl Link {
         let is_running = self.ctx.journal.parts.stopping.stage() == Stage::Running;
         let Some(last) = view.header().filter(|_| is_running) else { return Ok(()) };
         let mut header = EntryHeader { kind: EntryKind::HandbackRequest, ..last.clone() };
-        self.ctx.queue.state.update(|it| it.handover_since = Some(since_boot()));
+        self.ctx.queue.begin_handover();
         self.ctx.stamp(view, &mut header, &[]);
         let key = self.ctx.owners_key(view);
         let body = self.codec.seal(ANY_OFFSET, (&header, &[]), &key, &mut *self.ctx.rng.lock());
@@ -217,7 +217,7 @@ impl Link {
     /// Whether the base has expired, is about to, or has a former key.
     pub(super) fn is_base_outdated(&self, view: &QueueView, header: &EntryHeader) -> bool {
         let age = Duration::from_millis(self.ctx.journal.wall_ms().abs_diff(header.base.wall_ms));
-        self.ctx.queue.state.read().has_expired_base()
+        self.ctx.queue.state().has_expired_base()
             || age >= self.facts().compaction_period()
             || header.base.key_id != view.last.as_ref().map_or(0, |last| last.key_id)
     }
@@ -226,7 +226,6 @@ impl Link {
     /// the broker deletes the base, the copies of all older messages are lost.
     pub(super) fn can_keep_base(&self, header: &EntryHeader) -> bool {
         let age = Duration::from_millis(self.ctx.journal.wall_ms().abs_diff(header.base.wall_ms));
-        age < 2 * self.facts().compaction_period()
-            && !self.ctx.queue.state.read().has_expired_base()
+        age < 2 * self.facts().compaction_period() && !self.ctx.queue.state().has_expired_base()
     }
 }

@@ -6,12 +6,10 @@ use std::time::Duration;
 use anyhow::Context;
 use rand::rngs::StdRng;
 
-use super::state::Problem;
-use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::journal::broker::view::QueueView;
 use crate::journal::context::JournalContext;
-use crate::journal::queue::outbox::Mode;
+use crate::journal::queue::state::{Mode, Problem, ProblemKind};
 use crate::journal::queue::{Queue, Queues};
 use crate::metrics::journal::QueueMetrics;
 use crate::sync::Mutex;
@@ -30,7 +28,7 @@ impl QueueContext {
     /// Lets unjournaled messages be delivered while the queue cannot be read, unless another proxy
     /// is known to own it.
     pub(super) fn deliver_unless_replaced(&self) {
-        if !self.queue.has_other_owner() {
+        if !self.queue.state().has_other_owner() {
             self.queue.outbox.lock().deliver_unjournaled_until(Duration::MAX);
         }
     }
@@ -52,7 +50,7 @@ impl QueueContext {
         if mode == Mode::Retired && self.queue.is_own() {
             self.journal.fence.clear_deadline();
         }
-        self.queue.outbox.lock().set_mode(mode);
+        self.queue.stop_journaling(mode);
         self.queue.saved_copies.lock().take();
     }
 
@@ -66,45 +64,31 @@ impl QueueContext {
         saved.await.context("cannot write steering.json")
     }
 
-    pub(super) fn set_role(&self, role: Role) {
-        self.queue.state.update(|it| it.role = role);
-    }
-
-    pub(super) fn set_problem(&self, problem: Option<String>) {
-        self.report_problem(problem, false);
+    pub(super) fn set_problem(&self, cause: Option<String>) {
+        self.report_problem(cause.map(|cause| Problem { cause, kind: ProblemKind::Fault }));
     }
 
     pub(super) fn set_obstacle(&self, cause: String) {
-        self.report_problem(Some(cause), true);
+        self.report_problem(Some(Problem { cause, kind: ProblemKind::Obstacle }));
     }
 
     /// Logs the problem when it changes.
-    pub(super) fn report_problem(&self, problem: Option<String>, is_obstacle: bool) {
-        let latest = problem.clone().map(|cause| Problem { cause, is_obstacle });
-        let previous = self.queue.state.update(|it| std::mem::replace(&mut it.problem, latest));
+    pub(super) fn report_problem(&self, problem: Option<Problem>) {
+        let cause = problem.as_ref().map(|it| it.cause.clone());
+        let previous = self.queue.replace_problem(problem);
+        if cause == previous.map(|it| it.cause) {
+            return;
+        }
         let Queue { journal, broker, .. } = &*self.queue;
-        match problem {
-            _ if problem == previous.map(|it| it.cause) => {}
+        match cause {
             Some(cause) => tracing::warn!(journal, broker, cause, "the journal is not available"),
             None => tracing::info!(journal, broker, "the journal is available again"),
         }
-    }
-
-    /// Reports whether the queue has neither messages nor an owner.
-    pub(super) fn report_unused(&self, is_unused: bool, caught_up_at: Duration) {
-        self.queue.state.update(|it| it.is_unused = is_unused);
-        self.queue.state.update_standby(|it| it.caught_up_at = Some(caught_up_at));
     }
 
     /// An owner calls it before it confirms the entry's changes, and a standby after it has
     /// reported the entry's effects. A standby at its owner's offset is then known to be current.
     pub(super) fn report_applied(&self, view: &QueueView) {
         self.queue.diagnostics.lock().applied_offset = view.last.as_ref().map(|it| it.offset);
-    }
-
-    /// Stops requests from searching the copies.
-    pub(super) fn release_copies(&self) {
-        self.queue.state.update_standby(|it| it.caught_up_at = None);
-        self.queue.copies.store(None);
     }
 }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::context::QueueContext;
-use super::state::Location;
 use crate::api::journal::Replication;
 use crate::journal::broker::facts::BrokerFacts;
 use crate::journal::format::entry::EntryCodec;
 use crate::journal::host::{Connection, QueueAddress};
+use crate::journal::queue::state::Location;
 
 /// Clones share the connection.
 #[derive(Clone)]
@@ -38,7 +38,7 @@ impl Link {
 
     pub(super) fn report_facts(&self) {
         let facts = self.facts();
-        let previous = self.ctx.queue.state.update(|it| it.broker.facts.replace(facts));
+        let previous = self.ctx.queue.replace_facts(facts);
         let is_accepted = self.ctx.journal.settings.accepts_async_replication;
         if facts.replication == Replication::None && previous != Some(facts) && !is_accepted {
             let topic = self.ctx.queue.topic();

@@ -15,13 +15,12 @@ use super::POLL_INTERVAL;
 use super::context::QueueContext;
 use super::link::Link;
 use super::read::QueueTail;
-use super::state::Location;
 use crate::journal::broker::view::QueueView;
 use crate::journal::format::entry::{Entry, EntryCodec, digest};
 use crate::journal::queue::Queue;
+use crate::journal::queue::state::Location;
 use crate::overrides::{Overrides, QueueMove};
 
-const MAX_RULED_OUT: usize = 16;
 /// How long a queue stays in use after a move. A retire entry makes standbys forget which
 /// transactions were held, so it must wait until brokers have stopped checking back, which takes
 /// about 15 minutes.
@@ -34,20 +33,16 @@ impl Link {
     }
 
     pub(super) fn rule_out(&self) {
-        let Some(location) = &self.location else { return };
-        self.ctx.queue.state.update(|it| {
-            let ruled_out = &mut it.broker.ruled_out;
-            ruled_out.retain(|other| other.broker != location.broker);
-            ruled_out.drain(..ruled_out.len().saturating_sub(MAX_RULED_OUT - 1));
-            ruled_out.push(location.clone());
-        });
+        if let Some(location) = &self.location {
+            self.ctx.queue.rule_out(location);
+        }
     }
 
     /// Updates the location from the current overrides. Returns false if the queue must be looked
     /// for on another broker.
     pub(super) fn follow_location(&mut self) -> bool {
         let Some(used) = &self.location else { return true };
-        let latest = self.ctx.journal.other_location(&self.ctx.queue);
+        let latest = self.ctx.journal.other_location(&self.ctx.queue.state().name);
         let Some(latest) = latest.filter(|it| it.broker == used.broker) else { return false };
         self.location = Some(latest);
         true
@@ -72,8 +67,7 @@ impl Link {
             ensure!(is_unknown, "the broker has no master, and {other} does not have its journal");
             return Ok(false);
         }
-        let state = &self.ctx.queue.state;
-        state.update(|it| it.broker.ruled_out.retain(|other| other.broker != location.broker));
+        self.ctx.queue.mark_found_at(&location.broker);
         if is_unknown {
             self.ctx.clear_warnings_of(&location.broker);
         }
@@ -159,14 +153,18 @@ impl Link {
 impl QueueContext {
     /// Whether the queue has ended on the other broker, or was not found there.
     pub(super) fn is_ruled_out(&self, location: Option<&Location>) -> bool {
-        location.is_some_and(|it| self.queue.state.read().broker.ruled_out.contains(it))
+        location.is_some_and(|it| self.queue.state().broker.ruled_out.contains(it))
     }
 
     /// Resets the invalid entry counts of the topic's other queues. They counted this queue's
     /// entries as invalid until it was known.
     fn clear_warnings_of(&self, broker: &str) {
         for queue in &self.queues.of_journal(&self.queue.journal) {
-            if self.journal.other_location(queue).is_some_and(|it| it.broker == broker) {
+            if self
+                .journal
+                .other_location(&queue.state().name)
+                .is_some_and(|it| it.broker == broker)
+            {
                 queue.diagnostics.lock().invalid_entries = 0;
             }
         }
@@ -183,7 +181,7 @@ impl QueueContext {
         let Queue { journal, broker, .. } = &*self.queue;
         let parts = &self.journal.parts;
         let overrides = parts.overrides.snapshot();
-        let ruled_out = self.queue.state.read().broker.ruled_out.clone();
+        let ruled_out = self.queue.state().broker.ruled_out.clone();
         let mut names = BTreeSet::new();
         for name in overrides.recorded_locations(journal, broker) {
             if parts.cluster.master(name).is_some() {

@@ -30,7 +30,7 @@ use crate::journal::broker::view::QueueView;
 use crate::journal::format::entry::PROBE;
 use crate::journal::format::header::{EntryHeader, EntryKind};
 use crate::journal::host::OnOpenError;
-use crate::journal::queue::outbox::Mode;
+use crate::journal::queue::state::{CopiesState, Mode, Ownership, ReplayState, Silence};
 use crate::overrides::Overrides;
 use crate::shutdown::Stage;
 
@@ -80,6 +80,30 @@ fn is_released_to_standby(ctx: &QueueContext, cursor: &Cursor, release: &EntryHe
     }
 }
 
+fn ownership(ctx: &QueueContext, cursor: &Cursor) -> Ownership {
+    let Some(last) = cursor.view.header() else { return Ownership::Unclaimed };
+    match last.kind {
+        EntryKind::Retire => Ownership::Retired,
+        EntryKind::Release if is_released_to_standby(ctx, cursor, last) => Ownership::Released,
+        EntryKind::Release => Ownership::ReleasedToNamedProxy,
+        EntryKind::Data if cursor.unfinished_claim == Some(last.owner) => {
+            Ownership::UnfinishedClaim
+        }
+        EntryKind::Data | EntryKind::HandbackRequest => Ownership::Leased,
+    }
+}
+
+fn silence(view: &QueueView, lease: Duration) -> Silence {
+    let now = since_boot();
+    if view.is_abandoned(2 * lease, now) {
+        Silence::VeryLong
+    } else if view.is_abandoned(lease, now) {
+        Silence::Long
+    } else {
+        Silence::Short
+    }
+}
+
 fn is_owned_by_standby(ctx: &QueueContext, view: &QueueView) -> bool {
     ctx.queue.is_own() && view.header().is_some_and(|it| !ctx.is_writer(it))
 }
@@ -106,7 +130,7 @@ impl Standby {
     ) -> anyhow::Result<Option<Takeover>> {
         assert!(link.ctx.queue.outbox.lock().expiry().is_none(), "a standby has no lease");
         self.prepare_replay(link, &mut cursor.view).await?;
-        link.ctx.set_role(Role::Standby);
+        link.ctx.queue.set_role(Role::Standby);
         let mut watch = OwnerWatch::default();
         let mut prefetched: Option<PrefetchedPage> = None;
         while !link.ctx.is_done() && link.follow_location() {
@@ -128,7 +152,7 @@ impl Standby {
             watch.observe(&link.ctx, &cursor.view, started_ms);
             let is_unused = cursor.view.unreadable.is_none()
                 && cursor.view.header().is_none_or(|it| it.kind == EntryKind::Retire);
-            link.ctx.report_unused(is_unused, started);
+            link.ctx.queue.record_end(started, is_unused);
             if is_unused && link.ctx.queue.commands.wants_retire.load(Ordering::Acquire) {
                 link.ctx.forget_queue(&mut cursor.view, Mode::Retired);
                 break;
@@ -214,7 +238,7 @@ impl Standby {
         let name = &ctx.journal.settings.name;
         let has_same_name = cursor.view.header().is_some_and(|it| ctx.is_writer(it));
         let is_conflict = is_alive && has_same_name && !self.may_claim(ctx, cursor);
-        ctx.queue.state.update(|it| it.has_name_conflict = is_conflict);
+        ctx.queue.set_name_conflict(is_conflict);
         is_conflict.then(|| {
             format!(
                 "another running proxy is also named {name}, and owns this journal: give one of \
@@ -276,34 +300,25 @@ impl Standby {
         })
     }
 
-    fn may_claim_incomplete(&self, ctx: &QueueContext, view: &QueueView) -> bool {
-        let settings = &ctx.journal.settings;
+    fn may_claim(&self, ctx: &QueueContext, cursor: &Cursor) -> bool {
         let is_forced = ctx.queue.commands.skips_unreadable.load(Ordering::Acquire);
-        match view.header() {
-            None => ctx.queue.is_own() || self.has_copies(),
-            Some(_) if is_forced => true,
-            // This proxy has lost its directory. A standby with complete copies comes first.
-            Some(header) => {
-                header.writer == settings.name
-                    && view.is_abandoned(2 * settings.lease, since_boot())
-            }
-        }
+        self.replay_state(ctx, cursor).may_claim(ctx.queue.is_own(), is_forced)
     }
 
-    fn may_claim(&self, ctx: &QueueContext, cursor: &Cursor) -> bool {
-        let is_own = ctx.queue.is_own();
-        let is_abandoned = cursor.view.is_abandoned(ctx.journal.settings.lease, since_boot());
-        if cursor.view.unreadable.is_some() || !self.is_complete() {
-            return is_abandoned && self.may_claim_incomplete(ctx, &cursor.view);
-        }
-        match cursor.view.header() {
-            None => is_own,
-            Some(header) => match header.kind {
-                EntryKind::Retire => is_own,
-                EntryKind::Release if is_own || is_released_to_standby(ctx, cursor, header) => true,
-                EntryKind::Data if cursor.unfinished_claim == Some(header.owner) => true,
-                _ => is_abandoned,
-            },
+    fn replay_state(&self, ctx: &QueueContext, cursor: &Cursor) -> ReplayState {
+        let view = &cursor.view;
+        let copies = if view.unreadable.is_none() && self.is_complete() {
+            CopiesState::Complete
+        } else if self.has_copies() {
+            CopiesState::Partial
+        } else {
+            CopiesState::Missing
+        };
+        ReplayState {
+            copies,
+            ownership: ownership(ctx, cursor),
+            silence: silence(view, ctx.journal.settings.lease),
+            is_last_writer: view.header().is_some_and(|it| ctx.is_writer(it)),
         }
     }
 
@@ -333,8 +348,9 @@ impl Standby {
             let overrides = &ctx.journal.parts.overrides;
             overrides.merge(&[locations]).await.context("cannot write steering.json")?;
         }
-        let is_readable = view.unreadable.is_none() && !replay.has_unreadable_gap();
-        ctx.queue.state.update(|it| it.history.has_been_read |= is_readable);
+        if view.unreadable.is_none() && !replay.has_unreadable_gap() {
+            ctx.queue.mark_read();
+        }
         Ok(())
     }
 

@@ -21,7 +21,6 @@ use self::load::Load;
 use self::rewrite::RewriteProgress;
 use super::roster::Successor;
 use super::standby::Standby;
-use super::state::{PhaseState, QueueState, SharedState, TenureState};
 use crate::journal::broker::view::{LastEntry, QueueView};
 use crate::journal::format::header::{Base, EntryHeader};
 use crate::journal::format::owner_state::OwnerState;
@@ -117,32 +116,5 @@ impl Tenure {
 
     fn is_own_entry(&self, header: &EntryHeader) -> bool {
         self.state.writer_of(header).is_some()
-    }
-}
-
-// These are private to this module, because only a tenure may change its published state.
-
-impl SharedState {
-    fn update_tenure(&self, update: impl FnOnce(&mut TenureState)) {
-        self.update(|it| update(it.tenure_mut()));
-    }
-}
-
-impl QueueState {
-    fn tenure_mut(&mut self) -> &mut TenureState {
-        match &mut self.phase {
-            PhaseState::Tenure(tenure) => tenure,
-            PhaseState::Standby(_) => panic!("the worker has a tenure that its state lacks"),
-        }
-    }
-
-    fn begin_tenure(&mut self) {
-        self.phase = PhaseState::Tenure(TenureState::default());
-        self.is_unused = false;
-        self.has_name_conflict = false;
-    }
-
-    fn end_tenure(&mut self) {
-        self.phase = PhaseState::default();
     }
 }

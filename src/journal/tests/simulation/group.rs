@@ -21,7 +21,6 @@ use super::ledger::{Outcome, Violation};
 use super::world::{BROKERS, Defect, LEASE, Shared, TICK, World};
 use crate::api::journal::Replication;
 use crate::journal::broker::view::takeover_timeout;
-use crate::journal::service::is_in_handover;
 use crate::peers::Extent;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -269,7 +268,7 @@ impl Run {
 
     fn is_in_handover(&self, machine: usize) -> bool {
         let process = self.world.machines[machine].process.as_ref().unwrap();
-        process.enter(|app| app.journal.queues.all().iter().any(|queue| is_in_handover(queue)))
+        process.enter(|app| app.journal.running_handover().is_some())
     }
 
     fn await_exit(&mut self, machine: usize) {

@@ -31,7 +31,7 @@ impl Application {
 
     /// Cancels every second message that it finds.
     async fn look_up(self, queue: Arc<Queue>, index: usize) {
-        let mode_changes = queue.outbox.lock().mode_changes;
+        let mode_changes = queue.state().mode_changes;
         let snapshot = self.journal.scope(Extent::Names);
         let unique_key = hold(index as u64).unique_key;
         let names = || LookupHashes::new([], [&unique_key[..]]);
@@ -40,10 +40,8 @@ impl Application {
         }
         let is_complete = snapshot.finish().owned.contains(&queue.journal);
         // Otherwise a later owner may have accepted the message.
-        let is_owner = {
-            let outbox = queue.outbox.lock();
-            outbox.is_writable() && outbox.mode_changes == mode_changes
-        };
+        let is_owner =
+            queue.outbox.lock().is_writable() && queue.state().mode_changes == mode_changes;
         let is_stored = {
             let directory = self.store.disk.directory.lock();
             directory.messages.values().any(|it| index_of(&it.held.hold) == index)

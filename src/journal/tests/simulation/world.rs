@@ -345,8 +345,7 @@ impl World {
     fn force_last_owners(&self) {
         for (index, machine) in self.machines.iter().enumerate() {
             for queue in machine.process.iter().flat_map(|it| it.app.journal.queues.all()) {
-                let problem =
-                    queue.state.read().problem.clone().map(|it| it.cause).unwrap_or_default();
+                let problem = queue.state().problem.clone().map(|it| it.cause).unwrap_or_default();
                 let key = (queue.journal.clone(), queue.broker.clone());
                 let last_entry_ms =
                     |it: &Machine| Some(it.directory.lock().states.get(&key)?.last.header.wall_ms);

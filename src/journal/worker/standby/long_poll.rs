@@ -24,7 +24,7 @@ pub(super) async fn await_entry(link: &Link, view: &QueueView) -> bool {
         return false;
     }
     // The standby has no lag while the broker has nothing for it.
-    queue.state.update(|it| it.applied_until = Some(now + max_wait));
+    queue.set_applied_until(now + max_wait);
     tokio::select! {
         biased;
         () = queue.wakeup.notified() => {}
@@ -32,7 +32,7 @@ pub(super) async fn await_entry(link: &Link, view: &QueueView) -> bool {
         _ = link.connection.await_message(view.next, max_wait) => {}
         () = sleep(max_wait) => {}
     }
-    queue.state.update(|it| it.applied_until = Some(since_boot()));
+    queue.set_applied_until(since_boot());
     true
 }
 

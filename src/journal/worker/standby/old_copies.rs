@@ -88,7 +88,7 @@ impl Standby {
         let Some(copies) = self.old_copies.as_ref().map(|it| Arc::clone(&it.copies)) else {
             return Ok(());
         };
-        ctx.queue.state.update(|it| it.history.has_set_copies_aside = true);
+        ctx.queue.mark_copies_set_aside();
         ctx.record_loss().await?;
         set_copies_aside(ctx, &copies).await?;
         self.old_copies = None;

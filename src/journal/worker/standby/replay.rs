@@ -173,7 +173,7 @@ impl Standby {
         let ReplayPosition { last, base_offset } = position;
         let has_later_base = tail.is_complete()
             && tail.last.as_ref().is_some_and(|it| it.header.base.offset > last.offset);
-        link.ctx.queue.copies.store(Some(Arc::clone(&copies)));
+        link.ctx.queue.set_copies(Arc::clone(&copies));
         self.replay = Some(Replay {
             copies,
             overrides,
@@ -220,7 +220,7 @@ impl Standby {
         *view = QueueView::at(start, None, since_boot());
         view.unreadable = tail.unreadable.filter(|_| header.is_none());
         view.first_sequence = header.map(|header| header.base.sequence);
-        link.ctx.queue.copies.store(Some(Arc::clone(&copies)));
+        link.ctx.queue.set_copies(Arc::clone(&copies));
         self.replay = Some(Replay {
             copies,
             overrides: Overrides::default(),
@@ -247,7 +247,7 @@ impl Standby {
 
     pub(super) fn drop_replay(&mut self, ctx: &QueueContext) {
         self.replay = None;
-        ctx.release_copies();
+        ctx.queue.release_copies();
     }
 
     /// Frees the copies' space only if the queue can replace them.
@@ -311,27 +311,18 @@ impl Standby {
         }
         replay.ends.observe(page.queue_end, started);
         if let Some(applied_until) = replay.ends.apply(cursor.view.next) {
-            link.ctx.queue.state.update(|it| it.applied_until = Some(applied_until));
+            link.ctx.queue.set_applied_until(applied_until);
         }
         self.reclaim_space(&cursor.view);
-        self.report_replay(&link.ctx, &cursor.view);
+        self.report_replay(&link.ctx, cursor);
         Ok(Some(page.is_last && is_current))
     }
 
-    fn report_replay(&self, ctx: &QueueContext, view: &QueueView) {
-        ctx.queue.state.update_standby(|it| {
-            it.lacks_copies = !self.is_complete() || view.unreadable.is_some();
-            it.is_abandoned = view.is_abandoned(ctx.journal.settings.lease, since_boot());
-        });
-        match view.header() {
-            Some(header) => {
-                ctx.queue.state.update(|it| it.follow(header, &ctx.queue.journal));
-                ctx.queue.diagnostics.lock().follow(header);
-            }
-            None => ctx.queue.state.update(|it| {
-                it.last_entry.replay_bytes = 0;
-                it.last_entry.owner = None;
-            }),
+    fn report_replay(&self, ctx: &QueueContext, cursor: &Cursor) {
+        let last = cursor.view.header();
+        ctx.queue.record_replay(self.replay_state(ctx, cursor), last);
+        if let Some(header) = last {
+            ctx.queue.diagnostics.lock().follow(header);
         }
     }
 

@@ -96,11 +96,7 @@ impl Handback {
         missed.apply(link).await?;
         changed.move_due(release.delivered_until_ms()).await?;
         link.ctx.journal.parts.overrides.merge(std::slice::from_ref(&changed.overrides)).await?;
-        let (completed, start) = {
-            let mut outbox = link.ctx.queue.outbox.lock();
-            let completed = outbox.end_following();
-            (completed, outbox.stored_end())
-        };
+        let (completed, start) = link.ctx.queue.end_following();
         changed.restore(completed).await?;
         let coverage = Coverage { filled: self.own.coverage.end, ..Coverage::starting_at(start) };
         let mut header = release.claimed_by(link.ctx.rng.lock().random(), coverage);
@@ -117,7 +113,7 @@ impl Handback {
             changed = changed.copies.len(),
             "journal taken over; the unchanged messages stay in the store"
         );
-        link.ctx.queue.copies.store(Some(Arc::clone(&changed.copies)));
+        link.ctx.queue.set_copies(Arc::clone(&changed.copies));
         let source = LoadSource {
             copies: changed.copies,
             overrides: changed.overrides,
@@ -149,7 +145,7 @@ impl Handback {
             if now >= since + takeover_timeout(lease) {
                 return Ok((latest, true));
             }
-            link.ctx.set_role(Role::Waiting);
+            link.ctx.queue.set_role(Role::Waiting);
             link.ctx.set_problem(Some(format!("waiting for {}, which is silent", latest.writer)));
             if now >= next_probe {
                 // The silence counts only while the broker accepts writes.
@@ -180,15 +176,8 @@ impl Handback {
         tenure.state.is_loaded = false;
         tenure.state.add_process(&context.process);
         tenure.save(&link.ctx, view).await?;
-        link.ctx.queue.outbox.lock().start_tracking();
-        let unjournaled_from = TimerId(self.own.coverage.end);
-        link.ctx.queue.outbox.lock().begin_removal(latest.writer.as_str().into(), unjournaled_from);
+        link.ctx.queue.begin_following(&latest.writer, TimerId(self.own.coverage.end));
         link.ctx.set_problem(None);
-        link.ctx.queue.state.update(|it| {
-            it.role = Role::Removing;
-            it.history.has_been_owned = false;
-            it.last_entry.owner = Some(latest.writer.clone());
-        });
         Ok(ChangedCopies {
             context,
             queue: Arc::clone(&link.ctx.queue),

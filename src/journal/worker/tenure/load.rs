@@ -7,7 +7,6 @@ use anyhow::Context;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Tenure;
-use crate::api::journal::Role;
 use crate::clock::EpochMs;
 use crate::journal::broker::view::QueueView;
 use crate::journal::copies::Copies;
@@ -16,7 +15,7 @@ use crate::journal::copies::running_loads::{
     LoadRegistration, LoadStage, MetadataStage, RunningLoad,
 };
 use crate::journal::format::header::EntryHeader;
-use crate::journal::queue::outbox::Mode;
+use crate::journal::queue::state::{LoadProgress, Mode};
 use crate::journal::worker::{Link, QueueContext};
 use crate::overrides::Overrides;
 use crate::sync::Mutex;
@@ -98,7 +97,9 @@ impl Tenure {
         view: &QueueView,
     ) -> anyhow::Result<()> {
         let Some(Load { stage, shared, registration }) = self.load.take() else { return Ok(()) };
-        ctx.queue.state.update_tenure(|it| it.is_load_deferred = shared.is_deferred());
+        let progress =
+            if shared.is_deferred() { LoadProgress::Deferred } else { LoadProgress::Normal };
+        ctx.queue.set_load_progress(progress);
         let stage = match stage {
             Stage::Running(task) if task.is_finished() => {
                 // Drop the copies: they are now in the store, or the load failed and they may be
@@ -117,15 +118,10 @@ impl Tenure {
         {
             assert_eq!(shared.stage(), LoadStage::Stored, "the owner's store has every copy");
             self.state.is_loaded = true;
-            ctx.release_copies();
+            ctx.queue.release_copies();
             self.save(ctx, view).await?;
             // Update the role before the registration is dropped, so that lookups stay complete.
-            ctx.queue.state.update(|it| {
-                if it.role == Role::Loading {
-                    it.role = Role::Owner;
-                }
-                it.history.has_been_owned = true;
-            });
+            ctx.queue.finish_load();
         } else {
             self.load = Some(Load { stage, shared, registration });
         }
@@ -135,7 +131,7 @@ impl Tenure {
 
 /// `previous`: the last header of the former owner.
 pub(super) fn start_load(link: &Link, source: LoadSource, previous: Option<&EntryHeader>) -> Load {
-    *link.ctx.queue.load_problem.lock() = None;
+    link.ctx.queue.set_load_problem(None);
     let LoadSource { copies, overrides, base_ms, precedence } = source;
     link.ctx.queue.outbox.lock().set_load_limit(precedence.map(|it| it.first_due_ms));
     let (load, requests) = RunningLoad::new(link.ctx.queue.lane_broker.clone(), copies);

@@ -3,10 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use super::{Tenure, TenureStatus};
-use crate::api::journal::Role;
 use crate::journal::broker::view::QueueView;
 use crate::journal::queue::Queue;
-use crate::journal::queue::outbox::Mode;
+use crate::journal::queue::state::{LoadProgress, Mode};
 use crate::journal::worker::QueueContext;
 use crate::overrides::Listing;
 use crate::store::BrokerTotals;
@@ -33,8 +32,7 @@ impl Tenure {
             self.state.needs_reset = true;
             self.save(ctx, view).await?;
         }
-        ctx.queue.outbox.lock().set_mode(if is_forced { Mode::Forced } else { Mode::Journaled });
-        ctx.set_role(if is_forced { Role::Forced } else { Role::Waiting });
+        ctx.queue.go_offline(is_forced);
         let Queue { journal, broker, commands, .. } = &*ctx.queue;
         let has_left = ctx.journal.parts.overrides.snapshot().has_left_roster(journal, broker);
         if has_left {
@@ -61,7 +59,7 @@ impl Tenure {
         if self.load.is_some() || self.state.is_loaded || self.state.has_given_up_copies {
             return Ok(());
         }
-        ctx.queue.state.update_tenure(|it| it.is_load_interrupted = true);
+        ctx.queue.set_load_progress(LoadProgress::Interrupted);
         if !is_forced && !ctx.is_dropped() {
             return Ok(());
         }
@@ -73,7 +71,7 @@ impl Tenure {
         }
         self.dropped_copies.set_dropped_copies_aside(ctx).await?;
         self.state.has_given_up_copies = true;
-        ctx.queue.state.update_tenure(|it| it.is_load_interrupted = false);
+        ctx.queue.set_load_progress(LoadProgress::Normal);
         self.save(ctx, view).await
     }
 
@@ -101,7 +99,7 @@ impl Tenure {
         // An operator can drop a queue at a standby while this proxy has it.
         let was_running = until_ms > ctx.journal.started_ms
             || ctx.queue.mode() == Mode::Forced
-            || ctx.queue.state.read().history.has_been_owned;
+            || ctx.queue.state().history.has_been_owned;
         let is_dropped_in_use = was_running
             && overrides.dropped_owner(journal, broker) == Some(&ctx.journal.settings.name);
         if until_ms > last_entry_ms && !is_dropped_in_use {

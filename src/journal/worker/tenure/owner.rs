@@ -16,7 +16,9 @@ use crate::journal::broker::view::{QueueView, heartbeat_interval};
 use crate::journal::format::header::{Base, EntryHeader, EntryKind};
 use crate::journal::format::record::put_overrides;
 use crate::journal::queue::Queue;
-use crate::journal::queue::outbox::{Acknowledgment, Batch, Mode};
+use crate::journal::queue::outbox::{Acknowledgment, Batch};
+use crate::journal::queue::state::Mode;
+use crate::journal::queue::transitions::Appended;
 use crate::journal::worker::{Cursor, Link, QueueContext};
 
 /// How often the position is saved while records are appended, and while none are.
@@ -145,9 +147,8 @@ impl Session {
     ) {
         assert!(tenure.is_process_saved, "a restart must recognize this process's entries");
         assert_eq!(header.owner, tenure.state.owner(), "only the owner appends");
-        let outbox = ctx.queue.outbox.lock();
-        assert_eq!(*outbox.mode(), Mode::Journaled, "journaled messages need a lease");
-        let may_deliver = self.release.is_none() || outbox.expiry().is_some();
+        assert_eq!(ctx.queue.mode(), Mode::Journaled, "journaled messages need a lease");
+        let may_deliver = self.release.is_none() || ctx.queue.outbox.lock().expiry().is_some();
         assert!(header.kind == EntryKind::Data || !may_deliver, "the lease ends before a release");
         let keeps_base = view.header().is_some_and(|last| last.base == header.base);
         assert!(keeps_base || tenure.state.is_loaded, "only a complete store moves the base");
@@ -231,14 +232,11 @@ impl Session {
         diagnostics.compacted_ms = Some(header.base.wall_ms);
         diagnostics.is_compacting = self.rewriter.is_compacting();
         drop(diagnostics);
-        let had_problem = ctx.queue.state.update(|it| {
-            it.role = if is_loaded { Role::Owner } else { Role::Loading };
-            it.history.has_been_owned |= is_loaded;
-            it.tenure_mut().overrides_version = self.overrides_version.unwrap_or_default();
-            it.follow(header, &ctx.queue.journal);
-            it.handover_since.take_if(|_| header.coverage.is_backfilled());
-            it.tenure_mut().has_expired_base &= !is_compacted;
-            it.problem.is_some()
+        ctx.queue.record_append(&Appended {
+            header,
+            is_loaded,
+            has_new_base: is_compacted,
+            overrides_version: self.overrides_version.unwrap_or_default(),
         });
         if is_compacted && header.generation == previous.generation {
             ctx.metrics.compactions.inc();
@@ -257,7 +255,7 @@ impl Session {
             self.saved = (now, changes);
             self.is_state_changed = false;
         }
-        if had_problem {
+        if ctx.queue.state().problem.is_some() {
             ctx.set_problem(None);
         }
         if !tenure.journaled_completions.is_empty() && ctx.queue.outbox.lock().is_empty() {
@@ -364,9 +362,7 @@ impl Session {
 
 /// Whether a reader of the queue gets every pending message.
 fn is_replayable(ctx: &QueueContext, header: &EntryHeader) -> bool {
-    header.coverage.is_backfilled()
-        && !header.is_refilling
-        && !ctx.queue.state.read().has_expired_base()
+    header.coverage.is_backfilled() && !header.is_refilling && !ctx.queue.state().has_expired_base()
 }
 
 fn is_drained(ctx: &QueueContext) -> bool {
@@ -394,7 +390,7 @@ pub(super) async fn own(
     if is_forced && tenure.state.is_loaded && link.ctx.queue.mode() == Mode::Forced {
         tenure.announce_refill(link, cursor).await?;
     }
-    link.ctx.queue.outbox.lock().set_mode(Mode::Journaled);
+    link.ctx.queue.require_lease();
     link.ctx.queue.diagnostics.lock().rewrite_problem = None;
     let rewriter = Rewriter::resume(tenure.rewrite_progress);
     let mut session = Session { rewriter, ..Session::default() };
@@ -405,6 +401,6 @@ pub(super) async fn own(
         tracing::info!(journal, broker, "journal retired");
     }
     link.ctx.queue.outbox.lock().revoke_lease();
-    link.ctx.set_role(Role::Waiting);
+    link.ctx.queue.set_role(Role::Waiting);
     Ok(session.mode_after_retire.map_or(TenureStatus::Kept, |_| TenureStatus::Ended))
 }

@@ -9,13 +9,12 @@ use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
 use super::{Tenure, TenureStatus};
-use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::broker::view::{LastEntry, QueueView};
 use crate::journal::format::coverage::{Coverage, Journaled};
 use crate::journal::format::header::EntryHeader;
 use crate::journal::format::owner_state::Urgency;
-use crate::journal::queue::outbox::Mode;
+use crate::journal::queue::state::Mode;
 use crate::journal::worker::read::QueueTail;
 use crate::journal::worker::{
     Cursor, Link, MissedChanges, POLL_INTERVAL, QueueContext, SET_ASIDE_CAUSE,
@@ -166,14 +165,11 @@ impl Tenure {
             // A restart may find no other owner's entry, and must not resume with a partial store.
             self.save_as_unloaded(&link.ctx).await?;
         }
-        link.ctx.queue.outbox.lock().begin_removal(Arc::clone(&owner), TimerId(unjournaled_from));
-        link.ctx.queue.state.update(|it| {
-            (it.role, it.last_entry.owner) = (Role::Removing, Some(owner.to_string()))
-        });
+        link.ctx.queue.begin_removal(&owner, TimerId(unjournaled_from));
         self.report_if_outdated(&link.ctx, &latest);
         self.stop_load().await;
         if self.next_standby.is_none() {
-            link.ctx.release_copies();
+            link.ctx.queue.release_copies();
         }
         let mut status = TenureStatus::Kept;
         let mut removal =
@@ -209,7 +205,7 @@ impl Tenure {
         until_ms: EpochMs,
         owner: &str,
     ) -> anyhow::Result<()> {
-        ctx.queue.outbox.lock().set_mode(Mode::Journaled);
+        ctx.queue.require_lease();
         self.stop_load().await;
         let store = ctx.journal.store();
         let first = store.scan(ctx.queue.page(PageOrder::Due(None))).await?;
@@ -238,7 +234,9 @@ impl Tenure {
             || latest.writer == ctx.journal.settings.name
                 && latest.changes != state.last.header.changes
                 && !is_reloading;
-        ctx.queue.state.update(|it| it.history.was_ahead_of_directory |= is_outdated);
+        if is_outdated {
+            ctx.queue.mark_directory_outdated();
+        }
     }
 
     /// Whether a later owner is running, and has loaded the messages of this directory. Waits for
@@ -263,7 +261,7 @@ impl Tenure {
                 if last.header.is_refilling && last.header.coverage.filled > header.coverage.filled
                 {
                     deadline = since_boot() + max_wait;
-                    link.ctx.queue.state.update(|it| it.broker.is_outage = false);
+                    link.ctx.queue.set_outage(false);
                     link.ctx.set_problem(Some(format!("{} is refilling the queue", header.writer)));
                 }
                 silent_since = since_boot();
@@ -318,7 +316,7 @@ impl Removal {
         let Self { owner, counts: Counts { removed, set_aside, kept }, .. } = self;
         let journal = &ctx.queue.journal;
         let broker = &ctx.queue.broker;
-        let cause = match ctx.queue.state.read().history.was_ahead_of_directory {
+        let cause = match ctx.queue.state().history.was_ahead_of_directory {
             true => "the journal is ahead of this data directory",
             false => "the journal is read again",
         };

@@ -19,7 +19,7 @@ use crate::journal::format::entry::Entry;
 use crate::journal::format::header::{EntryHeader, EntryKind};
 use crate::journal::format::record::Record;
 use crate::journal::queue::Queue;
-use crate::journal::queue::outbox::Mode;
+use crate::journal::queue::state::Mode;
 use crate::journal::worker::read::INDEX_LAG;
 use crate::journal::worker::roster::Successor;
 use crate::journal::worker::{Cursor, Link, MissedChanges, Obstacle, POLL_INTERVAL, QueueContext};
@@ -47,17 +47,15 @@ enum NextStep {
 /// Whether a standby may own `queue`. `waiting` is the kind of the last entry in the caller's
 /// queue.
 fn standby_may_own(queue: &Queue, waiting: EntryKind) -> bool {
-    let mode = queue.mode();
-    let has_other_owner = queue.has_other_owner();
-    let state = queue.state.read();
+    let state = queue.state();
     if state.is_unreadable() || state.role.is_owner() {
         return false;
     }
-    match (mode, state.tenure().and_then(|it| it.resumes_after)) {
+    match (&state.mode, state.tenure().and_then(|it| it.resumes_after)) {
         // A standby can claim a released queue at any moment, so released queues are resumed first.
         (Mode::Journaled, Some(kind)) => kind != EntryKind::Data && waiting == EntryKind::Data,
         (Mode::Journaled, None) | (Mode::Removing(_), _) => true,
-        (Mode::Local, _) => has_other_owner && !state.standby().is_some_and(|it| it.is_abandoned),
+        (Mode::Local, _) => state.has_other_owner() && !state.is_abandoned(),
         (Mode::Forced | Mode::Retired, _) => false,
     }
 }
@@ -84,7 +82,7 @@ impl Tenure {
             };
             let step = self.apply_own_entries(link, cursor, page.entries).await?;
             if !matches!(step, NextStep::Resume) {
-                ctx.queue.state.update_tenure(|it| it.resumes_after = None);
+                ctx.queue.set_resumes_after(None);
             }
             match step {
                 NextStep::Resume if page.is_last => {}
@@ -109,7 +107,7 @@ impl Tenure {
                 }
                 self.successor = None;
                 if self.load.is_none() && self.next_standby.take().is_some() {
-                    ctx.release_copies();
+                    ctx.queue.release_copies();
                 }
                 missed.end();
                 return own(link, cursor, self).await;
@@ -131,7 +129,7 @@ impl Tenure {
         } else {
             self.state.needs_reset.then_some(AWAITING_REFILL)
         };
-        ctx.queue.state.update(|it| it.has_name_conflict = is_copy);
+        ctx.queue.set_name_conflict(is_copy);
         ctx.set_problem(problem.map(str::to_owned));
     }
 
@@ -216,7 +214,7 @@ impl Tenure {
                 known.base = header.base;
             }
         }
-        if !link.ctx.queue.state.read().has_obstacle() {
+        if !link.ctx.queue.state().has_obstacle() {
             tracing::warn!(
                 journal = link.ctx.queue.journal,
                 broker = link.ctx.queue.broker,
@@ -328,7 +326,7 @@ impl Tenure {
 fn awaits_handbacks(ctx: &QueueContext, view: &QueueView) -> bool {
     let last = view.header().filter(|it| it.process != ctx.journal.process.id);
     let kind = last.map(|it| it.kind).filter(|_| ctx.queue.is_own());
-    ctx.queue.state.update_tenure(|it| it.resumes_after = kind);
+    ctx.queue.set_resumes_after(kind);
     let Some(kind) = kind.filter(|_| ctx.journal.host.has_peers) else { return false };
     let mut others = ctx.queues.of_journal(&ctx.queue.journal);
     others.retain(|queue| !Arc::ptr_eq(queue, &ctx.queue));

@@ -273,7 +273,7 @@ impl Rewriter {
         if let Some(task) = self.expiry_check.take_if(|task| task.is_finished())
             && let Some(Ok(Ok((min, _)))) = tokio::task::unconstrained(task).now_or_never()
         {
-            link.ctx.queue.state.update_tenure(|it| it.has_expired_base = header.base.offset < min);
+            link.ctx.queue.set_expired_base(header.base.offset < min);
             self.progress.pass.take_if(|(base, _)| base.offset < min).inspect(|_| {
                 self.listing = None;
                 self.page = None;

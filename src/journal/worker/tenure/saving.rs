@@ -8,9 +8,8 @@ use tokio::task::JoinHandle;
 use super::Tenure;
 use crate::journal::broker::view::{LastEntry, QueueView};
 use crate::journal::format::owner_state::Urgency;
-use crate::journal::queue::outbox::Mode;
+use crate::journal::queue::state::Mode;
 use crate::journal::worker::QueueContext;
-use crate::journal::worker::state::QueueState;
 use crate::task::spawn_boxed;
 
 impl Tenure {
@@ -32,7 +31,6 @@ impl Tenure {
         let removed = ctx.journal.host.files.remove_state(&self.state).await;
         removed.context("cannot update journal/owned")?;
         ctx.forget_queue(view, mode);
-        ctx.queue.state.update(QueueState::end_tenure);
         Ok(())
     }
 

@@ -8,10 +8,8 @@ use crate::clock::{EpochMs, since_boot};
 use crate::journal::broker::view::QueueView;
 use crate::journal::format::header::{EntryHeader, EntryKind};
 use crate::journal::format::owner_state::OwnerState;
-use crate::journal::queue::outbox::Mode;
 use crate::journal::worker::append::ClaimEntry;
 use crate::journal::worker::standby::{Standby, Takeover};
-use crate::journal::worker::state::QueueState;
 use crate::journal::worker::{Cursor, Link, QueueContext};
 
 impl Tenure {
@@ -67,9 +65,7 @@ impl Tenure {
     ) -> anyhow::Result<Self> {
         ctx.queues.claims.fetch_add(1, Ordering::AcqRel);
         // Requests need this state before the tenure appends its next entry.
-        ctx.queue
-            .state
-            .update(|it| it.last_entry.record_progress(&last.header, &ctx.queue.journal));
+        ctx.queue.record_progress(&last.header);
         let is_first_entry = last.header.sequence == 0;
         let unreplicated_from_ms = (!is_replicated && !is_first_entry).then_some(EpochMs::MIN);
         let mut tenure = Self::new(OwnerState {
@@ -90,10 +86,8 @@ impl Tenure {
         cursor.is_verified = true;
         cursor.asked_owner = None;
         cursor.unfinished_claim = None;
-        ctx.queue.outbox.lock().set_mode(Mode::Journaled);
-        ctx.queue.outbox.lock().set_unreplicated_from(unreplicated_from_ms);
+        ctx.queue.begin_tenure(unreplicated_from_ms);
         ctx.queue.commands.skips_unreadable.store(false, Ordering::Release);
-        ctx.queue.state.update(QueueState::begin_tenure);
         ctx.queue.diagnostics.lock().skew_ms = None;
         Ok(tenure)
     }

@@ -73,7 +73,8 @@ fn only_changed_messages_move_in_a_takeover_and_a_handback() {
     });
     world.run_for(LEASE);
     let due_ms = find(&world, B, 50).unwrap().held.hold.due_ms;
-    let copies = world.process(B).app.journal.queues.get("a", BROKER).copies.load_full().unwrap();
+    let copies =
+        world.process(B).app.journal.queues.get("a", BROKER).state().copies.clone().unwrap();
 
     world.start_process(A);
     world.settle();

@@ -15,7 +15,7 @@ use super::network::Sockets;
 use crate::api::journal::JournalScope;
 use crate::clock::EpochMs;
 use crate::journal::host::JournalStore;
-use crate::journal::queue::outbox::Mode;
+use crate::journal::queue::state::Mode;
 use crate::journal::tests::hold;
 use crate::journal::tests::simulation::ledger::{Ledger, Violation, index_of};
 use crate::journal::tests::simulation::workload::Application;
@@ -98,7 +98,7 @@ impl Proxy {
         // The check of late sends knows no names, and a send without a response may take effect.
         let is_abandoned = is_named && self.shared().state.lock().now >= sent_at + CLIENT_TIMEOUT;
         // After a start during the broker's outage, a standby may own the queue and record nothing.
-        let state = journal.queues.of_lane(&broker).state.read().clone();
+        let state = journal.queues.of_lane(&broker).state();
         let is_unread = !state.history.has_been_owned && state.problem.is_some();
         let may_escape = is_following || is_abandoned || is_unread;
         self.shared().ledger.lock().messages[index].may_escape = may_escape;

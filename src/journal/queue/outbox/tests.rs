@@ -3,12 +3,13 @@
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use super::*;
+use super::Confirmation::{self, Missing, Unreplicated};
+use super::{Acknowledgment, Batch, Mode, Outbox};
 use crate::clock::since_boot;
-use crate::journal::queue::outbox::Confirmation::{self, Missing, Unreplicated};
-use crate::journal::queue::outbox::{Acknowledgment, Batch, Mode, Outbox};
-use crate::store::CancelFallback;
-use crate::store::{Lsn, Replicated, StoredRecord};
+use crate::journal::format::coverage::Coverage;
+use crate::journal::format::record::Record;
+use crate::journal::tests::{NOW_MS, completion, decode, hold, key};
+use crate::store::{CancelFallback, Completion, Hold, Lsn, Replicated, StoredRecord, TimerId};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 const FOREVER: Option<Duration> = Some(Duration::MAX);
@@ -300,10 +301,10 @@ fn a_change_of_mode_ends_the_lease_but_a_repetition_does_not() {
     store(&mut outbox, 10);
     flush(&mut outbox, Some(0));
     outbox.set_mode(Mode::Journaled);
-    assert_eq!((outbox.mode_changes, outbox.permit.allows(NOW_MS)), (1, true));
+    assert!(outbox.permit.allows(NOW_MS));
     outbox.set_mode(removing());
     outbox.set_mode(Mode::Journaled);
-    assert_eq!((outbox.mode_changes, outbox.permit.allows(NOW_MS)), (3, false));
+    assert!(!outbox.permit.allows(NOW_MS));
     assert_eq!(result(&wait(&mut outbox, 10)), None);
 }
 
@@ -431,7 +432,8 @@ fn a_takeover_does_not_undo_the_completion_of_a_message_that_the_queue_never_had
     let expected = [moved.clone(), Some(Replicated::Done), moved];
     let mut outbox = owner();
     let waiting = cancel_all(&mut outbox);
-    outbox.begin_removal("b".into(), TimerId(20));
+    outbox.set_unjournaled_from(TimerId(20));
+    outbox.set_mode(removing());
     assert_eq!(waiting.each_ref().map(result), expected);
     assert_eq!(cancel_all(&mut outbox).each_ref().map(result), expected);
 }

@@ -1,33 +1,9 @@
-//! Tracks the queues that a peer has taken over while this proxy cannot read them.
-//!
-//! This proxy learns of a takeover from the queue itself, so a proxy that is cut off from one
-//! broker keeps that queue's messages. They are stale: the new owner delivers and changes them. So
-//! lookups skip them, and a request needs the new owner's response instead.
+//! Remembers the changes that skip a superseded queue.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::clock::since_boot;
 use crate::store::KeyChange;
-
-/// Counts the changes of a queue's state. The count is odd while the queue is superseded.
-#[derive(Default)]
-pub(crate) struct Superseded(AtomicU64);
-
-impl Superseded {
-    pub(crate) fn changes(&self) -> u64 {
-        self.0.load(Ordering::SeqCst)
-    }
-
-    pub(crate) fn is_set(&self) -> bool {
-        self.changes() % 2 == 1
-    }
-
-    /// Only the supervisor calls it.
-    pub(crate) fn set(&self, is_superseded: bool) {
-        self.0.fetch_add((is_superseded != self.is_set()).into(), Ordering::SeqCst);
-    }
-}
 
 /// The changes that have skipped a superseded queue soon after a send without a lease.
 ///

@@ -1,0 +1,380 @@
+//! Every change of a [`QueueState`]. Each one publishes a new value, and wakes those who wait.
+//!
+//! The queue's worker makes all of them, except for the three at the end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::Queue;
+use super::outbox::{LocalCompletion, Outbox};
+use super::state::{
+    Completeness, LoadProgress, Location, Mode, Phase, Problem, QueueName, QueueState, ReplayState,
+    TenureState,
+};
+use crate::api::journal::Role;
+use crate::clock::{EpochMs, since_boot};
+use crate::journal::broker::facts::BrokerFacts;
+use crate::journal::copies::Copies;
+use crate::journal::format::header::{EntryHeader, EntryKind};
+use crate::journal::format::last_holds::OwnerPosition;
+use crate::store::TimerId;
+use crate::sync::Mutex;
+
+const MAX_RULED_OUT: usize = 16;
+
+/// The latest state of a queue. Unlike Tokio's `watch` channel, it wakes its waiters in a fixed
+/// order, which keeps the simulation deterministic.
+pub(super) struct StateChannel {
+    latest: Mutex<Arc<QueueState>>,
+    changed: Notify,
+}
+
+impl StateChannel {
+    pub(super) fn new(name: QueueName) -> Self {
+        let state = QueueState { name, ..QueueState::default() };
+        Self { latest: Mutex::new(Arc::new(state)), changed: Notify::new() }
+    }
+}
+
+// === Reading the state ===
+
+impl Queue {
+    /// Do not keep the result while you wait: it keeps the copies open.
+    pub(crate) fn state(&self) -> Arc<QueueState> {
+        Arc::clone(&self.channel.latest.lock())
+    }
+
+    /// Returns the first state for which `condition` does not hold, or `None` at the deadline, which
+    /// is on the [`since_boot`] clock. Each transition is checked, and each append is one.
+    pub(crate) async fn wait_while(
+        &self,
+        deadline: Duration,
+        condition: impl Fn(&QueueState) -> bool,
+    ) -> Option<Arc<QueueState>> {
+        loop {
+            let changed = self.channel.changed.notified();
+            let remaining = deadline.saturating_sub(since_boot());
+            let state = self.state();
+            if !condition(&state) {
+                return Some(state);
+            }
+            drop(state);
+            if remaining.is_zero() {
+                return None;
+            }
+            drop(timeout(remaining, changed).await);
+        }
+    }
+
+    /// Makes [`Self::wait_while`] check its conditions. Call it after a change outside the state.
+    pub(crate) fn wake_waiters(&self) {
+        self.channel.changed.notify_waiters();
+    }
+
+    fn publish<T>(&self, change: impl FnOnce(&mut QueueState) -> T) -> T {
+        let result = change(Arc::make_mut(&mut self.channel.latest.lock()));
+        self.wake_waiters();
+        result
+    }
+
+    /// Changes the mode of the state and of the locked outbox. The state comes first, because the
+    /// outbox ends requests, which then check [`QueueState::mode_changes`].
+    fn publish_mode(&self, outbox: &mut Outbox, mode: Mode, change: impl FnOnce(&mut QueueState)) {
+        self.publish(|state| {
+            if state.mode != mode {
+                state.mode = mode.clone();
+                state.mode_changes += 1;
+            }
+            change(state);
+        });
+        outbox.set_mode(mode);
+    }
+}
+
+// === Transitions that change the mode ===
+
+impl Queue {
+    /// Continues the tenure of an earlier process. Call it before the worker starts.
+    pub(crate) fn restore_tenure(&self, last: &EntryHeader, unreplicated_from_ms: Option<EpochMs>) {
+        self.record_progress(last);
+        self.begin_tenure(unreplicated_from_ms);
+    }
+
+    /// From now on, the queue's messages are delivered only with a lease.
+    pub(crate) fn begin_tenure(&self, unreplicated_from_ms: Option<EpochMs>) {
+        let mut outbox = self.outbox.lock();
+        self.publish_mode(&mut outbox, Mode::Journaled, |state| {
+            state.phase = Phase::Tenure(TenureState::default());
+            state.is_unused = false;
+            state.has_name_conflict = false;
+        });
+        outbox.set_unreplicated_from(unreplicated_from_ms);
+    }
+
+    /// Ends a forced redirect or a removal.
+    pub(crate) fn require_lease(&self) {
+        self.publish_mode(&mut self.outbox.lock(), Mode::Journaled, |_| {});
+    }
+
+    /// A tenure cannot read its queue. `is_forced`: it delivers all the same.
+    pub(crate) fn go_offline(&self, is_forced: bool) {
+        let mode = if is_forced { Mode::Forced } else { Mode::Journaled };
+        let role = if is_forced { Role::Forced } else { Role::Waiting };
+        self.publish_mode(&mut self.outbox.lock(), mode, |state| state.role = role);
+    }
+
+    /// `owner` has the messages, except for those that were accepted from `unjournaled_from` on.
+    pub(crate) fn begin_removal(&self, owner: &str, unjournaled_from: TimerId) {
+        let mut outbox = self.outbox.lock();
+        outbox.set_unjournaled_from(unjournaled_from);
+        self.publish_mode(&mut outbox, Mode::Removing(owner.into()), |state| {
+            state.role = Role::Removing;
+            state.last_entry.owner = Some(owner.to_owned());
+        });
+    }
+
+    /// Like [`Self::begin_removal`], but removes only the messages that `owner` has changed.
+    pub(crate) fn begin_following(&self, owner: &str, unjournaled_from: TimerId) {
+        self.outbox.lock().start_tracking();
+        self.begin_removal(owner, unjournaled_from);
+        self.publish(|state| state.history.has_been_owned = false);
+    }
+
+    /// Makes new changes wait for the claim. Returns the remaining tracked completions, and the end
+    /// of the log.
+    pub(crate) fn end_following(&self) -> (Vec<LocalCompletion>, u64) {
+        let mut outbox = self.outbox.lock();
+        self.publish_mode(&mut outbox, Mode::Journaled, |_| {});
+        let completed = outbox.take_completions();
+        outbox.stop_tracking();
+        (completed, outbox.stored_end())
+    }
+
+    /// None of the store's messages is in the queue any more. Ends the tenure, if there is one.
+    pub(crate) fn stop_journaling(&self, mode: Mode) {
+        assert!(matches!(mode, Mode::Local | Mode::Retired), "other modes need a tenure");
+        self.publish_mode(&mut self.outbox.lock(), mode, |state| {
+            if state.tenure().is_some() {
+                state.phase = Phase::default();
+            }
+        });
+    }
+}
+
+// === Transitions of a standby ===
+
+impl Queue {
+    /// Lets requests search the copies.
+    pub(crate) fn set_copies(&self, copies: Arc<Copies>) {
+        drop(self.publish(|state| state.copies.replace(copies)));
+    }
+
+    pub(crate) fn release_copies(&self) {
+        let released = self.publish(|state| {
+            if let Phase::Standby(standby) = &mut state.phase {
+                standby.caught_up_at = None;
+            }
+            state.copies.take()
+        });
+        drop(released);
+    }
+
+    /// Call it after each page. A tenure that copies the queue reports only the header.
+    pub(crate) fn record_replay(&self, replay: ReplayState, last: Option<&EntryHeader>) {
+        self.publish(|state| {
+            if let Phase::Standby(standby) = &mut state.phase {
+                standby.replay = replay;
+            }
+            if let Some(header) = last {
+                state.follow(header);
+            } else {
+                state.last_entry.replay_bytes = 0;
+                state.last_entry.owner = None;
+            }
+        });
+    }
+
+    /// A read that began at `started` has reached the end of the queue.
+    pub(crate) fn record_end(&self, started: Duration, is_unused: bool) {
+        self.publish(|state| {
+            state.is_unused = is_unused;
+            if let Phase::Standby(standby) = &mut state.phase {
+                standby.caught_up_at = Some(started);
+            }
+        });
+    }
+
+    pub(crate) fn set_applied_until(&self, time: Duration) {
+        self.publish(|state| state.applied_until = Some(time));
+    }
+
+    pub(crate) fn mark_read(&self) {
+        self.publish(|state| state.history.has_been_read = true);
+    }
+
+    pub(crate) fn mark_used(&self) {
+        self.publish(|state| state.is_unused = false);
+    }
+
+    pub(crate) fn mark_copies_set_aside(&self) {
+        self.publish(|state| state.history.has_set_copies_aside = true);
+    }
+
+    /// Call it before a claim or a request for a handback is appended.
+    pub(crate) fn begin_handover(&self) {
+        self.publish(|state| state.handover_since = Some(since_boot()));
+    }
+}
+
+// === Transitions of a tenure ===
+
+/// What an owner's entry has changed.
+pub(crate) struct Appended<'a> {
+    pub header: &'a EntryHeader,
+    pub is_loaded: bool,
+    pub has_new_base: bool,
+    pub overrides_version: u64,
+}
+
+impl Queue {
+    /// Records how far the writer of the last entry has journaled its store.
+    pub(crate) fn record_progress(&self, last: &EntryHeader) {
+        self.publish(|state| state.record_progress(last));
+    }
+
+    pub(crate) fn record_append(&self, appended: &Appended<'_>) {
+        self.publish(|state| {
+            state.role = if appended.is_loaded { Role::Owner } else { Role::Loading };
+            state.history.has_been_owned |= appended.is_loaded;
+            state.follow(appended.header);
+            if appended.header.coverage.is_backfilled() {
+                state.handover_since = None;
+            }
+            let tenure = state.tenure_mut();
+            tenure.overrides_version = appended.overrides_version;
+            tenure.has_expired_base &= !appended.has_new_base;
+        });
+    }
+
+    pub(crate) fn set_load_progress(&self, load: LoadProgress) {
+        self.publish(|state| state.tenure_mut().load = load);
+    }
+
+    pub(crate) fn finish_load(&self) {
+        self.publish(|state| {
+            if state.role == Role::Loading {
+                state.role = Role::Owner;
+            }
+            state.history.has_been_owned = true;
+        });
+    }
+
+    pub(crate) fn set_resumes_after(&self, kind: Option<EntryKind>) {
+        self.publish(|state| state.tenure_mut().resumes_after = kind);
+    }
+
+    pub(crate) fn set_expired_base(&self, has_expired_base: bool) {
+        self.publish(|state| state.tenure_mut().has_expired_base = has_expired_base);
+    }
+
+    pub(crate) fn mark_directory_outdated(&self) {
+        self.publish(|state| state.history.was_ahead_of_directory = true);
+    }
+}
+
+// === Transitions in both phases ===
+
+impl Queue {
+    pub(crate) fn set_role(&self, role: Role) {
+        self.publish(|state| state.role = role);
+    }
+
+    /// Returns the previous problem.
+    pub(crate) fn replace_problem(&self, problem: Option<Problem>) -> Option<Problem> {
+        self.publish(|state| std::mem::replace(&mut state.problem, problem))
+    }
+
+    pub(crate) fn set_name_conflict(&self, has_name_conflict: bool) {
+        self.publish(|state| state.has_name_conflict = has_name_conflict);
+    }
+
+    /// Returns the previous facts.
+    pub(crate) fn replace_facts(&self, facts: BrokerFacts) -> Option<BrokerFacts> {
+        self.publish(|state| state.broker.facts.replace(facts))
+    }
+
+    pub(crate) fn set_outage(&self, is_outage: bool) {
+        self.publish(|state| state.broker.is_outage = is_outage);
+    }
+
+    pub(crate) fn set_renamed(&self, is_renamed: bool) {
+        self.publish(|state| state.broker.is_renamed = is_renamed);
+    }
+
+    pub(crate) fn rule_out(&self, location: &Location) {
+        self.publish(|state| {
+            let ruled_out = &mut state.broker.ruled_out;
+            ruled_out.retain(|other| other.broker != location.broker);
+            ruled_out.drain(..ruled_out.len().saturating_sub(MAX_RULED_OUT - 1));
+            ruled_out.push(location.clone());
+        });
+    }
+
+    pub(crate) fn mark_found_at(&self, broker: &str) {
+        self.publish(|state| state.broker.ruled_out.retain(|other| other.broker != broker));
+    }
+}
+
+// === What other tasks find out ===
+
+impl Queue {
+    /// The loader calls it.
+    pub(crate) fn set_load_problem(&self, cause: Option<String>) {
+        self.publish(|state| state.load_problem = cause);
+    }
+
+    /// The task that asks the name servers calls it.
+    pub(crate) fn set_lacks_topic(&self, lacks_topic: bool) {
+        self.publish(|state| state.broker.lacks_topic = lacks_topic);
+    }
+
+    /// The supervisor calls it at each tick.
+    pub(crate) fn set_superseded(&self, is_superseded: bool) {
+        if self.state().is_superseded == is_superseded {
+            return;
+        }
+        self.publish(|state| {
+            state.is_superseded = is_superseded;
+            state.superseded_changes += 1;
+        });
+    }
+}
+
+impl QueueState {
+    fn tenure_mut(&mut self) -> &mut TenureState {
+        match &mut self.phase {
+            Phase::Tenure(tenure) => tenure,
+            Phase::Standby(_) => panic!("the worker has a tenure that its state lacks"),
+        }
+    }
+
+    fn record_progress(&mut self, last: &EntryHeader) {
+        self.last_entry.written_ms = Some(last.wall_ms);
+        self.last_entry.position = Some(OwnerPosition::of(last));
+        self.last_entry.completeness = Completeness::of(last, &self.name.journal);
+    }
+
+    fn follow(&mut self, last: &EntryHeader) {
+        self.record_progress(last);
+        self.last_entry.replay_bytes = last.replay_bytes();
+        if self.last_entry.owner.as_ref() != Some(&last.writer) {
+            self.last_entry.owner = Some(last.writer.clone());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
