@@ -418,6 +418,12 @@ impl CancelRecord {
             .unwrap_or(0)]);
     }
 
+    /// Decodes consecutive records. Ignores an incomplete one at the end.
+    pub(super) fn decode_each(bytes: &[u8]) -> impl Iterator<Item = Option<Self>> {
+        let (records, _) = bytes.as_chunks::<CANCEL_RECORD_LEN>();
+        records.iter().map(|record| Self::decode(record))
+    }
+
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let is_floor = bytes.get(47)? & FLOOR_FLAG != 0;
         let cause = match *bytes.get(44)? {

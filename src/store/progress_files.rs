@@ -15,7 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::cancel_record::{CANCEL_RECORD_LEN, CancelRecord};
+use super::cancel_record::CancelRecord;
 use super::far::Checkpoint;
 use super::lock_and_format::{Format, SegmentSeq};
 use super::message::Lsn;
@@ -107,7 +107,7 @@ impl ProgressFiles {
         let shutdown = self.shutdown.load()?.filter(|it| it.store == store).unwrap_or_default();
         let far = self.far.load()?.filter(|it| it.store == store).unwrap_or_default();
         let cancels = STANDARD.decode(shutdown.cancels).unwrap_or_default();
-        let cancels = cancels.chunks_exact(CANCEL_RECORD_LEN).filter_map(CancelRecord::decode);
+        let cancels = CancelRecord::decode_each(&cancels).flatten();
         Ok(SavedProgress {
             log_end: Lsn(shutdown.log_end),
             cancels: cancels.collect(),

@@ -117,7 +117,8 @@ impl Recoverer<'_> {
         let mut tracker = CompletionTracker::new(self.dir.format, oldest);
         self.add_pending(&open, &contents, &mut tracker)?;
         for (done, seq) in seqs.iter().rev().enumerate() {
-            let hidden = Some(&hidden).filter(|_| Some(*seq) != self.progress.last_scanned);
+            let hidden =
+                if Some(*seq) == self.progress.last_scanned { None } else { Some(&hidden) };
             let (segment, contents) = self.open_sealed(*seq, hidden)?;
             self.add_pending(&segment, &contents, &mut tracker)?;
             self.progress.segments.insert(Arc::new(segment));

@@ -252,7 +252,8 @@ impl ChangeApplier<'_> {
     }
 
     async fn list_unjournaled(&self, progress: &mut Progress) -> anyhow::Result<()> {
-        let mut from = Some(progress.unlisted.start).filter(|_| !progress.unlisted.is_empty());
+        let mut from =
+            if progress.unlisted.is_empty() { None } else { Some(progress.unlisted.start) };
         while let Some(start) = from {
             // A series may have advanced beyond the range.
             let order = PageOrder::Lsn(start..u64::MAX);

@@ -329,10 +329,7 @@ impl CancelFile {
         bytes.resize(block_len(count), 0);
         file.read_exact(&mut bytes[BLOCK_HEADER_LEN..])?;
         let Some(block) = verify_crc(&bytes) else { return Ok(None) };
-        Ok(block[BLOCK_HEADER_LEN..]
-            .chunks_exact(CANCEL_RECORD_LEN)
-            .map(CancelRecord::decode)
-            .collect())
+        Ok(CancelRecord::decode_each(&block[BLOCK_HEADER_LEN..]).collect())
     }
 }
 

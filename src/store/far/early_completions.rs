@@ -134,11 +134,12 @@ pub(super) fn read(dir: &DataDir, state: &FileState) -> io::Result<Option<BTreeS
 
 fn decode(bytes: &[u8], number: u32, format: &Format) -> Option<BTreeSet<Place>> {
     let body = verify_crc(bytes)?;
-    let completions = body.get(HEADER_LEN..)?.chunks_exact(16);
+    let (completions, _) = body.get(HEADER_LEN..)?.as_chunks::<16>();
     let ours = KIND.has_header(body, format.store_id)
         && u32_at(body, 24)? == number
         && u64_at(body, 32)? == completions.len() as u64;
-    let completions = completions.map(|entry| Some((i64_at(entry, 0)?, Lsn(u64_at(entry, 8)?))));
+    let completions =
+        completions.iter().map(|entry| Some((i64_at(entry, 0)?, Lsn(u64_at(entry, 8)?))));
     if ours { completions.collect() } else { None }
 }
 

@@ -60,6 +60,12 @@ impl SlotEntry {
         out.put_u32s([self.offset_units, self.len, self.lane, self.hash_count]);
     }
 
+    /// Decodes consecutive entries. Ignores an incomplete one at the end.
+    pub(super) fn decode_all(bytes: &[u8]) -> Option<Vec<Self>> {
+        let (entries, _) = bytes.as_chunks::<ENTRY_LEN>();
+        entries.iter().map(|entry| Self::decode(entry)).collect()
+    }
+
     /// Returns `None` if `bytes` is shorter than [`ENTRY_LEN`].
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         Some(Self {

@@ -75,8 +75,8 @@ pub(super) fn decode_block_header(
     let (entries, tables) = tables.split_at_checked(count(16)? * ENTRY_LEN)?;
     let (hashes, lanes) = tables.split_at_checked(count(28)? * 8)?;
     let header = BlockHeader {
-        entries: entries.chunks_exact(ENTRY_LEN).map(SlotEntry::decode).collect::<Option<_>>()?,
-        key_hashes: hashes.chunks_exact(8).map(|hash| u64_at(hash, 0)).collect::<Option<_>>()?,
+        entries: SlotEntry::decode_all(entries)?,
+        key_hashes: hashes.as_chunks().0.iter().map(|hash| u64::from_le_bytes(*hash)).collect(),
         lanes: LaneTable::decode(lanes, count(20)?)?,
         end: offset + header_len + u64_at(bytes, 32)?,
         corruptions: Vec::new(),

@@ -160,7 +160,7 @@ impl SlotIndex {
         if u64_at(crc, 0) != Some(codec.checksum(entries).into()) {
             return Ok(None);
         }
-        Ok(entries.chunks_exact(ENTRY_LEN).map(SlotEntry::decode).collect())
+        Ok(SlotEntry::decode_all(entries))
     }
 
     /// Like [`SlotIndex::chunk`], but a corrupt chunk is an `InvalidData` error.

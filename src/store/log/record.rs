@@ -347,8 +347,9 @@ impl<'a> Record<'a> {
     /// Decodes the completions of a COMPLETE record.
     pub(crate) fn completions(&self) -> Result<Vec<(Lsn, EpochMs)>, InvalidRecord> {
         let (entries, _) = self.complete_sections().ok_or(InvalidRecord::Payload)?;
+        let (entries, _) = entries.as_chunks::<16>();
         entries
-            .chunks_exact(16)
+            .iter()
             .map(|entry| Some((Lsn(u64_at(entry, 0)?), i64_at(entry, 8)?)))
             .collect::<Option<_>>()
             .ok_or(InvalidRecord::Payload)
@@ -357,8 +358,7 @@ impl<'a> Record<'a> {
     /// Decodes the cancel records of a COMPLETE record.
     pub(crate) fn cancels(&self) -> Result<Vec<CancelRecord>, InvalidRecord> {
         let (_, entries) = self.complete_sections().ok_or(InvalidRecord::Payload)?;
-        let records = entries.chunks_exact(CANCEL_RECORD_LEN).map(CancelRecord::decode);
-        records.collect::<Option<_>>().ok_or(InvalidRecord::Payload)
+        CancelRecord::decode_each(entries).collect::<Option<_>>().ok_or(InvalidRecord::Payload)
     }
 
     /// The due time of a message record.

@@ -290,7 +290,7 @@ impl SegmentContents {
         let mut rest = body.get(HEADER_LEN..)?;
         let holds = rest.split_off(..count(40)?.checked_mul(HOLD_LEN)?)?;
         contents.holds.reserve(holds.len() / HOLD_LEN);
-        for (at, hold) in holds.chunks_exact(HOLD_LEN).enumerate() {
+        for (at, hold) in holds.as_chunks::<HOLD_LEN>().0.iter().enumerate() {
             if at % ENTRIES_PER_YIELD == 0 {
                 yield_cpu();
             }
@@ -310,10 +310,10 @@ impl SegmentContents {
         let hashes = rest.split_off(..count(52)?.checked_mul(8)?)?;
         contents.key_hashes.reserve(hashes.len() / 8);
         yield_cpu();
-        for hash in hashes.chunks_exact(8) {
+        for hash in hashes.as_chunks::<8>().0 {
             contents.key_hashes.push(u64_at(hash, 0)?);
         }
-        for completion in rest.split_off(..count(56)?.checked_mul(16)?)?.chunks_exact(16) {
+        for completion in rest.split_off(..count(56)?.checked_mul(16)?)?.as_chunks::<16>().0 {
             contents.completions.push((Lsn(u64_at(completion, 0)?), i64_at(completion, 8)?));
         }
         let lanes = u32_of(contents.lanes.len());

@@ -89,7 +89,7 @@ fn leaves(tree: &str, before: &Path, found: &mut Vec<Import>) {
     let before = [before.clone(), path(prefix)].concat();
     let inner = inner.trim_end().strip_suffix('}').expect("balanced braces");
     let (mut depth, mut start) = (0, 0);
-    for (at, byte) in inner.bytes().chain([b',']).enumerate() {
+    for (at, byte) in inner.bytes().chain(*b",").enumerate() {
         match byte {
             b'{' => depth += 1,
             b'}' => depth -= 1,

@@ -97,7 +97,7 @@ fn bits(hash: u64) -> [u32; 8] {
 }
 
 fn block_contains(block: &[u8], hash: u64) -> bool {
-    let mut words = block.chunks_exact(4).zip(bits(hash));
+    let mut words = block.as_chunks::<4>().0.iter().zip(bits(hash));
     words.all(|(word, bit)| word.iter().zip(bit.to_le_bytes()).all(|(a, b)| a & b == b))
 }
 
@@ -122,8 +122,8 @@ impl BloomFilter {
     pub(super) fn add(&mut self, hashes: &[u64]) {
         for hash in hashes {
             let block = block_range(*hash, self.blocks);
-            let words = self.bytes[block].chunks_exact_mut(4);
-            for (word, bit) in words.zip(bits(*hash)) {
+            let (words, _) = self.bytes[block].as_chunks_mut::<4>();
+            for (word, bit) in words.iter_mut().zip(bits(*hash)) {
                 word.iter_mut().zip(bit.to_le_bytes()).for_each(|(byte, bit)| *byte |= bit);
             }
         }

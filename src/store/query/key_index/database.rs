@@ -267,7 +267,9 @@ impl KeyCursor<'_> {
     ) -> io::Result<()> {
         self.for_each(&group_prefix(lsn).to_be_bytes(), |location| {
             let matches = location.lsn == lsn;
-            locations.extend(Some(location).filter(|_| matches));
+            if matches {
+                locations.push(location);
+            }
             !matches
         })
     }
