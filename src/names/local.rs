@@ -20,7 +20,7 @@ use crate::clock::since_boot;
 use crate::remoting::message_id;
 use crate::store::{Found, KeyQuery, LookupError, Mark, Replacement, unique_key_hash};
 use crate::timers::{
-    CHANGE_TIMEOUT, Coverage, MAX_BULK_RECORDS, Operation, SendStage, Target, Timer, TimerState,
+    CHANGE_TIMEOUT, MAX_BULK_RECORDS, Operation, SearchScope, SendStage, Target, Timer, TimerState,
     UNSTORED_TIMEOUT, Undecided, check_not_evacuated,
 };
 
@@ -236,7 +236,7 @@ impl NameService {
         actor: &Actor,
         deadline: Instant,
     ) -> NameResult {
-        targets[0].coverage = Coverage::Key;
+        targets[0].search_scope = SearchScope::Key;
         let is_replace = withdrawal.cause.has_replacement();
         let mut described = Vec::new();
         if withdrawal.wants_report {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::change::UNSTORED_TIMEOUT;
 use super::resolve::{Operation, with_deadline};
 use super::select::is_ambiguous;
-use super::target::{Coverage, Target};
+use super::target::{SearchScope, Target};
 use super::timer::Timer;
 use super::topic_scope::TopicScope;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
@@ -81,7 +81,8 @@ impl TimerService {
                 target.request = None;
             }
             let is_id = timers.iter().all(|it| it.has_id(target.id));
-            target.coverage = if is_id { Coverage::of_send(timers) } else { Coverage::Key };
+            target.search_scope =
+                if is_id { SearchScope::of_send(timers) } else { SearchScope::Key };
         }
         let all = matches.timers.iter_mut().zip(&matches.lines);
         let by_id = all.filter(|(timer, own)| own.iter().any(|at| timer.has_id(targets[*at].id)));

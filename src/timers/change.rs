@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::TimerService;
 use super::completeness::SendStage;
 use super::resolve::Operation;
-use super::target::{Coverage, Target};
+use super::target::{SearchScope, Target};
 use super::timer::{Timer, TimerState};
 use crate::api::changes::{MessageResult, Outcome, Results, Transferred};
 use crate::api::copies::SendIdentity;
@@ -72,7 +72,7 @@ impl TimerService {
             is_replaced_series &= target.is_replaced_series(timer);
             // Such a selection does not include the copies, so a second stage needs their identity.
             let is_original =
-                timer.has_id(target.id) || matches!(target.coverage, Coverage::Topic(_));
+                timer.has_id(target.id) || matches!(target.search_scope, SearchScope::Topic(_));
             let new_due_ms = match timer.state {
                 TimerState::Rescheduled => operation.new_due_ms(),
                 _ => None,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::target::{Coverage, Target};
+use super::target::{SearchScope, Target};
 use super::timer::{Timer, TimerState};
 use super::undecided::Undecided;
 use super::{MAX_BULK_RECORDS, TimerService};
@@ -60,20 +60,21 @@ impl TimerService {
         }
     }
 
-    /// Checks what each target's coverage requires. A cancel is unconfirmed before it is in the
+    /// Checks what each target's search scope requires. A cancel is unconfirmed before it is in the
     /// history, so that is checked first.
     pub(crate) async fn check_after_lookup(&self, targets: &mut [Target]) {
         for target in targets.iter_mut().filter(|it| it.cause.is_none()) {
             target.cause = self.check_store(target).err();
         }
         let is_unmatched =
-            |it: &&mut Target| it.cause.is_none() && it.coverage == Coverage::History;
+            |it: &&mut Target| it.cause.is_none() && it.search_scope == SearchScope::History;
         let unmatched: Vec<_> = targets.iter_mut().filter(is_unmatched).collect();
         if !unmatched.is_empty() {
             Box::pin(self.check_history(unmatched)).await;
         }
         let is_matched = |it: &&mut Target| {
-            it.cause.is_none() && !matches!(it.coverage, Coverage::Pending | Coverage::History)
+            it.cause.is_none()
+                && !matches!(it.search_scope, SearchScope::Pending | SearchScope::History)
         };
         let unreplicated = self.store.unreplicated_cancels();
         if !unreplicated.is_empty() {
@@ -92,8 +93,8 @@ impl TimerService {
     }
 
     fn check_store(&self, target: &Target) -> Result<(), Undecided> {
-        self.store.check_none_set_aside(match &target.coverage {
-            Coverage::Copies(due_ms) | Coverage::Topic(due_ms) => due_ms,
+        self.store.check_none_set_aside(match &target.search_scope {
+            SearchScope::Copies(due_ms) | SearchScope::Topic(due_ms) => due_ms,
             _ => &(EpochMs::MIN..EpochMs::MAX),
         })?;
         match self.store.has_unconfirmed_cancel(|| Target::history_query([target].into_iter())) {
@@ -119,10 +120,10 @@ impl TimerService {
             !self.store.has_history_since(from_ms)
         };
         for target in &mut targets {
-            let is_unsearchable = |cancels: &&UnreplicatedCancels| match target.coverage {
+            let is_unsearchable = |cancels: &&UnreplicatedCancels| match target.search_scope {
                 // The history has no index of due times.
-                Coverage::Topic(_) => true,
-                Coverage::Key => lacks_history(cancels),
+                SearchScope::Topic(_) => true,
+                SearchScope::Key => lacks_history(cancels),
                 _ => false,
             };
             target.cause =

@@ -15,7 +15,7 @@ pub(crate) use self::everywhere::{CopyStage, Originals};
 use super::change::UNSTORED_TIMEOUT;
 use super::describe::text;
 use super::resolve::{Operation, with_deadline};
-use super::target::{Coverage, Target};
+use super::target::{SearchScope, Target};
 use super::timer::{Timer, TimerState};
 use super::{
     BULK_TIMEOUT, CHANGE_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService,
@@ -143,7 +143,7 @@ impl TimerService {
             if sends.len() > MAX_UNCONFIRMED { BULK_TIMEOUT.get() } else { CHANGE_TIMEOUT.get() };
         let deadline = Instant::now() + limit;
         let mut targets = Vec::from_iter(sends.iter().map(|send| Target {
-            coverage: Coverage::Copies(send.copy_due_times()),
+            search_scope: SearchScope::Copies(send.copy_due_times()),
             ..Target::unique_key(Some(send.topic.as_bytes().to_vec().into()), send.key_hash)
         }));
         self.begin_change(&mut targets, UNSTORED_TIMEOUT.get()).await;

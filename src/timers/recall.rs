@@ -14,7 +14,7 @@ use self::compat::AMBIGUOUS_WITH_OLDER_PEER;
 use self::decision::{Decision, decide, needs_content, shortlist};
 use super::change::{RECALL_TIMEOUT, UNSTORED_TIMEOUT};
 use super::resolve::{Operation, with_deadline};
-use super::target::{Coverage, Target};
+use super::target::{SearchScope, Target};
 use super::timer::{Timer, TimerState};
 use super::{MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
 use crate::api::actor::Actor;
@@ -186,7 +186,7 @@ impl<'a> RecallRequest<'a> {
         // The choice needs every match.
         targets[0].check()?;
         let timers = with_deadline(deadline, self.with_unique_key()).await?;
-        targets[0].coverage = Coverage::of_send(&timers);
+        targets[0].search_scope = SearchScope::of_send(&timers);
         // Record and check it now, because the chosen message may be at another proxy.
         self.service
             .execute_change(Operation::Cancel(self.actor), &mut targets, &mut [], deadline)

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::change::RECALL_TIMEOUT;
 use super::recall::{RecallRequest, query_of};
 use super::resolve::Operation;
-use super::target::{Coverage, Target};
+use super::target::{SearchScope, Target};
 use super::timer::Timer;
 use super::{CHANGE_TIMEOUT, TimerService};
 use crate::api::actor::Actor;
@@ -268,7 +268,7 @@ impl TimerService {
                     if self.blocked_state(&timer).is_some() {
                         return None;
                     }
-                    target.coverage = self.coverage_of(step, actor, &timer)?;
+                    target.search_scope = self.search_scope_of(step, actor, &timer)?;
                     Some(timer)
                 }
                 SoleMatch::One(_) | SoleMatch::Unknown => return None,
@@ -279,12 +279,17 @@ impl TimerService {
     }
 
     /// `None` if a recall may be meant for another message.
-    fn coverage_of(&self, step: &CancelStep, actor: &Actor, timer: &Timer) -> Option<Coverage> {
-        let CancelStep::Recall(recall) = step else { return Some(Coverage::Key) };
+    fn search_scope_of(
+        &self,
+        step: &CancelStep,
+        actor: &Actor,
+        timer: &Timer,
+    ) -> Option<SearchScope> {
+        let CancelStep::Recall(recall) = step else { return Some(SearchScope::Key) };
         if !RecallRequest::new(self, recall, actor).is_target(timer) {
             return None;
         }
-        Some(Coverage::of_send([timer]))
+        Some(SearchScope::of_send([timer]))
     }
 
     /// `None` if the message has moved to another proxy.

@@ -9,7 +9,7 @@ use super::change::UNSTORED_TIMEOUT;
 use super::completeness::SendStage;
 use super::resolve::{Operation, with_deadline};
 use super::selector::{Selector, SelectorKind};
-use super::target::{Coverage, Target};
+use super::target::{SearchScope, Target};
 use super::timer::Timer;
 use super::topic_scope::TopicScope;
 use super::undecided::Undecided;
@@ -63,7 +63,7 @@ impl TimerService {
         &self,
         selector: &Selector,
     ) -> Result<(MatchedBy, Vec<Timer>), TimerError> {
-        let mut targets = [Target { coverage: Coverage::History, ..selector.target() }];
+        let mut targets = [Target { search_scope: SearchScope::History, ..selector.target() }];
         // Sends at earlier stages have not been acknowledged.
         self.check_before_lookup(&mut targets, SendStage::Queued, UNSTORED_TIMEOUT.get()).await;
         targets[0].check()?;
@@ -145,9 +145,9 @@ impl TimerService {
             let copies = with_deadline(deadline, self.delivered_copies(&timers)).await?;
             timers.extend(copies.timers);
         }
-        target.coverage = match by {
-            MatchedBy::Key if !timers.is_empty() => Coverage::Key,
-            _ => Coverage::of_send(&timers),
+        target.search_scope = match by {
+            MatchedBy::Key if !timers.is_empty() => SearchScope::Key,
+            _ => SearchScope::of_send(&timers),
         };
         self.execute_change(operation, slice::from_mut(&mut target), &mut timers, deadline).await;
         if timers.is_empty() {

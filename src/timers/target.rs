@@ -14,7 +14,7 @@ use crate::store::{HistoryQuery, KeyRequest, TimerId, key_hash, unique_key_hash}
 
 /// The messages that a result must account for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) enum Coverage {
+pub(crate) enum SearchScope {
     /// Every message that may still be delivered from this store.
     #[default]
     Pending,
@@ -28,7 +28,7 @@ pub(crate) enum Coverage {
     Topic(Range<EpochMs>),
 }
 
-impl Coverage {
+impl SearchScope {
     /// For the matches of an id or a unique key.
     pub(super) fn of_send<'a>(timers: impl IntoIterator<Item = &'a Timer> + Clone) -> Self {
         let ranges = timers.clone().into_iter().map(Timer::copy_due_times);
@@ -52,7 +52,7 @@ pub(crate) struct Target {
     /// What a replaced proxy must apply when it returns.
     pub(crate) request: Option<KeyRequest>,
     pub(super) scope: TopicScope,
-    pub(crate) coverage: Coverage,
+    pub(crate) search_scope: SearchScope,
     /// Only [`super::completeness`] sets it.
     pub(super) cause: Option<Undecided>,
 }
@@ -82,7 +82,7 @@ impl Target {
     pub(super) fn due_times(topic: &[u8], due_ms: Range<EpochMs>) -> Self {
         // The empty key represents its topic.
         let topic_key_hash = Some(key_hash(topic, b""));
-        Self { topic_key_hash, coverage: Coverage::Topic(due_ms), ..Self::default() }
+        Self { topic_key_hash, search_scope: SearchScope::Topic(due_ms), ..Self::default() }
     }
 
     pub(super) fn hashes(&self) -> impl Iterator<Item = u64> + use<> {
@@ -112,7 +112,7 @@ impl Target {
     pub(super) fn report(&self, Results { messages, .. }: &mut Results) {
         let Some(cause) = &self.cause else { return };
         let why = format!("further messages may match: {cause}");
-        if matches!(self.coverage, Coverage::Copies(_)) && !messages.is_empty() {
+        if matches!(self.search_scope, SearchScope::Copies(_)) && !messages.is_empty() {
             // A message's outcome includes its copies.
             messages.iter_mut().for_each(|it| it.set_unconfirmed(&why));
         } else if messages.iter().all(|it| it.outcome != Outcome::Undecided) {

@@ -50,8 +50,8 @@ pub(crate) struct Base {
     pub(crate) written: u64,
     pub(crate) wall_ms: EpochMs,
     pub(crate) key_id: u32,
-    /// Whether the entries repeat the earlier cancels. Release 0cd96f6 neither writes them nor keeps
-    /// this flag.
+    /// Whether the entries repeat the earlier cancels. Release 0.2.0 (format 3) neither writes them
+    /// nor keeps this flag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_cancels: bool,
 }
@@ -79,12 +79,12 @@ pub(crate) struct EntryHeader {
     pub(crate) is_last_part: bool,
     /// The broker has lost entries, and the owner is writing all pending messages again.
     pub(crate) is_refilling: bool,
-    /// The writer's store has every message that it took over. Release 0cd96f6 never sets this
-    /// flag.
+    /// The writer's store has every message that it took over. Release 0.2.0 (format 3) never sets
+    /// this flag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_loaded: bool,
     /// The writer records its cancels and reschedules while it has another proxy's queue. Release
-    /// bbe34d13 does not.
+    /// 0.2.0 (format 4) does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) records_changes: bool,
     /// At the claim, the queue had every message that got code 0. False if that is unknown, as in

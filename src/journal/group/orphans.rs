@@ -24,7 +24,7 @@ const SILENT_LEASES: u32 = 2;
 /// A broker's list of topics can have megabytes.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The number of queues that one round inspects.
+/// The number of queues that one check inspects.
 const MAX_QUEUES: usize = 1_024;
 /// This proxy's journal, 16 from `--standby-for` and 16 adopted ones. Each takes disk space.
 /// The proxies of `--standbys` have no such limit.
@@ -38,7 +38,7 @@ struct QueueName {
 
 pub(crate) struct Orphans {
     roster: Roster,
-    /// The queues in the roster that were silent in the latest round.
+    /// The queues in the roster that were silent in the latest check.
     of_group: Mutex<BTreeSet<QueueName>>,
     /// The silent queues that are not in the roster.
     others: Mutex<BTreeSet<QueueName>>,
@@ -69,7 +69,7 @@ impl Orphans {
             let mut orphans = BTreeSet::new();
             for (name, tail) in &silent {
                 if *tail == Tail::Retired {
-                    // The next round tries again.
+                    // The next check tries again.
                     drop(self.roster.unlist(&name.journal, &name.broker, Listing::Ended).await);
                 } else if (*tail != Tail::NoMaster || has_no_master(name)) && !self.adopt(name) {
                     orphans.insert(name.clone());

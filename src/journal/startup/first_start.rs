@@ -61,7 +61,7 @@ impl FirstStart {
             return Ok(Self { file, log_end: Some(log_end), started_ms, has_been_ready });
         }
         let is_first = is_missing && earlier == EarlierUse::WithoutJournal;
-        // Release 0cd96f6 does not write the file. An upgraded directory is not a new one.
+        // Release 0.2.0 (format 3) does not write the file. An upgraded directory is not a new one.
         let has_been_ready = is_missing && earlier == EarlierUse::AsOwner;
         // Save now, so that a restart after a crash is not mistaken for the first start.
         let contents = Contents { log_end: 0, started_ms: now_ms, has_been_ready };

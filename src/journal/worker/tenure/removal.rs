@@ -77,7 +77,7 @@ impl Knowledge {
 }
 
 /// One removal of a queue's messages from the store.
-struct Removal {
+struct QueueRemoval {
     knowledge: Knowledge,
     /// No message from this log position on was sent to the queue.
     limit: u64,
@@ -173,7 +173,7 @@ impl Tenure {
         }
         let mut status = TenureStatus::Kept;
         let mut removal =
-            Removal { knowledge, limit, owner: Arc::clone(&owner), counts: Counts::default() };
+            QueueRemoval { knowledge, limit, owner: Arc::clone(&owner), counts: Counts::default() };
         while !link.ctx.is_done() {
             let result = async {
                 removal.run(&link.ctx).await?;
@@ -217,7 +217,7 @@ impl Tenure {
         let knowledge = Knowledge::Unreadable { until_ms };
         let limit = self.state.log_limit();
         let mut removal =
-            Removal { knowledge, limit, owner: owner.into(), counts: Counts::default() };
+            QueueRemoval { knowledge, limit, owner: owner.into(), counts: Counts::default() };
         removal.run(ctx).await?;
         Ok(ctx.journal.store().sync().await?)
     }
@@ -271,7 +271,7 @@ impl Tenure {
     }
 }
 
-impl Removal {
+impl QueueRemoval {
     async fn run(&mut self, ctx: &QueueContext) -> anyhow::Result<()> {
         let Self { knowledge, limit, owner, counts } = self;
         let context = &ctx.journal;

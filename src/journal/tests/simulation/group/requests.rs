@@ -149,7 +149,7 @@ impl Proxy {
         self.app.journal.context.parts.peers.set_last_scopes(self.app.peer_scopes.lock().clone());
         let missing =
             Owners { scopes: &scopes, members: &members, is_in_group: true }.missing(silent);
-        tracing::debug!(key = change.key, ?missing, ?decided, "round");
+        tracing::debug!(key = change.key, ?missing, ?decided, "exchange");
         missing.is_empty() && !decided.contains(&false)
     }
 
