@@ -184,7 +184,11 @@ async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
                     stored.totals.messages == 0 && renamed.contains(&queue.lane_broker);
             }
             // Messages for a broker that the name servers do not list.
-            totals.keys().for_each(|broker| drop(journal.queues.of_lane(broker)));
+            for (lane_broker, totals) in totals {
+                journal.queues.of_lane(&lane_broker).stored.lock().totals = totals;
+            }
+            journal.queues.is_counted.store(true, Ordering::Release);
+            journal.queues.wake_incomplete();
             for queue in abandoned.iter().filter(|it| it.totals().messages == 0) {
                 journal.roster.unlist_empty(queue).await;
             }

@@ -93,6 +93,10 @@ pub(crate) struct EntryHeader {
     pub(crate) was_complete_at_claim: bool,
     /// At the claim, the proxy that the journal is named for had not written all messages that got
     /// code 0. Releases before 0.5.0 never set this flag.
+    ///
+    /// That proxy itself keeps it set while it has messages for a queue that it has never claimed.
+    /// After its backfill it adds `was_complete_at_claim`, because release 0.5.0 leaves an outdated
+    /// flag in its entries, but never together with that one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) awaits_backfill: bool,
     /// The writer's `--name`.
@@ -139,7 +143,8 @@ impl EntryHeader {
     /// not in the queue.
     pub(crate) fn lacks_messages_of(&self, proxy: &str) -> bool {
         if self.writer == proxy {
-            return self.lacks_writers_messages();
+            let has_unclaimed_queue = self.awaits_backfill && self.was_complete_at_claim;
+            return has_unclaimed_queue || self.lacks_writers_messages();
         }
         // A release before 0.5.0 sets neither flag, but lists the previous owner's coverage.
         let was_interrupted = self.former_owners.first().is_some_and(|(_, it)| !it.is_backfilled());

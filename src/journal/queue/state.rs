@@ -287,8 +287,8 @@ pub(crate) enum Completeness {
     /// The owner's backfill is unfinished, but the named proxy has no message that got code 0 and
     /// is not in the queue.
     LacksUnacknowledged,
-    /// The named proxy may have messages that got code 0 and are not in the queue. If a standby has
-    /// taken over, they stay missing after its own backfill, until the named proxy returns.
+    /// The named proxy may have messages that got code 0 and are in no queue. That outlasts the
+    /// owner's backfill if the owner is a standby, or if they are for a queue that is unclaimed.
     LacksAcknowledged { is_backfilling: bool },
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
@@ -12,7 +12,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
 use super::Queue;
-use super::state::Mode;
+use super::state::{Completeness, Mode};
 use crate::clock::since_boot;
 use crate::journal::copies::running_loads::RunningLoads;
 use crate::journal::format::record::put_change;
@@ -40,6 +40,8 @@ pub(in crate::journal) struct Queues {
     pub(in crate::journal) loads: RunningLoads,
     /// How often this process has become the owner of a queue.
     pub(in crate::journal) claims: AtomicU64,
+    /// Whether the store's messages have been counted since the start.
+    pub(in crate::journal) is_counted: AtomicBool,
 }
 
 impl Queues {
@@ -90,6 +92,27 @@ impl Queues {
         let mut all: Vec<_> = self.by_lane.iter().map(|queue| Arc::clone(&queue)).collect();
         all.sort_unstable_by(|a, b| (&a.journal, &a.broker).cmp(&(&b.journal, &b.broker)));
         all
+    }
+
+    /// Whether the store may have messages for a queue of this proxy that nobody has claimed. No
+    /// standby can know of them.
+    pub(in crate::journal) fn may_have_unclaimed_messages(&self) -> bool {
+        let has_unclaimed = |queue: &Arc<Queue>| {
+            let state = queue.state();
+            state.mode == Mode::Local && !state.has_other_owner() && queue.totals().messages > 0
+        };
+        !self.is_counted.load(Ordering::Acquire)
+            || self.of_journal(&self.name).iter().any(has_unclaimed)
+    }
+
+    /// Wakes the workers whose entries say that this proxy has unjournaled messages. Call it when
+    /// [`Self::may_have_unclaimed_messages`] may have changed.
+    pub(in crate::journal) fn wake_incomplete(&self) {
+        for queue in self.of_journal(&self.name) {
+            if let Completeness::LacksAcknowledged { .. } = queue.state().last_entry.completeness {
+                queue.wakeup.notify_one();
+            }
+        }
     }
 
     pub(in crate::journal) fn wake_all(&self) {

@@ -135,6 +135,9 @@ fn the_header_shows_what_the_queue_lacks() {
         (PEER, 10, false, false, Completeness::Complete),
         (PEER, 9, true, false, Completeness::LacksUnacknowledged),
         (PEER, 9, false, false, lacks_acknowledged(true)),
+        (PEER, 10, true, true, lacks_acknowledged(false)),
+        // The outdated flag of release 0.5.0.
+        (PEER, 10, false, true, Completeness::Complete),
         (OWN, 10, false, false, Completeness::Complete),
         (OWN, 9, true, false, Completeness::LacksUnacknowledged),
         (OWN, 10, false, true, lacks_acknowledged(false)),

@@ -1,6 +1,7 @@
 //! Routine events, simulated one at a time.
 
 mod expired_queue;
+mod first_claim;
 mod handback;
 mod readiness;
 mod refills;
@@ -33,6 +34,12 @@ fn pair_with(messages: u64) -> World {
     world.run_for(LEASE);
     assert_eq!(world.outcome().acknowledged, messages);
     world
+}
+
+fn stop(world: &mut World, machine: usize) {
+    world.machines[machine].process.as_mut().unwrap().begin_shutdown();
+    world.run_for(4 * LEASE);
+    assert!(world.machines[machine].process.is_none());
 }
 
 /// What a machine reports about the journal of `a`.

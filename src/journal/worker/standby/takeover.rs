@@ -69,6 +69,8 @@ impl Standby {
         header.awaits_backfill =
             previous.as_ref().is_some_and(|it| it.lacks_messages_of(&ctx.queue.journal));
         if starts_anew {
+            // This directory may have run without a journal.
+            header.awaits_backfill |= ctx.queue.is_own();
             // Record the loss first, because the new base hides it from the next claim.
             let was_reset = previous.is_none() && ctx.is_listed_on_this_broker();
             if has_gap || was_reset || !(is_complete || ctx.has_ended()) {

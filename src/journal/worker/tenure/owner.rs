@@ -101,6 +101,7 @@ impl Session {
         let overrides = &link.ctx.journal.parts.overrides;
         let is_caught_up = header.coverage.end >= link.ctx.queue.outbox.lock().buffered_from();
         let is_urgent = is_refilled
+            || link.ctx.has_claimed_last_queue(&header)
             || self.overrides_version != Some(overrides.version())
             || (is_caught_up && tenure.load.as_ref().is_some_and(Load::is_stored));
         let next_change = next_change.filter(|_| is_caught_up);

@@ -89,6 +89,7 @@ impl Tenure {
         ctx.queue.begin_tenure(unreplicated_from_ms);
         ctx.queue.commands.skips_unreadable.store(false, Ordering::Release);
         ctx.queue.diagnostics.lock().skew_ms = None;
+        ctx.queues.wake_incomplete();
         Ok(tenure)
     }
 }

@@ -1,14 +1,8 @@
 //! The broker deletes all entries while both proxies are down.
 
-use super::{A, B, BROKER, assert_nothing_lost, pair_with, status};
+use super::{A, B, BROKER, assert_nothing_lost, pair_with, status, stop};
 use crate::api::journal::{JournalQueue, Role};
 use crate::journal::tests::simulation::world::{LEASE, World};
-
-fn stop(world: &mut World, machine: usize) {
-    world.machines[machine].process.as_mut().unwrap().begin_shutdown();
-    world.run_for(4 * LEASE);
-    assert!(world.machines[machine].process.is_none());
-}
 
 /// `b` takes the messages over and stops. Then the queue expires, and `a` starts.
 fn former_owner_returns_first(messages: u64, end_owner: fn(&mut World, usize)) -> World {

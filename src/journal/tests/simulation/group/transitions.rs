@@ -190,7 +190,9 @@ impl Scenario {
     fn turn_journal_on(&mut self) {
         self.run.world.shared.ledger.lock().turn_journal_on(NAMES[SUBJECT]);
         self.has_claimed = false;
-        if self.run.rng.random_ratio(1, 6) {
+        // An older release does not tell its standbys about a queue that it cannot claim.
+        let is_older = self.run.world.shared.state.lock().older_release.machine.is_some();
+        if self.run.rng.random_ratio(1, 6) && !is_older {
             self.cut_until = self.run.world.now() + TICK * self.run.rng.random_range(1..400);
             tracing::info!(until = ?self.cut_until, "cutting the link to the first broker");
             let mut state = self.run.world.shared.state.lock();
