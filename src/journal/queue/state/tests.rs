@@ -164,7 +164,7 @@ fn each_state_has_its_scope() {
         ("after a takeover", owned(PEER), Owned),
         ("partial takeover", owned(PEER).with_completeness(LACKS_ACKNOWLEDGED), Followed),
         ("own backfill", owned(OWN).with_completeness(LACKS_ACKNOWLEDGED), Owned),
-        ("loading", restored(PEER).with(|it| it.role = Role::Loading), Changing),
+        ("loading", owned(PEER).with(|it| it.role = Role::Loading), Changing),
         ("outage", owned(OWN).with_outage(), Stored),
         ("superseded", owned(OWN).with_outage().with(|it| it.is_superseded = true), Changing),
         ("handed back", owned(PEER).with(|it| it.role = Role::Waiting), Changing),
