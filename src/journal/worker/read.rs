@@ -139,7 +139,8 @@ impl Link {
         entry
     }
 
-    /// Whether the queue still has the view's last entry. A failover can lose or replace entries.
+    /// Whether the queue continues after the view's last entry. A failover can lose or replace
+    /// entries. The entry itself may have expired, if no later one has.
     pub(super) async fn verify_view(
         &self,
         view: &mut QueueView,
@@ -151,7 +152,8 @@ impl Link {
             let pulled = self.connection.pull(last.offset, 1).await?;
             match pulled.bodies.first() {
                 Some(body) => break digest(body) == last.digest,
-                None if last.offset < pulled.min || Instant::now() >= deadline => break false,
+                None if last.offset < pulled.min => break last.offset + 1 == pulled.min,
+                None if Instant::now() >= deadline => break false,
                 None => sleep(INDEX_POLL_INTERVAL * 10).await,
             }
         };
@@ -247,6 +249,14 @@ impl QueueContext {
             ),
         };
         format!("some entries {cause}. {}", self.force_hint())
+    }
+
+    pub(super) fn explain_deleted_entries(&self, owner: &str) -> String {
+        format!(
+            "the broker has deleted entries, and {owner} has their messages: start it on its \
+             directory. {}",
+            self.force_hint()
+        )
     }
 
     pub(super) fn force_hint(&self) -> String {

@@ -291,13 +291,7 @@ impl Standby {
         let is_blocked = !self.is_complete()
             && *owner != settings.name
             && view.is_abandoned(settings.lease, since_boot());
-        is_blocked.then(|| {
-            let hint = ctx.force_hint();
-            format!(
-                "the broker has deleted entries, and {owner} has their messages: start it on its \
-                 directory. {hint}"
-            )
-        })
+        if is_blocked { Some(ctx.explain_deleted_entries(owner)) } else { None }
     }
 
     fn may_claim(&self, ctx: &QueueContext, cursor: &Cursor) -> bool {

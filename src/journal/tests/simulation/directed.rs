@@ -3,6 +3,7 @@
 mod expired_queue;
 mod first_claim;
 mod handback;
+mod long_stop;
 mod readiness;
 mod refills;
 mod roster;

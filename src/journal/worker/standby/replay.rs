@@ -326,14 +326,16 @@ impl Standby {
         }
     }
 
+    /// Reads to the end of the queue, and saves the copies. Returns whether they have every pending
+    /// message.
     pub(crate) async fn copy_queue(
         &mut self,
         link: &Link,
         cursor: &mut Cursor,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
         self.prepare_replay(link, &mut cursor.view).await?;
         let mut prefetched = None;
-        while !link.ctx.is_done() {
+        loop {
             match self.copy_page(link, cursor, &mut prefetched).await? {
                 Some(true) => break,
                 Some(false) => {}
@@ -341,7 +343,9 @@ impl Standby {
             }
         }
         let replay = self.replay.as_ref().context("the replay has stopped")?;
-        replay.copies.run_on(&FLUSHES, Copies::flush).await.context("cannot save journal/copies")
+        let flushed = replay.copies.run_on(&FLUSHES, Copies::flush).await;
+        flushed.context("cannot save journal/copies")?;
+        Ok(replay.is_complete() && cursor.view.last.is_some())
     }
 }
 

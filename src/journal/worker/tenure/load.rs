@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use anyhow::Context;
+use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Tenure;
+use super::{NextStandby, Tenure};
 use crate::clock::EpochMs;
 use crate::journal::broker::view::QueueView;
 use crate::journal::copies::Copies;
@@ -16,10 +18,13 @@ use crate::journal::copies::running_loads::{
 };
 use crate::journal::format::header::EntryHeader;
 use crate::journal::queue::state::{LoadProgress, Mode};
-use crate::journal::worker::{Link, QueueContext};
+use crate::journal::worker::{Cursor, Link, QueueContext};
 use crate::overrides::Overrides;
 use crate::sync::Mutex;
 use crate::task::spawn_long_lived;
+
+/// Less than a shutdown waits for its queues.
+const COPY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a claim adds to the store.
 pub(super) struct LoadSource {
@@ -48,6 +53,17 @@ impl Load {
     }
 }
 
+impl NextStandby {
+    /// Applies at least the entries before `end`, which may not be readable at once.
+    async fn copy_until(mut self, link: &Link, end: u64) -> anyhow::Result<()> {
+        let mut cursor = Cursor { view: self.view, ..Cursor::default() };
+        while cursor.view.next < end {
+            self.standby.copy_queue(link, &mut cursor).await?;
+        }
+        Ok(())
+    }
+}
+
 impl Tenure {
     /// Whether the queue has every change that this directory knows of.
     pub(super) fn may_hand_back(&self) -> bool {
@@ -71,6 +87,28 @@ impl Tenure {
         if let Some(Load { stage: Stage::Running(task), .. }) = self.load.take() {
             task.abort();
             drop(task.await);
+        }
+    }
+
+    /// Call it after the release of a stopping proxy. The next process loads the copies again, and
+    /// the entries of this tenure may have expired by then. So they are applied to the copies now.
+    pub(super) async fn save_unfinished_load(&mut self, link: &Link, released: &QueueView) {
+        let saved = match self.next_standby.take() {
+            Some(next) => {
+                self.stop_load().await;
+                let copied = timeout(COPY_TIMEOUT, next.copy_until(link, released.next)).await;
+                copied.map_err(anyhow::Error::new).flatten()
+            }
+            // The load may have ended with the release.
+            None => self.poll_load(&link.ctx, released).await,
+        };
+        if let Err(err) = saved {
+            tracing::warn!(
+                journal = link.ctx.queue.journal,
+                broker = link.ctx.queue.broker,
+                cause = format!("{err:#}"),
+                "cannot update the copies; start a proxy before the broker deletes the entries"
+            );
         }
     }
 

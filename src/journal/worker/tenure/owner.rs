@@ -356,6 +356,9 @@ impl Session {
             tenure.must_wait = true;
             // This fails if the store has failed, and a restart then reads more entries.
             tenure.save_if_possible(&link.ctx, &cursor.view).await;
+            if link.ctx.journal.is_finished() {
+                tenure.save_unfinished_load(link, &cursor.view).await;
+            }
         }
         Ok(false)
     }

@@ -2,9 +2,10 @@
 //! never reached the queue stay. If that is unknown for a message, it is saved to a file first.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
@@ -12,12 +13,13 @@ use super::{Tenure, TenureStatus};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::broker::view::{LastEntry, QueueView};
 use crate::journal::format::coverage::{Coverage, Journaled};
-use crate::journal::format::header::EntryHeader;
+use crate::journal::format::header::{EntryHeader, EntryKind};
 use crate::journal::format::owner_state::Urgency;
 use crate::journal::queue::state::Mode;
 use crate::journal::worker::read::QueueTail;
+use crate::journal::worker::roster::Successor;
 use crate::journal::worker::{
-    Cursor, Link, MissedChanges, POLL_INTERVAL, QueueContext, SET_ASIDE_CAUSE,
+    Cursor, Link, MissedChanges, Obstacle, POLL_INTERVAL, QueueContext, SET_ASIDE_CAUSE,
 };
 use crate::store::{Changed, Found, Held, Lsn, MessagePage, PageOrder, TimerId};
 
@@ -97,13 +99,13 @@ impl Tenure {
     /// Copies the queue. Unless another proxy has claimed it, its entries would otherwise be the only
     /// copy after the removal, and the broker can delete them.
     ///
-    /// Returns when the copies are durable, or the worker is done. After an error, the next call
-    /// resumes the copy.
+    /// Returns whether the copies have every pending message, once they are durable. After an
+    /// error, the next call resumes the copy.
     async fn copy_before_removal(
         &mut self,
         link: &Link,
         cursor: &mut Cursor,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
         self.stop_load().await;
         let next = self.next_standby.get_or_insert_default();
         // Use a separate view, because the tenure's position is saved with the ownership state.
@@ -126,15 +128,18 @@ impl Tenure {
         let mut tail = link.read_tail().await?;
         // Also check before copying, which may take longer than a standby's takeover timeout.
         let mut lacks_changes = self.report_lost_changes(link, cursor, &mut tail).await?;
-        if let Some(last) = tail.last.as_ref().filter(|_| tail.is_complete())
-            && last.header.owner == self.state.owner()
-        {
+        let last = tail.last.as_ref().unwrap_or(&self.state.last);
+        let mut has_copies = false;
+        if last.header.owner == self.state.owner() {
             self.report_if_outdated(&link.ctx, &last.header);
-            self.copy_before_removal(link, cursor).await?;
+            has_copies = self.copy_before_removal(link, cursor).await?;
             tail = link.read_tail().await?;
         }
         let has_other_copy =
-            tail.has_all_messages() || self.await_successor(link, &mut tail).await?;
+            has_copies || tail.has_all_messages() || self.await_successor(link, &mut tail).await?;
+        if !has_other_copy {
+            self.check_stopped_successor(&link.ctx, &tail).await?;
+        }
         lacks_changes |= self.report_lost_changes(link, cursor, &mut tail).await?;
         let state = &self.state;
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header).clone();
@@ -239,8 +244,34 @@ impl Tenure {
         }
     }
 
+    /// Fails if a later owner has stopped with the messages, unless the takeover is forced. It
+    /// writes them again when it returns, so nothing needs to be set aside.
+    async fn check_stopped_successor(
+        &self,
+        ctx: &QueueContext,
+        tail: &QueueTail,
+    ) -> anyhow::Result<()> {
+        if ctx.queue.commands.skips_unreadable.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let successor = Successor::of(tail, &self.state.last);
+        if successor == Some(Successor::Likely)
+            && let Some(cause) = ctx.explain_successor(successor).await
+        {
+            bail!(Obstacle(cause));
+        }
+        if let Some(LastEntry { header, .. }) = &tail.last
+            && header.kind == EntryKind::Release
+            && !ctx.is_writer(header)
+            && header.coverage_of(self.state.owner()).is_some()
+        {
+            bail!(Obstacle(ctx.explain_deleted_entries(&header.writer)));
+        }
+        Ok(())
+    }
+
     /// Whether a later owner is running, and has loaded the messages of this directory. Waits for
-    /// its refill while that makes progress, and updates the tail meanwhile.
+    /// its load or refill while that makes progress, and updates the tail meanwhile.
     async fn await_successor(&self, link: &Link, tail: &mut QueueTail) -> anyhow::Result<bool> {
         let owner = self.state.owner();
         let max_wait = link.ctx.journal.settings.lease * MAX_SUCCESSOR_WAIT_LEASES;
@@ -255,11 +286,15 @@ impl Tenure {
             sleep(POLL_INTERVAL).await;
             *tail = link.read_tail().await?;
             if let Some(last) = tail.last.as_ref().filter(|last| last.offset > offset) {
-                if last.header.is_loaded && !last.header.is_refilling {
+                if tail.has_all_messages() || (last.header.is_loaded && !last.header.is_refilling) {
                     return Ok(true);
                 }
-                if last.header.is_refilling && last.header.coverage.filled > header.coverage.filled
-                {
+                let coverage = last.header.coverage;
+                let has_progress = match last.header.is_refilling {
+                    true => coverage.filled > header.coverage.filled,
+                    false => coverage.end > header.coverage.end,
+                };
+                if has_progress {
                     deadline = since_boot() + max_wait;
                     link.ctx.queue.set_outage(false);
                     link.ctx.set_problem(Some(format!("{} is refilling the queue", header.writer)));
