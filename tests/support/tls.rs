@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd,
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair,
+    PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -32,12 +33,17 @@ pub struct CertFiles {
     pub key: PathBuf,
 }
 
+/// The OpenSSL in RocketMQ 4.7 lacks the default curve, P-384.
+fn generate_key() -> KeyPair {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap()
+}
+
 impl TestCa {
     pub fn new(dir: &Path, name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
+        let key = generate_key();
         let issuer = CertifiedIssuer::self_signed(params, key).unwrap();
         let file = dir.join(format!("{name}.pem"));
         fs::write(&file, issuer.pem()).unwrap();
@@ -65,7 +71,7 @@ impl TestCa {
     ) -> CertFiles {
         let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
         change(&mut params);
-        let key = KeyPair::generate().unwrap();
+        let key = generate_key();
         let cert = params.signed_by(&key, &self.issuer).unwrap();
         let file = |what| self.file.with_file_name(format!("{}-{name}.{what}.pem", self.name));
         let cert_files = CertFiles { cert: file("cert"), key: file("key") };
