@@ -142,10 +142,10 @@ build_deb() {
     install -D -m 0644 "$ROOT/deploy/debian/$NAME.service" "$tree/lib/systemd/system/$NAME.service"
     install -D -m 0755 -t "$tree/DEBIAN" "$ROOT"/deploy/debian/{postinst,prerm,postrm}
     if ! is_static "$tree/usr/bin/$NAME"; then
-        # dpkg-shlibdeps requires a source package.
+        # dpkg-shlibdeps requires a source package. A newer GCC brings libraries that no package has.
         mkdir -p "$SCRATCH/debian"
         printf 'Source: %s\n\nPackage: %s\nArchitecture: any\n' "$NAME" "$NAME" >"$SCRATCH/debian/control"
-        depends+=", $(cd "$SCRATCH" && dpkg-shlibdeps -O "$tree/usr/bin/$NAME" 2>/dev/null | sed 's/^shlibs:Depends=//')"
+        depends+=", $(cd "$SCRATCH" && dpkg-shlibdeps --ignore-missing-info --warnings=0 -O "$tree/usr/bin/$NAME" | sed 's/^shlibs:Depends=//')"
     fi
     printf '/etc/default/%s\n' "$NAME" >"$tree/DEBIAN/conffiles"
     cat >"$tree/DEBIAN/control" <<-TEXT
