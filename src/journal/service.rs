@@ -20,10 +20,10 @@ use super::group::orphans::Orphans;
 use super::group::readiness::Readiness;
 use super::group::roster::Roster;
 use super::queue::outbox::Confirmation;
-use super::queue::state::{Mode, QueueState};
+use super::queue::state::{LoadProgress, Mode, QueueState};
 use super::queue::unreachable::publish_last_holds;
 use super::queue::{Queue, Queues, Unavailable};
-use super::worker::ChangeApplier;
+use super::worker::{COPY_TIMEOUT, ChangeApplier};
 use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::dispatch::permit::PermitSource;
@@ -378,6 +378,11 @@ impl Journal {
         if unreleased.is_some() {
             tracing::warn!("cannot release the journal; the latest deliveries may be repeated");
         }
+        let is_saving = |state: &QueueState| {
+            state.tenure().is_some_and(|it| it.load == LoadProgress::SavingCopies)
+        };
+        // The worker's own time limit ends first.
+        self.wait_while(2 * COPY_TIMEOUT, is_saving).await;
         for queue in self.describe().iter().filter(|queue| queue.unprotected > 0) {
             tracing::error!(
                 journal = queue.journal,

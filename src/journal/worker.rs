@@ -46,6 +46,8 @@ const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Durat
 /// How often a queue is read at its end. Long polls would expire on the broker's 5 s tick.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SET_ASIDE_CAUSE: &str = "cannot tell whether the journal's new owner has these messages";
+/// How long a stopping proxy may take to apply its own entries to the copies of an unfinished load.
+pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const MISSING_TOPIC_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -136,6 +136,14 @@ impl QueueView {
         Observed { follows_gap, records, is_plaintext: key_id == PLAINTEXT }
     }
 
+    /// The entries after the last one were not valid, but may have been replaced by valid ones.
+    pub(crate) fn rewind_to_last(&mut self) {
+        if let Some(last) = &self.last {
+            self.next = last.offset + 1;
+            self.unreadable = None;
+        }
+    }
+
     /// Starts the takeover timeout again, because the broker may have been down for the owner too.
     pub(crate) fn restart_timeout(&mut self, now: Duration) {
         self.silent_since = now;

@@ -87,16 +87,18 @@ pub(crate) struct EntryHeader {
     /// 0.2.0 (format 4) does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) records_changes: bool,
-    /// At the claim, the queue had every message that got code 0. False if that is unknown, as in
-    /// releases before 0.5.0.
+    /// The queue has had every message that got code 0, since the claim or the end of its backfill.
+    /// False if that is unknown, as in releases before 0.5.0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) was_complete_at_claim: bool,
-    /// At the claim, the proxy that the journal is named for had not written all messages that got
-    /// code 0. Releases before 0.5.0 never set this flag.
+    /// The proxy that the journal is named for has not written all messages that got code 0.
+    /// Releases before 0.5.0 never set this flag.
     ///
-    /// That proxy itself keeps it set while it has messages for a queue that it has never claimed.
-    /// After its backfill it adds `was_complete_at_claim`, because release 0.5.0 leaves an outdated
-    /// flag in its entries, but never together with that one.
+    /// | Writer          | `was_complete_at_claim` | Meaning                                       |
+    /// |-----------------|-------------------------|-----------------------------------------------|
+    /// | a standby       | any                     | it took over before those were written        |
+    /// | the named proxy | true                    | it has messages for an unclaimed queue        |
+    /// | the named proxy | false                   | none: release 0.5.0 leaves the flag set       |
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) awaits_backfill: bool,
     /// The writer's `--name`.

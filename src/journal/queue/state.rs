@@ -18,6 +18,10 @@
 //! The mode changes first, and the role follows when the worker has made progress in the new mode.
 //! After any error the role is `Waiting`.
 //!
+//! *Code 0* tells a producer that its message is stored. The *roster* lists the group's queues, each
+//! with its last owner. A *backfill* appends the messages that a store had before its claim. In a
+//! *handback*, a standby releases the queue to the proxy that the journal is named for.
+//!
 //! Two decisions protect the messages:
 //! - [`ReplayState::may_claim`] says when a standby may claim the queue.
 //! - [`QueueState::scope`] says when this proxy may confirm a cancel or another request.
@@ -138,7 +142,7 @@ pub(crate) enum CopiesState {
 /// What the last valid entry says about the queue's owner.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Ownership {
-    /// There is no such entry.
+    /// There is no such entry: the queue is new, or has lost all its entries.
     #[default]
     Unclaimed,
     Retired,
@@ -169,7 +173,8 @@ impl ReplayState {
     /// the named proxy. `is_forced`: an operator has run `journal --force-takeover`.
     ///
     /// The worker then checks what is not in the entries, and does not claim if:
-    /// - it finds an obstacle (see [`ProblemKind::Obstacle`]), or its store has no room;
+    /// - it finds an obstacle (see [`ProblemKind::Obstacle`]), unless the takeover is forced;
+    /// - its store has no room for the copies;
     /// - the broker has not accepted writes for a whole lease, which may explain the silence;
     /// - the proxy is stopping.
     pub(crate) fn may_claim(&self, is_own: bool, is_forced: bool) -> bool {
@@ -186,6 +191,7 @@ impl ReplayState {
 
     fn may_claim_incomplete(&self, is_own: bool, is_forced: bool) -> bool {
         if self.ownership == Ownership::Unclaimed {
+            // These copies may be the last ones. Unless it is forced, that is an obstacle.
             return is_own || self.copies == CopiesState::Partial;
         }
         // This proxy has lost its directory. A standby with complete copies comes first.
@@ -225,6 +231,8 @@ pub(crate) enum LoadProgress {
     Deferred,
     /// The load did not finish, and the queue cannot be read to recover the remaining messages.
     Interrupted,
+    /// The proxy is stopping, and updates the copies so that its next process can load them.
+    SavingCopies,
 }
 
 // === What is known in both phases ===
@@ -332,22 +340,24 @@ pub(crate) struct History {
 /// Whether this proxy's response to a cancel or another request covers the queue.
 ///
 /// A request is confirmed when some response covers every queue of the group. So a standby confirms
-/// a cancel without the owner only after its claim, when the queue is `Owned`. The one exception is
-/// [`ScopeInputs::has_last_holds`]. A message that matches is changed only with the lease.
+/// a cancel without the owner only after it has claimed a queue of that journal, and while it has
+/// that lease. The journal's other queues must then be `Owned`, `Stored`, `Unread` or `Unused`.
+/// A message that matches is changed only with the lease on its own queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum QueueScope {
     /// Covered: a lookup finds its messages, and changes are journaled.
     Owned,
-    /// A lookup finds its messages, but its broker cannot be written. Another proxy's queue is then
-    /// covered while this proxy has the lease on another queue of that journal.
+    /// A lookup finds its messages, but its broker cannot be written. It is covered if it is this
+    /// proxy's own, or while this proxy has the lease on another queue of that journal.
     Stored,
-    /// Like `Stored`, but the queue has not been read since the start, and may have more messages.
+    /// Like `Stored`, but the queue has not been read since the start. The response says that it
+    /// may have more messages.
     Unread,
     /// Not covered: another proxy has its messages, and the request needs that proxy's response.
     Followed,
     /// Not covered: its messages may be in no store at the moment, so the request is repeated.
     Changing,
-    /// It has no messages.
+    /// It has no messages, so it needs no response.
     Unused,
 }
 
@@ -357,7 +367,7 @@ pub(crate) struct ScopeInputs<'a> {
     /// This proxy's name.
     pub proxy: &'a str,
     pub roster: &'a Overrides,
-    /// What the request must find.
+    /// What the request must find: messages by their ids or keys (`Names`), or more.
     pub extent: Extent,
     /// A load is running, and can search the copies that it has not loaded yet.
     pub has_searchable_load: bool,
@@ -434,7 +444,7 @@ impl QueueState {
     }
 }
 
-// === What the state shows by itself ===
+// === Queries of the state ===
 
 impl QueueState {
     pub(crate) fn standby(&self) -> Option<StandbyState> {
@@ -519,7 +529,7 @@ impl QueueState {
     }
 }
 
-// === What the state and the roster show together ===
+// === Queries of the state and the roster ===
 
 impl QueueState {
     pub(crate) fn listing<'a>(&self, roster: &'a Overrides) -> Option<Listing<'a>> {

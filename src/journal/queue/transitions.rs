@@ -1,6 +1,6 @@
 //! Every change of a [`QueueState`]. Each one publishes a new value, and wakes those who wait.
 //!
-//! The queue's worker makes all of them, except for the three at the end.
+//! Once the queue's worker has started, it makes all of them but those in the last section.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,7 +119,7 @@ impl Queue {
         self.publish_mode(&mut self.outbox.lock(), Mode::Journaled, |_| {});
     }
 
-    /// A tenure cannot read its queue. `is_forced`: it delivers all the same.
+    /// A tenure cannot read its queue. `is_forced`: it delivers without a lease.
     pub(crate) fn go_offline(&self, is_forced: bool) {
         let mode = if is_forced { Mode::Forced } else { Mode::Journaled };
         let role = if is_forced { Role::Forced } else { Role::Waiting };
@@ -223,7 +223,7 @@ impl Queue {
         self.publish(|state| state.history.has_set_copies_aside = true);
     }
 
-    /// Call it before a claim or a request for a handback is appended.
+    /// Call it before a claim or a request for a handback is effects.
     pub(crate) fn begin_handover(&self) {
         self.publish(|state| state.handover_since = Some(since_boot()));
     }
@@ -232,7 +232,7 @@ impl Queue {
 // === Transitions of a tenure ===
 
 /// What an owner's entry has changed.
-pub(crate) struct Appended<'a> {
+pub(crate) struct EntryEffects<'a> {
     pub header: &'a EntryHeader,
     pub is_loaded: bool,
     pub has_new_base: bool,
@@ -245,22 +245,30 @@ impl Queue {
         self.publish(|state| state.record_progress(last));
     }
 
-    pub(crate) fn record_append(&self, appended: &Appended<'_>) {
+    pub(crate) fn record_append(&self, effects: &EntryEffects<'_>) {
         self.publish(|state| {
-            state.role = if appended.is_loaded { Role::Owner } else { Role::Loading };
-            state.history.has_been_owned |= appended.is_loaded;
-            state.follow(appended.header);
-            if appended.header.coverage.is_backfilled() {
+            state.role = if effects.is_loaded { Role::Owner } else { Role::Loading };
+            state.history.has_been_owned |= effects.is_loaded;
+            state.follow(effects.header);
+            if effects.header.coverage.is_backfilled() {
                 state.handover_since = None;
             }
             let tenure = state.tenure_mut();
-            tenure.overrides_version = appended.overrides_version;
-            tenure.has_expired_base &= !appended.has_new_base;
+            tenure.overrides_version = effects.overrides_version;
+            tenure.has_expired_base &= !effects.has_new_base;
         });
     }
 
     pub(crate) fn set_load_progress(&self, load: LoadProgress) {
         self.publish(|state| state.tenure_mut().load = load);
+    }
+
+    /// A stopping proxy has released the queue during its load.
+    pub(crate) fn begin_saving_copies(&self) {
+        self.publish(|state| {
+            state.role = Role::Waiting;
+            state.tenure_mut().load = LoadProgress::SavingCopies;
+        });
     }
 
     pub(crate) fn finish_load(&self) {
@@ -328,7 +336,7 @@ impl Queue {
     }
 }
 
-// === What other tasks find out ===
+// === Transitions by other tasks ===
 
 impl Queue {
     /// The loader calls it.
@@ -357,7 +365,7 @@ impl QueueState {
     fn tenure_mut(&mut self) -> &mut TenureState {
         match &mut self.phase {
             Phase::Tenure(tenure) => tenure,
-            Phase::Standby(_) => panic!("the worker has a tenure that its state lacks"),
+            Phase::Standby(_) => panic!("the published phase must be a tenure"),
         }
     }
 

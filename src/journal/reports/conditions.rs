@@ -321,8 +321,8 @@ fn explain_copies_wait(name: &QueueName, wait: &CopiesWait) -> Option<String> {
              retired, remove it from --standby-for or --group"
         )),
         CopiesWait::Backfill => Some(format!(
-            "{journal} has not written all of its earlier messages and cancels yet; its status says \
-             if --journal-max-disk has paused that. Keep its data directory. This new proxy is not \
+            "{journal} has not written all of its earlier messages and cancels yet; its status names \
+             the queue and the cause. Keep its data directory. This new proxy is not \
              ready until then; if that disk is gone, run `{take_over}`"
         )),
         CopiesWait::SetAside => Some(format!(

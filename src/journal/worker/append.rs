@@ -82,15 +82,14 @@ impl QueueContext {
         header.wall_ms = self.journal.wall_ms();
         header.lease_ms = settings.lease.as_millis() as u32;
         header.writer.clone_from(&settings.name);
-        if self.has_claimed_last_queue(header) {
+        if self.may_clear_awaits_backfill(header) {
             header.awaits_backfill = false;
         } else if self.queue.is_own() && header.awaits_backfill {
             header.was_complete_at_claim |= header.coverage.is_backfilled();
         }
     }
 
-    /// Whether this proxy's next entry can clear [`EntryHeader::awaits_backfill`].
-    pub(super) fn has_claimed_last_queue(&self, header: &EntryHeader) -> bool {
+    pub(super) fn may_clear_awaits_backfill(&self, header: &EntryHeader) -> bool {
         self.queue.is_own() && header.awaits_backfill && !self.queues.may_have_unclaimed_messages()
     }
 

@@ -139,8 +139,7 @@ impl Link {
         entry
     }
 
-    /// Whether the queue continues after the view's last entry. A failover can lose or replace
-    /// entries. The entry itself may have expired, if no later one has.
+    /// Whether the queue still has the view's last entry. A failover can lose or replace entries.
     pub(super) async fn verify_view(
         &self,
         view: &mut QueueView,
@@ -152,17 +151,29 @@ impl Link {
             let pulled = self.connection.pull(last.offset, 1).await?;
             match pulled.bodies.first() {
                 Some(body) => break digest(body) == last.digest,
-                None if last.offset < pulled.min => break last.offset + 1 == pulled.min,
-                None if Instant::now() >= deadline => break false,
+                None if last.offset < pulled.min || Instant::now() >= deadline => break false,
                 None => sleep(INDEX_POLL_INTERVAL * 10).await,
             }
         };
         if is_intact {
-            // The entries after it were not valid, but may have been replaced by valid ones.
-            view.next = last.offset + 1;
-            view.unreadable = None;
+            view.rewind_to_last();
         }
         Ok(is_intact)
+    }
+
+    /// Like [`Self::verify_view`], but the last entry may have expired, if no later one has. That is
+    /// enough for copies, whereas an owner must then write its messages again.
+    pub(super) async fn verify_copied_view(&self, view: &mut QueueView) -> anyhow::Result<bool> {
+        if self.verify_view(view, INDEX_LAG).await? {
+            return Ok(true);
+        }
+        let Some(last) = &view.last else { return Ok(false) };
+        let (min, _) = self.connection.bounds().await?;
+        let is_continued = last.offset + 1 == min;
+        if is_continued {
+            view.rewind_to_last();
+        }
+        Ok(is_continued)
     }
 
     /// Searches backwards for the last valid entry.

@@ -14,7 +14,7 @@ use crate::journal::format::header::EntryKind;
 use crate::overrides::{Listing, Overrides};
 
 const UNKNOWN_OWNER: &str = "it is possible that another proxy has owned the queue after this one: \
-    if so, start it on its directory, and force the takeover there";
+    if so, start it on its directory, and force the takeover there if its status asks for that";
 
 /// Whether another proxy has written the entries that are gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

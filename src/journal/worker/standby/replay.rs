@@ -20,7 +20,7 @@ use crate::journal::format::last_holds::LastHolds;
 use crate::journal::format::record::Record;
 use crate::journal::host::OnOpenError;
 use crate::journal::host::threads::{FLUSHES, WRITES};
-use crate::journal::worker::read::{INDEX_LAG, PrefetchedPage};
+use crate::journal::worker::read::PrefetchedPage;
 use crate::journal::worker::{Cursor, Link, Obstacle, QueueContext};
 use crate::overrides::Overrides;
 
@@ -137,7 +137,7 @@ impl Standby {
         view: &mut QueueView,
     ) -> anyhow::Result<()> {
         let may_continue = self.replay.is_some() || self.restore_replay(link, view).await?;
-        if !(may_continue && link.verify_view(view, INDEX_LAG).await?) {
+        if !(may_continue && link.verify_copied_view(view).await?) {
             self.start_replay(link, view).await?;
         }
         Ok(())

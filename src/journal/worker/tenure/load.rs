@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use anyhow::Context;
 use tokio::time::timeout;
@@ -18,13 +17,10 @@ use crate::journal::copies::running_loads::{
 };
 use crate::journal::format::header::EntryHeader;
 use crate::journal::queue::state::{LoadProgress, Mode};
-use crate::journal::worker::{Cursor, Link, QueueContext};
+use crate::journal::worker::{COPY_TIMEOUT, Cursor, Link, QueueContext};
 use crate::overrides::Overrides;
 use crate::sync::Mutex;
 use crate::task::spawn_long_lived;
-
-/// Less than a shutdown waits for its queues.
-const COPY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a claim adds to the store.
 pub(super) struct LoadSource {
@@ -95,6 +91,7 @@ impl Tenure {
     pub(super) async fn save_unfinished_load(&mut self, link: &Link, released: &QueueView) {
         let saved = match self.next_standby.take() {
             Some(next) => {
+                link.ctx.queue.begin_saving_copies();
                 self.stop_load().await;
                 let copied = timeout(COPY_TIMEOUT, next.copy_until(link, released.next)).await;
                 copied.map_err(anyhow::Error::new).flatten()
@@ -110,6 +107,7 @@ impl Tenure {
                 "cannot update the copies; start a proxy before the broker deletes the entries"
             );
         }
+        link.ctx.queue.set_load_progress(LoadProgress::Normal);
     }
 
     /// Ends a deferral if the owner has work that needs every message in the store.

@@ -18,7 +18,7 @@ use crate::journal::format::record::put_overrides;
 use crate::journal::queue::Queue;
 use crate::journal::queue::outbox::{Acknowledgment, Batch};
 use crate::journal::queue::state::Mode;
-use crate::journal::queue::transitions::Appended;
+use crate::journal::queue::transitions::EntryEffects;
 use crate::journal::worker::{Cursor, Link, QueueContext};
 
 /// How often the position is saved while records are appended, and while none are.
@@ -101,7 +101,7 @@ impl Session {
         let overrides = &link.ctx.journal.parts.overrides;
         let is_caught_up = header.coverage.end >= link.ctx.queue.outbox.lock().buffered_from();
         let is_urgent = is_refilled
-            || link.ctx.has_claimed_last_queue(&header)
+            || link.ctx.may_clear_awaits_backfill(&header)
             || self.overrides_version != Some(overrides.version())
             || (is_caught_up && tenure.load.as_ref().is_some_and(Load::is_stored));
         let next_change = next_change.filter(|_| is_caught_up);
@@ -210,6 +210,10 @@ impl Session {
             });
             outbox.linger_after(batch, appended.sent);
             drop(outbox);
+            if !is_last_part {
+                // This part may have granted the lease.
+                link.ctx.queue.wake_waiters();
+            }
             link.ctx.extend_fence(appended.sent);
             self.next_heartbeat = appended.sent + heartbeat_interval(lease);
             self.was_slow = wait && since_boot() >= self.next_heartbeat;
@@ -233,7 +237,7 @@ impl Session {
         diagnostics.compacted_ms = Some(header.base.wall_ms);
         diagnostics.is_compacting = self.rewriter.is_compacting();
         drop(diagnostics);
-        ctx.queue.record_append(&Appended {
+        ctx.queue.record_append(&EntryEffects {
             header,
             is_loaded,
             has_new_base: is_compacted,

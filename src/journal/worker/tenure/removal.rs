@@ -24,8 +24,8 @@ use crate::journal::worker::{
 use crate::store::{Changed, Found, Held, Lsn, MessagePage, PageOrder, TimerId};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The longest wait for a later owner's progress, in leases. The queue's new messages are not
-/// delivered meanwhile.
+/// The longest wait for the progress of a later owner's refill, in leases. The queue's new messages
+/// are not delivered meanwhile.
 const MAX_SUCCESSOR_WAIT_LEASES: u32 = 4;
 
 /// What the queue knows about this directory's messages.
@@ -271,7 +271,8 @@ impl Tenure {
     }
 
     /// Whether a later owner is running, and has loaded the messages of this directory. Waits for
-    /// its load or refill while that makes progress, and updates the tail meanwhile.
+    /// its load, and for a refill that makes progress, unless the takeover is forced. Updates the
+    /// tail meanwhile.
     async fn await_successor(&self, link: &Link, tail: &mut QueueTail) -> anyhow::Result<bool> {
         let owner = self.state.owner();
         let max_wait = link.ctx.journal.settings.lease * MAX_SUCCESSOR_WAIT_LEASES;
@@ -282,6 +283,7 @@ impl Tenure {
             && header.coverage_of(owner).is_some()
             && since_boot() < deadline.min(silent_since + header.lease())
             && !link.ctx.is_done()
+            && !link.ctx.queue.commands.skips_unreadable.load(Ordering::Acquire)
         {
             sleep(POLL_INTERVAL).await;
             *tail = link.read_tail().await?;
@@ -289,15 +291,14 @@ impl Tenure {
                 if tail.has_all_messages() || (last.header.is_loaded && !last.header.is_refilling) {
                     return Ok(true);
                 }
-                let coverage = last.header.coverage;
-                let has_progress = match last.header.is_refilling {
-                    true => coverage.filled > header.coverage.filled,
-                    false => coverage.end > header.coverage.end,
-                };
-                if has_progress {
+                let is_loading = !last.header.is_loaded;
+                let has_refilled_more = last.header.is_refilling
+                    && last.header.coverage.filled > header.coverage.filled;
+                if is_loading || has_refilled_more {
                     deadline = since_boot() + max_wait;
+                    let work = if is_loading { "loading" } else { "refilling" };
                     link.ctx.queue.set_outage(false);
-                    link.ctx.set_problem(Some(format!("{} is refilling the queue", header.writer)));
+                    link.ctx.set_obstacle(format!("{} is {work} the queue", header.writer));
                 }
                 silent_since = since_boot();
             }
