@@ -151,7 +151,7 @@ impl Readiness {
         }
     }
 
-    fn record_survey(&self, survey: PeerSurvey) {
+    pub(crate) fn record_survey(&self, survey: PeerSurvey) {
         let PeerSurvey { mut queues, silent, stopped, .. } = survey;
         let waits_for_peers = self.roster.context.settings.waits_for_peers;
         let is_followed = |row: &&JournalQueue| {

@@ -117,6 +117,22 @@ impl Broker {
         self.queue(topic).entries.push_back(Bytes::from_static(b"another program's message"));
     }
 
+    /// Appends all entries again, once unchanged and once with the offset that they get.
+    pub(super) fn replay_entries(&mut self, topic: &str) {
+        let queue = self.queue(topic);
+        for entry in queue.entries.clone() {
+            queue.entries.push_back(entry.clone());
+            let forged = [&entry[..6], &queue.max().to_be_bytes(), &entry[14..]].concat();
+            queue.entries.push_back(forged.into());
+        }
+    }
+
+    pub(super) fn append_newer_version(&mut self, topic: &str) {
+        let queue = self.queue(topic);
+        let entry = [&b"RTPJ"[..], &2_u16.to_be_bytes(), &queue.max().to_be_bytes()].concat();
+        queue.entries.push_back(entry.into());
+    }
+
     pub(super) fn store_late_appends(&mut self, now: Duration) {
         for (topic, body, _) in self.late.extract_if(.., |(_, _, arrival)| *arrival <= now) {
             self.queues.entry(topic).or_default().entries.push_back(body);

@@ -1,13 +1,16 @@
 //! Routine events, simulated one at a time.
 
+mod copied_directories;
 mod expired_queue;
-mod first_claim;
+mod first_backfill;
 mod handback;
 mod long_stop;
+mod lost_entries;
 mod readiness;
 mod refills;
 mod roster;
 mod series;
+mod untrusted_entries;
 
 use std::time::Duration;
 
@@ -23,6 +26,7 @@ use crate::store::{Completion, End, HistoryFilter, HistoryQuery, LookupHashes, R
 const A: usize = 0;
 const B: usize = 1;
 const BROKER: &str = BROKERS[0];
+const TOPIC: &str = "RTP_JOURNAL_a";
 const HOUR_MS: i64 = 3_600_000;
 
 /// A healthy pair, of which `a` has this many messages of 1,000 bytes.
@@ -46,6 +50,81 @@ fn stop(world: &mut World, machine: usize) {
 /// What a machine reports about the journal of `a`.
 fn status(world: &World, machine: usize) -> JournalQueue {
     world.process(machine).enter(|app| app.journal.describe()).remove(0)
+}
+
+fn is_starting(world: &World, machine: usize) -> bool {
+    world.process(machine).enter(|app| app.journal.is_starting())
+}
+
+/// Runs until what a machine reports about the journal of `a` meets the condition.
+#[track_caller]
+fn await_status(
+    world: &mut World,
+    machine: usize,
+    condition: impl Fn(&JournalQueue) -> bool,
+) -> JournalQueue {
+    let deadline = world.now() + 90 * LEASE;
+    loop {
+        world.run_for(5 * TICK);
+        let queue = status(world, machine);
+        assert_eq!(world.outcome().violation, None);
+        if condition(&queue) {
+            return queue;
+        }
+        assert!(world.now() < deadline, "{queue:?}");
+    }
+}
+
+#[track_caller]
+fn await_owner(world: &mut World, machine: usize) -> JournalQueue {
+    await_status(world, machine, |it| it.role == Role::Owner)
+}
+
+#[track_caller]
+fn await_problem(world: &mut World, machine: usize, text: &str) -> JournalQueue {
+    await_status(world, machine, |it| it.problems.concat().contains(text))
+}
+
+/// Sends a message for later, and returns its index after the response.
+fn send(world: &mut World, machine: usize) -> usize {
+    let index = world.process(machine).enter(|app| app.send(BROKER, HOUR_MS, 100));
+    world.run_for(LEASE);
+    index
+}
+
+fn cancel(world: &mut World, machine: usize, index: usize) {
+    let cancelled = world.outcome().cancelled;
+    world.process(machine).enter(|app| {
+        app.cancel(app.store.waiting(|hold| index_of(hold) == index).remove(0));
+    });
+    while world.outcome().cancelled == cancelled {
+        assert!(world.now() < 600 * LEASE, "the cancel is not confirmed");
+        world.tick();
+    }
+}
+
+/// The indexes of the messages in a machine's store.
+fn stored_messages(world: &World, machine: usize) -> Vec<usize> {
+    let directory = world.machines[machine].directory.lock();
+    let mut all: Vec<_> = directory.messages.values().map(|it| index_of(&it.held.hold)).collect();
+    all.sort_unstable();
+    all
+}
+
+fn force_takeover(world: &World, machine: usize) {
+    world.process(machine).enter(|app| app.journal.force_takeover("a")).unwrap();
+}
+
+fn end_of_queue(world: &World) -> u64 {
+    world.shared.state.lock().broker(BROKER).end_of(TOPIC)
+}
+
+fn lose_entries_from(world: &World, offset: u64) {
+    world.shared.state.lock().broker(BROKER).lose_from(TOPIC, offset);
+}
+
+fn freeze_until(world: &mut World, machine: usize, until: Duration) {
+    world.machines[machine].process.as_mut().unwrap().frozen_until = until;
 }
 
 #[track_caller]

@@ -3,12 +3,13 @@
 use super::ledger::{Violation, index_of};
 use super::world::{Machine, World};
 use crate::journal::tests::hold;
+use crate::peers::PeerSurvey;
 use crate::store::LookupHashes;
 
 impl World {
     /// Requires the machine's new directory to have the pending messages of its peers when it first
-    /// becomes ready. The peers must have claimed their queues: no survey is simulated, so only the
-    /// queues show that they have messages.
+    /// becomes ready. The peers must have claimed their queues: random runs have no surveys, so
+    /// only the queues show that they have messages.
     pub(super) fn watch_readiness(&mut self, machine: usize) {
         let machine = &mut self.machines[machine];
         let ledger = self.shared.ledger.lock();
@@ -17,6 +18,18 @@ impl World {
                 machine.awaited_messages.push(index);
             }
         }
+    }
+
+    /// Gives the machine what one survey of its peer would. A frozen peer is silent.
+    pub(super) fn survey(&self, machine: usize, peer: usize) {
+        let name = self.machines[peer].name.clone();
+        let mut survey = PeerSurvey::default();
+        match &self.machines[peer].process {
+            None => survey.stopped.push(name),
+            Some(process) if !process.is_serving(self.now()) => survey.silent.push(name),
+            Some(process) => survey.queues = process.enter(|app| app.journal.describe()),
+        }
+        self.process(machine).enter(|app| app.journal.readiness.record_survey(survey));
     }
 
     pub(super) fn check_readiness(&mut self) {

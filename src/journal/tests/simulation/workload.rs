@@ -25,7 +25,7 @@ pub(super) struct Application {
     started_ms: EpochMs,
     /// When a cancel last named each key.
     pub(super) changed_at: Arc<Mutex<BTreeMap<String, Duration>>>,
-    /// Those of the last round.
+    /// Those of the last exchange.
     pub(super) peer_scopes: Arc<Mutex<Vec<JournalScope>>>,
 }
 

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use super::refills::start_refill_of_emptied_queue;
-use super::{A, B, BROKER, HOUR_MS, assert_nothing_lost, pair_with, status};
+use super::{
+    A, B, BROKER, HOUR_MS, assert_nothing_lost, await_problem, await_status, freeze_until,
+    is_starting, pair_with, status,
+};
 use crate::api::journal::{JournalQueue, Replication, Role};
 use crate::journal::tests::simulation::world::{LEASE, Shared, World};
-
-fn is_starting(world: &World, machine: usize) -> bool {
-    world.process(machine).enter(|app| app.journal.is_starting())
-}
 
 #[test]
 fn an_unfinished_refill_of_an_emptied_queue_is_not_taken_for_complete() {
@@ -157,5 +156,27 @@ fn two_proxies_that_restart_with_expired_entries_do_not_wait_for_each_other() {
     }
     world.run_for(6 * LEASE);
     assert!(!is_starting(&world, A) && !is_starting(&world, B));
+    assert_nothing_lost(&world);
+}
+
+#[test]
+fn a_new_standby_waits_for_a_frozen_owner_whose_broker_has_lost_its_store() {
+    let mut world = pair_with(1);
+    world.replace_directory(B, None);
+    freeze_until(&mut world, A, Duration::MAX / 2);
+    world.shared.state.lock().broker(BROKER).lose_last(u64::MAX);
+    world.start_process(B);
+    world.survey(B, A);
+    await_problem(&mut world, B, "does not respond");
+    assert_keeps_starting(&mut world, 4 * LEASE);
+
+    let now = world.now();
+    freeze_until(&mut world, A, now);
+    world.run_for(LEASE);
+    world.survey(B, A);
+    assert!(is_starting(&world, B));
+    world.settle();
+    await_status(&mut world, B, |it| it.copies == 1);
+    assert!(!is_starting(&world, B));
     assert_nothing_lost(&world);
 }

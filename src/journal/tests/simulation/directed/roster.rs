@@ -11,7 +11,15 @@ pub(super) fn change_overrides(
     world: &mut World,
     change: impl FnOnce(&mut Overrides) + Send + 'static,
 ) {
-    world.process(A).enter(|app| {
+    change_overrides_at(world, A, change);
+}
+
+pub(super) fn change_overrides_at(
+    world: &mut World,
+    machine: usize,
+    change: impl FnOnce(&mut Overrides) + Send + 'static,
+) {
+    world.process(machine).enter(|app| {
         let overrides = Arc::clone(&app.journal.context.parts.overrides);
         tokio::spawn(async move { overrides.change(change).await.unwrap() });
     });
