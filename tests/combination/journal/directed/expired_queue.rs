@@ -4,7 +4,7 @@
 use super::{JOURNAL_A, Test};
 use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Index};
-use crate::journal::{A, B};
+use crate::journal::{A, B, journal_topic};
 use crate::runner::TIMEOUT;
 
 fn expire_all(test: &Test) {
@@ -80,4 +80,27 @@ fn an_empty_directory_does_not_start_a_queue_anew_whose_messages_a_peer_has() {
     test.group.start_unsettled(B);
     test.group.start(A);
     test.group.await_problem(A, A, "b had the messages last");
+}
+
+#[test]
+fn a_pair_recovers_unaided_after_a_stop_during_a_deferred_load() {
+    const MESSAGES: usize = 1_000;
+    let mut test = Test::timed_pair();
+    let messages: Vec<_> = (0..MESSAGES).map(|_| test.hold()).collect();
+    test.group.stop(A);
+    test.group.await_owner(B, A);
+    assert_eq!(test.producer.cancel(B, By::Id, messages[0]), "never");
+    assert!(test.group.journal(B, A)["copies"].as_u64() > Some(0), "the load is deferred");
+    test.group.stop(B);
+    for topic in [A, B].map(journal_topic) {
+        test.broker.expire(&topic, test.broker.end_offset(&topic));
+    }
+    test.group.start_both();
+    test.group.await_recovery();
+    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["messages"] == MESSAGES - 1);
+    for side in [A, B] {
+        let status = test.status(side);
+        assert!(!status.contains("journal-loss") && !status.contains("set-aside"), "{status}");
+    }
+    test.deliver(A, messages[1]);
 }
