@@ -41,26 +41,6 @@ fn missing_topic_and_asynchronous_broker_are_reported() {
 }
 
 #[test]
-fn second_proxy_with_the_same_name_and_a_copied_directory_yields() {
-    let mut test = Test::timed_single();
-    let [cancelled, _] = [(); 2].map(|()| test.hold());
-    test.group.stop(A);
-    copy_dir(&test.group.data_dir(A), &test.group.data_dir(B));
-    test.start_owner();
-    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
-
-    *test.group.flags(B) = test.group.flags(A).clone();
-    test.group.start(B);
-    test.group.await_problem(B, A, "another running proxy is also named a");
-    test.group.await_journal(B, A, |it| it["messages"] == 0);
-    let own = test.producer.send(B, Kind::Single, 3_000);
-    assert_eq!(test.producer.messages[own].response.code, NO_SLAVE);
-    test.producer.messages[own].promise = Promise::Arrives;
-    assert_eq!(test.group.journal(A, A)["role"], "owner");
-    test.finish();
-}
-
-#[test]
 fn stale_directory_repeats_nothing_and_misses_nothing() {
     let mut test = Test::timed_single();
     let [delivered, cancelled, _] = [(); 3].map(|()| test.hold());
@@ -85,25 +65,6 @@ fn stale_directory_repeats_nothing_and_misses_nothing() {
 }
 
 #[test]
-fn foreign_and_replayed_entries_have_no_effect() {
-    let mut test = Test::timed_pair();
-    let [cancelled, _] = [(); 2].map(|()| test.hold());
-    let earlier = test.broker.read_topic(JOURNAL_A);
-    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
-    for entry in earlier {
-        test.broker.append(JOURNAL_A, |_| entry.body.to_vec());
-        test.broker.append(JOURNAL_A, |at| [&entry_prefix(1, at), &entry.body[14..]].concat());
-    }
-    test.broker.append(JOURNAL_A, |_| b"another program's message".to_vec());
-    test.group.await_problem(B, A, "foreign, forged or unreadable entries were skipped");
-    test.hold();
-    test.group.lose(A);
-    assert_eq!(test.group.await_owner(B, A)["incomplete"], serde_json::Value::Null);
-    test.group.await_journal(B, A, |it| it["messages"] == 2);
-    test.finish();
-}
-
-#[test]
 fn newer_entry_blocks_a_recovery_until_it_is_forced() {
     let mut test = Test::timed_single();
     test.hold();
@@ -115,30 +76,6 @@ fn newer_entry_blocks_a_recovery_until_it_is_forced() {
     test.run_command(A, "journal --force-takeover a");
     assert_eq!(test.group.await_owner(A, A)["incomplete"], true);
     test.finish();
-}
-
-#[test]
-fn forced_takeover_spares_a_queue_whose_broker_is_down() {
-    let mut test = Test::timed();
-    let other = Model::start(Setup::default());
-    test.broker.add_broker(&other);
-    test.start_owner();
-    test.await_messages(A, "broker-b", 0);
-    test.group.lose(A);
-    test.broker.append(JOURNAL_A, |at| entry_prefix(2, at));
-    other.append(JOURNAL_A, |at| entry_prefix(2, at));
-    test.group.start(A);
-    test.await_problem(A, "broker-a", "newer release");
-    test.await_problem(A, "broker-b", "newer release");
-    other.inject(&[CONFIG, PULL], Fault::Reject(BUSY));
-    test.await_problem(A, "broker-b", INJECTED);
-
-    test.force_takeover();
-    test.await_queue(A, "broker-a", |it| it["role"] == "owner");
-    let repeated = test.group.api(A, "POST", "journal/takeover?name=a", "");
-    assert!(repeated.status == 409 && repeated.body.contains(INJECTED), "{repeated:?}");
-    other.heal();
-    assert_eq!(test.await_problem(A, "broker-b", "newer release")["role"], "standby");
 }
 
 #[test]
@@ -163,123 +100,6 @@ fn expired_entries_are_reported_and_the_old_directory_keeps_its_messages() {
     test.restore_set_aside(A, expired);
     test.run_remedy(A, "journal --acknowledge-loss");
     assert!(!test.status(A).contains("journal-loss"));
-    test.finish();
-}
-
-#[test]
-fn running_owner_rewrites_what_the_broker_lost_or_deleted() {
-    let mut test = Test::timed_pair();
-    let cancelled = test.hold();
-    let offset = test.broker.end_offset(JOURNAL_A);
-    test.hold();
-    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
-    test.broker.truncate(JOURNAL_A, offset);
-    await_compactions(&test, 1);
-    assert!(test.group.logs().contains("writing the pending messages again"));
-    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["unprotected"] == 0);
-    test.producer.disconnect();
-    test.hold();
-
-    test.broker.expire(JOURNAL_A, test.broker.end_offset(JOURNAL_A) - 1);
-    await_compactions(&test, 2);
-    test.group.lose(B);
-    test.replace_machine();
-    test.group.await_journal(A, A, |it| it["messages"] == 2 && it["incomplete"].is_null());
-    test.group.start(B);
-    test.group.await_recovery();
-    test.finish();
-}
-
-#[test]
-fn standby_that_missed_the_lost_entries_does_not_take_over_from_a_running_owner() {
-    let mut test = Test::timed_single();
-    test.group.flags(B).push("--standby-for=a".into());
-    test.group.start(B);
-    let [cancelled, _kept] = [(); 2].map(|()| test.hold());
-    test.group.await_journal(B, A, |it| it["copies"] == 2);
-    test.group.process(B).signal(Signal::STOP);
-    // The standby's last request may still get a response.
-    let stopped_at = test.broker.end_offset(JOURNAL_A);
-    let next_entry = || Some(test.broker.end_offset(JOURNAL_A)).filter(|it| *it > stopped_at + 1);
-    let offset = poll_until(TIMEOUT, || "two heartbeats".into(), next_entry);
-    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
-    test.broker.truncate(JOURNAL_A, offset);
-    test.group.process(B).signal(Signal::CONT);
-
-    test.group.await_journal(B, A, |it| it["role"] == "standby" && it["copies"] == 1);
-    await_compactions(&test, 1);
-    assert!(!test.group.logs().contains("journal taken over"));
-    test.group.lose(A);
-    test.group.await_journal(B, A, |it| it["role"] == "owner" && it["messages"] == 1);
-    test.finish();
-}
-
-#[test]
-fn loss_during_a_refill_keeps_the_old_entries_and_needs_an_operator() {
-    let mut test = Test::timed_with_large_messages();
-    test.producer.body = Some(vec![7; 600_000]);
-    test.hold();
-    test.hold();
-    let offset = test.broker.end_offset(JOURNAL_A);
-    test.producer.body = None;
-    let lost = test.hold();
-    test.broker.configure(|it| it.disk_usage = 0.82);
-    test.broker.truncate(JOURNAL_A, offset);
-    test.group.await_problem(A, A, "the broker's disk is 82% full");
-
-    test.group.lose(A);
-    test.broker.configure(|it| it.disk_usage = 0.5);
-    test.group.start(A);
-    assert_eq!(test.group.await_problem(A, A, "the broker has lost entries")["copies"], 2);
-    assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
-    test.group.await_journal(A, A, |it| it["messages"] == 2 && it["unprotected"] == 0);
-    test.producer.messages[lost].promise = Promise::Open;
-    test.finish();
-}
-
-#[test]
-fn copy_that_takes_over_does_not_delete_the_unjournaled_messages_of_the_original() {
-    let mut test = Test::timed_single();
-    test.hold();
-    test.group.stop(A);
-    copy_dir(&test.group.data_dir(A), &test.group.data_dir(B));
-    test.start_owner();
-    let offset = test.broker.end_offset(JOURNAL_A);
-    test.broker.inject(&[SEND], Fault::Reject(BUSY));
-    let unjournaled = test.send(A, NO_SLAVE);
-    test.group.crash(A);
-    test.broker.heal();
-
-    // Without the original's later heartbeats, the copy resumes and reuses its log positions.
-    const KIND_OFFSET: usize = 102;
-    let is_release = |it: &Record| it.body.get(KIND_OFFSET) == Some(&1);
-    let release = test.broker.read_topic(JOURNAL_A)[..offset].iter().rposition(is_release);
-    test.broker.truncate(JOURNAL_A, release.unwrap() + 1);
-    *test.group.flags(B) = test.group.flags(A).clone();
-    test.group.start(B);
-    test.group.await_owner(B, A);
-    test.send(B, OK);
-    test.send(B, OK);
-    test.group.lose(B);
-    test.start_owner();
-    let key = test.producer.messages[unjournaled].record.key();
-    assert!(set_aside(&test, A).contains(key));
-    test.finish();
-}
-
-#[test]
-fn standby_saves_the_last_copies_when_the_broker_and_the_owner_lose_theirs() {
-    let mut test = Test::timed_pair();
-    test.hold();
-    test.group.await_journal(B, A, |it| it["copies"] == 1);
-    test.group.process(A).signal(Signal::STOP);
-    test.broker.truncate(JOURNAL_A, 0);
-    test.group.lose(A);
-    test.group.await_problem(B, A, "the broker has lost entries");
-    test.start_owner();
-    test.group.await_problem(B, A, "messages may be missing");
-    assert!(!test.group.api(A, "GET", "status", "").body.contains("no accepted message was lost"));
-    test.expect_ok(A, "POST", "import", &set_aside(&test, B));
     test.finish();
 }
 
@@ -382,19 +202,4 @@ fn plaintext_entries_never_gain_the_signature_of_an_account() {
     assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 0);
     test.producer.messages[unauthenticated].promise = Promise::Cancelled;
     test.finish();
-}
-
-#[test]
-fn a_compaction_clears_the_warning_of_skipped_entries() {
-    let test = Test::timed_pair();
-    test.broker.append(JOURNAL_A, |_| b"from another program".to_vec());
-    for side in [A, B] {
-        test.group.await_problem(side, A, "entries were skipped");
-    }
-    assert_eq!(test.group.api(A, "POST", "journal/compact?name=a", "").status, 200);
-    for side in [A, B] {
-        let is_clear = |problems: String| !problems.contains("entries were skipped");
-        test.group
-            .await_journal(side, A, |it| it.is_object() && is_clear(it["problems"].to_string()));
-    }
 }

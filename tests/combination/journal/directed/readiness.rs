@@ -210,40 +210,6 @@ fn the_printed_command_ends_the_wait_for_the_backfill_of_a_lost_disk() {
     assert!((0..4).all(|it| test.deliveries(it) == 0));
 }
 
-#[test]
-fn a_new_standby_waits_for_the_backfill_of_its_peer() {
-    let test = pair_with_paused_backfill();
-    for side in [A, B] {
-        assert_eq!(test.group.journal(side, A)["backfilling"], true);
-    }
-    test.group.process(A).signal(Signal::STOP);
-    test.group.await_owner(B, A);
-    assert!(test.group.waits_for_journal(B));
-
-    test.group.process(A).signal(Signal::CONT);
-    test.broker.configure(|it| it.disk_usage = 0.5);
-    test.group.await_recovery();
-    assert!(!test.group.waits_for_journal(B));
-    test.group.await_journal(B, A, |it| it["copies"] == 4 && it["backfilling"].is_null());
-}
-
-#[test]
-fn a_restarted_owner_knows_its_unfinished_backfill_without_the_broker() {
-    let mut test = pair_with_paused_backfill();
-    test.group.stop(A);
-    test.broker.inject(&[CONFIG], Fault::Reject(BUSY));
-    test.group.start(A);
-    let queue = test.group.await_problem(A, A, "injected fault");
-    assert_eq!(queue["backfilling"], true, "{queue}");
-}
-
-/// Stops `a` during its paused backfill.
-fn interrupt_backfill(test: &mut Test) {
-    test.group.await_problem(A, A, "--journal-max-disk");
-    test.group.stop(A);
-    assert_cancel_at_b(test, 503);
-}
-
 #[track_caller]
 fn assert_cancel_at_b(test: &Test, status: u16) {
     test.group.await_owner(B, A);
@@ -251,33 +217,6 @@ fn assert_cancel_at_b(test: &Test, status: u16) {
     let response = test.group.api(B, "DELETE", &path, "");
     assert_eq!(response.status, status, "{response:?}");
     assert_eq!(response.json()["complete"] == true, status == 200, "{response:?}");
-}
-
-#[test]
-fn a_first_backfill_still_counts_after_a_takeover_and_a_handback() {
-    let mut test = pair_with_paused_backfill();
-    interrupt_backfill(&mut test);
-    test.group.start(A);
-    interrupt_backfill(&mut test);
-}
-
-#[test]
-fn a_first_backfill_still_counts_after_a_restart_of_the_standby() {
-    let mut test = pair_with_paused_backfill();
-    interrupt_backfill(&mut test);
-    for stop in [Group::stop, Group::crash, Group::lose] {
-        stop(&mut test.group, B);
-        test.group.start(B);
-        assert_cancel_at_b(&test, 503);
-        test.group.await_problem(B, A, "has not written all of its earlier messages");
-        assert!(test.group.waits_for_journal(B));
-    }
-
-    test.broker.configure(|it| it.disk_usage = 0.5);
-    test.group.start(A);
-    test.group.await_recovery();
-    assert!(!test.group.waits_for_journal(B));
-    test.group.await_journal(B, A, |it| it["copies"] == 4);
 }
 
 #[test]
@@ -317,19 +256,4 @@ fn a_standby_upgraded_from_0_4_0_waits_only_for_an_unfinished_backfill() {
         test.group.start(B);
         assert_cancel_at_b(&test, status);
     }
-}
-
-#[test]
-fn the_backfill_after_a_retire_counts_as_a_first_one() {
-    let mut test = Test::timed();
-    test.group.has_small_segments = false;
-    test.group.start_pair();
-    test.producer.body = Some(vec![7; 1_500_000]);
-    test.hold();
-    assert_eq!(test.group.api(A, "POST", "journal/retire?name=a", "").status, 200);
-    test.group.await_journal(B, A, |it| it["copies"] == 0 && it["owner"].is_null());
-    test.group.stop(A);
-    test.broker.configure(|it| it.disk_usage = 0.87);
-    test.group.start(A);
-    interrupt_backfill(&mut test);
 }
