@@ -3,7 +3,6 @@
 //! Run with `cargo bench --bench codec`. Target: under 1 us to take a plain 1 KiB send from a
 //! buffer and scan it.
 
-#![expect(missing_docs, reason = "criterion's macros generate public functions")]
 #![expect(clippy::expect_used, reason = "the benchmark only decodes frames that it encoded")]
 
 use std::hint::black_box;

@@ -2,7 +2,6 @@
 //!
 //! Run with `cargo bench --bench intercept`. Target: under 5 us in total.
 
-#![expect(missing_docs, reason = "criterion's macros generate public functions")]
 #![expect(clippy::expect_used, reason = "the benchmark only decodes frames that it encoded")]
 
 use std::hint::black_box;
