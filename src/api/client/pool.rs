@@ -158,7 +158,7 @@ mod tests {
             let seen = Seen::default();
             let server_seen = Arc::clone(&seen);
             tokio::spawn(async move {
-                for number in 0.. {
+                for number in 0..usize::MAX {
                     let (socket, _) = listener.accept().await.unwrap();
                     tokio::spawn(serve(socket, number, Arc::clone(&server_seen)));
                 }

@@ -140,7 +140,8 @@ fn nothing_is_lost_over_many_crashes_in_a_row() {
     for _ in 0..env_number("KILLS").unwrap_or(DEFAULT_KILLS) {
         assert_recovers(&image);
         // Occasionally start with an empty store, so that the levels do not grow without bound.
-        image = run_until_crash(Some(&image).filter(|_| rng.random_ratio(19, 20)), &mut rng);
+        let previous = if rng.random_ratio(19, 20) { Some(&image) } else { None };
+        image = run_until_crash(previous, &mut rng);
     }
     assert_recovers(&image);
 }
