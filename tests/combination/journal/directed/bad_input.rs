@@ -8,12 +8,9 @@ use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Promise};
 use crate::journal::{A, B, SHORT_LEASE, Side, Timeouts, copy_dir};
-use crate::model::{INJECTED, Model};
 use crate::runner::TIMEOUT;
-use crate::scenario::{Fault, Kind, Setup};
-use crate::wire::Record;
-use crate::wire::request::{CONFIG, PULL, SEND};
-use crate::wire::response::{BUSY, NO_SLAVE, OK};
+use crate::scenario::Setup;
+use crate::wire::response::NO_SLAVE;
 
 /// The start of an entry that claims to belong at `offset`.
 fn entry_prefix(version: u16, offset: u64) -> Vec<u8> {

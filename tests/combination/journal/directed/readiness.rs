@@ -6,11 +6,10 @@ use super::roster::await_entry;
 use super::{JOURNAL_A, Test};
 use crate::backend::Backend;
 use crate::cluster::from_env;
-use crate::journal::{A, B, Group, NAMES, Side, TOPIC, journal_topic};
+use crate::journal::{A, B, NAMES, Side, TOPIC, journal_topic};
 use crate::model::Model;
-use crate::scenario::{Fault, Setup};
-use crate::wire::request::CONFIG;
-use crate::wire::response::{BUSY, OK};
+use crate::scenario::Setup;
+use crate::wire::response::OK;
 
 const SILENT_PEER: &str = "does not respond";
 
