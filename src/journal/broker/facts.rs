@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{bail, ensure};
 
 use crate::api::journal::Replication;
 use crate::journal::format::entry::OVERHEAD_BYTES;
@@ -30,10 +30,9 @@ pub(crate) fn master_config(response: &Command, has_account: bool) -> anyhow::Re
         "the broker has ACL enabled, so the journal needs an account to sign and encrypt its \
          entries: set --access-key and --secret-key-file"
     );
-    let config =
-        config.filter(|_| response.header.code == response::SUCCESS).with_context(|| {
-            format!("cannot read the broker's configuration: {}", first_line(&response.remark()))
-        })?;
+    let (Some(config), response::SUCCESS) = (config, response.header.code) else {
+        bail!("cannot read the broker's configuration: {}", first_line(&response.remark()));
+    };
     ensure!(!config.store.is_some_and(|it| it.is_slave), "the broker is not a master");
     Ok(config)
 }

@@ -59,7 +59,10 @@ impl Observed {
     /// unencrypted entry has no right to the proxy's signature, because anyone could have written it.
     pub(crate) fn decode(self) -> Option<Vec<(Record, Bytes)>> {
         let mut records = decode_all(self.records)?;
-        for (record, encoded) in records.iter_mut().filter(|_| self.is_plaintext) {
+        if !self.is_plaintext {
+            return Some(records);
+        }
+        for (record, encoded) in &mut records {
             let Record::Hold(key, hold) = record else { continue };
             let header = Signer::without_grant(hold.header.clone());
             if std::mem::replace(&mut hold.header, header) != hold.header {

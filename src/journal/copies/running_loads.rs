@@ -228,7 +228,7 @@ impl RunningLoad {
         let count = limit.saturating_add(SPARE_MESSAGES).min(MAX_MATCHES);
         let load = async {
             let places = timeout(SCAN_WAIT.get(), self.first_unloaded(filter, count)).await??;
-            let last = places.last().filter(|_| places.len() == count);
+            let last = if places.len() == count { places.last() } else { None };
             let unloaded_from_ms = last.map(|(due_ms, _)| *due_ms);
             let wait = PAGE_WAIT.get() + Duration::from_millis(places.len() as u64);
             timeout(wait, self.request(places)).await??;

@@ -119,8 +119,10 @@ impl EntryCodec {
             |why| if expected == at { Entry::Unreadable(why) } else { Entry::Misplaced };
         if expected != at && expected != ANY_OFFSET {
             return Some(Entry::Misplaced);
-        } else if version != VERSION {
-            return (version > VERSION).then(|| unreadable(Unreadable::Version(version)));
+        } else if version > VERSION {
+            return Some(unreadable(Unreadable::Version(version)));
+        } else if version < VERSION {
+            return None;
         }
         let key_id = fields.try_get_u32().ok()?;
         let salt = fields.first_chunk()?;
@@ -130,7 +132,9 @@ impl EntryCodec {
         let len = payload.len().checked_sub(TAG_LEN)?;
         if key_id == PLAINTEXT {
             let tag = payload.split_off(len);
-            (tag == checksum(&associated, &payload)[..]).then_some(())?;
+            if tag != checksum(&associated, &payload)[..] {
+                return None;
+            }
         } else {
             let mut buffer = payload.to_vec();
             key.cipher(salt)?.open_in_place(nonce(), Aad::from(associated), &mut buffer).ok()?;

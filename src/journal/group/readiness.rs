@@ -164,10 +164,12 @@ impl Readiness {
         }
         let is_complete = silent.is_empty() && stopped.is_empty();
         // The first proxy of an installation finds its peers stopped.
-        let awaited_stopped = stopped.first().filter(|_| waits_for_peers);
+        let awaited_stopped = if waits_for_peers { stopped.first() } else { None };
         let silent = silent.first().or(awaited_stopped).cloned();
         let mut responses = self.peer_responses.lock();
-        if let Some(mut earlier) = responses.take().filter(|_| !is_complete) {
+        if let Some(mut earlier) = responses.take()
+            && !is_complete
+        {
             // Keep the rows of the peers that have stopped responding.
             earlier.queues.retain(|old| queues.iter().all(|row| row.name != old.name));
             queues.extend(earlier.queues);

@@ -36,7 +36,7 @@ fn listing_time(queue: &Queue, overrides: &Overrides, now_ms: EpochMs) -> EpochM
     let is_first = overrides.listing(&queue.journal, &queue.broker).is_none();
     let has_lease = queue.outbox.lock().is_writable();
     let last_entry_ms = queue.state().last_entry.written_ms;
-    last_entry_ms.filter(|_| is_first && !has_lease).unwrap_or(now_ms)
+    if is_first && !has_lease { last_entry_ms.unwrap_or(now_ms) } else { now_ms }
 }
 
 #[derive(Clone)]

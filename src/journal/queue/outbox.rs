@@ -196,7 +196,7 @@ impl Outbox {
             Mode::Forced | Mode::Retired => Duration::MAX,
             Mode::Journaled | Mode::Removing(_) => self.expiry().unwrap_or_default(),
         };
-        let limit_ms = self.due_limit_ms.filter(|_| self.mode == Mode::Journaled);
+        let limit_ms = if self.mode == Mode::Journaled { self.due_limit_ms } else { None };
         let limits_ms = [limit_ms, self.load_limit_ms].into_iter().flatten();
         let blocked_from_ms = self.rescheduled_ms.iter().copied().chain(limits_ms).min();
         self.permit.set(expiry, blocked_from_ms.unwrap_or(EpochMs::MAX));
@@ -464,12 +464,12 @@ impl Outbox {
 
     pub(crate) fn expiry(&self) -> Option<Duration> {
         let is_caught_up = self.mode == Mode::Journaled && self.coverage.end >= self.buffered_from;
-        self.lease.filter(|_| is_caught_up)
+        if is_caught_up { self.lease } else { None }
     }
 
     /// Identifies the current period of ownership, which ends when the lease runs out.
     pub(crate) fn lease_period(&self) -> Option<u64> {
-        self.lease.filter(|_| !self.has_lapsed()).map(|_| self.ended_leases)
+        if self.lease.is_some() && !self.has_lapsed() { Some(self.ended_leases) } else { None }
     }
 
     /// Whether the lease has run out while the worker waits for the broker.

@@ -160,13 +160,13 @@ impl Journal {
             let cause = queue.explain_unreplicated();
             bail!("a failover could undo the retire and earlier cancels; {cause}");
         }
-        match totals.filter(|_| !queue.is_own()) {
-            Some(BrokerTotals { messages, .. }) => bail!(
+        match totals {
+            Some(BrokerTotals { messages, .. }) if !queue.is_own() => bail!(
                 "{messages} messages of {journal} are still pending here: evacuate them, or wait \
                  until they are delivered. Its series move to this proxy after `{}`",
                 ShellCommand::new("peers").flag("--remove", journal)
             ),
-            None => Ok(()),
+            _ => Ok(()),
         }
     }
 

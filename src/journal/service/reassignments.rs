@@ -33,7 +33,9 @@ impl Journal {
             let series_target = series_target(&source, &overrides);
             // A later redirect needs a pass of its own.
             let is_over = !overrides.is_permanent(&source.broker) && series_target.is_none();
-            source.reassignment.lock().take_if(|_| is_over);
+            if is_over {
+                *source.reassignment.lock() = None;
+            }
             let permanent_target = self.permanent_target(&source, &overrides);
             let is_for_series = permanent_target.is_none();
             let target = self.queues.of_lane(permanent_target.or(series_target)?);
@@ -56,7 +58,7 @@ impl Journal {
         let applies = overrides.is_permanent(&queue.broker)
             && queue.role() == Role::Owner
             && self.context.parts.cluster.master(&queue.broker).is_some();
-        overrides.redirects.get(&queue.broker).filter(|_| applies)
+        if applies { overrides.redirects.get(&queue.broker) } else { None }
     }
 
     /// Whether a pass has taken the queue's cancels to the target, and has left no message behind.
@@ -106,7 +108,9 @@ impl Journal {
             return Some(format!("cannot move its series to this proxy's queue on {to}: {cause}"));
         }
         let to = overrides.redirects.get(broker)?;
-        self.context.parts.cluster.master(broker).filter(|_| queue.mode() == Mode::Journaled)?;
+        if self.context.parts.cluster.master(broker).is_none() || queue.mode() != Mode::Journaled {
+            return None;
+        }
         Some(match (overrides.is_permanent(broker), problem) {
             (false, _) => format!(
                 "keep {broker} until these messages are delivered, or repeat the redirect with \
@@ -157,7 +161,9 @@ impl Reassignment {
             return;
         }
         let previous = reassignment.lock().replace(result.clone());
-        if let Some(cause) = result.err().filter(|_| !matches!(previous, Some(Err(_)))) {
+        if let Err(cause) = result
+            && !matches!(previous, Some(Err(_)))
+        {
             tracing::warn!(journal, broker, cause, "cannot reassign messages to another broker");
         }
     }

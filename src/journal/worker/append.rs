@@ -213,8 +213,10 @@ impl Link {
 
     /// The owner finds the request when its next entry is misplaced.
     pub(super) async fn request_handback(&self, view: &QueueView) -> anyhow::Result<()> {
-        let is_running = self.ctx.journal.parts.stopping.stage() == Stage::Running;
-        let Some(last) = view.header().filter(|_| is_running) else { return Ok(()) };
+        if self.ctx.journal.parts.stopping.stage() != Stage::Running {
+            return Ok(());
+        }
+        let Some(last) = view.header() else { return Ok(()) };
         let mut header = EntryHeader { kind: EntryKind::HandbackRequest, ..last.clone() };
         self.ctx.queue.begin_handover();
         self.ctx.stamp(view, &mut header, &[]);

@@ -107,7 +107,11 @@ impl MissedChanges {
     pub(super) fn new(ctx: &QueueContext, has_tenure: bool, recovered_end: u64) -> Self {
         let first = ctx.journal.host.first_log_end.unwrap_or(recovered_end).min(recovered_end);
         let may_have_other_owner = !has_tenure && ctx.queue.is_own();
-        let progress = may_have_other_owner.then(|| Progress::from_base(first..recovered_end));
+        let progress = if may_have_other_owner {
+            Some(Progress::from_base(first..recovered_end))
+        } else {
+            None
+        };
         Self { progress, recovered_end }
     }
 
@@ -168,7 +172,9 @@ impl Link {
                 self.ctx.applier().list_unjournaled(progress).await?;
                 if !progress.messages.is_empty() {
                     let pass = self.read_missed(progress, &tail).await?;
-                    position = pass.last.clone().filter(|_| !pass.is_incomplete).or(position);
+                    if !pass.is_incomplete {
+                        position = pass.last.clone().or(position);
+                    }
                     self.ctx.applier().apply_pass(progress, pass).await?;
                 }
             }

@@ -131,8 +131,8 @@ impl Link {
 
     /// Whether the topic has been used only under other broker names.
     pub(super) fn is_new_name(&self, tail: &QueueTail) -> bool {
-        let latest = tail.tag_mismatch.as_ref().filter(|_| tail.last.is_none());
-        latest.is_some_and(|(offset, body)| self.is_of_other_queue(*offset, body))
+        let Some((offset, body)) = &tail.tag_mismatch else { return false };
+        tail.last.is_none() && self.is_of_other_queue(*offset, body)
     }
 
     /// Records a move if the queue was last written under another broker name.

@@ -79,7 +79,7 @@ impl QueueContext {
         if !peers.is_enabled() {
             let settings = &self.journal.settings;
             let is_in_group = settings.standby_for.iter().any(|name| *name != settings.name);
-            return Ok(is_in_group.then(|| UNKNOWN_OWNER.to_owned()));
+            return Ok(if is_in_group { Some(UNKNOWN_OWNER.to_owned()) } else { None });
         }
         let of_peers = peers.fetch_overrides().await.into_complete()?;
         // The peers' overrides may say that the queue has left the roster.

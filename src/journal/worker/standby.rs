@@ -239,12 +239,13 @@ impl Standby {
         let has_same_name = cursor.view.header().is_some_and(|it| ctx.is_writer(it));
         let is_conflict = is_alive && has_same_name && !self.may_claim(ctx, cursor);
         ctx.queue.set_name_conflict(is_conflict);
-        is_conflict.then(|| {
-            format!(
-                "another running proxy is also named {name}, and owns this journal: give one of \
-                 them another --name and an empty --data-dir"
-            )
-        })
+        if !is_conflict {
+            return None;
+        }
+        Some(format!(
+            "another running proxy is also named {name}, and owns this journal: give one of \
+             them another --name and an empty --data-dir"
+        ))
     }
 
     /// Cancels a forced takeover once a running owner has cleared the obstacle. It must not apply
@@ -257,8 +258,8 @@ impl Standby {
 
     /// Why this proxy must not take the queue over.
     fn obstacle(&self, ctx: &QueueContext, view: &QueueView) -> Option<String> {
-        let replay = self.replay.as_ref()?;
-        if let Some(rejection) = ctx.journal.store().rejection().filter(|_| replay.copies.len() > 0)
+        if self.has_copies()
+            && let Some(rejection) = ctx.journal.store().rejection()
         {
             return Some(format!("cannot take over: {rejection}"));
         } else if ctx.queue.commands.skips_unreadable.load(Ordering::Acquire) {
@@ -326,12 +327,13 @@ impl Standby {
         let Some(header) = view.header() else { return Ok(None) };
         let (min, _) = link.connection.bounds().await?;
         let owner = &header.writer;
-        Ok((!self.is_complete() || header.base.offset < min).then(|| {
-            format!(
-                "the broker has deleted entries, so {owner} keeps the journal until it has \
-                 compacted it; its status says if that is paused"
-            )
-        }))
+        if self.is_complete() && header.base.offset >= min {
+            return Ok(None);
+        }
+        Ok(Some(format!(
+            "the broker has deleted entries, so {owner} keeps the journal until it has compacted \
+             it; its status says if that is paused"
+        )))
     }
 
     /// Merges the queue's renames and moves into the overrides. Call it at the queue's end.

@@ -218,7 +218,9 @@ impl Standby {
         let header = tail.last.as_ref().map(|last| &last.header);
         let start = header.map_or(tail.max, |header| header.base.offset.max(tail.min));
         *view = QueueView::at(start, None, since_boot());
-        view.unreadable = tail.unreadable.filter(|_| header.is_none());
+        if header.is_none() {
+            view.unreadable = tail.unreadable;
+        }
         view.first_sequence = header.map(|header| header.base.sequence);
         link.ctx.queue.set_copies(Arc::clone(&copies));
         self.replay = Some(Replay {
@@ -291,14 +293,22 @@ impl Standby {
         }
         let has_overrides = replay.keep_other_records(&records);
         let copies = Arc::clone(&replay.copies);
-        let update = last_applied.filter(|_| replay.is_complete()).map(|last| ReplayUpdate {
-            position: ReplayPosition { last, base_offset: replay.base_offset },
-            overrides: has_overrides.then(|| replay.overrides.clone()),
-        });
+        let mut update = None;
+        if let Some(last) = last_applied
+            && replay.is_complete()
+        {
+            update = Some(ReplayUpdate {
+                position: ReplayPosition { last, base_offset: replay.base_offset },
+                overrides: if has_overrides { Some(replay.overrides.clone()) } else { None },
+            });
+        }
         let has_changes = update.is_some() || !records.is_empty();
-        let apply =
-            has_changes.then(|| copies.run_on(&WRITES, move |it| it.apply(&records, update)));
-        let fetch = (!page.is_last).then(|| link.fetch_page(&cursor.view));
+        let apply = if has_changes {
+            Some(copies.run_on(&WRITES, move |it| it.apply(&records, update)))
+        } else {
+            None
+        };
+        let fetch = if page.is_last { None } else { Some(link.fetch_page(&cursor.view)) };
         let (applied, next) = join(OptionFuture::from(apply), OptionFuture::from(fetch)).await;
         *prefetched = next;
         if let Some(Err(err)) = applied {

@@ -90,7 +90,10 @@ impl Tenure {
             Some(Listing::Ended | Listing::Dropped) => true,
             None => false,
         };
-        let until_ms = overrides.listing_ms(journal, broker).filter(|_| has_successor);
+        if !has_successor {
+            return Ok(());
+        }
+        let until_ms = overrides.listing_ms(journal, broker);
         let checked_until_ms = ctx.queue.stored.lock().checked_until_ms;
         let Some(until_ms) = until_ms.filter(|it| Some(*it) > checked_until_ms) else {
             return Ok(());

@@ -76,7 +76,7 @@ impl Session {
             return self.start_refill(link, cursor, tenure, header).await;
         }
         let is_refilled = is_loaded && header.is_refilling && header.coverage.is_backfilled();
-        if let Some(base) = tenure.refill_base.filter(|_| is_refilled) {
+        if is_refilled && let Some(base) = tenure.refill_base {
             header.base = base;
             header.is_refilling = false;
         }
@@ -104,10 +104,10 @@ impl Session {
             || link.ctx.may_clear_awaits_backfill(&header)
             || self.overrides_version != Some(overrides.version())
             || (is_caught_up && tenure.load.as_ref().is_some_and(Load::is_stored));
-        let next_change = next_change.filter(|_| is_caught_up);
+        let next_change = if is_caught_up { next_change } else { None };
         let due = [Some(self.next_heartbeat), next_change, self.rewriter.next_append()];
-        let due = due.into_iter().flatten().min().filter(|_| !is_urgent).unwrap_or_default();
-        if now < due {
+        let due = due.into_iter().flatten().min().unwrap_or_default();
+        if !is_urgent && now < due {
             let is_busy =
                 self.rewriter.is_listing() || self.release.is_some() || tenure.is_load_busy();
             let limit = if is_busy { BUSY_POLL_INTERVAL } else { Duration::MAX };

@@ -327,7 +327,9 @@ impl QueueRemoval {
                     counts.kept += 1;
                     continue;
                 }
-                unknown.extend((journaled == Journaled::Unknown).then(|| held.clone()));
+                if journaled == Journaled::Unknown {
+                    unknown.push(held.clone());
+                }
                 removed.push(Found { lsn, held });
             }
             counts.set_aside += unknown.len();

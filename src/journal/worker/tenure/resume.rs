@@ -90,8 +90,8 @@ impl Tenure {
                 NextStep::Follow => return follow_or_give_up(link, cursor, missed, self).await,
                 NextStep::GiveUp => return self.give_up(link, cursor, missed).await,
             }
-            if let Some(why) =
-                cursor.view.unreadable.filter(|_| !ctx.may_skip_unreadable(&cursor.view))
+            if let Some(why) = cursor.view.unreadable
+                && !ctx.may_skip_unreadable(&cursor.view)
             {
                 self.skip_or_fail(ctx, &ctx.explain(why))?;
             }
@@ -126,8 +126,10 @@ impl Tenure {
             Some(RUNNING_ORIGINAL)
         } else if view.unreadable.is_some() {
             Some(UNREADABLE_WRITER)
+        } else if self.state.needs_reset {
+            Some(AWAITING_REFILL)
         } else {
-            self.state.needs_reset.then_some(AWAITING_REFILL)
+            None
         };
         ctx.queue.set_name_conflict(is_copy);
         ctx.set_problem(problem.map(str::to_owned));
@@ -147,7 +149,7 @@ impl Tenure {
     fn note_divergence(&mut self, view: &QueueView, header: &EntryHeader) {
         let is_by_copy = header.owner == self.state.owner()
             && self.state.processes.iter().all(|it| it.id != header.process);
-        self.diverged_at = view.header().filter(|_| is_by_copy).map(|it| it.coverage.end);
+        self.diverged_at = if is_by_copy { view.header().map(|it| it.coverage.end) } else { None };
     }
 
     /// Whether the last entry is by a process on this directory that no longer delivers under it.
@@ -253,7 +255,8 @@ impl Tenure {
             if let Entry::Valid(valid) = &entry {
                 let header = &valid.header;
                 let expected = cursor.view.header().map(|it| it.sequence.wrapping_add(1));
-                let skipped = cursor.view.unreadable.filter(|_| expected != Some(header.sequence));
+                let skipped =
+                    if expected == Some(header.sequence) { None } else { cursor.view.unreadable };
                 if !self.is_own_entry(header) {
                     self.note_divergence(&cursor.view, header);
                     if !self.may_follow(link, &cursor.view) {
@@ -325,9 +328,12 @@ impl Tenure {
 /// message would make that list stale. See `journal/queue/unreachable.rs`.
 fn awaits_handbacks(ctx: &QueueContext, view: &QueueView) -> bool {
     let last = view.header().filter(|it| it.process != ctx.journal.process.id);
-    let kind = last.map(|it| it.kind).filter(|_| ctx.queue.is_own());
+    let kind = if ctx.queue.is_own() { last.map(|it| it.kind) } else { None };
     ctx.queue.set_resumes_after(kind);
-    let Some(kind) = kind.filter(|_| ctx.journal.host.has_peers) else { return false };
+    let Some(kind) = kind else { return false };
+    if !ctx.journal.host.has_peers {
+        return false;
+    }
     let mut others = ctx.queues.of_journal(&ctx.queue.journal);
     others.retain(|queue| !Arc::ptr_eq(queue, &ctx.queue));
     others.iter().any(|queue| standby_may_own(queue, kind))

@@ -112,8 +112,10 @@ impl Rewriter {
             self.changed.extend(&batch.keys);
         }
         let now = since_boot();
-        let ready = self.page.as_mut().filter(|_| now >= self.not_before);
-        let Some((purpose, page)) = ready else { return };
+        if now < self.not_before {
+            return;
+        }
+        let Some((purpose, page)) = &mut self.page else { return };
         let is_catch_up = matches!(*purpose, Purpose::CatchUp(_));
         if !is_catch_up && header.coverage.end < page.stored_end {
             return;
@@ -262,7 +264,9 @@ impl Rewriter {
         }
         let previous =
             std::mem::replace(&mut ctx.queue.diagnostics.lock().rewrite_problem, problem.clone());
-        if let Some(cause) = problem.filter(|_| previous.is_none()) {
+        if let Some(cause) = problem
+            && previous.is_none()
+        {
             let journal = &ctx.queue.journal;
             let broker = &ctx.queue.broker;
             tracing::warn!(journal, broker, cause, "cannot write pending messages to the journal");
