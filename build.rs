@@ -7,6 +7,8 @@ use std::process::Command;
 const VARIABLE: &str = "SOURCE_COMMIT";
 
 fn main() {
+    // The build id matches a binary with its debug symbols. Not every GCC adds one by default.
+    println!("cargo::rustc-link-arg-bins=-Wl,--build-id");
     println!("cargo::rerun-if-env-changed={VARIABLE}");
     // Naming the commit rebuilds every target after each commit, so only release builds do it.
     let is_release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
