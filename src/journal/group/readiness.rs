@@ -183,9 +183,8 @@ impl Readiness {
             return None;
         }
         let context = &self.roster.context;
-        let has_entries = |queue: &Arc<Queue>| queue.state().last_entry.owner.is_some();
-        let has_journal_entries =
-            self.roster.queues.of_journal(&queue.journal).iter().any(has_entries);
+        let has_entries = |queue: &Queue| queue.state().last_entry.owner.is_some();
+        let has_journal_entries = self.roster.queues.any_in_journal(&queue.journal, has_entries);
         let is_reachable = context.is_reachable(state);
         let peers = self.peer_responses.lock();
         let readiness = QueueReadiness {
@@ -201,7 +200,10 @@ impl Readiness {
 
     /// Whether this directory is new, and a peer reports messages or copies for the queue.
     pub(crate) fn peer_reports_messages(&self, name: &QueueName) -> bool {
+        if !self.is_new() {
+            return false;
+        }
         let peers = self.peer_responses.lock();
-        self.is_new() && peers.iter().flat_map(|it| it.rows_of(name)).any(has_messages)
+        peers.iter().flat_map(|it| it.rows_of(name)).any(has_messages)
     }
 }

@@ -77,6 +77,15 @@ impl Queues {
         queues
     }
 
+    /// Unlike [`Self::of_journal`], it neither copies nor sorts. `condition` must not use the table.
+    pub(in crate::journal) fn any_in_journal(
+        &self,
+        journal: &str,
+        condition: impl Fn(&Queue) -> bool,
+    ) -> bool {
+        self.by_lane.iter().any(|queue| queue.journal == journal && condition(&queue))
+    }
+
     /// The queues of other proxies on which this one has a lease.
     pub(in crate::journal) fn taken_over(&self) -> Vec<Arc<Queue>> {
         let is_leased = |queue: &Queue| queue.outbox.lock().lease_period().is_some();
@@ -97,12 +106,11 @@ impl Queues {
     /// Whether the store may have messages for a queue of this proxy that nobody has claimed. No
     /// standby can know of them.
     pub(in crate::journal) fn may_have_unclaimed_messages(&self) -> bool {
-        let has_unclaimed = |queue: &Arc<Queue>| {
+        let has_unclaimed = |queue: &Queue| {
             let state = queue.state();
             state.mode == Mode::Local && !state.has_other_owner() && queue.totals().messages > 0
         };
-        !self.is_counted.load(Ordering::Acquire)
-            || self.of_journal(&self.name).iter().any(has_unclaimed)
+        !self.is_counted.load(Ordering::Acquire) || self.any_in_journal(&self.name, has_unclaimed)
     }
 
     /// Wakes the workers whose entries say that this proxy has unjournaled messages. Call it when

@@ -309,9 +309,8 @@ impl Queue {
         self.publish(|state| state.has_name_conflict = has_name_conflict);
     }
 
-    /// Returns the previous facts.
-    pub(crate) fn replace_facts(&self, facts: BrokerFacts) -> Option<BrokerFacts> {
-        self.publish(|state| state.broker.facts.replace(facts))
+    pub(crate) fn set_facts(&self, facts: BrokerFacts) {
+        self.publish(|state| state.broker.facts = Some(facts));
     }
 
     pub(crate) fn set_outage(&self, is_outage: bool) {

@@ -38,9 +38,12 @@ impl Link {
 
     pub(super) fn report_facts(&self) {
         let facts = self.facts();
-        let previous = self.ctx.queue.replace_facts(facts);
+        if self.ctx.queue.state().broker.facts == Some(facts) {
+            return;
+        }
+        self.ctx.queue.set_facts(facts);
         let is_accepted = self.ctx.journal.settings.accepts_async_replication;
-        if facts.replication == Replication::None && previous != Some(facts) && !is_accepted {
+        if facts.replication == Replication::None && !is_accepted {
             let topic = self.ctx.queue.topic();
             tracing::warn!(broker = self.ctx.queue.broker, topic, "{}", Replication::NONE_WARNING);
         }

@@ -160,11 +160,8 @@ impl QueueContext {
     /// entries as invalid until it was known.
     fn clear_warnings_of(&self, broker: &str) {
         for queue in &self.queues.of_journal(&self.queue.journal) {
-            if self
-                .journal
-                .other_location(&queue.state().name)
-                .is_some_and(|it| it.broker == broker)
-            {
+            let location = self.journal.other_location(&queue.state().name);
+            if location.is_some_and(|it| it.broker == broker) {
                 queue.diagnostics.lock().invalid_entries = 0;
             }
         }
