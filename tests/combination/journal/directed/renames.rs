@@ -304,6 +304,9 @@ fn a_backup_that_is_imported_during_a_recovery_restores_nothing() {
     let [cancelled, _kept] = [(); 2].map(|()| test.hold());
     let export = test.group.api(A, "GET", "export", "").body;
     test.rename_and_await("broker-c");
+    // The former name's queue reconnects when it appends the redirect.
+    test.group.settle();
+    test.await_messages(A, "broker-a", 2);
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
     test.group.lose(A);
     test.group.start_unsettled(A);
