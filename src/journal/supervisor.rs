@@ -9,10 +9,10 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::broker::topic_routes::watch_topic_routes;
 use super::context::JournalContext;
 use super::format::coverage::Coverage;
 use super::format::owner_state::OwnerState;
+use super::group::absence::watch_absent_queues;
 use super::queue::Queues;
 use super::queue::state::Mode;
 use super::service::Journal;
@@ -88,7 +88,7 @@ impl Supervisor {
         self.tasks.spawn_long_lived(roster.clone().maintain());
         self.tasks.spawn_long_lived(Arc::clone(readiness).survey_peers());
         self.tasks.spawn_long_lived(Arc::clone(readiness).join_group());
-        self.tasks.spawn_long_lived(watch_topic_routes(roster.clone(), Arc::clone(readiness)));
+        self.tasks.spawn_long_lived(watch_absent_queues(roster.clone(), Arc::clone(readiness)));
         self.tasks.spawn_long_lived(Arc::clone(orphans).watch_group());
         self.tasks
             .spawn_long_lived(Arc::clone(orphans).watch_topics(move || journal.is_starting()));

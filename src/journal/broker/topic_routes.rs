@@ -1,25 +1,15 @@
 //! Asks the name servers whether a broker that cannot be read has ever had a journal's topic.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
-use tokio::time::sleep;
 
-use crate::journal::group::readiness::Readiness;
-use crate::journal::group::roster::Roster;
-use crate::journal::queue::Queue;
-use crate::journal::service::Journal;
 use crate::remoting::code::request::GET_ROUTEINFO_BY_TOPIC;
 use crate::remoting::code::response::{SUCCESS, TOPIC_NOT_EXIST};
 use crate::remoting::command::Command;
 use crate::remoting::route::broker_addresses;
 use crate::upstream::client::Request;
 use crate::upstream::nameservers::NameServers;
-
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the name servers say about a topic on one broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,46 +65,4 @@ async fn is_in_routes(
         by_server.insert(server, is_listed);
     }
     by_server
-}
-
-/// Tells each unreadable queue whether its topic is missing. Never returns.
-pub(crate) async fn watch_topic_routes(roster: Roster, readiness: Arc<Readiness>) {
-    let check = async |queue: &Arc<Queue>| {
-        queue.set_lacks_topic(lacks_topic(&roster, &readiness, queue).await);
-    };
-    loop {
-        sleep(CHECK_INTERVAL).await;
-        join_all(roster.queues.all().iter().map(check)).await;
-    }
-}
-
-async fn lacks_topic(roster: &Roster, readiness: &Readiness, queue: &Queue) -> bool {
-    let parts = &roster.context.parts;
-    if !queue.state().is_unreadable_and_unlisted(&parts.overrides.snapshot()) {
-        return false;
-    }
-    if parts.cluster.master(&queue.broker).is_none() {
-        return queue.is_own() && is_never_claimed(roster, readiness, queue);
-    }
-    match look_up_topic(&parts.nameservers, &queue.broker, &queue.topic()).await {
-        TopicRoute::MayExist => false,
-        TopicRoute::Missing => true,
-        TopicRoute::Unregistered => is_never_claimed(roster, readiness, queue),
-    }
-}
-
-/// Whether this proxy would know of a claim of the unlisted queue.
-fn is_never_claimed(roster: &Roster, readiness: &Readiness, queue: &Queue) -> bool {
-    let Roster { context, queues } = roster;
-    let state = queue.state();
-    // A listing follows its claim, so a new directory may learn of the queue only from its copies.
-    if readiness.awaits_survey() || readiness.peer_reports_messages(&state.name) {
-        return false;
-    }
-    let overrides = context.parts.overrides.snapshot();
-    let is_journal_listed = overrides.listed_queues().any(|it| it.journal == queue.journal);
-    let is_journal_unused = queues.any_in_journal(&queue.journal, |it| it.state().is_unused);
-    (is_journal_listed || is_journal_unused)
-        && Journal::is_directory_current(&queues.all())
-        && context.possible_location(&state).is_none()
 }

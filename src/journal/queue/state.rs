@@ -260,7 +260,7 @@ pub(crate) struct BrokerState {
     pub is_outage: bool,
     /// The broker cannot be read, and has never had the queue. The name servers show that, or for
     /// a stopped broker, the roster of a current directory.
-    pub lacks_topic: bool,
+    pub never_had_queue: bool,
     /// The broker's name differs from the one under which the queue was created.
     pub is_renamed: bool,
     /// The other brokers on which the queue was not found or has ended, oldest first.
@@ -548,17 +548,17 @@ impl QueueState {
 
     /// Whether the queue cannot be read, and nothing says that it has ever been used.
     pub(crate) fn is_unreadable_and_unlisted(&self, roster: &Overrides) -> bool {
-        // A worker that has searched the target of a redirect in vain reports no problem.
-        let is_idle = self.role == Role::Waiting && !self.broker.ruled_out.is_empty();
+        // Its broker is gone, and it is not at the redirect's target either. No problem is set then.
+        let is_not_found = self.role == Role::Waiting && !self.broker.ruled_out.is_empty();
         self.mode == Mode::Local
             && self.copies.is_none()
-            && (self.is_unreadable() || is_idle)
+            && (self.is_unreadable() || is_not_found)
             && self.listed_owner(roster).is_none()
     }
 
     /// Whether the queue cannot be read, but is known not to exist.
     pub(crate) fn is_absent(&self, roster: &Overrides) -> bool {
-        self.broker.lacks_topic && self.is_unreadable_and_unlisted(roster)
+        self.broker.never_had_queue && self.is_unreadable_and_unlisted(roster)
     }
 
     /// Whether the queue is known to have neither messages nor an owner.

@@ -343,9 +343,9 @@ impl Queue {
         self.publish(|state| state.load_problem = cause);
     }
 
-    /// The task that asks the name servers calls it.
-    pub(crate) fn set_lacks_topic(&self, lacks_topic: bool) {
-        self.publish(|state| state.broker.lacks_topic = lacks_topic);
+    /// The task that looks for absent queues calls it.
+    pub(crate) fn set_never_had_queue(&self, never_had_queue: bool) {
+        self.publish(|state| state.broker.never_had_queue = never_had_queue);
     }
 
     /// The supervisor calls it at each tick.

@@ -77,7 +77,7 @@ fn the_peers_decide_what_the_broker_cannot_show() {
 
 #[test]
 fn a_start_waits_for_its_own_queue_unless_the_store_has_all_that_can_be_had() {
-    let absent = unread(OWN).with_outage().with(|it| it.broker.lacks_topic = true);
+    let absent = unread(OWN).with_outage().with(|it| it.broker.never_had_queue = true);
     for (case, state, expected) in [
         ("owner", owned(OWN), false),
         ("connecting", restored(OWN), true),

@@ -178,7 +178,7 @@ fn each_state_has_its_scope() {
         ("standby in an outage", unread(PEER).with_outage(), Followed),
         ("before a handback", following(OWN), Changing),
         ("unused", following(PEER).with(|it| it.is_unused = true), Unused),
-        ("absent", unread(PEER).with_outage().with(|it| it.broker.lacks_topic = true), Unused),
+        ("absent", unread(PEER).with_outage().with(|it| it.broker.never_had_queue = true), Unused),
         ("retired", unread(OWN).with(|it| it.role = Role::Retired), Unused),
     ] {
         assert_eq!(state.scope(&inputs(&roster)), expected, "{case}");
@@ -198,7 +198,7 @@ fn the_scope_depends_on_the_lease_the_load_and_the_roster() {
     let outdated = ScopeInputs { is_directory_current: false, ..usual };
     let names = ScopeInputs { extent: Extent::Names, ..usual };
     let offline = |journal| restored(journal).with_outage();
-    let absent = unread(PEER).with_outage().with(|it| it.broker.lacks_topic = true);
+    let absent = unread(PEER).with_outage().with(|it| it.broker.never_had_queue = true);
     let partial = owned(PEER).with_completeness(LACKS_ACKNOWLEDGED);
     for (case, state, inputs, expected) in [
         ("own lease", owned(OWN), lapsed, Owned),

@@ -12,7 +12,7 @@ fn paused_load() -> QueueState {
 }
 
 fn future_standby() -> QueueReport {
-    let absent = unread(PEER).with_outage().with(|it| it.broker.lacks_topic = true);
+    let absent = unread(PEER).with_outage().with(|it| it.broker.never_had_queue = true);
     QueueReport { is_of_standby: true, ..report(absent) }
 }
 
