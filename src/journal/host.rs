@@ -243,6 +243,8 @@ pub(super) trait BrokerQueue: Send + Sync {
     /// The first offset whose entry has not expired, and the one after the last. Without the topic's
     /// configuration, the first may be too low.
     fn bounds(&self) -> BrokerFuture<'_, (u64, u64)>;
+    /// The offset after the last entry. Unlike `bounds`, it reads no entry.
+    fn end_offset(&self) -> BrokerFuture<'_, u64>;
     fn has_topic(&self, max_offset: u64) -> BrokerFuture<'_, bool>;
     fn create_topic(&self) -> BrokerFuture<'_, ()>;
     fn topic_names(&self) -> BrokerFuture<'_, Vec<String>>;

@@ -168,7 +168,7 @@ impl Worker {
         let topic = self.ctx.queue.topic();
         while !self.ctx.is_done() {
             let started = since_boot();
-            let (_, max) = link.connection.bounds().await?;
+            let max = link.connection.end_offset().await?;
             if link.connection.has_topic(max).await? {
                 break;
             }

@@ -179,6 +179,14 @@ impl MasterConnection {
         Ok(())
     }
 
+    async fn reported_offset(&self, code: i32) -> anyhow::Result<u64> {
+        let ext = [("topic", &*self.topic), ("queueId", "0")];
+        let response = self.call(code, &ext, Bytes::new()).await?;
+        self.expect_success(&response)?;
+        // -1 for a queue that the broker has never had.
+        Ok(number(&response, "offset").unwrap_or(0))
+    }
+
     fn pull_request(&self, offset: u64, count: u64) -> Command {
         let offset = offset.to_string();
         let count = count.to_string();
@@ -207,7 +215,8 @@ impl MasterConnection {
             && !BrokerMessage::read(&response.body).is_some_and(is_entry)
         {
             // In place of the very first message of its commit log, a broker that has deleted it
-            // returns the first bytes of its oldest file.
+            // returns the first bytes of its oldest file. A corrupt entry looks the same, and is
+            // reported as missing if it is still needed.
             return Ok(Pulled { bodies, min: 1, max });
         }
         while let Some(bytes) = split_first(&mut response.body) {
@@ -314,17 +323,14 @@ impl BrokerQueue for MasterConnection {
 
     fn bounds(&self) -> BrokerFuture<'_, (u64, u64)> {
         Box::pin(async move {
-            let offset = async |code| {
-                let ext = [("topic", &*self.topic), ("queueId", "0")];
-                let response = self.call(code, &ext, Bytes::new()).await?;
-                self.expect_success(&response)?;
-                // -1 for a queue that the broker has never had.
-                anyhow::Ok(number(&response, "offset").unwrap_or(0))
-            };
-            let min = offset(request::GET_MIN_OFFSET).await?;
-            let max = offset(request::GET_MAX_OFFSET).await?;
+            let min = self.reported_offset(request::GET_MIN_OFFSET).await?;
+            let max = self.end_offset().await?;
             Ok((self.find_first_entry(min..max).await?, max))
         })
+    }
+
+    fn end_offset(&self) -> BrokerFuture<'_, u64> {
+        Box::pin(self.reported_offset(request::GET_MAX_OFFSET))
     }
 
     fn has_topic(&self, max_offset: u64) -> BrokerFuture<'_, bool> {

@@ -62,17 +62,10 @@ async fn find_used_queue(
             Err(err) => Err(err.context(format!("cannot read {topic} on {broker}"))),
         }
     });
-    let mut has_response = false;
-    let mut first_error = None;
-    for result in join_all(checks).await {
-        match result {
-            Ok(Some(used)) => return Ok(Some(used)),
-            Ok(None) => has_response = true,
-            Err(err) => first_error = first_error.or(Some(err)),
-        }
-    }
-    match first_error {
-        Some(err) if !has_response => Err(err),
-        _ => Ok(None),
+    let results = join_all(checks).await;
+    let (read, failed): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
+    match failed.into_iter().next() {
+        Some(failure) if read.is_empty() => failure,
+        _ => Ok(read.into_iter().flatten().flatten().next()),
     }
 }

@@ -327,6 +327,10 @@ impl BrokerQueue for BrokerConnection {
         Box::pin(self.call(None, |broker| Ok(broker.bounds(&self.topic))))
     }
 
+    fn end_offset(&self) -> BrokerFuture<'_, u64> {
+        Box::pin(self.call(None, |broker| Ok(broker.bounds(&self.topic).1)))
+    }
+
     fn has_topic(&self, _: u64) -> BrokerFuture<'_, bool> {
         Box::pin(self.call(None, |broker| Ok(broker.queues.contains_key(&self.topic))))
     }
