@@ -337,6 +337,14 @@ impl Drop for Group {
     }
 }
 
+/// Starts a model with the topic, and lists it as `broker-b` in the cluster of `first`.
+fn add_second_broker(first: &Model) -> Model {
+    let second = Model::start(Setup::default());
+    second.create_topic(TOPIC);
+    first.add_broker(&second);
+    second
+}
+
 /// A model broker with the topic, and two proxies that are not started yet.
 fn group_on_model(setup: Setup, timeouts: Timeouts, lease: Duration) -> (Model, Group) {
     let broker = Model::start(setup);

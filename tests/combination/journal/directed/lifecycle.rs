@@ -3,7 +3,7 @@
 use super::{JOURNAL_A, Test};
 use crate::backend::Backend;
 use crate::journal::producer::By;
-use crate::journal::{A, B, TOPIC, copy_dir};
+use crate::journal::{A, B, add_second_broker, copy_dir};
 use crate::model::Model;
 use crate::scenario::{Fault, Setup};
 use crate::wire::request::CONFIG;
@@ -133,9 +133,7 @@ fn turning_the_journal_on_needs_only_one_master() {
 #[test]
 fn earlier_messages_for_a_stopped_broker_leave_no_cancel_unconfirmed() {
     let mut test = Test::timed();
-    let other = Model::start(Setup::default());
-    other.create_topic(TOPIC);
-    test.broker.add_broker(&other);
+    let other = add_second_broker(&test.broker);
     let journal_flags = remove_journal_flags(&mut test);
     test.group.start(A);
     let mut hold_for = |broker: &str| {

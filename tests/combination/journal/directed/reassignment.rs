@@ -5,7 +5,7 @@ use super::bad_input::set_aside;
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Index};
-use crate::journal::{A, B, TOPIC};
+use crate::journal::{A, B, TOPIC, add_second_broker};
 use crate::model::Model;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, HOUR, Setup};
@@ -129,9 +129,7 @@ fn an_export_does_not_skip_a_reassigned_message() {
 /// A pair in which `a` has stored a message's replacement, but cannot journal it.
 fn with_unjournaled_replacement() -> (Test, Model, Index) {
     let mut test = Test::timed();
-    let other = Model::start(Setup::default());
-    other.create_topic(TOPIC);
-    test.broker.add_broker(&other);
+    let other = add_second_broker(&test.broker);
     test.group.start_pair();
     let message = test.hold();
     test.await_counts(1, 0);
@@ -187,9 +185,7 @@ fn a_cancel_follows_a_message_that_was_reassigned_after_its_preview() {
 #[test]
 fn a_removed_broker_does_not_block_a_later_takeover() {
     let mut test = Test::timed();
-    let other = Model::start(Setup::default());
-    other.create_topic(TOPIC);
-    test.broker.add_broker(&other);
+    let other = add_second_broker(&test.broker);
     test.group.start_pair();
     test.await_messages(A, "broker-b", 0);
     let kept = test.hold();

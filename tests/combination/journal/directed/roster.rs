@@ -8,7 +8,7 @@ use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::cluster::from_env;
 use crate::journal::producer::{By, Index};
-use crate::journal::{A, B, Side, TOPIC};
+use crate::journal::{A, B, Side, add_second_broker};
 use crate::model::{INJECTED, Model};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Setup};
@@ -48,9 +48,7 @@ impl Test {
 
     /// Starts `a` with the brokers `broker-a` and `broker-b`, and returns the second.
     pub(super) fn start_with_two_brokers(&mut self) -> Model {
-        let other = Model::start(Setup::default());
-        other.create_topic(TOPIC);
-        self.broker.add_broker(&other);
+        let other = add_second_broker(&self.broker);
         self.start_owner();
         self.await_messages(A, "broker-b", 0);
         await_entry(&other, JOURNAL_A, r#""broker-a":{"at_ms""#);
@@ -364,9 +362,7 @@ fn a_journal_outside_the_roster_is_reported_and_never_adopted() {
 #[test]
 fn an_evacuation_protects_the_messages_of_a_lost_journal() {
     let mut test = Test::timed();
-    let other = Model::start(Setup::default());
-    other.create_topic(TOPIC);
-    test.broker.add_broker(&other);
+    let other = add_second_broker(&test.broker);
     test.group.start_pair();
     test.hold();
     let forced = "redirects?from=broker-a&to=broker-b&force=true";

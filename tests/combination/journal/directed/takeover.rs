@@ -7,7 +7,7 @@ use super::Test;
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Promise};
-use crate::journal::{A, B, TOPIC};
+use crate::journal::{A, B, TOPIC, add_second_broker};
 use crate::model::Model;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Decision, Fault, HOUR, Kind, Setup};
@@ -163,9 +163,8 @@ fn unwritable_journal_decides_no_cancel_and_catches_up() {
 
 #[test]
 fn forced_redirect_promises_nothing_and_the_journal_catches_up() {
-    let (mut test, other) = (Test::timed(), Model::start(Setup::default()));
-    other.create_topic(TOPIC);
-    test.broker.add_broker(&other);
+    let mut test = Test::timed();
+    let other = add_second_broker(&test.broker);
     test.start_owner();
     let [redirected, withdrawn, cancelled, kept] = [(); 4].map(|()| test.hold());
     test.broker.inject(&[SEND], Fault::Reject(BUSY));

@@ -2,15 +2,13 @@
 
 use super::Test;
 use crate::accounts::Sender;
-use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::client::CLIENT_TIMEOUT;
 use crate::journal::producer::{By, Index, Promise};
-use crate::journal::{A, B, GROUP, Side, TOPIC};
-use crate::model::Model;
+use crate::journal::{A, B, GROUP, Side, TOPIC, add_second_broker};
 use crate::producer::send_request;
 use crate::runner::TIMEOUT;
-use crate::scenario::{Fault, HOUR, Kind, Send, Setup};
+use crate::scenario::{Fault, HOUR, Kind, Send};
 use crate::wire::Record;
 use crate::wire::request::SEND;
 use crate::wire::response::{BUSY, OK};
@@ -133,9 +131,7 @@ fn a_handback_applies_the_cancels_that_a_takeover_has_undone() {
 #[test]
 fn a_range_cancel_is_incomplete_while_an_earlier_cancel_is_unconfirmed() {
     let mut test = Test::timed();
-    let other = Model::start(Setup::default());
-    test.broker.add_broker(&other);
-    other.create_topic(TOPIC);
+    let _other = add_second_broker(&test.broker);
     test.start_owner();
     test.await_messages(A, "broker-b", 0);
     // The producer knows only broker-a, so an import provides the message for the other.

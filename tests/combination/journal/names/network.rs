@@ -11,8 +11,7 @@ use crate::client::{Client, Transactions, brokers};
 use crate::cluster::port_of;
 use crate::dns::Dns;
 use crate::fault::{BlackHole, FaultRelay};
-use crate::journal::{A, B, Side, TOPIC};
-use crate::model::Model;
+use crate::journal::{A, B, Side, TOPIC, add_second_broker};
 use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind, Setup};
 use crate::wire::response::OK;
@@ -136,9 +135,7 @@ fn a_name_server_is_found_although_its_first_address_drops_packets() {
 /// A pair with two brokers. Only `a` reaches `broker-a` through the returned link.
 fn pair_with_link() -> (Test, FaultRelay, impl Sized) {
     let mut test = Test::with_timed_journals(Setup::default());
-    let other = Model::start(Setup::default());
-    other.create_topic(TOPIC);
-    test.broker.add_broker(&other);
+    let other = add_second_broker(&test.broker);
     let (link, namesrv) = test.group.relay_broker(A, &test.broker);
     test.group.start_pair();
     (test, link, (other, namesrv))

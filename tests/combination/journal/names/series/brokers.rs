@@ -1,11 +1,10 @@
 //! Series whose queue is closed, or whose broker is down.
 
 use super::{Stepped, await_condition, series};
-use crate::backend::Backend;
 use crate::child_guard::now_ms;
 use crate::journal::names::sender::{DUE, NamedSender};
 use crate::journal::names::{NAME, Test};
-use crate::journal::{A, TOPIC};
+use crate::journal::{A, TOPIC, add_second_broker};
 use crate::model::Model;
 use crate::scenario::{Fault, Setup};
 use crate::wire::Record;
@@ -28,9 +27,7 @@ fn a_series_leaves_a_closed_queue() {
 /// The sender uses `broker-b`, which is the returned model.
 fn with_second_broker() -> (Test, Model) {
     let mut test = Test::with_timed_journals(Setup::default()).with_short_timeouts();
-    let other = Model::start(Setup::default());
-    other.create_topic(TOPIC);
-    test.broker.add_broker(&other);
+    let other = add_second_broker(&test.broker);
     test.start(A);
     await_condition("both queues", || {
         test.group.own_queues(A).iter().filter(|it| it["role"] == "owner").count() == 2

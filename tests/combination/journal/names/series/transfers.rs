@@ -12,8 +12,7 @@ use crate::child_guard::now_ms;
 use crate::fault::FaultRelay;
 use crate::journal::names::sender::NamedSender;
 use crate::journal::names::{NAME, Test};
-use crate::journal::{A, B, TOPIC};
-use crate::model::Model;
+use crate::journal::{A, B, TOPIC, add_second_broker};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Setup};
 
@@ -93,9 +92,7 @@ fn the_final_evacuation_takes_a_series_that_advances_after_its_listing() {
 #[test]
 fn a_series_is_reassigned_although_it_is_always_due_soon() {
     let mut test = Test::with_journals(Setup::default());
-    let other = Model::start(Setup::default());
-    other.create_topic(TOPIC);
-    test.broker.add_broker(&other);
+    let other = add_second_broker(&test.broker);
     test.start(A);
     test.group.await_owner(A, A);
     test.accept(A, &series(NAME, "1s"));
