@@ -14,10 +14,10 @@ use crate::clock::since_boot;
 use crate::dispatch::override_store::OverrideStore;
 use crate::peers::Peers;
 use crate::timers::{TimerService, text};
-use crate::upstream::broker_metadata::BrokerRegistry;
+use crate::upstream::broker_metadata::{BrokerRegistry, clusters_with_clients};
 use crate::upstream::client::Client;
 use crate::upstream::discovery_groups::{
-    DiscoveryGroup, GroupError, GroupMember, ProxyId, members,
+    DiscoveryGroup, GroupError, GroupMember, ProxyId, members, rejection_condition,
 };
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -88,10 +88,9 @@ impl SharedTopicMonitor {
             for check in checks.values_mut() {
                 check.shared_with.retain(|proxy, _| !self.is_in_group(proxy));
             }
-            let is_rejected = brokers.values().any(|it| it.paused_until.is_some());
             let mut condition = shared_topic(&checks);
-            if condition.is_none() && is_rejected && !recent.is_empty() {
-                condition = Some(ConditionCode::DiscoveryRejected.condition());
+            if condition.is_none() && !recent.is_empty() {
+                condition = rejection_condition(&self.rejecting_brokers(&brokers));
             }
             self.condition.send_replace(condition);
         }
@@ -101,8 +100,7 @@ impl SharedTopicMonitor {
     fn chosen_brokers(&self) -> BTreeSet<String> {
         let cluster = &self.brokers.cluster;
         let (health, masters) = (self.brokers.health(None), cluster.masters());
-        let with_clients =
-            BTreeSet::from_iter(health.values().filter(|it| it.has_clients).map(|it| &it.cluster));
+        let with_clients = clusters_with_clients(&health);
         let mut by_cluster = BTreeMap::<_, Vec<_>>::new();
         for (name, master) in &health {
             let is_used = with_clients.contains(&master.cluster) || cluster.master(name).is_some();
@@ -111,6 +109,19 @@ impl SharedTopicMonitor {
             }
         }
         by_cluster.into_values().flat_map(|it| it.into_iter().take(BROKERS_PER_CLUSTER)).collect()
+    }
+
+    /// The names of the masters that reject the search. Once a client has connected, those of the
+    /// clusters without clients do not count.
+    fn rejecting_brokers(&self, brokers: &BTreeMap<String, BrokerState>) -> Vec<String> {
+        let health = self.brokers.health(None);
+        let used = clusters_with_clients(&health);
+        let mut masters = self.brokers.cluster.masters();
+        masters.retain(|name, address| {
+            brokers.get(address).is_some_and(|it| it.paused_until.is_some())
+                && health.get(name).is_some_and(|it| used.is_empty() || used.contains(&it.cluster))
+        });
+        masters.into_keys().collect()
     }
 
     async fn visit(&self, address: &str, broker: &mut BrokerState, recent: &BTreeSet<Bytes>) {

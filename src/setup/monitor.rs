@@ -22,7 +22,7 @@ use crate::namesrv::endpoints::Endpoints;
 use crate::peers::PeerVerifier;
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
-use crate::upstream::broker_metadata::{BrokerRegistry, MasterHealth};
+use crate::upstream::broker_metadata::{BrokerRegistry, MasterHealth, clusters_with_clients};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// A broker needs several milliseconds to collect its runtime information.
@@ -79,9 +79,7 @@ impl SetupMonitor {
     /// Covers the masters without clients. The port of one that is down is closed.
     async fn check_advertise(&self, check: &mut AdvertiseCheck) -> Option<Finding> {
         let health = self.brokers.health(None);
-        // The name servers may also list other teams' clusters.
-        let used: BTreeSet<_> =
-            health.values().filter(|it| it.has_clients).map(|it| &it.cluster).collect();
+        let used = clusters_with_clients(&health);
         let is_unproven = |master: &MasterHealth| {
             !master.has_clients
                 && master.reachability.problem(since_boot()).is_none()

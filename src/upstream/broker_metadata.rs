@@ -83,6 +83,11 @@ pub(crate) struct MasterHealth {
     pub(crate) warnings: Vec<String>,
 }
 
+/// The name servers may also list other teams' clusters. Empty until a client connects.
+pub(crate) fn clusters_with_clients(masters: &BTreeMap<String, MasterHealth>) -> BTreeSet<&String> {
+    masters.values().filter(|it| it.has_clients).map(|it| &it.cluster).collect()
+}
+
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct BrokerAclFile {

@@ -18,6 +18,7 @@ pub(crate) use self::member::GroupMember;
 use super::UpstreamError;
 use super::client::Client;
 use crate::acl::Grant;
+use crate::api::status::{Condition, ConditionCode};
 use crate::config::journal::parse_name;
 use crate::remoting::code::request::{GET_PRODUCER_CONNECTION_LIST, HEART_BEAT};
 use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
@@ -135,6 +136,15 @@ pub(crate) async fn members(
         return Ok(BTreeSet::new());
     }
     Err(GroupError::Rejected(response.remark()))
+}
+
+/// Reports the brokers that reject the search, if there are any.
+pub(crate) fn rejection_condition(brokers: &[String]) -> Option<Condition> {
+    if brokers.is_empty() {
+        return None;
+    }
+    let detail = format!("rejected by {}", brokers.join(", "));
+    Some(ConditionCode::DiscoveryRejected.condition().with_detail(detail))
 }
 
 async fn send(client: &Client, request: Command) -> Result<Command, GroupError> {

@@ -9,7 +9,7 @@ use crate::api::status::ConditionCode::{
 };
 use crate::api::status::{Cause, Condition, ConditionParams, Severity};
 use crate::clock::since_boot;
-use crate::upstream::broker_metadata::MasterHealth;
+use crate::upstream::broker_metadata::{MasterHealth, clusters_with_clients};
 
 type Masters = BTreeMap<String, MasterHealth>;
 
@@ -69,10 +69,6 @@ pub(super) fn have_always_failed(masters: &Masters) -> bool {
 
 pub(super) fn are_all_unreachable(masters: &Masters) -> bool {
     masters.values().all(|master| master.reachability.problem(since_boot()).is_some())
-}
-
-fn clusters_with_clients(masters: &Masters) -> BTreeSet<&String> {
-    masters.values().filter(|it| it.has_clients).map(|it| &it.cluster).collect()
 }
 
 /// Lowers broker conditions of unused clusters to `Info`, because the name servers may list other

@@ -6,7 +6,7 @@ use super::Checker;
 use super::cluster::ClusterView;
 use super::running_proxy::RunningProxy;
 use crate::api::status::ConditionCode;
-use crate::upstream::discovery_groups::{DiscoveryGroup, GroupError, members};
+use crate::upstream::discovery_groups::{DiscoveryGroup, GroupError, members, rejection_condition};
 
 const SUBJECT: &str = "other proxies";
 const MAX_NAMED: usize = 5;
@@ -30,17 +30,16 @@ pub(super) async fn check(
         return;
     }
     let mut others = BTreeSet::new();
-    let mut is_rejected = false;
-    for address in cluster.masters().values() {
-        let Ok(client) = cluster.connection(address, signed).await else { continue };
+    let mut rejecting = Vec::new();
+    for (name, address) in cluster.masters() {
+        let Ok(client) = cluster.connection(&address, signed).await else { continue };
         match members(&client, DiscoveryGroup::All).await {
             Ok(found) => others.extend(found),
-            Err(GroupError::Rejected(_)) => is_rejected = true,
+            Err(GroupError::Rejected(_)) => rejecting.push(name),
             Err(_) => {}
         }
     }
-    if is_rejected {
-        let rejected = ConditionCode::DiscoveryRejected.condition();
+    if let Some(rejected) = rejection_condition(&rejecting) {
         report.warn(SUBJECT, format!("{}. {}", rejected.sentence(), rejected.remedy));
     }
     others.retain(|it| running.is_none_or(|own| own.store_id != it.store));

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::Test;
 use crate::child_guard::poll_until;
 use crate::journal::{A, B, Side, TOPIC};
-use crate::model::Fault;
+use crate::model::{Fault, Model};
 use crate::scenario::Setup;
 use crate::wire::request::PRODUCER_LIST;
 use crate::wire::response::ILLEGAL;
@@ -25,9 +25,13 @@ impl Test {
         Some(self.condition(at, "shared-topic")?["detail"].as_str().unwrap().to_owned())
     }
 
+    fn list_count(&self) -> usize {
+        self.broker.request_counts().get(&PRODUCER_LIST).copied().unwrap_or(0)
+    }
+
     fn await_lists(&self, count: usize) {
-        let lists = || self.broker.request_counts().get(&PRODUCER_LIST).copied().unwrap_or(0);
-        poll_until(MINUTE, || format!("{count} lists"), || (lists() >= count).then_some(()));
+        let has_all = || (self.list_count() >= count).then_some(());
+        poll_until(MINUTE, || format!("{count} lists"), has_all);
     }
 }
 
@@ -79,7 +83,34 @@ fn a_rejected_search_is_reported() {
     test.apply(A, "cancel");
 
     let is_noted = || test.condition(A, "discovery-rejected");
-    assert_eq!(poll_until(MINUTE, || "the note".into(), is_noted)["severity"], "info");
+    let note = poll_until(MINUTE, || "the note".into(), is_noted);
+    assert_eq!(note["severity"], "info");
+    assert_eq!(note["detail"], "rejected by broker-a");
     let report = test.group.check_report(A);
     assert!(report.contains("warn  other proxies: This proxy cannot look for"), "{report}");
+    assert!(report.contains("rejected by broker-a"), "{report}");
+}
+
+#[test]
+fn a_rejected_search_is_reported_before_a_client_connects() {
+    let mut test = Test::new(Setup::default());
+    test.broker.inject(&[PRODUCER_LIST], Fault::Reject(ILLEGAL));
+    test.start(A);
+    test.group.api(A, "DELETE", "timers/4711?topic=invoices", "");
+    poll_until(MINUTE, || "the note".into(), || test.condition(A, "discovery-rejected"));
+}
+
+#[test]
+fn a_rejection_in_another_teams_cluster_is_not_reported() {
+    let mut test = Test::new(Setup::default());
+    let foreign = Model::start(Setup::default());
+    foreign.inject(&[PRODUCER_LIST], Fault::Reject(ILLEGAL));
+    test.broker.add_other_cluster(&foreign);
+    test.start(A);
+    test.apply(A, "cancel");
+
+    poll_until(MINUTE, || "the rejection".into(), || foreign.fault_hits().pop());
+    // Each round lists the proxies once. After two more lists, the round with the rejection has ended.
+    test.await_lists(test.list_count() + 2);
+    assert_eq!(test.condition(A, "discovery-rejected"), None);
 }
