@@ -16,7 +16,7 @@ use std::time::Duration;
 use self::deployment::{DISK_MIB, Deployment};
 use super::C;
 use crate::child_guard::{now_ms, poll_until};
-use crate::client::{Client, Transactions, broker_address_for, brokers};
+use crate::client::{Client, Transactions, brokers};
 use crate::cluster::from_env;
 use crate::journal::{A, B, Side, TOPIC};
 use crate::runner::TIMEOUT;
@@ -61,14 +61,6 @@ impl Deployment {
 
     fn hosts(&self, sides: &[Side]) -> Vec<String> {
         sides.iter().map(|side| self.network.proxy(*side)).collect()
-    }
-
-    /// Whether the routes from the name server port of `at` lead to the proxy `named`, for a client
-    /// that gets one proxy for all brokers.
-    fn routes_name(&self, at: Side, named: Side) -> bool {
-        let namesrv = format!("{}:9877", self.network.proxy(at));
-        let master = broker_address_for("CPP", &namesrv, TOPIC).unwrap();
-        master.starts_with(&format!("{}:", self.network.proxy(named)))
     }
 
     fn restart(&mut self, side: Side) {

@@ -18,6 +18,7 @@ use super::network::Network;
 use super::requests::{self, Failures, Request};
 use super::{PYTHON_ROUTE_REFRESH, ROUTE_REFRESH};
 use crate::child_guard::{ChildGuard, now_ms, poll_until, tail};
+use crate::client::broker_address_for;
 use crate::cluster::{from_env, scratch_dir};
 use crate::command::binary_under_test;
 use crate::http;
@@ -27,6 +28,7 @@ use crate::journal::operations::{BROKER_A, BROKER_B};
 use crate::journal::{NAMES, Side, TOPIC};
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
+const ROUTE_TO_PEER: &str = "--route-to-peer";
 pub(super) const DISK_MIB: usize = 4_096;
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The Netty of 4.7.1 needs it.
@@ -85,7 +87,7 @@ impl Deployment {
             proxies: BTreeMap::new(),
             load_balancer: None,
             members: members.to_vec(),
-            flags: vec!["--route-to-peer".to_owned()],
+            flags: vec![ROUTE_TO_PEER.to_owned()],
             binary: binary_under_test(crate::BINARY),
             servers,
             network,
@@ -167,6 +169,24 @@ impl Deployment {
         poll_until(TIMEOUT, || self.proxy(side).output_tail(), is_ready);
     }
 
+    /// Whether the routes from the name server port of `at` lead to the proxy `named`, for a client
+    /// that gets one proxy for all brokers.
+    pub(super) fn routes_name(&self, at: Side, named: Side) -> bool {
+        let namesrv = format!("{}:9877", self.network.proxy(at));
+        let master = broker_address_for("CPP", &namesrv, TOPIC).unwrap();
+        master.starts_with(&format!("{}:", self.network.proxy(named)))
+    }
+
+    /// A proxy names itself until its next poll finds a serving peer. A Java client up to 4.9.0
+    /// would keep such routes for 30 s, and for 16 minutes if that machine died meanwhile.
+    fn await_routes_to_peers(&self) {
+        let start = Instant::now();
+        let names_itself = |side: &Side| self.routes_name(*side, *side);
+        let all_name_peers = || (!self.members.iter().any(names_itself)).then_some(());
+        poll_until(TIMEOUT, || "routes that name a peer".to_owned(), all_name_peers);
+        eprintln!("the routes name the peers after {:.1?}", start.elapsed());
+    }
+
     /// Gives the proxies an account from their next start on.
     pub(super) fn use_account(&mut self) {
         let file = self.dir.path().join("secret");
@@ -204,6 +224,9 @@ impl Deployment {
         self.members.clone().into_iter().for_each(|side| self.start(side));
         self.members.iter().for_each(|side| self.await_ready(*side));
         assert_eq!(self.await_clean_status(&[]), None);
+        if self.flags.iter().any(|it| it == ROUTE_TO_PEER) {
+            self.await_routes_to_peers();
+        }
         let list = |port, separator| {
             hosts.iter().map(|host| format!("{host}:{port}")).collect::<Vec<_>>().join(separator)
         };
