@@ -66,6 +66,6 @@ async fn find_used_queue(
     let (read, failed): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
     match failed.into_iter().next() {
         Some(failure) if read.is_empty() => failure,
-        _ => Ok(read.into_iter().flatten().flatten().next()),
+        _ => Ok(read.into_iter().find_map(|it| it.ok().flatten())),
     }
 }
