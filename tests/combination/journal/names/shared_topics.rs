@@ -25,6 +25,11 @@ impl Test {
         Some(self.condition(at, "shared-topic")?["detail"].as_str().unwrap().to_owned())
     }
 
+    fn cancel_in_other_topic(&self, at: Side) {
+        let response = self.group.api(at, "DELETE", "timers?topic=invoices&key=4711", "");
+        assert_eq!(response.status, 404, "{}", response.json());
+    }
+
     fn list_count(&self) -> usize {
         self.broker.request_counts().get(&PRODUCER_LIST).copied().unwrap_or(0)
     }
@@ -58,7 +63,7 @@ fn proxies_with_separate_topics_stay_quiet() {
     let mut test = Test::new(Setup::default());
     [A, B].into_iter().for_each(|side| test.start(side));
     test.apply(A, "replace");
-    test.group.api(B, "DELETE", "timers/4711?topic=invoices", "");
+    test.cancel_in_other_topic(B);
     // Each lists all proxies and its own topic. The first to start has no reason for the latter in
     // its first round. So both have begun their third round.
     test.await_lists(11);
@@ -96,7 +101,7 @@ fn a_rejected_search_is_reported_before_a_client_connects() {
     let mut test = Test::new(Setup::default());
     test.broker.inject(&[PRODUCER_LIST], Fault::Reject(ILLEGAL));
     test.start(A);
-    test.group.api(A, "DELETE", "timers/4711?topic=invoices", "");
+    test.cancel_in_other_topic(A);
     poll_until(MINUTE, || "the note".into(), || test.condition(A, "discovery-rejected"));
 }
 
