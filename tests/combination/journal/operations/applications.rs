@@ -28,6 +28,9 @@ const NONE: i64 = 0;
 const ROUTE_REFRESH: i64 = 45;
 /// The Python client refreshes its routes on the thread that sends heartbeats to the silent proxy.
 const PYTHON_ROUTE_REFRESH: i64 = 60;
+/// A Java client from 4.9.1 on leaves a dead name server only after a route request has timed out.
+/// It repeats that request at its next refresh, so the topic keeps its alternating route until then.
+const SECOND_ROUTE_REFRESH: i64 = ROUTE_REFRESH + 30;
 const UNHEALTHY_PROXY: i64 = 40;
 const SINGLE_ADDRESS: i64 = 12;
 /// A proxy that is down for good.
@@ -73,6 +76,7 @@ impl Deployment {
     fn silence(&mut self, side: Side) {
         self.network.set_connected(side, false);
         self.kill(side);
+        self.has_dead_machine = true;
     }
 }
 

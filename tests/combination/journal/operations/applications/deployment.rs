@@ -16,7 +16,7 @@ use test_support::tmpfs::Tmpfs;
 use super::consumers::Receipts;
 use super::network::Network;
 use super::requests::{self, Failures, Request};
-use super::{PYTHON_ROUTE_REFRESH, ROUTE_REFRESH};
+use super::{PYTHON_ROUTE_REFRESH, ROUTE_REFRESH, SECOND_ROUTE_REFRESH};
 use crate::child_guard::{ChildGuard, now_ms, poll_until, tail};
 use crate::client::broker_address_for;
 use crate::cluster::{from_env, scratch_dir};
@@ -66,6 +66,7 @@ pub(super) struct Deployment {
     violations: Vec<String>,
     /// False until the consumers have caught up once.
     limits_waits: bool,
+    pub(super) has_dead_machine: bool,
 }
 
 impl Deployment {
@@ -95,6 +96,7 @@ impl Deployment {
             dir,
             violations: Vec::new(),
             limits_waits: false,
+            has_dead_machine: false,
         }
     }
 
@@ -384,14 +386,25 @@ impl Deployment {
         self.violations.extend(remaining.map(|condition| format!("{name}: {condition} remains")));
         self.audit_consumers(name, limit_s, &period, &requests);
         self.print_interruptions(name, &ALTERNATING, &period);
-        let exceeds =
-            |it: &Failures, limit_s: i64| it.failed > 0 && it.window_ms >= limit_s * 1_000;
-        let python_limit_s = if limit_s == ROUTE_REFRESH { PYTHON_ROUTE_REFRESH } else { limit_s };
-        if [sends, go, named, cancels].iter().any(|it| exceeds(it, limit_s))
-            || exceeds(&self.excess_python_failures(&period), python_limit_s)
-        {
+        if self.applications.keys().any(|it| self.has_failed_too_long(it, limit_s, &period)) {
             self.report_failures(name, &requests);
         }
+    }
+
+    fn has_failed_too_long(&self, application: &str, limit_s: i64, period: &Range<i64>) -> bool {
+        let may_miss_refresh = self.has_dead_machine && ALTERNATING.contains(&application);
+        let limit_s = match limit_s {
+            ROUTE_REFRESH if application == "python" => PYTHON_ROUTE_REFRESH,
+            ROUTE_REFRESH if may_miss_refresh => SECOND_ROUTE_REFRESH,
+            _ => limit_s,
+        };
+        let failures = if application == "python" {
+            self.excess_python_failures(period)
+        } else {
+            let requests = requests::read(&self.applications[application], period);
+            Failures::of(&[requests], &["plain", "delayed", "named", "cancel"])
+        };
+        failures.failed > 0 && failures.window_ms >= limit_s * 1_000
     }
 
     /// Measures an event at the brokers with one direct application, and without proxies.
