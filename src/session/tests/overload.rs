@@ -13,7 +13,15 @@ const FLOOD: usize = 6_000;
 const LONG_WAIT: RequestTimeout = RequestTimeout::from_secs(2);
 
 fn numbered_send(number: usize) -> Command {
-    send(number as i32, "DELAY\u{1}2\u{2}", number.to_string().as_bytes())
+    send_without_born_time(number, number.to_string().as_bytes())
+}
+
+/// With a fixed born time, the sends would age by the real clock, until their sender is taken to be
+/// unable to slow down.
+fn send_without_born_time(number: usize, body: &[u8]) -> Command {
+    let mut command = send(number as i32, "DELAY\u{1}2\u{2}", body);
+    command.header.ext.set("g".into(), "0".into());
+    command
 }
 
 fn number_of(hold: &Hold) -> usize {
@@ -137,7 +145,7 @@ async fn a_shutdown_serves_a_throttled_pipeline() {
     let _clock = stop_the_clock();
     let (mut responses, mut requests) = client.into_split();
     tokio::spawn(async move { tokio::io::copy(&mut responses, &mut tokio::io::sink()).await });
-    let sends = Vec::from_iter((0..SENDS).map(|it| delayed_send(it as i32, &[0; 600])));
+    let sends = Vec::from_iter((0..SENDS).map(|it| send_without_born_time(it, &[0; 600]).encode()));
     // These use up the gate's limit and the topic's allowance, but are too few for a pause.
     requests.write_all(&sends[..DEEP_COST].concat()).await.unwrap();
     await_read(&harness, DEEP_COST).await;
