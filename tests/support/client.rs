@@ -39,7 +39,8 @@ impl RawClient {
         .await
     }
 
-    /// Asserts that a connection is refused, or is reset during or after the connect.
+    /// Asserts that a connection is refused, or is reset during or after the connect. Returns once
+    /// the port is closed.
     pub async fn expect_refused(address: std::net::SocketAddr) {
         let result = match TcpStream::connect(address).await {
             Ok(mut socket) => with_timeout("a reset", socket.read(&mut [0])).await,
@@ -50,6 +51,7 @@ impl RawClient {
             matches!(kind, ErrorKind::ConnectionReset | ErrorKind::ConnectionRefused),
             "{kind}"
         );
+        super::await_port_closed(address).await;
     }
 
     /// Connects from the given loopback address, to simulate another host.

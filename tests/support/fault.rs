@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 pub use self::black_hole::BlackHole;
 pub use self::http::{Exchange, HeldRequests};
 use crate::peer::listen;
-use crate::with_timeout;
+use crate::{await_port_closed, with_timeout};
 
 /// A network fault. Setting one also affects connections that are already open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -132,12 +132,7 @@ impl FaultRelay {
     pub async fn set(&self, fault: Fault) {
         self.apply(Change::Fault(fault)).await;
         if fault == Fault::Refuse {
-            with_timeout("the relay's port to close", async {
-                while TcpStream::connect(self.address).await.is_ok() {
-                    tokio::task::yield_now().await;
-                }
-            })
-            .await;
+            await_port_closed(self.address).await;
         }
     }
 

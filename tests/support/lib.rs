@@ -39,12 +39,13 @@ pub mod tmpfs;
 pub mod wire;
 
 use std::future::Future;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rocketmq_timer_proxy::remoting::frame::Frame;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, TcpStream};
 
 /// How long a test waits for an expected event before failing. Not a performance target.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -79,6 +80,17 @@ pub async fn spin_until(what: &str, done: impl Fn() -> bool) {
         );
         tokio::task::yield_now().await;
     }
+}
+
+/// A dropped listener accepts connections until each child that another test is starting has closed
+/// its copy. Those connections are then reset.
+pub async fn await_port_closed(address: SocketAddr) {
+    with_timeout("the port to close", async {
+        while TcpStream::connect(address).await.is_ok() {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
 }
 
 /// Reads the next frame from `socket`; `None` after a FIN or a reset.
