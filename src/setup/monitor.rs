@@ -22,7 +22,7 @@ use crate::namesrv::endpoints::Endpoints;
 use crate::peers::PeerVerifier;
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
-use crate::upstream::broker_metadata::{BrokerRegistry, MasterHealth, clusters_with_clients};
+use crate::upstream::broker_metadata::{BrokerRegistry, MasterHealth, UsedClusters};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// A broker needs several milliseconds to collect its runtime information.
@@ -79,15 +79,15 @@ impl SetupMonitor {
     /// Covers the masters without clients. The port of one that is down is closed.
     async fn check_advertise(&self, check: &mut AdvertiseCheck) -> Option<Finding> {
         let health = self.brokers.health(None);
-        let used = clusters_with_clients(&health);
+        let used = UsedClusters::of(&health);
         let is_unproven = |master: &MasterHealth| {
             !master.has_clients
                 && master.reachability.problem(since_boot()).is_none()
-                && (used.is_empty() || used.contains(&master.cluster))
+                && used.may_include(&master.cluster)
         };
         let mut ports = Vec::from_iter(self.endpoints.ports());
         ports.retain(|(it, _)| it.id == 0 && health.get(&it.name).is_some_and(is_unproven));
-        check.has_clients = !used.is_empty();
+        check.has_clients = used.are_known();
         if check.has_clients && ports.is_empty() {
             return None;
         }

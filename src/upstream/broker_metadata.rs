@@ -83,9 +83,26 @@ pub(crate) struct MasterHealth {
     pub(crate) warnings: Vec<String>,
 }
 
-/// The name servers may also list other teams' clusters. Empty until a client connects.
-pub(crate) fn clusters_with_clients(masters: &BTreeMap<String, MasterHealth>) -> BTreeSet<&String> {
-    masters.values().filter(|it| it.has_clients).map(|it| &it.cluster).collect()
+/// The clusters that this proxy's clients use. The name servers may also list other teams' clusters.
+pub(crate) struct UsedClusters<'a> {
+    with_clients: BTreeSet<&'a str>,
+}
+
+impl<'a> UsedClusters<'a> {
+    pub(crate) fn of(masters: &'a BTreeMap<String, MasterHealth>) -> Self {
+        let with_clients = masters.values().filter(|it| it.has_clients);
+        Self { with_clients: with_clients.map(|it| it.cluster.as_str()).collect() }
+    }
+
+    /// Whether a client has connected to any cluster.
+    pub(crate) fn are_known(&self) -> bool {
+        !self.with_clients.is_empty()
+    }
+
+    /// Every cluster may be in use until a client connects.
+    pub(crate) fn may_include(&self, cluster: &str) -> bool {
+        !self.are_known() || self.with_clients.contains(cluster)
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use crate::api::status::ConditionCode::{
 };
 use crate::api::status::{Cause, Condition, ConditionParams, Severity};
 use crate::clock::since_boot;
-use crate::upstream::broker_metadata::{MasterHealth, clusters_with_clients};
+use crate::upstream::broker_metadata::{MasterHealth, UsedClusters};
 
 type Masters = BTreeMap<String, MasterHealth>;
 
@@ -62,8 +62,8 @@ impl LastOutages {
 
 /// Whether no master of the clusters in use has ever accepted a connection.
 pub(super) fn have_always_failed(masters: &Masters) -> bool {
-    let used = clusters_with_clients(masters);
-    let mut relevant = masters.values().filter(|it| used.is_empty() || used.contains(&it.cluster));
+    let used = UsedClusters::of(masters);
+    let mut relevant = masters.values().filter(|it| used.may_include(&it.cluster));
     !masters.is_empty() && relevant.all(|it| it.reachability.has_always_failed())
 }
 
@@ -71,18 +71,17 @@ pub(super) fn are_all_unreachable(masters: &Masters) -> bool {
     masters.values().all(|master| master.reachability.problem(since_boot()).is_some())
 }
 
-/// Lowers broker conditions of unused clusters to `Info`, because the name servers may list other
-/// teams' clusters. All clusters count as used until a client connects.
+/// Lowers the broker conditions of a cluster to `Info` if it has no clients and no affected
+/// messages.
 fn demote_unused_clusters(all: &mut [Condition], masters: &Masters) {
     let cluster_of = |it: &Condition| Some(&masters.get(it.params.broker.as_ref()?)?.cluster);
-    let mut used = clusters_with_clients(masters);
-    if used.is_empty() {
-        return;
-    }
-    used.extend(all.iter().filter(|it| it.count > 0).filter_map(cluster_of));
+    let used = UsedClusters::of(masters);
+    let affected: BTreeSet<_> =
+        all.iter().filter(|it| it.count > 0).filter_map(cluster_of).collect();
+    let is_unused = |cluster: &String| !used.may_include(cluster) && !affected.contains(cluster);
     for condition in all {
         let is_about_broker = matches!(condition.code, BrokerUnreachable | BrokerSettings);
-        if is_about_broker && cluster_of(condition).is_some_and(|it| !used.contains(it)) {
+        if is_about_broker && cluster_of(condition).is_some_and(is_unused) {
             condition.severity = Severity::Info;
         }
     }
