@@ -14,12 +14,9 @@ use crate::journal::service::Journal;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What is known about a queue that cannot be read and is not in the roster.
+/// What decides whether the roster would list a queue that had been claimed.
 #[derive(Debug, Clone, Copy)]
-struct Evidence {
-    /// `None` if the broker has no master.
-    route: Option<TopicRoute>,
-    is_own: bool,
+struct RosterEvidence {
     /// A listing follows its claim, so a new directory may learn of the queue only from its copies.
     may_have_copies_at_peer: bool,
     /// The roster lists a queue of the same journal, or one has been read and is unused.
@@ -28,17 +25,23 @@ struct Evidence {
     may_be_on_other_broker: bool,
 }
 
-impl Evidence {
-    fn shows_absence(&self) -> bool {
-        match self.route {
-            Some(TopicRoute::Missing) => true,
-            Some(TopicRoute::MayExist) => false,
-            Some(TopicRoute::Unregistered) => self.would_know_of_claim(),
-            None => self.is_own && self.would_know_of_claim(),
+impl RosterEvidence {
+    /// Scans all queues.
+    fn collect(roster: &Roster, readiness: &Readiness, queue: &Queue) -> Self {
+        let Roster { context, queues } = roster;
+        let state = queue.state();
+        let overrides = context.parts.overrides.snapshot();
+        Self {
+            may_have_copies_at_peer: readiness.awaits_survey()
+                || readiness.peer_reports_messages(&state.name),
+            is_journal_known: overrides.listed_queues().any(|it| it.journal == queue.journal)
+                || queues.any_in_journal(&queue.journal, |it| it.state().is_unused),
+            is_directory_current: Journal::is_directory_current(&queues.all()),
+            may_be_on_other_broker: context.possible_location(&state).is_some(),
         }
     }
 
-    fn would_know_of_claim(&self) -> bool {
+    fn would_know_of_claim(self) -> bool {
         self.is_journal_known
             && self.is_directory_current
             && !self.may_have_copies_at_peer
@@ -49,8 +52,7 @@ impl Evidence {
 /// Tells each queue whether it is known never to have existed. Never returns.
 pub(crate) async fn watch_absent_queues(roster: Roster, readiness: Arc<Readiness>) {
     let check = async |queue: &Arc<Queue>| {
-        let evidence = collect_evidence(&roster, &readiness, queue).await;
-        queue.set_never_had_queue(evidence.is_some_and(|it| it.shows_absence()));
+        queue.set_broker_never_had_queue(is_absent(&roster, &readiness, queue).await);
     };
     loop {
         sleep(CHECK_INTERVAL).await;
@@ -58,33 +60,31 @@ pub(crate) async fn watch_absent_queues(roster: Roster, readiness: Arc<Readiness
     }
 }
 
-/// `None` if the queue can be read, or is known to have been used.
-async fn collect_evidence(
-    roster: &Roster,
-    readiness: &Readiness,
-    queue: &Queue,
-) -> Option<Evidence> {
-    let Roster { context, queues } = roster;
-    let parts = &context.parts;
+async fn is_absent(roster: &Roster, readiness: &Readiness, queue: &Queue) -> bool {
+    let parts = &roster.context.parts;
     if !queue.state().is_unreadable_and_unlisted(&parts.overrides.snapshot()) {
-        return None;
+        return false;
     }
     let route = match parts.cluster.master(&queue.broker) {
         Some(_) => Some(look_up_topic(&parts.nameservers, &queue.broker, &queue.topic()).await),
         None => None,
     };
-    let state = queue.state();
-    let overrides = parts.overrides.snapshot();
-    Some(Evidence {
-        route,
-        is_own: queue.is_own(),
-        may_have_copies_at_peer: readiness.awaits_survey()
-            || readiness.peer_reports_messages(&state.name),
-        is_journal_known: overrides.listed_queues().any(|it| it.journal == queue.journal)
-            || queues.any_in_journal(&queue.journal, |it| it.state().is_unused),
-        is_directory_current: Journal::is_directory_current(&queues.all()),
-        may_be_on_other_broker: context.possible_location(&state).is_some(),
-    })
+    shows_absence(route, queue.is_own(), || RosterEvidence::collect(roster, readiness, queue))
+}
+
+/// Decides for a queue that cannot be read and is not in the roster. `route` is `None` if the
+/// broker has no master.
+fn shows_absence(
+    route: Option<TopicRoute>,
+    is_own: bool,
+    evidence: impl FnOnce() -> RosterEvidence,
+) -> bool {
+    match route {
+        Some(TopicRoute::Missing) => true,
+        Some(TopicRoute::MayExist) => false,
+        Some(TopicRoute::Unregistered) => evidence().would_know_of_claim(),
+        None => is_own && evidence().would_know_of_claim(),
+    }
 }
 
 #[cfg(test)]
@@ -93,29 +93,34 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_registered_broker_or_a_peers_queue_without_a_master_needs_no_roster() {
+        let unused = || panic!("the queues were scanned");
+        for is_own in [true, false] {
+            assert!(shows_absence(Some(Missing), is_own, unused));
+            assert!(!shows_absence(Some(MayExist), is_own, unused));
+        }
+        assert!(!shows_absence(None, false, unused));
+    }
+
+    #[test]
     fn the_roster_decides_only_where_it_would_list_a_claim() {
-        let stopped = Evidence {
-            route: Some(Unregistered),
-            is_own: false,
+        let complete = RosterEvidence {
             may_have_copies_at_peer: false,
             is_journal_known: true,
             is_directory_current: true,
             may_be_on_other_broker: false,
         };
-        let outdated = Evidence { is_directory_current: false, ..stopped };
-        for (case, evidence, expected) in [
-            ("stopped broker", stopped, true),
-            ("topic in a route", Evidence { route: Some(MayExist), ..stopped }, false),
-            ("outdated directory", outdated, false),
-            ("registered without the topic", Evidence { route: Some(Missing), ..outdated }, true),
-            ("copies at a peer", Evidence { may_have_copies_at_peer: true, ..stopped }, false),
-            ("unknown journal", Evidence { is_journal_known: false, ..stopped }, false),
-            ("redirected", Evidence { may_be_on_other_broker: true, ..stopped }, false),
-            ("no master, peer's queue", Evidence { route: None, ..stopped }, false),
-            ("no master, own queue", Evidence { route: None, is_own: true, ..stopped }, true),
-            ("no master, outdated", Evidence { route: None, is_own: true, ..outdated }, false),
+        for (evidence, expected) in [
+            (complete, true),
+            (RosterEvidence { is_directory_current: false, ..complete }, false),
+            (RosterEvidence { may_have_copies_at_peer: true, ..complete }, false),
+            (RosterEvidence { is_journal_known: false, ..complete }, false),
+            (RosterEvidence { may_be_on_other_broker: true, ..complete }, false),
         ] {
-            assert_eq!(evidence.shows_absence(), expected, "{case}");
+            for (route, is_own) in [(Some(Unregistered), false), (None, true)] {
+                let is_absent = shows_absence(route, is_own, || evidence);
+                assert_eq!(is_absent, expected, "{route:?}, {evidence:?}");
+            }
         }
     }
 }

@@ -344,7 +344,7 @@ impl Queue {
     }
 
     /// The task that looks for absent queues calls it.
-    pub(crate) fn set_never_had_queue(&self, never_had_queue: bool) {
+    pub(crate) fn set_broker_never_had_queue(&self, never_had_queue: bool) {
         self.publish(|state| state.broker.never_had_queue = never_had_queue);
     }
 
