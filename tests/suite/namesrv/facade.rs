@@ -14,7 +14,7 @@ use super::{TestFacade, broker, long_timeouts, own_ip};
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 use crate::support::route::Routes;
-use crate::support::{bytes, with_timeout};
+use crate::support::{await_port_closed, bytes, with_timeout};
 
 /// A 4.9.8 name server's response to a client older than 4.9.4, with unquoted ids.
 fn route(address: &str) -> String {
@@ -296,12 +296,7 @@ async fn shutdown_closes_port_then_finishes_requests() {
     busy.send(topic_request(206), 1).await;
     let held = namesrv.until_requests(206, 1).await.remove(0);
     proxy.stop.enter(Stage::LameDuck);
-    with_timeout("the port to close", async {
-        while TcpStream::connect(&proxy.address).await.is_ok() {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    await_port_closed(proxy.address.parse().unwrap()).await;
     // Open connections are still served.
     idle.send(topic_request(206), 2).await;
     let second = namesrv.until_requests(206, 2).await.remove(1);

@@ -182,11 +182,9 @@ impl Deployment {
     /// A proxy names itself until its next poll finds a serving peer. A Java client up to 4.9.0
     /// would keep such routes for 30 s, and for 16 minutes if that machine died meanwhile.
     fn await_routes_to_peers(&self) {
-        let start = Instant::now();
         let names_itself = |side: &Side| self.routes_name(*side, *side);
         let all_name_peers = || (!self.members.iter().any(names_itself)).then_some(());
         poll_until(TIMEOUT, || "routes that name a peer".to_owned(), all_name_peers);
-        eprintln!("the routes name the peers after {:.1?}", start.elapsed());
     }
 
     /// Gives the proxies an account from their next start on.
