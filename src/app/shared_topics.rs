@@ -14,7 +14,7 @@ use crate::clock::since_boot;
 use crate::dispatch::override_store::OverrideStore;
 use crate::peers::Peers;
 use crate::timers::{TimerService, text};
-use crate::upstream::broker_metadata::{BrokerRegistry, MasterHealth, UsedClusters};
+use crate::upstream::broker_metadata::{BrokerRegistry, UsedClusters};
 use crate::upstream::client::Client;
 use crate::upstream::discovery_groups::{
     DiscoveryGroup, GroupError, GroupMember, ProxyId, members, rejection_condition,
@@ -77,8 +77,7 @@ impl SharedTopicMonitor {
                 self.condition.send_replace(None);
                 continue;
             };
-            let health = self.brokers.health(None);
-            let addresses = self.chosen_brokers(&health);
+            let addresses = self.chosen_brokers();
             brokers.retain(|address, _| addresses.contains(address));
             for address in addresses {
                 let broker = brokers.entry(address.clone()).or_default();
@@ -91,21 +90,20 @@ impl SharedTopicMonitor {
             }
             let mut condition = shared_topic(&checks);
             if condition.is_none() && !recent.is_empty() {
-                condition = rejection_condition(&self.rejecting_brokers(&brokers, &health));
+                condition = rejection_condition(&self.rejecting_brokers(&brokers));
             }
             self.condition.send_replace(condition);
         }
     }
 
     /// The addresses of the first reachable masters of each cluster that this proxy may use.
-    fn chosen_brokers(&self, health: &BTreeMap<String, MasterHealth>) -> BTreeSet<String> {
+    fn chosen_brokers(&self) -> BTreeSet<String> {
         let cluster = &self.brokers.cluster;
-        let masters = cluster.masters();
-        let used = UsedClusters::of(health);
+        let (health, masters) = (self.brokers.health(None), cluster.masters());
+        let used = UsedClusters::of(&health);
         let mut by_cluster = BTreeMap::<_, Vec<_>>::new();
-        for (name, master) in health {
-            let has_clients = used.are_known() && used.may_include(&master.cluster);
-            let is_used = has_clients || cluster.master(name).is_some();
+        for (name, master) in &health {
+            let is_used = used.has_clients(&master.cluster) || cluster.master(name).is_some();
             if is_used && master.reachability.problem(since_boot()).is_none() {
                 by_cluster.entry(&master.cluster).or_default().extend(masters.get(name).cloned());
             }
@@ -114,17 +112,16 @@ impl SharedTopicMonitor {
     }
 
     /// The names of the masters that reject the search, in the clusters that may be in use.
-    fn rejecting_brokers(
-        &self,
-        brokers: &BTreeMap<String, BrokerState>,
-        health: &BTreeMap<String, MasterHealth>,
-    ) -> Vec<String> {
-        let used = UsedClusters::of(health);
+    fn rejecting_brokers(&self, brokers: &BTreeMap<String, BrokerState>) -> Vec<String> {
         let mut masters = self.brokers.cluster.masters();
-        masters.retain(|name, address| {
-            brokers.get(address).is_some_and(|it| it.paused_until.is_some())
-                && health.get(name).is_some_and(|it| used.may_include(&it.cluster))
-        });
+        masters
+            .retain(|_, address| brokers.get(address).is_some_and(|it| it.paused_until.is_some()));
+        if !masters.is_empty() {
+            let health = self.brokers.health(None);
+            let used = UsedClusters::of(&health);
+            masters
+                .retain(|name, _| health.get(name).is_some_and(|it| used.may_include(&it.cluster)));
+        }
         masters.into_keys().collect()
     }
 

@@ -99,9 +99,13 @@ impl<'a> UsedClusters<'a> {
         !self.with_clients.is_empty()
     }
 
+    pub(crate) fn has_clients(&self, cluster: &str) -> bool {
+        self.with_clients.contains(cluster)
+    }
+
     /// Every cluster may be in use until a client connects.
     pub(crate) fn may_include(&self, cluster: &str) -> bool {
-        !self.are_known() || self.with_clients.contains(cluster)
+        !self.are_known() || self.has_clients(cluster)
     }
 }
 
