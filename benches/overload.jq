@@ -3,9 +3,9 @@
 include "format";
 
 def mixes:
-    "| Setup | Load | Holds | Cancels | p99 lateness; of a direct send | CPU per order, ms |", "|---|---|---|---|---|---|",
+    "| Setup | Load | Holds | Cancels | p99 lateness; of a direct send | CPU per order, ms | Steal time |", "|---|---|---|---|---|---|---|",
     (.[] | "| \(.setup) | \(.case | sub(" orders a second"; "/s")) | " + (.figures
-        | "\(times("hold")) | \(times("cancel")) | \(lateness) | \(.cpu_us_per_order.median | if . then . / 1000 | places(2) else . end | short) |")),
+        | "\(times("hold")) | \(times("cancel")) | \(lateness) | \(.cpu_us_per_order.median | if . then . / 1000 | places(2) else . end | short) | \(.steal_percent.median | if . then "\(round)%" else short end) |")),
     "";
 
 def floods:
@@ -24,7 +24,8 @@ def floods:
 "## Sustained rates", "",
 "At these rates, the [order mix](benchmarks.md#steady-order-timeouts) had no rejection, and a p99 under 100 ms.",
 "A hard disk is allowed 150 ms. Rates are tried in steps of a quarter. A proxy has at least a million messages pending.",
-"Holds and cancels show p50 / p99 / p99.9 / maximum.", "",
+"Holds and cancels show p50 / p99 / p99.9 / maximum.",
+"Steal time is CPU time that the host withheld from this virtual machine. A few percent can end the search early.", "",
 (map(.parts.orders[]?) | mixes),
 "## Ten million pending", "",
 "The run crosses midnight UTC, when the proxy splits a day's file.",
@@ -42,5 +43,7 @@ def floods:
 "- An unconfirmed request got neither code 0 within 3 s nor code 2. It may have been stored.",
 "- Relayed sends use the flood's connections. The last column starts 2 s after the flood, at half the capacity.", "",
 "## Method", "",
-"`benches/compare.sh --only overload` measures these setups and more, and writes this page. The disks and brokers are those of the [other benchmarks](benchmarks.md).",
-(.[0] | "The machine is \(machine). Brokers, proxies and load generator share it, over loopback.")
+"`benches/compare.sh --only overload` writes this page. The disks and brokers are those of the [other benchmarks](benchmarks.md).",
+(.[0] | "The proxy is the static binary of the packages, version \(.version).",
+    "The machine is \(machine). Brokers, proxies and load generator share it, over loopback."),
+"On a shared host, a proxy's highest rate can differ by a factor of two between runs."
