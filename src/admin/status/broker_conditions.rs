@@ -71,8 +71,8 @@ pub(super) fn are_all_unreachable(masters: &Masters) -> bool {
     masters.values().all(|master| master.reachability.problem(since_boot()).is_some())
 }
 
-/// Lowers the broker conditions of a cluster to `Info` if it has no clients and no affected
-/// messages.
+/// Once a client has connected, lowers the broker conditions of each cluster without clients or
+/// affected messages to `Info`.
 fn demote_unused_clusters(all: &mut [Condition], masters: &Masters) {
     let cluster_of = |it: &Condition| Some(&masters.get(it.params.broker.as_ref()?)?.cluster);
     let used = UsedClusters::of(masters);

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_registered_broker_or_a_peers_queue_without_a_master_needs_no_roster() {
+    fn the_queues_are_not_scanned_if_the_route_decides() {
         let unused = || panic!("the queues were scanned");
         for is_own in [true, false] {
             assert!(shows_absence(Some(Missing), is_own, unused));
