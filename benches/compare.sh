@@ -64,15 +64,22 @@ main() {
     [[ $ONLY != ?(journal) ]] || measure_journal
     if [[ $ONLY == overload ]]; then
         measure_overload
-        jq --slurp --raw-output -L "$ROOT/benches" --from-file "$ROOT/benches/overload.jq" "$SCRATCH/floods.json" >"$OUT"
+        write_page overload.jq "$SCRATCH/floods.json"
     elif [[ -n $ONLY ]]; then
         cp "$SCRATCH/$ONLY.json" "$OUT"
     else
         local chart=${OUT%.md}.svg reports=("$SCRATCH"/{orders,sustained,hold,journal,storm,mixed,relay,cancel,pending,names}.json)
-        jq --slurp --raw-output -L "$ROOT/benches" --arg chart "${chart##*/}" --from-file "$ROOT/benches/report.jq" "${reports[@]}" >"$OUT"
+        write_page report.jq --arg chart "${chart##*/}" "${reports[@]}"
         jq --slurp --raw-output --from-file "$ROOT/benches/chart.jq" "${reports[@]}" >"$chart"
     fi
     say "Written to $OUT, in $(seconds_since "$BEGAN_MS") s"
+}
+
+# write_page PROGRAM JQ_ARGUMENT...
+write_page() {
+    local linkage=static
+    is_static "$PROXY_BINARY" || linkage='dynamically linked'
+    jq --slurp --raw-output -L "$ROOT/benches" --arg linkage "$linkage" --from-file "$ROOT/benches/$1" "${@:2}" >"$OUT"
 }
 
 # measure_unreplicated: every scenario but the order mix, the cancels and the journal. Stops its brokers and proxies afterwards.

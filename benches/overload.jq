@@ -2,10 +2,13 @@
 
 include "format";
 
+def cpu_ms: .cpu_us_per_order.median | if . then . / 1000 | places(2) else . end | short;
+def steal: .steal_percent.median | if . then "\(round)%" else short end;
+
 def mixes:
     "| Setup | Load | Holds | Cancels | p99 lateness; of a direct send | CPU per order, ms | Steal time |", "|---|---|---|---|---|---|---|",
     (.[] | "| \(.setup) | \(.case | sub(" orders a second"; "/s")) | " + (.figures
-        | "\(times("hold")) | \(times("cancel")) | \(lateness) | \(.cpu_us_per_order.median | if . then . / 1000 | places(2) else . end | short) | \(.steal_percent.median | if . then "\(round)%" else short end) |")),
+        | "\(times("hold")) | \(times("cancel")) | \(lateness) | \(cpu_ms) | \(steal) |")),
     "";
 
 def floods:
@@ -25,7 +28,7 @@ def floods:
 "At these rates, the [order mix](benchmarks.md#steady-order-timeouts) had no rejection, and a p99 under 100 ms.",
 "A hard disk is allowed 150 ms. Rates are tried in steps of a quarter. A proxy has at least a million messages pending.",
 "Holds and cancels show p50 / p99 / p99.9 / maximum.",
-"Steal time is CPU time that the host withheld from this virtual machine. A few percent can end the search early.", "",
+"Steal time is CPU time that a host withholds from a virtual machine. It raises the p99, and so can lower the rate.", "",
 (map(.parts.orders[]?) | mixes),
 "## Ten million pending", "",
 "The run crosses midnight UTC, when the proxy splits a day's file.",
@@ -44,6 +47,5 @@ def floods:
 "- Relayed sends use the flood's connections. The last column starts 2 s after the flood, at half the capacity.", "",
 "## Method", "",
 "`benches/compare.sh --only overload` writes this page. The disks and brokers are those of the [other benchmarks](benchmarks.md).",
-(.[0] | "The proxy is the static binary of the packages, version \(.version).",
-    "The machine is \(machine). Brokers, proxies and load generator share it, over loopback."),
-"On a shared host, a proxy's highest rate can differ by a factor of two between runs."
+(.[0] | "The proxy is a \($linkage) binary of version \(.version).",
+    "The machine is \(machine). Brokers, proxies and load generator share it, over loopback.")

@@ -118,7 +118,7 @@ def journal:
   "## Method", "",
   "`benches/compare.sh` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`.", "",
   "- Machine: \(machine). Brokers, proxy and load generator share it, over loopback.",
-  "- \"proxy\" is the static binary of the packages, version \(.version), with `--flush sync`, no scrubbing and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
+  "- \"proxy\" is a \($linkage) binary of version \(.version), with `--flush sync`, no scrubbing and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
   "- \"stock 5.3.3\" has the default flush mode, so it acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers have a heap of 2 GiB and commit log files of 64 MiB, and are warmed up first.",
   "- Subjects take turns, and each round reverses their order. A turn lasts 250 ms, or one burst. The next one begins when the subject is idle, or after 2 s. So these rates are peak rates, and periodic work can fall into another subject's turn.",
   "- A ratio is the median of the rounds' ratios, and its interval comes from the sign test. A pair is discarded if its steal times differ by over five points, unless fewer than six would remain.",
