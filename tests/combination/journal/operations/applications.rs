@@ -71,13 +71,6 @@ impl Deployment {
         self.start(side);
         self.await_ready(side);
     }
-
-    /// The process is killed too, as after a power failure.
-    fn silence(&mut self, side: Side) {
-        self.network.set_connected(side, false);
-        self.kill(side);
-        self.has_dead_machine = true;
-    }
 }
 
 #[test]

@@ -5,10 +5,12 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import driver.WarmUp;
 import java.io.IOException;
 import java.io.InputStream;
+import java.lang.reflect.Field;
 import java.net.ConnectException;
 import java.net.HttpURLConnection;
 import java.net.SocketTimeoutException;
 import java.net.URI;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
@@ -24,7 +26,8 @@ import org.apache.rocketmq.common.message.MessageExt;
  * A stock producer at its default settings, which makes each kind of request five times a second. It prints one line for
  * each: {@code request KIND KEY START_MS END_MS CONFIRMED}.
  *
- * <p>It also consumes the topic in a group of its own, and prints {@code consumed KEY STORED_MS NOW_MS}.
+ * <p>It also consumes the topic in a group of its own, and prints {@code consumed KEY STORED_MS NOW_MS}. With proxies,
+ * it prints the producer's current name server as {@code namesrv ADDRESS}.
  *
  * <p>Arguments: its name, the topic, the name servers, and for proxies their admin addresses and a token. Without those, it
  * sends with a delay level. With the name "busy", it only sends, without pauses. A name with "orderly" consumes in order.
@@ -68,10 +71,21 @@ public final class Application {
         }
         application.admins = arguments[3].split(",");
         application.token = arguments[4];
-        application.repeat("plain", key -> application.send(key));
+        application.repeat("plain", key -> {
+            System.out.println("namesrv " + application.currentNameServer());
+            return application.send(key);
+        });
         application.repeat("delayed", key -> application.send(key, "TIMER_DELAY_MS", "2000"));
         application.repeat("named", key -> application.send(key, "TIMER_DELAY_SEC", "3600", "SCHEDULE_NAME", arguments[0]));
         application.repeat("cancel", application::holdAndCancel);
+    }
+
+    /** The client has no method for it. */
+    private Object currentNameServer() throws ReflectiveOperationException {
+        Object client = producer.getDefaultMQProducerImpl().getmQClientFactory().getMQClientAPIImpl().getRemotingClient();
+        Field chosen = client.getClass().getDeclaredField("namesrvAddrChoosed");
+        chosen.setAccessible(true);
+        return ((AtomicReference<?>) chosen.get(client)).get();
     }
 
     private void consume(String nameServers) throws Exception {

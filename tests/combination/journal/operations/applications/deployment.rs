@@ -66,7 +66,8 @@ pub(super) struct Deployment {
     violations: Vec<String>,
     /// False until the consumers have caught up once.
     limits_waits: bool,
-    pub(super) has_dead_machine: bool,
+    /// The [`ALTERNATING`] clients whose name server was on a machine that has died.
+    with_dead_name_server: Vec<&'static str>,
 }
 
 impl Deployment {
@@ -96,7 +97,7 @@ impl Deployment {
             dir,
             violations: Vec::new(),
             limits_waits: false,
-            has_dead_machine: false,
+            with_dead_name_server: Vec::new(),
         }
     }
 
@@ -141,6 +142,16 @@ impl Deployment {
     pub(super) fn kill(&mut self, side: Side) {
         self.keep_log(side);
         self.proxies.remove(&side);
+    }
+
+    /// The machine drops all packets. The process is killed too, as after a power failure.
+    pub(super) fn silence(&mut self, side: Side) {
+        let host = self.network.proxy(side);
+        let uses_host = |name: &&str| requests::name_server_host(&self.applications[name]) == host;
+        self.with_dead_name_server.extend(ALTERNATING.into_iter().filter(uses_host));
+        eprintln!("clients with a dead name server: {:?}", self.with_dead_name_server);
+        self.network.set_connected(side, false);
+        self.kill(side);
     }
 
     /// A graceful stop.
@@ -390,7 +401,7 @@ impl Deployment {
     }
 
     fn has_failed_too_long(&self, application: &str, limit_s: i64, period: &Range<i64>) -> bool {
-        let may_miss_refresh = self.has_dead_machine && ALTERNATING.contains(&application);
+        let may_miss_refresh = self.with_dead_name_server.contains(&application);
         let limit_s = match limit_s {
             ROUTE_REFRESH if application == "python" => PYTHON_ROUTE_REFRESH,
             ROUTE_REFRESH if may_miss_refresh => SECOND_ROUTE_REFRESH,

@@ -39,6 +39,13 @@ pub(super) fn read(application: &ChildGuard, period: &Range<i64>) -> Vec<Request
         .collect()
 }
 
+/// The host of the name server that a Java application's producer uses now.
+pub(super) fn name_server_host(application: &ChildGuard) -> String {
+    let output = output_of(application);
+    let host = output.lines().rev().find_map(|it| it.strip_prefix("namesrv ")?.split_once(':'));
+    host.expect("the application has printed no name server").0.to_owned()
+}
+
 /// What the application has said about one failed request.
 pub(super) fn error_of(application: &ChildGuard, key: &str) -> String {
     let prefix = format!("error {key} ");
