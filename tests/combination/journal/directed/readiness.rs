@@ -154,6 +154,8 @@ fn a_new_directory_waits_while_its_peer_has_set_its_lost_messages_aside() {
     test.group.await_journal(A, B, |it| it["unrecovered"] == true);
     test.group.start(B);
     test.group.await_problem(B, B, "a peer has the messages in journal/set-aside/");
+    // `a` still reports the role that it had before the loss. Only `b` shows its new claim.
+    test.group.await_journal(B, A, |it| !it["owner"].is_null());
     test.group.await_owner(A, A);
     test.group.settle();
     assert!(test.group.waits_for_journal(B));
