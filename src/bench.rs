@@ -98,7 +98,7 @@ fn measure(
         progress,
         stub: StubBroker::start()?,
         binary: std::env::current_exe()?,
-        topics: crate::sync::Mutex::default(),
+        topics: parking_lot::Mutex::default(),
     };
     let outcome = run_scenarios(&bench, scenarios);
     bench.delete_topics();

@@ -45,7 +45,7 @@
 //! - [`remoting`]: the RocketMQ wire protocol, without I/O.
 //! - `acl`: signatures, accounts and broker ACL rules.
 //! - `net`: accepting connections, TCP and TLS streams, and connection resets.
-//! - [`config`], [`clock`], [`disk`], [`metrics`], [`shutdown`], `sync`, `task` and `util`: basic
+//! - [`config`], [`clock`], [`disk`], [`metrics`], [`shutdown`], `task` and `util`: basic
 //!   services.
 //!
 //! [`offline`], [`budget`] and [`quiet`] are re-exports for backward compatibility.
@@ -95,7 +95,6 @@ pub mod session;
 mod setup;
 pub mod shutdown;
 pub mod store;
-mod sync;
 mod task;
 mod timers;
 mod transfer;

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
@@ -35,7 +36,6 @@ use crate::api::status::Condition;
 use crate::clock::since_boot;
 use crate::metrics::gate::GateMetrics;
 use crate::metrics::why;
-use crate::sync::Mutex;
 use crate::task::spawn_boxed;
 
 /// Writing this many bytes takes about as long as handling one small message.

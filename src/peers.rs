@@ -31,6 +31,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use dashmap::DashMap;
 use hyper::Method;
+use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::time::{Instant, sleep};
 
@@ -57,7 +58,6 @@ use crate::api::peers::{PeerRemoved, PeerState, PeerStates, RemovePeerQuery};
 use crate::api::{header, path};
 use crate::clock::since_boot;
 use crate::disk::Disk;
-use crate::sync::Mutex;
 use crate::util::log_limit::LogLimiter;
 use crate::util::random::new_rng;
 use crate::util::slowdown::RequestTimeout;

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::api::access::AuditEntry as Entry;
 use crate::clock::Clock;
 use crate::config::times::stamp;
 use crate::disk::access::if_exists;
-use crate::sync::Mutex;
 use crate::task::{spawn_blocking, spawn_boxed};
 
 /// The size at which the log is rotated. One rotated file is kept.

@@ -7,13 +7,13 @@ use axum::http::header::RETRY_AFTER;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::listener::ClientAddress;
 use crate::api::header;
 use crate::api::problem::Problem;
 use crate::net::descriptor_budget::DescriptorBudget;
 use crate::overload::{Busy, GatePermit, RequestGate};
-use crate::sync::Mutex;
 
 const RETRY_AFTER_SECONDS: &str = "1";
 

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -44,7 +45,6 @@ use crate::overload::RequestGate;
 use crate::peers::Peers;
 use crate::shutdown::Stopping;
 use crate::store::{LookupError, TopicCount};
-use crate::sync::Mutex;
 use crate::timers::{TimerService, text};
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::Cluster;

@@ -5,13 +5,13 @@
 //! has not verified itself never go over a connection that other clients use.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{Admission, Rejection};
 use crate::acl::signature::ACCESS_KEY;
 use crate::remoting::code::request::RECALL_MESSAGE;
 use crate::remoting::command::Command;
 use crate::remoting::send::Send;
-use crate::sync::Mutex;
 use crate::upstream::UpstreamError;
 use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
 use crate::upstream::broker_metadata::BrokerMetadata;

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use anyhow::{Context, bail};
+use parking_lot::Mutex;
 use rustix::fs::{Advice, fadvise};
 
 use crate::config::units::Bytes;
 use crate::disk::Disk;
 use crate::disk::filesystem_type::FilesystemType;
-use crate::sync::Mutex;
 
 /// The temporary directory and the child processes of a benchmark.
 #[derive(Debug)]

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use super::cleanup::BenchResources;
 use super::cluster::{self, TempTopic};
 use super::ledger::TimingLedger;
@@ -18,7 +20,6 @@ use super::sample::Sample;
 use super::stub_broker::StubBroker;
 use crate::clock::{Clock, SystemClock};
 use crate::journal;
-use crate::sync::Mutex;
 
 /// The proxy's name in reports.
 pub(super) const PROXY: &str = "proxy";

@@ -4,12 +4,13 @@ use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
+
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{Send, SendField};
-use crate::sync::Mutex;
 
 /// Half messages by commit log offset, kept until their transaction ends.
 #[derive(Debug, Default)]

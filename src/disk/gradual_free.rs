@@ -11,10 +11,10 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 use std::{io, thread};
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::Disk;
-use crate::sync::Mutex;
 
 const STEP_BYTES: u64 = 4 << 20;
 const STEP_INTERVAL: Duration = Duration::from_millis(20);

@@ -13,13 +13,13 @@ use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use self::encoding::OnDisk;
 use super::{Disk, access, dir_of};
-use crate::sync::Mutex;
 use crate::task::spawn_blocking;
 
 /// The largest file is the route cache: 16 MiB, in the worst case with every byte escaped.

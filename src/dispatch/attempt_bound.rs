@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -21,7 +22,6 @@ use self::state_file::{NEAR_RANGE_MS, Period, Running, State};
 use crate::clock::{Clock, EpochMs, millis, since_boot};
 use crate::disk::state_file::LoadError;
 use crate::store::{Hold, Lsn, Store, TimerId};
-use crate::sync::Mutex;
 use crate::task::spawn_blocking;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);

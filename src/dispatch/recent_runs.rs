@@ -6,12 +6,13 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use crate::api::names::Stamp;
 use crate::api::series::RunHistory;
 use crate::clock::since_boot;
 use crate::intercept::schedule::name_hash;
 use crate::store::Hold;
-use crate::sync::Mutex;
 use crate::util::slowdown::RequestTimeout;
 
 /// Longer than a registration takes.

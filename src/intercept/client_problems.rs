@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use crate::api::status::{Condition, ConditionCode, ConditionParams};
 use crate::clock::since_boot;
-use crate::sync::Mutex;
 
 const REPORT_PERIOD: Duration = Duration::from_mins(15);
 /// How often the description of a recurring problem is renewed.

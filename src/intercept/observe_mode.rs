@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use super::decide::Decision;
 use crate::api::status::ObservedAction;
 use crate::clock::EpochMs;
-use crate::sync::Mutex;
 
 /// Bounds memory; more rows than an operator would read.
 const MAX_ROWS: usize = 10_000;

@@ -29,6 +29,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 pub(super) use self::checkpoint::{ReplayPosition, ReplayUpdate, SavedCopies};
 use self::index_entry::IndexEntry;
@@ -39,7 +40,6 @@ use super::host::{Table, TableBatch};
 use crate::clock::EpochMs;
 use crate::intercept::transaction_marks::is_transaction_mark;
 use crate::store::{CancelRecord, Completion, HistoryQuery, LookupHashes, MessageKey, TimerId};
-use crate::sync::Mutex;
 use crate::task::ThreadLimit;
 
 pub(super) const MESSAGES: u8 = b'm';

@@ -12,6 +12,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -29,7 +30,6 @@ use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
 use crate::overrides::{Listing, Overrides};
 use crate::store::{BrokerTotals, LaneKey, PageOrder, Replicated, Scan};
-use crate::sync::Mutex;
 
 /// Why a queue cannot confirm or decide a request now. A retry may succeed.
 #[derive(Debug, thiserror::Error)]

@@ -22,6 +22,7 @@ mod tenure;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use self::context::QueueContext;
@@ -38,7 +39,6 @@ use super::queue::state::{Mode, Problem, ProblemKind};
 use super::queue::{Queue, Queues};
 use crate::api::journal::Role;
 use crate::clock::since_boot;
-use crate::sync::Mutex;
 use crate::upstream::UpstreamError;
 use crate::util::backoff::Backoff;
 

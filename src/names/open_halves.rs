@@ -4,10 +4,10 @@
 use std::num::NonZeroUsize;
 
 use lru::LruCache;
+use parking_lot::Mutex;
 
 use super::table::hash_of;
 use crate::api::names::{Stamp, TopicAndName};
-use crate::sync::Mutex;
 
 /// About 7 MiB.
 const MAX_NAMES: NonZeroUsize = NonZeroUsize::new(100_000).unwrap();

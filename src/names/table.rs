@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 
 use crate::api::actor::Actor;
@@ -12,7 +13,6 @@ use crate::api::names::{NameResult, Stamp, TopicAndName};
 use crate::clock::EpochMs;
 use crate::intercept::schedule::name_hash;
 use crate::store::Replacement;
-use crate::sync::Mutex;
 
 #[derive(Default)]
 pub(super) struct NameTable {

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -23,7 +24,6 @@ use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::metrics::Metrics;
 use crate::remoting::route::{RouteError, ids_are_quoted, with_ids_quoted};
-use crate::sync::Mutex;
 use crate::task::spawn_boxed;
 
 /// How the route cache is persisted.

@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
-
-use crate::sync::Mutex;
 
 /// The kind of port that a client connects to.
 #[derive(Debug, Clone, Copy)]

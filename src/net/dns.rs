@@ -11,12 +11,12 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::clock::since_boot;
-use crate::sync::Mutex;
 
 /// The shortest interval between two lookups of a name.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);

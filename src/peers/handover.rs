@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::{Extent, Peers};
 use crate::clock::since_boot;
-use crate::sync::Mutex;
 
 /// Leaves time for another attempt within the 3 s for which clients wait.
 const MAX_WAIT: Duration = Duration::from_millis(1_500);

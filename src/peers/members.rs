@@ -8,12 +8,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
-use crate::sync::Mutex;
 
 const MAX_MEMBERS: usize = 1_000;
 

@@ -5,11 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::sync::Mutex;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Far more than a group has proxies. A process that is forgotten causes one early synchronization.

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::PeerMembers;
@@ -15,7 +16,6 @@ use super::compat::brokers_of_older_peer;
 use super::network::PeerNetwork;
 use crate::api::client::{AdminClient, ProxyCheck, Response, WrongServer};
 use crate::api::header;
-use crate::sync::Mutex;
 
 /// A proxy reports only the smallest hashes, so two similar lists still have some in common.
 const MAX_HASHES: usize = 32;

@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
+use parking_lot::Mutex;
+
 use crate::acl::signature::ACCESS_KEY;
 use crate::api::actor::{Actor, MAX_FIELD_BYTES, Means};
 use crate::remoting::command::Command;
-use crate::sync::Mutex;
 
 /// The latest actor of one connection. Its next request usually has the same, and then allocates
 /// nothing.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt;
 use futures_util::future::OptionFuture;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -30,7 +31,6 @@ use crate::remoting::header_peek::HeaderPeek;
 use crate::remoting::{message_id, scan};
 use crate::session::local_requests::relayed_half_cache::{ConnectionToken, KeyHash};
 use crate::shutdown::Stage;
-use crate::sync::Mutex;
 
 /// Closes a session that is idle in both directions. A live broker closes it after 120 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(150);

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::Deserialize;
 
 use super::store_host::PullResponse;
@@ -26,7 +27,6 @@ use crate::remoting::header::Header;
 use crate::remoting::header_peek::HeaderPeek;
 use crate::remoting::route::BrokerId;
 use crate::remoting::send::RETRY_PREFIX;
-use crate::sync::Mutex;
 
 /// The `MQVersion` ordinals of 5.0.0 to 5.3.0.
 const EARLY_JAVA_5: Range<i32> = 412..475;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::SessionShared;
@@ -24,7 +25,6 @@ use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
 use crate::remoting::send::is_send;
 use crate::shutdown::Stage;
-use crate::sync::Mutex;
 use crate::upstream::config_cache::ConfigState;
 
 /// The part of a session that its requests' tasks share.

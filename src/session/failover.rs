@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -21,7 +22,6 @@ use crate::remoting::frame::SerializeType;
 use crate::remoting::header::Header;
 use crate::remoting::header_peek::HeaderPeek;
 use crate::shutdown::{Stage, Stopping};
-use crate::sync::Mutex;
 
 /// A Java client cannot decode this frame, so it closes the connection and fails its pending
 /// requests. A reset does the same, but a load balancer may turn it into an ordinary close.

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::intercept::hold::PendingResponse;
 use crate::overload::GatePermit;
 use crate::store::{HoldCallback, HoldError, Outcome};
-use crate::sync::Mutex;
 use crate::util::budget::BudgetPermit;
 
 /// The limit per connection. When it is reached, reading stops until responses are written.

@@ -4,10 +4,9 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver, Sender};
-
-use crate::sync::Mutex;
 
 /// For each topic, a channel that closes when its last waiting request is done.
 #[derive(Default)]

@@ -9,12 +9,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::overload::{RequestKind, WaitingRequest};
-use crate::sync::Mutex;
 use crate::util::slowdown::RequestTimeout;
 
 /// A producer's pipeline is deep if its waiting requests have this cost, over all brokers.

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::message::Lsn;
-use crate::sync::Mutex;
 
 type Waiters = HashMap<Lsn, oneshot::Sender<()>>;
 

@@ -10,12 +10,12 @@ use std::ops::{Bound, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::RngExt;
 
 use super::loss::LossReport;
 use super::message::{Lsn, Place, TimerId};
 use crate::clock::{Clock, EpochMs};
-use crate::sync::Mutex;
 use crate::util::random::new_rng;
 
 const MAX_EXPORTS: usize = 64;

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::error::HoldError;
 use crate::disk::Disk;
-use crate::sync::Mutex;
 
 /// Minimum interval between checks, which run only on demand. At most a few segments can fill up in
 /// this time.

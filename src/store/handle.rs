@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{SetOnce, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
@@ -41,7 +42,6 @@ use super::topic_counts::DueHistogram;
 use super::withdrawn::WithdrawnSet;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
-use crate::sync::Mutex;
 use crate::task::spawn_blocking;
 
 /// Limits the memory and scan size of a listing that encounters many unreadable records.

@@ -12,6 +12,7 @@ use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +22,6 @@ use super::lock_and_format::{Format, SegmentSeq};
 use super::message::Lsn;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
-use crate::sync::Mutex;
 
 /// The maximum number of cancel records in `shutdown.json`. The newest ones are kept, and
 /// `cancels_from` shows the truncation.

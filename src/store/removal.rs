@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use super::cancel_record::{CancelCause, CancelRecord};
 use super::completion::Completion;
 use super::error::HoldError;
@@ -19,7 +21,6 @@ use super::replication::{CancelFallback, Replicated, Replicator};
 use super::withdrawn::{UnconfirmedGuard, WithdrawnSet};
 use crate::api::actor::Actor;
 use crate::api::messages::EndedAs;
-use crate::sync::Mutex;
 
 const DAY_MS: i64 = 86_400_000;
 /// How long after its due time an unconfirmed cancel is still resumed by a restart.

@@ -6,8 +6,9 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
+
 use super::message::{Hold, TimerId};
-use crate::sync::Mutex;
 
 type RescheduledIds = Mutex<BTreeSet<TimerId>>;
 

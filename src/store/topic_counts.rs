@@ -8,9 +8,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use dashmap::DashMap;
+use parking_lot::Mutex;
 
 use crate::clock::EpochMs;
-use crate::sync::Mutex;
 
 /// Bucket widths. The next larger one is used when there are too many buckets.
 const BUCKET_WIDTHS_MS: [i64; 5] = [10_000, 60_000, 600_000, 3_600_000, 86_400_000];

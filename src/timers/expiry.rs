@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 pub(crate) use self::contents::{FileSummary, SavedLines};
@@ -21,7 +22,6 @@ use crate::clock::EpochMs;
 use crate::dispatch::send_checks::Expirer;
 use crate::metrics::schedule::ExpiryMetrics;
 use crate::store::{Due, Held, Hold, HoldError, NEVER_EXPIRES};
-use crate::sync::Mutex;
 use crate::task::spawn_blocking;
 use crate::util::log_limit::LogLimiter;
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::EpochMs;
-use crate::sync::Mutex;
 
 /// No broker checks back earlier by default.
 const EARLIEST_CHECK_BACK: Duration = Duration::from_secs(3);

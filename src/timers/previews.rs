@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::timer::Timer;
@@ -9,7 +10,6 @@ use crate::api::changes::CancelRangeQuery;
 use crate::api::journal::JournalScope;
 use crate::clock::EpochMs;
 use crate::store::{Held, LaneKey, TimerId};
-use crate::sync::Mutex;
 
 const MAX_PREVIEWS: usize = 64;
 

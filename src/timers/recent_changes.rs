@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use lru::LruCache;
-
-use crate::sync::Mutex;
+use parking_lot::Mutex;
 
 /// About 6 MiB.
 const MAX_KEYS: usize = 100_000;

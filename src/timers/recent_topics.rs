@@ -5,8 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::sync::Mutex;
+use parking_lot::Mutex;
 
 const RETENTION: Duration = Duration::from_secs(10 * 60);
 /// Twice the topics of the largest supported cluster. Further ones are ignored.

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::TransferError;
@@ -17,7 +18,6 @@ use crate::api::transfer::{SavedFile, SavedFileQuery, SavedKind};
 use crate::disk::access;
 use crate::peers::Peers;
 use crate::store::{HoldError, Store};
-use crate::sync::Mutex;
 use crate::task::spawn_blocking;
 
 const KINDS: [SavedKind; 3] =

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 
@@ -31,7 +32,6 @@ use crate::config::format_levels;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
 use crate::remoting::route::BrokerId;
-use crate::sync::Mutex;
 
 /// The cluster and name of each broker that was last seen with ACL disabled.
 pub(crate) type BrokersWithoutAcl = watch::Receiver<BTreeSet<(String, String)>>;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -20,7 +21,6 @@ use crate::acl::Acl;
 use crate::clock::since_boot;
 use crate::remoting::code::request::{GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO};
 use crate::remoting::route::BrokerId;
-use crate::sync::Mutex;
 use crate::task::JoinSetExt;
 use crate::util::backoff::Backoff;
 

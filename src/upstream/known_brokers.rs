@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::client::Client;
 use super::fingerprint::Fingerprint;
 use crate::remoting::route::BrokerId;
-use crate::sync::Mutex;
 
 /// A name server lists a silent broker for 120 s, and checks that every 10 s.
 const MAX_STALE_LISTING: Duration = Duration::from_secs(130);

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -28,7 +29,6 @@ use crate::remoting::code::request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER;
 use crate::remoting::code::request::{GET_BROKER_CLUSTER_INFO, GET_ROUTEINFO_BY_TOPIC};
 use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
-use crate::sync::Mutex;
 
 /// Timeouts for name server requests.
 #[derive(Debug, Clone)]

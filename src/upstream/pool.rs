@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use rand::RngExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -20,7 +21,6 @@ use super::connect_options::ConnectOptions;
 use crate::metrics::Metrics;
 use crate::net::dns;
 use crate::remoting::route::BrokerId;
-use crate::sync::Mutex;
 use crate::task::spawn_boxed;
 use crate::util::backoff::Backoff;
 use crate::util::random::new_rng;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::nameservers::NameServers;
 use crate::remoting::route::{QueueData, find_queue_count, queues_with_counts};
-use crate::sync::Mutex;
 
 /// No caller accepts an older route.
 pub(super) const MAX_ROUTE_AGE: Duration = Duration::from_secs(5);

@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::sync::Mutex;
+use parking_lot::Mutex;
 
 /// The minimum time between lines of the same kind.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,12 +8,12 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::text_file::{decode_lines, read_limited};
 use crate::config::Invalid;
-use crate::sync::Mutex;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// No loader accepts a larger file.

@@ -7,12 +7,12 @@
 use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::slowdown::RequestTimeout;
-use crate::sync::Mutex;
 
 /// A round that takes longer is probably waiting for the disk or a peer.
 const SLOW_ROUND: RequestTimeout = RequestTimeout::from_millis(2);

@@ -1,8 +1,7 @@
 //! Lets concurrent callers share one run of an operation.
 
 use futures_util::future::{BoxFuture, FutureExt, Shared, WeakShared};
-
-use crate::sync::Mutex;
+use parking_lot::Mutex;
 
 /// The running operations, by key. One ends when it completes or its last caller has given up.
 #[derive(Debug)]

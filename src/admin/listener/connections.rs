@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use slab::Slab;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-
-use crate::sync::Mutex;
 
 /// The time that a connection has for its next request before it may be closed. Otherwise the
 /// request could meet the close, and its caller could not tell whether it had an effect.

@@ -9,10 +9,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use hyper::Method;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{AdminClient, ClientError, Connection, Deadline, Request, Response, read_body};
-use crate::sync::Mutex;
 
 /// Shorter than the idle timeouts of firewalls and reverse proxies.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(2);

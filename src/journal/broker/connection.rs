@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tokio::time::sleep;
@@ -22,7 +23,6 @@ use crate::journal::host::{
 use crate::remoting::broker_message::{BrokerMessage, split_first};
 use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
-use crate::sync::Mutex;
 use crate::timers::export_format::TEMPLATE_TOPIC;
 use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::broker_metadata::BrokerRegistry;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Copies;
@@ -13,7 +14,6 @@ use crate::journal::format::last_holds::OwnerPosition;
 use crate::journal::host::threads::FLUSHES;
 use crate::journal::host::{Table, TableBatch};
 use crate::overrides::Overrides;
-use crate::sync::Mutex;
 
 const CHECKPOINT: &[u8] = b"s";
 const OVERRIDES: &[u8] = b"o";

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use futures_util::future::{join, try_join4};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -31,7 +32,6 @@ use crate::store::{
     CancelRecord, Completion, Held, HistoryRecord, Hold, Identity, LookupHashes, MessageKey,
     Outcome, Replicated,
 };
-use crate::sync::Mutex;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a deferred load looks at the clock.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::sync::Mutex;
+use parking_lot::Mutex;
 
 /// RocksDB flushes one database at this size by itself.
 pub(crate) const MEMTABLE_BYTES: usize = 16 << 20;

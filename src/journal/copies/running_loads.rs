@@ -12,6 +12,7 @@ use anyhow::ensure;
 use arc_swap::ArcSwap;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -23,7 +24,6 @@ use crate::store::{
     DueHistogram, Filter, HistoryQuery, HistoryRecord, HistorySearch, Hold, LookupHashes,
     PageCheck, TopicCounter,
 };
-use crate::sync::Mutex;
 use crate::util::slowdown::RequestTimeout;
 
 /// How long a lookup waits for its matches, plus a millisecond per name.

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::api::peers::{Encryption, PeerStates};
-use crate::sync::Mutex;
 
 /// How long unencrypted entries stay readable. Their owner replaces them by a compaction.
 const GRACE_PERIOD: Duration = Duration::from_secs(3_600);

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use aws_lc_rs::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
 use aws_lc_rs::hmac;
+use parking_lot::Mutex;
 
 use super::encryption::EncryptionTransition;
 use crate::acl::{ProxyAccount, Signer, derive_key};
 use crate::api::peers::Encryption;
 use crate::config::Invalid;
 use crate::store::Hold;
-use crate::sync::Mutex;
 use crate::util::reload::{Reloadable, read_text, warn_if_world_readable};
 use crate::util::text_file::unquote;
 

@@ -11,6 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -22,7 +23,6 @@ use crate::disk::space_reserve::SpaceReserve;
 use crate::disk::state_file::{self, Policy, StateFile};
 use crate::journal::broker::view::LastEntry;
 use crate::journal::host::threads::{OPTIONAL_SAVES, REQUIRED_SAVES};
-use crate::sync::Mutex;
 
 /// The last entry is by one of the latest processes, unless none of them reached the broker.
 const MAX_PROCESSES: usize = 64;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::roster::Roster;
@@ -16,7 +17,6 @@ use crate::journal::broker::connection::{name_of_topic, topic_of};
 use crate::journal::broker::tail::Tail;
 use crate::journal::host::QueueAddress;
 use crate::overrides::{Listing, drop_command};
-use crate::sync::Mutex;
 use crate::util::shell::ShellCommand;
 
 /// Longer than the takeover timeout, so that a configured standby claims the queue first.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::queue_readiness::{
@@ -18,7 +19,6 @@ use crate::journal::queue::state::{QueueName, QueueState};
 use crate::overrides::Overrides;
 use crate::peers::PeerSurvey;
 use crate::store::LaneKey;
-use crate::sync::Mutex;
 
 const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
 /// Longer than the 30 s for which Kubernetes caches the addresses of the peers.

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 use super::threads::FLUSHES;
 use super::{JournalFiles, OnOpenError, Table, TableFuture};
@@ -17,7 +18,6 @@ use crate::disk::Disk;
 use crate::journal::copies::database::{Database, SharedMemory};
 use crate::journal::format::owner_state::{self, OwnerFiles, OwnerState, Urgency};
 use crate::store::Held;
-use crate::sync::Mutex;
 use crate::task::spawn_blocking;
 use crate::timers::write_backup;
 

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -21,7 +22,6 @@ use crate::journal::copies::Copies;
 use crate::journal::format::header::{EntryHeader, EntryKind};
 use crate::journal::format::last_holds::OwnerPosition;
 use crate::store::TimerId;
-use crate::sync::Mutex;
 
 const MAX_RULED_OUT: usize = 16;
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 
 use crate::clock::since_boot;
@@ -12,7 +13,6 @@ use crate::journal::context::JournalContext;
 use crate::journal::queue::state::{Mode, Problem, ProblemKind};
 use crate::journal::queue::{Queue, Queues};
 use crate::metrics::journal::QueueMetrics;
-use crate::sync::Mutex;
 
 /// What every phase may use, with or without a connection.
 /// The state that it reaches is shared with requests, and has its own locks.

@@ -7,8 +7,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Weak};
 
 use lru::LruCache;
-
-use crate::sync::Mutex;
+use parking_lot::Mutex;
 
 /// Most commits follow within milliseconds.
 const MAX_ENTRIES: usize = 100_000;

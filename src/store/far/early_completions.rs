@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 
+use parking_lot::RwLock;
+
 use super::checkpoint::FileState;
 use super::completion_file;
 use crate::clock::EpochMs;
@@ -21,7 +23,6 @@ use crate::store::data_dir::DataDir;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u64_at, verify_crc};
 use crate::store::lock_and_format::Format;
 use crate::store::message::{Lsn, Place};
-use crate::sync::RwLock;
 
 const KIND: FileKind = FileKind { magic: b"RMQTENDS", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 40;

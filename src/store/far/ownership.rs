@@ -12,6 +12,8 @@ mod withdraw;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use super::checkpoint::{Checkpoint, FileState};
 use super::early_completions::EarlyCompletions;
 use super::files_by_time::FilesByTime;
@@ -23,7 +25,6 @@ use crate::store::context::StoreContext;
 use crate::store::level::{TEN_MINUTES, UncopiedMessage};
 use crate::store::message::{Due, Lsn, Place};
 use crate::store::queues::to_far::FarUpdates;
-use crate::sync::Mutex;
 
 /// Bulk changes release the locks after this many messages, because requests need them too.
 const MESSAGES_PER_LOCK: usize = 1_024;

@@ -8,9 +8,10 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use parking_lot::RwLock;
+
 use crate::clock::EpochMs;
 use crate::store::message::{Lsn, Place};
-use crate::sync::RwLock;
 
 /// Time is counted in ticks, so that a suspended process or a clock step counts only once.
 const TICK_MS: u64 = 15_000;

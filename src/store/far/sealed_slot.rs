@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fixedbitset::FixedBitSet;
+use parking_lot::{Mutex, RwLock};
 
 use super::checkpoint::FileState;
 use super::completed_set::CompletedSet;
@@ -20,7 +21,6 @@ use crate::store::corruption::Corruption;
 use crate::store::data_dir::DataDir;
 use crate::store::level::Slot;
 use crate::store::message::{Home, Lsn, Place};
-use crate::sync::{Mutex, RwLock};
 
 /// The index of a sealed file, and which of its entries are completed or loaded.
 pub(super) struct SealedSlot {

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
 use fixedbitset::FixedBitSet;
+use parking_lot::Mutex;
 
 use crate::clock::EpochMs;
 use crate::disk::{access, temporary};
@@ -28,7 +29,6 @@ use crate::store::encoding::{FileKind, PutFields, u64_at, verify_crc};
 use crate::store::lock_and_format::Format;
 pub(crate) use crate::store::lock_and_format::SegmentSeq;
 use crate::store::message::{Lsn, TimerId};
-use crate::sync::Mutex;
 
 /// Number of zero bytes written after the last record. No record starts with them.
 pub(crate) const END_MARKER_LEN: usize = 8;

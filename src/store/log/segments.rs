@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, RwLock};
+
 use super::segment::{Segment, SegmentSeq};
 use super::segment_index::{LogSnapshot, SegmentContents};
 use crate::store::loss::Loss;
-use crate::sync::{Mutex, RwLock};
 use crate::util::background::yield_cpu;
 
 /// The segment files by number, for readers.

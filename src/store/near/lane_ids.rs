@@ -6,10 +6,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use parking_lot::RwLock;
 use slab::Slab;
 
 use crate::store::message::{LaneId, LaneKey};
-use crate::sync::RwLock;
 
 /// The lane ids in use.
 #[derive(Debug, Default)]

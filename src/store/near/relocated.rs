@@ -4,8 +4,9 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
+
 use crate::store::message::{Due, Home, Lsn};
-use crate::sync::Mutex;
 
 /// New record locations by LSN. Bounded by the number of overdue messages in memory.
 #[derive(Debug, Default)]

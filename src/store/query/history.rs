@@ -34,6 +34,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
 use prometheus_client::metrics::counter::Counter;
 
 use self::file_filters::{FileFilters, history_path, list_files};
@@ -52,7 +53,6 @@ use crate::store::completion::Completion;
 use crate::store::encoding::u64_at;
 use crate::store::key_hash::{key_hash, unique_key_hash};
 use crate::store::message::{Held, TimerId};
-use crate::sync::{Condvar, Mutex};
 
 /// The directories of the main history and [`History::replaced`], relative to the data directory.
 pub(crate) const DIRS: [&str; 2] = ["history", "history/replaced"];

@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -37,7 +38,6 @@ use crate::store::cancel_record::CancelSearch;
 use crate::store::far::{CancelBlocks, Checkpoint, LogRelease};
 use crate::store::message::{Lsn, TimerId};
 use crate::store::queues::to_writer::CommitQueue;
-use crate::sync::{Condvar, Mutex, RwLock};
 use crate::util::slowdown::RequestTimeout;
 
 /// A bulk lookup is split across threads only if it has enough keys.

@@ -2,10 +2,10 @@
 //! A completed record never becomes pending again, and new records have higher LSNs.
 
 use lru::LruCache;
+use parking_lot::Mutex;
 
 use super::KeyQuery;
 use crate::store::message::Lsn;
-use crate::sync::Mutex;
 
 /// An estimate of an entry's memory, apart from its key and its list.
 const ENTRY_BYTES: usize = 256;

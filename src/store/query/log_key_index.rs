@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::hash_filter::{HashFilter, bucket_of};
 use crate::store::log::segment::SegmentSeq;
 use crate::store::log::segment_index::SegmentContents;
 use crate::store::log::segments::Segments;
-use crate::sync::{Mutex, MutexGuard};
 
 /// Messages of the active segment indexed per lock acquisition, which blocks the writer.
 const MESSAGES_PER_LOCK: usize = 4_096;

@@ -6,11 +6,11 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use lru::LruCache;
+use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 
 use crate::store::data_dir::DataDir;
 use crate::store::far::SlotFile;
-use crate::sync::Mutex;
 
 const MIN_FILES: u64 = 64;
 /// Enough for delays of ten hours to a year.

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
+
 use crate::clock::{Alarm, EpochMs};
-use crate::sync::{Mutex, MutexGuard};
 
 /// Shared state and the alarm that its consumer sleeps on.
 pub(super) struct Mailbox<T> {

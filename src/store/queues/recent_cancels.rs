@@ -6,9 +6,10 @@
 use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
+
 use crate::store::cancel_record::{CancelRecord, CancelSearch};
 use crate::store::message::Lsn;
-use crate::sync::Mutex;
 
 const CHUNK_RECORDS: usize = 1_024;
 

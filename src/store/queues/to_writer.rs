@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::SetOnce;
 
 use super::commit_pace::CommitPace;
@@ -30,7 +31,6 @@ use crate::store::near::order_gate::Withdrawal;
 use crate::store::options::HOLD_TIMEOUT;
 use crate::store::reschedule_watchers::RescheduleWatchers;
 use crate::store::series_index::SeriesIndex;
-use crate::sync::{Condvar, Mutex, MutexGuard};
 
 /// How long a completion may wait to share a write with other records.
 const MAX_COMPLETION_DELAY: Duration = Duration::from_millis(5);

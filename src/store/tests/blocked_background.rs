@@ -7,12 +7,13 @@ use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::path::PathBuf;
 
+use parking_lot::{Condvar, Mutex};
+
 use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE, wait_until};
 use super::withdraw::{cancel, change, poll_notices};
 use super::*;
 use crate::disk::DiskOp;
 use crate::disk::access::faults;
-use crate::sync::{Condvar, Mutex};
 
 const MIDNIGHT: EpochMs = 19_700 * DAY;
 /// No boundary advances between this time and midnight, when a day is split.

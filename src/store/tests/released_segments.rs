@@ -4,6 +4,7 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::crash::snapshot;
@@ -11,7 +12,6 @@ use super::far::{CYCLE_INTERVAL, DAY, wait_until};
 use super::withdraw::{cancel, change};
 use super::*;
 use crate::disk::DiskOp;
-use crate::sync::Mutex;
 
 const DUE_MS: EpochMs = NOW + 400 * DAY;
 const DONE: Changed = Changed::Done { maybe_sent: false };

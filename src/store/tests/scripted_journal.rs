@@ -5,9 +5,9 @@ use std::future::ready;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, join_all};
+use parking_lot::Mutex;
 
 use super::*;
-use crate::sync::Mutex;
 
 /// It is not writable for the lanes of this broker.
 pub(super) const BLOCKED_BROKER: &str = "broker-a";

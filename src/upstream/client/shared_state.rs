@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -14,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 use super::{Silence, UpstreamResponse};
 use crate::remoting::frame::Frame;
 use crate::remoting::header::Header;
-use crate::sync::Mutex;
 use crate::upstream::UpstreamError;
 
 /// How long a retired connection may be silent. A replaced master that still responds gets to

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::sync::Mutex;
 use crate::upstream::UpstreamError;
 
 #[derive(Debug)]

@@ -9,11 +9,11 @@ const FILE_LINES: usize = 700;
 /// Modules and what they may import. Each row may name only modules of the rows above it.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("sync task", &[]),
-    ("clock disk metrics shutdown", &["sync", "task"]),
+    ("clock disk metrics shutdown", &["task"]),
     ("config", &["clock"]),
-    ("util", &["clock", "config", "disk", "sync"]),
-    ("net", &["clock", "config", "metrics", "sync", "task", "util"]),
-    ("api", &["config", "net", "sync", "task", "util"]),
+    ("util", &["clock", "config", "disk"]),
+    ("net", &["clock", "config", "metrics", "task", "util"]),
+    ("api", &["config", "net", "task", "util"]),
     ("overload", &[]),
     ("remoting", &[]),
     ("acl", &["config", "remoting", "task", "util"]),

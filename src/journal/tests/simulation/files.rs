@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::{BoxFuture, ready};
+use parking_lot::Mutex;
 
 use super::ledger::index_of;
 use super::store::RECORD_BYTES;
@@ -20,7 +21,6 @@ use crate::journal::host::{
 };
 use crate::overrides::Overrides;
 use crate::store::{CancelRecord, Completion, Found, Held, Hold, Lsn, TimerId};
-use crate::sync::Mutex;
 
 /// What survives a crash.
 #[derive(Clone, Default)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -21,7 +22,6 @@ use crate::store::{
     MessageKey, MessagePage, Outcome, PageOrder, Replicated, Replicator, Scan, StoredRecord,
     TimerId,
 };
-use crate::sync::Mutex;
 
 pub(super) const RECORD_BYTES: u64 = 256;
 /// Small, so that most listings have several pages.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::ledger::index_of;
@@ -12,7 +13,6 @@ use crate::clock::EpochMs;
 use crate::journal::service::Journal;
 use crate::journal::tests::hold;
 use crate::store::{Completion, Found, Held, Hold, Identity, LaneKey, Outcome, Replicated};
-use crate::sync::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tracing::subscriber::DefaultGuard;
@@ -21,7 +22,6 @@ use crate::journal::host::Deferral;
 use crate::journal::queue::Queue;
 use crate::journal::tests::NOW_MS;
 use crate::remoting::route::BrokerId;
-use crate::sync::Mutex;
 
 pub(super) const TICK: Duration = Duration::from_millis(20);
 pub(super) const LEASE: Duration = Duration::from_secs(1);

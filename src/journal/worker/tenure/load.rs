@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -19,7 +20,6 @@ use crate::journal::format::header::EntryHeader;
 use crate::journal::queue::state::{LoadProgress, Mode};
 use crate::journal::worker::{COPY_TIMEOUT, Cursor, Link, QueueContext};
 use crate::overrides::Overrides;
-use crate::sync::Mutex;
 use crate::task::spawn_long_lived;
 
 /// What a claim adds to the store.

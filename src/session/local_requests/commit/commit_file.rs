@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -16,7 +17,6 @@ use super::saved_commit::SavedCommit;
 use crate::disk::Disk;
 use crate::disk::space_reserve::SpaceReserve;
 use crate::disk::state_file::{Policy, StateFile};
-use crate::sync::Mutex;
 use crate::task::spawn_blocking;
 
 /// Enough for two versions of a file with 4,000 commits.

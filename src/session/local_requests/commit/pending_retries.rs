@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
@@ -13,7 +14,6 @@ use super::{Commit, TransactionKey, is_check_back};
 use crate::api::status::{Unfinished, Work};
 use crate::remoting::command::Command;
 use crate::session::local_requests::ext_number;
-use crate::sync::Mutex;
 use crate::timers::PendingCommit;
 
 const MAX_OPEN_COMMITS: usize = 100_000;

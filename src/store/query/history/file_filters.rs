@@ -6,9 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
 
+use parking_lot::Mutex;
+
 use super::bloom::{self, BloomFilter, MappedFilter};
 use crate::disk::access::if_exists;
-use crate::sync::Mutex;
 
 /// The number of hashes that the filter of the active file is sized for.
 const ACTIVE_CAPACITY: usize = 2_500_000;

@@ -5,6 +5,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 
 use super::bloom;
@@ -15,7 +16,6 @@ use super::record::{self, HistoryRecord, RecordPredicate};
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
 use crate::store::corruption::Corruption;
-use crate::sync::Mutex;
 
 const UNREADABLE: &str = "the history file cannot be read";
 const DAMAGED_FILTER: &str = "the Bloom filter is corrupt; the next start rebuilds it";

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::requests::{Change, Proxy, SendRequest};
 use crate::journal::tests::simulation::workload::Application;
 use crate::journal::tests::simulation::world::{Defect, MACHINES, Shared, World};
 use crate::net::fence::FenceToken;
-use crate::sync::Mutex;
 
 type Handler = Box<dyn FnOnce(Proxy) -> BoxFuture<'static, ()> + Send>;
 
