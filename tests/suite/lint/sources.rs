@@ -8,7 +8,7 @@ const FILE_LINES: usize = 700;
 
 /// Modules and what they may import. Each row may name only modules of the rows above it.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
-    ("sync task", &[]),
+    ("task", &[]),
     ("clock disk metrics shutdown", &["task"]),
     ("config", &["clock"]),
     ("util", &["clock", "config", "disk"]),
