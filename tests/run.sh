@@ -112,7 +112,11 @@ run_extended() {
 
 # cargo_test ARGUMENT...
 cargo_test() {
-    prepare_everything
+    if needs_only_rust "$@"; then
+        claim_target
+    else
+        prepare_everything
+    fi
     unclaimed cargo test --locked "$@"
 }
 
@@ -134,9 +138,6 @@ run_clients() {
 prepare_operations() {
     hash ip haproxy 2>/dev/null || apt_install iproute2 haproxy
     claim_target
-    export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_BBE34D13 bbe34d13
-    export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_7D84E73D 7d84e73d
-    export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_9BA2093D 9ba2093d
     prepare_optimized_binary
 }
 
@@ -173,7 +174,8 @@ main() {
     cd "$ROOT"
     ulimit -n "$(ulimit -Hn)"
     prepare_cache
-    install_needed
+    needs_only_rust "$@" || install_java
+    install_compilers
     case $suite in
         '') run_default; report_totals ;;
         --rest) run_rest; report_totals ;;

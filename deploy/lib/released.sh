@@ -6,6 +6,10 @@
 # shellcheck disable=SC2034 # read by tests/scripts/semver.sh
 readonly RELEASES=(1e5166b 89519ed 0cd96f6 bbe34d13 7d84e73d 9ba2093d 8962cc07)
 
+# Its program is the one that the upgrade tests start from.
+# shellcheck disable=SC2034 # read by the scripts that source this one
+readonly LAST_RELEASE=64021b6c
+
 # unpack_release DIR RELEASE: its sources, with the current time, so that Cargo takes no earlier build for theirs.
 unpack_release() {
     git -C "$ROOT" cat-file -e "$2^{commit}" 2>/dev/null ||

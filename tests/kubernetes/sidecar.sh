@@ -83,25 +83,19 @@ apply_sidecar_manifest() {
     await_rollout "$1"
 }
 
-# Follows the changelog. In the manifest of 0.5.0, the proxies are not peers and have no journal.
 test_sidecar_upgrade() {
-    local pod token
-    say "Upgrading the sidecar manifest of release 0.5.0, after a scale-down"
+    say "Upgrading the sidecar manifest of the last release, after a scale-down"
     use_namespace earlier
     SIDECAR_ROUNDS=0
     SIDECAR_TOPIC=Invoices
-    token="--from-literal=tokens=operators full $(openssl rand -hex 16)"
-    kubectl create secret generic timer-proxy-tokens "$token"
-    apply_sidecar_manifest billing 3 < <(git -C "$ROOT" show 8962cc07:deploy/kubernetes/sidecar.yml)
-    for pod in "${READY_PODS[@]}"; do
-        run "$pod" send --topic "$SIDECAR_TOPIC" --delay 1d --keys "kept order-$((++SIDECAR_ROUNDS))"
-        run "$pod" send --topic "${SIDECAR_TOPIC}Reports" --name report --repeat 1d --delay 1d
-    done
+    kubectl create secret generic billing-timer-proxy-tokens "--from-literal=tokens=operators full $(openssl rand -hex 16)"
+    apply_sidecar_manifest billing 3 < <(git -C "$ROOT" show "$LAST_RELEASE:deploy/kubernetes/sidecar.yml")
+    run billing-0 send --topic "$SIDECAR_TOPIC"
+    run billing-0 send --topic "${SIDECAR_TOPIC}Reports"
+    check_sidecars
     kubectl scale statefulset billing --replicas 2
     await_rollout billing
 
-    kubectl create secret generic billing-timer-proxy-tokens "$token"
-    kubectl delete statefulset billing --cascade=orphan
     apply_sidecar_manifest billing 3 <"$ROOT/deploy/kubernetes/sidecar.yml"
     check_sidecars
     await_clean_sidecar_status billing-2

@@ -43,8 +43,8 @@ change_value() {
 
 test_changed_values() {
     local values upgrade=(helm upgrade older "$CHART" --reuse-values --set)
-    say "Upgrading a release of the 0.4.0 chart, and changing each value"
-    git -C "$ROOT" archive --prefix older/ 9ba2093d:deploy/helm | tar -x -C "$WORK"
+    say "Upgrading from the chart of the last release, and changing each value"
+    git -C "$ROOT" archive --prefix older/ "$LAST_RELEASE:deploy/helm" | tar -x -C "$WORK"
     helm install older "$WORK/older" --set "$NAMESRV" >/dev/null
     helm upgrade older "$CHART" --reuse-values >/dev/null
     for values in settings.max-delay=730d resources.requests.memory=2Gi tokens.existingSecret=own \

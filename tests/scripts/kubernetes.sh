@@ -6,7 +6,7 @@ set -euo pipefail
 shopt -s extglob inherit_errexit
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
-for part in "$ROOT"/deploy/lib/{report,cache,install,conda,jars,go,processes,cluster}.sh \
+for part in "$ROOT"/deploy/lib/{report,cache,install,conda,jars,go,processes,cluster,released}.sh \
     "$ROOT"/tests/scripts/lib/hosts.sh "$ROOT"/tests/kubernetes/*.sh; do
     # shellcheck source=/dev/null
     source "$part"

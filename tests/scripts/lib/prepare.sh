@@ -36,12 +36,6 @@ export_other_clients() {
     done
 }
 
-# export_release VARIABLE RELEASE: the path of its binary.
-export_release() {
-    build_release "$1" "$2"
-    export "${1?}"
-}
-
 # export_java_8: for the Spring example. Debian has no such JDK. The subshell keeps it off the PATH.
 export_java_8() {
     local variable=ROCKETMQ_TIMER_PROXY_TEST_JAVA_8_HOME version=8.0.472
@@ -52,6 +46,20 @@ export_java_8() {
     fi
     (with_cache_lock conda_install openjdk "$version")
     export "$variable=$CACHE/tools/openjdk-$version"
+}
+
+# needs_only_rust ARGUMENT...: whether these arguments of `cargo test` select only targets that run no other program.
+needs_only_rust() {
+    local has_target=false
+    while (($# > 0)) && [[ $1 != -- ]]; do
+        case $1 in
+            --lib | --bins | --doc | --test=@(suite|allocations|crash)) has_target=true ;;
+            --test) [[ ${2:-} == @(suite|allocations|crash) ]] && has_target=true || return 1 ;;
+            --test=* | --tests | --all-targets) return 1 ;;
+        esac
+        shift
+    done
+    $has_target
 }
 
 prepare_main_paths() {
@@ -76,7 +84,6 @@ prepare_everything() {
         "${prefix}_KUBERNETES_VALIDATE=$CACHE/validators/bin/kubernetes-validate" \
         "${prefix}_MAVEN_REPOSITORY=$CACHE/m2" "${prefix}_PROMTOOL=$CACHE/promtool/usr/bin/promtool"
     claim_target
-    export_release "${prefix}_RELEASED" 1e5166b
-    export_release "${prefix}_RELEASED_PEER" 89519ed
-    export_release "${prefix}_RELEASED_0CD96F6" 0cd96f6
+    build_release "${prefix}_RELEASED" "$LAST_RELEASE"
+    export "${prefix}_RELEASED"
 }
