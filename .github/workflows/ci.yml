@@ -23,32 +23,32 @@ jobs:
       # The tests mount file systems and create namespaces, and need an init that reaps processes.
       options: --privileged --init --shm-size 8g
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
-          # The tests build earlier releases.
+          # The tests build the last release.
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v7
         with:
           go-version: "1.27"
           cache: false
-      - uses: actions/setup-java@v4
+      - uses: actions/setup-java@v6
         with:
           distribution: temurin
           java-version: "25"
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with:
           node-version: "26"
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
       # The workspace belongs to the runner's user, and the job runs as root.
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      # Dependencies, tools, clients and the binaries of earlier releases.
-      - uses: actions/cache@v4
+      # Dependencies, tools, clients and the binary of the last release.
+      - uses: actions/cache@v6
         with:
           path: |
             ~/.cache/rocketmq-timer-proxy
