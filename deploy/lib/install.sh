@@ -7,7 +7,6 @@ readonly RUST_MIN=1.100
 readonly JAVA_MIN=11
 # The releases of RocksDB that the crate in Cargo.toml goes with.
 readonly ROCKSDB_MAJOR=7
-readonly SEMVER_CHECKS=0.51.0
 
 # install_needed: does nothing at all where everything is there.
 install_needed() {
@@ -126,16 +125,6 @@ install_rust_components() {
     fi
     command -v rustup >/dev/null || fail "cargo fmt and cargo clippy are needed; this Rust was not installed with rustup: add them by hand"
     quietly "$CACHE/logs/rustup.log" "Adding rustfmt and clippy" rustup component add rustfmt clippy || exit 1
-}
-
-# install_semver_checks: the tool that compares public items.
-install_semver_checks() {
-    local dir=$CACHE/tools/cargo-semver-checks-$SEMVER_CHECKS
-    PATH=$dir/bin:$PATH
-    cargo semver-checks --version >/dev/null 2>&1 ||
-        quietly "$CACHE/logs/semver-checks.log" "Installing cargo-semver-checks $SEMVER_CHECKS (about 6 minutes, once)" \
-            env -u CARGO_TARGET_DIR CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_LTO=off \
-            cargo install --locked --root "$dir" "cargo-semver-checks@$SEMVER_CHECKS" || exit 1
 }
 
 # install_browser: for tests of the web console.

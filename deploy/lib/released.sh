@@ -3,7 +3,7 @@
 # and ROOT (the clone).
 
 # Oldest first.
-# shellcheck disable=SC2034 # read by tests/scripts/semver.sh
+# shellcheck disable=SC2034 # read by tests/support/releases.rs
 readonly RELEASES=(1e5166b 89519ed 0cd96f6 bbe34d13 7d84e73d 9ba2093d 8962cc07)
 
 # Its program is the one that the upgrade tests start from.

@@ -52,7 +52,6 @@ lint_package() {
     say "Checking the format, and running clippy"
     cargo fmt --check
     cargo clippy --quiet --locked --all-targets -- -D warnings
-    tests/scripts/semver.sh
 }
 
 [[ $* == @(|--write) ]] || fail "usage: tests/run.sh lint [--write]"
