@@ -178,76 +178,6 @@ tests:
       - expr: *fired
         eval_time: 15m
         exp_samples: []
-  - name: an earlier release keeps its alerts
-    interval: 1m
-    input_series:
-      - series: 'rocketmq_timer_proxy_topic_oldest_overdue_seconds{instance="a", topic="t"}'
-        values: 99x20
-      - series: 'rocketmq_timer_proxy_dispatch_parked{instance="a"}'
-        values: 1x20
-      - series: 'rocketmq_timer_proxy_store_poisoned{instance="a"}'
-        values: 1x20
-      - series: 'rocketmq_timer_proxy_store_free_bytes{instance="a"}'
-        values: 1x20
-      - series: 'rocketmq_timer_proxy_transactions_open_commits{instance="a"}'
-        values: 1x20
-      - series: 'rocketmq_timer_proxy_handoff_in_doubt{instance="a"}'
-        values: 1x20
-      - series: 'rocketmq_timer_proxy_store_keys_failed_total{instance="a"}'
-        values: 1x20
-      - series: 'rocketmq_timer_proxy_store_damaged_total{instance="a"}'
-        values: 1x20
-      - series: 'rocketmq_timer_proxy_tls_expires_at{instance="a"}'
-        values: 1x20
-      - series: 'rocketmq_timer_proxy_journal_set_aside{instance="a"}'
-        values: 1x20
-      - series: 'rocketmq_timer_proxy_store_keys_ready{instance="a"}'
-        values: 0x20
-      - series: 'rocketmq_timer_proxy_namesrv_last_known_total{instance="a"}'
-        values: 0+1x20
-      - series: 'rocketmq_timer_proxy_journal_invalid_entries_total{instance="a", journal="a", broker="m"}'
-        values: 0 1x20
-      - series: 'rocketmq_timer_proxy_journal_replicated{instance="a", journal="a", broker="m"}'
-        values: 0x20
-      - series: 'rocketmq_timer_proxy_journal_unprotected{instance="a", journal="a", broker="m"}'
-        values: 9x20
-      - series: 'rocketmq_timer_proxy_journal_lag_seconds{instance="a", journal="a", broker="m"}'
-        values: 9x20
-      - series: 'rocketmq_timer_proxy_journal_problems{instance="a", journal="a", broker="m"}'
-        values: 9x20
-    promql_expr_test:
-      - expr: *fired
-        eval_time: 15m
-        exp_samples:
-          - { labels: '{alertname="TimerProxyMessagesLate"}', value: 1 }
-          - { labels: '{alertname="TimerProxyMessagesParked"}', value: 1 }
-          - { labels: '{alertname="TimerProxyStoreFailed"}', value: 1 }
-          - { labels: '{alertname="TimerProxyDiskLow"}', value: 1 }
-          - { labels: '{alertname="TimerProxyCommitsOpen"}', value: 1 }
-          - { labels: '{alertname="TimerProxyHandoffInDoubt"}', value: 1 }
-          - { labels: '{alertname="TimerProxyKeyIndexFailed"}', value: 1 }
-          - { labels: '{alertname="TimerProxyDamage"}', value: 1 }
-          - { labels: '{alertname="TimerProxyCertificateOld"}', value: 1 }
-          - { labels: '{alertname="TimerProxyJournalSetAside"}', value: 1 }
-          - { labels: '{alertname="TimerProxyNoNameServer"}', value: 1 }
-          - { labels: '{alertname="TimerProxyJournalInvalidEntries"}', value: 1 }
-          - { labels: '{alertname="TimerProxyJournalNotReplicated"}', value: 1 }
-          - { labels: '{alertname="TimerProxyJournalUnprotected"}', value: 1 }
-          - { labels: '{alertname="TimerProxyJournalLag"}', value: 1 }
-          - { labels: '{alertname="TimerProxyJournalProblems"}', value: 1 }
-  - name: an earlier release with a paused topic and no certificate raises nothing
-    interval: 1m
-    input_series:
-      - series: 'rocketmq_timer_proxy_topic_oldest_overdue_seconds{instance="a", topic="t"}'
-        values: 99x9
-      - series: 'rocketmq_timer_proxy_topic_paused{instance="a", topic="t"}'
-        values: 1x9
-      - series: 'rocketmq_timer_proxy_tls_expires_at{instance="a"}'
-        values: 0x9
-    promql_expr_test:
-      - expr: *fired
-        eval_time: 9m
-        exp_samples: []
   - name: a broker that one proxy does not use pages only once the other has clients
     interval: 1m
     input_series:
@@ -282,13 +212,17 @@ tests:
         exp_samples:
           - { labels: '{alertname="TimerProxyDown"}', value: 1 }
           - { labels: '{alertname="TimerProxyPeerUnreachable"}', value: 1 }
-  - name: an earlier release rejects clients
+  - name: one of two targets is another program
     interval: 1m
     input_series:
-      - series: 'rocketmq_timer_proxy_session_over_limit_total{instance="a", why="broker"}'
-        values: 0+1x5
+      - series: 'up{instance="a", job="rocketmq-timer-proxy"}'
+        values: 1x10
+      - series: 'rocketmq_timer_proxy_health_ready{instance="a", job="rocketmq-timer-proxy"}'
+        values: 0x10
+      - series: 'up{instance="b", job="rocketmq-timer-proxy"}'
+        values: 1x10
     promql_expr_test:
-      - expr: *fired
-        eval_time: 5m
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 10m
         exp_samples:
-          - { labels: '{alertname="TimerProxyTooManyClients"}', value: 1 }
+          - { labels: '{alertname="TimerProxyNotScraped", instance="b"}', value: 1 }

@@ -45,6 +45,8 @@ test_changed_values() {
     local values upgrade=(helm upgrade older "$CHART" --reuse-values --set)
     say "Upgrading from the chart of the last release, and changing each value"
     git -C "$ROOT" archive --prefix older/ "$LAST_RELEASE:deploy/helm" | tar -x -C "$WORK"
+    # Values that have been reused since the first chart lack this key.
+    sed -i '/^  externalTrafficPolicy:/d' "$WORK/older/values.yaml"
     helm install older "$WORK/older" --set "$NAMESRV" >/dev/null
     helm upgrade older "$CHART" --reuse-values >/dev/null
     for values in settings.max-delay=730d resources.requests.memory=2Gi tokens.existingSecret=own \

@@ -6,75 +6,6 @@
 groups:
   - name: rocketmq-timer-proxy
     rules:
-      # === Earlier releases, which export no conditions ===
-
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: >-
-          rocketmq_timer_proxy_topic_oldest_overdue_seconds > 60
-          unless rocketmq_timer_proxy_topic_paused == 1
-        labels: { code: messages-late, severity: page }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: rocketmq_timer_proxy_dispatch_parked > 0
-        labels: { code: messages-parked, severity: ticket }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: rocketmq_timer_proxy_store_poisoned == 1
-        labels: { code: store-failed, severity: page }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: rocketmq_timer_proxy_store_free_bytes < 5e9
-        labels: { code: disk-low, severity: ticket }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: rocketmq_timer_proxy_transactions_open_commits > 0
-        labels: { code: commits-open, severity: page }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: rocketmq_timer_proxy_handoff_in_doubt > 0
-        labels: { code: handoff-in-doubt, severity: page }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: >-
-          rocketmq_timer_proxy_store_keys_ready == 0
-          and rocketmq_timer_proxy_store_keys_failed_total > 0
-        labels: { code: key-index-failed, severity: page }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: rocketmq_timer_proxy_store_damaged_total > 0
-        labels: { code: damage, severity: page }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: (rocketmq_timer_proxy_tls_expires_at > 0) - time() < 14 * 86400
-        labels: { code: certificate-expiring, severity: ticket }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: >-
-          increase(rocketmq_timer_proxy_namesrv_last_known_total[5m]) > 0
-          and increase(rocketmq_timer_proxy_namesrv_last_known_total[5m] offset 5m) > 0
-        labels: { code: no-name-server, severity: ticket }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: rocketmq_timer_proxy_journal_unprotected > 0
-        labels: { code: journal-unprotected, severity: page }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: rocketmq_timer_proxy_journal_lag_seconds > 5
-        labels: { code: journal-lag, severity: ticket }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: rocketmq_timer_proxy_journal_replicated == 0
-        labels: { code: journal-not-replicated, severity: ticket }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: increase(rocketmq_timer_proxy_journal_invalid_entries_total[1h]) > 0
-        labels: { code: journal-invalid-entries, severity: ticket }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: rocketmq_timer_proxy_journal_set_aside == 1
-        labels: { code: journal-set-aside, severity: page }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: >-
-          sum without (why) (
-            increase(rocketmq_timer_proxy_session_over_limit_total{why!="admin"}[5m])
-          ) > 0
-        labels: { code: too-many-clients, severity: page }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: rocketmq_timer_proxy_transactions_set_aside > 0
-        labels: { code: commits-set-aside, severity: page }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: rocketmq_timer_proxy_journal_orphans > 0
-        labels: { code: journal-orphaned, severity: ticket }
-      - record: rocketmq_timer_proxy:legacy_condition
-        expr: rocketmq_timer_proxy_journal_problems > 0
-        labels: { code: other, severity: ticket }
-
       # === Causes ===
 
       # For each journal queue that a proxy has owned: 1 if it has an owner and a standby now.
@@ -101,10 +32,6 @@ groups:
       - record: rocketmq_timer_proxy:local_cause
         expr: |
           rocketmq_timer_proxy_health_condition{cause="", severity!="info"}
-          or (
-            rocketmq_timer_proxy:legacy_condition
-            unless on (job, cluster, instance) rocketmq_timer_proxy_health_ready
-          )
           # A missed scrape does not end an alert, which would then fire again.
           or (
             last_over_time(rocketmq_timer_proxy_health_condition{cause="", severity!="info"}[2m])
@@ -138,7 +65,7 @@ groups:
             and on (job, cluster, broker) rocketmq_timer_proxy:local_cause{code="broker-unreachable"}
           )
           unless (
-            rocketmq_timer_proxy:local_cause{code=~"messages-late|journal-(unprotected|lag|standby-blocked)|other"}
+            rocketmq_timer_proxy:local_cause{code=~"messages-late|journal-(unprotected|lag|standby-blocked)"}
             and on (job, cluster, broker) rocketmq_timer_proxy_health_condition{
               code=~"broker-unreachable|broker-failing|journal-unavailable", severity="page"
             }
@@ -181,23 +108,15 @@ groups:
             Restart the proxy on the same data directory. Its messages wait until then, unless a
             standby delivers them. With --journal, an empty directory can replace a lost one.
       - alert: TimerProxyNotScraped
-        expr: absent(up{job="rocketmq-timer-proxy"}) unless on () rocketmq_timer_proxy:down
+        expr: >-
+          absent(up{job="rocketmq-timer-proxy"}) unless on () rocketmq_timer_proxy:down
+          or up{job="rocketmq-timer-proxy"} == 1 unless on (job, cluster, instance) rocketmq_timer_proxy_health_ready
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "the job rocketmq-timer-proxy has no targets"
+          summary: "the job rocketmq-timer-proxy has no targets, or one that is not a proxy"
           description: >-
-            No alert can report a proxy that is down. Scrape the proxies under this job name.
-      - alert: TimerProxyOutdated
-        expr: >-
-          up{job="rocketmq-timer-proxy"} == 1
-          unless on (job, cluster, instance) rocketmq_timer_proxy_health_ready
-        for: 10m
-        labels: { severity: ticket }
-        annotations:
-          summary: "{{ $labels.instance }}: it exports no conditions, so some faults raise no alert"
-          description: >-
-            Rejected sends are among them. Upgrade the proxy, or correct the scrape target.
+            A fault may raise no alert. Scrape each proxy's --admin address under this job name.
 
       # === One alert for each proxy ===
 
@@ -585,7 +504,7 @@ groups:
       - alert: TimerProxyJournalProblems
         expr: >-
           max by (job, cluster, code, severity) (
-            rocketmq_timer_proxy:cause{code=~"journal-standby-blocked|journal-compaction-paused|journal-clock-skew|other"}
+            rocketmq_timer_proxy:cause{code=~"journal-standby-blocked|journal-compaction-paused|journal-clock-skew"}
           )
         for: 5m
         annotations:

@@ -15,7 +15,7 @@ metadata:
   {{- end }}
 spec:
   type: {{ $external.type }}
-  {{- /* The reused values of 0.4.0 lack the key, and may list the addresses of nodes. */}}
+  {{- /* Values that have been reused since 0.4.0 lack the key, and may list the addresses of nodes. */}}
   {{- if hasKey $external "externalTrafficPolicy" }}
   externalTrafficPolicy: {{ $external.externalTrafficPolicy | default (empty $external.proxyProtocolFrom | ternary "Cluster" "Local") }}
   {{- end }}

@@ -27,14 +27,13 @@ fn each_page_or_ticket_is_selected_by_exactly_one_alert() {
     let definitions = between(table, " = \"", "title:");
     let urgent = definitions.iter().filter(|it| !it.contains("severity: Info"));
     let mut codes: Vec<_> = urgent.map(|it| it.split('"').next().unwrap()).collect();
+    // It stands for a peer's unknown code, which that peer exports under its real name.
+    codes.retain(|code| *code != "other");
     let rules = read_source("deploy/monitoring/alerts.yml");
     let mut selected: Vec<_> = alerts(&rules).into_iter().flat_map(|(_, codes)| codes).collect();
     codes.sort_unstable();
     selected.sort_unstable();
     assert_eq!(selected, codes);
-    for legacy in between(&rules, "{ code: ", ",") {
-        assert!(codes.contains(&legacy), "{legacy}");
-    }
 }
 
 #[test]
