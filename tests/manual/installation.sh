@@ -23,8 +23,6 @@ test_installation() {
 
 # The guide has these commands in its text.
 test_removal() {
-    shell "apt install -y --allow-downgrades ./${NAME}_*.deb"
-    expect 'downgrading'
     shell "apt purge -y $NAME; test ! -e /usr/bin/$NAME; test -e /var/lib/$NAME/FORMAT"
     HOST=10.0.0.8 shell "rpm --erase --force-debian $NAME; test ! -e /usr/bin/$NAME; test -e /var/lib/$NAME/FORMAT"
 }

@@ -78,15 +78,19 @@ fn the_chinese_pages_have_the_same_headings_code_and_links() {
 }
 
 #[test]
-fn the_chinese_changelog_has_the_upgrade_steps_of_this_release() {
+fn the_chinese_changelog_has_the_upgrade_steps_of_the_newest_entries() {
     let steps = |name: &str| {
         let text = read(name).replace("CHANGELOG.md#", "#");
-        let (_, entry) =
-            text.split_once(concat!("\n## ", env!("CARGO_PKG_VERSION"), "\n")).unwrap();
-        let section = entry.split("\n### ").nth(1).unwrap();
-        (outline(section), section.trim_end().lines().count())
+        let entries = text.split("\n## ").skip(1).map(|entry| {
+            let section = entry.split("\n### ").nth(1).unwrap_or_default();
+            let release = entry.lines().next().map(str::to_owned);
+            (release, outline(section), section.trim_end().lines().count())
+        });
+        Vec::from_iter(entries)
     };
-    assert_eq!(steps("CHANGELOG.zh-CN.md"), steps("CHANGELOG.md"));
+    let chinese = steps("CHANGELOG.zh-CN.md");
+    assert!(!chinese.is_empty());
+    assert_eq!(chinese, steps("CHANGELOG.md")[..chinese.len()]);
 }
 
 #[test]
@@ -208,7 +212,6 @@ fn guides_name_only_existing_flags() {
         "--locked",
         "--path",
         "--version",
-        "--allow-downgrades",
         "--data-binary",
         "--fail-early",
         "--retry",
