@@ -12,7 +12,7 @@
     <dependency>
       <groupId>org.openapitools</groupId>
       <artifactId>openapi-generator-cli</artifactId>
-      <version>7.29.0</version>
+      <version>7.27.0</version>
       <exclusions>
         <exclusion>
           <groupId>*</groupId>
