@@ -19,7 +19,7 @@ fn it_works_on_java_8_with_spring_boot_2() {
 }
 
 #[test]
-fn it_works_with_spring_boot_3() {
+fn it_works_with_spring_boot_4() {
     check("pom.xml", None);
 }
 
