@@ -11,7 +11,8 @@
     <dependency>
       <groupId>org.quartz-scheduler</groupId>
       <artifactId>quartz</artifactId>
-      <version>2.5.2</version>
+      <!-- 2.5.2 can skip the first hour of a rule with W, where this release and Spring agree. -->
+      <version>2.3.2</version>
     </dependency>
     <dependency>
       <groupId>org.springframework</groupId>
