@@ -35,7 +35,6 @@ use axum::{Json, Router};
 use prometheus_client::encoding::text::encode;
 use tokio::net::TcpListener;
 
-pub use self::compat::Pages;
 use self::handlers::AdminServices;
 use self::handlers::extract::extent_of;
 use self::listener::AdminListener;
@@ -45,7 +44,7 @@ use self::status::health::basic_ready;
 use crate::api::problem::Problem;
 use crate::api::status::Live;
 use crate::api::{header, path};
-use crate::config::Config;
+use crate::config::Settings;
 use crate::metrics::Metrics;
 use crate::net::descriptor_budget::DescriptorBudget;
 use crate::net::handshake::Handshake;
@@ -78,7 +77,7 @@ pub struct State {
     /// The readiness conditions.
     pub readiness: Readiness,
     /// The effective configuration. [`ServerOptions::flags`] takes precedence.
-    pub config: Arc<Config>,
+    pub config: Arc<Settings>,
     /// The wheel's heartbeat.
     pub wheel_stuck_for: WheelStuckFor,
     /// The shutdown signal. `/ready` fails during shutdown.

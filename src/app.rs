@@ -73,15 +73,15 @@ const FIRST_REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 const COUNT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Runs the proxy until SIGTERM, SIGINT or the failure of an essential task. SIGHUP reloads its
-/// files. Also accepts a [`Config`](crate::config::Config).
-pub async fn run(settings: impl Into<Settings>, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
+/// files.
+pub async fn run(settings: Settings, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
     run_until(Signals::listen()?, settings, clock).await
 }
 
 /// Like [`run`], for a caller that already handles the signals.
 pub(crate) async fn run_until(
     mut signals: Signals,
-    settings: impl Into<Settings>,
+    settings: Settings,
     clock: Arc<dyn Clock>,
 ) -> anyhow::Result<()> {
     let mut app = App::start(settings, clock).await?;
@@ -149,34 +149,33 @@ impl App {
     /// Binds the ports, locks the data directory and starts all tasks. Returns without waiting for
     /// recovery, unless a used directory has no record of its cluster or the journal is being
     /// turned on; see [`App::ready`].
-    pub async fn start(
-        settings: impl Into<Settings>,
-        clock: Arc<dyn Clock>,
-    ) -> anyhow::Result<Self> {
-        let settings = settings.into();
+    pub async fn start(settings: Settings, clock: Arc<dyn Clock>) -> anyhow::Result<Self> {
         frame::set_max_frame_size(settings.max_frame);
         raise_open_file_limit();
-        Self::start_with(settings, clock).await
-    }
-
-    async fn start_with(settings: Settings, clock: Arc<dyn Clock>) -> anyhow::Result<Self> {
-        let config = &settings.config;
         let credentials = AppCredentials::read(&settings)?;
         let (listen, namesrv) = bind_name_server_ports(&settings)?;
-        let admin = bind(config.admin, "admin")?;
+        let admin = bind(settings.admin, "admin")?;
         let metrics = Metrics::new();
         let journal = JournalSetup::new(&settings, credentials.acl.account.clone())?;
-        let is_new = data_dir::has_no_timerlog(config);
+        let is_new = data_dir::has_no_timerlog(&settings);
         let (Opening { store, due, recovered }, attempts) =
-            data_dir::open_store(config, &clock, &metrics, journal.as_ref())?;
+            data_dir::open_store(&settings, &clock, &metrics, journal.as_ref())?;
         let (stop, stopping) = crate::shutdown::stop();
         let readiness = Readiness::new();
         let mut tasks = JoinSet::new();
         let nameservers =
-            name_servers(config, listen, &credentials, &metrics, store.disk(), &mut tasks).await?;
-        let brokers =
-            open_brokers(config, nameservers, &credentials, &metrics, &store, is_new, &readiness)
+            name_servers(&settings, listen, &credentials, &metrics, store.disk(), &mut tasks)
                 .await?;
+        let brokers = open_brokers(
+            &settings,
+            nameservers,
+            &credentials,
+            &metrics,
+            &store,
+            is_new,
+            &readiness,
+        )
+        .await?;
         let (services, evacuator) = SharedServices::open(
             &settings,
             &store,
@@ -261,7 +260,7 @@ impl App {
                 () = context.watch_disk(is_low) => {}
             }
             context.readiness.clear(Latch::StoreHealthy);
-            match context.settings.config.on_store_failure {
+            match context.settings.on_store_failure {
                 OnStoreFailure::Serve => std::future::pending().await,
                 OnStoreFailure::Exit => {
                     let why = context.store.poisoned().unwrap_or_default();
@@ -295,29 +294,34 @@ impl App {
         status: Arc<StatusService>,
     ) -> anyhow::Result<()> {
         let context = Arc::clone(&self.context);
-        let (config, cluster) = (&context.settings.config, &context.brokers.cluster);
+        let (settings, cluster) = (&context.settings, &context.brokers.cluster);
         self.sync_latch(Latch::NameServer, cluster.answered(), |answered| *answered);
         self.sync_latch(Latch::OwnCluster, cluster.bound(), |bound| !bound.is_foreign());
         let (created, endpoints) = mpsc::channel(16);
-        self.spawn_sessions(endpoints, config.advertise.parse().ok());
-        let settings = EndpointSettings {
-            ip: config.listen.ip(),
-            advertise: config.advertise.clone(),
-            ports: config.broker_ports,
-            map: config.broker_map.clone(),
-            file: config.data_dir.join("endpoints.json"),
+        self.spawn_sessions(endpoints, settings.advertise.parse().ok());
+        let endpoint_settings = EndpointSettings {
+            ip: settings.listen.ip(),
+            advertise: settings.advertise.clone(),
+            ports: settings.broker_ports,
+            map: settings.broker_map.clone(),
+            file: settings.data_dir.join("endpoints.json"),
             clock: Arc::clone(&context.clock),
         };
         let disk = context.store.disk();
         let routes = LastRoutes::try_start(
             disk.clone(),
-            RouteSettings::in_dir(&config.data_dir),
+            RouteSettings::in_dir(&settings.data_dir),
             Arc::clone(&context.clock),
             context.metrics.clone(),
         )?;
-        let offset = context.settings.external.as_ref().and_then(|it| it.local_offset(config));
-        let endpoints =
-            Endpoints::try_start(disk.clone(), settings, offset, cluster.clone(), created)?;
+        let offset = context.settings.external.as_ref().and_then(|it| it.local_offset(settings));
+        let endpoints = Endpoints::try_start(
+            disk.clone(),
+            endpoint_settings,
+            offset,
+            cluster.clone(),
+            created,
+        )?;
         if let Some(consumers) = &self.sessions.extras.consumers {
             consumers.endpoints.get_or_init(|| endpoints.clone());
             self.tasks.spawn_long_lived(Arc::clone(consumers).resolve_hosts().map(Ok));
@@ -389,9 +393,9 @@ impl App {
         let cluster = context.brokers.cluster.clone();
         let pool = context.brokers.pool.clone();
         self.tasks.spawn_long_lived(pool.clone().follow(cluster.watch()).map(Ok));
-        let config = &context.settings.config;
-        let mut lane_config = LaneConfig::new(config.park_after);
-        if !config.storm_batches {
+        let settings = &context.settings;
+        let mut lane_config = LaneConfig::new(settings.park_after);
+        if !settings.storm_batches {
             lane_config.batches_after = None;
         }
         let (stop, stopping) = crate::shutdown::stop();
@@ -406,7 +410,7 @@ impl App {
             metrics: context.metrics.clone(),
             stopping,
             pace: lane_config,
-            failover: Failover::new(config.failover_after.clone()),
+            failover: Failover::new(settings.failover_after.clone()),
         });
         // Cannot fail: dispatch is started only once.
         drop(context.services.overrides.controls.set(controls));
@@ -415,7 +419,7 @@ impl App {
         self.tasks.spawn_long_lived(Arc::clone(attempts).run().map(Ok));
         let disk = context.store.disk().clone();
         let (parked_lanes, save) =
-            ParkedLanes::load(disk, &config.data_dir, context.clock.wall_ms());
+            ParkedLanes::load(disk, &settings.data_dir, context.clock.wall_ms());
         self.tasks.spawn_long_lived(save.map(Ok));
         let expiry = Arc::clone(&context.services.expiry);
         self.tasks.spawn_long_lived(Arc::clone(&expiry).run_gauge_updates().map(Ok));
@@ -454,7 +458,7 @@ impl App {
 
 /// Also returns the address of `--listen`.
 fn bind_name_server_ports(settings: &Settings) -> anyhow::Result<(SocketAddr, NameServerPorts)> {
-    let listener = bind(settings.config.listen, "listen")?;
+    let listener = bind(settings.listen, "listen")?;
     let address = listener.local_addr()?;
     let mut ports = vec![(listener, watch::Sender::default())];
     if let Some(external) = &settings.external {

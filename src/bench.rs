@@ -6,17 +6,16 @@
 //!              both paths record each message's timestamps in the ledger
 //! ```
 //!
-//! `scenarios` implements each [`Part`], and `report` formats the results. A *subject* is a
+//! `scenarios` implements each [`Scenario`], and `report` formats the results. A *subject* is a
 //! system under test, a *case* is one workload, and a *slice* is one run of one subject. Subjects
 //! run alternately, and ratios are computed per run. The proxy runs as a [`child`] process, so that
 //! it can be killed and its CPU time and memory exclude the load generator's.
 
 mod admin_client;
 mod blocking_client;
-pub mod child;
+pub(crate) mod child;
 mod cleanup;
 mod cluster;
-mod compat;
 mod environment;
 mod http_cancels;
 mod ledger;
@@ -44,23 +43,20 @@ use serde_json::{Map, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
-pub use compat::run;
-pub use options::{Options, Part, Shape, Target};
-
 use cleanup::BenchResources;
 use environment::{BenchContext, PROXY};
-pub(crate) use options::{Mix, MixVariant, Overload, OverloadKind};
+pub(crate) use options::{Mix, MixVariant, Options, Overload, OverloadKind, Shape, Target};
 use progress::Progress;
 use report::Case;
 pub(crate) use scenarios::Scenario;
 use stub_broker::StubBroker;
 
-/// Runs `scenarios` and prints the results. The exit code is 1 if a message was early or lost.
-pub(crate) fn run_all(options: Options, scenarios: Vec<Scenario>) -> anyhow::Result<ExitCode> {
-    if scenarios.contains(&Scenario::Journal) {
+/// Runs the scenarios and prints the results. The exit code is 1 if a message was early or lost.
+pub(crate) fn run(options: Options) -> anyhow::Result<ExitCode> {
+    if options.scenarios.contains(&Scenario::Journal) {
         scenarios::check_target(&options)?;
     }
-    let messages = scenarios.iter().map(|it| it.peak_messages(&options)).max().unwrap_or(0);
+    let messages = options.scenarios.iter().map(|it| it.peak_messages(&options)).max().unwrap_or(0);
     let scratch =
         Arc::new(BenchResources::new(&options.data_dir, options.required_disk_bytes(messages))?);
     let (done, outcome) = oneshot::channel();
@@ -68,7 +64,7 @@ pub(crate) fn run_all(options: Options, scenarios: Vec<Scenario>) -> anyhow::Res
     let progress = Progress::new();
     let heartbeat = progress.clone().report_while_silent();
     // Measure on another thread, so that this one can handle signals.
-    thread::spawn(move || done.send(measure(options, &scenarios, thread_scratch, progress)));
+    thread::spawn(move || done.send(measure(options, thread_scratch, progress)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.spawn(heartbeat);
     runtime
@@ -88,7 +84,6 @@ pub(crate) fn run_all(options: Options, scenarios: Vec<Scenario>) -> anyhow::Res
 
 fn measure(
     options: Options,
-    scenarios: &[Scenario],
     scratch: Arc<BenchResources>,
     progress: Progress,
 ) -> anyhow::Result<ExitCode> {
@@ -100,13 +95,13 @@ fn measure(
         binary: std::env::current_exe()?,
         topics: parking_lot::Mutex::default(),
     };
-    let outcome = run_scenarios(&bench, scenarios);
+    let outcome = run_scenarios(&bench);
     bench.delete_topics();
     outcome
 }
 
 /// Runs the selected scenarios, prints their results and returns the exit code.
-fn run_scenarios(bench: &BenchContext, scenarios: &[Scenario]) -> anyhow::Result<ExitCode> {
+fn run_scenarios(bench: &BenchContext) -> anyhow::Result<ExitCode> {
     let machine = machine::describe(&bench.options.data_dir);
     let notes = environment_warnings(&bench.options, &bench.scratch);
     notes.iter().for_each(|note| note!("note: {note}"));
@@ -119,13 +114,13 @@ fn run_scenarios(bench: &BenchContext, scenarios: &[Scenario]) -> anyhow::Result
     };
     show(&format!("{}\n", machine::summary_line(&machine)))?;
     let (mut parts, mut verdicts, mut all_cases) = (Map::new(), Vec::new(), Vec::new());
-    for part in scenarios {
-        bench.progress.begin(part.name());
-        let cases = scenarios::measure(*part, bench)?;
-        show(&format!("\n{}: {}\n", part.name(), part.about()))?;
+    for &scenario in &bench.options.scenarios {
+        bench.progress.begin(scenario.name());
+        let cases = scenarios::measure(scenario, bench)?;
+        show(&format!("\n{}: {}\n", scenario.name(), scenario.about()))?;
         cases.iter().try_for_each(|case| show(&format!("\n{}", case.table())))?;
-        parts.insert(part.name().to_owned(), cases.iter().flat_map(Case::json).collect());
-        let (text, judged) = thresholds::evaluate(part.name(), &cases)?;
+        parts.insert(scenario.name().to_owned(), cases.iter().flat_map(Case::json).collect());
+        let (text, judged) = thresholds::evaluate(scenario.name(), &cases)?;
         show(&format!("\n{text}"))?;
         verdicts.extend(judged);
         all_cases.extend(cases);

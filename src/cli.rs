@@ -3,7 +3,6 @@
 //! Every usage error is a [`clap::Error`], so that all have the same format and exit code.
 
 pub(crate) mod commands;
-mod compat;
 mod group;
 mod help;
 mod run;
@@ -32,15 +31,14 @@ use crate::config::{Invalid, Settings};
 use self::commands::admin::flags::{AdminSubcommand, add_common_flags, common_options};
 use self::commands::bench::{BenchArgs, BenchChild};
 use self::commands::serve::ServeArgs;
-pub use self::compat::{Task, parse};
 pub use self::run::main;
 use self::sources::Sources;
 
 /// The exit code for a usage error (`EX_USAGE`).
-pub const EXIT_USAGE: u8 = 64;
+pub(crate) const EXIT_USAGE: u8 = 64;
 
 /// A flag's environment variable is this prefix plus the flag name in upper snake case.
-pub const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
+pub(crate) const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
 
 /// The version and the commit that it was built from.
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
@@ -92,8 +90,7 @@ impl Invocation {
         // `bench-child proxy` has its flags one level deeper.
         let flags = self.flags.subcommand().map_or(&self.flags, |(_, flags)| flags);
         let has_own_levels = flags.value_source("delay_levels") != Some(ValueSource::DefaultValue);
-        let settings = serve.into_settings().map_err(|invalid| self.usage_error(invalid))?;
-        Ok(Settings { has_own_levels, ..settings })
+        serve.into_settings(has_own_levels).map_err(|invalid| self.usage_error(invalid))
     }
 
     fn admin_options(&self) -> Result<AdminOptions, clap::Error> {
@@ -151,13 +148,13 @@ fn usage_error_in(subcommand: impl AsRef<OsStr>, invalid: Invalid) -> clap::Erro
 }
 
 /// Returns 0 for `--help` and `--version`, and [`EXIT_USAGE`] for usage errors.
-pub fn exit_code(error: &clap::Error) -> u8 {
+pub(crate) fn exit_code(error: &clap::Error) -> u8 {
     if error.use_stderr() { EXIT_USAGE } else { 0 }
 }
 
 /// Returns the variables that start with [`ENV_PREFIX`] but match no flag, and so may be typos.
 /// Excludes those that Kubernetes sets for a service of this name, and those used by our scripts.
-pub fn stray_variables(names: impl Iterator<Item = String>) -> Vec<String> {
+pub(crate) fn stray_variables(names: impl Iterator<Item = String>) -> Vec<String> {
     let command = command();
     let known: Vec<_> = command
         .get_subcommands()

@@ -7,7 +7,6 @@ pub mod acl;
 pub(crate) mod address_server;
 pub mod adoption;
 pub mod broker_map;
-mod compat;
 pub(crate) mod external;
 pub mod failover;
 pub(crate) mod journal;
@@ -20,15 +19,9 @@ pub mod tls;
 pub mod topics;
 pub mod units;
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::time::Duration;
-
-use broker_map::BrokerMap;
-use failover::FailoverAfter;
 pub use settings::Settings;
 use topics::TopicPatterns;
-use units::{Bytes, Millis, parse_duration};
+use units::parse_duration;
 
 /// Default of `--listen`.
 pub const DEFAULT_LISTEN: &str = "127.0.0.1:9877";
@@ -77,51 +70,6 @@ const MAX_LEVELS: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub String);
-
-/// The core configuration of `serve`. Additional options are in [`Settings`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Config {
-    /// Upstream name servers, `host:port`, at least one; or only the URL of an address server.
-    pub namesrv: Vec<String>,
-    /// The address that clients use as their name server.
-    pub listen: SocketAddr,
-    /// The host advertised in routes: an IP address or a name, without a port.
-    pub advertise: String,
-    /// Local ports for broker endpoints.
-    pub broker_ports: BrokerPorts,
-    /// Fixed local ports for specific brokers.
-    pub broker_map: BrokerMap,
-    /// The directory that stores held messages.
-    pub data_dir: PathBuf,
-    /// The delay policy.
-    pub policy: Policy,
-    /// When holds are acknowledged.
-    pub flush: Flush,
-    /// How long a broker must fail before its due messages go to another broker.
-    pub failover_after: FailoverAfter,
-    /// How long a rejected message is retried before it is parked.
-    pub park_after: Duration,
-    /// Whether due messages are delivered in batches.
-    pub storm_batches: bool,
-    /// During shutdown, how long the broker ports stay open after the name server port closes.
-    pub lame_duck: Duration,
-    /// After `lame_duck`, how long to wait for in-flight requests.
-    pub grace: Duration,
-    /// The memory limit for near messages, in bytes.
-    pub near_memory: u64,
-    /// The minimum free bytes on the data directory's file system.
-    pub min_free: u64,
-    /// How long the history of completed messages is kept.
-    pub history: Duration,
-    /// The bytes of the data directory to check for corruption per second.
-    pub scrub_rate: u64,
-    /// What to do after a write or sync in the data directory fails.
-    pub on_store_failure: OnStoreFailure,
-    /// Whether to rebind the data directory to the cluster of `namesrv`.
-    pub adopt_store: bool,
-    /// The address of the admin HTTP server.
-    pub admin: SocketAddr,
-}
 
 /// Local ports for broker endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -328,107 +276,6 @@ pub fn parse_delay_levels(text: &str) -> Result<Vec<i64>, Invalid> {
         }
     }
     Ok(table)
-}
-
-// === Validation and display ===
-
-impl Config {
-    /// Rejects conflicting settings.
-    ///
-    /// The default level table is valid with any `--max-delay`, which does not apply to levels. A
-    /// custom table that exceeds `--max-delay` is treated as a mistake.
-    pub fn check(&self) -> Result<(), Invalid> {
-        self.check_ports()?;
-        let max = self.policy.max_delay_ms;
-        let levels = &self.policy.delay_levels_ms;
-        let is_custom = *levels != Policy::default().delay_levels_ms;
-        match levels.iter().enumerate().find(|(_, ms)| **ms > max) {
-            Some((i, ms)) if is_custom => Err(Invalid(format!(
-                "level {} of --delay-levels is {}, which exceeds --max-delay {}; raise \
-                 --max-delay or remove the level",
-                i + 1,
-                Millis(i128::from(*ms)),
-                Millis(i128::from(max)),
-            ))),
-            _ => Ok(()),
-        }
-    }
-
-    fn check_ports(&self) -> Result<(), Invalid> {
-        let listeners = [("--listen", self.listen), ("--admin", self.admin)];
-        if let BrokerPorts::Range(first, last) = self.broker_ports {
-            for (flag, address) in listeners {
-                if (first..=last).contains(&address.port()) {
-                    return Err(Invalid(format!(
-                        "the port of {flag} {address} is within --broker-ports {first}-{last}; \
-                         choose a port outside that range"
-                    )));
-                }
-            }
-        }
-        let (listen, admin) = (self.listen.ip(), self.admin.ip());
-        for (flag, address) in listeners {
-            // Broker ports are bound on the address of --listen.
-            let shared =
-                address.ip() == listen || listen.is_unspecified() || address.ip().is_unspecified();
-            let pinned = self.broker_map.entry_using(address.port());
-            if let Some(entry) = pinned.filter(|_| shared) {
-                return Err(Invalid(format!(
-                    "--broker-map {entry} conflicts with {flag} {address} (a broker uses PORT and \
-                     PORT-2); change one of the ports"
-                )));
-            }
-        }
-        let shared = listen == admin || listen.is_unspecified() || admin.is_unspecified();
-        if shared && self.listen.port() != 0 && self.listen.port() == self.admin.port() {
-            return Err(Invalid(format!(
-                "--listen {} and --admin {} use the same port; change one of them",
-                self.listen, self.admin
-            )));
-        }
-        let own_addresses =
-            [self.listen.to_string(), format!("{}:{}", self.advertise, self.listen.port())];
-        if let Some(server) = self.namesrv.iter().find(|server| own_addresses.contains(server)) {
-            return Err(Invalid(format!(
-                "--namesrv {server} is this proxy's own address; set it to the real name server"
-            )));
-        }
-        Ok(())
-    }
-
-    /// The flag name and value of each setting, in command-line syntax.
-    pub fn flags(&self) -> Vec<(&'static str, String)> {
-        let ms = |duration: Duration| Millis::from(duration).to_string();
-        let levels = &self.policy.delay_levels_ms;
-        vec![
-            ("namesrv", self.namesrv.join(";")),
-            ("listen", self.listen.to_string()),
-            ("advertise", self.advertise.clone()),
-            ("broker-ports", self.broker_ports.to_string()),
-            ("broker-map", self.broker_map.to_string()),
-            ("data-dir", self.data_dir.display().to_string()),
-            (
-                "delay-levels",
-                if levels.is_empty() { "off".to_owned() } else { format_levels(levels) },
-            ),
-            ("max-delay", Millis(i128::from(self.policy.max_delay_ms)).to_string()),
-            ("flush", name_in(&FLUSH_MODES, self.flush)),
-            ("bad-delay", name_in(&BAD_DELAY_MODES, self.policy.bad_delay)),
-            ("ordered-topics", self.policy.ordered_topics.to_string()),
-            ("failover-after", self.failover_after.to_string()),
-            ("park-after", ms(self.park_after)),
-            ("storm-batches", if self.storm_batches { "on" } else { "off" }.to_owned()),
-            ("lame-duck", ms(self.lame_duck)),
-            ("grace", ms(self.grace)),
-            ("near-memory", Bytes(self.near_memory).to_string()),
-            ("min-free", Bytes(self.min_free).to_string()),
-            ("history", ms(self.history)),
-            ("scrub-rate", Bytes(self.scrub_rate).to_string()),
-            ("on-store-failure", name_in(&STORE_FAILURE_MODES, self.on_store_failure)),
-            ("adopt-store", self.adopt_store.to_string()),
-            ("admin", self.admin.to_string()),
-        ]
-    }
 }
 
 /// The inverse of [`parse_delay_levels`], for a table that is not empty.

@@ -41,6 +41,3 @@ pub(crate) mod series;
 pub mod source;
 pub(crate) mod startup_gate;
 pub(crate) mod write_queues;
-
-// Keeps the released module path working.
-pub use self::classify as answer;

@@ -10,6 +10,9 @@
 //!                                                         └─ hold ─► store ─► dispatch ─► broker
 //! ```
 //!
+//! This library is internal to the `rocketmq-timer-proxy` program. An item is public only so that
+//! the tests and benchmarks can use it, and any release may change it.
+//!
 //! # Modules
 //!
 //! The message path:
@@ -38,17 +41,15 @@
 //!
 //! - [`cli`]: flags and commands.
 //! - [`app`]: startup and graceful shutdown.
-//! - [`mod@bench`]: the built-in benchmark.
+//! - `bench`: the built-in benchmark.
 //!
 //! Shared code:
 //!
 //! - [`remoting`]: the RocketMQ wire protocol, without I/O.
 //! - `acl`: signatures, accounts and broker ACL rules.
 //! - `net`: accepting connections, TCP and TLS streams, and connection resets.
-//! - [`config`], [`clock`], [`disk`], [`metrics`], [`shutdown`], `task` and `util`: basic
+//! - [`config`], [`clock`], [`disk`], [`metrics`], [`shutdown`], `task` and [`util`]: basic
 //!   services.
-//!
-//! [`offline`], [`budget`] and [`quiet`] are re-exports for backward compatibility.
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -73,7 +74,7 @@ pub mod admin;
 mod admission;
 mod api;
 pub mod app;
-pub mod bench;
+mod bench;
 pub mod cli;
 pub mod clock;
 pub mod config;
@@ -99,8 +100,4 @@ mod task;
 mod timers;
 mod transfer;
 pub mod upstream;
-mod util;
-
-// The released paths of modules that have moved.
-pub use self::cli::commands::inspect as offline;
-pub use self::util::{budget, log_limit as quiet};
+pub mod util;

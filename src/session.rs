@@ -50,7 +50,6 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
-pub use self::compat::{Door, Parts, Shared};
 use self::consumer::ConsumerShared;
 use crate::acl::Acl;
 use crate::admission::{Admission, PrivateConnection};

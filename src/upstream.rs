@@ -36,9 +36,6 @@ pub(crate) mod size_probe;
 pub(crate) mod store_settings;
 pub(crate) mod topic_probe;
 
-// Keeps the released module path working.
-pub use self::cluster_binding as bound;
-
 use std::time::Duration;
 
 /// The reason a request got no response.

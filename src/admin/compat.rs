@@ -1,10 +1,9 @@
 //! The released forms of the server's options and statistics. They cover only the monitoring
 //! endpoints.
 
-pub use super::ServerOptions as Pages;
 use super::stats::Stats;
 use super::{ServerOptions, State};
-use crate::config::Config;
+use crate::config::Settings;
 use crate::metrics::Metrics;
 use crate::net::descriptor_budget::DescriptorBudget;
 
@@ -23,7 +22,7 @@ impl From<State> for ServerOptions {
 
 impl Stats {
     /// Takes a snapshot of the metrics.
-    pub fn read(metrics: &Metrics, config: &Config) -> Result<Self, std::fmt::Error> {
+    pub fn read(metrics: &Metrics, config: &Settings) -> Result<Self, std::fmt::Error> {
         Self::with_flags(metrics, config.flags())
     }
 }

@@ -20,7 +20,7 @@ struct AdminFixture {
 }
 
 async fn admin() -> AdminFixture {
-    let mut config = Settings::new("10.0.0.1:9876").unwrap().config;
+    let mut config = Settings::new("10.0.0.1:9876").unwrap();
     config.policy.max_delay_ms = 7_200_000;
     let (stop, stopping) = stop();
     let stuck_s = Arc::new(AtomicU64::new(0));

@@ -76,7 +76,7 @@ impl App {
             self.spawn_peer_synchronization(guard.clone());
         }
         let access = AccessPolicy::new(self.admin, context.credentials.tokens.clone());
-        let audit = AuditLogger::in_dir(&settings.config.data_dir, Arc::clone(&context.clock));
+        let audit = AuditLogger::in_dir(&settings.data_dir, Arc::clone(&context.clock));
         let saved_files = self.start_saved_files();
         let expired = self.expired_messages(&importer);
         let cancels = Arc::clone(self.requests.cancels());
@@ -153,7 +153,7 @@ impl App {
             pool: context.brokers.pool.clone(),
             overrides: Arc::clone(&context.services.overrides),
             new_topics: context.brokers.new_topics.clone(),
-            data_dir: context.settings.config.data_dir.clone(),
+            data_dir: context.settings.data_dir.clone(),
         };
         RenameDetector::new(context.store.disk(), parts)
     }
@@ -165,7 +165,7 @@ impl App {
             store: peers.store.clone(),
             process: peers.process.clone(),
             admin: self.admin.to_string(),
-            host: context.settings.config.advertise.clone(),
+            host: context.settings.advertise.clone(),
         };
         let overrides = Arc::clone(&context.services.overrides);
         let cluster = context.brokers.cluster.clone();
@@ -179,7 +179,7 @@ impl App {
     fn start_saved_files(&mut self) -> Arc<SavedFiles> {
         let context = &self.context;
         let peers = &context.services.peers;
-        let data_dir = &context.settings.config.data_dir;
+        let data_dir = &context.settings.data_dir;
         let files = Arc::new(SavedFiles::new(data_dir, context.store.clone(), Arc::clone(peers)));
         if peers.is_enabled() {
             self.tasks.spawn_long_lived(Arc::clone(&files).watch_copies().map(Ok));
@@ -195,7 +195,7 @@ impl App {
         let shared_topics = SharedTopicMonitor {
             id: ProxyId {
                 store: context.store.store_id(),
-                address: join_host_port(&context.settings.config.advertise, self.namesrv.port()),
+                address: join_host_port(&context.settings.advertise, self.namesrv.port()),
                 name: if journal.is_enabled { journal.name.clone() } else { String::new() },
             },
             brokers: Arc::clone(&context.brokers),
@@ -248,7 +248,7 @@ impl App {
         let mut admin_state = admin::ServerOptions::from(admin::State {
             metrics: context.metrics.clone(),
             readiness: context.readiness.clone(),
-            config: Arc::new(settings.config.clone()),
+            config: Arc::new(settings.clone()),
             wheel_stuck_for: Arc::new(move || {
                 let lateness_ms =
                     due.next_due().map_or(0, |due| wall.wall_ms().saturating_sub(due));

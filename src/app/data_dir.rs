@@ -11,7 +11,7 @@ use rustix::process::geteuid;
 
 use super::App;
 use crate::clock::Clock;
-use crate::config::Config;
+use crate::config::Settings;
 use crate::disk::filesystem_type::FilesystemType;
 use crate::disk::state_file::survey::{DamagedStateFile, find_damaged};
 use crate::dispatch::attempt_bound::{AttemptBound, last_write_lead_ms};
@@ -28,8 +28,8 @@ impl App {
 }
 
 /// Whether the directory certainly has no messages. Call it before [`open_store`].
-pub(super) fn has_no_timerlog(config: &Config) -> bool {
-    matches!(config.data_dir.join("timerlog").try_exists(), Ok(false))
+pub(super) fn has_no_timerlog(settings: &Settings) -> bool {
+    matches!(settings.data_dir.join("timerlog").try_exists(), Ok(false))
 }
 
 /// Waits for the recovery. Returns whether it has succeeded, and found no message.
@@ -39,24 +39,24 @@ pub(super) async fn recovers_empty(store: &Store) -> bool {
 }
 
 pub(super) fn open_store(
-    config: &Config,
+    settings: &Settings,
     clock: &Arc<dyn Clock>,
     metrics: &Metrics,
     journal: Option<&JournalSetup>,
 ) -> anyhow::Result<(Opening, Arc<AttemptBound>)> {
-    let mut options = Options::new(config.data_dir.clone(), config.flush, config.near_memory);
-    options.min_free = config.min_free;
-    options.history = config.history;
-    options.scrub_rate = config.scrub_rate;
-    let is_new = !config.data_dir.join("FORMAT").exists();
-    let lead_ms = last_write_lead_ms(&config.data_dir);
+    let mut options = Options::new(settings.data_dir.clone(), settings.flush, settings.near_memory);
+    options.min_free = settings.min_free;
+    options.history = settings.history;
+    options.scrub_rate = settings.scrub_rate;
+    let is_new = !settings.data_dir.join("FORMAT").exists();
+    let lead_ms = last_write_lead_ms(&settings.data_dir);
     let replicator = journal.map(JournalSetup::replicator);
     let opening = Store::open_with(options, Arc::clone(clock), metrics, replicator)
-        .map_err(|err| explain_open_error(err, &config.data_dir))?;
-    log_location(&config.data_dir, is_new);
-    report_damaged_state_files(&config.data_dir, metrics)?;
+        .map_err(|err| explain_open_error(err, &settings.data_dir))?;
+    log_location(&settings.data_dir, is_new);
+    report_damaged_state_files(&settings.data_dir, metrics)?;
     let store = opening.store.clone();
-    let attempts = AttemptBound::load(&config.data_dir, lead_ms, store, Arc::clone(clock))?;
+    let attempts = AttemptBound::load(&settings.data_dir, lead_ms, store, Arc::clone(clock))?;
     Ok((opening, Arc::new(attempts)))
 }
 

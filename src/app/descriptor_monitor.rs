@@ -62,7 +62,7 @@ impl DescriptorMonitor {
 
     async fn update(&mut self) {
         let AppContext { settings, descriptors, metrics, .. } = &*self.context;
-        let data_dir = settings.config.data_dir.clone();
+        let data_dir = settings.data_dir.clone();
         if let Ok(Ok(files)) = spawn_blocking(move || count_open_files(&data_dir)).await {
             self.files = files;
         }

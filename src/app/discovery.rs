@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use super::credentials::AppCredentials;
 use super::data_dir::recovers_empty;
 use crate::admin::readiness::{Latch, Readiness};
-use crate::config::Config;
+use crate::config::Settings;
 use crate::config::address_server::AddressServerUrl;
 use crate::disk::Disk;
 use crate::metrics::Metrics;
@@ -25,23 +25,28 @@ use crate::util::slowdown;
 
 /// `listen` is the bound address of `--listen`. An address server's poller is added to `tasks`.
 pub(super) async fn name_servers(
-    config: &Config,
+    settings: &Settings,
     listen: SocketAddr,
     credentials: &AppCredentials,
     metrics: &Metrics,
     disk: &Disk,
     tasks: &mut JoinSet<anyhow::Result<()>>,
 ) -> anyhow::Result<NameServers> {
-    let mut settings = NameServerSettings::default();
-    settings.read_within *= slowdown::factor();
-    settings.connect_within *= slowdown::factor();
+    let mut timeouts = NameServerSettings::default();
+    timeouts.read_within *= slowdown::factor();
+    timeouts.connect_within *= slowdown::factor();
     let options = credentials.namesrv_options();
-    let Some(url) = AddressServerUrl::of(&config.namesrv)? else {
-        return Ok(NameServers::with_options(&config.namesrv, settings, metrics.clone(), options));
+    let Some(url) = AddressServerUrl::of(&settings.namesrv)? else {
+        return Ok(NameServers::with_options(
+            &settings.namesrv,
+            timeouts,
+            metrics.clone(),
+            options,
+        ));
     };
-    let nameservers = NameServers::with_options(&[], settings, metrics.clone(), options);
-    let own = OwnAddress { listen, advertise: config.advertise.clone() };
-    let dir = &config.data_dir;
+    let nameservers = NameServers::with_options(&[], timeouts, metrics.clone(), options);
+    let own = OwnAddress { listen, advertise: settings.advertise.clone() };
+    let dir = &settings.data_dir;
     let poller = AddressServerPoller::start(url, own, nameservers.clone(), disk, dir).await?;
     tasks.spawn_long_lived(poller.run().map(Ok));
     Ok(nameservers)
@@ -50,7 +55,7 @@ pub(super) async fn name_servers(
 /// Starts tracking the name servers' brokers. A directory without a record of its cluster is
 /// recovered first, unless it `is_new`.
 pub(super) async fn open_brokers(
-    config: &Config,
+    settings: &Settings,
     nameservers: NameServers,
     credentials: &AppCredentials,
     metrics: &Metrics,
@@ -58,8 +63,10 @@ pub(super) async fn open_brokers(
     is_new: bool,
     readiness: &Readiness,
 ) -> anyhow::Result<Arc<BrokerRegistry>> {
-    let settings =
-        ClusterSettings { adopt: config.adopt_store, ..ClusterSettings::in_dir(&config.data_dir) };
+    let binding = ClusterSettings {
+        adopt: settings.adopt_store,
+        ..ClusterSettings::in_dir(&settings.data_dir)
+    };
     let disk = store.disk();
     let is_empty = async { is_new || recovers_empty(store).await };
     let store = store.clone();
@@ -73,7 +80,7 @@ pub(super) async fn open_brokers(
     let (servers, options) = (nameservers.clone(), credentials.broker_options());
     let pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options.clone());
     let cluster =
-        Cluster::start_with_store(disk, servers, settings, options, has_pending, is_empty).await?;
+        Cluster::start_with_store(disk, servers, binding, options, has_pending, is_empty).await?;
     pool.set_check(BrokerCheck { cluster: cluster.clone(), nameservers: nameservers.clone() });
-    Ok(Arc::new(BrokerRegistry::new(nameservers, cluster, pool, disk, &config.data_dir)?))
+    Ok(Arc::new(BrokerRegistry::new(nameservers, cluster, pool, disk, &settings.data_dir)?))
 }

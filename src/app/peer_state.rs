@@ -64,7 +64,7 @@ fn own_state(status: &StatusService, endpoints: &Endpoints) -> PeerState {
         store: status.peers.store.clone(),
         serving: status.can_serve(),
         lacks_name_server: status.lacks_name_server(),
-        host: status.settings.config.advertise.clone(),
+        host: status.settings.advertise.clone(),
         ports: endpoints.ports().into_iter().map(port).collect(),
         external: status.settings.external.as_ref().map(|it| it.address.clone()),
         encryption: status.journal.as_ref().map(|journal| journal.encryption()),

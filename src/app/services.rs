@@ -48,7 +48,7 @@ impl SharedServices {
         clock: &Arc<dyn Clock>,
         metrics: &Metrics,
     ) -> anyhow::Result<(Self, Evacuator)> {
-        let data_dir = &settings.config.data_dir;
+        let data_dir = &settings.data_dir;
         let overrides =
             OverrideStore::load(store.disk(), data_dir, Arc::clone(clock), Arc::clone(&attempts));
         let overrides = Arc::new(overrides.context(
@@ -56,7 +56,7 @@ impl SharedServices {
              drop all pauses, rate limits and redirects",
         )?);
         let timer_settings = TimerSettings {
-            history: settings.config.history,
+            history: settings.history,
             backup_dir: data_dir.join("cancelled"),
             expired_dir: data_dir.join("expired"),
             expire_after: settings.expire_after.clone(),
@@ -73,10 +73,10 @@ impl SharedServices {
         let network = PeerNetwork {
             tls: credentials.tls.peers.clone(),
             brokers: Arc::clone(brokers.cluster.known_brokers()),
-            namesrv: settings.config.namesrv.clone(),
+            namesrv: settings.namesrv.clone(),
             namesrv_options: credentials.namesrv_options(),
         };
-        let (names, admin) = (settings.peers.clone(), settings.config.admin);
+        let (names, admin) = (settings.peers.clone(), settings.admin);
         let peers =
             Peers::new(names, admin, store.disk(), data_dir, store.store_id(), network, token);
         let peers = Arc::new(peers.context(
@@ -109,14 +109,14 @@ impl AppContext {
         tasks: &mut JoinSet<anyhow::Result<()>>,
     ) -> anyhow::Result<(Arc<session::SessionShared>, Arc<LocalRequests>)> {
         let Self { store, services: SharedServices { timers, peers, overrides, .. }, .. } = self;
-        let data_dir = &self.settings.config.data_dir;
+        let data_dir = &self.settings.data_dir;
         let nameservers = self.brokers.nameservers.clone();
         let (ordered, order_refresh) =
             order::try_watch(store.disk().clone(), nameservers, OrderSettings::in_dir(data_dir))?;
         tasks.spawn_long_lived(order_refresh.map(Ok));
         let parts = session::SessionParts {
             clock: Arc::clone(&self.clock),
-            policy: self.settings.config.policy.clone(),
+            policy: self.settings.policy.clone(),
             ordered,
             bound: self.brokers.cluster.bound(),
             holder: Arc::new(store.clone()),
@@ -181,7 +181,7 @@ impl AppContext {
             metrics: self.metrics.clone(),
             stopping: self.stopping.clone(),
         };
-        let data_dir = &self.settings.config.data_dir;
+        let data_dir = &self.settings.data_dir;
         let store = self.store.clone();
         let pool = self.brokers.pool.clone();
         let (journal, task) =
@@ -194,7 +194,7 @@ impl AppContext {
     /// Fails if the store has messages from a run without a journal, and the journal is already in
     /// use.
     async fn check_first_start(&self, setup: &JournalSetup) -> anyhow::Result<()> {
-        if JournalSetup::was_enabled(&self.settings.config.data_dir) {
+        if JournalSetup::was_enabled(&self.settings.data_dir) {
             return Ok(());
         }
         if recovers_empty(&self.store).await {

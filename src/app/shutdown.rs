@@ -30,15 +30,15 @@ impl App {
     pub async fn stop(mut self) {
         let context = Arc::clone(&self.context);
         let AppContext { settings, store, readiness, services, journal, .. } = &*context;
-        let grace = settings.config.grace;
+        let grace = settings.grace;
         if let Some(journal) = journal {
             journal.finish_handovers().await;
         }
-        if !settings.config.lame_duck.is_zero() && store.poisoned().is_none() {
+        if !settings.lame_duck.is_zero() && store.poisoned().is_none() {
             services.peers.await_name_caches().await;
         }
         self.stop.enter(Stage::LameDuck);
-        tokio::time::sleep(settings.config.lame_duck).await;
+        tokio::time::sleep(settings.lame_duck).await;
         self.stop.enter(Stage::Draining);
         let deadline = Instant::now() + grace;
         if timeout_at(deadline, self.drain()).await.is_err() {
@@ -118,7 +118,7 @@ impl App {
         self.sessions.ended().await;
         let is_recovered = self.context.readiness.has(Latch::Recovered);
         if let Some(evacuation) = self.final_steps.evacuation.take().filter(|_| is_recovered) {
-            evacuation.finish(self.context.settings.config.grace / 2).await;
+            evacuation.finish(self.context.settings.grace / 2).await;
         }
         if let Some(dispatch) = &self.final_steps.dispatch {
             dispatch.enter(Stage::Draining);

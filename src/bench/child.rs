@@ -3,8 +3,6 @@
 //!
 //! The proxy's clock can be set ahead, so that far messages become due during the benchmark.
 
-mod compat;
-
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +12,6 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-pub use self::compat::{Role, run};
 use crate::app;
 use crate::clock::{Alarm, Clock, EpochMs, SystemClock, millis};
 use crate::config::Settings;
@@ -24,10 +21,7 @@ use crate::net::tls::ClientAcceptor;
 use crate::task::spawn_boxed;
 
 /// Runs the proxy with its clock set ahead.
-pub(crate) async fn run_proxy(
-    settings: impl Into<Settings>,
-    clock_offset: Duration,
-) -> anyhow::Result<()> {
+pub(crate) async fn run_proxy(settings: Settings, clock_offset: Duration) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     let offset_ms = millis(clock_offset);
     app::run(settings, Arc::new(Shifted { offset_ms, inner: SystemClock::new() })).await

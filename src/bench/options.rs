@@ -6,39 +6,40 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use super::Scenario;
 use crate::config::Invalid;
 
 /// The options of the `bench` command.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub(crate) struct Options {
     /// The scenarios to run, in order.
-    pub parts: Vec<Part>,
+    pub(crate) scenarios: Vec<Scenario>,
     /// Existing clusters to compare with the proxy.
-    pub targets: Vec<Target>,
+    pub(crate) targets: Vec<Target>,
     /// Another proxy binary to compare with this one.
-    pub against: Option<PathBuf>,
+    pub(crate) against: Option<PathBuf>,
     /// The parent of the benchmark's temporary directory.
-    pub data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     /// The number of runs per case; the median is reported.
-    pub runs: usize,
+    pub(crate) runs: usize,
     /// The duration of one timed run.
-    pub slice: Duration,
+    pub(crate) slice: Duration,
     /// The concurrency levels of `hold` and `relay`; `None` uses their defaults.
-    pub shapes: Option<Vec<Shape>>,
+    pub(crate) shapes: Option<Vec<Shape>>,
     /// The delay of the messages in `hold`.
-    pub delay: Duration,
+    pub(crate) delay: Duration,
     /// Sends per second in `steady`.
-    pub rate: usize,
+    pub(crate) rate: usize,
     /// The number of messages in the burst of `storm`.
-    pub messages: usize,
+    pub(crate) messages: usize,
     /// The number of far messages in `pending`.
-    pub pending: usize,
+    pub(crate) pending: usize,
     /// The number of additional near messages in `pending`.
-    pub near: usize,
+    pub(crate) near: usize,
     /// Body size in bytes.
-    pub body: usize,
+    pub(crate) body: usize,
     /// Print JSON to stdout and the tables to stderr.
-    pub json: bool,
+    pub(crate) json: bool,
 }
 
 impl Options {
@@ -80,54 +81,6 @@ impl Options {
     /// history.
     pub(super) fn required_disk_bytes(&self, messages: usize) -> u64 {
         (512 << 20) + 2 * messages as u64 * (self.body as u64 + 512)
-    }
-}
-
-/// A benchmark scenario.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
-    /// Raw disk throughput, compared with the store's.
-    Disk,
-    /// Throughput and latency of delayed sends.
-    Hold,
-    /// Delivery lateness at a fixed send rate.
-    Steady,
-    /// A burst of messages that are all due at once.
-    Storm,
-    /// Memory use and startup time with many pending messages.
-    Pending,
-    /// Relay overhead for sends without a delay.
-    Relay,
-}
-
-impl Part {
-    /// Every scenario, with its command-line name and description.
-    pub const ALL: [(&'static str, &'static str, Self); 6] = [
-        ("disk", "raw write and sync rate of the disk, compared with the store", Self::Disk),
-        ("hold", "throughput and latency of delayed sends", Self::Hold),
-        ("steady", "delivery lateness at a fixed send rate, with delays from 100 ms", Self::Steady),
-        ("storm", "delivery rate of a burst of messages that are all due at once", Self::Storm),
-        (
-            "pending",
-            "memory use, and startup time after kill -9, with many pending messages",
-            Self::Pending,
-        ),
-        ("relay", "overhead of the proxy for sends without a delay", Self::Relay),
-    ];
-
-    /// The name used on the command line and in reports.
-    pub fn name(self) -> &'static str {
-        self.name_and_about().0
-    }
-
-    /// A one-line description.
-    pub fn about(self) -> &'static str {
-        self.name_and_about().1
-    }
-
-    fn name_and_about(self) -> (&'static str, &'static str) {
-        let entry = Self::ALL.into_iter().find(|(_, _, part)| *part == self);
-        entry.map_or_else(Default::default, |(name, about, _)| (name, about))
     }
 }
 
@@ -185,11 +138,11 @@ impl Mix {
 
 /// The concurrency of a closed-loop workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Shape {
+pub(crate) struct Shape {
     /// The number of connections.
-    pub connections: usize,
+    pub(crate) connections: usize,
     /// The number of sends in flight per connection.
-    pub window: usize,
+    pub(crate) window: usize,
 }
 
 impl Shape {
@@ -223,13 +176,13 @@ impl FromStr for Shape {
 
 /// An existing cluster to measure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub(crate) struct Target {
     /// The name shown in reports.
-    pub name: String,
+    pub(crate) name: String,
     /// The address of its name server, or of a proxy in front of it.
-    pub namesrv: SocketAddr,
+    pub(crate) namesrv: SocketAddr,
     /// The id of the local process whose CPU time and memory are measured.
-    pub process: Option<u32>,
+    pub(crate) process: Option<u32>,
 }
 
 impl FromStr for Target {

@@ -25,7 +25,7 @@ use std::time::Duration;
 pub(super) use self::journal::check_target;
 use super::environment::BenchContext;
 use super::machine::{STOLEN, cpu_share};
-use super::options::{Mix, MixVariant, Options, Overload, Part};
+use super::options::{Mix, MixVariant, Options, Overload};
 use super::pairs::{Ratio, STEAL};
 use super::report::{Case, figure_label, format_number};
 use super::sample::Sample;
@@ -34,10 +34,15 @@ use super::sample::Sample;
 const MIN_EXTENDED_RUNS: usize = 30;
 const CONTROL_TOLERANCE: f64 = 0.1;
 
-/// A scenario. The released [`Part`] cannot grow, so newer scenarios stand beside it.
+/// A benchmark scenario; see [`Scenario::about`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scenario {
-    Part(Part),
+    Disk,
+    Hold,
+    Steady,
+    Storm,
+    Pending,
+    Relay,
     Mixed,
     Orders(Option<Mix>),
     Cancel,
@@ -49,9 +54,12 @@ pub(crate) enum Scenario {
 }
 
 impl Scenario {
+    /// What runs after the mix of orders, if no scenario is named.
+    pub(crate) const DEFAULT: [Self; 6] =
+        [Self::Disk, Self::Hold, Self::Steady, Self::Storm, Self::Pending, Self::Relay];
+
     pub(crate) fn all() -> impl Iterator<Item = Self> {
-        let parts = Part::ALL.into_iter().map(|(_, _, part)| Self::Part(part));
-        parts.chain([
+        Self::DEFAULT.into_iter().chain([
             Self::Mixed,
             Self::Orders(None),
             Self::Cancel,
@@ -65,7 +73,12 @@ impl Scenario {
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Part(part) => part.name(),
+            Self::Disk => "disk",
+            Self::Hold => "hold",
+            Self::Steady => "steady",
+            Self::Storm => "storm",
+            Self::Pending => "pending",
+            Self::Relay => "relay",
             Self::Mixed => "mixed",
             Self::Orders(_) => "orders",
             Self::Cancel => "cancel",
@@ -79,7 +92,14 @@ impl Scenario {
 
     pub(crate) fn about(self) -> &'static str {
         match self {
-            Self::Part(part) => part.about(),
+            Self::Disk => "raw write and sync rate of the disk, compared with the store",
+            Self::Hold => "throughput and latency of delayed sends",
+            Self::Steady => "delivery lateness at a fixed send rate, with delays from 100 ms",
+            Self::Storm => "delivery rate of a burst of messages that are all due at once",
+            Self::Pending => {
+                "memory use, and startup time after kill -9, with many pending messages"
+            }
+            Self::Relay => "overhead of the proxy for sends without a delay",
             Self::Mixed => "bursts from mixed clients, and the lateness of another topic meanwhile",
             Self::Orders(_) => {
                 "order timeouts, 90% cancelled: at the peak rate, or steady with --mix"
@@ -96,12 +116,12 @@ impl Scenario {
     /// The most messages that it has on disk at a time.
     pub(super) fn peak_messages(self, options: &Options) -> usize {
         match self {
-            Self::Part(Part::Disk) => options.max_slice_messages() / 6,
-            Self::Part(Part::Hold) => options.max_case_messages(),
-            Self::Part(Part::Steady) => options.steady_messages(),
-            Self::Part(Part::Storm) | Self::Mixed | Self::Sustained => options.messages,
-            Self::Part(Part::Pending) | Self::Reclaim => options.pending + options.near,
-            Self::Part(Part::Relay) => 0,
+            Self::Disk => options.max_slice_messages() / 6,
+            Self::Hold => options.max_case_messages(),
+            Self::Steady => options.steady_messages(),
+            Self::Storm | Self::Mixed | Self::Sustained => options.messages,
+            Self::Pending | Self::Reclaim => options.pending + options.near,
+            Self::Relay => 0,
             Self::Orders(None) => orders::SCALE * options.messages,
             Self::Orders(Some(mix)) => {
                 let bulk_per_s = if mix.variant == MixVariant::Bulk { 20_000 } else { 0 };
@@ -131,14 +151,14 @@ pub(super) fn measure(scenario: Scenario, bench: &BenchContext) -> anyhow::Resul
         Scenario::Names => names::measure(bench),
         Scenario::Sustained => hold::measure_sustained(bench),
         Scenario::Overload(plan) => overload::measure(bench, plan),
-        Scenario::Part(Part::Disk) => disk::measure(bench),
-        Scenario::Part(Part::Hold) => {
+        Scenario::Disk => disk::measure(bench),
+        Scenario::Hold => {
             hold::measure(bench)?.into_iter().map(Ok).chain(batches::measure(bench)).collect()
         }
-        Scenario::Part(Part::Steady) => steady_load::measure(bench),
-        Scenario::Part(Part::Storm) => burst::measure(bench),
-        Scenario::Part(Part::Pending) => pending::measure(bench),
-        Scenario::Part(Part::Relay) => relay::measure(bench),
+        Scenario::Steady => steady_load::measure(bench),
+        Scenario::Storm => burst::measure(bench),
+        Scenario::Pending => pending::measure(bench),
+        Scenario::Relay => relay::measure(bench),
     }
 }
 

@@ -59,10 +59,7 @@ fn parse_and_run() -> anyhow::Result<ExitCode> {
             check::become_service_user(sources)?;
             run(check::check(&settings, sources))
         }
-        Command::Bench(args) => {
-            let (options, scenarios) = args.into_plan();
-            bench::run_all(options, scenarios)
-        }
+        Command::Bench(args) => bench::run(args.into_options()),
         Command::Completions { shell } => generate::completions(command(), shell),
         Command::Man => generate::man(command()),
         Command::BenchChild(BenchChild::Proxy { serve, clock_ahead }) => {

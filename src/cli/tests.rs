@@ -1,6 +1,5 @@
 use super::*;
-use crate::bench::Part;
-use crate::bench::child::Role;
+use crate::bench::Scenario;
 
 /// Parses `serve` with a fixed `--namesrv` and these arguments.
 fn serve(args: &[&str]) -> Result<Settings, clap::Error> {
@@ -28,25 +27,11 @@ fn flag_defaults_match_settings_defaults() {
 }
 
 #[test]
-fn public_parse_returns_matching_task() {
-    let command = |line: &str| parse(line.split(' ').map(OsString::from)).unwrap();
-    let serve = "x serve --namesrv a:1 --grace 3s";
-    assert!(matches!(command(serve), Task::Serve(config) if config.grace.as_secs() == 3));
-    assert!(matches!(command("x inspect here"), Task::Inspect(dir) if dir.ends_with("here")));
-    assert!(matches!(command("x verify here"), Task::Verify(dir) if dir.ends_with("here")));
-    assert!(matches!(command("x bench --runs 7"), Task::Bench(options) if options.runs == 7));
-    let Task::Bench(options) = command("x bench hold disk hold") else { panic!("expected Bench") };
-    assert_eq!(options.parts, [Part::Hold, Part::Disk], "duplicates must be removed");
-    let Task::BenchChild(Role::Proxy(config, ahead)) =
-        command("x bench-child proxy --clock-ahead 2s --namesrv a:1")
-    else {
-        panic!("expected Role::Proxy");
-    };
-    assert_eq!((config.namesrv, ahead.as_secs()), (vec!["a:1".to_owned()], 2));
-    let Task::BenchChild(Role::Copy(to)) = command("x bench-child copy 127.0.0.1:1") else {
-        panic!("expected Role::Copy");
-    };
-    assert_eq!(to.port(), 1);
+fn bench_runs_each_named_scenario_once_and_in_order() {
+    let args = "x bench hold disk hold --runs 7".split(' ').map(OsString::from);
+    let (Command::Bench(args), _) = parse_command(args).unwrap() else { panic!("expected Bench") };
+    let options = args.into_options();
+    assert_eq!((options.scenarios, options.runs), (vec![Scenario::Hold, Scenario::Disk], 7));
 }
 
 #[test]
@@ -116,8 +101,8 @@ fn parses_max_delay_across_32_bit_limits() {
         ("366d", 31_622_400_000),
         ("3660d", 316_224_000_000),
     ] {
-        let config = serve(&["--max-delay", text]).unwrap().config;
-        assert_eq!(config.policy.max_delay_ms, ms, "{text}");
+        let settings = serve(&["--max-delay", text]).unwrap();
+        assert_eq!(settings.policy.max_delay_ms, ms, "{text}");
     }
     for text in ["0", "0s", "999ms", "-1", "-1s", "36500d", "3660d1ms", "later", "5", ""] {
         let message = usage_error(&[&format!("--max-delay={text}")]);
@@ -219,18 +204,18 @@ fn a_wildcard_needs_an_address_to_advertise() {
         assert!(message.contains("--advertise is required"), "{message}");
     }
     let settings = serve(&["--listen", "0.0.0.0:9877", "--advertise", "10.0.0.7"]).unwrap();
-    assert_eq!(settings.config.advertise, "10.0.0.7");
+    assert_eq!(settings.advertise, "10.0.0.7");
     assert!(usage_error(&["--advertise", "0.0.0.0"]).contains("wildcard"));
 }
 
 #[test]
 fn help_and_version_are_not_usage_errors() {
     for args in [&["x", "--help"][..], &["x", "--version"], &["x", "serve", "--help"]] {
-        let error = parse(args.iter().map(OsString::from)).unwrap_err();
+        let error = parse_command(args.iter().map(OsString::from)).unwrap_err();
         assert_eq!(exit_code(&error), 0, "{args:?}");
     }
     for args in [&["x"][..], &["x", "server"], &["x", "serve"], &["x", "serve", "extra"]] {
-        let error = parse(args.iter().map(OsString::from)).unwrap_err();
+        let error = parse_command(args.iter().map(OsString::from)).unwrap_err();
         assert_eq!(exit_code(&error), EXIT_USAGE, "{args:?}");
     }
 }

@@ -6,7 +6,6 @@ use super::Invalid;
 
 /// How senders are authorized, and which account the proxy signs with.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct AclSettings {
     /// A broker's `conf` directory, whose ACL rules are checked before a message is held. If
     /// `None`, only the broker checks permissions.

@@ -21,7 +21,6 @@ pub enum Mode {
 
 /// The rollout settings: `--mode`, `--hold-topics` and `--skip-topics`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Adoption {
     /// How delayed sends are handled.
     pub mode: Mode,

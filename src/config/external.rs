@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::topics::{join, split};
-use super::{BrokerPorts, Config, Invalid};
+use super::{BrokerPorts, Invalid, Settings};
 
 /// Where external clients reach a proxy's broker ports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -38,32 +38,32 @@ impl ExternalListener {
         host: String,
         broker_ports: BrokerPorts,
         local_ports: Option<BrokerPorts>,
-        config: &Config,
+        settings: &Settings,
     ) -> Result<Self, Invalid> {
-        let port_offset = offset(config.broker_ports, broker_ports);
+        let port_offset = offset(settings.broker_ports, broker_ports);
         let address = ExternalAddress { host, port_offset };
         let this = Self { listen, address, broker_ports, local_ports };
-        this.check(config).map(|()| this)
+        this.check(settings).map(|()| this)
     }
 
     /// What to add to a broker port to get the one for external clients, if they have their own.
-    pub(crate) fn local_offset(&self, config: &Config) -> Option<i16> {
-        Some(offset(config.broker_ports, self.local_ports?))
+    pub(crate) fn local_offset(&self, settings: &Settings) -> Option<i16> {
+        Some(offset(settings.broker_ports, self.local_ports?))
     }
 
     pub(crate) fn is_local_port(&self, port: u16) -> bool {
         matches!(self.local_ports, Some(BrokerPorts::Range(first, last)) if (first..=last).contains(&port))
     }
 
-    fn check(&self, config: &Config) -> Result<(), Invalid> {
-        if config.listen.ip().is_loopback() && !self.listen.ip().is_loopback() {
+    fn check(&self, settings: &Settings) -> Result<(), Invalid> {
+        if settings.listen.ip().is_loopback() && !self.listen.ip().is_loopback() {
             return Err(Invalid(format!(
                 "external clients cannot reach the broker ports, which use the loopback address \
                  of --listen {}; change --listen",
-                config.listen
+                settings.listen
             )));
         }
-        for (flag, other) in [("--listen", config.listen), ("--admin", config.admin)] {
+        for (flag, other) in [("--listen", settings.listen), ("--admin", settings.admin)] {
             let ips = [self.listen.ip(), other.ip()];
             let overlaps = ips[0] == ips[1] || ips.iter().any(IpAddr::is_unspecified);
             if overlaps && other.port() != 0 && other.port() == self.listen.port() {
@@ -72,7 +72,7 @@ impl ExternalListener {
                 )));
             }
         }
-        let (external, local) = (self.broker_ports, config.broker_ports);
+        let (external, local) = (self.broker_ports, settings.broker_ports);
         match (self.local_ports, local) {
             (None, _) => {}
             (Some(BrokerPorts::Range(a, b)), BrokerPorts::Range(c, d))
@@ -94,7 +94,7 @@ impl ExternalListener {
                 )));
             }
         };
-        match config.broker_map.entries().find(|(.., port)| !local_range.contains(port)) {
+        match settings.broker_map.entries().find(|(.., port)| !local_range.contains(port)) {
             Some((name, id, port)) => Err(Invalid(format!(
                 "--broker-map {name}:{id}={port} has no external port; choose a PORT and PORT-2 \
                  within --broker-ports {local}"
@@ -161,14 +161,14 @@ mod tests {
     use crate::config::Settings;
 
     fn check(listen: &str, local: &str, map: &str, external: &str) -> Result<i16, String> {
-        let mut config = Settings::new("127.0.0.1:9876").unwrap().config;
-        config.listen = listen.parse().unwrap();
-        config.broker_ports = local.parse().unwrap();
-        config.broker_map = map.parse().unwrap();
+        let mut settings = Settings::new("127.0.0.1:9876").unwrap();
+        settings.listen = listen.parse().unwrap();
+        settings.broker_ports = local.parse().unwrap();
+        settings.broker_map = map.parse().unwrap();
         let listen = "0.0.0.0:9879".parse().unwrap();
         let ports = external.parse().unwrap();
         let listener =
-            ExternalListener::new(listen, "nat.example".to_owned(), ports, None, &config);
+            ExternalListener::new(listen, "nat.example".to_owned(), ports, None, &settings);
         listener.map(|it| it.address.port_offset).map_err(|it| it.0)
     }
 
@@ -204,15 +204,20 @@ mod tests {
 
     #[test]
     fn local_ports_are_a_separate_range_of_the_same_length() {
-        let mut config = Settings::new("127.0.0.1:9876").unwrap().config;
-        config.broker_ports = "20100-20107".parse().unwrap();
+        let mut settings = Settings::new("127.0.0.1:9876").unwrap();
+        settings.broker_ports = "20100-20107".parse().unwrap();
         for (local, expected) in
             [("20000-20007", Some(-100)), ("20107-20114", None), ("20000-20003", None), ("0", None)]
         {
             let (listen, local) = ("127.0.0.1:9879".parse().unwrap(), local.parse().ok());
-            let listener =
-                ExternalListener::new(listen, "nat".into(), config.broker_ports, local, &config);
-            assert_eq!(listener.ok().map(|it| it.local_offset(&config).unwrap()), expected);
+            let listener = ExternalListener::new(
+                listen,
+                "nat".into(),
+                settings.broker_ports,
+                local,
+                &settings,
+            );
+            assert_eq!(listener.ok().map(|it| it.local_offset(&settings).unwrap()), expected);
         }
     }
 

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::adoption::{Adoption, Mode};
+use super::adoption::Mode;
 use super::units::{Bytes, Millis, parse_duration, parse_size};
-use super::{Config, Flush, Invalid};
+use super::{Flush, Invalid, Settings};
 
 pub(crate) const DEFAULT_WAIT: &str = "1s";
 pub(crate) const DEFAULT_LEASE: &str = "5s";
@@ -73,7 +73,7 @@ impl JournalSettings {
     }
 
     /// Rejects the flags that cannot be combined with these.
-    pub(crate) fn check(&self, config: &Config, adoption: &Adoption) -> Result<(), Invalid> {
+    pub(crate) fn check(&self, settings: &Settings) -> Result<(), Invalid> {
         let problem = if !self.is_enabled {
             if self.standby_for.is_empty() {
                 return Ok(());
@@ -81,14 +81,14 @@ impl JournalSettings {
             "--standby-for requires --journal"
         } else if self.name.is_empty() {
             "--journal requires --name, which must be unique and stay the same across restarts"
-        } else if config.flush == Flush::Async {
+        } else if settings.flush == Flush::Async {
             "--journal requires --flush sync, because only synced messages are journaled"
-        } else if config.failover_after.is_enabled() {
+        } else if settings.failover_after.is_enabled() {
             "--journal cannot be combined with --failover-after: the right to deliver a message \
              comes from its own broker. Use `redirect --force` if a broker is lost"
-        } else if adoption.mode == Mode::Observe {
+        } else if settings.adoption.mode == Mode::Observe {
             "--journal cannot be combined with --mode observe, which holds no messages"
-        } else if config.adopt_store {
+        } else if settings.adopt_store {
             "--journal cannot be combined with --adopt-store: in the same cluster, keep this \
              directory, and start on an empty --data-dir to recover the journaled messages. \
              To move, run \

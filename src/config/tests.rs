@@ -1,13 +1,13 @@
 use super::*;
 
-fn config() -> Config {
-    Settings::new("10.0.0.1:9876").unwrap().config
+fn config() -> Settings {
+    Settings::new("10.0.0.1:9876").unwrap()
 }
 
-fn check_error(change: impl FnOnce(&mut Config)) -> String {
-    let mut config = config();
-    change(&mut config);
-    config.check().unwrap_err().to_string()
+fn check_error(change: impl FnOnce(&mut Settings)) -> String {
+    let mut settings = config();
+    change(&mut settings);
+    settings.check().unwrap_err().to_string()
 }
 
 #[test]
@@ -222,9 +222,9 @@ fn pinned_ports_must_not_conflict_with_listeners() {
 
 #[test]
 fn flags_use_command_line_syntax() {
-    let mut config = config();
-    config.policy.delay_levels_ms = vec![90_000, 86_400_000, 0, 7_200_000];
-    let flags = config.flags();
+    let mut settings = config();
+    settings.policy.delay_levels_ms = vec![90_000, 86_400_000, 0, 7_200_000];
+    let flags = settings.flags();
     let value = |flag: &str| flags.iter().find(|(name, _)| *name == flag).unwrap().1.clone();
     assert_eq!(value("delay-levels"), "90s 1d 0s 2h");
     assert_eq!(value("max-delay"), "366d");

@@ -53,7 +53,6 @@ impl Identity {
 
 /// TLS settings for inbound and outbound connections.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct TlsSettings {
     /// The TLS mode of the name server port and the broker ports.
     pub clients: ClientTls,

@@ -71,9 +71,6 @@ pub struct Attempt {
     rejections: Option<RejectionHistory>,
 }
 
-// The names in release 0.1.0.
-pub use self::{Attempt as Try, LaneConfig as Pace};
-
 impl Attempt {
     /// Number of times the message was rejected.
     pub(super) fn rejections(&self) -> u32 {

@@ -93,9 +93,6 @@ pub enum RequestedDelay<'a> {
     },
 }
 
-/// The name in release 0.1.0.
-pub use RequestedDelay as Ask;
-
 /// Why a delay value is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {

@@ -35,9 +35,6 @@ const UNREPLICATED_REMARK: &str =
 #[error("ext field {0:?} is not allowed: the name is reserved by the broker's JSON parser")]
 pub struct ReservedFieldError(pub String);
 
-/// The name in release 0.1.0.
-pub use ReservedFieldError as Poison;
-
 /// Checks that a send is safe to deliver. An unsafe one would also fail the other messages on its
 /// broker connection, when its producer can no longer be notified.
 pub fn check(send: &Command) -> Result<(), ReservedFieldError> {
@@ -120,9 +117,6 @@ pub struct PendingResponse {
     /// ids, because clients expect one id per entry.
     placeholders: Vec<usize>,
 }
-
-/// The name in release 0.1.0.
-pub use PendingResponse as Pending;
 
 impl PendingResponse {
     /// Prepares the response to a send received on `host:port`. That address becomes part of the

@@ -103,9 +103,6 @@ pub trait AddressMapper {
     fn by_address(&self, address: &str) -> Option<String>;
 }
 
-/// The name in release 0.1.0.
-pub use AddressMapper as Ours;
-
 // === broker ids as keys ===
 
 /// Whether the ids in `brokerAddrs` of a 105 body are quoted; `None` if there are no ids.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-pub use super::{BrokerEndpoint as Door, SessionParts as Parts, SessionShared as Shared};
 use super::{SessionExtras, SessionParts, SessionShared};
 
 impl SessionShared {

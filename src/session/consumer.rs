@@ -68,8 +68,8 @@ pub(crate) struct ConsumerShared {
 impl ConsumerShared {
     /// Keeps the answers for the advertised hosts current, so that no response waits for DNS.
     pub(crate) async fn resolve_hosts(self: Arc<Self>) {
-        let Settings { config, external, retry_delays, .. } = &self.settings;
-        let internal = retry_delays.is_enabled().then_some(&config.advertise);
+        let Settings { advertise, external, retry_delays, .. } = &self.settings;
+        let internal = retry_delays.is_enabled().then_some(advertise);
         loop {
             let hosts = external.iter().map(|it| &it.address.host).chain(internal);
             hosts.for_each(|host| drop(dns::last_answer(host)));
@@ -186,7 +186,7 @@ impl Consumer {
         // A pod's own name may not resolve yet.
         let (host, offset, fallback) = match &self.external {
             Some(external) => (&external.host, external.port_offset, None),
-            None => (&self.shared.settings.config.advertise, 0, Some(self.local_ip)),
+            None => (&self.shared.settings.advertise, 0, Some(self.local_ip)),
         };
         // Many machines map their own name to a loopback address.
         let is_literal = host == "localhost" || host.parse::<IpAddr>().is_ok();

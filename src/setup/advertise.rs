@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::findings::{Finding, REQUEST_TIMEOUT, Verdict};
-use crate::config::Config;
+use crate::config::Settings;
 use crate::net::dns;
 use crate::net::local_address::reaches_directly;
 use crate::remoting::route::BrokerId;
@@ -24,14 +24,14 @@ impl AdvertiseCheck {
     /// The proxy listens on all these ports. Clients may reach `listen_port` at another address.
     pub(crate) async fn run(
         &mut self,
-        config: &Config,
+        settings: &Settings,
         listen_port: u16,
         brokers: &[(BrokerId, u16)],
     ) -> Finding {
-        let host = config.advertise.trim_matches(['[', ']']);
+        let host = settings.advertise.trim_matches(['[', ']']);
         let mut ports: BTreeSet<_> = brokers.iter().map(|(_, port)| *port).collect();
         ports.extend(self.open_ports.is_empty().then_some(listen_port));
-        let attempt = async |port| (port, connect(host, (config.listen.ip(), port).into()).await);
+        let attempt = async |port| (port, connect(host, (settings.listen.ip(), port).into()).await);
         let mut error = None;
         for (port, result) in join_all((&ports - &self.open_ports).into_iter().map(attempt)).await {
             match result {
@@ -39,14 +39,14 @@ impl AdvertiseCheck {
                 Err(err) => error = error.or(Some(format!("its port {port} ({err})"))),
             }
         }
-        let subject = format!("--advertise {}", config.advertise);
+        let subject = format!("--advertise {}", settings.advertise);
         let closed = brokers.iter().filter(|(_, port)| !self.open_ports.contains(port));
         let closed: Vec<_> =
             closed.map(|(it, port)| format!("{}:{} (tried {port})", it.name, it.id)).collect();
         if let Some(error) = error.filter(|_| self.open_ports.is_empty()) {
             let problem = format!(
                 "cannot connect to {error}; routes send clients to this address, so it must lead to --listen {}",
-                config.listen
+                settings.listen
             );
             let verdict = if self.has_clients { Verdict::Note } else { Verdict::Warning };
             Finding::new(verdict, &subject, problem)

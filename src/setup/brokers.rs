@@ -4,26 +4,29 @@ use std::collections::BTreeSet;
 
 use super::findings::{Finding, Verdict};
 use crate::clock::EpochMs;
-use crate::config::Config;
+use crate::config::Settings;
 use crate::remoting::route::BrokerId;
 
 /// More skew causes a warning, because it makes messages early or late by the same amount.
 const MAX_CLOCK_SKEW_MS: i64 = 5_000;
 
 /// Finds the flags that have no effect with these brokers.
-pub(crate) fn check_broker_flags(config: &Config, brokers: &BTreeSet<BrokerId>) -> Vec<Finding> {
+pub(crate) fn check_broker_flags(
+    settings: &Settings,
+    brokers: &BTreeSet<BrokerId>,
+) -> Vec<Finding> {
     let mut findings = Vec::new();
     if brokers.is_empty() {
         return findings;
     }
-    for (name, id, _) in config.broker_map.entries() {
+    for (name, id, _) in settings.broker_map.entries() {
         if !brokers.iter().any(|broker| broker.name == name && broker.id == id) {
             let problem = format!("{name}:{id} has no effect: no such broker is registered");
             findings.push(Finding::new(Verdict::Warning, "--broker-map", problem));
         }
     }
     let names: BTreeSet<_> = brokers.iter().map(|broker| &broker.name).collect();
-    if config.failover_after.is_enabled() && names.len() == 1 {
+    if settings.failover_after.is_enabled() && names.len() == 1 {
         let problem = "has no effect while the cluster has only one master";
         findings.push(Finding::new(Verdict::Warning, "--failover-after", problem));
     }

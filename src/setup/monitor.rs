@@ -55,7 +55,7 @@ impl SetupMonitor {
                 next_clock_check = Instant::now() + CLOCK_INTERVAL;
             }
             seen_brokers.extend(self.brokers.cluster.watch().borrow().keys().cloned());
-            let mut findings = check_broker_flags(&self.settings.config, &seen_brokers);
+            let mut findings = check_broker_flags(&self.settings, &seen_brokers);
             let (advertise, peers) =
                 tokio::join!(self.check_advertise(&mut check), self.check_peers());
             findings.extend(advertise);
@@ -91,7 +91,7 @@ impl SetupMonitor {
         if check.has_clients && ports.is_empty() {
             return None;
         }
-        Some(check.run(&self.settings.config, self.listen_port, &ports).await)
+        Some(check.run(&self.settings, self.listen_port, &ports).await)
     }
 
     async fn check_peers(&self) -> Vec<Finding> {

@@ -60,7 +60,7 @@ impl PeerCheck<'_> {
                 is_complete = false;
                 Vec::new()
             });
-            let admin = self.settings.config.admin;
+            let admin = self.settings.admin;
             for address in addresses.into_iter().filter(|it| !reaches_directly(*it, admin)) {
                 let client = self.verifier.client(address, entry);
                 match self.check_address(&mut findings, &client).await {
@@ -115,7 +115,7 @@ impl PeerCheck<'_> {
         let address = client.address;
         let add =
             &mut |verdict, detail: &str| findings.push(Finding::of_peer(verdict, address, detail));
-        let admin = self.settings.config.admin;
+        let admin = self.settings.admin;
         let is_remote = !address.ip().is_loopback() && !is_local(address.ip());
         if admin.ip().is_loopback() && is_remote {
             let problem = format!(
@@ -154,7 +154,8 @@ impl PeerCheck<'_> {
 
     /// Returns the name of the peer's journal.
     fn check_flags(&self, add: &mut impl FnMut(Verdict, &str), stats: &ProxyStats) -> String {
-        let Settings { journal, tls, config, retry_delays, max_pending, .. } = self.settings;
+        let Settings { journal, tls, listen, broker_map, retry_delays, max_pending, .. } =
+            self.settings;
         if stats.flag("peers").is_empty() {
             add(Warning, "it has no --peers, so its cancels miss this proxy's messages");
         } else if tls.admin == ClientTls::Required && stats.flag("admin-ca").is_empty() {
@@ -162,17 +163,17 @@ impl PeerCheck<'_> {
         } else if tls.admin == ClientTls::Off && !stats.flag("admin-ca").is_empty() {
             add(Failed, "it has --admin-ca and uses HTTPS, so this proxy needs --admin-tls");
         }
-        let shares_address = stats.flag("advertise") == config.advertise
-            && config.listen.port() != 0
-            && stats.flag("listen").ends_with(&format!(":{}", config.listen.port()));
-        if shares_address && stats.flag("broker-map") != config.broker_map.to_string() {
+        let shares_address = stats.flag("advertise") == self.settings.advertise
+            && listen.port() != 0
+            && stats.flag("listen").ends_with(&format!(":{}", listen.port()));
+        if shares_address && stats.flag("broker-map") != broker_map.to_string() {
             add(Warning, "it has the same --advertise, so it needs the same --broker-map");
         }
         if let Some(external) = &self.settings.external
             && stats.flag("external-advertise") == external.address.host
             && stats.flag("external-broker-ports") == external.broker_ports.to_string()
-            && (config.broker_map.entries().count() == 0
-                || stats.flag("broker-map") != config.broker_map.to_string())
+            && (broker_map.entries().count() == 0
+                || stats.flag("broker-map") != broker_map.to_string())
         {
             let problem = "it has the same external address and ports; give it its own, or behind \
                            a load balancer, give both the same --broker-map for all brokers";

@@ -92,9 +92,6 @@ pub struct UpstreamResponse {
     pub written: Instant,
 }
 
-/// The name in release 0.1.0.
-pub use UpstreamResponse as Answer;
-
 /// A pending request. Dropping it cancels the request if it has not been written yet.
 #[derive(Debug)]
 pub struct InFlight {

@@ -30,9 +30,6 @@ pub struct ClusterBinding {
     is_lost: bool,
 }
 
-/// The name in release 0.1.0.
-pub use ClusterBinding as Bound;
-
 /// Cluster names and server addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ClusterIdentity {

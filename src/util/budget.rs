@@ -27,9 +27,6 @@ pub struct BudgetPermit {
     _large: Option<OwnedSemaphorePermit>,
 }
 
-/// The name in release 0.1.0.
-pub use BudgetPermit as Spent;
-
 impl BudgetPermit {
     /// The reserved bytes, rounded up to 1 KiB.
     pub(crate) fn bytes(&self) -> usize {

@@ -17,9 +17,6 @@ const MAX_TOPICS: usize = 10_000;
 #[derive(Debug, Default)]
 pub struct LogLimiter(Mutex<HashMap<&'static str, KindState>>);
 
-/// The name in release 0.1.0.
-pub use LogLimiter as Quiet;
-
 #[derive(Debug, Default)]
 struct KindState {
     quiet_until: Duration,

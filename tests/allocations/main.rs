@@ -97,16 +97,16 @@ async fn requests_stay_within_their_allocations() {
     let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
     let dir = tempfile::tempdir().unwrap();
     let mut settings = Settings::new(&namesrv.address()).unwrap();
-    settings.config.listen.set_port(0);
-    settings.config.admin.set_port(0);
-    settings.config.broker_ports = BrokerPorts::Any;
-    settings.config.data_dir = dir.path().join("data");
-    settings.config.min_free = 0;
+    settings.listen.set_port(0);
+    settings.admin.set_port(0);
+    settings.broker_ports = BrokerPorts::Any;
+    settings.data_dir = dir.path().join("data");
+    settings.min_free = 0;
     let runtime = tokio::runtime::Runtime::new().unwrap();
     // Small segments, so that the messages soon are only in a slot file, as most are in production.
     let format = r#"{"format":2,"store":"000000000000002a","segment_bytes":131072}"#;
-    std::fs::create_dir(&settings.config.data_dir).unwrap();
-    std::fs::write(settings.config.data_dir.join("FORMAT"), format).unwrap();
+    std::fs::create_dir(&settings.data_dir).unwrap();
+    std::fs::write(settings.data_dir.join("FORMAT"), format).unwrap();
     let clock = ManualClock::new(1_800_000_000_000);
     let app_clock = Arc::new(clock.clone());
     let start = runtime.spawn(async {

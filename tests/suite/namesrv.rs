@@ -16,7 +16,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rocketmq_timer_proxy::budget::Budget;
 use rocketmq_timer_proxy::clock::SystemClock;
 use rocketmq_timer_proxy::config::BrokerPorts;
 use rocketmq_timer_proxy::config::broker_map::BrokerMap;
@@ -28,6 +27,7 @@ use rocketmq_timer_proxy::remoting::route::BrokerId;
 use rocketmq_timer_proxy::shutdown::{Stop, stop};
 use rocketmq_timer_proxy::upstream::cluster::{Cluster, ClusterSettings};
 use rocketmq_timer_proxy::upstream::nameservers::{NameServerSettings, NameServers};
+use rocketmq_timer_proxy::util::budget::Budget;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;

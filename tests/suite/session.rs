@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rocketmq_timer_proxy::budget::Budget;
 use rocketmq_timer_proxy::clock::SystemClock;
 use rocketmq_timer_proxy::config::Policy;
 use rocketmq_timer_proxy::metrics::Metrics;
@@ -18,6 +17,7 @@ use rocketmq_timer_proxy::session::{
 };
 use rocketmq_timer_proxy::shutdown::{Stage, Stop, stop};
 use rocketmq_timer_proxy::store::{Hold, Receipt, TimerId};
+use rocketmq_timer_proxy::util::budget::Budget;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::sync::watch;

@@ -129,7 +129,7 @@ fn new_due_time(api: &AdminServices, body: &Bytes, call: &mut ApiCall) -> Result
 }
 
 fn check_max_delay(api: &AdminServices, delay_ms: i64) -> Result<(), Problem> {
-    let max_ms = api.status.settings.config.policy.max_delay_ms;
+    let max_ms = api.status.settings.policy.max_delay_ms;
     if delay_ms <= max_ms {
         return Ok(());
     }

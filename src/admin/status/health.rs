@@ -233,7 +233,7 @@ impl StatusService {
     fn store_conditions(&self) -> Vec<Condition> {
         let store = &self.timers.store;
         let mut all = Vec::new();
-        let min_free = self.settings.config.min_free;
+        let min_free = self.settings.min_free;
         let low = min_free.saturating_add(min_free.clamp(MIN_DISK_MARGIN, MAX_DISK_MARGIN));
         let free = self.metrics.store_free_bytes.get().unsigned_abs();
         if self.readiness.has(Latch::StoreHealthy) && free < low {
@@ -259,7 +259,7 @@ impl StatusService {
         let send = self.last_failed_send.borrow().clone();
         let mut last = send.into_iter().chain(change).max_by_key(|it| it.at)?;
         if last.why == why::DISK_ERROR {
-            last.remark += &format!(" (the disk of {})", self.settings.config.data_dir.display());
+            last.remark += &format!(" (the disk of {})", self.settings.data_dir.display());
         }
         Some(last)
     }

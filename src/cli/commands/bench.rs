@@ -8,9 +8,7 @@ use std::time::Duration;
 use clap::builder::{PossibleValue, PossibleValuesParser, RangedU64ValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 
-use crate::bench::{
-    Mix, MixVariant, Options, Overload, OverloadKind, Part, Scenario, Shape, Target,
-};
+use crate::bench::{Mix, MixVariant, Options, Overload, OverloadKind, Scenario, Shape, Target};
 use crate::cli::ServeArgs;
 use crate::cli::value_parsers::{address, duration_within, size_within};
 use crate::config::Invalid;
@@ -144,7 +142,7 @@ pub(crate) struct BenchArgs {
 }
 
 impl BenchArgs {
-    pub(crate) fn into_plan(self) -> (Options, Vec<Scenario>) {
+    pub(crate) fn into_options(self) -> Options {
         let by_size = |normal, quick| if self.quick { quick } else { normal };
         let mut scenarios = Vec::new();
         let duration = self.duration.unwrap_or(Duration::from_secs(by_size(60, 2) as u64));
@@ -170,14 +168,10 @@ impl BenchArgs {
         }
         if scenarios.is_empty() {
             scenarios.push(Scenario::Orders(Some(mix)));
-            scenarios.extend(Part::ALL.map(|(_, _, part)| Scenario::Part(part)));
+            scenarios.extend(Scenario::DEFAULT);
         }
-        let parts = scenarios.iter().filter_map(|scenario| match scenario {
-            Scenario::Part(part) => Some(*part),
-            _ => None,
-        });
-        let options = Options {
-            parts: parts.collect(),
+        Options {
+            scenarios,
             targets: self.targets,
             against: self.against,
             data_dir: self.data_dir,
@@ -191,8 +185,7 @@ impl BenchArgs {
             near: self.near,
             body: self.body as usize,
             json: self.json,
-        };
-        (options, scenarios)
+        }
     }
 }
 

@@ -113,7 +113,6 @@ async fn ask(client: &Client, code: i32, ext: &[(&str, &str)]) -> Result<Command
 /// Runs all checks. The exit code is 1 if any of them fails.
 pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Result<ExitCode> {
     let report = &CheckReport::default();
-    let config = &settings.config;
     unused_settings::check_sources(report, sources);
     service_unit::check(report, sources);
     unused_settings::check_combinations(report, settings, sources);
@@ -135,7 +134,7 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     let signed = ConnectOptions { account: acl.account.clone(), ..unsigned.clone() };
     let checker = &Checker { report, settings, signed, unsigned };
     let cluster = cluster::check_cluster(checker).await;
-    report.add(&check_broker_flags(config, &cluster.brokers.keys().cloned().collect()));
+    report.add(&check_broker_flags(settings, &cluster.brokers.keys().cloned().collect()));
     journal::check_journal(checker, &cluster.masters()).await;
     retries::check_patterns(checker, &acl, &cluster.name_servers).await;
 
@@ -144,7 +143,7 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     let network = PeerNetwork {
         tls: tls.peers.clone(),
         brokers: Arc::default(),
-        namesrv: config.namesrv.clone(),
+        namesrv: settings.namesrv.clone(),
         namesrv_options: checker.unsigned.clone(),
     };
     network.brokers.on_poll(Some(&cluster.brokers));
@@ -158,12 +157,12 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     let token = tokens.as_ref().and_then(|it| it.peer_token());
     other_proxies::check(checker, &cluster, running.as_ref(), token.as_deref()).await;
     machine::check_ports(report, settings, cluster.brokers.len(), running.as_ref()).await;
-    machine::check_advertised_address(report, config, cluster.brokers.keys()).await;
+    machine::check_advertised_address(report, settings, cluster.brokers.keys()).await;
     // The unit sets its own limit.
     if !sources.is_packaged() {
         machine::check_open_files(report);
     }
-    machine::check_disk(report, config);
+    machine::check_disk(report, settings);
     Ok(report.finish())
 }
 

@@ -26,7 +26,7 @@ use crate::config::max_pending::MaxPending;
 use crate::config::retry_delays::RetryDelays;
 use crate::config::topics::TopicPatterns;
 use crate::config::{
-    self, BadDelay, BrokerPorts, Config, Flush, Invalid, OnStoreFailure, Policy, Settings,
+    self, BadDelay, BrokerPorts, Flush, Invalid, OnStoreFailure, Policy, Settings,
 };
 
 /// The minimum and maximum of `--max-delay`.
@@ -340,7 +340,7 @@ pub(crate) struct ServeArgs {
 }
 
 impl ServeArgs {
-    pub(crate) fn into_settings(self) -> Result<Settings, Invalid> {
+    pub(crate) fn into_settings(self, has_own_levels: bool) -> Result<Settings, Invalid> {
         let advertise = match self.advertise {
             Some(host) => host,
             None if self.listen.ip().is_unspecified() => {
@@ -352,7 +352,7 @@ impl ServeArgs {
             }
             None => self.listen.ip().to_string(),
         };
-        let config = Config {
+        let mut settings = Settings {
             namesrv: self.namesrv,
             listen: self.listen,
             advertise,
@@ -378,23 +378,25 @@ impl ServeArgs {
             on_store_failure: self.on_store_failure,
             adopt_store: self.adopt_store,
             admin: self.admin,
+            admin_token_file: self.admin_token_file,
+            peers: self.peers.unwrap_or_default(),
+            routes_to_peer: self.route_to_peer,
+            external: None,
+            proxy_protocol_from: self.external.proxy_protocol_from.clone(),
+            max_frame: self.max_frame,
+            tls: self.tls.into_settings()?,
+            acl: self.acl.into_settings()?,
+            adoption: self.adoption.into_settings()?,
+            journal: self.journal.into_settings(),
+            expire_after: self.expire_after,
+            retry_delays: self.retry_delays,
+            max_pending: self.max_pending,
+            has_own_levels,
         };
-        config.check()?;
-        let mut settings = Settings::from(config);
-        settings.admin_token_file = self.admin_token_file;
-        settings.routes_to_peer = self.route_to_peer;
-        settings.peers = self.peers.unwrap_or_default();
-        settings.max_frame = self.max_frame;
-        settings.expire_after = self.expire_after;
-        self.retry_delays.check(settings.config.policy.max_delay_ms)?;
-        settings.retry_delays = self.retry_delays;
-        settings.max_pending = self.max_pending;
-        self.external.apply(&mut settings)?;
-        settings.tls = self.tls.into_settings()?;
-        settings.acl = self.acl.into_settings()?;
-        settings.adoption = self.adoption.into_settings()?;
-        settings.journal = self.journal.into_settings();
-        settings.journal.check(&settings.config, &settings.adoption)?;
+        settings.check()?;
+        settings.retry_delays.check(settings.policy.max_delay_ms)?;
+        settings.external = self.external.into_listener(&settings)?;
+        settings.journal.check(&settings)?;
         settings.journal.check_standbys(&settings.peers)?;
         Ok(settings)
     }

@@ -60,12 +60,12 @@ impl JournalSetup {
 
     /// Rejects a directory whose messages are journaled, unless the flags are for that journal.
     pub(crate) fn check_directory(settings: &Settings) -> anyhow::Result<()> {
-        let states = read_states(&settings.config.data_dir)?;
+        let states = read_states(&settings.data_dir)?;
         let Some(OwnerState { proxy, .. }) = states.first() else { return Ok(()) };
         let journals: BTreeSet<_> = states.iter().map(|state| state.journal.as_str()).collect();
         let command = |name: &str| ShellCommand::new("journal").flag("--retire", name);
         let retire: Vec<_> = journals.iter().map(|name| format!("`{}`", command(name))).collect();
-        let dir = settings.config.data_dir.display();
+        let dir = settings.data_dir.display();
         let retire = retire.join(" and ");
         ensure!(
             settings.journal.is_enabled,
@@ -87,7 +87,7 @@ impl JournalSetup {
 
     /// Records that this proxy has no journal. Call it while the store has the directory locked.
     pub(crate) fn record_disabled(settings: &Settings) -> anyhow::Result<()> {
-        let data_dir = &settings.config.data_dir;
+        let data_dir = &settings.data_dir;
         if !Self::was_enabled(data_dir) {
             return Ok(());
         }

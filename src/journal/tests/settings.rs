@@ -9,24 +9,24 @@ type Change = fn(&mut Settings);
 /// Each setting that rules out a journal, and how the error names it.
 const CONFLICTS: [(Change, &str); 6] = [
     (|it| it.journal.name.clear(), "requires --name"),
-    (|it| it.config.flush = Flush::Async, "requires --flush sync"),
-    (|it| it.config.failover_after = "30s".parse().unwrap(), "with --failover-after"),
-    (|it| it.config.failover_after = "orders=30s".parse().unwrap(), "with --failover-after"),
+    (|it| it.flush = Flush::Async, "requires --flush sync"),
+    (|it| it.failover_after = "30s".parse().unwrap(), "with --failover-after"),
+    (|it| it.failover_after = "orders=30s".parse().unwrap(), "with --failover-after"),
     (|it| it.adoption.mode = Mode::Observe, "with --mode observe"),
-    (|it| it.config.adopt_store = true, "with --adopt-store"),
+    (|it| it.adopt_store = true, "with --adopt-store"),
 ];
 
 fn check(is_enabled: bool, change: Change) -> Result<(), String> {
     let mut settings = Settings::new("127.0.0.1:9876").unwrap();
     (settings.journal.is_enabled, settings.journal.name) = (is_enabled, "a".to_owned());
     change(&mut settings);
-    settings.journal.check(&settings.config, &settings.adoption).map_err(|err| err.to_string())
+    settings.journal.check(&settings).map_err(|err| err.to_string())
 }
 
 #[test]
 fn conflicting_flags_are_rejected_only_with_a_journal() {
     assert_eq!(check(true, |_| {}), Ok(()));
-    assert_eq!(check(true, |it| it.config.failover_after = "off".parse().unwrap()), Ok(()));
+    assert_eq!(check(true, |it| it.failover_after = "off".parse().unwrap()), Ok(()));
     for (change, expected) in CONFLICTS {
         let error = check(true, change).unwrap_err();
         assert!(error.contains(expected), "{error}");

@@ -1,24 +1,15 @@
-//! The user-facing contract: command line, exit codes, ready line, endpoints, metrics and library
-//! API. It is extracted from this build and compared with the snapshot in `snapshots/`.
+//! The user-facing contract: command line, exit codes, ready line, endpoints and metrics.
+//! It is extracted from this build and compared with the snapshot in `snapshots/`.
 //!
 //! Additions are accepted like any snapshot change. Removals require deleting the line manually.
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
 use clap::{Arg, Command};
 use prometheus_client::encoding::text::encode;
-use rocketmq_timer_proxy::app::{self, App};
-use rocketmq_timer_proxy::clock::SystemClock;
-use rocketmq_timer_proxy::config::broker_map::BrokerMap;
-use rocketmq_timer_proxy::config::topics::TopicPatterns;
-use rocketmq_timer_proxy::config::{
-    BadDelay, BrokerPorts, Config, Flush, OnStoreFailure, Policy, Settings,
-};
+use rocketmq_timer_proxy::cli;
 use rocketmq_timer_proxy::metrics::{Metrics, OfTopic, Why};
-use rocketmq_timer_proxy::{cli, clock};
 
 use super::{merged_file, read};
 use crate::support::process::{ProxyProcess, Settings as Start};
@@ -209,43 +200,4 @@ fn collect_metrics(contract: &mut Vec<String>) {
         }
     }
     contract.extend(lines);
-}
-
-// === Programs built on the library ===
-
-/// Mimics a downstream crate that passes a full `Config` literal to `run` and `start`.
-#[test]
-fn full_config_literal_still_compiles() {
-    let config = Config {
-        namesrv: vec!["10.0.0.1:9876".to_owned()],
-        listen: ([127, 0, 0, 1], 9877).into(),
-        advertise: "127.0.0.1".to_owned(),
-        broker_ports: BrokerPorts::Range(20_000, 20_999),
-        broker_map: BrokerMap::default(),
-        data_dir: "./timer-data".into(),
-        policy: Policy {
-            delay_levels_ms: Policy::default().delay_levels_ms,
-            max_delay_ms: 366 * 86_400_000,
-            bad_delay: BadDelay::Refuse,
-            ordered_topics: TopicPatterns::default(),
-        },
-        flush: Flush::Sync,
-        failover_after: "off".parse().unwrap(),
-        park_after: Duration::from_secs(900),
-        storm_batches: true,
-        lame_duck: Duration::ZERO,
-        grace: Duration::from_secs(10),
-        near_memory: 128 << 20,
-        min_free: 2 << 30,
-        history: Duration::from_secs(3 * 86_400),
-        scrub_rate: 4 << 20,
-        on_store_failure: OnStoreFailure::Serve,
-        adopt_store: false,
-        admin: ([127, 0, 0, 1], 9878).into(),
-    };
-    let clock: Arc<dyn clock::Clock> = Arc::new(SystemClock::new());
-    // The futures are never polled; the test is that these calls compile.
-    drop(app::run(config.clone(), Arc::clone(&clock)));
-    drop(App::start(config.clone(), clock));
-    assert_eq!(Settings::from(config), Settings::new("10.0.0.1:9876").unwrap());
 }

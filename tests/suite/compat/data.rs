@@ -190,12 +190,12 @@ impl Replay {
         }
         let mut settings = Settings::new(&cluster.namesrv_address()).unwrap();
         // No other test uses this address, so the recorded broker port is free.
-        settings.config.listen = ([127, 31, 9, 3], 0).into();
-        settings.config.advertise = settings.config.listen.ip().to_string();
-        settings.config.admin.set_port(0);
-        settings.config.broker_ports = BrokerPorts::Any;
-        settings.config.data_dir = data;
-        settings.config.min_free = 0;
+        settings.listen = ([127, 31, 9, 3], 0).into();
+        settings.advertise = settings.listen.ip().to_string();
+        settings.admin.set_port(0);
+        settings.broker_ports = BrokerPorts::Any;
+        settings.data_dir = data;
+        settings.min_free = 0;
         if setup == Setup::ProxyAccount {
             settings.acl.own = Some((Account::ShopProxy.key(), write_acl_files(dir.path())));
             settings.acl.rules = Some(dir.path().to_owned());

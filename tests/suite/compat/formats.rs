@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command as Program;
 use std::sync::Arc;
 
-use rocketmq_timer_proxy::config::Config;
+use rocketmq_timer_proxy::config::Settings;
 use rocketmq_timer_proxy::metrics::Metrics;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
@@ -145,13 +145,13 @@ async fn old_format_state_files_are_loaded() {
         let ports = std::fs::read(dir.path().join("data/endpoints.json")).unwrap();
         let ports: Value = serde_json::from_slice(&ports).unwrap();
 
-        let use_own_ip = |config: &mut Config| {
-            config.listen = (LISTEN_IP, 0).into();
-            config.advertise = config.listen.ip().to_string();
+        let use_own_ip = |settings: &mut Settings| {
+            settings.listen = (LISTEN_IP, 0).into();
+            settings.advertise = settings.listen.ip().to_string();
         };
         let unreachable_namesrv = vec!["127.0.0.1:1".to_owned()];
         let mut proxy =
-            Proxy::with_config(dir.clone(), unreachable_namesrv, clock.clone(), use_own_ip).await;
+            Proxy::with_settings(dir.clone(), unreachable_namesrv, clock.clone(), use_own_ip).await;
         proxy.ready().await;
         let port = proxy.port_of("broker-a", 0);
         assert_eq!(ports["endpoints"][0]["port"], port.port());

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rocketmq_timer_proxy::clock::EpochMs;
-use rocketmq_timer_proxy::config::Config;
+use rocketmq_timer_proxy::config::Settings;
 use tokio::time::timeout;
 
 use super::faults::{Case, copy_dir};
@@ -68,9 +68,9 @@ pub(super) async fn check(
     let clock = TestClock::new();
     clock.set(now_ms());
     let cluster = copy_cluster(populated, &clock);
-    let adopt = |config: &mut Config| config.adopt_store = true;
+    let adopt = |settings: &mut Settings| settings.adopt_store = true;
     let namesrv = vec![cluster.namesrv_address()];
-    let mut proxy = Proxy::with_config(dir, namesrv, clock.clone(), adopt).await;
+    let mut proxy = Proxy::with_settings(dir, namesrv, clock.clone(), adopt).await;
     proxy.ready().await;
     let admin = Admin::at(&proxy.app.admin);
     admin.call("DELETE /api/v1/pauses?topic=Paused").await;

@@ -98,10 +98,11 @@ async fn a_repeated_commit_waits_for_an_hour() {
     let cluster = model_cluster::start_with(false, clock.clone());
     let start = async || {
         let namesrv = vec![cluster.namesrv_address()];
-        let mut proxy = Proxy::with_config(Arc::clone(&dir), namesrv, clock.clone(), |config| {
-            config.history = Duration::from_hours(72);
-        })
-        .await;
+        let mut proxy =
+            Proxy::with_settings(Arc::clone(&dir), namesrv, clock.clone(), |settings| {
+                settings.history = Duration::from_hours(72);
+            })
+            .await;
         proxy.ready().await;
         let producer = Producer::connect(&proxy.app.namesrv.to_string()).await;
         (proxy, producer)

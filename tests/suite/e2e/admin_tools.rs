@@ -164,8 +164,8 @@ async fn a_failed_over_message_never_gets_the_port_of_its_first_broker() {
     let namesrv =
         namesrv_for(&[("broker-a", 0, &a.address()), ("broker-b", 0, &b.address())]).await;
     let (clock, dir) = (TestClock::new(), Arc::new(tempfile::tempdir().unwrap()));
-    let mut proxy = Proxy::with_config(dir, vec![namesrv.address()], clock.clone(), |config| {
-        config.failover_after = FailoverAfter::all(Duration::from_millis(100));
+    let mut proxy = Proxy::with_settings(dir, vec![namesrv.address()], clock.clone(), |settings| {
+        settings.failover_after = FailoverAfter::all(Duration::from_millis(100));
     })
     .await;
     proxy.ready().await;

@@ -86,10 +86,11 @@ async fn a_cancel_may_be_repeated_in_and_after_a_batch_without_a_history() {
     let broker = ScriptedPeer::broker().await;
     let namesrv = super::harness::namesrv_for(&[("broker-a", 0, &broker.address())]).await;
     let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
-    let mut proxy = Proxy::with_config(dir, vec![namesrv.address()], TestClock::new(), |config| {
-        config.history = std::time::Duration::ZERO;
-    })
-    .await;
+    let mut proxy =
+        Proxy::with_settings(dir, vec![namesrv.address()], TestClock::new(), |settings| {
+            settings.history = std::time::Duration::ZERO;
+        })
+        .await;
     proxy.ready().await;
     let mut client = proxy.client().await;
     client.call(send_v2("Orders", 2, "UNIQ_KEY\u{1}A\u{2}DELAY\u{1}5", "x"), 1).await;
@@ -135,8 +136,10 @@ async fn batch_is_held_atomically() {
     let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
     let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
     // Capacity for 2,048 messages.
-    let small = |config: &mut rocketmq_timer_proxy::config::Config| config.near_memory = 64 << 10;
-    let mut proxy = Proxy::with_config(dir, vec![namesrv.address()], TestClock::new(), small).await;
+    let small =
+        |settings: &mut rocketmq_timer_proxy::config::Settings| settings.near_memory = 64 << 10;
+    let mut proxy =
+        Proxy::with_settings(dir, vec![namesrv.address()], TestClock::new(), small).await;
     proxy.ready().await;
     let mut client = proxy.client().await;
     let entries = vec![("TIMER_DELAY_MS\u{1}5000", "x"); 1_500];

@@ -150,8 +150,8 @@ async fn own_level_table_applies_and_the_difference_is_reported() {
     let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
     let clock = TestClock::new();
     let dir = Arc::new(tempfile::tempdir().unwrap());
-    let mut proxy = Proxy::with_config(dir, vec![namesrv.address()], clock.clone(), |config| {
-        config.policy.delay_levels_ms = vec![7_000];
+    let mut proxy = Proxy::with_settings(dir, vec![namesrv.address()], clock.clone(), |settings| {
+        settings.policy.delay_levels_ms = vec![7_000];
     })
     .await;
     proxy.ready().await;

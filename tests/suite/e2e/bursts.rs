@@ -118,7 +118,8 @@ async fn a_burst_from_mixed_clients_needs_few_requests_and_keeps_its_order() {
     let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
     let (dir, servers) = (tempfile::tempdir().unwrap().into(), vec![namesrv.address()]);
     let mut proxy =
-        Proxy::with_config(dir, servers, clock.clone(), |config| config.storm_batches = true).await;
+        Proxy::with_settings(dir, servers, clock.clone(), |settings| settings.storm_batches = true)
+            .await;
     proxy.ready().await;
     let send = |number: usize| {
         let resent = if number.is_multiple_of(3) { "BORN_TIMESTAMP\u{1}5\u{2}" } else { "" };

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rocketmq_timer_proxy::config::{Config, Settings};
+use rocketmq_timer_proxy::config::Settings;
 use rocketmq_timer_proxy::remoting::command::Command;
 use tempfile::TempDir;
 
@@ -49,10 +49,10 @@ impl Unconfirming {
     }
 
     async fn proxy_in(&self, dir: &Arc<TempDir>) -> Proxy {
-        let small = |config: &mut Config| config.near_memory = 64 << 10;
+        let small = |settings: &mut Settings| settings.near_memory = 64 << 10;
         let servers = vec![self.namesrv.address()];
         let mut proxy =
-            Proxy::with_config(Arc::clone(dir), servers, self.clock.clone(), small).await;
+            Proxy::with_settings(Arc::clone(dir), servers, self.clock.clone(), small).await;
         proxy.ready().await;
         proxy
     }
@@ -286,7 +286,7 @@ async fn a_range_is_incomplete_if_a_peer_missed_its_preview() {
     let (_, preview) = proxy.http_json("DELETE", range, "").await;
     assert_eq!(preview["count"], 1, "{preview}");
 
-    let peer = start(&|it| it.config.admin = address.parse().unwrap()).await;
+    let peer = start(&|it| it.admin = address.parse().unwrap()).await;
     let confirm = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
     let response = call_all_peers(&proxy, "DELETE", &confirm, "").await;
     assert_eq!(outcomes(&response), ["never"]);

@@ -17,8 +17,9 @@ async fn chained_proxies_hold_a_message_only_once() {
     let clock = TestClock::new();
     let dir = Arc::new(tempfile::tempdir().unwrap());
     let servers = vec![second.app.namesrv.to_string()];
-    let batches = |config: &mut rocketmq_timer_proxy::config::Config| config.storm_batches = true;
-    let mut first = Proxy::with_config(dir, servers, clock.clone(), batches).await;
+    let batches =
+        |settings: &mut rocketmq_timer_proxy::config::Settings| settings.storm_batches = true;
+    let mut first = Proxy::with_settings(dir, servers, clock.clone(), batches).await;
     first.ready().await;
     let properties = format!("DELAY\u{1}1\u{2}__STARTDELIVERTIME\u{1}{}", START + 1_000);
     hold_all(&mut first.client().await, vec![send_v2("Orders", 0, &properties, "x")]).await;

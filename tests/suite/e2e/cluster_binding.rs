@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rocketmq_timer_proxy::config::Config;
+use rocketmq_timer_proxy::config::Settings;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use serde_json::json;
@@ -146,8 +146,8 @@ async fn adopt_store_permanently_rebinds_the_directory() {
     let body = cluster_info(&[("new", &new.peer.address())]).replace("broker-new", "broker-old");
     let namesrv = ScriptedPeer::name_server("{}", &body).await;
     let servers = vec![namesrv.address()];
-    let adopt = |config: &mut Config| config.adopt_store = true;
-    let proxy = Proxy::with_config(dir.clone(), servers.clone(), clock.clone(), adopt).await;
+    let adopt = |settings: &mut Settings| settings.adopt_store = true;
+    let proxy = Proxy::with_settings(dir.clone(), servers.clone(), clock.clone(), adopt).await;
     proxy.delivered(1).await;
     proxy.pending(0).await;
     assert_eq!((old.count(), new.bodies()), (0, vec![format!("{DUE}:for old")]));
@@ -277,8 +277,8 @@ async fn pending_messages_without_any_record_of_their_cluster_need_adoption() {
         until_ready_reports(&proxy, &["ownCluster"]).await;
         proxy.stop().await;
     }
-    let adopt = |config: &mut Config| config.adopt_store = true;
-    let proxy = Proxy::with_config(dir, servers, clock, adopt).await;
+    let adopt = |settings: &mut Settings| settings.adopt_store = true;
+    let proxy = Proxy::with_settings(dir, servers, clock, adopt).await;
     proxy.delivered(1).await;
     proxy.stop().await;
 }

@@ -19,9 +19,9 @@ async fn fails_over_from_a_dead_broker_except_for_ordered_topics() {
     let clock = TestClock::new();
     let dir = Arc::new(tempfile::tempdir().unwrap());
     let servers = vec![namesrv.address()];
-    let mut proxy = Proxy::with_config(dir, servers, clock.clone(), |config| {
-        config.failover_after = FailoverAfter::all(Duration::from_millis(100));
-        config.policy.ordered_topics = "pay-*".parse().unwrap();
+    let mut proxy = Proxy::with_settings(dir, servers, clock.clone(), |settings| {
+        settings.failover_after = FailoverAfter::all(Duration::from_millis(100));
+        settings.policy.ordered_topics = "pay-*".parse().unwrap();
     })
     .await;
     proxy.ready().await;

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use rocketmq_timer_proxy::config::Config;
+use rocketmq_timer_proxy::config;
 use rocketmq_timer_proxy::store::{Depth, survey};
 
 use super::cluster_binding::until_ready_reports;
@@ -147,8 +147,8 @@ async fn not_ready_when_free_space_is_low_at_startup() {
     let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");
     let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
     let (dir, servers) = (Arc::new(tempfile::tempdir().unwrap()), vec![namesrv.address()]);
-    let low = |config: &mut Config| config.min_free = u64::MAX / 2;
-    let mut proxy = Proxy::with_config(dir, servers, TestClock::new(), low).await;
+    let low = |settings: &mut config::Settings| settings.min_free = u64::MAX / 2;
+    let mut proxy = Proxy::with_settings(dir, servers, TestClock::new(), low).await;
     proxy.ready().await;
     until_ready_reports(&proxy, &["storeHealthy"]).await;
     let mut client = proxy.client().await;

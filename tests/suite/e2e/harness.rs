@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rocketmq_timer_proxy::app::App;
 use rocketmq_timer_proxy::clock::{Alarm, Clock, EpochMs, ManualClock, SystemClock};
-use rocketmq_timer_proxy::config::{BrokerPorts, Config, Settings};
+use rocketmq_timer_proxy::config::{BrokerPorts, Settings};
 use rocketmq_timer_proxy::metrics::{Metrics, count};
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
@@ -138,18 +138,7 @@ impl Proxy {
         name_servers: Vec<String>,
         clock: impl Clock,
     ) -> Self {
-        Self::with_config(dir, name_servers, clock, |_| ()).await
-    }
-
-    /// Like [`Proxy::start_in`], with a modified [`Config`].
-    pub(crate) async fn with_config(
-        dir: Arc<TempDir>,
-        name_servers: Vec<String>,
-        clock: impl Clock,
-        change: impl FnOnce(&mut Config),
-    ) -> Self {
-        let change = |settings: &mut Settings| change(&mut settings.config);
-        Self::with_settings(dir, name_servers, clock, change).await
+        Self::with_settings(dir, name_servers, clock, |_| ()).await
     }
 
     /// Like [`Proxy::start_in`], with modified [`Settings`].
@@ -161,7 +150,7 @@ impl Proxy {
     ) -> Self {
         let mut settings = settings(&name_servers, dir.path().join("data"));
         change(&mut settings);
-        data_dir::create_small(&settings.config.data_dir);
+        data_dir::create_small(&settings.data_dir);
         DIRECTORIES.with_borrow_mut(|all| all.push(Arc::clone(&dir)));
         let app = App::start(settings, Arc::new(clock)).await.unwrap();
         let metrics = app.metrics.clone();
@@ -275,16 +264,15 @@ impl Proxy {
 
 fn settings(namesrv: &[String], data_dir: PathBuf) -> Settings {
     let mut settings = Settings::new(&namesrv.join(";")).unwrap();
-    let config = &mut settings.config;
-    config.listen.set_port(0);
-    config.admin.set_port(0);
-    config.broker_ports = BrokerPorts::Any;
-    config.data_dir = data_dir;
+    settings.listen.set_port(0);
+    settings.admin.set_port(0);
+    settings.broker_ports = BrokerPorts::Any;
+    settings.data_dir = data_dir;
     // The scripted brokers expect single sends, not batches.
-    config.storm_batches = false;
-    config.min_free = 0;
-    config.history = Duration::from_secs(60);
-    config.scrub_rate = 0;
+    settings.storm_batches = false;
+    settings.min_free = 0;
+    settings.history = Duration::from_secs(60);
+    settings.scrub_rate = 0;
     settings
 }
 

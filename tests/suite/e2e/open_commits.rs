@@ -99,7 +99,7 @@ struct Stopped {
 }
 
 fn low_disk(settings: &mut Settings) {
-    settings.config.min_free = u64::MAX / 2;
+    settings.min_free = u64::MAX / 2;
 }
 
 impl Stopped {
@@ -156,7 +156,7 @@ async fn a_cancel_waits_for_a_resumed_commit_and_no_replay_undoes_it() {
     assert_eq!(cancel(&proxy).await, 503);
     proxy.stop().await;
 
-    let no_history = |settings: &mut Settings| settings.config.history = Default::default();
+    let no_history = |settings: &mut Settings| settings.history = Default::default();
     let proxy = test.start(no_history).await;
     test.broker.until_requests(37, 1).await;
     assert_eq!(cancel(&proxy).await, 200);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rocketmq_timer_proxy::config::{BrokerPorts, Config};
+use rocketmq_timer_proxy::config::{BrokerPorts, Settings};
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 
@@ -33,11 +33,11 @@ async fn a_restart_without_name_servers_serves_routes_relays_and_holds() {
     // Any socket can get an ephemeral port during the restart.
     let ports = ReservedPorts::new(4);
     let start = async || {
-        let use_ports = |config: &mut Config| {
-            config.broker_ports = BrokerPorts::Range(ports.first, ports.first + 3)
+        let use_ports = |settings: &mut Settings| {
+            settings.broker_ports = BrokerPorts::Range(ports.first, ports.first + 3)
         };
         let mut proxy =
-            Proxy::with_config(Arc::clone(&dir), name_servers.clone(), clock.clone(), use_ports)
+            Proxy::with_settings(Arc::clone(&dir), name_servers.clone(), clock.clone(), use_ports)
                 .await;
         proxy.ready().await;
         proxy

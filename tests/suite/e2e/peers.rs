@@ -21,7 +21,7 @@ pub(super) async fn proxy(namesrv: &ScriptedPeer, peers: Vec<String>) -> Proxy {
     let (dir, servers) = (Arc::new(tempfile::tempdir().unwrap()), vec![namesrv.address()]);
     let change = |settings: &mut Settings| {
         if peers.iter().any(|peer| peer == FIXED_ADMIN_ADDRESS) {
-            settings.config.admin = FIXED_ADMIN_ADDRESS.parse().unwrap();
+            settings.admin = FIXED_ADMIN_ADDRESS.parse().unwrap();
         }
         settings.peers = peers;
     };

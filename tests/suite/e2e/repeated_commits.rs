@@ -53,7 +53,7 @@ impl Cancelled {
     async fn start(&self) -> Proxy {
         let servers = vec![self.namesrv.address()];
         let mut proxy = Proxy::with_settings(self.dir.clone(), servers, self.clock.clone(), |it| {
-            it.config.history = std::time::Duration::ZERO;
+            it.history = std::time::Duration::ZERO;
         })
         .await;
         proxy.ready().await;
@@ -280,7 +280,7 @@ async fn start_peer(namesrv: &ScriptedPeer, address: &str, peers: [&str; 2]) -> 
     let clock = TestClock::new();
     clock.set(BORN_MS + 1_000);
     let mut proxy = Proxy::with_settings(dir, vec![namesrv.address()], clock, |it| {
-        it.config.admin = address.parse().unwrap();
+        it.admin = address.parse().unwrap();
         it.peers = peers.map(str::to_owned).into();
     })
     .await;

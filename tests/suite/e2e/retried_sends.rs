@@ -37,7 +37,7 @@ impl Proxies {
             let peers = all.iter().map(|it| it.app.admin.to_string()).collect();
             let change = |settings: &mut Settings| {
                 settings.peers = peers;
-                settings.config.history = Duration::from_secs(48 * 3_600);
+                settings.history = Duration::from_secs(48 * 3_600);
             };
             let dir = Arc::new(tempfile::tempdir().unwrap());
             let servers = vec![namesrv.address()];

@@ -147,7 +147,7 @@ async fn admin_port_can_require_tls_from_operators_and_peers() {
         let (peers, namesrv) = (vec![admin.clone()], fixture.namesrv.address());
         move |_: &TestCa, settings: &mut Settings| {
             settings.tls.own = None;
-            settings.config.namesrv = vec![namesrv];
+            settings.namesrv = vec![namesrv];
             (settings.tls.admin_ca, settings.peers) = (authority, peers);
         }
     };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use rocketmq_timer_proxy::config::Config;
+use rocketmq_timer_proxy::config::Settings;
 use rocketmq_timer_proxy::metrics::count;
 use rocketmq_timer_proxy::remoting::command::Command;
 use serde_json::json;
@@ -306,8 +306,8 @@ async fn deleted_topic_stays_deleted_and_its_messages_are_parked() {
     let (clock, fake) = (TestClock::new(), FakeCluster::start().await);
     let dir = Arc::new(tempfile::tempdir().unwrap());
     let namesrv = vec![fake.namesrv.address()];
-    let park_at_once = |config: &mut Config| config.park_after = Duration::ZERO;
-    let mut proxy = Proxy::with_config(dir, namesrv, clock.clone(), park_at_once).await;
+    let park_at_once = |settings: &mut Settings| settings.park_after = Duration::ZERO;
+    let mut proxy = Proxy::with_settings(dir, namesrv, clock.clone(), park_at_once).await;
     proxy.ready().await;
     let sends = vec![delayed("Gone", "a"), send_v1("Gone", 1, "DELAY\u{1}2", "b")];
     hold_all(&mut proxy.client().await, sends).await;

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rocketmq_timer_proxy::config::Config;
+use rocketmq_timer_proxy::config::Settings;
 use tokio::task::spawn_blocking;
 
 use super::harness::{Proxy, START, TestClock, hold_all, namesrv_for};
@@ -149,9 +149,9 @@ async fn messages_held_after_an_evacuation_are_transferred_at_exit() {
     let target = Proxy::for_broker(&broker.address(), clock.clone()).await;
     let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
     let dir = Arc::new(tempfile::tempdir().unwrap());
-    let lame_duck = |config: &mut Config| config.lame_duck = Duration::from_secs(3);
+    let lame_duck = |settings: &mut Settings| settings.lame_duck = Duration::from_secs(3);
     let mut source =
-        Proxy::with_config(Arc::clone(&dir), vec![namesrv.address()], clock.clone(), lame_duck)
+        Proxy::with_settings(Arc::clone(&dir), vec![namesrv.address()], clock.clone(), lame_duck)
             .await;
     source.ready().await;
     let (admin, mut client) = (source.app.admin, source.client().await);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rocketmq_timer_proxy::config::Config;
+use rocketmq_timer_proxy::config::Settings;
 use rocketmq_timer_proxy::store::NEAR_BYTES;
 
 use super::{DAY, MINUTE, bodies, body, call_api, next_cursor};
@@ -29,9 +29,10 @@ impl Export {
         let dir = Arc::new(tempfile::tempdir().unwrap());
         create_data_dir(&dir.path().join("data"), 2, segment_bytes);
         let clock = TestClock::new();
-        let small = |config: &mut Config| config.near_memory = NEAR_MESSAGES as u64 * NEAR_BYTES;
+        let small =
+            |settings: &mut Settings| settings.near_memory = NEAR_MESSAGES as u64 * NEAR_BYTES;
         let mut proxy =
-            Proxy::with_config(dir, vec![namesrv.address()], clock.clone(), small).await;
+            Proxy::with_settings(dir, vec![namesrv.address()], clock.clone(), small).await;
         proxy.ready().await;
         assert_eq!(proxy.http("PUT", "/api/v1/pauses?topic=Orders", "{}").await.0, 200);
         let send = |n: usize| {

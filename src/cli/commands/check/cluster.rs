@@ -7,7 +7,7 @@ use anyhow::Context;
 use super::{CheckReport, Checker, REQUEST_TIMEOUT, ask, connect, retries};
 use crate::clock::{Clock, SystemClock};
 use crate::config::address_server::AddressServerUrl;
-use crate::config::{Config, format_levels};
+use crate::config::{Settings, format_levels};
 use crate::remoting::code::request::{
     GET_BROKER_CLUSTER_INFO, GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO,
 };
@@ -56,7 +56,7 @@ impl ClusterView {
 pub(super) async fn check_cluster(checker: &Checker<'_>) -> ClusterView {
     let Checker { report, settings, signed, unsigned } = checker;
     let mut view = ClusterView::default();
-    for address in name_servers(report, &settings.config).await {
+    for address in name_servers(report, settings).await {
         let subject = format!("name server {address}");
         match brokers(&address, unsigned).await {
             Ok(brokers) => {
@@ -89,12 +89,12 @@ pub(super) async fn check_cluster(checker: &Checker<'_>) -> ClusterView {
 }
 
 /// The addresses in `--namesrv`, or those that its address server lists.
-async fn name_servers(report: &CheckReport, config: &Config) -> Vec<String> {
-    let Ok(Some(url)) = AddressServerUrl::of(&config.namesrv) else {
-        return config.namesrv.clone();
+async fn name_servers(report: &CheckReport, settings: &Settings) -> Vec<String> {
+    let Ok(Some(url)) = AddressServerUrl::of(&settings.namesrv) else {
+        return settings.namesrv.clone();
     };
     let subject = format!("address server {url}");
-    let own = OwnAddress { listen: config.listen, advertise: config.advertise.clone() };
+    let own = OwnAddress { listen: settings.listen, advertise: settings.advertise.clone() };
     let addresses = report.require(&subject, address_server::fetch(&url, Some(&own)).await);
     addresses.inspect(|it| report.pass(&subject, it.join(";"))).unwrap_or_default()
 }

@@ -26,11 +26,9 @@ enum Contents {
 /// Returns the proxy that uses the directory.
 pub(super) async fn check(checker: &Checker<'_>, name_servers: &[String]) -> Option<RunningProxy> {
     let Checker { report, settings, .. } = checker;
-    let data_dir = &settings.config.data_dir;
+    let data_dir = &settings.data_dir;
     match report.require(SUBJECT, read(data_dir)).unwrap_or(Contents::New) {
-        Contents::New if settings.config.adopt_store => {
-            report.warn("--adopt-store", NOTHING_TO_ADOPT)
-        }
+        Contents::New if settings.adopt_store => report.warn("--adopt-store", NOTHING_TO_ADOPT),
         Contents::New => {}
         Contents::Stopped(found) => {
             let found = report.require(SUBJECT, *found).inspect(|it| report_damage(report, it));
@@ -105,7 +103,7 @@ async fn check_binding(checker: &Checker<'_>, name_servers: &[String], has_messa
     let cluster = Cluster::start_with_store(
         &Disk::new(Arc::new(ReadOnly)),
         name_servers.clone(),
-        ClusterSettings::in_dir(&settings.config.data_dir),
+        ClusterSettings::in_dir(&settings.data_dir),
         signed.clone(),
         // Otherwise an empty directory would be rebound, and the difference not reported.
         Arc::new(|| Some(true)),
@@ -120,13 +118,13 @@ async fn check_binding(checker: &Checker<'_>, name_servers: &[String], has_messa
         Some(_) if !has_messages => {
             report.warn(SUBJECT, "it was used with another cluster; it has no messages, so a start binds it to this one");
         }
-        Some(_) if settings.config.adopt_store => report.warn(
+        Some(_) if settings.adopt_store => report.warn(
             "--adopt-store",
             "another cluster's messages will be delivered to this one; remove the flag after one start",
         ),
         Some(refusal) => report.fail(SUBJECT, refusal),
         None if !is_known => report.warn(SUBJECT, UNKNOWN),
-        None if settings.config.adopt_store => report.warn("--adopt-store", NOTHING_TO_ADOPT),
+        None if settings.adopt_store => report.warn("--adopt-store", NOTHING_TO_ADOPT),
         None => report.pass(SUBJECT, "it belongs to this cluster"),
     }
     if has_messages {

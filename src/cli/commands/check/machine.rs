@@ -14,7 +14,7 @@ use super::running_proxy::RunningProxy;
 use crate::clock::{Clock, SystemClock};
 use crate::config::broker_map::VIP;
 use crate::config::units::{Bytes, approximate_size};
-use crate::config::{BrokerPorts, Config, Settings};
+use crate::config::{BrokerPorts, Settings};
 use crate::disk::Disk;
 use crate::disk::filesystem_type::FilesystemType;
 use crate::remoting::route::BrokerId;
@@ -39,14 +39,15 @@ pub(super) fn check_open_files(report: &CheckReport) {
 
 pub(super) async fn check_ports(
     report: &CheckReport,
-    Settings { config, external, .. }: &Settings,
+    settings: &Settings,
     brokers: usize,
     running: Option<&RunningProxy>,
 ) {
-    let mut listeners = vec![("listen", config.listen), ("admin", config.admin)];
-    listeners.extend(external.as_ref().map(|it| ("external-listen", it.listen)));
-    let mapped = config.broker_map.entries().flat_map(|(_, _, port)| [port, port - VIP]);
-    listeners.extend(mapped.map(|port| ("broker-map", SocketAddr::new(config.listen.ip(), port))));
+    let mut listeners = vec![("listen", settings.listen), ("admin", settings.admin)];
+    listeners.extend(settings.external.as_ref().map(|it| ("external-listen", it.listen)));
+    let mapped = settings.broker_map.entries().flat_map(|(_, _, port)| [port, port - VIP]);
+    listeners
+        .extend(mapped.map(|port| ("broker-map", SocketAddr::new(settings.listen.ip(), port))));
     for (flag, address) in listeners {
         let subject = format!("--{flag} {address}");
         let is_own = running.map_or(Some(false), |proxy| proxy.uses_port(address.port()));
@@ -63,10 +64,10 @@ pub(super) async fn check_ports(
             },
         }
     }
-    check_range(report, config, ("--broker-ports", config.broker_ports), brokers, running);
+    check_range(report, settings, ("--broker-ports", settings.broker_ports), brokers, running);
     let flag = "--external-local-ports";
-    match external.as_ref().map(|it| it.local_ports) {
-        Some(Some(ports)) => check_range(report, config, (flag, ports), brokers, running),
+    match settings.external.as_ref().map(|it| it.local_ports) {
+        Some(Some(ports)) => check_range(report, settings, (flag, ports), brokers, running),
         Some(None) => report.warn(flag, NO_EXTERNAL_PORTS),
         None => {}
     }
@@ -74,14 +75,14 @@ pub(super) async fn check_ports(
 
 fn check_range(
     report: &CheckReport,
-    config: &Config,
+    settings: &Settings,
     (flag, ports): (&str, BrokerPorts),
     brokers: usize,
     running: Option<&RunningProxy>,
 ) {
     let BrokerPorts::Range(first, last) = ports else { return };
-    let needed = 2 * brokers.max(1).saturating_sub(config.broker_map.entries().count());
-    let is_free = |port: &u16| std::net::TcpListener::bind((config.listen.ip(), *port)).is_ok();
+    let needed = 2 * brokers.max(1).saturating_sub(settings.broker_map.entries().count());
+    let is_free = |port: &u16| std::net::TcpListener::bind((settings.listen.ip(), *port)).is_ok();
     let free = (first..=last).filter(is_free).take(needed).count();
     let subject = format!("{flag} {first}-{last}");
     match free >= needed {
@@ -102,40 +103,40 @@ fn check_range(
 /// Binds the proxy's ports for the test, unless they are already in use.
 pub(super) async fn check_advertised_address(
     report: &CheckReport,
-    config: &Config,
+    settings: &Settings,
     brokers: impl Iterator<Item = &BrokerId>,
 ) {
     let mut listeners = Vec::new();
     let mut bind = |port| {
-        let Ok(listener) = std::net::TcpListener::bind((config.listen.ip(), port)) else {
+        let Ok(listener) = std::net::TcpListener::bind((settings.listen.ip(), port)) else {
             return port;
         };
         let bound = listener.local_addr().map_or(port, |address| address.port());
         listeners.push(listener);
         bound
     };
-    let listen_port = bind(config.listen.port());
-    let unmapped = bind(match config.broker_ports {
+    let listen_port = bind(settings.listen.port());
+    let unmapped = bind(match settings.broker_ports {
         BrokerPorts::Range(_, last) => last,
         BrokerPorts::Any => 0,
     });
     let mut port_of =
-        |it: &BrokerId| config.broker_map.port(&it.name, it.id).map_or(unmapped, &mut bind);
+        |it: &BrokerId| settings.broker_map.port(&it.name, it.id).map_or(unmapped, &mut bind);
     let ports: Vec<_> = brokers.map(|it| (it.clone(), port_of(it))).collect();
-    report.add(&[AdvertiseCheck::default().run(config, listen_port, &ports).await]);
+    report.add(&[AdvertiseCheck::default().run(settings, listen_port, &ports).await]);
 }
 
-pub(super) fn check_disk(report: &CheckReport, config: &Config) {
+pub(super) fn check_disk(report: &CheckReport, settings: &Settings) {
     // The directory is created at the first start.
-    let dir = config.data_dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
-    let measured = measure_disk(dir, config.min_free).with_context(|| dir.display().to_string());
+    let dir = settings.data_dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
+    let measured = measure_disk(dir, settings.min_free).with_context(|| dir.display().to_string());
     let Some((free, sync)) = report.require("disk", measured) else { return };
     let subject = format!("disk of {}", dir.display());
     let free_text = approximate_size(free);
-    if free < config.min_free {
+    if free < settings.min_free {
         report.fail(
             &subject,
-            format!("{free_text} free, but --min-free is {}", Bytes(config.min_free)),
+            format!("{free_text} free, but --min-free is {}", Bytes(settings.min_free)),
         );
     } else if FilesystemType::of(dir).is_ok_and(|kind| kind != FilesystemType::Persistent) {
         report.warn(&subject, "the storage is not persistent; use a disk or a volume");

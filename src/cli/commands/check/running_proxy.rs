@@ -45,7 +45,7 @@ impl RunningProxy {
             ),
         }
         let admin = if stats.is_some() { admin } else { None };
-        Self { stats, store_id, admin, admin_port: settings.config.admin.port() }
+        Self { stats, store_id, admin, admin_port: settings.admin.port() }
     }
 
     /// The condition with this code, if the proxy or one of its peers reports it.
@@ -76,7 +76,7 @@ impl RunningProxy {
 }
 
 fn admin_client(settings: &Settings) -> Option<AdminClient> {
-    let address = Some(connect_address(settings.config.admin)).filter(|it| is_local(it.ip()))?;
+    let address = Some(connect_address(settings.admin)).filter(|it| is_local(it.ip()))?;
     let tls = match &settings.tls.own {
         Some(identity) if settings.tls.admin == ClientTls::Required => {
             Some(Arc::new(UpstreamConnector::pinned(&identity.cert).ok()?))

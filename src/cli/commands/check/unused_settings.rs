@@ -42,7 +42,7 @@ pub(super) fn check_sources(report: &CheckReport, sources: &Sources) {
 }
 
 pub(super) fn check_combinations(report: &CheckReport, settings: &Settings, sources: &Sources) {
-    let Settings { config, journal, .. } = settings;
+    let journal = &settings.journal;
     if !journal.is_enabled {
         let name = (!sources.is_set("group")).then_some("name");
         for flag in JOURNAL_FLAGS.into_iter().chain(name).filter(|flag| sources.is_set(flag)) {
@@ -57,7 +57,7 @@ pub(super) fn check_combinations(report: &CheckReport, settings: &Settings, sour
     if settings.admin_token_file.is_none() {
         check_without_tokens(report, settings, sources);
     }
-    if sources.is_packaged() && config.lame_duck + config.grace >= UNIT_STOP_TIMEOUT {
+    if sources.is_packaged() && settings.lame_duck + settings.grace >= UNIT_STOP_TIMEOUT {
         let limit = UNIT_STOP_TIMEOUT.as_secs();
         report.warn(
             "--lame-duck and --grace",
@@ -74,7 +74,7 @@ fn check_without_tokens(report: &CheckReport, settings: &Settings, sources: &Sou
             "applies only to admin commands; the proxy reads --admin-token-file",
         );
     }
-    if settings.config.admin.ip().is_loopback() {
+    if settings.admin.ip().is_loopback() {
         return;
     }
     let cause = "it is not a loopback address, so without --admin-token-file it rejects";
@@ -107,9 +107,7 @@ fn check_topics(report: &CheckReport, settings: &Settings) {
             );
         }
     }
-    for topic in
-        entries(settings.config.policy.ordered_topics.to_string()).into_iter().filter(is_name)
-    {
+    for topic in entries(settings.policy.ordered_topics.to_string()).into_iter().filter(is_name) {
         if !adoption.concerns(topic.as_bytes()) {
             report.warn(
                 "--ordered-topics",

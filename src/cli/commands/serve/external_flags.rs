@@ -40,18 +40,19 @@ pub(crate) struct ExternalArgs {
     /// logs then see the client's address. From these addresses, the broker ports require the
     /// header; the other ports also accept connections without it [default: none].
     #[arg(long, value_name = "IP|CIDR,...", hide_default_value = true, default_value = "")]
-    proxy_protocol_from: Networks,
+    pub(super) proxy_protocol_from: Networks,
 }
 
 impl ExternalArgs {
-    pub(crate) fn apply(self, settings: &mut Settings) -> Result<(), Invalid> {
-        settings.proxy_protocol_from = self.proxy_protocol_from;
-        if let Some((listen, advertise)) = self.external_listen.zip(self.external_advertise) {
-            let (local, config) = (self.external_local_ports, &settings.config);
-            let ports = self.external_broker_ports.or(local).unwrap_or(config.broker_ports);
-            let external = ExternalListener::new(listen, advertise, ports, local, config)?;
-            settings.external = Some(external);
-        }
-        Ok(())
+    pub(crate) fn into_listener(
+        self,
+        settings: &Settings,
+    ) -> Result<Option<ExternalListener>, Invalid> {
+        let Some((listen, advertise)) = self.external_listen.zip(self.external_advertise) else {
+            return Ok(None);
+        };
+        let local = self.external_local_ports;
+        let ports = self.external_broker_ports.or(local).unwrap_or(settings.broker_ports);
+        ExternalListener::new(listen, advertise, ports, local, settings).map(Some)
     }
 }

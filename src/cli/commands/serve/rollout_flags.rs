@@ -28,9 +28,11 @@ pub(crate) struct RolloutArgs {
 
 impl RolloutArgs {
     pub(crate) fn into_settings(self) -> Result<adoption::Adoption, Invalid> {
-        let mut adoption = adoption::Adoption::default();
-        (adoption.mode, adoption.topics, adoption.skipped) =
-            (self.mode, self.hold_topics, self.skip_topics);
+        let adoption = adoption::Adoption {
+            mode: self.mode,
+            topics: self.hold_topics,
+            skipped: self.skip_topics,
+        };
         adoption.check().map(|()| adoption)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rocketmq_timer_proxy::config::Config;
+use rocketmq_timer_proxy::config::Settings;
 
 use super::*;
 use crate::e2e::harness::namesrv_for;
@@ -22,9 +22,9 @@ async fn a_send_below_min_free_is_counted_and_has_one_cause() {
     let broker = ScriptedPeer::broker().await;
     let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
     let dir = Arc::new(tempfile::tempdir().unwrap());
-    let change = |config: &mut Config| config.min_free = 1 << 60;
+    let change = |settings: &mut Settings| settings.min_free = 1 << 60;
     let mut proxy =
-        Proxy::with_config(dir, vec![namesrv.address()], TestClock::new(), change).await;
+        Proxy::with_settings(dir, vec![namesrv.address()], TestClock::new(), change).await;
     proxy.ready().await;
     let response = proxy.client().await.call(delayed("TIMER_DELAY_SEC", 60), 1).await;
     assert_eq!(response.header.code, 2);
@@ -54,9 +54,10 @@ async fn parked_messages_are_parked_again_after_a_restart() {
     let dir = Arc::new(tempfile::tempdir().unwrap());
     let clock = TestClock::new();
     let start = async |park_after| {
-        let change = |config: &mut Config| config.park_after = park_after;
+        let change = |settings: &mut Settings| settings.park_after = park_after;
         let servers = vec![namesrv.address()];
-        let mut proxy = Proxy::with_config(Arc::clone(&dir), servers, clock.clone(), change).await;
+        let mut proxy =
+            Proxy::with_settings(Arc::clone(&dir), servers, clock.clone(), change).await;
         proxy.ready().await;
         proxy
     };
