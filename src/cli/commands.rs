@@ -6,7 +6,7 @@ pub(crate) mod bench;
 pub(crate) mod check;
 mod export_trailer;
 pub(crate) mod generate;
-pub mod inspect;
+pub(crate) mod inspect;
 pub(crate) mod send;
 pub(crate) mod serve;
 pub(crate) mod transfer;

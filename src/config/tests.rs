@@ -1,3 +1,4 @@
+use super::broker_map::BrokerMap;
 use super::*;
 
 fn config() -> Settings {

@@ -19,7 +19,7 @@ use crate::store::{Damaged, Depth, InspectReport, Pending, survey};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Prints a summary of a data directory, including any corruption that it encounters.
-pub fn inspect(dir: &Path) -> anyhow::Result<ExitCode> {
+pub(crate) fn inspect(dir: &Path) -> anyhow::Result<ExitCode> {
     let report = survey(dir, Depth::Index, &mut progress())?;
     let out = &mut Text::default();
     write_segments(&report, out);
@@ -32,7 +32,7 @@ pub fn inspect(dir: &Path) -> anyhow::Result<ExitCode> {
 }
 
 /// Checks every record, and prints the pending messages and all corrupt regions.
-pub fn verify(dir: &Path) -> anyhow::Result<ExitCode> {
+pub(crate) fn verify(dir: &Path) -> anyhow::Result<ExitCode> {
     let mut report = survey(dir, Depth::Records, &mut progress())?;
     report.damaged.extend(lost_cluster(dir, &report));
     let out = &mut Text::default();
