@@ -48,7 +48,7 @@
     <dependency>
       <groupId>org.openapitools</groupId>
       <artifactId>jackson-databind-nullable</artifactId>
-      <version>0.2.6</version>
+      <version>0.2.13</version>
     </dependency>
   </dependencies>
 </project>

@@ -18,8 +18,8 @@ public final class Main {
         System.out.println(api.findMessage(id, null).getMessages().get(0).getState());
         print(() -> api.rescheduleMessage(id, new Reschedule().due(new Time("2h"))));
         print(() -> api.cancelMessage(id));
-        print(() -> api.cancelMessages(topic, key, null, null, null, null, null));
-        System.out.print(api.cancelList(key + "\nnobody", topic, null, null));
+        print(() -> api.cancelMessages(topic, key, null, null, null, null, null, null));
+        System.out.print(api.cancelList(key + "\nnobody", topic, null, null, null));
         try {
             api.cancelMessage("nobody");
         } catch (ApiException error) {
