@@ -1,7 +1,7 @@
 //! The LOCK file (one process per directory) and FORMAT file (version, store id, segment size).
 //!
 //! `FORMAT` is read at every startup. A newer format is rejected and left intact.
-//! Example: `{"format":4,"store":"16 hex digits","segment_bytes":67108864,"first_segment":7}`.
+//! Example: `{"format":5,"store":"16 hex digits","segment_bytes":67108864,"first_segment":7}`.
 //!
 //! A message's id is its position in the log. Each log starts at a random segment, so that proxies
 //! do not issue the same ids. A log without `first_segment` starts at 0.
@@ -19,11 +19,9 @@ use crate::disk::access::if_exists;
 use crate::store::error::OpenError;
 use crate::util::random::new_rng;
 
-/// The format that this release writes. Format 3 means that a journal may exist, and 4 adds cancel
-/// records. The files of older formats are read as they are.
-const FORMAT_VERSION: u64 = 4;
-/// The format of a directory that has had a series.
-const SERIES_VERSION: u64 = 5;
+/// The format that this release writes. Format 3 means that a journal may exist, 4 adds cancel
+/// records, and 5 adds series. The files of older formats are read as they are.
+const FORMAT_VERSION: u64 = 5;
 const OLDEST_VERSION: u64 = 2;
 
 /// Tests need tiny segments, so the largest client frame is not required to fit.
@@ -182,40 +180,22 @@ pub(crate) fn read_or_create(
     if let Some((format, version)) = read_with_version(dir)? {
         // Write only if needed: the disk may be full.
         if version < FORMAT_VERSION {
-            raise(&path, format, FORMAT_VERSION, disk)
-                .map_err(OpenError::io("cannot write", &path))?;
+            write(&path, format, disk).map_err(OpenError::io("cannot write", &path))?;
+            tracing::info!(format = FORMAT_VERSION, "raised the format of the data directory");
         }
         return Ok(format);
     }
     reject_orphaned_log(dir, &path)?;
     let first = SegmentSeq(new_rng().random_range(0..MAX_FIRST_LSN / segment_bytes));
     let format = Format { store_id: new_rng().random(), segment_bytes, first };
-    write(&path, format, FORMAT_VERSION, disk).map_err(OpenError::io("cannot write", &path))?;
+    write(&path, format, disk).map_err(OpenError::io("cannot write", &path))?;
     Ok(format)
 }
 
-/// Whether the directory's format allows series.
-pub(crate) fn allows_series(dir: &Path) -> bool {
-    matches!(read_with_version(dir), Ok(Some((_, SERIES_VERSION))))
-}
-
-pub(crate) fn raise_for_series(dir: &Path, format: Format, disk: &Disk) -> std::io::Result<()> {
-    raise(&dir.join("FORMAT"), format, SERIES_VERSION, disk)
-}
-
-fn raise(path: &Path, format: Format, version: u64, disk: &Disk) -> std::io::Result<()> {
-    write(path, format, version, disk)?;
-    tracing::info!(
-        format = version,
-        "raised the format of the data directory; earlier releases no longer open it"
-    );
-    Ok(())
-}
-
-fn write(path: &Path, format: Format, version: u64, disk: &Disk) -> std::io::Result<()> {
+fn write(path: &Path, format: Format, disk: &Disk) -> std::io::Result<()> {
     let Format { store_id, segment_bytes, first } = format;
     let (store, first_segment) = (format!("{store_id:016x}"), first.0);
-    let on_disk = FormatFile { format: version, store, segment_bytes, first_segment };
+    let on_disk = FormatFile { format: FORMAT_VERSION, store, segment_bytes, first_segment };
     let mut text = serde_json::to_vec(&on_disk).unwrap_or_default();
     text.push(b'\n');
     disk.replace(path, &text)
@@ -237,12 +217,12 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<(Format, u64), OpenError> {
     let value: serde_json::Value =
         serde_json::from_slice(bytes).map_err(|err| invalid(err.to_string()))?;
     match value.get("format").and_then(serde_json::Value::as_u64) {
-        Some(OLDEST_VERSION..=SERIES_VERSION) => {}
-        Some(found) if found > SERIES_VERSION => {
+        Some(OLDEST_VERSION..=FORMAT_VERSION) => {}
+        Some(found) if found > FORMAT_VERSION => {
             return Err(OpenError::Newer {
                 path: path.to_path_buf(),
                 found,
-                known: SERIES_VERSION,
+                known: FORMAT_VERSION,
             });
         }
         _ => return Err(invalid("missing or unsupported format version".into())),
@@ -276,7 +256,7 @@ impl Format {
         if !dir_of(dir).exists() && !dir.join("FORMAT").exists() {
             std::fs::create_dir_all(dir).unwrap();
             let format = Self::for_test(rand::random(), segment_bytes);
-            write(&dir.join("FORMAT"), format, FORMAT_VERSION, disk).unwrap();
+            write(&dir.join("FORMAT"), format, disk).unwrap();
         }
     }
 }
@@ -307,6 +287,22 @@ mod tests {
         let text = br#"{"format":2,"store":"00","segment_bytes":1048576}"#;
         std::fs::write(dir.path().join("FORMAT"), text).unwrap();
         assert_eq!(read(dir.path()).unwrap().first, SegmentSeq(0));
+    }
+
+    #[test]
+    fn older_format_is_raised_by_opening_but_not_by_reading() {
+        for version in OLDEST_VERSION..FORMAT_VERSION {
+            let dir = tempfile::tempdir().unwrap();
+            let text = format!(
+                r#"{{"format":{version},"store":"2a","segment_bytes":8192,"first_segment":7}}"#
+            );
+            std::fs::write(dir.path().join("FORMAT"), &text).unwrap();
+            let format = read(dir.path()).unwrap();
+            assert_eq!(DirectoryState::of(dir.path()).unwrap(), DirectoryState::Stopped);
+            assert_eq!(std::fs::read_to_string(dir.path().join("FORMAT")).unwrap(), text);
+            assert_eq!(read_or_create(dir.path(), 1 << 20, &disk()).unwrap(), format);
+            assert_eq!(read_with_version(dir.path()).unwrap(), Some((format, 5)));
+        }
     }
 
     #[test]

@@ -300,7 +300,6 @@ impl Engine {
         let mut writer = Writer {
             ctx: Arc::clone(&self.ctx),
             far: Arc::clone(&self.far),
-            allows_series: lock_and_format::allows_series(&self.ctx.options.dir),
             boundaries,
             uncopied: Vec::new(),
             far_completions: Vec::new(),

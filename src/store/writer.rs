@@ -15,7 +15,6 @@ use super::error::HoldError;
 use super::far::FarOwnership;
 use super::hold_outcome::Outcome;
 use super::level::{Boundaries, Level, UncopiedMessage};
-use super::lock_and_format::raise_for_series;
 use super::log::timerlog::Timerlog;
 use super::message::{Due, Hold, Home, Lsn, TimerId};
 use super::queues::holds::QueuedHold;
@@ -42,8 +41,6 @@ pub(super) struct Writer {
     pub(super) ctx: Arc<StoreContext>,
     pub(super) far: Arc<FarOwnership>,
     pub(super) log: Timerlog,
-    /// Whether the directory's format has been raised for series.
-    pub(super) allows_series: bool,
     pub(super) boundaries: Boundaries,
     /// Far messages and completions to pass to the far thread after the next sync.
     pub(super) uncopied: Vec<UncopiedMessage>,
@@ -209,13 +206,6 @@ impl Writer {
             };
             // The count is approximate: holds may have timed out, and groups are taken whole.
             waiting = waiting.saturating_sub(holds.len());
-            if let Err(err) = self.prepare_format(&holds) {
-                self.reject_taken(
-                    holds,
-                    &HoldError::NoSpace(format!("cannot write FORMAT: {err}")),
-                );
-                return reject_if_temporary(Err(err)).map(drop);
-            }
             if !holds.is_empty() {
                 self.commit(holds)?;
                 continue;
@@ -225,15 +215,6 @@ impl Writer {
                 self.reject(waiting, &full);
                 return Ok(());
             }
-        }
-        Ok(())
-    }
-
-    /// Raises the directory's format before its first series is written.
-    fn prepare_format(&mut self, holds: &[QueuedHold]) -> io::Result<()> {
-        if !self.allows_series && holds.iter().any(|it| it.hold.is_series()) {
-            raise_for_series(&self.ctx.options.dir, self.ctx.dir.format, &self.ctx.dir.disk)?;
-            self.allows_series = true;
         }
         Ok(())
     }
@@ -252,12 +233,6 @@ impl Writer {
             tracing::error!(%reason, "rejecting new delayed messages");
         }
         self.rejected += self.ctx.queue.reject(waiting, reason);
-    }
-
-    fn reject_taken(&self, holds: Vec<QueuedHold>, reason: &HoldError) {
-        self.ctx.counts.release(holds.len() as u64);
-        self.ctx.queue.mark_in_flight(holds.into_iter().map(|it| (TimerId(0), it.waiter)));
-        self.ctx.queue.finish_holds(|_| Outcome::Refused(reason.clone()));
     }
 
     /// Adds `holds` to the batch, writes it, syncs it if the flush mode requires that, acknowledges

@@ -92,7 +92,7 @@ async fn directory_of_newer_release_is_rejected_and_unchanged() {
     harness.kill();
     let format = harness.data_dir().join("FORMAT");
     let format_text = std::fs::read_to_string(&format).unwrap();
-    let newer = format_text.replace(r#""format":4"#, r#""format":6"#);
+    let newer = format_text.replace(r#""format":5"#, r#""format":6"#);
     std::fs::write(&format, newer).unwrap();
     let before = contents(harness.data_dir());
     assert!(before.len() >= 4, "expected timerlog files: {:?}", before.keys());

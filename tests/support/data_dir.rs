@@ -17,7 +17,7 @@ pub fn create_small(dir: &Path) {
     }
     let random = RandomState::new().hash_one(dir);
     let format = json!({
-        "format": 4,
+        "format": 5,
         "store": format!("{random:016x}"),
         "segment_bytes": SMALL_SEGMENT_BYTES,
         "first_segment": random >> 32,

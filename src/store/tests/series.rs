@@ -118,24 +118,6 @@ fn a_crash_during_an_advance_leaves_exactly_one_record() {
     }
 }
 
-#[test]
-fn only_the_first_series_raises_the_format() {
-    let dir = tempfile::tempdir().unwrap();
-    let version = || {
-        let bytes = std::fs::read(dir.path().join("FORMAT")).unwrap();
-        serde_json::from_slice::<serde_json::Value>(&bytes).unwrap()["format"].as_u64()
-    };
-    let mut fixture = StoreFixture::open(options(dir.path()));
-    fixture.hold(hold(NOW, b"single")).unwrap();
-    fixture = restart(fixture, dir.path());
-    assert_eq!(version(), Some(4));
-    fixture.hold(series(10)).unwrap();
-    assert_eq!(version(), Some(5));
-    fixture = restart(fixture, dir.path());
-    assert_eq!((version(), fixture.store.pending()), (Some(5), 2));
-    fixture.close();
-}
-
 /// Advances a series until that fails for lack of space.
 fn fill_disk(dir: &Path) -> (StoreFixture, Arc<FaultSwitch>, TimerId) {
     let switch = FaultSwitch::failing(DiskOp::Allocate, ENOSPC);

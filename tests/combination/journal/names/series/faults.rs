@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::Write;
 
-use serde_json::Value;
 use test_support::tmpfs::Tmpfs;
 
 use super::{Stepped, await_condition, series};
@@ -11,15 +10,10 @@ use crate::clock::MINUTE;
 use crate::endpoint::may_have_restored;
 use crate::journal::names::sender::{DUE, named};
 use crate::journal::names::{NAME, Test};
-use crate::journal::{A, B, Side, TOPIC};
+use crate::journal::{A, B, TOPIC};
 use crate::proxy::create_store;
 use crate::scenario::{Fault, Setup};
 use crate::wire::Record;
-
-fn format_of(test: &Test, at: Side) -> Value {
-    let file = fs::read(test.group.data_dir(at).join("FORMAT")).unwrap();
-    serde_json::from_slice::<Value>(&file).unwrap()["format"].take()
-}
 
 #[test]
 fn a_crash_before_the_advance_repeats_the_occurrence_and_a_stop_does_not() {
@@ -92,18 +86,6 @@ fn series_wait_on_a_full_disk_and_can_be_cancelled() {
 }
 
 #[test]
-fn the_first_series_raises_the_format() {
-    let mut run = Stepped::single();
-    run.test.apply(A, "replace");
-    run.send(A, &series(NAME, "never"));
-    assert_eq!(format_of(&run.test, A), 4);
-    run.register(A, NAME);
-    run.test.group.crash(A);
-    run.test.start(A);
-    assert_eq!(format_of(&run.test, A), 5);
-}
-
-#[test]
 fn an_imported_series_continues() {
     let mut run = Stepped::single();
     run.register(A, NAME);
@@ -113,7 +95,6 @@ fn an_imported_series_continues() {
     run.test.group.lose(A);
     run.test.start(B);
     assert_eq!(run.test.group.members[B].endpoint.import(&exported), ["held"]);
-    assert_eq!(format_of(&run.test, B), 5);
     run.await_due(3);
     run.deliver(3);
     assert_eq!(run.delivered_hours(NAME), [1, 2, 2, 3]);
