@@ -219,7 +219,7 @@ impl Finder {
                 for lsn in
                     request.positions().filter(|it| !(request.query.is_name && is_in_log(*it)))
                 {
-                    cursor.locate_record(lsn, &mut locations)?;
+                    cursor.locate_id(lsn, &mut locations)?;
                 }
                 Ok(locations)
             };

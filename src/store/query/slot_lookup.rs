@@ -43,7 +43,7 @@ impl Finder {
         for (state, locations) in reads_of(&checkpoint, &locations) {
             // The read reports any failure.
             let Ok(file) = self.open_slot(state) else { continue };
-            let offsets = locations.iter().filter_map(SlotLocation::offset);
+            let offsets = locations.iter().map(SlotLocation::offset);
             offsets.for_each(|offset| file.prefetch_record(offset));
         }
     }
@@ -125,8 +125,7 @@ impl Finder {
         (state, locations): &SlotRead<'_>,
         visit: Visitor<'_>,
     ) -> io::Result<()> {
-        let offsets =
-            locations.iter().filter_map(|location| Some((location.offset()?, location.lsn)));
+        let offsets = locations.iter().map(|location| (location.offset(), location.lsn));
         let mut offsets: Vec<_> = offsets.filter(|(offset, _)| *offset < state.len).collect();
         offsets.sort_unstable();
         file.records_at(&offsets, state.len, &mut |lsn, record| {

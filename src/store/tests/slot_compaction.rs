@@ -118,7 +118,7 @@ fn the_key_index_forgets_removed_messages_and_follows_the_others() {
     let keys = Arc::clone(&fixture.store.shared.finder.key_index);
     let offsets = |id: TimerId| {
         let found = retry_until_ready(|| keys.locate_all(&BTreeSet::new(), &[id].into(), 9));
-        found.iter().map(|location| location.offset().unwrap()).collect::<Vec<_>>()
+        found.iter().map(|location| location.offset()).collect::<Vec<_>>()
     };
     wait_until("the index", || offsets(ids[200]).first().is_some_and(|offset| *offset > 200_000));
     cancel_most(&mut fixture, &ids);

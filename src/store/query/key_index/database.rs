@@ -21,8 +21,8 @@ use rocksdb::{
 use self::cancel_index::LiveCancelFiles;
 pub(in crate::store) use self::cancel_index::MIN_INDEXED_BYTES;
 use super::entries::{
-    APPLIED_KEY, AppliedState, FIRST_GENERATIONS_KEY, IndexBatch, LEGACY_APPLIED_KEY, SlotLocation,
-    TOPICS_KEY, decode_locations, generation_of, group_prefix, lsn_of,
+    APPLIED_KEY, AppliedState, FIRST_GENERATIONS_KEY, IndexBatch, SlotLocation, TOPICS_KEY,
+    decode_locations, generation_of, group_prefix, lsn_of,
 };
 use super::live_ranges::{LiveRanges, LiveSnapshot};
 use crate::disk::failure::database_error;
@@ -99,9 +99,7 @@ impl KeyDatabase {
         db.set_options(&[("ttl", "0"), ("periodic_compaction_seconds", "0")])
             .map_err(database_error)?;
         let live = Arc::clone(live);
-        let table = Self { db, options, dir: dir.to_owned(), disk, live, live_cancel_files };
-        table.migrate_progress_key().map_err(database_error)?;
-        Ok(table)
+        Ok(Self { db, options, dir: dir.to_owned(), disk, live, live_cancel_files })
     }
 
     pub(super) fn is_in_memory(&self) -> bool {
@@ -111,16 +109,6 @@ impl KeyDatabase {
     /// Whether it can write a new file.
     pub(super) fn has_room(&self) -> bool {
         self.disk.as_ref().is_none_or(|disk| check_room(disk, &self.dir).is_ok())
-    }
-
-    /// Renames the legacy progress key. Early releases cannot read grouped id entries, and without
-    /// that key they rebuild the index after a downgrade.
-    fn migrate_progress_key(&self) -> Result<(), rocksdb::Error> {
-        let Some(applied) = self.db.get(LEGACY_APPLIED_KEY)? else { return Ok(()) };
-        let mut renamed = WriteBatch::default();
-        renamed.put(APPLIED_KEY, applied);
-        renamed.delete(LEGACY_APPLIED_KEY);
-        self.db.write_without_wal(renamed)
     }
 
     /// Warms the page cache. Otherwise the first lookup would wait for the disk once per SST file.
@@ -135,7 +123,7 @@ impl KeyDatabase {
         }
     }
 
-    /// Returns the recorded indexing progress, if any.
+    /// Returns the recorded indexing progress. `None` if the index must be rebuilt.
     pub(super) fn applied(&self) -> io::Result<Option<AppliedState>> {
         let bytes = self.db.get(APPLIED_KEY).map_err(database_error)?;
         let first = self.db.get(FIRST_GENERATIONS_KEY).map_err(database_error)?.unwrap_or_default();
@@ -230,10 +218,8 @@ impl KeyCursor<'_> {
         locations: &mut Vec<SlotLocation>,
     ) -> io::Result<()> {
         let start = [hash, from.0].map(u64::to_be_bytes);
-        // Seek to the bare hash at first, because legacy keys have no LSN and sort before the rest.
-        let len = if from > Lsn(0) { 2 } else { 1 };
         let max_len = locations.len().saturating_add(limit);
-        self.for_each(start[..len].as_flattened(), |location| {
+        self.for_each(start.as_flattened(), |location| {
             if locations.len() < max_len {
                 locations.push(location);
             }
@@ -242,25 +228,7 @@ impl KeyCursor<'_> {
     }
 
     /// Appends the location of the record at `lsn`.
-    pub(crate) fn locate_record(
-        &mut self,
-        lsn: Lsn,
-        locations: &mut Vec<SlotLocation>,
-    ) -> io::Result<()> {
-        let before = locations.len();
-        self.locate_id(lsn, locations)?;
-        if locations.len() > before {
-            return Ok(());
-        }
-        // An entry of an early release, which sorts before all others of that hash.
-        self.for_each(&lsn.0.to_be_bytes(), |location| {
-            locations.extend(Some(location).filter(|it| it.lsn == lsn));
-            false
-        })
-    }
-
-    /// Appends the location of the message at `lsn`, if it is in an id group entry.
-    pub(super) fn locate_id(
+    pub(crate) fn locate_id(
         &mut self,
         lsn: Lsn,
         locations: &mut Vec<SlotLocation>,

@@ -3,7 +3,7 @@
 //! ```text
 //! key entry:   u64 hash │ u64 LSN
 //!              ─► i32 due time, in ten minutes since the epoch │ u32 slot file offset / 8
-//!                 │ u32 checkpoint generation, absent before release 0.2.0
+//!                 │ u32 checkpoint generation
 //! id group:    u64 prefix of the LSN range │ u64 first LSN │ u64 write sequence number
 //!              ─► per message: u16 low bits of the LSN │ i32 due time │ u32 offset / 8
 //! "applied-2": indexing progress, see [`AppliedState`]
@@ -16,7 +16,8 @@
 //! lookups verify each hit by reading the message. A message is indexed again when it moves to
 //! another file.
 //!
-//! Early releases wrote one entry per id, keyed by the id alone, and stored progress in "applied".
+//! Releases before 0.2.0 wrote shorter entries, and no "first-generations". An index is rebuilt if
+//! they have indexed any of its slot files. Their entries for other files are obsolete, and ignored.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -32,7 +33,6 @@ use crate::store::message::Lsn;
 const MAX_BATCH_ENTRIES: usize = 600_000;
 
 pub(super) const APPLIED_KEY: &[u8] = b"applied-2";
-pub(super) const LEGACY_APPLIED_KEY: &[u8] = b"applied";
 pub(super) const FIRST_GENERATIONS_KEY: &[u8] = b"first-generations";
 pub(super) const TOPICS_KEY: &[u8] = b"topics";
 
@@ -40,6 +40,8 @@ pub(super) const TOPICS_KEY: &[u8] = b"topics";
 pub(super) const GROUP_BITS: u32 = 16;
 /// Bytes per message in an id group. No other entry's value length is a multiple of this.
 const MEMBER_BYTES: usize = 10;
+/// Bytes in the value of a key entry.
+const KEY_VALUE_BYTES: usize = 12;
 /// Low bits of the write sequence number, which count the writes within one checkpoint.
 const WRITE_BITS: u32 = 24;
 
@@ -49,15 +51,14 @@ pub(crate) struct SlotLocation {
     pub(crate) lsn: Lsn,
     /// The due time, in units of ten minutes since the epoch.
     pub(crate) ten_minutes: i32,
-    /// The record's file offset when it was indexed, in units of [`ALIGN`]. `None` in entries from
-    /// early releases.
-    pub(crate) scaled_offset: Option<u32>,
+    /// The record's file offset when it was indexed, in units of [`ALIGN`].
+    pub(crate) scaled_offset: u32,
 }
 
 impl SlotLocation {
     /// Returns the file offset in bytes.
-    pub(crate) fn offset(&self) -> Option<u64> {
-        self.scaled_offset.map(|at| u64::from(at) * ALIGN as u64)
+    pub(crate) fn offset(&self) -> u64 {
+        u64::from(self.scaled_offset) * ALIGN as u64
     }
 
     /// Returns the due time, rounded down to ten minutes.
@@ -95,7 +96,7 @@ pub(super) struct AppliedState {
     pub(super) obsolete: u64,
     /// For each slot file: its number, indexed bytes and message count.
     pub(super) files: Vec<(u32, u64, u64)>,
-    /// For each slot file, the generation at which it was first indexed. 0 if that is unknown.
+    /// For each slot file, the generation at which it was first indexed.
     pub(super) first_generations: BTreeMap<u32, u32>,
 }
 
@@ -117,30 +118,28 @@ impl AppliedState {
         out
     }
 
-    /// Ignores `first_generations` if an older release has indexed other checkpoints since.
+    /// `None` unless `first_generations` is of the same checkpoint, and has every slot file.
     pub(super) fn decode(bytes: &[u8], first_generations: &[u8]) -> Option<Self> {
-        let is_current = u64_at(first_generations, 0) == u64_at(bytes, 8);
-        let pairs = first_generations.get(8..).filter(|_| is_current).unwrap_or_default().chunks(8);
+        let pairs = first_generations.get(8..)?.chunks(8);
         let files = bytes.get(32..)?.chunks(20);
         let file = |it| Some((u32_at(it, 0)?, u64_at(it, 4)?, u64_at(it, 12)?));
-        Some(Self {
+        let state = Self {
             store_id: u64_at(bytes, 0)?,
             generation: u64_at(bytes, 8)?,
             position: Lsn(u64_at(bytes, 16)?),
             obsolete: u64_at(bytes, 24)?,
             files: files.map(file).collect::<Option<_>>()?,
             first_generations: pairs.filter_map(|it| u32_at(it, 0).zip(u32_at(it, 4))).collect(),
-        })
+        };
+        let is_complete = u64_at(first_generations, 0) == Some(state.generation)
+            && state.files.iter().all(|(number, ..)| state.first_generations.contains_key(number));
+        is_complete.then_some(state)
     }
 }
 
 /// Returns the LSN in an entry's key, or `None` for a metadata key.
 pub(super) fn lsn_of(key: &[u8]) -> Option<Lsn> {
-    let lsn = match key.len() {
-        8 => key.first_chunk(),
-        16 | 24 => key[8..].first_chunk(),
-        _ => None,
-    };
+    let lsn = if matches!(key.len(), 16 | 24) { key[8..].first_chunk() } else { None };
     lsn.map(|lsn| Lsn(u64::from_be_bytes(*lsn)))
 }
 
@@ -166,12 +165,13 @@ pub(super) fn group_prefix(lsn: Lsn) -> u64 {
 pub(super) fn decode_locations(lsn: Lsn, value: &[u8]) -> impl Iterator<Item = SlotLocation> {
     let (many, one) = match value.len() % MEMBER_BYTES {
         0 => (value, None),
-        _ => (&value[..0], u32_at(value, 0).map(|due| (lsn, due, u32_at(value, 4)))),
+        _ => (&value[..0], value.get(..KEY_VALUE_BYTES)),
     };
     let member = move |it| {
         let last = u64::from(u16_at(it, 0)?);
-        Some((Lsn(lsn.0 >> GROUP_BITS << GROUP_BITS | last), u32_at(it, 2)?, u32_at(it, 6)))
+        Some((Lsn(lsn.0 >> GROUP_BITS << GROUP_BITS | last), u32_at(it, 2)?, u32_at(it, 6)?))
     };
+    let one = one.and_then(|it| Some((lsn, u32_at(it, 0)?, u32_at(it, 4)?)));
     let all = many.chunks(MEMBER_BYTES).filter_map(member).chain(one);
     all.map(|(lsn, due, at)| SlotLocation {
         lsn,
@@ -274,21 +274,32 @@ impl IndexBatch {
 mod tests {
     use super::*;
 
-    #[test]
-    fn applied_state_round_trips() {
-        let applied = AppliedState {
-            first_generations: [(1, 2)].into(),
+    fn applied() -> AppliedState {
+        AppliedState {
+            first_generations: [(1, 2), (9, 6)].into(),
             store_id: 5,
             generation: 6,
             position: Lsn(7),
             obsolete: 8,
             files: vec![(1, 64, 2), (9, 1 << 40, 3)],
-        };
-        let (bytes, first) = (applied.encode(), applied.encode_first_generations());
-        assert_eq!(AppliedState::decode(&bytes, &first), Some(applied.clone()));
+        }
+    }
+
+    #[test]
+    fn applied_state_round_trips() {
+        let (bytes, first) = (applied().encode(), applied().encode_first_generations());
+        assert_eq!(AppliedState::decode(&bytes, &first), Some(applied()));
         assert_eq!(AppliedState::decode(&bytes[..50], &first), None);
-        // An older release advances the generation without knowing the other key.
-        let advanced = AppliedState { generation: 7, ..applied }.encode();
-        assert!(AppliedState::decode(&advanced, &first).unwrap().first_generations.is_empty());
+    }
+
+    #[test]
+    fn progress_is_unusable_if_release_0_1_0_has_indexed_a_current_file() {
+        let (bytes, first) = (applied().encode(), applied().encode_first_generations());
+        assert_eq!(AppliedState::decode(&bytes, &[]), None, "it wrote the whole index");
+        let partial = AppliedState { first_generations: [(9, 6)].into(), ..applied() };
+        let partial = partial.encode_first_generations();
+        assert_eq!(AppliedState::decode(&bytes, &partial), None, "a later release went on");
+        let advanced = AppliedState { generation: 7, ..applied() }.encode();
+        assert_eq!(AppliedState::decode(&advanced, &first), None, "it went on after a downgrade");
     }
 }

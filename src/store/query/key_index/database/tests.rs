@@ -30,17 +30,14 @@ fn distinguishes_hashes_ids_and_metadata_keys() {
             cursor.locate(hash, Lsn(0), 10, &mut locations).unwrap();
             let found: Vec<_> = locations.iter().map(|location| location.lsn.0).collect();
             assert_eq!(found, expected, "{hash}");
-            assert!(locations.iter().all(|location| location.scaled_offset == Some(8)));
+            assert!(locations.iter().all(|location| location.scaled_offset == 8));
         }
         let far = 9 + (1 << GROUP_BITS);
         for (lsn, due) in [(7, Some(6)), (8, None), (9, Some(12)), (far, Some(12))] {
             let mut locations = Vec::new();
             cursor.locate_id(Lsn(lsn), &mut locations).unwrap();
-            let found = due.map(|due| SlotLocation {
-                lsn: Lsn(lsn),
-                ten_minutes: due,
-                scaled_offset: Some(8),
-            });
+            let found =
+                due.map(|due| SlotLocation { lsn: Lsn(lsn), ten_minutes: due, scaled_offset: 8 });
             assert_eq!(locations, Vec::from_iter(found), "{lsn}");
         }
         // Repeat after a flush, and after reindexing a message for the same or a later
@@ -93,21 +90,18 @@ fn an_ingest_writes_no_probe_file() {
 }
 
 #[test]
-fn reads_legacy_database_and_renames_its_progress_key() {
-    let dir = tempfile::tempdir().unwrap();
-    let id_key = 7_u64.to_be_bytes();
-    let legacy = KeyDatabase::open(dir.path(), &Arc::default(), &Disk::default()).unwrap();
-    legacy.db.put(id_key, [6_i32.to_le_bytes(), 8_i32.to_le_bytes()].concat()).unwrap();
-    legacy.db.put(LEGACY_APPLIED_KEY, AppliedState::default().encode()).unwrap();
-    legacy.close().unwrap();
-    drop(legacy);
+fn obsolete_entries_of_release_0_1_0_are_ignored() {
+    let table = KeyDatabase::in_memory(&Arc::default()).unwrap();
+    let value = [6_i32, 8].map(i32::to_le_bytes).concat();
+    table.db.put(7_u64.to_be_bytes(), &value).unwrap();
+    table.db.put([7_u64, 8].map(u64::to_be_bytes).concat(), &value).unwrap();
+    let mut batch = IndexBatch::default();
+    batch.add(&entry(HOUR, 9), &[7]);
+    table.write(&mut batch).unwrap();
 
-    let table = KeyDatabase::open(dir.path(), &Arc::default(), &Disk::default()).unwrap();
     let mut locations = Vec::new();
     table.cursor().locate(7, Lsn(0), 10, &mut locations).unwrap();
-    assert_eq!(locations, [SlotLocation { lsn: Lsn(7), ten_minutes: 6, scaled_offset: Some(8) }]);
-    assert_eq!(table.applied().unwrap(), Some(AppliedState::default()));
-    assert_eq!(table.db.get(LEGACY_APPLIED_KEY).unwrap(), None);
+    assert_eq!(locations, [SlotLocation { lsn: Lsn(9), ten_minutes: 6, scaled_offset: 8 }]);
 }
 
 /// Simulates the SST file sizes that tens of millions of keys produce.
