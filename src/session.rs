@@ -73,7 +73,7 @@ use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
 use crate::session::local_requests::LocalRequests;
 use crate::shutdown::Stopping;
-use crate::store::{Hold, HoldCallback, HoldError, LaneKey, Outcome, Receipt, Store};
+use crate::store::{Hold, HoldCallback, HoldError, LaneKey, Outcome, Store};
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster_binding::ClusterBinding;
 use crate::upstream::order::OrderTopics;
@@ -83,12 +83,7 @@ use crate::util::log_limit::{LogLimiter, TopicLogLimiter};
 /// Accepts messages to hold. Implemented by the store and by test doubles.
 pub trait Holder: Send + Sync {
     /// Queues a message, and calls `callback` with the result. Must not block.
-    fn hold(&self, hold: Hold, callback: Receipt);
-
-    /// Like [`Holder::hold`], with a callback that receives a more detailed outcome.
-    fn submit(&self, hold: Hold, callback: HoldCallback) {
-        self.hold(hold, Box::new(move |outcome| callback(outcome.into())));
-    }
+    fn submit(&self, hold: Hold, callback: HoldCallback);
 
     /// Like [`Holder::submit`], for a batch: either all messages are held or none.
     fn submit_all(&self, holds: Vec<(Hold, HoldCallback)>) {
@@ -107,10 +102,6 @@ pub trait Holder: Send + Sync {
 }
 
 impl Holder for Store {
-    fn hold(&self, hold: Hold, callback: Receipt) {
-        Self::hold(self, hold, callback);
-    }
-
     fn submit(&self, hold: Hold, callback: HoldCallback) {
         Self::submit(self, hold, callback);
     }

@@ -10,11 +10,11 @@
 //! [`Store`] is the only entry point. Each submodule imports only earlier ones in this order: basic
 //! types like `message`, `log`, `near`, `queues`, `far`, `query`, `writer`, `check`, `open`.
 
+mod before_format_4;
 mod cancel_record;
 mod cancel_reschedule;
 mod cancels;
 mod check;
-mod compat;
 mod completion;
 mod completion_waiters;
 mod context;
@@ -64,17 +64,16 @@ mod withdrawn;
 mod writer;
 
 pub(crate) use self::cancel_record::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord};
-pub(crate) use self::cancel_reschedule::WithdrawnMessage;
-pub use self::cancel_reschedule::{ChangeError, Changed};
+pub(crate) use self::cancel_reschedule::{ChangeError, Changed, WithdrawnMessage};
 pub(crate) use self::cancels::CancelMatches;
 pub(crate) use self::check::inspect::survey_unlocked;
 pub use self::check::inspect::{Damaged, Depth, InspectReport, SegmentReport, SlotReport, survey};
-pub(crate) use self::completion::Completion;
+pub use self::completion::Completion;
 pub(crate) use self::completion_waiters::DeliverySubscription;
 pub use self::error::{HoldError, OpenError, ReadError};
 pub(crate) use self::export_tracker::{ExportId, Rescheduled};
-pub(crate) use self::far::compat::Tombstone;
 pub(crate) use self::far::purged::PURGED_RETENTION;
+pub(crate) use self::far::tombstones::Tombstone;
 pub(crate) use self::handle::RunningExport;
 pub use self::handle::{Opening, Store};
 pub use self::hold_outcome::{HoldCallback, Outcome};
@@ -87,27 +86,24 @@ pub(crate) use self::loss::{Loss, LossKind, LossReport};
 pub(crate) use self::marks::{
     Mark, NEVER_EXPIRES, Origin, Replacement, Rescheduling, producer_keys,
 };
-pub use self::message::{
-    Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId,
-};
+pub use self::message::{Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, TimerId};
 pub(crate) use self::message_key::MessageKey;
 pub use self::near::order_gate::{Notice, OrderGate, SpillRequest, Withdrawal, Withdrawn};
 pub use self::options::{NEAR_BYTES, Options};
 pub(crate) use self::pending_lookup::Candidates;
-pub use self::query::Found;
+pub(crate) use self::query::KeyQuery;
 pub(crate) use self::query::bulk_lookup::BulkQuery;
 pub(crate) use self::query::bulk_lookup::SoleMatch;
 pub(crate) use self::query::history::{
-    ChangedBy, Completed, EncodedLabels, HistoryDetails, HistoryFilter, HistoryGap, HistoryQuery,
-    HistoryRecord, HistoryTest,
+    ChangedBy, Completed, EncodedLabels, End, HistoryDetails, HistoryFilter, HistoryGap,
+    HistoryTest,
 };
-pub use self::query::history::{End, Ending, Identity};
-pub use self::query::key_index::NotReady;
+pub use self::query::history::{HistoryQuery, HistoryRecord, Identity};
 pub(crate) use self::query::open_files::{max_open_slot_files, open_file_limit};
 pub use self::query::scan::Filter;
 pub(crate) use self::query::scan::search::{RecordTest, Search, SearchPosition, SearchStep};
 pub(crate) use self::query::scan::{MessagePage, PageOrder, Scan};
-pub(crate) use self::query::{KeyQuery, LookupError};
+pub use self::query::{Found, LookupError};
 pub use self::recovery::Recovery;
 pub(crate) use self::replication::{
     CancelFallback, ChangeConfirmation, HistorySearch, PageCheck, Replicated, ReplicatedCallback,
@@ -117,11 +113,6 @@ pub(crate) use self::topic_counts::{DueHistogram, TopicCount, TopicCounter};
 pub(crate) use self::totals::BrokerTotals;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::{far::fuzz as fuzz_slots, log::fuzz as fuzz_log};
-
-// The names in release 0.1.0.
-pub use self::{
-    HoldCallback as Tell, InspectReport as Survey, OrderGate as Stops, SpillRequest as Shed,
-};
 
 #[cfg(test)]
 mod tests;

@@ -51,7 +51,7 @@ pub(super) fn open_store(
     let is_new = !settings.data_dir.join("FORMAT").exists();
     let lead_ms = last_write_lead_ms(&settings.data_dir);
     let replicator = journal.map(JournalSetup::replicator);
-    let opening = Store::open_with(options, Arc::clone(clock), metrics, replicator)
+    let opening = Store::open(options, Arc::clone(clock), metrics, replicator)
         .map_err(|err| explain_open_error(err, &settings.data_dir))?;
     log_location(&settings.data_dir, is_new);
     report_damaged_state_files(&settings.data_dir, metrics)?;

@@ -26,7 +26,7 @@ use crate::remoting::frame::Frame;
 use crate::remoting::header::FLAG_ONEWAY;
 use crate::remoting::route::BrokerId;
 use crate::shutdown::{Stop, stop};
-use crate::store::{Hold, HoldCallback, HoldError, Outcome, Receipt, TimerId};
+use crate::store::{Hold, HoldCallback, HoldError, Outcome, TimerId};
 use crate::util::budget::Budget;
 
 const NOW: i64 = 1_700_000_000_000;
@@ -35,10 +35,6 @@ const NOW: i64 = 1_700_000_000_000;
 struct ChannelHolder(mpsc::UnboundedSender<(Hold, HoldCallback)>);
 
 impl Holder for ChannelHolder {
-    fn hold(&self, hold: Hold, receipt: Receipt) {
-        self.submit(hold, Box::new(move |outcome| receipt(outcome.into())));
-    }
-
     fn submit(&self, hold: Hold, callback: HoldCallback) {
         drop(self.0.send((hold, callback)));
     }
@@ -133,12 +129,7 @@ impl Harness {
         (client, broker)
     }
 
-    async fn next_hold(&mut self) -> (Hold, Receipt) {
-        let (hold, callback) = self.next_submission().await;
-        (hold, Box::new(move |outcome| callback(outcome.into())))
-    }
-
-    async fn next_submission(&mut self) -> (Hold, HoldCallback) {
+    async fn next_hold(&mut self) -> (Hold, HoldCallback) {
         with_timeout("a hold", self.holds.recv()).await.unwrap()
     }
 }

@@ -8,17 +8,16 @@
 //! 48 u64 hash of the unique key, or zero; 0.2.0 (format 4) also wrote that of a name
 //! ```
 //!
-//! A floor has cause 7, and the time of its stamp at offset 48. Release 0.2.0 (format 4) accepts it
-//! as the record of an unknown transaction.
+//! A floor has cause 7, and the time of its stamp at offset 48.
 
-mod compat;
+mod unrecorded;
 
 use std::collections::HashSet;
 use std::num::NonZeroU64;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use self::compat::UNRECORDED_UNTIL_MS;
+use self::unrecorded::UNRECORDED_UNTIL_MS;
 use super::completion::Completion;
 use super::encoding::{PutFields, i64_at, u32_at, u64_at};
 use super::key_hash::unique_key_hash;

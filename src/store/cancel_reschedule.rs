@@ -15,7 +15,6 @@ use super::log::record::{self, RESCHEDULE_TRAILER_LEN};
 use super::marks::{Replacement, Rescheduling};
 use super::message::{Due, Held, Hold, Lsn, Place, TimerId};
 use super::near::order_gate::{Withdrawal, Withdrawn};
-use super::query::key_index::NotReady;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule, WriterCommand};
 use super::removal::Removal;
@@ -28,79 +27,37 @@ use crate::clock::EpochMs;
 
 /// The outcome of a cancel or reschedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Changed {
+pub(crate) enum Changed {
     /// The change is durable: the message will not be delivered at its previous due time.
     Done {
         /// Whether a broker may already have the message. See [`Withdrawn::Here`].
         maybe_sent: bool,
     },
-    /// The message was already delivered or cancelled.
+    /// The message is not pending: it has completed, or never existed.
     TooLate,
-    /// The message never existed, or it completed and is no longer in the history.
-    Unknown,
 }
 
 /// Why a cancel or reschedule failed. The message may still be pending.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum ChangeError {
-    /// The key index of far messages is being built.
+pub(crate) enum ChangeError {
+    /// The message cannot be looked up.
     #[error(transparent)]
-    NotReady(#[from] NotReady),
+    Lookup(#[from] LookupError),
     /// The change cannot be persisted. The message may remain withdrawn until the next restart.
     #[error(transparent)]
     Store(#[from] HoldError),
 }
 
-impl From<LookupError> for ChangeError {
-    fn from(err: LookupError) -> Self {
-        Self::NotReady(err.into())
-    }
-}
-
 type ChangeFuture = BoxFuture<'static, Result<Changed, HoldError>>;
 
 impl Store {
-    /// Cancels a message. If a delivery attempt is in flight, waits for its outcome first.
-    ///
-    /// # Errors
-    ///
-    /// See [`ChangeError`]. After an error, do not assume that the message is cancelled.
-    pub async fn cancel(&self, id: TimerId) -> Result<Changed, ChangeError> {
-        match self.find(id).await? {
-            Some(found) => Ok(self.cancel_found(&found, None, false, Actor::default()).await?),
-            None => self.completed_or_unknown(id).await,
-        }
-    }
-
-    /// Cancels up to `limit` messages that have `key` as their unique key or as one of their keys.
-    /// Returns the outcome for each message that was pending.
-    ///
-    /// # Errors
-    ///
-    /// Same as [`Store::cancel`]. Some messages may already have been cancelled.
-    pub async fn cancel_key(
-        &self,
-        topic: Option<&[u8]>,
-        key: &[u8],
-        limit: usize,
-    ) -> Result<Vec<(TimerId, Changed)>, ChangeError> {
-        let mut cancelled = Vec::new();
-        for found in self.find_key(topic, key, limit).await? {
-            match self.cancel_found(&found, None, false, Actor::default()).await? {
-                Changed::TooLate => {}
-                outcome => cancelled.push((found.held.id, outcome)),
-            }
-        }
-        Ok(cancelled)
-    }
-
     /// Changes a message's due time and keeps its id. If a delivery attempt is in flight, waits for
     /// its outcome first.
-    ///
-    /// # Errors
-    ///
-    /// See [`ChangeError`].
-    pub async fn reschedule(&self, id: TimerId, due_ms: EpochMs) -> Result<Changed, ChangeError> {
+    pub(crate) async fn reschedule(
+        &self,
+        id: TimerId,
+        due_ms: EpochMs,
+    ) -> Result<Changed, ChangeError> {
         self.reschedule_with(id, due_ms, false, false, Actor::default()).await
     }
 
@@ -115,7 +72,7 @@ impl Store {
         actor: Actor,
     ) -> Result<Changed, ChangeError> {
         let Some((lsn, held)) = self.shared.finder.find_with_body(id).await? else {
-            return self.completed_or_unknown(id).await;
+            return Ok(Changed::TooLate);
         };
         let (position, topic) = ((held.hold.due_ms, lsn), held.hold.lane.topic.clone());
         let maybe_sent = maybe_sent || held.hold.is_maybe_sent();
@@ -169,10 +126,6 @@ impl Store {
     /// False while an advance would fail, because the disk is full or has failed.
     pub(crate) fn can_advance(&self) -> bool {
         !self.shared.space.blocks_advances() && self.poisoned().is_none()
-    }
-
-    async fn completed_or_unknown(&self, id: TimerId) -> Result<Changed, ChangeError> {
-        Ok(self.ended(id).await?.map_or(Changed::Unknown, |_| Changed::TooLate))
     }
 
     /// Cancels a message that was already looked up. The request is queued when this returns.

@@ -2,7 +2,7 @@
 
 /// The discriminant is stored in the history, in cancel records and in journals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Completion {
+pub enum Completion {
     /// A broker stored the message.
     Delivered = 0,
     /// It was cancelled before any delivery attempt whose result is unknown.

@@ -58,6 +58,14 @@ pub enum OpenError {
         .0.display()
     )]
     OldCheckpoint(PathBuf),
+    /// Damage to the timerlog may have destroyed the only record of a cancel or reschedule.
+    #[error("cannot trust {}: {cause}", .path.display())]
+    HiddenCancels {
+        /// The damaged file.
+        path: PathBuf,
+        /// What may be lost, and the remedies.
+        cause: String,
+    },
     /// A system call failed.
     #[error("{what} {}", .path.display())]
     Io {

@@ -19,7 +19,6 @@ mod catalog;
 mod checkpoint;
 mod compact_log;
 mod compact_slots;
-pub(super) mod compat;
 mod completed_bytes;
 mod completed_set;
 mod completion_file;
@@ -41,6 +40,7 @@ mod slot_file;
 mod slot_index;
 mod split_days;
 mod stale_checkpoint;
+pub(super) mod tombstones;
 mod verify;
 mod wheel_loader;
 

@@ -26,12 +26,9 @@ use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Place, TimerId};
 use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
 use super::query::bulk_lookup::BulkQuery;
-use super::query::history::{
-    Ending, History, HistoryMatches, HistoryQuery, HistoryRecord, Identity,
-};
-use super::query::key_index::NotReady;
+use super::query::history::{History, HistoryMatches, HistoryQuery, HistoryRecord, Identity};
 use super::query::scan::search::{Search, SearchPosition, SearchStep};
-use super::query::scan::{Filter, MessagePage, Scan, check_completions};
+use super::query::scan::{Filter, MessagePage, Scan};
 use super::query::{Finder, Found, KeyQuery, LookupError, OnCorrupt};
 use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
@@ -142,25 +139,9 @@ impl Store {
         self.shared.reader.read(due).await.unwrap_or_default()
     }
 
-    /// Looks up a message by id. It may return a recently completed message, because only the
-    /// current owner knows whether it is still pending. Requires a runtime with timers enabled.
-    pub async fn find(&self, id: TimerId) -> Result<Option<Found>, NotReady> {
-        Ok(self.shared.finder.find(id).await?)
-    }
-
-    /// Like [`Store::find`], but returns up to `limit` messages that have `key` as their unique key
-    /// or as one of their keys, in order of acceptance.
-    pub async fn find_key(
-        &self,
-        topic: Option<&[u8]>,
-        key: &[u8],
-        limit: usize,
-    ) -> Result<Vec<Found>, NotReady> {
-        Ok(self.lookup_key(topic, key, limit).await?)
-    }
-
-    /// Like [`Store::find_key`], but preserves the cause of a failure.
-    pub(crate) async fn lookup_key(
+    /// Returns up to `limit` messages that have `key` as their unique key or as one of their keys,
+    /// in order of acceptance. Like [`Store::find_with_body`], it may return recently completed ones.
+    pub async fn lookup_key(
         &self,
         topic: Option<&[u8]>,
         key: &[u8],
@@ -203,8 +184,9 @@ impl Store {
         self.shared.finder.find_all(query.into(), limit, OnCorrupt::Skip).await
     }
 
-    /// Like [`Store::find`], but includes the body.
-    pub(crate) async fn find_with_body(&self, id: TimerId) -> Result<Option<Held>, LookupError> {
+    /// Looks up a message by id. It may return a recently completed message, because only the
+    /// current owner knows whether it is still pending. Requires a runtime with timers enabled.
+    pub async fn find_with_body(&self, id: TimerId) -> Result<Option<Held>, LookupError> {
         Ok(self.find_record(id).await?.map(|(_, held)| held))
     }
 
@@ -252,7 +234,7 @@ impl Store {
     }
 
     /// Lists up to `limit` pending messages in (due, LSN) order, starting after the cursor `after`.
-    /// A shorter page is the last one.
+    /// A shorter page is the last one. Also returns what it has left out.
     ///
     /// A message that stays pending throughout is listed exactly once, and one that completed
     /// earlier is never listed. Corrupt records are omitted, and a concurrently rescheduled message
@@ -263,18 +245,6 @@ impl Store {
     /// # Errors
     ///
     /// Recovery is in progress, a file cannot be read, or the disk does not respond within 2 s.
-    pub async fn list(
-        &self,
-        filter: &Filter,
-        after: Option<Place>,
-        limit: usize,
-    ) -> Result<Vec<Found>, NotReady> {
-        let (found, losses) = self.list_page(filter, after, limit).await?;
-        check_completions(&losses)?;
-        Ok(found)
-    }
-
-    /// Like [`Store::list`], but also returns what it has left out, and the cause of a failure.
     pub(crate) async fn list_page(
         &self,
         filter: &Filter,
@@ -328,7 +298,7 @@ impl Store {
         Ok((found, losses))
     }
 
-    /// Reads a page of pending messages. Consistency and cost are as for [`Store::list`].
+    /// Reads a page of pending messages. Consistency and cost are as for [`Store::list_page`].
     pub(crate) async fn scan(&self, scan: Scan) -> Result<MessagePage, LookupError> {
         self.shared.finder.scan_page(scan, self.set_aside_losses()?).await
     }
@@ -354,12 +324,12 @@ impl Store {
     pub(crate) fn due_histogram<T>(
         &self,
         read: impl FnOnce(&DueHistogram) -> T,
-    ) -> Result<T, NotReady> {
+    ) -> Result<T, LookupError> {
         let by_topic = &self.shared.counts.by_topic;
         let Some(mut all) = self.unloaded_counts() else {
-            return by_topic.read(read).ok_or(NotReady);
+            return by_topic.read(read).ok_or(LookupError::NotReady);
         };
-        by_topic.read(|stored| all.merge(stored)).ok_or(NotReady)?;
+        by_topic.read(|stored| all.merge(stored)).ok_or(LookupError::NotReady)?;
         Ok(read(&all))
     }
 
@@ -413,31 +383,13 @@ impl Store {
         self.shared.finder.key_index.is_starting()
     }
 
-    /// Records a delivery in the history, for [`Store::ended`].
+    /// Records a delivery in the history.
     pub fn delivered(&self, identity: &Identity) {
         self.shared.history.record(identity, Completion::Delivered);
     }
 
-    /// Returns how a message completed, if it is still in the history.
-    pub async fn ended(&self, id: TimerId) -> Result<Option<Ending>, NotReady> {
-        let mut records = self.query_history(HistoryQuery::ids([id]), 1).await?;
-        Ok(records.pop().map(|record| record.ending.into()))
-    }
-
-    /// Like [`Store::ended`] for up to `limit` messages, most recently completed first. `key` is
-    /// matched against the unique key and, within `topic`, against the message keys.
-    pub async fn ended_key(
-        &self,
-        topic: Option<&[u8]>,
-        key: &[u8],
-        limit: usize,
-    ) -> Result<Vec<Ending>, NotReady> {
-        let records = self.query_history(HistoryQuery::default().or_key(topic, key), limit).await?;
-        Ok(records.into_iter().map(|record| record.ending.into()).collect())
-    }
-
-    /// Returns up to `limit` matching history records with all their details.
-    pub(crate) async fn query_history(
+    /// Returns up to `limit` matching history records, most recently completed first.
+    pub async fn query_history(
         &self,
         query: HistoryQuery,
         limit: usize,
@@ -554,7 +506,7 @@ impl Store {
             self.wait_recovered().await;
             self.shared.finder.key_index.caught_up().await
         };
-        Ok(timeout_at(deadline, ready).await.unwrap_or(Err(NotReady))?)
+        Ok(timeout_at(deadline, ready).await.map_err(|_| LookupError::NotReady)??)
     }
 
     pub(crate) fn exports(&self) -> &ExportTracker {

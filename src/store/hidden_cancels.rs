@@ -6,7 +6,6 @@
 //! damage.
 
 use std::cmp::Reverse;
-use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -132,7 +131,7 @@ impl HiddenCancels<'_> {
              former times",
             consent.display()
         );
-        Err(OpenError::io(CANNOT_TRUST, path)(io::Error::other(cause)))
+        Err(OpenError::HiddenCancels { path: path.to_path_buf(), cause })
     }
 
     /// Whether the cancel files and `shutdown.json` have every cancel record in the range.
@@ -161,17 +160,6 @@ impl HiddenCancels<'_> {
         let positions = access::list(&self.dir.log, parse);
         let positions = positions.map_err(OpenError::io("cannot list", &self.dir.log))?;
         Ok(positions.into_iter().any(|position| position >= end.0))
-    }
-}
-
-/// Identifies this module's errors, because a new `OpenError` variant would break the public API.
-const CANNOT_TRUST: &str = "cannot trust";
-
-/// The file and the cause, if the error is a refusal by [`HiddenCancels`].
-pub(super) fn as_refusal(err: OpenError) -> Result<(PathBuf, String), OpenError> {
-    match err {
-        OpenError::Io { what: CANNOT_TRUST, path, source } => Ok((path, source.to_string())),
-        other => Err(other),
     }
 }
 

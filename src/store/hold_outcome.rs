@@ -5,7 +5,6 @@ use super::message::TimerId;
 
 /// The outcome of [`super::Store::submit`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Outcome {
     /// The message is held, with the durability selected by [`super::Options::flush`].
     Held(TimerId),

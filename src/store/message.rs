@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::error::HoldError;
 use crate::clock::EpochMs;
 
 /// A message's position in delivery order: due time, then LSN.
@@ -119,9 +118,6 @@ impl Home {
         self.file == 0
     }
 }
-
-/// Called once, from the store's threads, with the outcome of a hold; must not block.
-pub type Receipt = Box<dyn FnOnce(Result<TimerId, HoldError>) + Send>;
 
 /// Totals for the pending messages of a lane or a level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -62,16 +62,8 @@ struct Engine {
 impl Store {
     /// Locks the directory and starts recovery in the background. Fails immediately, without
     /// changing anything, if the directory is locked, has a newer format or is not writable.
+    /// All changes are reported to `replicator`.
     pub fn open(
-        options: Options,
-        clock: Arc<dyn Clock>,
-        metrics: &Metrics,
-    ) -> Result<Opening, OpenError> {
-        Self::open_with(options, clock, metrics, None)
-    }
-
-    /// Like [`Store::open`], and reports all changes to `replicator`.
-    pub(crate) fn open_with(
         options: Options,
         clock: Arc<dyn Clock>,
         metrics: &Metrics,

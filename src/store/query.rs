@@ -51,16 +51,20 @@ const NAME_PROGRESS_BYTES: usize = 64 << 20;
 
 /// Why a lookup has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum LookupError {
+pub enum LookupError {
+    /// Recovery or the key index has not finished.
     #[error("the store is starting or its key index is being built")]
     NotReady,
+    /// The lookup was not run.
     #[error("the disk is busy, or the store is closing")]
     Busy,
+    /// A file is unreadable or corrupt.
     #[error("cannot read the data directory: {0}")]
     Io(String),
     /// The result would be incomplete.
     #[error("too many messages match")]
     TooMany,
+    /// A journal queue that may have a match cannot be read.
     #[error("a message that may match is on a broker that is down, and its proxy has stopped")]
     Unreachable,
 }
@@ -79,13 +83,6 @@ impl From<HoldError> for LookupError {
             HoldError::Closed => Self::Busy,
             err => Self::Io(err.to_string()),
         }
-    }
-}
-
-/// The public interface has only one error.
-impl From<LookupError> for NotReady {
-    fn from(_: LookupError) -> Self {
-        Self
     }
 }
 

@@ -81,7 +81,8 @@ pub(crate) type ChangeConfirmation = BoxFuture<'static, anyhow::Result<()>>;
 pub(crate) type PageCheck = Box<dyn FnOnce(Option<EpochMs>) + Send>;
 
 /// No method may block.
-pub(crate) trait Replicator: Send + Sync {
+#[expect(private_interfaces, reason = "integration tests open a store, but without a replicator")]
+pub trait Replicator: Send + Sync {
     /// Called in log order, before the records are acknowledged or can be delivered.
     fn on_stored(&self, records: &[StoredRecord<'_>]);
 

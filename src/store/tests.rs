@@ -117,7 +117,7 @@ impl StoreFixture {
         // Start at segment 0, so that ids and file names are predictable.
         let disk = Disk::new(Arc::clone(&options.fault));
         Format::init_at_segment_0(&options.dir, options.segment_bytes, &disk);
-        let opening = Store::open_with(options, Arc::new(clock.clone()), &metrics, replicator)?;
+        let opening = Store::open(options, Arc::new(clock.clone()), &metrics, replicator)?;
         let recovery = opening.recovered.blocking_recv().unwrap()?;
         Ok(Self {
             store: opening.store,
@@ -131,9 +131,10 @@ impl StoreFixture {
 
     /// Holds a message and waits for the result.
     fn hold(&self, hold: Hold) -> Result<TimerId, HoldError> {
-        let (sender, outcome) = std::sync::mpsc::channel();
-        self.store.hold(hold, Box::new(move |outcome| sender.send(outcome).unwrap()));
-        outcome.recv().unwrap()
+        match self.submit(hold) {
+            Outcome::Held(id) | Outcome::Unreplicated { id, .. } => Ok(id),
+            Outcome::Unconfirmed { why, .. } | Outcome::Refused(why) => Err(why),
+        }
     }
 
     /// Like [`Self::hold`], but returns the detailed outcome.
@@ -181,6 +182,17 @@ impl StoreFixture {
     fn close(self) {
         block_on(self.store.close());
     }
+}
+
+/// Looks a message up and cancels it, as a request does.
+async fn cancel_id(store: &Store, id: TimerId) -> Result<Changed, ChangeError> {
+    let Some((lsn, held)) = store.find_record(id).await? else { return Ok(Changed::TooLate) };
+    Ok(store.cancel_found(&Found { lsn, held }, None, false, Actor::default()).await?)
+}
+
+/// The history's entry for a message.
+fn completion_of(store: &Store, id: TimerId) -> Option<Completed> {
+    block_on(store.query_history(HistoryQuery::ids([id]), 1)).unwrap().pop().map(|it| it.ending)
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -391,8 +403,8 @@ fn rejects_holds_after_close() {
     let store = fixture.store.clone();
     fixture.close();
     let (sender, outcome) = std::sync::mpsc::channel();
-    store.hold(hold(NOW, b""), Box::new(move |outcome| sender.send(outcome).unwrap()));
-    assert_eq!(outcome.recv().unwrap(), Err(HoldError::Closed));
+    store.submit(hold(NOW, b""), Box::new(move |outcome| sender.send(outcome).unwrap()));
+    assert_eq!(outcome.recv().unwrap(), Outcome::Refused(HoldError::Closed));
 }
 
 #[test]
@@ -400,7 +412,7 @@ fn cannot_open_a_locked_directory() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = StoreFixture::open(options(dir.path()));
     let clock: Arc<dyn Clock> = Arc::new(ManualClock::new(NOW));
-    let second = Store::open(options(dir.path()), Arc::clone(&clock), &Metrics::new());
+    let second = Store::open(options(dir.path()), Arc::clone(&clock), &Metrics::new(), None);
     assert!(matches!(second.map(|_| ()), Err(OpenError::Locked(_))));
     fixture.close();
 }

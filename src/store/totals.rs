@@ -1,12 +1,11 @@
-//! Counts pending messages by topic, lane or journal queue.
+//! Counts pending messages by topic or journal queue.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::far::SlotEntry;
 use super::handle::Store;
-use super::message::{LaneKey, Lsn, Pending};
-use super::query::key_index::NotReady;
+use super::message::{LaneKey, Lsn};
 use super::query::scan::Filter;
 use super::query::{Finder, LookupError};
 use super::queues::to_writer::SnapshotPurpose;
@@ -37,26 +36,6 @@ impl Store {
             *self.shared.at_start.count_error.lock() = Some(err.to_string());
         }
         result
-    }
-
-    /// Returns each lane's pending count and its earliest and latest due time. Consistency and cost
-    /// are as for [`Store::list`].
-    ///
-    /// # Errors
-    ///
-    /// Same as [`Store::list`].
-    pub async fn pending_by_lane(
-        &self,
-        filter: &Filter,
-    ) -> Result<BTreeMap<LaneKey, Pending>, NotReady> {
-        let (filter, range) = (filter.clone(), filter.clone());
-        let add = move |all: &mut BTreeMap<_, _>, lane: &LaneKey, entry: &SlotEntry| {
-            if filter.matches(entry.due_ms, lane) {
-                Pending::one(entry.due_ms, entry.len).add_to(all, lane);
-            }
-        };
-        let count = move |finder: &Finder| finder.sum(SnapshotPurpose::Query, &range, add);
-        Ok(self.shared.finder.run_scan(count).await?)
     }
 
     /// Counts the pending messages by their lane's broker, and those for which `select` is true.

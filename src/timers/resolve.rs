@@ -235,7 +235,7 @@ impl TimerService {
             move |changed| match changed {
                 Changed::Done { maybe_sent: false } => success,
                 Changed::Done { maybe_sent: true } => TimerState::MaybeDelivered,
-                Changed::TooLate | Changed::Unknown => TimerState::Ended,
+                Changed::TooLate => TimerState::Ended,
             }
         };
         match operation {

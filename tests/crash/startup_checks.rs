@@ -10,7 +10,7 @@ use rocketmq_timer_proxy::clock::{Clock, ManualClock, SystemClock};
 use rocketmq_timer_proxy::config::Flush;
 use rocketmq_timer_proxy::intercept::hold::record;
 use rocketmq_timer_proxy::metrics::Metrics;
-use rocketmq_timer_proxy::store::{Options, Store};
+use rocketmq_timer_proxy::store::{Options, Outcome, Store};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -157,14 +157,14 @@ async fn day_old_backup_is_delivered_with_a_warning() {
     let mut options = Options::new(settings.data_dir.clone(), Flush::Sync, 1 << 20);
     options.segment_bytes = 1 << 20;
     let clock = Arc::new(ManualClock::new(yesterday));
-    let opening = Store::open(options, clock, &Metrics::new()).unwrap();
+    let opening = Store::open(options, clock, &Metrics::new(), None).unwrap();
     opening.recovered.await.unwrap().unwrap();
     let send = send_v2("Orders", 0, "DELAY\u{1}5", "of yesterday");
     let client = "127.0.0.1:4711".to_owned();
     let hold = record(&send, "broker-a", yesterday + 60_000, yesterday, client, false);
     let (outcome_tx, outcome) = oneshot::channel();
-    opening.store.hold(hold, Box::new(move |held| outcome_tx.send(held).unwrap()));
-    outcome.await.unwrap().unwrap();
+    opening.store.submit(hold, Box::new(move |held| outcome_tx.send(held).unwrap()));
+    assert!(matches!(outcome.await, Ok(Outcome::Held(_))));
     opening.store.close().await;
 
     // No proxy has bound the directory to a cluster.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rocketmq_timer_proxy::clock::{Clock, SystemClock};
 use rocketmq_timer_proxy::config::Flush;
 use rocketmq_timer_proxy::metrics::Metrics;
-use rocketmq_timer_proxy::store::{Hold, LaneKey, Options, Store};
+use rocketmq_timer_proxy::store::{Hold, LaneKey, Options, Outcome, Store};
 use tokio::sync::oneshot;
 
 const BODY: &[u8] = b"one of the bodies that are held";
@@ -17,7 +17,7 @@ const BODY: &[u8] = b"one of the bodies that are held";
 async fn store_of_three(dir: &Path) -> Store {
     let clock = Arc::new(SystemClock::new());
     let options = Options::new(dir.to_path_buf(), Flush::Sync, 1 << 20);
-    let opening = Store::open(options, Arc::clone(&clock) as _, &Metrics::new()).unwrap();
+    let opening = Store::open(options, Arc::clone(&clock) as _, &Metrics::new(), None).unwrap();
     opening.recovered.await.unwrap().unwrap();
     for queue in 0..3 {
         let (outcome_tx, outcome) = oneshot::channel();
@@ -36,8 +36,8 @@ async fn store_of_three(dir: &Path) -> Store {
             header: Bytes::new(),
             body: Bytes::from_static(BODY),
         };
-        opening.store.hold(hold, Box::new(move |held| outcome_tx.send(held).unwrap()));
-        outcome.await.unwrap().unwrap();
+        opening.store.submit(hold, Box::new(move |held| outcome_tx.send(held).unwrap()));
+        assert!(matches!(outcome.await, Ok(Outcome::Held(_))));
     }
     opening.store
 }

@@ -16,7 +16,7 @@ use rocketmq_timer_proxy::session::{
     BrokerEndpoint, Holder, SessionParts, SessionShared, listener,
 };
 use rocketmq_timer_proxy::shutdown::{Stage, Stop, stop};
-use rocketmq_timer_proxy::store::{Hold, Receipt, TimerId};
+use rocketmq_timer_proxy::store::{Hold, HoldCallback, Outcome, TimerId};
 use rocketmq_timer_proxy::util::budget::Budget;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
@@ -34,8 +34,8 @@ const PULL: i32 = 11;
 struct AcceptingHolder;
 
 impl Holder for AcceptingHolder {
-    fn hold(&self, _: Hold, callback: Receipt) {
-        callback(Ok(TimerId(0x0102_0304)));
+    fn submit(&self, _: Hold, callback: HoldCallback) {
+        callback(Outcome::Held(TimerId(0x0102_0304)));
     }
 }
 

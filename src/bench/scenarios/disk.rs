@@ -22,7 +22,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::Flush;
 use crate::disk::Disk;
 use crate::metrics::Metrics;
-use crate::store::{Hold, LaneKey, Options, Store};
+use crate::store::{Hold, LaneKey, Options, Outcome, Store};
 
 const BATCH_SIZES: [usize; 3] = [1, 64, 1_024];
 /// The size of the baseline file. A slice ends early after writing this much.
@@ -67,22 +67,24 @@ fn measure_raw_disk(dir: &Path, batch: usize, body: usize, slice: Duration) -> a
 fn measure_store(dir: &Path, window: usize, body: usize, slice: Duration) -> anyhow::Result<f64> {
     let clock = Arc::new(SystemClock::new());
     let options = Options::new(dir.join("data"), Flush::Sync, NEAR_MEMORY_BYTES);
-    let opening = Store::open(options, Arc::clone(&clock) as _, &Metrics::new())?;
+    let opening = Store::open(options, Arc::clone(&clock) as _, &Metrics::new(), None)?;
     opening.recovered.blocking_recv().context("the store stopped during recovery")??;
     let message = message(clock.wall_ms() + MINUTE_MS, body);
     let (outcome_tx, outcome) = channel();
     let send = || {
         let outcome_tx = outcome_tx.clone();
         // The receiver is dropped after the first failed hold.
-        let receipt = move |outcome| outcome_tx.send(outcome).unwrap_or_default();
-        opening.store.hold(message.clone(), Box::new(receipt));
+        let callback = move |outcome| outcome_tx.send(outcome).unwrap_or_default();
+        opening.store.submit(message.clone(), Box::new(callback));
     };
     let max_messages = FILE_BYTES as usize / (RECORD_OVERHEAD_BYTES + body);
     let clock = SystemClock::new();
     (0..window).for_each(|_| send());
     let (mut sent, mut held) = (window, 0);
     while held < sent {
-        outcome.recv()?.context("the store rejected a message")?;
+        if let Outcome::Refused(why) | Outcome::Unconfirmed { why, .. } = outcome.recv()? {
+            return Err(why).context("the store rejected a message");
+        }
         held += 1;
         if clock.monotonic() < slice && sent < max_messages {
             send();

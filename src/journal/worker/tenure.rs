@@ -1,7 +1,7 @@
 //! The phase in which this directory owns a queue, or still has its messages.
 
+mod base_without_cancels;
 mod cancels;
-mod compat;
 mod follow;
 mod load;
 mod lost_changes;

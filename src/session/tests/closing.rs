@@ -94,7 +94,7 @@ async fn held_sends_get_responses_after_broker_disconnects() {
     drop(broker);
     // Once a later session relays, the first one has seen the disconnect.
     established_pair(&harness).await;
-    callback(Ok(TimerId(1)));
+    callback(Outcome::Held(TimerId(1)));
     let mut client = CommandReader::new(client);
     assert_eq!(client.next().await.header.opaque, 1);
     expect_reset(&mut client.stream).await;
@@ -137,7 +137,7 @@ async fn vip_client_survives_idle_upstream_close() {
         let (_, callback) = harness.next_hold().await;
         drop(broker);
         established_pair(&harness).await;
-        callback(Ok(TimerId(1)));
+        callback(Outcome::Held(TimerId(1)));
         assert_eq!(client.next().await.header.opaque, opaque);
         client.stream.write_all(&plain_send(-opaque, b"y")).await.unwrap();
         (broker, _) =
@@ -275,7 +275,7 @@ async fn drain_stops_at_frame_boundary_and_writes_all_responses() {
     more.extend(plain_send(4, b"never read"));
     client.stream.write_all(&more).await.unwrap();
     expect_bytes(&mut broker, &frame).await;
-    callback(Ok(TimerId(1)));
+    callback(Outcome::Held(TimerId(1)));
     assert_eq!(client.next().await.header.opaque, 1);
     // Late broker responses are still relayed.
     broker.write_all(&broker_response(2)).await.unwrap();
@@ -312,7 +312,7 @@ async fn drain_ends_although_the_client_keeps_sending() {
                 () = harness.shared.ended(), if accepted > 0 => break,
             };
             harness.stop.enter(Stage::Draining);
-            callback(Ok(TimerId(1)).into());
+            callback(Outcome::Held(TimerId(1)));
             accepted += 1;
             assert!(accepted * frame.len() < 4 * MIB, "still reading bodies of {body_len} bytes");
         }
@@ -359,7 +359,7 @@ async fn drain_waits_for_holds_until_shutdown_timeout() {
     harness.stop.enter(Stage::Cut);
     expect_reset(&mut client).await;
     expect_closed(&mut broker).await;
-    callback(Ok(TimerId(1)));
+    callback(Outcome::Held(TimerId(1)));
     harness.shared.ended().await;
 }
 

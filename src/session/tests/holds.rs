@@ -23,7 +23,7 @@ async fn responds_to_delayed_send_once_it_is_stored() {
     write(&mut client.stream, &plain_send(42, b"x")).await;
     expect_bytes(&mut broker, &plain_send(42, b"x")).await;
     assert_ne!(harness.budget.used(), 0);
-    callback(Ok(TimerId(1)));
+    callback(Outcome::Held(TimerId(1)));
     let response = client.next().await;
     assert_eq!((response.header.opaque, response.header.code), (41, 0));
     assert!(response.is_response());
@@ -62,8 +62,8 @@ async fn each_in_flight_send_gets_its_own_response() {
     while !callbacks.is_empty() {
         let n = rng.below(callbacks.len());
         let outcome = match rng.below(3) {
-            0 => Err(HoldError::Recovering),
-            _ => Ok(TimerId(n as u64)),
+            0 => Outcome::Refused(HoldError::Recovering),
+            _ => Outcome::Held(TimerId(n as u64)),
         };
         callbacks.swap_remove(n)(outcome);
     }
@@ -107,7 +107,7 @@ async fn response_waits_for_end_of_broker_frame() {
         // Wait until the session has relayed the start of the frame.
         let mut received = vec![0; split];
         client.stream.read_exact(&mut received).await.unwrap();
-        callback(Ok(TimerId(1)));
+        callback(Outcome::Held(TimerId(1)));
         write(&mut broker, rest).await;
         write(&mut broker, &frame[..split]).await;
         client.buffer.extend_from_slice(&received);
@@ -128,9 +128,9 @@ async fn rejected_sends_get_an_error_unless_one_way() {
     assert_eq!((response.header.opaque, response.header.code), (3, 13));
     write(&mut client.stream, &oneway(send(4, "DELAY\u{1}2\u{2}", b"1"))).await;
     let (_, callback) = harness.next_hold().await;
-    callback(Err(HoldError::Recovering));
+    callback(Outcome::Refused(HoldError::Recovering));
     write(&mut client.stream, &delayed_send(5, b"2")).await;
-    harness.next_hold().await.1(Ok(TimerId(1)));
+    harness.next_hold().await.1(Outcome::Held(TimerId(1)));
     assert_eq!(client.next().await.header.opaque, 5);
     assert_eq!(count(&harness.metrics.intercept_dropped, "not held"), 1);
     write(&mut client.stream, &plain_send(6, b"x")).await;
@@ -145,9 +145,9 @@ async fn unconfirmed_hold_is_not_reported_as_failed() {
     let mut client = CommandReader::new(client);
     let unconfirmed = || Outcome::Unconfirmed { id: TimerId(0xAB), why: HoldError::Stalled(2_000) };
     write(&mut client.stream, &oneway(send(3, "DELAY\u{1}2\u{2}", b"x"))).await;
-    harness.next_submission().await.1(unconfirmed());
+    harness.next_hold().await.1(unconfirmed());
     write(&mut client.stream, &delayed_send(4, b"x")).await;
-    harness.next_submission().await.1(unconfirmed());
+    harness.next_hold().await.1(unconfirmed());
     let response = client.next().await;
     assert_eq!((response.header.opaque, response.header.code), (4, 10));
     assert_eq!(response.header.ext.get("msgId").unwrap(), "0A01020300004E2040000000000000AB");
@@ -176,7 +176,7 @@ async fn a_large_delayed_send_fits_a_small_budget() {
     let (hold, callback) = harness.next_hold().await;
     assert_eq!(hold.body.len(), body.len());
     assert_eq!(harness.budget.used(), 48 * 1024, "the limit for large frames");
-    callback(Ok(TimerId(1)));
+    callback(Outcome::Held(TimerId(1)));
     assert_eq!(client.next().await.header.opaque, 1);
     assert_eq!(harness.budget.used(), 0);
     write(&mut client.stream, &plain_send(2, b"x")).await;
@@ -206,10 +206,10 @@ async fn exhausted_budget_does_not_block_relayed_frames() {
     write(&mut other, &plain_send(9, b"y")).await;
     expect_bytes(&mut other_broker, &plain_send(9, b"y")).await;
     assert!(harness.holds.try_recv().is_err(), "the budget was exceeded");
-    first(Ok(TimerId(1)));
+    first(Outcome::Held(TimerId(1)));
     let (_, third) = harness.next_hold().await;
-    second(Ok(TimerId(2)));
-    third(Ok(TimerId(3)));
+    second(Outcome::Held(TimerId(2)));
+    third(Outcome::Held(TimerId(3)));
     let mut client = CommandReader::new(client);
     for opaque in 0..3 {
         assert_eq!(client.next().await.header.opaque, opaque);
@@ -231,7 +231,7 @@ async fn slow_reader_gets_intact_frames_and_responses() {
     });
     for opaque in 0..500 {
         write(&mut client.stream, &delayed_send(opaque, b"x")).await;
-        harness.next_hold().await.1(Ok(TimerId(1)));
+        harness.next_hold().await.1(Outcome::Held(TimerId(1)));
     }
     let (mut large_count, mut response_opaques) = (0, vec![]);
     while large_count < frames || response_opaques.len() < 500 {

@@ -115,7 +115,7 @@ async fn a_bulk_sender_is_read_only_as_fast_as_it_is_served() {
         tokio::task::yield_now().await;
         let admitted = harness.holds.len() + 1;
         assert!(harness.budget.used() <= (admitted + DEEP_COST) * 1_024);
-        callback(Ok(TimerId(1)));
+        callback(Outcome::Held(TimerId(1)));
     }
     drop(writer.await.unwrap());
 }
@@ -190,7 +190,7 @@ async fn waiting_sends_get_responses_after_the_broker_disconnects() {
     tokio::time::advance(CLOSE_GRACE * 5 / 4).await;
     for number in 0..SENDS {
         let (_, callback) = harness.next_hold().await;
-        callback(Ok(TimerId(1)));
+        callback(Outcome::Held(TimerId(1)));
         let response = client.next().await;
         assert_eq!((response.header.opaque as usize, response.header.code), (number, 0));
     }
@@ -220,7 +220,7 @@ async fn one_way_sends_wait_with_their_connection_and_none_is_dropped() {
     for number in 0..FLOOD {
         let (hold, callback) = harness.next_hold().await;
         assert_eq!(number_of(&hold), number);
-        callback(Ok(TimerId(1)));
+        callback(Outcome::Held(TimerId(1)));
     }
     expect_bytes(&mut broker, &plain_send(-1, b"last")).await;
     drop(writer.await.unwrap());

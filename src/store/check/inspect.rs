@@ -20,7 +20,7 @@ use crate::disk::state_file::survey::{Consequence, find_damaged};
 use crate::store::data_dir::DataDir;
 use crate::store::error::OpenError;
 use crate::store::far::{self, Checkpoint, SlotFinding, SlotVerifier};
-use crate::store::hidden_cancels::{HiddenCancels, as_refusal};
+use crate::store::hidden_cancels::HiddenCancels;
 use crate::store::lock_and_format;
 use crate::store::log::completions::{CompletionTracker, SegmentMessages};
 use crate::store::log::missing_segments;
@@ -336,9 +336,9 @@ impl Inspector {
             }
             hidden.check_end(self.end)
         };
-        if let Err(err) = check() {
-            let (file, why) = as_refusal(err)?;
-            self.report.refuse(&file, &why);
+        match check() {
+            Err(OpenError::HiddenCancels { path, cause }) => self.report.refuse(&path, &cause),
+            other => other?,
         }
         Ok(())
     }

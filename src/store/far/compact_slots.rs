@@ -9,9 +9,9 @@ use std::ops::Range;
 
 use super::catalog::{Catalog, CheckpointDelta};
 use super::checkpoint::FileState;
-use super::compat;
 use super::completed_bytes::{CompletedBytes, Measurement};
 use super::slot_file::{BlockBuilder, HEADER_LEN, SlotFile};
+use super::tombstones;
 use super::{CYCLE_DELAY_MS, Far};
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
@@ -243,7 +243,7 @@ impl Far {
             self.compactor.last_cleanup_ms = now;
             self.compactor.skipped.clear();
             // A failure only postpones it to the next cleanup.
-            drop(compat::remove_expired_tombstones(&self.ctx.dir.disk, &self.ctx.dir.far, now));
+            drop(tombstones::remove_expired(&self.ctx.dir.disk, &self.ctx.dir.far, now));
         }
     }
 

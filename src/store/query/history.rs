@@ -16,7 +16,6 @@
 
 mod actor_table;
 mod bloom;
-mod compat;
 mod file_filters;
 mod file_reader;
 mod files;
@@ -24,6 +23,7 @@ mod identity;
 mod labels;
 mod record;
 mod varint;
+mod version_1;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,8 +43,8 @@ pub(crate) use self::files::{HistoryGap, verify};
 pub use self::identity::Identity;
 pub(crate) use self::labels::{EncodedLabels, TagReader};
 use self::record::HistoryBlock;
-pub(crate) use self::record::{ChangedBy, Completed, HistoryDetails, HistoryRecord};
-pub use self::record::{End, Ending};
+pub use self::record::HistoryRecord;
+pub(crate) use self::record::{ChangedBy, Completed, HistoryDetails};
 pub(crate) use self::writer::{HistoryWriter, MAX_REPLACED_BYTES, MAX_TOTAL_BYTES};
 use crate::api::messages::EndedAs;
 use crate::clock::{Clock, EpochMs, millis};
@@ -69,7 +69,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Selects history records by id or key, or selects the most recent ones.
 #[derive(Debug, Default)]
-pub(crate) struct HistoryQuery {
+pub struct HistoryQuery {
     ids: BTreeSet<TimerId>,
     /// Key hashes, as in [`Identity`].
     keys: BTreeSet<u64>,
@@ -86,6 +86,14 @@ pub(crate) struct HistoryQuery {
 /// A further condition for the records of a list.
 pub(crate) trait HistoryTest: std::fmt::Debug + Send + Sync {
     fn matches_completed(&self, details: &HistoryDetails) -> bool;
+}
+
+/// The completions that a [`HistoryFilter`] selects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum End {
+    Delivered,
+    /// Also if a broker may have the message.
+    Cancelled,
 }
 
 /// Selects the most recent records with a given kind of completion.
@@ -119,7 +127,8 @@ impl HistoryFilter {
 }
 
 impl HistoryQuery {
-    pub(crate) fn ids(ids: impl IntoIterator<Item = TimerId>) -> Self {
+    /// Selects the records of these messages.
+    pub fn ids(ids: impl IntoIterator<Item = TimerId>) -> Self {
         Self { ids: ids.into_iter().collect(), ..Self::default() }
     }
 

@@ -55,8 +55,8 @@ pub(crate) fn dir_of(data_dir: &Path) -> PathBuf {
 
 /// Far messages cannot be looked up now, because the key index is being built or rebuilt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not ready: the key index is being built; retry later")]
-pub struct NotReady;
+#[error("the key index is not ready")]
+pub(crate) struct NotReady;
 
 /// State shared by the far thread, the indexer and lookups.
 #[derive(Default)]

@@ -96,14 +96,11 @@ impl MessagePage {
     /// Fails only on unknown completions. Other losses are messages that this process will not
     /// deliver.
     pub(crate) fn check_completions(self) -> Result<Self, LookupError> {
-        check_completions(&self.losses).map(|()| self)
+        match self.losses.iter().find(|loss| loss.kind == LossKind::UnknownCompletions) {
+            Some(loss) => Err(LookupError::Io(loss.to_string())),
+            None => Ok(self),
+        }
     }
-}
-
-/// Fails if messages are left out that this process may still deliver.
-pub(in crate::store) fn check_completions(losses: &[Loss]) -> Result<(), LookupError> {
-    let unknown = losses.iter().find(|loss| loss.kind == LossKind::UnknownCompletions);
-    unknown.map_or(Ok(()), |loss| Err(LookupError::Io(loss.to_string())))
 }
 
 impl Scan {

@@ -34,11 +34,15 @@ fn hold_all(fixture: &StoreFixture, holds: &[Hold]) -> Vec<Hold> {
     let (sender, outcomes) = std::sync::mpsc::channel();
     for (i, hold) in holds.iter().enumerate() {
         let sender = sender.clone();
-        let receipt = move |outcome: Result<TimerId, HoldError>| sender.send((i, outcome)).unwrap();
-        fixture.store.hold(hold.clone(), Box::new(receipt));
+        let callback = move |outcome| sender.send((i, outcome)).unwrap();
+        fixture.store.submit(hold.clone(), Box::new(callback));
     }
     drop(sender);
-    outcomes.iter().filter(|(_, outcome)| outcome.is_err()).map(|(i, _)| holds[i].clone()).collect()
+    outcomes
+        .iter()
+        .filter(|(_, outcome)| !matches!(outcome, Outcome::Held(_)))
+        .map(|(i, _)| holds[i].clone())
+        .collect()
 }
 
 /// Holds the messages and waits until they are in slot files.

@@ -192,12 +192,12 @@ impl Scene {
     fn replace(&mut self, id: TimerId, due_ms: EpochMs) {
         self.hold(due_ms, b"new");
         let replace = move |store: &Store| {
-            let key = block_on(store.find(id))?.unwrap().held.hold.unique_key;
-            let found = block_on(store.find_key(Some(b"T"), &key, 2))?.remove(0);
+            let key = block_on(store.find_with_body(id))?.unwrap().hold.unique_key;
+            let found = block_on(store.lookup_key(Some(b"T"), &key, 2))?.remove(0);
             assert!(block_on(store.is_pending(&found))?);
             let by = Replacement { stamp: Default::default(), latest_due_ms: due_ms };
             let outcome = block_on(store.cancel_found(&found, Some(by), false, Actor::default()))?;
-            assert!(block_on(store.ended(id))?.is_some());
+            assert!(completion_of(store, id).is_some());
             Ok(outcome)
         };
         assert_eq!(change(&mut self.fixture, &mut Vec::new(), replace), DONE);

@@ -261,7 +261,7 @@ impl Table {
             for cell in confirmed.iter().flatten().flatten().filter(|it| !is_exempt(it)) {
                 let filter =
                     Filter { topic: Some(cell.label("topic").into()), ..Filter::default() };
-                assert_eq!(store.list(&filter, None, 9).await.unwrap(), []);
+                assert_eq!(store.list_page(&filter, None, 9).await.unwrap().0, []);
             }
             journal.unloaded.lock().clear();
             confirmed.map(|cells| cells.into_iter().flatten().map(|it| it.route).collect())

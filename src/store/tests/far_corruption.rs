@@ -291,7 +291,7 @@ fn open_fails_and_changes_nothing_without_a_checkpoint() {
     let before = inspect::contents_of(copy.path());
     assert!(!full_survey(copy.path()).damaged.is_empty());
     let opening =
-        Store::open(options(copy.path()), Arc::new(ManualClock::new(NOW)), &Metrics::new());
+        Store::open(options(copy.path()), Arc::new(ManualClock::new(NOW)), &Metrics::new(), None);
     let err = opening.unwrap().recovered.blocking_recv().unwrap().unwrap_err();
     assert!(matches!(err, OpenError::NoCheckpoint(_)), "{err}");
     assert_eq!(inspect::contents_of(copy.path()), before);
@@ -359,8 +359,8 @@ fn a_restored_slot_file_delivers_no_cancelled_message() {
     let cancelled = fixture.hold(hold(due_ms, b"cancelled")).unwrap();
     let pending = fixture.hold(hold(due_ms + 1, b"pending")).unwrap();
     fixture.flush_to_slots(0);
-    let found = block_on(fixture.store.find(pending)).unwrap().unwrap();
-    block_on(fixture.store.cancel(cancelled)).unwrap();
+    let found = fixture.find(pending).unwrap();
+    block_on(cancel_id(&fixture.store, cancelled)).unwrap();
     fixture.close();
     let path = far_file(dir.path(), ".slot");
     let bytes = fs::read(&path).unwrap();

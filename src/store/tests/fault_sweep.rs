@@ -90,7 +90,7 @@ impl Workload {
         let store = self.fixture.store.clone();
         let request = std::thread::spawn(move || match due_ms {
             Some(due_ms) => block_on(store.reschedule(id, due_ms)),
-            None => block_on(store.cancel(id)),
+            None => block_on(cancel_id(&store, id)),
         });
         wait_until("the outcome", || {
             poll_notices(&mut self.fixture, &mut self.queued);

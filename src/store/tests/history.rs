@@ -22,10 +22,6 @@ fn deliver(fixture: &mut StoreFixture) -> TimerId {
     held.id
 }
 
-fn completion_of(fixture: &StoreFixture, id: TimerId) -> Option<Ending> {
-    block_on(fixture.store.ended(id)).unwrap()
-}
-
 fn files(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir.join("history")).unwrap();
     let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
@@ -40,7 +36,7 @@ fn finds_completions_by_id_and_by_key() {
     let mut fixture = StoreFixture::open(history_options(dir.path()));
     let [delivered, cancelled, pending] =
         [b"a", b"b", b"c"].map(|body| fixture.hold(hold(NOW + MINUTE, body)).unwrap());
-    assert_eq!(completion_of(&fixture, delivered), None);
+    assert_eq!(completion_of(&fixture.store, delivered), None);
     assert_eq!(
         cancel(&mut fixture, &mut Vec::new(), cancelled),
         Changed::Done { maybe_sent: false }
@@ -48,32 +44,31 @@ fn finds_completions_by_id_and_by_key() {
     fixture.clock.set_wall(NOW + MINUTE);
     assert_eq!(deliver(&mut fixture), delivered);
 
-    let was_delivered = Ending { id: delivered, at_ms: NOW + MINUTE, end: End::Delivered };
-    let was_cancelled = Ending { id: cancelled, at_ms: NOW, end: End::Cancelled };
+    let was_delivered =
+        Completed { id: delivered, at_ms: NOW + MINUTE, completion: Completion::Delivered };
+    let was_cancelled = Completed { id: cancelled, at_ms: NOW, completion: Completion::Cancelled };
     for restarted in [false, true] {
         if restarted {
             fixture.close();
             fixture =
                 StoreFixture::start(history_options(dir.path()), ManualClock::new(NOW + HOUR));
         }
-        assert_eq!(completion_of(&fixture, delivered), Some(was_delivered));
-        assert_eq!(completion_of(&fixture, cancelled), Some(was_cancelled));
-        assert_eq!(completion_of(&fixture, pending), None);
+        assert_eq!(completion_of(&fixture.store, delivered), Some(was_delivered));
+        assert_eq!(completion_of(&fixture.store, cancelled), Some(was_cancelled));
+        assert_eq!(completion_of(&fixture.store, pending), None);
+        let matching = |query, limit| {
+            let records = block_on(fixture.store.query_history(query, limit)).unwrap();
+            records.into_iter().map(|record| record.ending).collect::<Vec<_>>()
+        };
         let by_key = |topic: Option<&[u8]>, key: &[u8], limit| {
-            block_on(fixture.store.ended_key(topic, key, limit)).unwrap()
+            matching(HistoryQuery::default().or_key(topic, key), limit)
         };
         let unique = hold(0, b"").unique_key;
         assert_eq!(by_key(None, &unique, 9), [was_delivered, was_cancelled]);
         assert_eq!(by_key(Some(b"T"), b"order-2", 9), [was_delivered, was_cancelled]);
         assert_eq!(by_key(Some(b"T"), b"order-2", 1), [was_delivered]);
         assert_eq!(by_key(None, b"order-2", 9), []);
-        let in_any_topic = |word: &[u8]| {
-            let records = block_on(
-                fixture.store.query_history(HistoryQuery::new([], [key_hash(b"", word)]), 9),
-            )
-            .unwrap();
-            records.into_iter().map(|record| Ending::from(record.ending)).collect::<Vec<_>>()
-        };
+        let in_any_topic = |word: &[u8]| matching(HistoryQuery::new([], [key_hash(b"", word)]), 9);
         assert_eq!(in_any_topic(b"order-2"), [was_delivered, was_cancelled]);
         assert_eq!(in_any_topic(b"order"), []);
         assert_eq!(by_key(Some(b"other"), b"order-2", 9), []);
@@ -81,7 +76,7 @@ fn finds_completions_by_id_and_by_key() {
             assert_eq!(cancel(&mut fixture, &mut Vec::new(), id), Changed::TooLate);
         }
         let never = TimerId(pending.0 + 8);
-        assert_eq!(cancel(&mut fixture, &mut Vec::new(), never), Changed::Unknown);
+        assert_eq!(cancel(&mut fixture, &mut Vec::new(), never), Changed::TooLate);
     }
     fixture.close();
 }
@@ -111,9 +106,9 @@ fn an_entry_is_found_for_exactly_the_retention_and_its_file_is_removed_while_idl
     let id = deliver(&mut fixture);
     block_on(fixture.store.flush_history());
     fixture.clock.set_wall(NOW + 2_000);
-    assert!(completion_of(&fixture, id).is_some());
+    assert!(completion_of(&fixture.store, id).is_some());
     fixture.clock.set_wall(NOW + 2_001);
-    assert_eq!(completion_of(&fixture, id), None);
+    assert_eq!(completion_of(&fixture.store, id), None);
     wait_until("removal of the file", || files(dir.path()).is_empty());
     fixture.close();
 }
@@ -128,7 +123,7 @@ fn expires_old_files_and_reports_a_truncated_one() {
     let torn = std::fs::OpenOptions::new().write(true).open(&remaining[2]).unwrap();
     torn.set_len(torn.metadata().unwrap().len() - 1).unwrap();
     let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + 7 * HOUR));
-    let known: Vec<_> = ids.iter().map(|id| completion_of(&fixture, *id).is_some()).collect();
+    let known: Vec<_> = ids.iter().map(|id| completion_of(&fixture.store, *id).is_some()).collect();
     assert_eq!(known, [false, false, false, false, true, false, true]);
     let gaps = || Vec::from_iter(ids.iter().filter(|id| has_gap(&fixture, **id)));
     assert_eq!(gaps(), [&ids[5]]);
@@ -165,7 +160,7 @@ fn a_corrupt_block_hides_no_later_one_and_a_crash_is_no_damage() {
         let report = survey(dir.path(), Depth::Records, &mut |_, _| {}).unwrap();
         assert_eq!(report.damaged.len(), usize::from(is_damaged), "{:?}", report.damaged);
         let fixture = StoreFixture::open(history_options(dir.path()));
-        assert_eq!(ids.map(|id| completion_of(&fixture, id).is_some()), expected);
+        assert_eq!(ids.map(|id| completion_of(&fixture.store, id).is_some()), expected);
         assert_eq!(has_gap(&fixture, ids[0]), is_damaged);
         assert_eq!(fixture.metrics.store_damaged.get(), u64::from(is_damaged));
         fixture.close();
@@ -204,8 +199,8 @@ fn removes_the_oldest_file_when_disk_space_is_low() {
     let fixture = StoreFixture::start(low, ManualClock::new(NOW + 3 * HOUR));
     let identity = Identity::of(&Held { id: TimerId(8), hold: hold(0, b"") });
     fixture.store.delivered(&identity);
-    wait_until("removal of the oldest file", || completion_of(&fixture, ids[0]).is_none());
-    assert!(completion_of(&fixture, ids[1]).is_some());
+    wait_until("removal of the oldest file", || completion_of(&fixture.store, ids[0]).is_none());
+    assert!(completion_of(&fixture.store, ids[1]).is_some());
     fixture.close();
 }
 

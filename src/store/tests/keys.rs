@@ -31,7 +31,7 @@ pub(super) fn retry_until_ready<T, E>(mut query: impl FnMut() -> Result<T, E>) -
 impl StoreFixture {
     /// Looks up a message, waiting for the key index if necessary.
     pub(super) fn find(&self, id: TimerId) -> Option<Found> {
-        retry_until_ready(|| block_on(self.store.find(id)))
+        retry_until_ready(|| block_on(self.store.shared.finder.find(id)))
     }
 
     /// Returns the ids that a lookup does not find.
@@ -39,10 +39,10 @@ impl StoreFixture {
         block_on(async {
             let mut missing = Vec::new();
             while let Some(id) = ids.pop() {
-                match self.store.find(TimerId(id)).await {
+                match self.store.find_record(TimerId(id)).await {
                     Ok(Some(_)) => {}
                     Ok(None) => missing.push(id),
-                    Err(NotReady) => ids.push(id),
+                    Err(_) => ids.push(id),
                 }
             }
             missing
@@ -52,7 +52,7 @@ impl StoreFixture {
     fn find_key(&self, topic: Option<&str>, key: &str, limit: usize) -> Vec<TimerId> {
         let topic = topic.map(str::as_bytes);
         let found =
-            retry_until_ready(|| block_on(self.store.find_key(topic, key.as_bytes(), limit)));
+            retry_until_ready(|| block_on(self.store.lookup_key(topic, key.as_bytes(), limit)));
         found.iter().map(|one| one.held.id).collect()
     }
 }
@@ -344,7 +344,7 @@ fn corrupt_index(fixture: &StoreFixture, index: &Path) {
         }
     });
     let fails = |number| {
-        let found = block_on(fixture.store.find_key(None, format!("U{number}").as_bytes(), 10));
+        let found = block_on(fixture.store.lookup_key(None, format!("U{number}").as_bytes(), 10));
         found.inspect(|found| assert_eq!(found.len(), 1)).is_err()
     };
     wait_until("a failure", || {
@@ -386,8 +386,8 @@ fn a_rebuild_is_retried_until_the_cause_is_gone() {
     wait_until("retries", || {
         assert!(fixture.index_has_failed());
         assert_eq!(fixture.metrics.store_keys_ready.get(), 0);
-        assert_eq!(block_on(fixture.store.find(ids[0])), Err(NotReady));
-        assert_eq!(block_on(fixture.store.find_key(None, b"U0", 1)), Err(NotReady));
+        assert_eq!(block_on(fixture.store.find_record(ids[0])), Err(LookupError::NotReady));
+        assert_eq!(block_on(fixture.store.lookup_key(None, b"U0", 1)), Err(LookupError::NotReady));
         assert!(
             block_on(fixture.store.find_all(BulkQuery::new(None, &[b"U0"], &[None]), 1)).is_err()
         );
@@ -409,7 +409,7 @@ fn a_store_without_slot_files_does_not_wait_for_its_index() {
     assert_eq!(fixture.find_key(None, "a", 9), [id]);
     fixture.hold(keyed_hold(NOW + DAY, "T", "V", "a")).unwrap();
     fixture.flush_to_slots(1);
-    assert_eq!(block_on(fixture.store.find_key(None, b"a", 9)), Err(NotReady));
+    assert_eq!(block_on(fixture.store.lookup_key(None, b"a", 9)), Err(LookupError::NotReady));
     fixture.close();
 }
 

@@ -40,7 +40,7 @@ fn list(store: &Store, filter: &Filter, limit: usize) -> Vec<ModelEntry> {
     let mut found = Vec::<Found>::new();
     loop {
         let after = found.last().map(position);
-        let page = retry_until_ready(|| block_on(store.list(filter, after, limit)));
+        let page = retry_until_ready(|| block_on(store.list_page(filter, after, limit))).0;
         let is_last = page.len() < limit;
         assert!(page.len() <= limit);
         found.extend(page);
@@ -78,15 +78,9 @@ fn check(
         // Equal due times are listed in LSN order, which differs from id order after a reschedule.
         listed.sort_unstable();
         assert_eq!(listed, expected, "{filter:?}, page size {limit}");
-        let mut sums = BTreeMap::new();
-        for (due_ms, _, topic) in &expected {
-            let (count, first_ms) = sums.entry(topic.clone()).or_insert((0, *due_ms));
-            (*count, *first_ms) = (*count + 1, (*first_ms).min(*due_ms));
-        }
-        let lanes = retry_until_ready(|| block_on(fixture.store.pending_by_lane(&filter)));
-        let lanes = lanes.into_iter().map(|(lane, sum)| (lane.topic, (sum.count, sum.first_ms)));
-        assert_eq!(lanes.collect::<BTreeMap<_, _>>(), sums, "{filter:?}");
     }
+    let totals = retry_until_ready(|| block_on(fixture.store.totals_by_broker(|_, _| false)));
+    assert_eq!(totals.values().map(|it| it.messages).sum::<u64>(), pending.len() as u64);
 }
 
 /// Holds two messages per topic for each of several delays that span all levels.
@@ -133,8 +127,9 @@ fn lists_messages_on_all_levels_until_they_complete() {
     }
     let found = survey(dir.path(), Depth::Index, &mut |_, _| {}).unwrap();
     let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + 13 * DAY));
-    let lanes = block_on(fixture.store.pending_by_lane(&Filter::default())).unwrap();
-    assert_eq!(lanes, found.pending);
+    let totals = block_on(fixture.store.totals_by_broker(|_, _| false)).unwrap()["broker-a"];
+    let surveyed = found.pending.into_values().reduce(Pending::and).unwrap();
+    assert_eq!((totals.messages, totals.bytes), (surveyed.count, surveyed.bytes));
     fixture.close();
 }
 
@@ -143,7 +138,7 @@ fn lists_compacted_messages_until_they_complete() {
     let dir = tempfile::tempdir().unwrap();
     let (mut fixture, straggler) = with_straggler(dir.path());
     let first = |fixture: &StoreFixture| {
-        retry_until_ready(|| block_on(fixture.store.list(&Filter::default(), None, 1)))
+        retry_until_ready(|| block_on(fixture.store.list_page(&Filter::default(), None, 1))).0
     };
     assert_eq!(first(&fixture).iter().map(position).collect::<Vec<_>>(), [(NOW, straggler.lsn)]);
     let fillers = wait_for_compaction(&mut fixture) as usize;
@@ -168,8 +163,8 @@ fn a_message_that_cannot_be_read_is_left_out_of_its_page() {
         let listed = list(&fixture.store, &Filter::default(), limit);
         assert!(listed.iter().map(|one| one.1).eq([0, 2, 3, 4].map(|i: usize| ids[i])), "{limit}");
     }
-    let lanes = block_on(fixture.store.pending_by_lane(&Filter::default())).unwrap();
-    assert_eq!(lanes.values().map(|sum| sum.count).sum::<u64>(), 5);
+    let totals = block_on(fixture.store.totals_by_broker(|_, _| false)).unwrap();
+    assert_eq!(totals["broker-a"].messages, 5);
     fixture.close();
 }
 

@@ -1,4 +1,4 @@
-//! A record that cannot be read fails a lookup, instead of not matching.
+//! A record that cannot be read fails a lookup or a reschedule with its cause.
 
 use std::os::unix::fs::FileExt;
 
@@ -31,6 +31,9 @@ fn assert_lookups_fail(store: &Store, id: TimerId) {
     for result in results {
         assert!(matches!(&result, Err(LookupError::Io(it)) if it.contains("verify")), "{result:?}");
     }
+    let err = block_on(store.reschedule(id, NOW + 2 * DAY)).unwrap_err();
+    assert!(matches!(err, ChangeError::Lookup(LookupError::Io(_))), "{err:?}");
+    assert!(err.to_string().contains("is corrupt or missing; run verify"), "{err}");
     assert_eq!(
         block_on(store.find_all_intact(BulkQuery::new(None, &[], &[Some(id)]), 9)),
         Ok(Vec::new())

@@ -280,7 +280,7 @@ fn discards_many_messages_but_only_those_with_the_given_identity() {
     }
     withdrawn.put_back();
     wait_until("its return", || !fixture.store.is_withdrawn(ids[4]));
-    let pending = block_on(fixture.store.list(&Filter::default(), None, 9)).unwrap();
+    let pending = block_on(fixture.store.list_page(&Filter::default(), None, 9)).unwrap().0;
     assert_eq!(pending.iter().map(|it| it.held.id).collect::<Vec<_>>(), ids[3..]);
     fixture.close();
 }

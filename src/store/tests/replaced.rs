@@ -82,7 +82,7 @@ fn a_floor_lasts_until_the_latest_due_time_of_what_it_has_replaced() {
     let mut message = heartbeat(1, 7);
     message.inherit_latest_due(NOW + 90 * DAY);
     let topic = String::from_utf8(message.lane.topic.to_vec()).unwrap();
-    block_on(fixture.store.cancel(fixture.hold(message).unwrap())).unwrap();
+    block_on(cancel_id(&fixture.store, fixture.hold(message).unwrap())).unwrap();
     roll_the_log(&mut fixture, dir.path());
     fixture.close();
     fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + 89 * DAY));

@@ -74,7 +74,7 @@ fn an_advance_keeps_the_id_clears_maybe_sent_and_writes_no_history_or_floor() {
         for number in 1..=3 {
             advance(&mut fixture, period_ms).unwrap();
             assert!(!fixture.store.is_withdrawn(id));
-            assert!(retry_until_ready(|| block_on(fixture.store.ended(id))).is_none());
+            assert!(completion_of(&fixture.store, id).is_none());
             let floors =
                 retry_until_ready(|| block_on(fixture.store.find_floors(&[("T", "report")])));
             assert_eq!(floors, [0]);
@@ -208,7 +208,7 @@ fn bytes_in(dir: &Path) -> u64 {
 }
 
 fn find_by_key(fixture: &StoreFixture) -> Vec<TimerId> {
-    let found = retry_until_ready(|| block_on(fixture.store.find_key(None, b"order-1", 10)));
+    let found = retry_until_ready(|| block_on(fixture.store.lookup_key(None, b"order-1", 10)));
     found.iter().map(|it| it.held.id).collect()
 }
 
@@ -341,7 +341,7 @@ fn the_index_of_series_follows_holds_cancels_and_restarts() {
     let ids = [(); 2].map(|()| fixture.hold(Hold { due_ms: NOW + 5_000, ..series(10) }).unwrap());
     assert_eq!(list(&fixture.store, b"T"), ids);
     assert_eq!(list(&fixture.store, b"Other"), []);
-    block_on(fixture.store.cancel(ids[0])).unwrap();
+    block_on(cancel_id(&fixture.store, ids[0])).unwrap();
     retry_until_ready(|| block_on(fixture.store.scan_series()));
     assert_eq!(list(&fixture.store, b"T"), ids[1..]);
     fixture = restart(fixture, dir.path());

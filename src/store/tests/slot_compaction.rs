@@ -95,7 +95,7 @@ fn cancelled_messages_free_their_space_below_min_free() {
             assert_eq!(fixture.find(*id).unwrap().held.id, *id);
             let key = format!("k{number}");
             let found =
-                retry_until_ready(|| block_on(fixture.store.find_key(None, key.as_bytes(), 9)));
+                retry_until_ready(|| block_on(fixture.store.lookup_key(None, key.as_bytes(), 9)));
             assert_eq!(found.iter().map(|it| it.held.id).collect::<Vec<_>>(), [*id]);
         }
         for (number, id) in ids.iter().enumerate() {

@@ -69,7 +69,7 @@ impl BlockedRecovery {
         (options.fault, options.stall, options.near_memory) =
             (switch.clone(), HOLD_TIMEOUT, near_memory);
         let clock = ManualClock::new(NOW + 10);
-        let opening = Store::open(options, Arc::new(clock.clone()), &Metrics::new()).unwrap();
+        let opening = Store::open(options, Arc::new(clock.clone()), &Metrics::new(), None).unwrap();
         blocked.recv().unwrap();
         let submitter = Submitter::new(&opening.store);
         Self { dir, switch, blocked, clock, opening, submitter, before }
@@ -165,7 +165,8 @@ fn failed_recovery_rejects_waiting_holds() {
     let blocked = switch.block_writer();
     let mut options = options(dir.path());
     options.fault = switch.clone();
-    let opening = Store::open(options, Arc::new(ManualClock::new(NOW)), &Metrics::new()).unwrap();
+    let opening =
+        Store::open(options, Arc::new(ManualClock::new(NOW)), &Metrics::new(), None).unwrap();
     blocked.recv().unwrap();
     let submitter = Submitter::new(&opening.store);
     submitter.send(NOW, "waiting");
@@ -211,24 +212,6 @@ fn hung_disk_distinguishes_unconfirmed_from_rejected() {
     assert!(bodies.eq([&b"with the disk"[..], b"in time"]));
     wait_until("the accepted count", || fixture.metrics.store_accepted.get() == 2);
     assert_eq!(fixture.store.pending(), 3);
-    fixture.close();
-}
-
-/// A receipt cannot express [`Outcome::Unconfirmed`], so it gets the underlying error.
-#[test]
-fn receipt_reports_a_timeout_on_a_hung_disk() {
-    let dir = tempfile::tempdir().unwrap();
-    let switch = FaultSwitch::blocking(DiskOp::Sync);
-    let mut options = options(dir.path());
-    (options.fault, options.stall) = (switch.clone(), HOLD_TIMEOUT);
-    let fixture = StoreFixture::open(options);
-    let blocked = switch.block_writer();
-    let (sender, outcome) = channel();
-    fixture.store.hold(hold(NOW, b""), Box::new(move |outcome| sender.send(outcome).unwrap()));
-    blocked.recv().unwrap();
-    fixture.clock.advance(HOLD_TIMEOUT);
-    assert_eq!(outcome.recv().unwrap(), Err(HoldError::Stalled(30)));
-    switch.open_gate();
     fixture.close();
 }
 

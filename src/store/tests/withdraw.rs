@@ -4,6 +4,7 @@ use super::far::{CYCLE_INTERVAL, DAY, HOUR, MINUTE, wait_until};
 use super::keys::retry_until_ready;
 use super::*;
 use crate::disk::DiskOp;
+use crate::store::query::key_index::NotReady;
 use crate::store::queues::to_writer::WriterCommand;
 
 /// How far a message has progressed when the test acts on it.
@@ -59,7 +60,7 @@ pub(super) fn change<T: Send + 'static>(
 }
 
 pub(super) fn cancel(fixture: &mut StoreFixture, queued: &mut Vec<Due>, id: TimerId) -> Changed {
-    change(fixture, queued, move |store| block_on(store.cancel(id)))
+    change(fixture, queued, move |store| block_on(cancel_id(store, id)))
 }
 
 /// Holds three messages with the same due time and advances them to `stage`. Returns the id of the
@@ -121,7 +122,7 @@ fn early_cancel_in_a_sealed_segment_prevents_reschedule_after_a_restart() {
     fixture.await_far_thread();
     let moved = move |store: &Store| block_on(store.reschedule(id, NOW + HOUR));
     let outcome = change(&mut fixture, &mut queued, moved);
-    assert!(matches!(outcome, Changed::TooLate | Changed::Unknown), "{outcome:?}");
+    assert_eq!(outcome, Changed::TooLate);
     fixture.close();
 }
 
@@ -186,7 +187,7 @@ fn probe_reports_pending_state_and_changes_nothing() {
     {
         let dir = tempfile::tempdir().unwrap();
         let (mut fixture, id, mut queued) = hold_three(dir.path(), NOW + delay, stage);
-        let found = retry_until_ready(|| block_on(fixture.store.find(id))).unwrap();
+        let found = fixture.find(id).unwrap();
         let is_pending = |fixture: &mut StoreFixture, queued: &mut Vec<Due>| {
             let found = found.clone();
             change(fixture, queued, move |store| Ok(block_on(store.is_pending(&found))?))
@@ -223,7 +224,7 @@ fn a_message_stays_withdrawn_past_its_due_time_until_it_is_put_back() {
         });
         assert!(queued.iter().all(|due| due.lsn.0 != id.0), "{delay} {stage:?}");
         let listed =
-            retry_until_ready(|| block_on(fixture.store.list(&Filter::default(), None, 9)));
+            retry_until_ready(|| block_on(fixture.store.list_page(&Filter::default(), None, 9))).0;
         assert_eq!(listed.len(), 3, "recovery lists it: {delay} {stage:?}");
         taken.put_back();
         wait_until("the message", || {
@@ -310,11 +311,7 @@ fn reschedule_keeps_the_id_and_releases_once() {
                 assert!(due_ms == new_due_ms || outcome == done, "{what} {outcome:?}");
             }
             assert_eq!((fixture.store.pending(), topic_counts(&fixture)), (3, vec![3]), "{what}");
-            assert_eq!(
-                block_on(fixture.store.find(id)).unwrap().unwrap().held.hold.due_ms,
-                new_due_ms,
-                "{what}"
-            );
+            assert_eq!(fixture.find(id).unwrap().held.hold.due_ms, new_due_ms, "{what}");
             let mut times = [due_ms, new_due_ms];
             times.sort_unstable();
             let now_ms = fixture.clock.wall_ms();
@@ -337,7 +334,7 @@ fn a_race_with_delivery_has_one_winner() {
         let due_ms = fixture.clock.wall_ms() + 10;
         let id = fixture.hold(hold(due_ms, b"x")).unwrap();
         let store = fixture.store.clone();
-        let cancelling = std::thread::spawn(move || block_on(store.cancel(id)).unwrap());
+        let cancelling = std::thread::spawn(move || block_on(cancel_id(&store, id)).unwrap());
         if i % 2 == 0 {
             std::thread::yield_now();
         }
@@ -390,20 +387,20 @@ fn cancel_by_key_cancels_all_matches_in_the_topic() {
     .collect();
     fixture.flush_to_slots(2);
     let cancel = |fixture: &mut StoreFixture, key: &'static [u8]| {
-        let store = fixture.store.clone();
-        let cancelling =
-            std::thread::spawn(move || block_on(store.cancel_key(Some(b"T"), key, 10)).unwrap());
-        wait_until("the outcome", || {
-            poll_notices(fixture, &mut Vec::new());
-            cancelling.is_finished()
-        });
-        cancelling.join().unwrap()
+        change(fixture, &mut Vec::new(), move |store| {
+            let mut cancelled = Vec::new();
+            for found in block_on(store.lookup_key(Some(b"T"), key, 10))? {
+                let changed = block_on(store.cancel_found(&found, None, false, Actor::default()))?;
+                cancelled.extend((changed != Changed::TooLate).then_some((found.held.id, changed)));
+            }
+            Ok(cancelled)
+        })
     };
     let done = Changed::Done { maybe_sent: false };
     assert_eq!(cancel(&mut fixture, b"paid-1"), [(ids[0], done), (ids[1], done)]);
     assert_eq!(cancel(&mut fixture, b"paid-1"), []);
     assert_eq!(fixture.store.pending(), 2);
-    assert_eq!(block_on(fixture.store.cancel(TimerId(1 << 40))).unwrap(), Changed::Unknown);
+    assert_eq!(block_on(cancel_id(&fixture.store, TimerId(1 << 40))).unwrap(), Changed::TooLate);
     fixture.close();
 }
 

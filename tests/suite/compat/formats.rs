@@ -11,7 +11,7 @@ use rocketmq_timer_proxy::config::Settings;
 use rocketmq_timer_proxy::metrics::Metrics;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
-use rocketmq_timer_proxy::store::{End, TimerId};
+use rocketmq_timer_proxy::store::{Completion, HistoryQuery, TimerId};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -51,12 +51,13 @@ async fn old_format_keeps_pending_messages_and_history() {
         assert_eq!(store.pending(), pending.count() as u64);
         for message in &contents.messages {
             let id = TimerId(message.id);
-            let found = store.find(id).await.unwrap();
-            let end = store.ended(id).await.unwrap().map(|ending| ending.end);
+            let found = store.find_with_body(id).await.unwrap();
+            let history = store.query_history(HistoryQuery::ids([id]), 1).await.unwrap();
+            let end = history.first().map(|record| record.completion());
             let expected = match message.fate {
                 FinalState::Pending => None,
-                FinalState::Delivered => Some(End::Delivered),
-                FinalState::Cancelled => Some(End::Cancelled),
+                FinalState::Delivered => Some(Completion::Delivered),
+                FinalState::Cancelled => Some(Completion::Cancelled),
             };
             assert_eq!(end, expected, "{message:?}");
             // A lookup may still return a recently completed message.
@@ -64,9 +65,9 @@ async fn old_format_keeps_pending_messages_and_history() {
                 assert_ne!(message.fate, FinalState::Pending, "{message:?}");
                 continue;
             };
-            let (held, lane) = (&found.held.hold, &found.held.hold.lane);
+            let (held, lane) = (&found.hold, &found.hold.lane);
             let as_found = Message {
-                id: found.held.id.0,
+                id: found.id.0,
                 due_ms: held.due_ms,
                 topic: text(&lane.topic),
                 queue: lane.queue,
@@ -78,7 +79,7 @@ async fn old_format_keeps_pending_messages_and_history() {
             assert_eq!(as_found, *message);
             assert_eq!(lane.broker, "broker-a");
             for key in message.keys.split(' ').chain([message.unique_key.as_str()]) {
-                let found = store.find_key(Some(&lane.topic), key.as_bytes(), 100).await.unwrap();
+                let found = store.lookup_key(Some(&lane.topic), key.as_bytes(), 100).await.unwrap();
                 assert!(found.iter().any(|found| found.held.id == id), "{key} of {message:?}");
             }
         }

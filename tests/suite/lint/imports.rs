@@ -57,7 +57,7 @@ const STORE: [&str; 52] = [
     "pending_lookup",
     "series_list",
     "journaled",
-    "compat",
+    "before_format_4",
     "open",
 ];
 

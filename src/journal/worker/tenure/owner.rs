@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::compat::record_missing_cancels;
+use super::base_without_cancels::record_missing_cancels;
 use super::load::Load;
 use super::rewrite::{RewriteProgress, Rewriter};
 use super::{Tenure, TenureStatus};

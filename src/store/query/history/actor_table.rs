@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Only records with an actor have an entry. The table is stored as a string that no record refers
-//! to, so earlier releases skip it.
+//! to.
 
 use super::varint::{put_signed, put_varint, take_signed, take_varint};
 

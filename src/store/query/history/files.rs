@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 
 use super::bloom;
-use super::compat::read_v1;
 use super::file_filters::{filter_path, history_path, list_files};
 use super::file_reader::{self, FileScan};
 use super::record::{self, HistoryRecord, RecordPredicate};
+use super::version_1::read_v1;
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
 use crate::store::corruption::Corruption;

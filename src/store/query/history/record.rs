@@ -43,27 +43,7 @@ pub(super) const LATEST_DUE: u64 = u64::MAX - 1;
 /// A flag in the state of a record.
 const HAS_LABELS: u64 = 4;
 
-/// How a message completed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum End {
-    /// A broker stored the message.
-    Delivered,
-    /// The message was cancelled, recalled or transferred to another proxy.
-    Cancelled,
-}
-
-/// The completion of a message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ending {
-    /// The message's id.
-    pub id: TimerId,
-    /// The completion time, in epoch milliseconds.
-    pub at_ms: EpochMs,
-    /// How the message completed.
-    pub end: End,
-}
-
-/// The internal form of [`Ending`]. Unlike the public type, it distinguishes all completions.
+/// When and how a message completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Completed {
     pub(crate) id: TimerId,
@@ -73,7 +53,7 @@ pub(crate) struct Completed {
 
 /// The history of one completed message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HistoryRecord {
+pub struct HistoryRecord {
     pub(crate) ending: Completed,
     /// Key hashes.
     pub(crate) keys: Vec<u64>,
@@ -90,7 +70,8 @@ impl HistoryRecord {
         }
     }
 
-    pub(crate) fn completion(&self) -> Completion {
+    /// How the message completed.
+    pub fn completion(&self) -> Completion {
         self.ending.completion
     }
 
@@ -370,7 +351,7 @@ pub(super) fn read(
 mod tests {
     use super::*;
     use crate::api::actor::Means;
-    use crate::store::query::history::compat::read_v1;
+    use crate::store::query::history::version_1::read_v1;
 
     fn sample_records() -> Vec<HistoryRecord> {
         let details = HistoryDetails {
@@ -457,7 +438,6 @@ mod tests {
         let [with, without] = [true, false].map(|has_actors| block_of_cancels(1_000, has_actors));
         let extra = with.len() - without.len();
         assert!((3_000..3_100).contains(&extra), "{extra}");
-        // Release 0.5.0 reads only the records, and the strings that they refer to.
         let end = 4 + u32_at(&with, 0).unwrap() as usize;
         assert_eq!(with[..end], without[..end]);
         assert_eq!(string_at(&with[end..], 1), Some(&b"T"[..]));

@@ -18,7 +18,7 @@ use rocketmq_timer_proxy::clock::ManualClock;
 use rocketmq_timer_proxy::config::Flush;
 use rocketmq_timer_proxy::metrics::Metrics;
 use rocketmq_timer_proxy::remoting::command::Command;
-use rocketmq_timer_proxy::store::{Changed, Notice, Options, Store, TimerId};
+use rocketmq_timer_proxy::store::{Notice, Options, Store};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -129,17 +129,19 @@ async fn generate_fixture() {
     .await;
     proxy.stop().await;
 
-    let (store, _due) = open(&data, clock.now(), &Metrics::new()).await;
+    let mut proxy = Proxy::start_in(Arc::clone(&dir), servers.clone(), clock.clone()).await;
+    proxy.ready().await;
     for (message, (_, _, fate, initial_delay)) in messages.iter().zip(HELD_FIRST) {
-        let id = TimerId(message.id);
-        let changed = match (fate, initial_delay) {
-            (FinalState::Cancelled, _) => store.cancel(id).await.unwrap(),
-            (_, Some(_)) => store.reschedule(id, message.due_ms).await.unwrap(),
+        let (method, body) = match (fate, initial_delay) {
+            (FinalState::Cancelled, _) => ("DELETE", String::new()),
+            (_, Some(_)) => ("PATCH", format!(r#"{{"due": {}}}"#, message.due_ms)),
             _ => continue,
         };
-        assert_eq!(changed, Changed::Done { maybe_sent: false }, "{message:?}");
+        let path = format!("/timers/{}", message.unique_key);
+        let (status, response) = proxy.http(method, &path, &body).await;
+        assert_eq!(status, 200, "{response}");
     }
-    store.close().await;
+    proxy.stop().await;
 
     let mut proxy = Proxy::start_in(dir, servers, clock.clone()).await;
     proxy.ready().await;
@@ -175,7 +177,7 @@ pub(super) async fn open(
     // Small segments, so that a few messages fill one. Applies only to a new directory.
     options.segment_bytes = 8 << 10;
     options.history = Duration::from_secs(3 * 86_400);
-    let opening = Store::open(options, Arc::new(ManualClock::new(now_ms)), metrics).unwrap();
+    let opening = Store::open(options, Arc::new(ManualClock::new(now_ms)), metrics, None).unwrap();
     let report = opening.recovered.await.unwrap().unwrap();
     assert_eq!((report.damaged, report.torn_bytes), (0, 0));
     (opening.store, opening.due)

@@ -57,11 +57,7 @@ fn read(far_dir: &Path, end_ms: EpochMs) -> io::Result<Vec<Tombstone>> {
     }
 }
 
-pub(super) fn remove_expired_tombstones(
-    disk: &Disk,
-    far_dir: &Path,
-    now_ms: EpochMs,
-) -> io::Result<()> {
+pub(super) fn remove_expired(disk: &Disk, far_dir: &Path, now_ms: EpochMs) -> io::Result<()> {
     let mut expired = list(far_dir)?.into_iter().filter(|end_ms| *end_ms < now_ms);
     expired.try_for_each(|end_ms| disk.unlink(&path_of(far_dir, end_ms)))
 }
@@ -94,7 +90,7 @@ mod tests {
             fs::write(path_of(dir.path(), end_ms), bytes).unwrap();
         }
         assert_eq!(find_tombstones(dir.path(), &[a, c, Tombstone(3)]).unwrap(), [a, c].into());
-        remove_expired_tombstones(&disk, dir.path(), 101).unwrap();
+        remove_expired(&disk, dir.path(), 101).unwrap();
         assert_eq!(find_tombstones(dir.path(), &[a, b, c]).unwrap(), [c].into());
         fs::write(path_of(dir.path(), 200), [1; 12]).unwrap();
         assert!(

@@ -1,4 +1,4 @@
-//! Takes over the queues of earlier releases.
+//! Takes over a queue whose base does not list the cancels that came before it.
 
 use crate::journal::broker::view::QueueView;
 use crate::journal::worker::QueueContext;

@@ -1,28 +1,18 @@
-//! Adapters for the released API, and for the data that earlier releases have left.
-//!
-//! In the released API, an unconfirmed hold is an error, and a transfer is a cancel.
+//! What a directory has from the formats before 4, which had no cancel records: a range of ids
+//! whose cancels are unknown, and tombstones.
 
 use std::collections::HashSet;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::cancel_record::CancelRecord;
-use super::completion::Completion;
-use super::error::HoldError;
-use super::far::compat::{Tombstone, find_tombstones};
+use super::far::tombstones::{Tombstone, find_tombstones};
 use super::handle::Store;
-use super::hold_outcome::Outcome;
 use super::key_request::KeyRequest;
-use super::message::{Hold, Receipt, TimerId};
-use super::query::history::{Completed, End, Ending};
+use super::message::TimerId;
 use super::query::{Finder, LookupError, lookup_io_error};
 
 impl Store {
-    /// Like [`Store::submit`], but an error does not tell whether the message may be stored.
-    pub fn hold(&self, hold: Hold, receipt: Receipt) {
-        self.submit(hold, Box::new(move |outcome| receipt(outcome.into())));
-    }
-
     /// The gap marker for the ids that an earlier release issued in this store, if there are any.
     pub(super) fn own_unrecorded_marker(&self) -> Result<Option<CancelRecord>, LookupError> {
         let end = self.shared.finder.key_index.latest()?.cancels.recorded_from;
@@ -57,27 +47,5 @@ impl KeyRequest {
     /// The request as release 0.2.0 (format 4) recorded it when the proxy of `journal` missed it.
     pub(crate) fn missed_by(self, journal: &str) -> Self {
         Self { selector_hash: xxh3_64_with_seed(journal.as_bytes(), self.selector_hash), ..self }
-    }
-}
-
-impl From<Outcome> for Result<TimerId, HoldError> {
-    fn from(outcome: Outcome) -> Self {
-        match outcome {
-            Outcome::Held(id) | Outcome::Unreplicated { id, .. } => Ok(id),
-            Outcome::Unconfirmed { why, .. } | Outcome::Refused(why) => Err(why),
-        }
-    }
-}
-
-impl From<Result<TimerId, HoldError>> for Outcome {
-    fn from(outcome: Result<TimerId, HoldError>) -> Self {
-        outcome.map_or_else(Self::Refused, Self::Held)
-    }
-}
-
-impl From<Completed> for Ending {
-    fn from(Completed { id, at_ms, completion }: Completed) -> Self {
-        let end = if completion == Completion::Delivered { End::Delivered } else { End::Cancelled };
-        Self { id, at_ms, end }
     }
 }
