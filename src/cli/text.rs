@@ -3,7 +3,8 @@
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use time::{OffsetDateTime, UtcOffset};
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
 use unicode_general_category::{GeneralCategory, get_general_category};
 use unicode_width::UnicodeWidthStr;
 
@@ -39,16 +40,10 @@ impl Text {
     /// Applies `--local-time` to a function that formats times in UTC.
     pub(super) fn time_with(format: fn(EpochMs) -> String, at_ms: EpochMs) -> String {
         let local = || {
-            let at = OffsetDateTime::from_unix_timestamp(at_ms.div_euclid(1_000)).ok()?;
-            let minutes = i64::from(UtcOffset::local_offset_at(at).ok()?.whole_minutes());
-            let sign = if minutes < 0 { '-' } else { '+' };
-            let shifted = format(at_ms + minutes * 60_000);
-            Some(format!(
-                "{}{sign}{:02}:{:02}",
-                shifted.strip_suffix('Z')?,
-                minutes.abs() / 60,
-                minutes.abs() % 60
-            ))
+            let at = Timestamp::from_millisecond(at_ms).unwrap_or(Timestamp::MAX);
+            let local = ZonedDateTime::new(at, TimeZone::system());
+            let shifted = format(at_ms.checked_add(i64::from(local.offset().seconds()) * 1_000)?);
+            Some(format!("{}{}", shifted.strip_suffix('Z')?, local.strftime("%:z")))
         };
         USES_LOCAL_TIME
             .load(Ordering::Relaxed)

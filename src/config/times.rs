@@ -1,8 +1,9 @@
 //! Parses and formats points in time: `2026-12-20T03:30:00+08:00`, Unix milliseconds, or a duration
 //! from now such as `30m`. Formatted dates can be parsed again.
 
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use jiff::SignedDuration;
+use jiff::civil::{DateTime, Time, date};
+use jiff::fmt::strtime;
 
 use super::Invalid;
 use super::units::parse_duration;
@@ -14,20 +15,22 @@ const UNIX_SECONDS_RANGE: std::ops::Range<EpochMs> = 1_000_000_000..10_000_000_0
 /// The lengths of dates such as 202701051000. As milliseconds, they would be in 1976 or after 2600.
 const COMPACT_DATE_LENGTHS: [usize; 3] = [12, 14, 17];
 
+/// Times are converted as civil times in UTC, because jiff's timestamps end before 9999-12-31.
+const EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
+
 /// Formats a time as RFC 3339 in UTC, or as milliseconds if it is out of range.
 pub fn utc(at_ms: EpochMs) -> String {
-    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_ms) * 1_000_000);
-    let text = time.ok().and_then(|time| time.format(&Rfc3339).ok());
-    text.unwrap_or_else(|| format!("{at_ms} ms"))
+    civil(at_ms).map_or_else(|| format!("{at_ms} ms"), |time| format!("{time}Z"))
 }
 
 /// Like [`utc`], but always with milliseconds, so that times align and sort as text.
 pub fn stamp(at_ms: EpochMs) -> String {
-    let seconds = OffsetDateTime::from_unix_timestamp(at_ms.div_euclid(1_000));
-    match seconds.ok().and_then(|time| time.format(&Rfc3339).ok()) {
-        Some(text) => format!("{}.{:03}Z", text.trim_end_matches('Z'), at_ms.rem_euclid(1_000)),
-        None => utc(at_ms),
-    }
+    civil(at_ms).map_or_else(|| utc(at_ms), |time| format!("{time:.3}Z"))
+}
+
+/// The date and time in UTC, if RFC 3339 can express its year.
+fn civil(at_ms: EpochMs) -> Option<DateTime> {
+    EPOCH.checked_add(SignedDuration::from_millis(at_ms)).ok().filter(|time| time.year() >= 0)
 }
 
 /// Parses a time. A duration is relative to `now_ms` and may be negative, so callers that need a
@@ -79,9 +82,36 @@ pub fn parse_time(text: &str, now_ms: EpochMs) -> Result<EpochMs, Invalid> {
     utc_offset(zone).and_then(|offset| rfc3339(&format!("{local}{offset}"))).ok_or_else(invalid)
 }
 
+/// Parses exactly RFC 3339, with any separator before the time. A series stores its end as it was
+/// given, so all releases must agree on this syntax; jiff alone would accept more.
 pub(crate) fn rfc3339(text: &str) -> Option<EpochMs> {
-    let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
-    time.unix_timestamp_nanos().div_euclid(1_000_000).try_into().ok()
+    let (date, rest) = text.split_at_checked("2027-01-05".len())?;
+    let rest = rest.get(1..)?;
+    let (clock, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);
+    let shape = format!("{date}T{clock}").replace(|it: char| it.is_ascii_digit(), "0");
+    let fraction = shape.strip_prefix("0000-00-00T00:00:00")?;
+    if !fraction.is_empty() && !fraction.strip_prefix(".0")?.bytes().all(|it| it == b'0') {
+        return None;
+    }
+    let clock = clock.get(.."10:00:00.000".len()).unwrap_or(clock);
+    let local: DateTime = format!("{date}T{clock}").parse().ok()?;
+    let at_ms = EpochMs::try_from(local.duration_since(EPOCH).as_millis()).ok()? - offset_ms(zone)?;
+    if !clock.contains(":60") {
+        return Some(at_ms);
+    }
+    // A leap second ends a month in UTC, and counts as its last millisecond.
+    let next_ms = (at_ms.div_euclid(1_000) + 1) * 1_000;
+    let ends_month = civil(next_ms).is_none_or(|it| it.day() == 1 && it.time() == Time::MIN);
+    ends_month.then_some(next_ms - 1)
+}
+
+/// Parses `Z` or `+08:00`.
+fn offset_ms(zone: &str) -> Option<i64> {
+    if zone.eq_ignore_ascii_case("Z") {
+        return Some(0);
+    }
+    let seconds = strtime::parse("%:z", zone).ok()?.offset()?.seconds();
+    (zone.len() == "+08:00".len() && seconds.abs() < 86_400).then_some(i64::from(seconds) * 1_000)
 }
 
 /// The date and time of day in the form of RFC 3339, and the text that follows them.
@@ -131,6 +161,51 @@ mod tests {
         }
         assert_eq!(parse_time(&utc(1_797_708_600_250), now), Ok(1_797_708_600_250));
         assert_eq!(stamp(1_797_708_600_000), "2026-12-19T19:30:00.000Z");
+    }
+
+    #[test]
+    fn formats_the_years_0_to_9999() {
+        for (at_ms, short, long) in [
+            (0, "1970-01-01T00:00:00Z", "1970-01-01T00:00:00.000Z"),
+            (-750, "1969-12-31T23:59:59.25Z", "1969-12-31T23:59:59.250Z"),
+            (-62_167_219_200_000, "0000-01-01T00:00:00Z", "0000-01-01T00:00:00.000Z"),
+            (253_402_300_799_999, "9999-12-31T23:59:59.999Z", "9999-12-31T23:59:59.999Z"),
+        ] {
+            assert_eq!([utc(at_ms), stamp(at_ms)], [short, long]);
+            assert_eq!([rfc3339(short), rfc3339(long)], [Some(at_ms); 2]);
+        }
+        for at_ms in [EpochMs::MIN, -62_167_219_200_001, 253_402_300_800_000, EpochMs::MAX] {
+            assert_eq!(stamp(at_ms), format!("{at_ms} ms"));
+        }
+    }
+
+    #[test]
+    fn the_stored_syntax_is_exactly_rfc_3339() {
+        for (text, at_ms) in [
+            ("1970-01-01 00:00:01z", 1_000),
+            ("1970-01-01_00:00:00.123999999999-00:00", 123),
+            ("1970-01-01T00:00:00-23:59", 86_340_000),
+            ("1970-01-01T07:59:60+08:00", -1),
+            ("9999-12-31T23:59:59-08:00", 253_402_329_599_000),
+        ] {
+            assert_eq!(rfc3339(text), Some(at_ms), "{text}");
+        }
+        for rest in [
+            "10:00Z",
+            "100000Z",
+            "10:00:00",
+            "10:00:00.Z",
+            "10:00:00,5Z",
+            "10:00:60Z",
+            "24:00:00Z",
+            "10:00:00+08",
+            "10:00:00+0800",
+            "10:00:00+24:00",
+            "10:00:00+08:00:00",
+            "10:00:00Z[UTC]",
+        ] {
+            assert_eq!(rfc3339(&format!("2027-01-05T{rest}")), None, "{rest}");
+        }
     }
 
     #[test]

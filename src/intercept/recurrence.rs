@@ -5,7 +5,7 @@ mod dialects;
 use anyhow::{Context, anyhow};
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -182,8 +182,9 @@ fn parse_until(text: &str) -> Result<EpochMs, String> {
         .map_err(|cause| format!("{cause}, nor a date such as 2030-12-31T23:59:59+08:00"))
 }
 
+/// Uses the bundled rules, not the machine's, so that all proxies agree on the due times.
 fn parse_zone(text: &str) -> Result<TimeZone, String> {
-    let zone = TimeZone::get(text).ok().filter(|zone| !zone.is_unknown());
+    let zone = TimeZoneDatabase::bundled().get(text).ok().filter(|zone| !zone.is_unknown());
     zone.ok_or_else(|| "is not an IANA time zone, such as Asia/Shanghai or UTC".to_owned())
 }
 
