@@ -8,7 +8,7 @@ mod table;
 
 use std::sync::Arc;
 
-use prometheus_client::encoding::{EncodeLabelSet, LabelSetEncoder};
+use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -29,21 +29,10 @@ pub struct Why {
 }
 
 /// The `topic` label.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
 pub struct OfTopic {
     /// The topic name.
     pub topic: String,
-}
-
-/// Names are user input, and the client library does not escape label values.
-fn escape_label(value: &str) -> String {
-    value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
-}
-
-impl EncodeLabelSet for OfTopic {
-    fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> std::fmt::Result {
-        [("topic", escape_label(&self.topic))].encode(encoder)
-    }
 }
 
 /// A family of counters by reason.
@@ -430,4 +419,24 @@ fn records_histogram() -> Histogram {
 /// Reads a counter family's value in tests and statistics.
 pub fn count(family: &ByWhy, why: &'static str) -> u64 {
     family.get_or_create(&Why { why }).get()
+}
+
+#[cfg(test)]
+mod tests {
+    use prometheus_client::encoding::text::encode;
+
+    use super::*;
+
+    #[test]
+    fn label_values_are_escaped_once() {
+        let (metrics, name) = (Metrics::new(), "a\"b\\c\nd");
+        drop(metrics.topics.pending.get_or_create(&OfTopic { topic: name.to_owned() }));
+        metrics.create_journal_series(name, name);
+        metrics.create_condition_series(name);
+        let mut page = String::new();
+        encode(&mut page, metrics.registry()).unwrap();
+        for label in ["topic", "journal", "broker", "code"] {
+            assert!(page.contains(&format!(r#"{label}="a\"b\\c\nd""#)), "{label}: {page}");
+        }
+    }
 }

@@ -6,7 +6,7 @@ use prometheus_client::encoding::{EncodeLabelSet, LabelSetEncoder};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::{Metrics, escape_label, metric_table};
+use super::{Metrics, metric_table};
 
 /// A valid delayed send that the proxy could not hold.
 #[derive(Debug, Clone)]
@@ -24,8 +24,7 @@ pub(crate) struct ConditionLabels(pub(crate) Vec<(&'static str, String)>);
 
 impl EncodeLabelSet for ConditionLabels {
     fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> std::fmt::Result {
-        let escaped = self.0.iter().map(|(name, value)| (*name, escape_label(value)));
-        escaped.collect::<Vec<_>>().encode(encoder)
+        self.0.encode(encoder)
     }
 }
 

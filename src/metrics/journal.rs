@@ -2,27 +2,20 @@
 
 use std::sync::atomic::AtomicU64;
 
-use prometheus_client::encoding::{EncodeLabelSet, LabelSetEncoder};
+use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::{escape_label, metric_table};
+use super::metric_table;
 
 type Seconds = Gauge<f64, AtomicU64>;
 
 /// The `journal` and `broker` labels.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct QueueLabels {
     journal: String,
     broker: String,
-}
-
-impl EncodeLabelSet for QueueLabels {
-    fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> std::fmt::Result {
-        [("journal", escape_label(&self.journal)), ("broker", escape_label(&self.broker))]
-            .encode(encoder)
-    }
 }
 
 metric_table! {
