@@ -30,12 +30,12 @@ pub(crate) enum ListFormat {
 
 impl CancelListQuery {
     /// `None` unless the list has cells.
-    pub(crate) fn delimiter(&self) -> Option<char> {
+    pub(crate) fn delimiter(&self) -> Option<u8> {
         match self.format.or(self.column.as_ref().map(|_| ListFormat::Csv))? {
             ListFormat::Lines => None,
-            ListFormat::Csv => Some(','),
-            ListFormat::Semicolon => Some(';'),
-            ListFormat::Tsv => Some('\t'),
+            ListFormat::Csv => Some(b','),
+            ListFormat::Semicolon => Some(b';'),
+            ListFormat::Tsv => Some(b'\t'),
         }
     }
 }

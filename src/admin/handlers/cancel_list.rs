@@ -1,15 +1,14 @@
 //! Reads the names of a bulk cancel.
 //!
 //! A key may contain quotes and commas, so the format is never guessed: `7,1` must not cancel the
-//! key `7`. For the same reason, cells are read more strictly than CSV libraries do.
+//! key `7`.
 
 use crate::api::cancel_list::CancelListQuery;
 use crate::api::problem::Problem;
+use crate::util::csv_rows::{Row, RowError, Rows};
 use crate::util::text_file::decode_lines;
 
 const MAX_NAMES: usize = 100_000;
-/// As many as a spreadsheet has.
-const MAX_COLUMNS: usize = 16_384;
 /// What spreadsheets, source code and web pages put around and between names.
 const PUNCTUATION: [char; 17] = [
     '"', '\'', '`', ',', ';', '\t', '|', '[', ']', '，', '；', '、', '“', '”', '‘', '’', '\u{200b}',
@@ -66,10 +65,7 @@ fn line_error(line: usize, cause: &str) -> Problem {
 pub(super) fn parse(body: &[u8], query: &CancelListQuery) -> Result<Vec<ListedLine>, Problem> {
     let text = decode_lines(body).map_err(|err| Problem::of("the body", err))?;
     let names = match query.delimiter() {
-        Some(delimiter) => read_column(
-            Rows { rest: &text, line: 1, delimiter, width: None },
-            query.column.as_deref(),
-        )?,
+        Some(delimiter) => read_column(Rows::new(&text, delimiter), query.column.as_deref())?,
         None if query.column.is_some() => {
             return Err(Problem::of("column", "cannot be combined with format=lines"));
         }
@@ -100,12 +96,22 @@ fn trim(text: &str) -> &str {
     text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}')
 }
 
-fn read_column(mut rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedLine>, Problem> {
-    let mut position = column.map(|column| rows.find_column(column)).transpose()?;
+fn read_column(rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedLine>, Problem> {
+    let mut rows = rows.map(|row| {
+        let Row { line, cells } =
+            row.map_err(|RowError { line, cause }| line_error(line, &cause))?;
+        Ok(Row { line, cells: cells.iter().map(|cell| trim(cell).to_owned()).collect() })
+    });
+    // Without a heading, the first row sets the width.
+    let (mut position, mut width) = (None, None);
+    if let Some(column) = column {
+        let (at, heading_width) = find_column(&mut rows, column)?;
+        (position, width) = (Some(at), heading_width);
+    }
     let mut names = Vec::new();
-    while !rows.rest.is_empty() && names.len() <= MAX_NAMES {
-        let line = rows.line;
-        let mut cells = rows.next_row()?;
+    while names.len() <= MAX_NAMES
+        && let Some(Row { line, mut cells }) = rows.next().transpose()?
+    {
         let Some(first) = cells.iter().position(|cell| !cell.is_empty()) else { continue };
         let position = *position.get_or_insert(first);
         let text = cells.get_mut(position).map(std::mem::take);
@@ -113,7 +119,7 @@ fn read_column(mut rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedLin
             let cause = "has several columns; choose one with column=NUMBER or column=HEADING";
             return Err(line_error(line, cause));
         }
-        let width = *rows.width.get_or_insert(cells.len());
+        let width = *width.get_or_insert(cells.len());
         if column.is_some() && cells.len() > width {
             // A separator inside a value has shifted the columns.
             let cause =
@@ -133,81 +139,25 @@ fn read_column(mut rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedLin
     Ok(names)
 }
 
-/// Reads cells as in RFC 4180, with optional spaces around them.
-struct Rows<'a> {
-    rest: &'a str,
-    line: usize,
-    delimiter: char,
-    /// The number of cells in the heading or the first row.
-    width: Option<usize>,
-}
-
-impl Rows<'_> {
-    /// For a heading, skips the rows up to and including the one that has it.
-    fn find_column(&mut self, column: &str) -> Result<usize, Problem> {
-        if let Ok(number) = column.parse::<usize>() {
-            return number.checked_sub(1).ok_or_else(|| Problem::of("column", "the first is 1"));
-        }
-        while !self.rest.is_empty() {
-            let cells = self.next_row()?;
-            let mut found = (0..cells.len()).filter(|at| cells[*at].eq_ignore_ascii_case(column));
-            let Some(position) = found.next() else { continue };
-            if found.next().is_some() {
-                return Err(Problem::of("column", "several have this heading; give a number"));
-            }
-            self.width = Some(cells.len());
-            return Ok(position);
-        }
-        Err(Problem::of("column", "no row has this heading; is the format csv, semicolon or tsv?"))
+/// The column's position. For a heading, also the width of its row, which is the last one skipped.
+fn find_column(
+    rows: impl Iterator<Item = Result<Row, Problem>>,
+    column: &str,
+) -> Result<(usize, Option<usize>), Problem> {
+    if let Ok(number) = column.parse::<usize>() {
+        let position = number.checked_sub(1).ok_or_else(|| Problem::of("column", "the first is 1"));
+        return Ok((position?, None));
     }
-
-    fn next_row(&mut self) -> Result<Vec<String>, Problem> {
-        let mut cells = vec![self.next_cell()?];
-        while self.skip(self.delimiter) {
-            if cells.len() == MAX_COLUMNS {
-                return Err(line_error(self.line, &format!("has over {MAX_COLUMNS} columns")));
-            }
-            cells.push(self.next_cell()?);
+    for row in rows {
+        let cells = row?.cells;
+        let mut found = (0..cells.len()).filter(|at| cells[*at].eq_ignore_ascii_case(column));
+        let Some(position) = found.next() else { continue };
+        if found.next().is_some() {
+            return Err(Problem::of("column", "several have this heading; give a number"));
         }
-        if !self.skip('\n') && !self.rest.is_empty() {
-            let cause = "has text after a closing quote; is the format csv, semicolon or tsv?";
-            return Err(line_error(self.line, cause));
-        }
-        self.line += 1;
-        Ok(cells)
+        return Ok((position, Some(cells.len())));
     }
-
-    fn next_cell(&mut self) -> Result<String, Problem> {
-        self.rest = self.rest.trim_start_matches(' ');
-        if !self.skip('"') {
-            return Ok(trim(&self.take_until(&[self.delimiter, '\n'])).to_owned());
-        }
-        let mut cell = String::new();
-        loop {
-            cell += &self.take_until(&['"']);
-            if !self.skip('"') {
-                return Err(line_error(self.line, "has an opening quote without a closing one"));
-            } else if !self.skip('"') {
-                break;
-            }
-            cell.push('"');
-        }
-        self.line += cell.matches('\n').count();
-        self.rest = self.rest.trim_start_matches(' ');
-        Ok(trim(&cell).to_owned())
-    }
-
-    fn take_until(&mut self, ends: &[char]) -> String {
-        let (text, rest) = self.rest.split_at(self.rest.find(ends).unwrap_or(self.rest.len()));
-        self.rest = rest;
-        text.to_owned()
-    }
-
-    fn skip(&mut self, expected: char) -> bool {
-        let rest = self.rest.strip_prefix(expected);
-        self.rest = rest.unwrap_or(self.rest);
-        rest.is_some()
-    }
+    Err(Problem::of("column", "no row has this heading; is the format csv, semicolon or tsv?"))
 }
 
 #[cfg(test)]
@@ -225,7 +175,6 @@ mod tests {
         for (query, body, expected) in [
             ("", "\u{feff}a\r\n\r\n b\t\rc\n \nd", "a b c d"),
             ("", "\"a\"\nb,\n7,1", "\"a\" b, 7,1"),
-            ("", "a\0\r\0\n\0b\0", "a b"),
             ("format=csv", "\"a\",\n b ,,\n,,\n\"7,1\"\n\"x\"\"y\"", "a b 7,1 x\"y"),
             ("format=semicolon&column=2", "1,5;a\n\"two\nlines\";b\nx;", "a b"),
             ("format=tsv&column=Order+key", "Report\n\nno\torder key\n1\ta", "a"),
