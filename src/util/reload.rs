@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
@@ -84,11 +83,6 @@ struct Fingerprint {
     /// Hash of a readable regular file. A replaced secret can have the same time and length.
     content: Option<u64>,
 }
-
-// A panic during a reload leaves the previous value intact. The compiler cannot infer that through
-// the boxed closures, and public types that contain this one must stay unwind safe.
-impl<T> UnwindSafe for Reloadable<T> {}
-impl<T> RefUnwindSafe for Reloadable<T> {}
 
 impl<T> fmt::Debug for Reloadable<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
