@@ -11,7 +11,6 @@ mod settings_file;
 mod sources;
 mod text;
 mod topic_flag;
-mod utf16_input;
 mod value_parsers;
 
 use std::ffi::{OsStr, OsString};

@@ -106,11 +106,9 @@ fn is_date(text: &str) -> bool {
     shape == "0000-00-00" || (shape.starts_with("0000-0") && has_time)
 }
 
-/// Decodes a file as brokers do: UTF-16 if it has that byte order mark, otherwise UTF-8.
+/// Decodes a file as brokers do: UTF-16 if it has that byte order mark, otherwise UTF-8. They too
+/// reject undecodable bytes in a comment.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
-    if matches!(bytes, [0, ..] | [_, 0, ..]) {
-        return Err("brokers cannot read this encoding; save the file as UTF-8".to_owned());
-    }
     text_file::decode(bytes).map(String::from).map_err(|err| err.to_string())
 }
 

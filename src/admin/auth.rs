@@ -33,7 +33,6 @@ use crate::net::fence::FenceToken;
 use crate::peers::SHORT_TIMEOUT;
 use crate::util::background::run_compute_heavy;
 use crate::util::slowdown::RequestTimeout;
-use crate::util::text_file;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const TOPICS_SUFFIX: &str = " topics=";
@@ -186,8 +185,7 @@ pub(super) async fn authorize(
     };
     let request = format!("{} {}", parts.method, parts.uri);
     let start = &body[..body.len().min(audited)];
-    let audited =
-        text_file::decode(start).unwrap_or_else(|_| String::from_utf8_lossy(start)).into_owned();
+    let audited = encoding_rs::UTF_8.decode(start).0.into_owned();
     // In its own task, because a change that completes after its client disconnects must be logged.
     let run_and_log = tokio::spawn(async move {
         let fence =

@@ -45,16 +45,13 @@ impl SettingsFile {
     }
 
     fn parse(&mut self, bytes: &[u8]) -> Result<(), String> {
-        let is_wide = bytes.contains(&0);
-        let text = match is_wide {
-            true => text_file::decode(bytes).map_err(|err| err.to_string())?,
-            // Comments may be in a legacy encoding such as GBK.
-            false => String::from_utf8_lossy(bytes),
-        };
-        if is_wide {
+        let text = text_file::decode_lossy(bytes).map_err(|err| err.to_string())?;
+        if text_file::is_utf16(bytes) {
             self.systemd_problems.push("systemd cannot read UTF-16; save it as UTF-8".to_owned());
         }
-        let text = text.replace("\r\n", "\n").replace('\r', "\n");
+        // Decoding removes a byte order mark, but systemd takes it as part of the first line.
+        let mark = if bytes.starts_with("\u{feff}".as_bytes()) { "\u{feff}" } else { "" };
+        let text = format!("{mark}{text}").replace("\r\n", "\n").replace('\r', "\n");
         let mut lines = (1..).zip(text.lines()).peekable();
         while let Some((number, line)) = lines.next() {
             if is_continued_comment(line) && lines.peek().is_some_and(|(_, next)| has_content(next))
@@ -177,7 +174,7 @@ impl Value {
             Err("the closing quote is missing")
         } else if first.starts_with(['“', '”', '‘', '’', '„']) {
             Err("the value has typographic quotes; use ' instead")
-        } else if value.text.contains([char::REPLACEMENT_CHARACTER, '\0']) {
+        } else if value.text.contains(char::REPLACEMENT_CHARACTER) {
             Err("the value is not UTF-8; save the file as UTF-8")
         } else {
             Ok(value)

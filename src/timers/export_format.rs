@@ -40,6 +40,7 @@ use crate::remoting::message_id;
 use crate::remoting::send::Send;
 use crate::remoting::stored;
 use crate::store::{Held, Hold, Mark, Origin, TimerId};
+use crate::util::text_file::is_utf16;
 
 /// A message parsed for import.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -185,9 +186,8 @@ fn marks(keys: &str) -> &str {
 pub(crate) fn without_torn_line(text: &[u8]) -> &[u8] {
     let (lines, rest) = text.split_at(memchr::memrchr(b'\n', text).map_or(0, |at| at + 1));
     // An editor may have changed the encoding, or dropped the last line break.
-    let is_utf16 = matches!(text.first(), Some(0xFE | 0xFF));
     let is_whole = serde_json::from_slice::<serde::de::IgnoredAny>(rest).is_ok();
-    if is_utf16 || is_whole { text } else { lines }
+    if is_utf16(text) || is_whole { text } else { lines }
 }
 
 #[cfg(test)]

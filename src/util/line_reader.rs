@@ -1,18 +1,28 @@
-//! Reads a user's text file line by line, in bounded memory.
+//! Reads an export or a backup line by line, in bounded memory.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::io::{self, BufRead, BufReader, Chain, Cursor, ErrorKind, Read};
 
+use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 use memchr::memchr2;
+
+use super::text_file::is_utf16;
 
 /// The longest line, without its ending. Export writes a body in at most twice its size, so this
 /// leaves ample space for a message of 16 MiB, the default frame limit.
 pub(crate) const MAX_LINE_BYTES: usize = 96 << 20;
 const BUFFER_BYTES: usize = 64 << 10;
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
+/// The `>` of Windows PowerShell reads a program's output in a legacy encoding, and writes UTF-16.
+pub(crate) const NON_ASCII_UTF16: &str = "the file is UTF-16 and has non-ASCII text, which \
+    PowerShell's > may have changed; check that text and save the file as UTF-8, or export again";
 
-/// Splits input at LF, CRLF or CR.
+/// The bytes that were read to look for a byte order mark, and the rest.
+type Peeked<R> = Chain<Cursor<Vec<u8>>, R>;
+
+/// Splits input at LF, CRLF or CR. Invalid UTF-8 is passed on, for the parser to reject its line.
 pub(crate) struct LineReader<R: Read> {
-    input: BufReader<R>,
+    input: BufReader<DecodeReaderBytes<Peeked<R>, Vec<u8>>>,
+    is_utf16: bool,
     line: Vec<u8>,
     number: usize,
     /// The previous line ended with CR, so an LF that follows belongs to it.
@@ -20,17 +30,25 @@ pub(crate) struct LineReader<R: Read> {
 }
 
 impl<R: Read> LineReader<R> {
-    pub(crate) fn new(input: R) -> Self {
+    pub(crate) fn new(mut input: R) -> io::Result<Self> {
+        let mut start = Vec::new();
+        input.by_ref().take(2).read_to_end(&mut start)?;
+        let is_utf16 = is_utf16(&start);
+        let input = Cursor::new(start).chain(input);
+        let input = DecodeReaderBytesBuilder::new().utf8_passthru(true).build(input);
         let input = BufReader::with_capacity(BUFFER_BYTES, input);
-        Self { input, line: Vec::new(), number: 0, after_cr: false }
+        Ok(Self { input, is_utf16, line: Vec::new(), number: 0, after_cr: false })
     }
 
     /// The next line that is not blank, trimmed, with its 1-based number.
     ///
-    /// UTF-16 and over-long lines are [`ErrorKind::InvalidData`] errors that name the line. Stop
-    /// reading after any error.
+    /// Over-long lines and non-ASCII text in UTF-16 are [`ErrorKind::InvalidData`] errors that name
+    /// the line. Stop reading after any error.
     pub(crate) fn next_line(&mut self) -> io::Result<Option<(usize, &[u8])>> {
         while self.read_line()? {
+            if self.is_utf16 && !trim(&self.line).is_ascii() {
+                return Err(self.invalid(NON_ASCII_UTF16));
+            }
             if !trim(&self.line).is_empty() {
                 return Ok(Some((self.number, trim(&self.line))));
             }
@@ -62,10 +80,6 @@ impl<R: Read> LineReader<R> {
             let ending = rest.first().copied();
             self.line.extend_from_slice(content);
             self.input.consume(len + usize::from(ending.is_some()));
-            if is_utf16(&self.line) {
-                return Err(self
-                    .invalid("the text is UTF-16, as PowerShell's > writes it: save it in UTF-8"));
-            }
             if let Some(ending) = ending {
                 self.after_cr = ending == b'\r';
                 return Ok(true);
@@ -83,23 +97,12 @@ fn trim(line: &[u8]) -> &[u8] {
     line.strip_prefix(UTF8_BOM).unwrap_or(line).trim_ascii()
 }
 
-/// Recognizes a byte order mark, or two ASCII characters in either byte order.
-fn is_utf16(line: &[u8]) -> bool {
-    matches!(
-        line,
-        [0xff, 0xfe, ..]
-            | [0xfe, 0xff, ..]
-            | [1..=127, 0, 1..=127, 0, ..]
-            | [0, 1..=127, 0, 1..=127, ..]
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn read_all(input: impl Read) -> io::Result<Vec<String>> {
-        let (mut reader, mut lines) = (LineReader::new(input), Vec::new());
+        let (mut reader, mut lines) = (LineReader::new(input)?, Vec::new());
         while let Some((number, line)) = reader.next_line()? {
             lines.push(format!("{number}:{}", String::from_utf8_lossy(line)));
         }
@@ -117,14 +120,24 @@ mod tests {
     }
 
     #[test]
-    fn rejects_utf16_with_the_remedy() {
-        for text in ["\u{feff}{}\r\n", "{}\r\n"] {
-            for encode in [u16::to_le_bytes, u16::to_be_bytes] {
-                let bytes: Vec<_> = text.encode_utf16().flat_map(encode).collect();
-                let err = read_all(&bytes[..]).unwrap_err().to_string();
-                assert!(err.contains("UTF-16") && err.contains("save it in UTF-8"), "{err}");
+    fn reads_utf16_only_if_it_is_ascii() {
+        for encode in [u16::to_le_bytes, u16::to_be_bytes] {
+            let saved = |text: &str| text.encode_utf16().flat_map(encode).collect::<Vec<_>>();
+            let joined = saved("\u{feff}a\r\n\u{feff}b\r\n");
+            let (head, tail) = joined.split_at(1);
+            assert_eq!(read_all(head.chain(tail)).unwrap(), ["1:a", "2:b"]);
+            let truncated = &joined[..joined.len() - 5];
+            for bytes in [&saved("\u{feff}a\n璁㈠崟")[..], truncated] {
+                let err = read_all(bytes).unwrap_err();
+                assert_eq!(err.to_string(), format!("line 2: {NON_ASCII_UTF16}"));
             }
         }
+    }
+
+    #[test]
+    fn invalid_utf8_is_not_replaced() {
+        let mut reader = LineReader::new(&b"\xef\xbb\xbfcaf\xe9"[..]).unwrap();
+        assert_eq!(reader.next_line().unwrap(), Some((1, &b"caf\xe9"[..])));
     }
 
     #[test]

@@ -1,9 +1,15 @@
-//! Reads user-edited text files in their common encodings and line endings.
+//! Reads user-edited text files: UTF-8, or UTF-16 with a byte order mark, with any line ending.
 
 use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
+
+use encoding_rs::{Encoding, UTF_8};
+
+/// Why text has a NUL, as a predicate for a line.
+pub(crate) const HAS_NUL: &str =
+    "has a NUL character, so it may be binary, UTF-32, or UTF-16 without a byte order mark";
 
 /// Reads a file of at most `max_bytes`.
 pub(crate) fn read_limited(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
@@ -15,13 +21,17 @@ pub(crate) fn read_limited(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Accepts UTF-8 and UTF-16, with or without a byte order mark.
+pub(crate) fn is_utf16(bytes: &[u8]) -> bool {
+    Encoding::for_bom(bytes).is_some_and(|(encoding, _)| encoding != UTF_8)
+}
+
+/// Fails, and names the line, unless all of `bytes` is text.
 pub(crate) fn decode(bytes: &[u8]) -> io::Result<Cow<'_, str>> {
-    match bytes {
-        [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => Err(invalid("the text is UTF-32")),
-        [0xFF, 0xFE, text @ ..] | text @ [1..=0x7F, 0, ..] => utf16(text, u16::from_le_bytes),
-        [0xFE, 0xFF, text @ ..] | text @ [0, 1..=0x7F, ..] => utf16(text, u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, text @ ..] | text => utf8(text),
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    reject_nul(&text)?;
+    match text.find(char::REPLACEMENT_CHARACTER) {
+        Some(at) if is_malformed => Err(invalid(&text, at, &format!("is not {}", encoding.name()))),
+        _ => Ok(text),
     }
 }
 
@@ -29,11 +39,15 @@ pub(crate) fn decode(bytes: &[u8]) -> io::Result<Cow<'_, str>> {
 /// each line, where concatenating files leaves them.
 pub(crate) fn decode_lines(bytes: &[u8]) -> io::Result<String> {
     let text = decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n");
-    if let Some(line) = text.lines().position(|line| line.contains('\0')) {
-        let line = line + 1;
-        return Err(invalid(&format!("line {line} has a NUL character, so it may be UTF-16")));
-    }
     Ok(text.split_inclusive('\n').map(|line| line.trim_start_matches('\u{feff}')).collect())
+}
+
+/// For formats whose comments may be in a legacy encoding such as GBK. Undecodable bytes become
+/// U+FFFD, so the caller must reject a value that has one.
+pub(crate) fn decode_lossy(bytes: &[u8]) -> io::Result<Cow<'_, str>> {
+    let (text, ..) = UTF_8.decode(bytes);
+    reject_nul(&text)?;
+    Ok(text)
 }
 
 /// Removes one pair of enclosing quotes.
@@ -42,24 +56,14 @@ pub(crate) fn unquote(text: &str) -> &str {
     inside('"').or_else(|| inside('\'')).unwrap_or(text)
 }
 
-fn utf8(bytes: &[u8]) -> io::Result<Cow<'_, str>> {
-    std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|err| {
-        let line = bytes[..err.valid_up_to()].split(|byte| *byte == b'\n').count();
-        invalid(&format!("line {line} is not UTF-8"))
-    })
+fn reject_nul(text: &str) -> io::Result<()> {
+    text.find('\0').map_or(Ok(()), |at| Err(invalid(text, at, HAS_NUL)))
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<Cow<'_, str>> {
-    let (pairs, rest) = bytes.as_chunks();
-    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
-    match text {
-        Ok(text) if rest.is_empty() => Ok(text.into()),
-        _ => Err(invalid("the text starts as UTF-16, but is not valid UTF-16")),
-    }
-}
-
-fn invalid(cause: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{cause}; save the file as UTF-8"))
+fn invalid(text: &str, at: usize, cause: &str) -> io::Error {
+    let line = text[..at].split('\n').count();
+    let message = format!("line {line} {cause}; save the file as UTF-8");
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 #[cfg(test)]
@@ -71,13 +75,13 @@ mod tests {
     }
 
     #[test]
-    fn reads_utf8_and_utf16_with_or_without_a_byte_order_mark() {
-        for text in ["", "a", "key-订单-🚀\r\n"] {
-            for saved in [text.to_owned(), format!("\u{feff}{text}")] {
-                assert_eq!(decode(saved.as_bytes()).unwrap(), text);
-                assert_eq!(decode(&utf16(&saved, u16::to_le_bytes)).unwrap(), text);
-                assert_eq!(decode(&utf16(&saved, u16::to_be_bytes)).unwrap(), text);
-            }
+    fn reads_utf8_and_utf16_with_a_byte_order_mark() {
+        for text in ["", "a", "key-订单-🚀-\u{fffd}\r\n"] {
+            let marked = format!("\u{feff}{text}");
+            assert_eq!(decode(text.as_bytes()).unwrap(), text);
+            assert_eq!(decode(marked.as_bytes()).unwrap(), text);
+            assert_eq!(decode(&utf16(&marked, u16::to_le_bytes)).unwrap(), text);
+            assert_eq!(decode(&utf16(&marked, u16::to_be_bytes)).unwrap(), text);
         }
     }
 
@@ -91,8 +95,10 @@ mod tests {
         for (bytes, cause) in [
             (&b"a\n\xB6\xA9\xB5\xA5"[..], "line 2 is not UTF-8"),
             (b"\xFF\xFE\0\0a\0\0\0", "UTF-32"),
-            (b"\xFF\xFEa\0b", "not valid UTF-16"),
-            (b"\xFF\xFE\x00\xD8a\0", "not valid UTF-16"),
+            (b"\xFF\xFEa\0b", "line 1 is not UTF-16"),
+            (b"a\0\xA2\x8B", "UTF-16 without a byte order mark"),
+            (b"\xEF\xBB\xBFa\n\xE9", "line 2 is not UTF-8"),
+            (b"\xFF\xFE\x00\xD8a\0", "line 1 is not UTF-16"),
             (b"one\nt\0w\0o\0", "line 2 has a NUL"),
         ] {
             let error = decode_lines(bytes).unwrap_err().to_string();

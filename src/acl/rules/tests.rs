@@ -353,7 +353,7 @@ fn utf_16_is_decoded_and_other_encodings_are_reported() {
             SAMPLE_ACL
         );
     }
-    assert!(decode(b"a\0c\0").unwrap_err().starts_with("brokers cannot read"));
+    assert!(decode(b"a\0c\0").unwrap_err().contains("UTF-16 without a byte order mark"));
     assert!(decode(b"accounts:\n# caf\xe9").unwrap_err().starts_with("line 2 is not UTF-8"));
 }
 

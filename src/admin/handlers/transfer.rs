@@ -28,6 +28,7 @@ use crate::timers::MAX_MESSAGES;
 use crate::transfer::{
     self, EvacuationTarget, ExportCursor, ImportSource, PeerCheck, SendReport, TransferError,
 };
+use crate::util::line_reader::NON_ASCII_UTF16;
 use crate::util::text_file;
 
 pub(crate) const JSON_LINES: &str = "application/x-ndjson";
@@ -97,19 +98,20 @@ pub(crate) async fn import(
     };
     let lacks_cancels = text(header::STORE).is_some() && text(header::CANCELS).is_none();
     let results =
-        Arc::clone(&api.importer).import(as_utf8(body), source, lacks_cancels, peers).await?;
+        Arc::clone(&api.importer).import(as_utf8(body)?, source, lacks_cancels, peers).await?;
     Ok(results.iter().map(ToString::to_string).collect())
 }
 
 /// Decodes an export that a shell or an editor has saved. Invalid lines get their own errors.
-fn as_utf8(body: Bytes) -> Bytes {
-    if body.starts_with(b"{\"") {
-        return body;
+fn as_utf8(body: Bytes) -> Result<Bytes, Problem> {
+    if !text_file::is_utf16(&body) {
+        return Ok(body.slice_ref(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body)));
     }
-    // PowerShell's `>` writes UTF-16, and may have changed any non-ASCII text.
-    let is_utf16 = body.contains(&0);
-    let text = text_file::decode(&body).ok().filter(|text| !is_utf16 || text.is_ascii());
-    text.map(String::from).map_or(body, Bytes::from)
+    let text = text_file::decode_lines(&body).map_err(|err| Problem::of("the body", err))?;
+    match text.lines().position(|line| !line.is_ascii()) {
+        Some(index) => Err(Problem::of(&format!("line {}", index + 1), NON_ASCII_UTF16)),
+        None => Ok(text.into()),
+    }
 }
 
 pub(crate) async fn check(State(api): Api, body: Bytes) -> Result<Json<ImportChecked>, Problem> {
@@ -216,8 +218,9 @@ mod tests {
     #[test]
     fn utf16_is_decoded_only_if_it_is_ascii() {
         let utf16 = |text: &str| Bytes::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
-        assert_eq!(as_utf8(utf16("{order}")), "{order}");
-        assert_eq!(as_utf8(utf16("{订单}")), utf16("{订单}"));
-        assert_eq!(as_utf8("\u{feff}{订单}".into()), "{订单}");
+        assert_eq!(as_utf8(utf16("\u{feff}{order}")).unwrap(), "{order}");
+        let refusal = as_utf8(utf16("\u{feff}{order}\n{订单}")).unwrap_err();
+        assert_eq!(refusal.detail, format!("line 2: {NON_ASCII_UTF16}"));
+        assert_eq!(as_utf8("\u{feff}{订单}".into()).unwrap(), "{订单}");
     }
 }

@@ -28,7 +28,6 @@ use crate::api::transfer::{EvacuateQuery, Evacuated, ImportOutcome, ImportQuery,
 use crate::cli::commands::admin::AdminOptions;
 use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
 use crate::cli::text::{Text, escaped};
-use crate::cli::utf16_input::to_utf8;
 use crate::clock::{Clock, SystemClock};
 use crate::config::times::{parse_time, stamp};
 use crate::timers::export_format::ExportEntry;
@@ -187,7 +186,7 @@ async fn import(
 ) -> anyhow::Result<ExitCode> {
     let request = Request::new(Method::POST, path::IMPORT).query(query);
     let (mut counts, mut progress) = (ImportCounts::default(), TransferProgress::new());
-    let mut pages = ImportPager::new(to_utf8(file).with_context(|| name.to_owned())?);
+    let mut pages = ImportPager::new(LineReader::new(file).with_context(|| name.to_owned())?);
     {
         let responses = stream::iter(std::iter::from_fn(|| pages.next().transpose()));
         let responses = responses.map(|page| async {
@@ -236,15 +235,9 @@ struct ImportPager<R: Read> {
 }
 
 impl<R: Read> ImportPager<R> {
-    fn new(file: R) -> Self {
+    fn new(lines: LineReader<R>) -> Self {
         let checker = TrailerChecker::default();
-        Self {
-            lines: LineReader::new(file),
-            checker,
-            is_empty: true,
-            defect: None,
-            overflow: Default::default(),
-        }
+        Self { lines, checker, is_empty: true, defect: None, overflow: Default::default() }
     }
 
     /// Why the file is incomplete. Call it after the last page.
@@ -400,7 +393,7 @@ mod tests {
     fn a_line_that_would_overfill_a_page_starts_the_next() {
         let lens = [9, MAX_PAGE_BYTES, 9, MAX_PAGE_BYTES - 11, 9];
         let text = lens.map(|len| "x".repeat(len)).join("\n");
-        let mut pager = ImportPager::new(text.as_bytes());
+        let mut pager = ImportPager::new(LineReader::new(text.as_bytes()).unwrap());
         let pages = std::iter::from_fn(|| pager.next().unwrap());
         let numbers: Vec<_> = pages.map(|(numbers, _)| numbers).collect();
         assert_eq!(numbers, [&[1][..], &[2], &[3, 4], &[5]]);
@@ -409,7 +402,7 @@ mod tests {
     #[test]
     fn each_export_in_a_file_is_checked_against_its_own_trailer() {
         let defect = |text: String| {
-            let mut pages = ImportPager::new(text.as_bytes());
+            let mut pages = ImportPager::new(LineReader::new(text.as_bytes()).unwrap());
             while pages.next().unwrap().is_some() {}
             pages.defect().unwrap_or_default()
         };

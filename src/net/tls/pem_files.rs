@@ -27,23 +27,21 @@ fn file_error(path: &Path, why: impl fmt::Display) -> Invalid {
     Invalid(format!("{}: {why}", path.display()))
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, Invalid> {
+/// Puts each BEGIN marker at the start of a line. The parser would silently skip a section that is
+/// indented, or that `cat` has appended to an unfinished line.
+fn read(path: &Path) -> Result<String, Invalid> {
     let bytes =
         text_file::read_limited(path, MAX_PEM_FILE_BYTES).map_err(|err| file_error(path, err))?;
-    Ok(normalize(&bytes).into_bytes())
-}
-
-/// Repairs PEM text that was altered by an editor, indented, or concatenated with `cat`.
-fn normalize(bytes: &[u8]) -> String {
-    // The text around the sections may have any encoding.
-    let text = text_file::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes));
+    // The text around the sections may have any encoding; inside them, U+FFFD is not Base64.
+    let text = text_file::decode_lossy(&bytes)
+        .map_err(|err| file_error(path, format!("expected PEM text, but {err}")))?;
     let text = text.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
-    text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()
+    Ok(text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect())
 }
 
 fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Invalid> {
-    let bytes = read(path)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
+    let text = read(path)?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     match found {
         Ok(found) if found.is_empty() => Err(file_error(
             path,
@@ -109,9 +107,8 @@ pub(super) fn load_identity(
 fn read_identity(
     identity: &Identity,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Invalid> {
-    let bytes = read(&identity.key)?;
-    let key = PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| {
-        let text = String::from_utf8_lossy(&bytes);
+    let text = read(&identity.key)?;
+    let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| {
         let is_encrypted = text.contains("ENCRYPTED");
         file_error(
             &identity.key,
@@ -170,8 +167,6 @@ mod tests {
             as_saved(&|text| format!("Bag Attributes\n    friendlyName: x\n{text}\n\n")),
             as_saved(&|text| text.trim_end().to_owned()),
             as_saved(&|text| text.lines().flat_map(|line| ["  ", line, " \n"]).collect()),
-            // UTF-16.
-            as_saved(&|text| text.chars().flat_map(|it| [it, '\0']).collect()),
             as_saved(&|_| format!("{}\u{feff}{cert}", key.trim_end())),
         ] {
             let identity = write(dir.path(), texts.each_ref().map(String::as_str));
@@ -181,6 +176,23 @@ mod tests {
             assert_eq!(chain.len(), 1);
             assert_eq!(load_ca_roots(&identity.cert).unwrap().len(), 1);
         }
+    }
+
+    #[test]
+    fn only_the_text_around_sections_may_be_undecodable() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let count = |bytes: &[u8]| {
+            std::fs::write(&file, bytes).unwrap();
+            load_certificates(file.path()).map(|found| found.len()).map_err(|why| why.0)
+        };
+        let [cert, _] = pair();
+        let utf16 =
+            Vec::from_iter(format!("\u{feff}{cert}").encode_utf16().flat_map(u16::to_le_bytes));
+        let (head, tail) = cert.as_bytes().split_at(40);
+        assert_eq!(count(&utf16), Ok(1));
+        assert_eq!(count(&[b"# \xB6\xA9\xB5\xA5\n", head, tail].concat()), Ok(1));
+        assert!(count(&[head, b"\xB6", tail].concat()).unwrap_err().contains("not Base64"));
+        assert!(count(&[head, tail, &utf16].concat()).unwrap_err().contains("UTF-16"));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_path_to_error::Segment;
 
 use crate::clock::EpochMs;
+use crate::util::text_file::HAS_NUL;
 
 /// Bounds the memory that a line of many tiny entries takes once it is parsed.
 pub(super) const MAX_MAP_ENTRIES: usize = 1 << 16;
@@ -93,6 +94,9 @@ impl Line<'_> {
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text).trim_ascii();
         let expected = "expected one JSON object per line";
         match text {
+            _ if memchr::memchr(0, text).is_some() => {
+                bail!("the text {HAS_NUL}: save the file in UTF-8")
+            }
             [b'[', ..] => bail!("{expected}, found a JSON array: convert it with jq -c '.[]'"),
             [b'{'] => bail!("{expected}, found indented JSON: convert it with jq -c ."),
             [b'{', ..] => {}

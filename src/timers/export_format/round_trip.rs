@@ -226,7 +226,7 @@ fn check_round_trip(hold: Hold, account: &ProxyAccount) {
     let mut file = Vec::new();
     write(&held, Some(account), LineFormat::Exact, &mut file).unwrap();
     write_backup(&held, Some(account), &mut file).unwrap();
-    let mut lines = LineReader::new(&file[..]);
+    let mut lines = LineReader::new(&file[..]).unwrap();
     for marks in ["", " \u{1}r"] {
         let (_, line) = lines.next_line().unwrap().unwrap();
         let start = String::from_utf8_lossy(&line[..line.len().min(2_000)]);

@@ -8,6 +8,7 @@ use hyper::StatusCode;
 use crate::api::client::Response;
 use crate::config::address_server::EXAMPLE_URL;
 use crate::config::is_address;
+use crate::util::text_file;
 
 const MAX_ADDRESSES: usize = 64;
 const MAX_QUOTED_CHARS: usize = 80;
@@ -23,9 +24,8 @@ pub(super) fn parse(response: &Response) -> anyhow::Result<Vec<String>> {
 }
 
 fn parse_list(body: &[u8]) -> anyhow::Result<Vec<String>> {
-    ensure!(!body.contains(&0), "the response is binary or UTF-16; save the list as UTF-8");
-    let text = String::from_utf8_lossy(body);
-    let text = text.trim_start_matches('\u{feff}').trim();
+    let text = text_file::decode_lossy(body)?;
+    let text = text.trim();
     ensure!(!text.starts_with('<'), "the response is an HTML or XML page, not a list of addresses");
     let line = text.split(['\r', '\n']).next().unwrap_or_default();
     let mut addresses = Vec::<String>::new();
@@ -73,7 +73,7 @@ mod tests {
             (&b""[..], "is empty"),
             (b" ;\r\n", "is empty"),
             (b"\n<!DOCTYPE html>", "HTML"),
-            (b"\xff\xfea\0:\x001\0", "UTF-16"),
+            (b"a\0:\x001\0", "UTF-16"),
             (b"a:1,b:2", "\"a:1,b:2\" is not HOST:PORT"),
             (b"a:1;b", "\"b\" is not HOST:PORT"),
             (b"a:1;\xff:2", "is not HOST:PORT"),

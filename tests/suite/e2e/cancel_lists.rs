@@ -43,7 +43,8 @@ async fn a_line_cancels_only_what_it_names() {
         ("", "a,\nb", 400, "(1) were processed", 4),
         ("&format=csv", "\"a\",\r\nb,\r\n", 200, "never a\nnever b\n", 3),
         ("&column=key", "no,key,name\n7,c,Ann Lee", 200, "never c\n", 2),
-        ("", "d\0\r\0\n\0", 200, "never d\n", 1),
+        ("", "d\0\r\0\n\0", 400, "UTF-16 without a byte order mark", 2),
+        ("", "d\r\n", 200, "never d\n", 1),
     ] {
         let request = format!("POST /api/v1/timers/cancel?topic=Orders{query} {list}");
         let response = admin.call(&request).await;

@@ -13,7 +13,6 @@ use anyhow::{Context, anyhow, bail, ensure};
 use super::SendOutcome;
 use crate::api::names::Stamp;
 use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
-use crate::cli::utf16_input::to_utf8;
 use crate::clock::EpochMs;
 use crate::intercept::recurrence::Recurrence;
 use crate::timers::export_format::{ExportEntry, ExportRecord};
@@ -146,7 +145,7 @@ fn trailer(messages: usize) -> String {
 /// Checks every line, and that no export in the file is truncated.
 fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<HighestStamps> {
     let mut newest = HighestStamps::default();
-    let mut lines = LineReader::new(to_utf8(file)?);
+    let mut lines = LineReader::new(file)?;
     let mut checker = TrailerChecker::default();
     while let Some((number, line)) = lines.next_line()? {
         let entry = parse(number, line, now_ms)?;
@@ -183,7 +182,7 @@ async fn send_lines(
         let written = file.and_then(|mut file| file.write_all(&[line, b"\n"].concat()));
         written.with_context(|| rest.display().to_string())
     };
-    let mut lines = LineReader::new(to_utf8(file)?);
+    let mut lines = LineReader::new(file)?;
     let mut needs_trailer = false;
     while let Some((number, line)) = lines.next_line()? {
         let (record, is_export) = match parse(number, line, now_ms)? {
