@@ -66,6 +66,21 @@ pub async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     }
 }
 
+/// While it exists, tokio's paused clock moves only with `advance`. Otherwise it would jump ahead
+/// while another thread or the kernel is at work.
+pub struct FrozenTime {
+    _thaw: std::sync::mpsc::Sender<()>,
+}
+
+impl FrozenTime {
+    pub fn new() -> Self {
+        let (thaw, thawed) = std::sync::mpsc::channel();
+        // A blocking task keeps the clock from jumping. Its limit lets a test that hangs time out.
+        tokio::task::spawn_blocking(move || thawed.recv_timeout(5 * TEST_TIMEOUT));
+        Self { _thaw: thaw }
+    }
+}
+
 /// Polls `done` with a real-time timeout, for tests whose clock is paused.
 #[expect(
     clippy::disallowed_methods,

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -19,10 +20,16 @@ use tokio::time::Instant;
 
 /// The request that the proxy itself sends to every broker.
 pub const GET_BROKER_CONFIG: i32 = 26;
+const GET_BROKER_RUNTIME_INFO: i32 = 28;
+const HEART_BEAT: i32 = 34;
+const GET_PRODUCER_CONNECTION_LIST: i32 = 204;
+const GET_KVLIST_BY_NAMESPACE: i32 = 219;
 
 /// A request that the peer received.
 #[derive(Debug, Clone)]
 pub struct ReceivedRequest {
+    /// Its position among all requests, including the proxy's own, in arrival order.
+    pub number: usize,
     /// The index of its connection, in accept order from 0.
     pub connection: usize,
     /// How long the connection was idle before this request, by the runtime's clock.
@@ -141,11 +148,42 @@ type Script = Arc<dyn Fn(&ReceivedRequest) -> Act + Send + Sync>;
 /// The traffic and connections recorded so far.
 #[derive(Debug, Clone, Default)]
 pub struct PeerLog {
+    /// The requests of clients, and those that the proxy makes for a client or a message.
     pub requests: Vec<ReceivedRequest>,
+    /// The requests that the proxy makes on its own schedule, so they can arrive at any time.
+    pub own_requests: Vec<ReceivedRequest>,
     /// Responses to requests sent with [`ScriptedPeer::push`].
     pub responses: Vec<Command>,
     pub accepted: usize,
     pub open: usize,
+}
+
+impl PeerLog {
+    fn add(&mut self, received: ReceivedRequest) {
+        match self.is_own(&received) {
+            true => self.own_requests.push(received),
+            false => self.requests.push(received),
+        }
+    }
+
+    /// Clients use these codes too, so the content or the connection decides.
+    fn is_own(&self, received: &ReceivedRequest) -> bool {
+        const DISCOVERY_GROUP: &str = "RTP_PROXIES";
+        match received.code() {
+            GET_BROKER_CONFIG => true,
+            HEART_BEAT => String::from_utf8_lossy(&received.request.body).contains(DISCOVERY_GROUP),
+            GET_PRODUCER_CONNECTION_LIST => {
+                received.ext("producerGroup").starts_with(DISCOVERY_GROUP)
+            }
+            GET_KVLIST_BY_NAMESPACE => received.ext("namespace") == "ORDER_TOPIC_CONFIG",
+            // Keepalives and configuration requests have this field.
+            _ if received.ext("unused") == "0" => true,
+            GET_BROKER_RUNTIME_INFO => {
+                self.own_requests.iter().any(|it| it.connection == received.connection)
+            }
+            _ => false,
+        }
+    }
 }
 
 /// A loopback server that responds according to a script. Dropping it closes its port and all
@@ -163,6 +201,7 @@ struct Shared {
     log: watch::Sender<PeerLog>,
     connections: Mutex<HashMap<usize, mpsc::UnboundedSender<Outgoing>>>,
     clock: SystemClock,
+    next_number: AtomicUsize,
 }
 
 enum Outgoing {
@@ -193,6 +232,7 @@ impl ScriptedPeer {
             log: watch::Sender::new(PeerLog::default()),
             connections: Mutex::default(),
             clock: SystemClock::new(),
+            next_number: AtomicUsize::new(0),
         });
         let listening = tokio::spawn(accept(listener, Arc::clone(&shared)));
         Self { address, shared, listening: Some(listening), _reservation: reservation }
@@ -240,20 +280,21 @@ impl ScriptedPeer {
         self.shared.log.borrow().clone()
     }
 
-    /// All requests so far in arrival order, except GET_BROKER_CONFIG.
+    /// [`PeerLog::requests`] so far, in arrival order.
     pub fn requests(&self) -> Vec<ReceivedRequest> {
-        let mut requests = self.log().requests;
-        requests.retain(|received| received.code() != GET_BROKER_CONFIG);
-        requests
+        self.shared.log.borrow().requests.clone()
     }
 
     pub fn requests_of(&self, code: i32) -> Vec<ReceivedRequest> {
-        let mut requests = self.log().requests;
-        requests.retain(|received| received.code() == code);
-        requests
+        with_code(&self.shared.log.borrow().requests, code).cloned().collect()
     }
 
-    /// Clears the recorded requests, for long-running tests that track them separately.
+    /// [`PeerLog::own_requests`] with `code`.
+    pub fn own_requests_of(&self, code: i32) -> Vec<ReceivedRequest> {
+        with_code(&self.shared.log.borrow().own_requests, code).cloned().collect()
+    }
+
+    /// Clears [`PeerLog::requests`], for long-running tests that track them separately.
     pub fn clear_requests(&self) {
         self.shared.log.send_modify(|log| log.requests.clear());
     }
@@ -269,10 +310,15 @@ impl ScriptedPeer {
 
     /// Waits for `count` requests with `code`.
     pub async fn until_requests(&self, code: i32, count: usize) -> Vec<ReceivedRequest> {
-        let matching = |log: &PeerLog| log.requests.iter().filter(|s| s.code() == code).count();
         let what = format!("{count} requests with code {code}");
-        self.until(&what, |log| matching(log) >= count).await;
+        self.until(&what, |log| with_code(&log.requests, code).count() >= count).await;
         self.requests_of(code)
+    }
+
+    /// Waits for `count` of the proxy's own requests with `code`.
+    pub async fn until_own_requests(&self, code: i32, count: usize) {
+        let what = format!("{count} of the proxy's own requests with code {code}");
+        self.until(&what, |log| with_code(&log.own_requests, code).count() >= count).await;
     }
 
     /// Responds to a request that the script left pending.
@@ -317,6 +363,10 @@ impl Drop for ScriptedPeer {
         }
         self.close_all();
     }
+}
+
+fn with_code(requests: &[ReceivedRequest], code: i32) -> impl Iterator<Item = &ReceivedRequest> {
+    requests.iter().filter(move |received| received.code() == code)
 }
 
 /// A broker that reports its configuration, without ACL, and otherwise follows `script`.
@@ -434,10 +484,11 @@ fn receive(frame: Frame, connection: usize, idle: Duration, shared: &Arc<Shared>
         return;
     }
     let at_ms = shared.clock.wall_ms();
-    let received = ReceivedRequest { connection, idle, at_ms, request: command, frame };
+    let number = shared.next_number.fetch_add(1, Ordering::Relaxed);
+    let received = ReceivedRequest { number, connection, idle, at_ms, request: command, frame };
     let script = Arc::clone(&shared.script.lock().unwrap());
     let act = script(&received);
-    shared.log.send_modify(|log| log.requests.push(received.clone()));
+    shared.log.send_modify(|log| log.add(received.clone()));
     perform(act, &received, shared);
 }
 

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::mpsc;
 use std::time::Duration;
 
 use rocketmq_timer_proxy::clock::{ManualClock, SystemClock};
@@ -13,7 +12,7 @@ use super::harness::{Harness, lane_config};
 use super::{past, send, until};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer, ack_sends};
-use crate::support::{spin_until, with_timeout};
+use crate::support::{FrozenTime, spin_until, with_timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 const BUSY: &str = "[TIMEOUT_CLEAN_QUEUE]broker busy, start flow control for a while";
@@ -76,21 +75,19 @@ struct PausedFixture {
     broker: ScriptedPeer,
     harness: Harness,
     clock: ManualClock,
-    /// Keeps a blocking task alive, which stops the paused clock from advancing by itself.
-    _clock: mpsc::Sender<()>,
+    _time: FrozenTime,
 }
 
 impl PausedFixture {
     async fn start(script: impl Fn(&ReceivedRequest) -> Act + Send + Sync + 'static) -> Self {
-        let (_clock, held) = mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || held.recv().is_err());
+        let _time = FrozenTime::new();
         let broker = ScriptedPeer::start(script).await;
         let name_server = ScriptedPeer::name_server("{}", "{}").await;
         let clock = ManualClock::new(1_000_000);
         let brokers = [("a", broker.address())];
         let harness =
             Harness::start_with(&brokers, &name_server, Arc::new(clock.clone()), lane_config());
-        Self { broker, harness, clock, _clock }
+        Self { broker, harness, clock, _time }
     }
 
     fn make_due(&self, queues: Range<i32>) {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rocketmq_timer_proxy::clock::SystemClock;
@@ -22,7 +22,7 @@ use super::{past, send};
 use crate::support::peer::{
     Act, GET_BROKER_CONFIG, ReceivedRequest, Reply, ScriptedPeer, ack_sends,
 };
-use crate::support::spin_until;
+use crate::support::{FrozenTime, spin_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Longer than a replaced leader may be silent, and much shorter than the request timeout.
@@ -33,14 +33,12 @@ struct Election {
     name_server: ScriptedPeer,
     old: ScriptedPeer,
     new: ScriptedPeer,
-    /// Keeps a blocking task alive, which stops the paused clock from advancing by itself.
-    _clock: mpsc::Sender<()>,
+    _time: FrozenTime,
 }
 
 impl Election {
     async fn start(old: impl Fn(&ReceivedRequest) -> Act + Send + Sync + 'static) -> Self {
-        let (_clock, dropped) = mpsc::channel();
-        tokio::task::spawn_blocking(move || dropped.recv());
+        let _time = FrozenTime::new();
         let (old, new) = (ScriptedPeer::start(old).await, ScriptedPeer::broker().await);
         let name_server = ScriptedPeer::start(cluster_script(&[&old, &new])).await;
         let timeouts = NameServerSettings { read_within: HOUR, ..NameServerSettings::default() };
@@ -65,7 +63,7 @@ impl Election {
             config,
             failover,
         );
-        Self { harness, name_server, old, new, _clock }
+        Self { harness, name_server, old, new, _time }
     }
 
     /// Makes `count` messages of one queue due, and returns the first.
@@ -79,6 +77,11 @@ impl Election {
     async fn old_received(&self, code: i32, count: usize) {
         spin_until("requests at the old leader", || self.old.requests_of(code).len() >= count)
             .await;
+    }
+
+    async fn old_received_handshakes(&self, count: usize) {
+        let handshakes = || self.old.own_requests_of(GET_BROKER_CONFIG).len();
+        spin_until("handshakes at the old leader", || handshakes() >= count).await;
     }
 
     async fn elect(&self, replicas: &[&ScriptedPeer]) {
@@ -144,7 +147,7 @@ async fn a_cancel_reports_that_the_frozen_leader_may_have_the_message() {
 async fn an_unanswered_handshake_is_abandoned_without_a_possible_duplicate() {
     let test = Election::start(|_| Act::Never).await;
     test.make_due(1);
-    test.old_received(GET_BROKER_CONFIG, 1).await;
+    test.old_received_handshakes(1).await;
     test.elect(&[&test.new]).await;
     assert_eq!(test.delivered(1).await, 0);
 }
@@ -180,7 +183,7 @@ async fn a_timeout_at_the_old_leader_does_not_disable_batches_for_the_new_one() 
     test.old_received(320, 1).await;
     test.old.script(|_| Act::Never);
     advance(Duration::from_secs(11)).await;
-    test.old_received(GET_BROKER_CONFIG, 2).await;
+    test.old_received_handshakes(2).await;
     test.elect(&[&test.new]).await;
     test.delivered(8).await;
     let sizes: Vec<_> = test.new.requests_of(320).iter().map(|seen| seen.bodies().len()).collect();

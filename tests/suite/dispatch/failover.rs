@@ -9,8 +9,9 @@ use rocketmq_timer_proxy::config::failover::FailoverAfter;
 use rocketmq_timer_proxy::dispatch::dispatcher::Failover;
 use rocketmq_timer_proxy::dispatch::lane::LaneConfig;
 use rocketmq_timer_proxy::remoting::command::Command;
+use tokio::time::Instant;
 
-use super::harness::{Harness, lane_config};
+use super::harness::{Harness, RuntimeClock, lane_config};
 use super::{bodies, fill, past, send, until};
 use crate::support::client::send_v2;
 use crate::support::fault::{Fault, FaultRelay};
@@ -54,7 +55,7 @@ impl FailoverCluster {
 
     fn harness_with(&self, brokers: &[(&str, String)], after: FailoverAfter) -> Harness {
         let failover = Failover { after, refresh: 40 * MS };
-        let clock = Arc::new(SystemClock::new());
+        let clock = Arc::new(RuntimeClock::new());
         Harness::start_with_failover(brokers, &self.name_server, clock, lane_config(), failover)
     }
 }
@@ -66,6 +67,10 @@ pub(super) fn sharded(queue: i32, number: usize) -> Command {
 
 fn sends(broker: &ScriptedPeer) -> Vec<ReceivedRequest> {
     broker.requests_of(310)
+}
+
+fn assert_probe_came_first(broker: &ScriptedPeer) {
+    assert!(broker.own_requests_of(28)[0].number < broker.requests()[0].number);
 }
 
 /// Delivers messages for `a` one at a time until `done`. Returns the total number stored, including
@@ -97,14 +102,16 @@ fn sorted(mut bodies: Vec<String>) -> Vec<usize> {
     numbers
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn fails_over_only_after_the_delay() {
-    const AFTER: i64 = 400;
+    const AFTER: Duration = Duration::from_millis(400);
     let cluster = FailoverCluster::new().await;
     cluster.to_a.set(Fault::Refuse).await;
-    let harness = cluster.harness(FailoverAfter::all(Duration::from_millis(AFTER.unsigned_abs())));
-    let start = now();
+    let harness = cluster.harness(FailoverAfter::all(AFTER));
+    let start = Instant::now();
     harness.make_due(fill(&harness.store, "a", 200));
+    cluster.b.until_requests(310, 1).await;
+    assert!(start.elapsed() >= AFTER, "failed over after {:?}", start.elapsed());
     harness.store.until_completed(200).await;
     let received = sends(&cluster.b);
     // No duplicates, and each queue maps to its id modulo the target's queue count.
@@ -113,16 +120,14 @@ async fn fails_over_only_after_the_delay() {
         let queue = bodies(std::slice::from_ref(seen))[0].parse::<usize>().unwrap() % 4;
         assert_eq!(seen.ext("e"), (queue % 3).to_string());
     }
-    let first = received.iter().map(|seen| seen.at_ms).min().unwrap();
-    assert!(first >= start + AFTER, "{} ms too early", start + AFTER - first);
     assert_eq!(harness.metrics.dispatch_failed_over.get(), 200);
     // Nothing reached the dead broker, so no duplicate is possible.
     assert_eq!(harness.metrics.dispatch_possible_duplicates.get(), 0);
     // A reopened lane does not wait for the failover delay again.
-    let start = now();
+    let start = Instant::now();
     harness.make_due(vec![harness.store.hold(&send(1, 200), "a", past())]);
     harness.store.until_completed(201).await;
-    assert!(now() < start + AFTER, "waited again");
+    assert!(start.elapsed() < AFTER, "waited again");
     harness.assert_idle(201).await;
 }
 
@@ -136,10 +141,10 @@ async fn fails_back_when_home_broker_recovers() {
     assert_eq!(sends(&cluster.b).len(), 40);
     cluster.to_a.set(Fault::Pass).await;
     // A health probe precedes any message.
-    cluster.a.until_requests(28, 1).await;
+    cluster.a.until_own_requests(28, 1).await;
     let home = || !sends(&cluster.a).is_empty();
     let count = deliver_until(&harness, 40, home).await;
-    assert_eq!(cluster.a.requests()[0].code(), 28);
+    assert_probe_came_first(&cluster.a);
     let before = sends(&cluster.b).len();
     harness.make_due(fill(&harness.store, "a", 100));
     harness.store.until_completed(count + 100).await;
@@ -164,7 +169,7 @@ async fn lane_with_message_in_flight_also_fails_back() {
     cluster.to_a.set(Fault::Pass).await;
     harness.store.until_completed(19).await;
     assert_eq!(sorted(bodies(&sends(&cluster.a))), (1..20).collect::<Vec<_>>());
-    assert_eq!(cluster.a.requests()[0].code(), 28, "the probe comes first");
+    assert_probe_came_first(&cluster.a);
     cluster.b.respond(&pending[0], &Reply::stored(1, 0));
     harness.store.until_completed(20).await;
     harness.assert_idle(20).await;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rocketmq_timer_proxy::clock::{Clock, SystemClock};
+use rocketmq_timer_proxy::clock::{Alarm, Clock, EpochMs, SystemClock};
 use rocketmq_timer_proxy::config::failover::FailoverAfter;
 use rocketmq_timer_proxy::dispatch::dispatcher::{
     Controls, DispatchError, Dispatcher, Failover, Parts,
@@ -19,6 +19,7 @@ use rocketmq_timer_proxy::upstream::nameservers::{NameServerSettings, NameServer
 use rocketmq_timer_proxy::upstream::pool::{Pool, PoolSettings};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use super::fake_store::FakeStore;
 use crate::support::peer::ScriptedPeer;
@@ -32,6 +33,32 @@ pub(super) struct Harness {
     pub(super) controls: Controls,
     pub(super) stop: Stop,
     pub(super) task: JoinHandle<Result<(), DispatchError>>,
+}
+
+/// Its monotonic time is tokio's, so in a paused test no step takes longer on a busy machine.
+pub(super) struct RuntimeClock {
+    start: Instant,
+    system: SystemClock,
+}
+
+impl RuntimeClock {
+    pub(super) fn new() -> Self {
+        Self { start: Instant::now(), system: SystemClock::new() }
+    }
+}
+
+impl Clock for RuntimeClock {
+    fn wall_ms(&self) -> EpochMs {
+        self.system.wall_ms()
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    fn alarm(&self) -> std::io::Result<Arc<dyn Alarm>> {
+        self.system.alarm()
+    }
 }
 
 /// Lane settings with short backoffs, to keep tests fast, and with batching disabled.

@@ -54,7 +54,7 @@ async fn every_message_keeps_its_level() {
     assert_eq!(sends.iter().map(levels).collect::<Vec<_>>(), [[3]; 3]);
     assert!(sends.iter().all(|seen| seen.ext("heldUntilDueByTimerProxy") == "true"));
     assert_eq!(broker.requests().len(), 3);
-    assert_eq!(broker.requests_of(GET_BROKER_CONFIG).len(), 1, "read once per connection");
+    assert_eq!(broker.own_requests_of(GET_BROKER_CONFIG).len(), 1, "read once per connection");
     harness.assert_idle(3).await;
 }
 

@@ -5,11 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use rocketmq_timer_proxy::clock::SystemClock;
 use rocketmq_timer_proxy::dispatch::lane::{LaneConfig, Parked};
 use rocketmq_timer_proxy::remoting::command::Command;
 
-use super::harness::{Harness, lane_config};
+use super::harness::{Harness, RuntimeClock, lane_config};
 use super::{past, send, until};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
@@ -107,7 +106,7 @@ async fn order_is_preserved_through_all_failure_kinds() {
     harness.assert_idle(COUNT as u64).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn rejected_message_blocks_the_lane_until_parked() {
     let (broker, stored) = broker(|number, _| match number {
         0 => Reply::code(13).remark("the message is illegal"),
@@ -117,7 +116,8 @@ async fn rejected_message_blocks_the_lane_until_parked() {
     let config = LaneConfig { park_after: Duration::from_millis(60), ..lane_config() };
     let name_server = ScriptedPeer::name_server("{}", "{}").await;
     let brokers = [("a", broker.address())];
-    let harness = Harness::start_with(&brokers, &name_server, Arc::new(SystemClock::new()), config);
+    let harness =
+        Harness::start_with(&brokers, &name_server, Arc::new(RuntimeClock::new()), config);
     let due = [0, 1, 2].map(|n| harness.store.hold(&sharded(1, n), "a", past()));
     harness.make_due(due.to_vec());
     harness.store.until_completed(2).await;

@@ -37,14 +37,13 @@ async fn later_messages_wait_for_the_response_and_are_batched() {
         harness.make_due(vec![hold(1, 9)]);
         let has_bodies =
             |count| move |log: &crate::support::peer::PeerLog| bodies(&log.requests).len() == count;
-        let mut log = broker.until("one message per queue", has_bodies(2)).await;
-        log.requests.retain(|seen| !seen.bodies().is_empty());
+        let log = broker.until("one message per queue", has_bodies(2)).await;
         assert_eq!(bodies(&log.requests), ["0", "9"]);
         broker.respond(&log.requests[0], &Reply::stored(0, 0));
         if batches_after.is_some() {
             let log = broker.until("the remaining messages", has_bodies(7)).await;
-            assert_eq!(bodies(&log.requests[3..]), ["1", "2", "3", "4", "5"]);
-            assert_eq!(log.requests.len(), 4, "in one request");
+            assert_eq!(bodies(&log.requests[2..]), ["1", "2", "3", "4", "5"]);
+            assert_eq!(log.requests.len(), 3, "in one request");
         } else {
             let log = broker.until("the next message", has_bodies(3)).await;
             assert_eq!(bodies(&log.requests[2..]), ["1"]);
@@ -62,8 +61,7 @@ async fn in_flight_limit_stays_low_until_broker_responds() {
     harness.make_due((0..400).map(hold).collect());
     let has_bodies =
         |count| move |log: &crate::support::peer::PeerLog| bodies(&log.requests).len() == count;
-    let mut log = broker.until("the initial requests", has_bodies(16)).await;
-    log.requests.retain(|seen| !seen.bodies().is_empty());
+    let log = broker.until("the initial requests", has_bodies(16)).await;
     broker.respond(&log.requests[0], &Reply::stored(0, 0));
     broker.until("the limit to grow by one", has_bodies(18)).await;
     assert_eq!(harness.metrics.dispatch_in_flight.get(), 17);

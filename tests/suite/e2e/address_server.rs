@@ -104,7 +104,7 @@ async fn follows_the_list_and_restarts_while_the_server_is_down() {
     let expected = json!([second.address()]);
     until_json(&proxy, "/api/v1/status", |it| it["nameServers"] == expected).await;
     second.until_requests(106, 1).await;
-    second.until_requests(219, 1).await;
+    second.until_own_requests(219, 1).await;
     first.until("the removed server to be disconnected", |log| log.open == 0).await;
     assert_eq!(proxy.metrics.upstream_failovers.get(), 0);
     let (status, _) = run(&["status", "--admin", &proxy.app.admin.to_string()]).await;

@@ -70,7 +70,7 @@ impl Broker {
         let is_asked = |seen: &ReceivedRequest| {
             seen.connection >= accepted && seen.code() == GET_BROKER_CONFIG
         };
-        self.peer.until("a new connection", |log| log.requests.iter().any(is_asked)).await;
+        self.peer.until("a new connection", |log| log.own_requests.iter().any(is_asked)).await;
     }
 
     fn probes(&self) -> usize {

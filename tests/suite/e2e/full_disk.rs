@@ -31,7 +31,8 @@ type DeliveryCounts = Arc<Mutex<BTreeMap<usize, usize>>>;
 async fn broker(clock: &TestClock, deliveries: &DeliveryCounts) -> ScriptedPeer {
     let (clock, deliveries) = (clock.clone(), Arc::clone(deliveries));
     ScriptedPeer::start(move |seen| {
-        let text = std::str::from_utf8(&seen.request.body).unwrap().trim_end_matches('.');
+        let Some(body) = seen.bodies().pop() else { return Act::Reply(Reply::code(0)) };
+        let text = std::str::from_utf8(&body).unwrap().trim_end_matches('.');
         if let Some((due, number)) = text.split_once(':') {
             assert!(due.parse::<i64>().unwrap() <= clock.now(), "{text} was delivered early");
             *deliveries.lock().unwrap().entry(number.parse().unwrap()).or_default() += 1;

@@ -1,9 +1,7 @@
 //! Invalid, unsupported and past-due delays. Each send gets an immediate, consistent response, and
 //! the connection remains usable.
 
-use std::time::Duration;
-
-use rocketmq_timer_proxy::clock::{Clock, SystemClock};
+use rocketmq_timer_proxy::clock::Clock;
 use rocketmq_timer_proxy::metrics::{ByWhy, count};
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::frame::SerializeType;
@@ -14,11 +12,6 @@ use crate::support::peer::{Act, Reply, ScriptedPeer};
 
 const TIME_PROPERTIES: [&str; 4] =
     ["__STARTDELIVERTIME", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"];
-
-/// Measured on the real clock.
-const MAX_RESPONSE_TIME: Duration = Duration::from_millis(100);
-/// A busy machine can delay one response, but a blocking bug would delay all of them.
-const MAX_ATTEMPTS: usize = 5;
 
 /// How the proxy should handle a send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +65,9 @@ impl SendFixture {
             send.header.opaque = 5;
             send.encode()
         };
-        let (response, tries) = self.send_until_fast(&send, what).await;
+        // The wall clock stands still, so a response cannot have waited for a due time.
+        self.client.send(send.clone(), 5).await;
+        let response = if send.is_oneway() { None } else { Some(self.client.response(5).await) };
         match (outcome, &response) {
             (_, None) => {}
             (SendOutcome::Held, Some(response)) => {
@@ -93,35 +88,16 @@ impl SendFixture {
         assert_eq!(requests.last().unwrap().request.body, "plain", "{what}");
         match outcome {
             SendOutcome::Relayed => {
-                assert_eq!(tried, tries, "{what}: not relayed");
-                for seen in &requests[self.relayed..self.relayed + tried] {
-                    assert!(seen.frame.bytes() == &wire, "{what}: modified: {:?}", seen.request);
-                }
+                assert_eq!(tried, 1, "{what}: not relayed");
+                let seen = &requests[self.relayed];
+                assert!(seen.frame.bytes() == &wire, "{what}: modified: {:?}", seen.request);
             }
             _ => assert_eq!(tried, 0, "{what}: unexpectedly relayed"),
         }
-        self.held += if outcome == SendOutcome::Held { tries as u64 } else { 0 };
+        self.held += u64::from(outcome == SendOutcome::Held);
         until(what, || self.proxy.metrics.store_accepted.get() == self.held).await;
         self.relayed = requests.len();
         response
-    }
-
-    /// Repeats the send until a response arrives quickly enough. Returns the response (`None` for a
-    /// one-way send) and the number of attempts.
-    async fn send_until_fast(&mut self, send: &Command, what: &str) -> (Option<Command>, usize) {
-        let clock = SystemClock::new();
-        for tries in 1..=MAX_ATTEMPTS {
-            let started = clock.monotonic();
-            self.client.send(send.clone(), 5).await;
-            if send.is_oneway() {
-                return (None, tries);
-            }
-            let response = self.client.response(5).await;
-            if clock.monotonic() - started < MAX_RESPONSE_TIME {
-                return (Some(response), tries);
-            }
-        }
-        panic!("{what}: no response within {MAX_RESPONSE_TIME:?}");
     }
 }
 

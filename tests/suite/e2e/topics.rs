@@ -14,7 +14,7 @@ use super::harness::{Proxy, START, TestClock, body_of, hold_all, is_from_proxy, 
 use crate::support::client::{send_v1, send_v2};
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 use crate::support::route::Routes;
-use crate::support::with_timeout;
+use crate::support::{FrozenTime, with_timeout};
 
 /// The queue id of topic probes. No topic has this queue.
 const PROBE_QUEUE_ID: &str = "2147483647";
@@ -172,35 +172,31 @@ async fn topic_probe_blocks_only_messages_for_that_topic() {
     fake.set_probe_action(Act::Never);
     let proxy = fake.proxy(&clock).await;
     let mut client = proxy.client().await;
-    let held = &proxy.metrics.store_accepted;
-    let mut topics = 0;
-    // Messages wait at most 500 ms for a probe. Retry if a busy machine takes longer than that.
-    loop {
-        let (topic, before) = (format!("New{topics}"), held.get());
-        topics += 1;
-        assert!(topics < 20, "the probe blocks unrelated sends");
-        for n in 0..50 {
-            client.send(delayed(&topic, &n.to_string()), n).await;
-        }
-        for (opaque, send) in [(50, delayed("Known", "x")), (51, send_v2("New", 0, "", "plain"))] {
-            assert_eq!(client.call(send, opaque).await.header.code, 0);
-        }
-        let only_known_held = held.get() == before + 1;
-        let probe = fake.probes().into_iter().find(|seen| seen.ext("b") == topic).unwrap();
-        fake.add(&topic);
-        fake.broker.respond(&probe, &Reply::code(1).remark("request queueId[9] is illegal"));
-        for n in 0..50 {
-            assert!(is_from_proxy(&client.response(n).await));
-        }
-        if only_known_held {
-            break;
-        }
+    // Messages wait at most 500 ms for a probe.
+    tokio::time::pause();
+    let frozen = FrozenTime::new();
+    for n in 0..50 {
+        client.send(delayed("Probed", &n.to_string()), n).await;
+    }
+    for (opaque, send) in [(50, delayed("Known", "x")), (51, send_v2("New", 0, "", "plain"))] {
+        assert_eq!(client.call(send, opaque).await.header.code, 0);
+    }
+    assert_eq!(proxy.metrics.store_accepted.get(), 1);
+    let is_probe = |seen: &ReceivedRequest| seen.ext("b") == "Probed";
+    let log = fake.broker.until("the probe", |log| log.requests.iter().any(is_probe)).await;
+    let probe = log.requests.into_iter().find(is_probe).unwrap();
+    fake.add("Probed");
+    fake.broker.respond(&probe, &Reply::code(1).remark("request queueId[9] is illegal"));
+    tokio::time::resume();
+    drop(frozen);
+    for n in 0..50 {
+        assert!(is_from_proxy(&client.response(n).await));
     }
     clock.advance(5_000);
-    proxy.delivered(51 * topics).await;
+    proxy.delivered(51).await;
     let sends = fake.broker.requests_of(310);
-    let last = sends.iter().filter(|seen| seen.ext("b") == format!("New{}", topics - 1));
-    let received: Vec<_> = last.map(body_of).filter(|body| body != "?").collect();
+    let probed = sends.iter().filter(|seen| seen.ext("b") == "Probed");
+    let received: Vec<_> = probed.map(body_of).filter(|body| body != "?").collect();
     let sent: Vec<_> = (0..50).map(|n: i32| n.to_string()).collect();
     assert_eq!(received, sent, "messages must be held in send order");
     proxy.stop().await;

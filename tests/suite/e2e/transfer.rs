@@ -4,7 +4,6 @@ use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
 
 use rocketmq_timer_proxy::config::Settings;
 use tokio::task::spawn_blocking;
@@ -13,7 +12,7 @@ use super::harness::{Proxy, START, TestClock, hold_all, namesrv_for};
 use super::timer_api::order;
 use crate::support::fault::{Fault, FaultRelay};
 use crate::support::peer::ScriptedPeer;
-use crate::support::{refusing_address, with_timeout};
+use crate::support::{TEST_TIMEOUT, refusing_address, with_timeout};
 
 /// Runs a CLI command. Returns its stdout, stderr and exit code.
 async fn run_cli(proxy: &Proxy, args: &[&str]) -> (String, String, Option<i32>) {
@@ -143,13 +142,13 @@ async fn evacuation_transfers_every_message_exactly_once() {
 }
 
 /// Clients keep sending to a stopping proxy until they switch to another one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn messages_held_after_an_evacuation_are_transferred_at_exit() {
     let (broker, clock) = (ScriptedPeer::broker().await, TestClock::new());
     let target = Proxy::for_broker(&broker.address(), clock.clone()).await;
     let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
     let dir = Arc::new(tempfile::tempdir().unwrap());
-    let lame_duck = |settings: &mut Settings| settings.lame_duck = Duration::from_secs(3);
+    let lame_duck = |settings: &mut Settings| settings.lame_duck = TEST_TIMEOUT;
     let mut source =
         Proxy::with_settings(Arc::clone(&dir), vec![namesrv.address()], clock.clone(), lame_duck)
             .await;
@@ -168,6 +167,9 @@ async fn messages_held_after_an_evacuation_are_transferred_at_exit() {
     .await;
     target.pending(3).await;
     hold_all(&mut client, vec![order(3, "close", 3_600_000), order(4, "close", 1)]).await;
+    tokio::time::pause();
+    tokio::time::advance(TEST_TIMEOUT).await;
+    tokio::time::resume();
     stopped.await.unwrap();
     target.pending(5).await;
     target.stop().await;

@@ -85,7 +85,7 @@ async fn rejects_messages_over_the_brokers_max_size() {
     let ext = ["MSG_REGION", "TRACE_ON"].map(|key| response.header.ext.get(key).unwrap().clone());
     assert_eq!(ext, ["north", "false"]);
     assert_eq!(count(&proxy.metrics.intercept_dropped, "illegal"), 1);
-    let reads = || broker.requests_of(GET_BROKER_CONFIG).len();
+    let reads = || broker.own_requests_of(GET_BROKER_CONFIG).len();
     let before = reads();
     for _ in 0..10 {
         hold_all(&mut client, vec![send(1_000)]).await;
@@ -174,7 +174,7 @@ async fn warns_at_startup_when_the_broker_whitelists_the_proxy() {
         let broker = acl_broker(whitelisted).await;
         let (proxy, _namesrv) = start_with_acl_probe(&broker, &TestClock::new()).await;
         // The first request only identifies the broker.
-        broker.until_requests(GET_BROKER_CONFIG, 2).await;
+        broker.until_own_requests(GET_BROKER_CONFIG, 2).await;
         let white_listed = &proxy.metrics.upstream_white_listed;
         until("the whitelist metric", || white_listed.get() == i64::from(whitelisted)).await;
         let (status, ready) = proxy.json("/ready").await;
@@ -219,7 +219,7 @@ async fn probes_the_broker_once_per_valid_sender() {
     assert!(remark(&response).contains("white list"), "{response:?}");
     let good = (0..20).map(|number| signed("good", number.to_string())).collect::<Vec<_>>();
     hold_all(&mut client, good).await;
-    let probes = broker.requests_of(28);
+    let probes = broker.own_requests_of(28);
     let probes_for = |key| probes.iter().filter(|seen| seen.ext("AccessKey") == key).count();
     // Each probe is paired with a wrong signature, which the broker must reject.
     assert_eq!((probes_for("good"), probes_for("bad")), (2, 4));

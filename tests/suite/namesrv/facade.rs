@@ -261,7 +261,7 @@ async fn route_query_fails_when_port_range_is_full() {
     assert_eq!(response.body.len(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn oneway_and_unknown_requests_get_no_response() {
     let namesrv = ScriptedPeer::start(|received| match received.code() {
         105 => Act::Reply(Reply::body(route(MASTER))),

@@ -112,6 +112,7 @@ async fn idle_connections_do_not_block_other_clients() {
 #[tokio::test]
 async fn idle_connection_is_closed_after_two_minutes() {
     let (_namesrv, proxy) = proxy().await;
+    let before = Instant::now();
     let (mut silent, mut half) = (proxy.client().await, proxy.client().await);
     silent.call(list_request(), 1).await;
     half.send_bytes(&list_request().encode()[..30]).await;
@@ -122,14 +123,15 @@ async fn idle_connection_is_closed_after_two_minutes() {
     let paused = Instant::now();
     for client in [&mut silent, &mut half] {
         assert_eq!(client.socket.read(&mut [0; 1]).await.unwrap(), 0);
-        let waited = paused.elapsed().as_secs();
-        assert!((119..=121).contains(&waited), "closed after {waited} s");
+        let [most, least] = [before, paused].map(|since| since.elapsed().as_secs());
+        assert!(most >= 120 && least <= 121, "closed after {least} to {most} s");
     }
 }
 
 #[tokio::test]
 async fn incomplete_large_frame_times_out_after_30_s() {
     let (_namesrv, proxy) = proxy().await;
+    let before = Instant::now();
     let (mut silent, mut slow) = (proxy.client().await, proxy.client().await);
     for client in [&mut silent, &mut slow] {
         client.send_bytes(b"\x00\x20\x00\x00\x00\x00\x00\x10{").await;
@@ -152,8 +154,8 @@ async fn incomplete_large_frame_times_out_after_30_s() {
         }
     }
     assert_eq!(silent.socket.read(&mut byte).await.unwrap(), 0);
-    let waited = paused.elapsed().as_secs();
-    assert!((29..=30).contains(&waited), "closed after {waited} s");
+    let [most, least] = [before, paused].map(|since| since.elapsed().as_secs());
+    assert!(most >= 30 && least <= 30, "closed after {least} to {most} s");
     assert_eq!(proxy.budget.used(), 0);
 }
 

@@ -54,7 +54,7 @@ fn default_timeouts_are_shorter_than_those_of_clients() {
     assert!(defaults.read_within < Duration::from_secs(3));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn route_queries_skip_unreachable_servers_and_are_sent_once() {
     // A query that waits for any other timeout fails the test.
     let next_after = NameServerSettings::default().next_after;
@@ -90,7 +90,7 @@ async fn route_queries_skip_unreachable_servers_and_are_sent_once() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unconfirmed_write_fails_with_server_address() {
     let silent = ScriptedPeer::start(|_| Act::Never).await;
     let healthy = ScriptedPeer::name_server(ROUTE, CLUSTER).await;

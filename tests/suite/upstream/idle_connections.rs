@@ -2,7 +2,7 @@
 //! before the broker would close them.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rocketmq_timer_proxy::metrics::Metrics;
@@ -13,7 +13,7 @@ use rocketmq_timer_proxy::upstream::pool::{Pool, PoolSettings};
 use tokio::time::{Instant, advance};
 
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer, ack_sends};
-use crate::support::{TEST_TIMEOUT, bytes, spin_until as until};
+use crate::support::{FrozenTime, TEST_TIMEOUT, bytes, spin_until as until};
 
 const KEEPALIVE: i32 = 46;
 const SEND: i32 = 310;
@@ -26,9 +26,7 @@ const ROUNDS: usize = 20;
 struct FirewalledBroker {
     peer: ScriptedPeer,
     traffic: Arc<Mutex<Traffic>>,
-    /// Keeps a blocking task alive, which stops the paused clock from auto-advancing. The sockets
-    /// are real, so tokio would otherwise treat data in transit as idle time.
-    _clock: mpsc::Sender<()>,
+    _time: FrozenTime,
 }
 
 /// Records which requests reached the broker and how many were lost.
@@ -44,14 +42,13 @@ struct Traffic {
 
 impl FirewalledBroker {
     async fn start(idle_timeout: Duration) -> Self {
-        let (clock, held) = mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || held.recv().is_err());
+        let time = FrozenTime::new();
         let traffic = Arc::new(Mutex::new(Traffic::default()));
         let shared = Arc::clone(&traffic);
         let peer =
             ScriptedPeer::start(move |seen| shared.lock().unwrap().handle(seen, idle_timeout))
                 .await;
-        Self { peer, traffic, _clock: clock }
+        Self { peer, traffic, _time: time }
     }
 
     fn lost(&self) -> usize {
@@ -128,7 +125,7 @@ async fn dropped_connection_is_replaced_before_next_send() {
         let client = pool.client(&broker.peer.address()).await.unwrap();
         let since = client.last_heard();
         advance(keep_alive_after).await;
-        until("a keepalive", || broker.peer.requests_of(KEEPALIVE).len() == round + 1).await;
+        until("a keepalive", || broker.peer.own_requests_of(KEEPALIVE).len() == round + 1).await;
         advance(keep_alive_within).await;
         until("the dropped connection to close", || !client.is_open()).await;
         assert!(since.elapsed() <= REPLACE_TIMEOUT);

@@ -48,7 +48,7 @@ async fn closed_port() -> String {
     peer.address()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn current_server_is_used_until_it_fails() {
     let mut first = server_with_body("first").await;
     let second = server_with_body("second").await;
@@ -69,7 +69,7 @@ async fn current_server_is_used_until_it_fails() {
     assert_eq!(metrics.upstream_failovers.get(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn read_skips_dead_servers_in_any_order() {
     let hole = BlackHole::new();
     let refusing = closed_port().await;
@@ -86,7 +86,7 @@ async fn read_skips_dead_servers_in_any_order() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn read_skips_silent_server_and_waits_for_slow_one() {
     let silent = ScriptedPeer::start(|_| Act::Never).await;
     let healthy = server_with_body("route").await;
@@ -110,7 +110,7 @@ fn reported_failures(nameservers: &NameServers) -> Vec<(String, String)> {
         .collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn describe_lists_each_failed_server_with_its_error() {
     let hole = BlackHole::new();
     let refusing = closed_port().await;
@@ -137,7 +137,7 @@ async fn describe_lists_each_failed_server_with_its_error() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn late_response_does_not_mark_fallback_server_as_failed() {
     let is_late = |seen: &ReceivedRequest| seen.ext("topic") == "late";
     let slow = ScriptedPeer::start(|_| Act::Never).await;
@@ -161,7 +161,7 @@ async fn late_response_does_not_mark_fallback_server_as_failed() {
     assert_eq!(reported_failures(&nameservers), []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn read_fails_over_when_connection_closes() {
     for act in [Act::Close, Act::Reset, Act::HalfThenReset(Reply::body("half"))] {
         let broken = ScriptedPeer::start(move |_| act.clone()).await;
@@ -171,7 +171,7 @@ async fn read_fails_over_when_connection_closes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fails_fast_and_lists_servers_when_all_are_down() {
     let (first, second) = (closed_port().await, closed_port().await);
     let nameservers = servers(&[first.clone(), second.clone()], &Metrics::new());
@@ -185,7 +185,7 @@ async fn fails_fast_and_lists_servers_when_all_are_down() {
     assert_eq!(nameservers.describe(), format!("{}, {}", why(&first), why(&second)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn non_idempotent_request_is_not_retried() {
     let broken = ScriptedPeer::start(|_| Act::Close).await;
     let healthy = server_with_body("done").await;
@@ -203,7 +203,7 @@ async fn non_idempotent_request_is_not_retried() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unknown_code_times_out_without_closing_connection() {
     let peer = ScriptedPeer::start(|seen| match seen.code() {
         105 => Act::Reply(Reply::body("route")),
@@ -219,7 +219,7 @@ async fn unknown_code_times_out_without_closing_connection() {
     assert_eq!((log.accepted, log.requests.len()), (1, 2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn broadcast_returns_each_servers_outcome() {
     let good = server_with_body("ok").await;
     let bad = ScriptedPeer::start(|_| Act::Reply(Reply::code(1).remark("no"))).await;

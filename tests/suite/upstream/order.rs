@@ -44,23 +44,23 @@ async fn topics_follow_responses_and_survive_restart() {
     let peer = ScriptedPeer::start(|_| Act::Reply(Reply::body(TWO_TOPICS))).await;
     let (mut topics, task) = start(&peer, dir.path());
     wait_for_topics(&mut topics, &["INST%pay", "ledger"]).await;
-    let polls = &peer.requests_of(219)[0];
+    let polls = &peer.own_requests_of(219)[0];
     assert_eq!(polls.ext("namespace"), "ORDER_TOPIC_CONFIG");
     // The result is persisted before the next poll.
-    let polls = peer.requests_of(219).len();
-    peer.until_requests(219, polls + 1).await;
+    let polls = peer.own_requests_of(219).len();
+    peer.until_own_requests(219, polls + 1).await;
     drop(task);
     // After the restart the saved topics apply, and failed polls do not clear them.
     peer.script(|_| Act::Close);
     let (mut topics, task) = start(&peer, dir.path());
     assert_eq!(sorted(&topics.borrow()), ["INST%pay", "ledger"]);
-    let polls = peer.requests_of(219).len();
-    peer.until_requests(219, polls + 1).await;
+    let polls = peer.own_requests_of(219).len();
+    peer.until_own_requests(219, polls + 1).await;
     // Code 1 is an exception in the name server.
     for code in [3, 1] {
         peer.script(move |_| Act::Reply(Reply::code(code).remark("java.lang.Error, x")));
-        let polls = peer.requests_of(219).len();
-        peer.until_requests(219, polls + 2).await;
+        let polls = peer.own_requests_of(219).len();
+        peer.until_own_requests(219, polls + 2).await;
         assert_eq!(sorted(&topics.borrow()), ["INST%pay", "ledger"], "{code}");
     }
     peer.script(|_| Act::Reply(Reply::code(22).remark("No config item, Namespace: x")));
@@ -80,8 +80,8 @@ async fn a_file_that_cannot_be_read_is_replaced() {
         let (mut topics, _task) = start(&peer, dir.path());
         assert_eq!(sorted(&topics.borrow()), [""; 0]);
         wait_for_topics(&mut topics, &["INST%pay", "ledger"]).await;
-        let polls = peer.requests_of(219).len();
-        peer.until_requests(219, polls + 1).await;
+        let polls = peer.own_requests_of(219).len();
+        peer.until_own_requests(219, polls + 1).await;
         let saved = std::fs::read_to_string(&file).unwrap();
         assert!(saved.contains("ledger"), "{saved}");
     }

@@ -96,7 +96,7 @@ async fn idle_connection_sends_keepalives() {
     let peer = ScriptedPeer::broker().await;
     let pool = Pool::new(fast_settings(), Metrics::new());
     let client = pool.client(&peer.address()).await.unwrap();
-    peer.until_requests(46, 3).await;
+    peer.until_own_requests(46, 3).await;
     assert!(client.is_open());
     assert_eq!(peer.log().accepted, 1);
 }

@@ -80,7 +80,8 @@ impl StubCluster {
         }
         let slaves = self.slaves.iter().map(|slave| (Role::Slave, slave));
         for (server, peer) in slaves.chain([(Role::NameServer, &self.name_server)]) {
-            for received in peer.log().requests {
+            let log = peer.log();
+            for received in log.requests.iter().chain(&log.own_requests) {
                 *counts.entry((server, received.code())).or_default() += 1;
             }
         }
