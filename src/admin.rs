@@ -43,7 +43,7 @@ use self::stats::Stats;
 use self::status::health::basic_ready;
 use crate::api::problem::Problem;
 use crate::api::status::Live;
-use crate::api::{header, path};
+use crate::api::{header, path, release};
 use crate::config::Settings;
 use crate::metrics::Metrics;
 use crate::net::descriptor_budget::DescriptorBudget;
@@ -60,7 +60,7 @@ fn routes() -> Vec<(&'static str, &'static str, MethodRouter<ServerOptions>)> {
         ("/live", "liveness: 200, or 503 if the timing wheel is stuck", get(live)),
         ("/ready", "readiness: 200, or 503 with the unmet conditions", get(ready)),
         ("/metrics", "all metrics in OpenMetrics text format", get(metrics)),
-        ("/api/v1/stats", "counters, lateness and the effective configuration as JSON", get(stats)),
+        (path::STATS, "counters, lateness and the effective configuration as JSON", get(stats)),
     ]
 }
 
@@ -172,15 +172,19 @@ async fn identify(Extract(peers): Extract<Arc<Peers>>, request: Request, next: N
     let brokers = is_live.then(|| [(header::BROKERS, peers.verifier.own_brokers())]);
     let response = if is_own {
         StatusCode::NO_CONTENT.into_response()
-    } else if caller.is_some_and(|process| peers.verifier.is_foreign(process)) {
-        Problem::forbidden("this proxy belongs to another cluster").into_response()
+    } else if let Some(cause) = caller.and_then(|process| peers.refusal_of(process)) {
+        Problem::forbidden(format!("the requesting proxy is refused: {cause}")).into_response()
     } else {
         next.run(request).await
     };
     let scope = scope.as_ref().map(ScopeSnapshot::finish);
     let scope = scope.and_then(|it| Some([(header::JOURNAL, serde_json::to_string(&it).ok()?)]));
     let identity = [(header::PROCESS, peers.process.clone()), (header::STORE, peers.store.clone())];
-    let features = [(header::EXACT_HEADERS, "1"), (header::CANCEL_ROUNDS, "1")];
+    let features = [
+        (header::RELEASE, release::CURRENT),
+        (header::EXACT_HEADERS, "1"),
+        (header::CANCEL_ROUNDS, "1"),
+    ];
     (identity, brokers, scope, features, response).into_response()
 }
 

@@ -1,7 +1,7 @@
 //! The admin API's requests and responses, shared by the server, its peers and the command line.
 //!
-//! Responses tolerate unknown fields, and fields added since release 0.1.0 have defaults, so that
-//! proxies of different releases can be peers.
+//! Responses tolerate unknown fields, so that proxies of different releases can be peers. A new
+//! field needs a default for as long as a release without it can be a peer; see [`release`].
 
 pub(crate) mod access;
 pub(crate) mod activity;
@@ -10,7 +10,6 @@ pub(crate) mod cancel_list;
 pub(crate) mod cancel_steps;
 pub(crate) mod changes;
 pub(crate) mod client;
-pub(crate) mod compat;
 pub(crate) mod consumption;
 pub(crate) mod copies;
 pub(crate) mod expired;
@@ -21,6 +20,7 @@ pub(crate) mod overrides;
 pub(crate) mod peers;
 pub(crate) mod problem;
 pub(crate) mod recall;
+pub(crate) mod release;
 pub(crate) mod selection;
 pub(crate) mod series;
 pub(crate) mod status;
@@ -34,6 +34,7 @@ use utoipa::ToSchema;
 pub(crate) mod path {
     pub(crate) const LIVE: &str = "/live";
     pub(crate) const LATE: &str = "/late";
+    pub(crate) const STATS: &str = "/api/v1/stats";
     pub(crate) const TIMERS: &str = "/api/v1/timers";
     pub(crate) const TIMER: &str = "/api/v1/timers/{id}";
     pub(crate) const BULK_CANCEL: &str = "/api/v1/timers/cancel";
@@ -41,7 +42,6 @@ pub(crate) mod path {
     pub(crate) const RECALL: &str = "/api/v1/recall";
     pub(crate) const CANCEL_STEPS: &str = "/api/v1/cancels";
     pub(crate) const COPIES: &str = "/api/v1/copies";
-    pub(crate) const CANCELLED_KEYS: &str = "/api/v1/copies/cancelled";
     pub(crate) const CONSUMPTION: &str = "/api/v1/consumption";
     pub(crate) const TRANSACTIONS: &str = "/api/v1/transactions";
     pub(crate) const NAMES: &str = "/api/v1/names";
@@ -76,10 +76,7 @@ pub(crate) mod path {
     pub(crate) const REDIRECTS: &str = "/api/v1/redirects";
     pub(crate) const OVERRIDES: &str = "/api/v1/overrides";
     pub(crate) const PEERS: &str = "/api/v1/peers";
-    pub(crate) const PEER_FILE: &str = "/api/v1/peers/file";
-    pub(crate) const PEER_FILES: &str = "/api/v1/peers/files";
     pub(crate) const INTRODUCTION: &str = "/api/v1/peers/introduction";
-    pub(crate) const PRESENCE: &str = "/api/v1/peers/presence";
     pub(crate) const OBSERVED: &str = "/api/v1/observed";
     pub(crate) const CHANGES: &str = "/api/v1/changes";
     pub(crate) const ACTIVITY: &str = "/api/v1/activity";
@@ -95,9 +92,9 @@ pub(crate) mod path {
 }
 
 pub(crate) mod header {
-    /// Marks a forwarded request, which is not forwarded again. Release 0.1.0 sends `1`.
+    /// Marks a forwarded request, which is not forwarded again.
     pub(crate) const PEER: &str = "x-timer-proxy-peer";
-    /// The value of [`PEER`] from a proxy that understands transferred messages.
+    /// The value of [`PEER`]. A request with another value is refused.
     pub(crate) const PEER_VERSION: &str = "2";
     /// Shows that a forwarded request comes from a proxy of the group, so its actors are trusted.
     pub(crate) const PEER_PROOF: &str = "x-timer-proxy-peer-proof";
@@ -105,6 +102,8 @@ pub(crate) mod header {
     pub(crate) const ACTOR: &str = "x-timer-proxy-actor";
     /// The id of the responding process, or of the one that has forwarded a request.
     pub(crate) const PROCESS: &str = "x-timer-proxy-process";
+    /// The release of the responding proxy. Release 0.6.0 has it only in [`super::path::STATS`].
+    pub(crate) const RELEASE: &str = "x-timer-proxy-release";
     /// The store id of the responding proxy, or of the source of an import.
     pub(crate) const STORE: &str = "x-timer-proxy-store";
     /// In the response to `/live`: hashes of the broker addresses that the name servers list.
@@ -121,15 +120,15 @@ pub(crate) mod header {
     pub(crate) const HANDOFF: &str = "x-timer-proxy-handoff";
     /// The [`super::recall::RecallStep`] of a forwarded recall.
     pub(crate) const RECALL_STEP: &str = "x-timer-proxy-recall-step";
-    /// Marks a handoff whose source passes its cancel records on afterwards.
+    /// Marks a handoff whose source passes its cancel records on afterwards. Others are refused.
     pub(crate) const CANCELS: &str = "x-timer-proxy-cancels";
     /// The cursor of the next page of an export.
     pub(crate) const NEXT: &str = "x-timer-proxy-next";
     /// Set on the first export page that omits messages, and on all later pages.
     pub(crate) const PARTIAL: &str = "x-timer-proxy-partial";
-    /// Marks a proxy whose import reads `headerBase64`.
+    /// Tells release 0.6.0 that an import reads `headerBase64`.
     pub(crate) const EXACT_HEADERS: &str = "x-timer-proxy-exact-headers";
-    /// Marks a proxy that has [`super::path::CANCEL_STEPS`].
+    /// Tells release 0.6.0 that this proxy has [`super::path::CANCEL_STEPS`].
     pub(crate) const CANCEL_ROUNDS: &str = "x-timer-proxy-cancel-rounds";
     /// The peers whose messages an export or a bulk cancel does not include.
     pub(crate) const EXCLUDES: &str = "x-timer-proxy-excludes";
@@ -143,10 +142,6 @@ pub(crate) trait Merge: DeserializeOwned {
 
     /// Records which proxy the response came from.
     fn label(&mut self, _proxy: &str) {}
-
-    fn decode(body: &[u8]) -> serde_json::Result<Self> {
-        serde_json::from_slice(body)
-    }
 }
 
 /// The combined response of all proxies.

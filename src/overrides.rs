@@ -68,9 +68,6 @@ pub(crate) struct Overrides {
     /// The proxies of this proxy's group, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) proxies: BTreeMap<String, ProxyEntry>,
-    /// Release 0.2.0 (format 4) has written this field. It is accepted and not kept.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) saved_files: BTreeMap<String, serde_json::Value>,
     /// The addresses of evacuation targets that are not peers and may have named messages, by store
     /// id. No name is confirmed while this map has an entry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

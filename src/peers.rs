@@ -4,7 +4,6 @@
 //! which process and which data directory responded.
 
 mod addresses;
-mod compat;
 mod fan_out;
 mod handover;
 mod introduction;
@@ -106,8 +105,6 @@ pub(crate) struct Peers {
     list_handover: Handover,
     /// Separate too, because only an import waits for a whole load.
     import_handover: Handover,
-    /// When a peer of release 0.3.0 or earlier has last responded.
-    older_peer_at: Mutex<Option<Instant>>,
     /// What this proxy tells its peers. `None` early in its startup.
     pub(crate) own_state: ArcSwapOption<PeerState>,
     states: ArcSwap<PeerStates>,
@@ -151,7 +148,6 @@ impl Peers {
             handover: Handover::default(),
             list_handover: Handover::default(),
             import_handover: Handover::default(),
-            older_peer_at: Mutex::default(),
             own_state: ArcSwapOption::empty(),
             states: ArcSwap::default(),
             log: LogLimiter::default(),
@@ -177,9 +173,6 @@ impl Peers {
         let process = response.header(header::PROCESS)?;
         self.addresses.record(address, &process, sent_at);
         self.addresses.set_store(address, response.header(header::STORE));
-        if !response.0.headers().contains_key(header::CANCEL_ROUNDS) {
-            *self.older_peer_at.lock() = Some(Instant::now());
-        }
         Some(process)
     }
 
@@ -216,10 +209,7 @@ impl Peers {
 
     /// `None` without a journal.
     pub(crate) fn scope_snapshot(&self, extent: Extent) -> Option<ScopeSnapshot> {
-        let scope = &self.journal.get()?.scope;
-        let mut snapshot: ScopeSnapshot = scope(extent)?;
-        compat::add_represented(&mut snapshot.scope, &self.members);
-        Some(snapshot)
+        (self.journal.get()?.scope)(extent)
     }
 
     /// Whether a peer has reported in the last poll that it owns this queue. `None` if its report
@@ -303,6 +293,13 @@ impl Peers {
     /// Why the server at `peer`, an entry of `unanswered`, has not got the last request.
     fn wrong_server(&self, peer: &str) -> Option<WrongServer> {
         *self.suspects.get(&peer.parse().ok()?)?
+    }
+
+    /// Why the requests of this process are refused, if it runs an unsupported release.
+    pub(crate) fn refusal_of(&self, caller: &str) -> Option<WrongServer> {
+        let caller = Some(caller.parse().ok()?);
+        let mut servers = self.suspects.iter().filter_map(|it| *it.value());
+        servers.find(|it| matches!(it, WrongServer::Outdated { process, .. } if *process == caller))
     }
 
     /// `None` if the peer does not respond.

@@ -5,7 +5,6 @@
 
 mod bulk_cancel;
 mod change;
-mod compat;
 mod completeness;
 mod copies;
 mod describe;
@@ -36,11 +35,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use tokio::time::Instant;
 
 pub(crate) use self::change::UNSTORED_TIMEOUT;
 pub(crate) use self::completeness::{SendStage, check_not_evacuated};
-pub(crate) use self::copies::{CopyStage, Originals};
+pub(crate) use self::copies::CopyStage;
 pub(crate) use self::describe::{add_contents, text};
 pub(crate) use self::expiry::{ExpiryService, FileSummary, SavedLines};
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
@@ -156,7 +154,6 @@ pub(crate) struct TimerService {
     /// No message has been transferred to or from this proxy after this time.
     pub(crate) transfers_until_ms: AtomicI64,
     clock: Arc<dyn Clock>,
-    started: Instant,
     previews: Previews,
 }
 
@@ -172,7 +169,6 @@ impl TimerService {
             in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),
             clock,
-            started: Instant::now(),
             previews: Previews::default(),
         }
     }

@@ -4,7 +4,7 @@
 //! The seal is the value of the reserved field, and covers the code, every field name and value
 //! with its length, and the body. Release 0.1.0 uses a legacy seal, a RocketMQ signature, which
 //! covers only the concatenated values and so does not fix where the topic begins. That seal is
-//! still written for that release, and accepted only on lines that never had the stronger one.
+//! accepted only on lines that never had the stronger one.
 
 use memchr::memmem;
 use subtle::ConstantTimeEq;
@@ -18,13 +18,12 @@ use crate::remoting::stored;
 
 const SEAL_PREFIX: &str = "timerProxySeal2:";
 
-/// Seals a send that was decoded from a record, if the proxy signs it. Returns the legacy seal.
-pub(crate) fn apply(send: &mut Command, account: &ProxyAccount) -> Option<String> {
-    send.header.ext.get(PROXY_FIELD)?;
-    let seal = compute(send, account);
-    send.header.ext.set(PROXY_FIELD.into(), seal.into());
-    // With the access key in its content, a legacy seal would be a valid signature at a broker.
-    (!contains(send, &account.access_key)).then(|| account.secret.load().signature(send))
+/// Seals a send that was decoded from a record, if the proxy signs it.
+pub(crate) fn apply(send: &mut Command, account: &ProxyAccount) {
+    if send.header.ext.get(PROXY_FIELD).is_some() {
+        let seal = compute(send, account);
+        send.header.ext.set(PROXY_FIELD.into(), seal.into());
+    }
 }
 
 /// Removes the reserved fields from an imported send and returns its signer. `None`: it asks for

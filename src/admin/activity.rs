@@ -44,7 +44,7 @@ impl Sample {
         let lateness: Vec<_> = self.lateness.iter().zip(&first.lateness).map(difference).collect();
         ActivityInterval {
             accepted_per_second: rate(self.accepted, first.accepted) / 100.0,
-            produced_per_second: Some(rate(self.produced, first.produced) / 100.0),
+            produced_per_second: rate(self.produced, first.produced) / 100.0,
             delivered_per_second: rate(self.delivered, first.delivered) / 100.0,
             lateness_p99_ms: quantile(&lateness, 0.99),
             ..ActivityInterval::default()
@@ -111,7 +111,7 @@ mod tests {
         assert!(first.lateness_p99_ms > Some(1_000.0), "{first:?}");
         let expected = ActivityInterval {
             from_ms: 30_000,
-            produced_per_second: Some(0.0),
+            produced_per_second: 0.0,
             delivered_per_second: 3.0,
             ..Default::default()
         };

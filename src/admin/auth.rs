@@ -84,8 +84,6 @@ impl BodyLimits {
     pub(super) const MESSAGES: Self = Self { max_bytes: 100 << 20, audited_bytes: Some(0) };
     /// For peer requests made on behalf of a send. These are not administrative changes.
     pub(super) const SENDS: Self = Self { max_bytes: 16 << 20, audited_bytes: None };
-    /// For the file copies that a peer sends automatically.
-    pub(super) const COPIES: Self = Self { audited_bytes: None, ..Self::MESSAGES };
     /// For periodic requests between proxies that change no message or setting.
     pub(super) const HEARTBEAT: Self = Self { max_bytes: 0, audited_bytes: None };
 }

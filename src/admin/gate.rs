@@ -141,7 +141,7 @@ mod tests {
         }
         let gate = AdminGate::new(gate, DescriptorBudget::default());
         let request = || Request::delete("/v1/timers?name=1&topic=%25RETRY%25shop");
-        let [user, peer] = [request(), request().header(header::PEER, "1")]
+        let [user, peer] = [request(), request().header(header::PEER, header::PEER_VERSION)]
             .map(|request| request.body(()).unwrap().into_parts().0);
         assert_eq!(topic_of(&user), "%RETRY%shop");
 

@@ -7,7 +7,6 @@ pub(super) mod bulk_cancel;
 mod cancel_list;
 pub(super) mod cancel_steps;
 pub(super) mod changes;
-pub(super) mod compat;
 pub(super) mod consumption;
 mod errors;
 pub(super) mod expired;

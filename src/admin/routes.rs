@@ -12,9 +12,9 @@ use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 use super::auth::{BodyLimits, RoutePolicy, authorize};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
-    AdminServices, access, bulk_cancel, cancel_steps, changes, compat, consumption, expired,
-    journal, messages, names, overrides, peers, range_cancel, selection, series, status,
-    transactions, transfer,
+    AdminServices, access, bulk_cancel, cancel_steps, changes, consumption, expired, journal,
+    messages, names, overrides, peers, range_cancel, selection, series, status, transactions,
+    transfer,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
@@ -24,10 +24,6 @@ use crate::api::cancel_steps::{CancelSteps, StepResults};
 use crate::api::changes::{
     BulkResults, CancelRangeQuery, ChangeByKeyQuery, ChangeByNameQuery, Changed, Recall, Recalled,
     Reschedule,
-};
-use crate::api::compat::{
-    CancelledKeys, CancelledKeysQuery, FileCheck, KeptFiles, PeerFileQuery, PresenceAccepted,
-    PresenceQuery, SavedFileList,
 };
 use crate::api::consumption::{Consumption, ConsumptionQuery};
 use crate::api::copies::ChangeCopies;
@@ -177,19 +173,11 @@ fn peer_routes() -> Vec<Route> {
             .for_applications()
             .body::<ChangeCopies>()
             .returns::<BulkResults>(),
-        Route::new(Get, path::CANCELLED_KEYS, compat::cancelled_keys)
-            .named("findCancelledKeys", "for earlier releases: find the cancels of retried sends")
-            .query::<CancelledKeysQuery>()
-            .returns::<CancelledKeys>()
-            .slow(),
         Route::new(Post, path::NAMES, names::run_steps)
             .named("runNameSteps", "between proxies: find or withdraw named messages")
             .body::<NameSteps>()
             .returns::<NameResults>()
             .limits(BodyLimits::SENDS),
-        Route::new(Get, path::NAMES, compat::open_steps)
-            .named("listNameSteps", "for peers of an earlier release: always empty")
-            .returns::<NameSteps>(),
         Route::new(Get, path::TRANSACTIONS, transactions::find)
             .named("findCommit", "between proxies: find a commit")
             .query::<TransactionQuery>()
@@ -227,20 +215,6 @@ fn transfer_routes() -> Vec<Route> {
             .text_body(JSON_LINES)
             .returns_text(TEXT)
             .limits(BodyLimits::MESSAGES),
-        Route::new(Put, path::PEER_FILE, compat::put_peer_file)
-            .named("putPeerFile", "for earlier releases: refuse a copy of a saved file")
-            .query::<PeerFileQuery>()
-            .text_body(JSON_LINES)
-            .returns_text(TEXT)
-            .limits(BodyLimits::COPIES),
-        Route::new(Put, path::PEER_FILES, compat::list_peer_files)
-            .named("listPeerFiles", "for earlier releases: delete copies of saved files")
-            .body::<SavedFileList>()
-            .returns::<KeptFiles>()
-            .limits(BodyLimits::COPIES),
-        Route::new(Get, path::PEER_FILES, compat::check_peer_files)
-            .named("checkPeerFiles", "for earlier releases: report saved files")
-            .returns::<FileCheck>(),
         Route::new(Post, path::EVACUATE, transfer::evacuate)
             .named("evacuate", "transfer a page to another proxy")
             .query::<EvacuateQuery>()
@@ -326,11 +300,6 @@ fn status_routes() -> Vec<Route> {
             .named("introducePeer", "between proxies: introduce a proxy")
             .query::<Introduction>()
             .returns::<PeerState>()
-            .limits(BodyLimits::HEARTBEAT),
-        Route::new(Post, path::PRESENCE, compat::refuse_presence)
-            .named("announcePresence", "for earlier releases: refuse an announcement")
-            .query::<PresenceQuery>()
-            .returns::<PresenceAccepted>()
             .limits(BodyLimits::HEARTBEAT),
         Route::new(Get, path::CONFIG, status::config)
             .named("getConfig", "the effective flags")

@@ -170,8 +170,8 @@ impl StatusService {
     /// The caller fills in the summary.
     pub(super) async fn status(&self) -> Result<Status, LookupError> {
         // First, so that roles and conditions show the results of all work that is not listed.
-        let unfinished = Some(self.unfinished().await);
-        let overrides = Some(overrides::of_proxy(&self.overrides.current(), self.timers.now_ms()));
+        let unfinished = self.unfinished().await;
+        let overrides = overrides::of_proxy(&self.overrides.current(), self.timers.now_ms());
         Ok(Status { unfinished, overrides, ..self.status_of(&self.overview().await?) })
     }
 
@@ -214,7 +214,7 @@ impl StatusService {
             closed,
             missing: ready.missing.into_iter().collect(),
             warnings: ready.warnings.into_iter().collect(),
-            conditions: Some(conditions),
+            conditions,
             journals: self.journals(),
             name_servers: match self.nameservers.is_discovered() {
                 true => self.nameservers.addresses().into_iter().collect(),

@@ -58,7 +58,7 @@ pub(crate) struct Tokens {
 pub(crate) struct Token {
     pub(crate) name: Arc<str>,
     pub(crate) permission: Permission,
-    /// Includes any quotes, because peers of earlier releases expect them.
+    /// Includes any quotes, because a peer derives the same proof from them.
     pub(crate) secret: String,
 }
 

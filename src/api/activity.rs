@@ -21,9 +21,8 @@ pub(crate) struct ActivityInterval {
     pub(crate) from_ms: i64,
     /// Includes imported and recovered messages.
     pub(crate) accepted_per_second: f64,
-    /// The rate of messages accepted from producers. Peers of earlier releases contribute all
-    /// accepted messages.
-    pub(crate) produced_per_second: Option<f64>,
+    /// The rate of messages accepted from producers.
+    pub(crate) produced_per_second: f64,
     pub(crate) delivered_per_second: f64,
     /// The estimated p99 lateness of the deliveries, at the proxy where it is highest.
     pub(crate) lateness_p99_ms: Option<f64>,
@@ -31,15 +30,9 @@ pub(crate) struct ActivityInterval {
     pub(crate) oldest_late_ms: i64,
 }
 
-impl ActivityInterval {
-    fn produced(&self) -> f64 {
-        self.produced_per_second.unwrap_or(self.accepted_per_second)
-    }
-}
-
 impl Merge for ActivityInterval {
     fn merge(&mut self, other: Self) {
-        self.produced_per_second = Some(self.produced() + other.produced());
+        self.produced_per_second += other.produced_per_second;
         self.accepted_per_second += other.accepted_per_second;
         self.delivered_per_second += other.delivered_per_second;
         self.oldest_late_ms = self.oldest_late_ms.max(other.oldest_late_ms);
@@ -50,9 +43,6 @@ impl Merge for ActivityInterval {
 impl Merge for Activity {
     fn merge(&mut self, other: Self) {
         merge_by(&mut self.intervals, other.intervals, |it| it.from_ms);
-        for interval in &mut self.intervals {
-            interval.produced_per_second = Some(interval.produced());
-        }
         self.intervals.sort_by_key(|it| it.from_ms);
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct ForwardedStep {
     pub(crate) step: CancelStep,
     /// False if another proxy may have a match. The receiver then only confirms that it has none.
     pub(crate) may_cancel: bool,
-    /// Who has requested it. Releases up to 0.5.0 ignore it, and do not send it.
+    /// Who has requested it.
     #[serde(default)]
     #[schema(value_type = String)]
     pub(crate) actor: Actor,

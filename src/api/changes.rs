@@ -1,7 +1,6 @@
 //! Cancels and reschedules. Every kind of request reports its outcomes as [`Results`], which are
 //! combined across proxies in one way.
 
-mod compat;
 mod queries;
 
 use std::collections::HashSet;
@@ -18,9 +17,6 @@ use super::names::TopicAndName;
 use super::recall::RecallCandidate;
 use super::{Merge, is_default};
 use crate::config::journal::parse_name;
-
-/// Part of `why`. Release 0.5.0 reports the end of a series only by this text.
-pub(crate) const SERIES_ENDED: &str = "the whole series has ended";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -144,9 +140,10 @@ impl MessageResult {
         }
     }
 
-    /// Like `series_ended`, but also for the result of a cancel at a peer of release 0.5.0.
-    pub(crate) fn has_ended_series(&self) -> bool {
-        self.series_ended || self.why.as_ref().is_some_and(|it| it.contains(SERIES_ENDED))
+    /// Release 0.6.0 adds this result to a peer's response that has `more`.
+    pub(crate) fn is_more_placeholder(&self) -> bool {
+        self.id.is_empty()
+            && self.why.as_deref() == Some("more messages match than one request handles")
     }
 
     /// Makes a success undecided.
@@ -279,13 +276,9 @@ impl Results {
     }
 
     /// Adds the results of a retry, for messages that the first attempt missed during a transfer.
-    pub(crate) fn add_retry(&mut self, retry: Self, legacy_owners: &HashSet<String>) {
+    pub(crate) fn add_retry(&mut self, retry: Self) {
         if self.transferred.is_empty() {
             return;
-        }
-        // Release 0.1.0 gives imported messages new ids, so they cannot be matched one by one.
-        if retry.messages.iter().any(|it| it.accepted_ms.is_none()) {
-            self.transferred.retain(|it| !legacy_owners.contains(&it.to));
         }
         let known: HashSet<_> = self.messages.iter().map(|it| it.id.clone()).collect();
         self.messages.extend(
@@ -444,13 +437,6 @@ impl Merge for BulkResults {
             own.many |= other.many;
         }
     }
-
-    fn decode(body: &[u8]) -> serde_json::Result<Self> {
-        if body.starts_with(b"[") {
-            return serde_json::from_slice(body);
-        }
-        Ok(compat::bulk_results(body))
-    }
 }
 
 impl HasResults for BulkResults {
@@ -487,9 +473,6 @@ pub(crate) struct Recalled {
     /// The candidates for the recall. Only in response to the `select` step.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) selected: Vec<RecallCandidate>,
-    /// Whether a peer has messages with the key, but decided on its own that none is the target.
-    #[serde(skip)]
-    pub(crate) has_mismatch: bool,
 }
 
 impl Recalled {
@@ -521,15 +504,7 @@ impl Merge for Recalled {
     fn merge(&mut self, other: Self) {
         self.outcome = self.outcome.max(other.outcome);
         self.selected.extend(other.selected);
-        self.has_mismatch |= other.has_mismatch;
         self.results.extend(other.results);
-    }
-
-    fn decode(body: &[u8]) -> serde_json::Result<Self> {
-        let mut recalled: Self = serde_json::from_slice(body)?;
-        recalled.has_mismatch = recalled.outcome == RecallOutcome::Mismatch;
-        compat::add_recall_result(&mut recalled);
-        Ok(recalled)
     }
 }
 
@@ -564,8 +539,7 @@ mod tests {
             candidates: vec![result("c", Delivered)],
         };
         results.match_transfers();
-        results
-            .add_retry(Results { messages: retry, ..Results::default() }, &["old".into()].into());
+        results.add_retry(Results { messages: retry, ..Results::default() });
         results.finish();
         results.messages.iter().map(|it| it.outcome).collect()
     }
@@ -577,13 +551,6 @@ mod tests {
         assert_eq!(finished(vec![a()], &["a"], vec![]), [Cancelled]);
         assert_eq!(finished(vec![a()], &["b"], vec![a()]), [Cancelled, Undecided]);
         assert_eq!(finished(vec![a()], &["b"], vec![a(), b()]), [Cancelled, Cancelled]);
-    }
-
-    #[test]
-    fn an_old_peers_result_covers_only_transfers_to_an_old_peer() {
-        let legacy = || Results::without_id(Cancelled, None).messages;
-        assert_eq!(finished(vec![], &["old"], legacy()), [Cancelled]);
-        assert_eq!(finished(vec![], &["old", "b"], legacy()), [Cancelled, Undecided]);
     }
 
     #[test]
@@ -599,17 +566,15 @@ mod tests {
     }
 
     #[test]
-    fn responses_of_older_and_newer_peers_are_read_conservatively() {
-        let mut bulk =
-            BulkResults::decode(b"never a\nunknown b\nmany c\nnovel d\nnever e\n").unwrap();
-        bulk.merge(BulkResults::decode(b"[{}, {}, {}, {}]").unwrap());
+    fn missing_results_and_unknown_outcomes_are_undecided() {
+        let mut bulk: BulkResults = serde_json::from_str(r#"[{}, {"many": true}, {}]"#).unwrap();
+        bulk.merge(serde_json::from_str("[{}, {}]").unwrap());
         let outcomes: Vec<_> = bulk.0.iter().map(LineResult::as_str).collect();
-        assert_eq!(outcomes, ["never", "unknown", "many", "undecided", "undecided"]);
-        let late = Recalled::decode(br#"{"outcome": "late", "why": "x"}"#).unwrap();
-        assert_eq!(late.results.worst().unwrap().outcome, MaybeDelivered);
+        assert_eq!(outcomes, ["unknown", "many", "undecided"]);
         let newer =
             br#"{"by": "id", "messages": [{"id": "a", "outcome": "novel", "x": 1}], "y": 1}"#;
-        assert_eq!(Changed::decode(newer).unwrap().results.worst().unwrap().outcome, Undecided);
+        let newer: Changed = serde_json::from_slice(newer).unwrap();
+        assert_eq!(newer.results.worst().unwrap().outcome, Undecided);
         for outcome in [Cancelled, Outcome::Rescheduled, Delivered, MaybeDelivered, Undecided] {
             assert_eq!(serde_json::to_value(outcome).unwrap(), outcome.as_str());
         }

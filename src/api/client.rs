@@ -2,6 +2,7 @@
 //! unless it is sent through a [`ConnectionPool`].
 //!
 //! A token is sent only after the server has responded to `/live` as a proxy, on that connection.
+//! A proxy of an unsupported release is refused at that point.
 
 mod pool;
 mod write_tracker;
@@ -10,9 +11,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -29,6 +29,7 @@ pub(crate) use self::pool::ConnectionPool;
 use self::write_tracker::{WriteProgress, WriteTracker};
 use super::journal::JournalScope;
 use super::problem::Problem;
+use super::release::{OLDEST_SUPPORTED, Release, StatsVersion};
 use super::status::Live;
 use super::{header, path};
 use crate::net::stream::MaybeTlsStream;
@@ -170,6 +171,22 @@ pub(crate) enum WrongServer {
     UnknownCluster,
     #[error("the proxy there has another data directory now")]
     OtherStore,
+    #[error("it runs release {release}; upgrade it to {OLDEST_SUPPORTED} or later")]
+    Outdated {
+        release: Release,
+        /// The id by which its own requests are recognized.
+        process: Option<u64>,
+    },
+}
+
+impl WrongServer {
+    /// Whether it may still be a running proxy of the group, and so may have messages.
+    pub(crate) fn may_be_peer(self) -> bool {
+        match self {
+            Self::UnknownCluster | Self::Outdated { .. } => true,
+            Self::NotAProxy | Self::OtherCluster | Self::OtherStore => false,
+        }
+    }
 }
 
 impl ClientError {
@@ -182,11 +199,7 @@ impl ClientError {
 /// Decides whether a proxy may get requests.
 pub(crate) trait ProxyCheck: Send + Sync {
     /// `live` is the proxy's response to `/live`.
-    fn verify<'a>(
-        &'a self,
-        client: &'a AdminClient,
-        live: &'a Response,
-    ) -> BoxFuture<'a, Result<(), WrongServer>>;
+    fn verify(&self, live: &Response) -> Result<(), WrongServer>;
 }
 
 /// An HTTP connection, which is closed on drop.
@@ -281,10 +294,33 @@ impl AdminClient {
             ensure!(!is_gateway_error, "{} has status {}", path::LIVE, live.0.status());
             bail!(WrongServer::NotAProxy);
         }
+        let release = self.release_of(&live, connection).await?;
+        if release < OLDEST_SUPPORTED {
+            let process = live.header(header::PROCESS).and_then(|it| it.parse().ok());
+            bail!(WrongServer::Outdated { release, process });
+        }
         if let Some(check) = &self.check {
-            check.verify(self, &live).await?;
+            check.verify(&live)?;
         }
         Ok(live)
+    }
+
+    async fn release_of(
+        &self,
+        live: &Response,
+        connection: &mut Connection,
+    ) -> anyhow::Result<Release> {
+        let version = match live.header(header::RELEASE) {
+            Some(version) => version,
+            None => {
+                self.prepare_next_request(connection).await?;
+                let request = self.encode(&Request::get(path::STATS))?;
+                let stats = connection.sender.send_request(request).await?;
+                let stats = read_body(stats, MAX_LIVE_BYTES).await?.json::<StatsVersion>();
+                stats.with_context(|| format!("{} does not name its release", path::STATS))?.version
+            }
+        };
+        Release::parse(&version).context("the name of its release is invalid")
     }
 
     async fn prepare_next_request(&self, connection: &mut Connection) -> anyhow::Result<()> {

@@ -50,7 +50,7 @@ pub(crate) struct SendIdentity {
     /// Whether the producer gave a due time instead of a delay.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) is_absolute: bool,
-    /// The send time by the producer's clock. Absent for history entries and earlier releases.
+    /// The send time by the producer's clock. Absent for history entries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) born_ms: Option<i64>,
     /// The due time that this request gave the message.
@@ -72,11 +72,6 @@ impl SendIdentity {
     /// The current due time, and the original one if it is known.
     pub(crate) fn due_times(&self) -> impl Iterator<Item = i64> {
         [self.due_ms].into_iter().chain(self.sent_due_ms)
-    }
-
-    /// Whether the message may have been rescheduled to a later time.
-    pub(crate) fn is_postponed(&self) -> bool {
-        self.sent_due_ms < Some(self.due_ms)
     }
 
     /// The earliest time at which a copy can have become due.

@@ -165,14 +165,6 @@ pub(crate) struct JournalScope {
     /// The proxies that have shut down empty, or that an operator has removed or retired.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) removed: BTreeSet<String>,
-    /// The addresses of the proxies that this one has replaced. Only release 0.2.0 (format 4) reads
-    /// this.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) represented: BTreeSet<String>,
-    /// Whether this proxy replays the changes that it missed. Only release 0.2.0 (format 4) reads
-    /// this.
-    #[serde(default)]
-    pub(crate) checks_requests: bool,
     /// Set while this proxy loads a queue's copies into its store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) load: Option<LoadState>,

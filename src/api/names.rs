@@ -84,10 +84,10 @@ pub(crate) struct NameWithdrawal {
     /// For a replace: the floor of the new message lasts at least until then. Zero if unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) latest_due_ms: i64,
-    /// Makes the result list the withdrawn messages. Releases up to 0.5.0 ignore it.
+    /// Makes the result list the withdrawn messages.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) wants_report: bool,
-    /// Who has requested it. Releases up to 0.5.0 ignore it, and do not send it.
+    /// Who has requested it.
     #[serde(default)]
     #[schema(value_type = String)]
     pub(crate) actor: Actor,
@@ -170,7 +170,7 @@ pub(crate) struct PendingOccurrence {
     pub(crate) due_ms: i64,
     /// Its rule gives another time.
     pub(crate) is_rescheduled: bool,
-    /// A digest of its rule. Missing from release 0.4.0, and after the clock has stepped back.
+    /// A digest of its rule. Missing after the clock has stepped back.
     #[serde(default)]
     pub(crate) rule: Option<u64>,
 }
@@ -198,7 +198,7 @@ pub(crate) struct NameResult {
     /// The earliest one of the series that a search has found.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) occurrence: Option<PendingOccurrence>,
-    /// Those of all series that were found or withdrawn. Missing from release 0.4.0.
+    /// Those of all series that were found or withdrawn.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) occurrences: BTreeSet<PendingOccurrence>,
     #[serde(skip_serializing_if = "is_default")]
@@ -228,12 +228,6 @@ pub(crate) struct NameResult {
     /// This proxy's own store could not be searched.
     #[serde(skip)]
     pub(crate) has_failed: bool,
-    /// A peer runs a release without series.
-    #[serde(skip)]
-    pub(crate) lacks_series_support: bool,
-    /// A peer runs a release that ignores the pause of a series.
-    #[serde(skip)]
-    pub(crate) lacks_pause_support: bool,
 }
 
 impl NameResult {
@@ -307,22 +301,26 @@ impl NameResult {
 }
 
 /// One result for each step.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct NameResults {
     pub(crate) results: Vec<NameResult>,
-    /// False for releases before 0.4.0.
+    /// Always true. Release 0.6.0 registers no series without it.
     #[serde(default)]
-    pub(crate) supports_series: bool,
-    /// False for releases before 0.5.0.
+    supports_series: bool,
+    /// Always true. Release 0.6.0 pauses no series without it.
     #[serde(default)]
-    pub(crate) supports_pauses: bool,
+    supports_pauses: bool,
+}
+
+impl NameResults {
+    pub(crate) fn new(results: Vec<NameResult>) -> Self {
+        Self { results, supports_series: true, supports_pauses: true }
+    }
 }
 
 impl Merge for NameResults {
     fn merge(&mut self, other: Self) {
-        self.supports_series &= other.supports_series;
-        self.supports_pauses &= other.supports_pauses;
         let mut others = other.results.into_iter();
         for own in &mut self.results {
             own.include(
@@ -355,13 +353,8 @@ mod tests {
 
     #[test]
     fn a_missing_result_is_undecided() {
-        let mut own = NameResults {
-            results: vec![NameResult::default(); 2],
-            supports_series: true,
-            supports_pauses: true,
-        };
-        own.merge(NameResults { results: vec![NameResult::default()], ..NameResults::default() });
-        assert!(!own.supports_series);
+        let mut own = NameResults::new(vec![NameResult::default(); 2]);
+        own.merge(NameResults::new(vec![NameResult::default()]));
         assert_eq!(
             Vec::from_iter(own.results.iter().map(|it| it.undecided.is_some())),
             [false, true]

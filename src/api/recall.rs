@@ -72,7 +72,7 @@ pub(crate) struct RecallCandidate {
 }
 
 /// The step of a recall that a peer must execute. Without one, the peer executes the whole recall.
-/// Sent in [`super::header::RECALL_STEP`], because earlier releases reject unknown body fields.
+/// Sent in [`super::header::RECALL_STEP`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum RecallStep {

@@ -1,7 +1,6 @@
 //! The state of proxies, topics and brokers, and the forecast.
 
 mod codes;
-mod compat;
 mod conditions;
 mod overrides;
 mod summary;
@@ -96,12 +95,12 @@ pub(crate) struct Status {
     /// Unmet conditions of `/ready`.
     pub(crate) missing: BTreeSet<String>,
     /// Everything that is wrong: causes before their effects, and then by severity. At most 50 for
-    /// each code and proxy. Earlier releases do not have this field.
-    pub(crate) conditions: Option<Vec<Condition>>,
-    /// The background work that is running or blocked. Releases up to 0.5.0 do not have this field.
-    pub(crate) unfinished: Option<Vec<Unfinished>>,
-    /// The overrides that are in effect. Releases up to 0.5.0 do not have this field.
-    pub(crate) overrides: Option<Vec<ActiveOverride>>,
+    /// each code and proxy.
+    pub(crate) conditions: Vec<Condition>,
+    /// The background work that is running or blocked.
+    pub(crate) unfinished: Vec<Unfinished>,
+    /// The overrides that are in effect.
+    pub(crate) overrides: Vec<ActiveOverride>,
     pub(crate) causes: Vec<Cause>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) warnings: BTreeSet<String>,
@@ -154,12 +153,6 @@ pub(crate) struct Remedy {
     pub(crate) path: String,
 }
 
-impl Status {
-    pub(crate) fn conditions(&self) -> Vec<Condition> {
-        self.conditions.clone().unwrap_or_else(|| compat::conditions_of(self))
-    }
-}
-
 impl Merge for Status {
     fn merge(&mut self, other: Self) {
         add(&mut self.pending, other.pending);
@@ -173,10 +166,9 @@ impl Merge for Status {
         combine(&mut self.refuses, other.refuses, |own, _| own);
         self.closed.extend(other.closed);
         self.missing.extend(other.missing);
-        let conditions = self.conditions.get_or_insert_default();
-        conditions.extend(other.conditions.into_iter().flatten());
-        consolidate(conditions);
-        self.unfinished.get_or_insert_default().extend(other.unfinished.into_iter().flatten());
+        self.conditions.extend(other.conditions);
+        consolidate(&mut self.conditions);
+        self.unfinished.extend(other.unfinished);
         self.causes.extend(other.causes);
         self.warnings.extend(other.warnings);
         self.name_servers.extend(other.name_servers);
@@ -185,12 +177,8 @@ impl Merge for Status {
     }
 
     fn label(&mut self, proxy: &str) {
-        let mut conditions = self.conditions();
-        for condition in &mut conditions {
-            condition.proxies = vec![proxy.to_owned()];
-        }
-        self.conditions = Some(conditions);
-        self.unfinished.iter_mut().flatten().for_each(|it| it.proxy = Some(proxy.to_owned()));
+        self.conditions.iter_mut().for_each(|it| it.proxies = vec![proxy.to_owned()]);
+        self.unfinished.iter_mut().for_each(|it| it.proxy = Some(proxy.to_owned()));
         self.causes.iter_mut().for_each(|cause| cause.proxy = Some(proxy.to_owned()));
         self.journals.iter_mut().for_each(|it| it.proxy = Some(proxy.to_owned()));
     }
@@ -325,9 +313,8 @@ pub(crate) struct Forecast {
     pub(crate) exact_to_ms: i64,
     /// The peak delivery rate since startup.
     pub(crate) fastest_per_second: f64,
-    /// How many messages are due after the last bar. Absent if a proxy's release does not count them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) later: Option<u64>,
+    /// How many messages are due after the last bar.
+    pub(crate) later: u64,
     /// The `from` of a forecast that starts with the first of those messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) later_from_ms: Option<i64>,
@@ -338,9 +325,8 @@ impl Forecast {
     pub(crate) fn end_at(&mut self, to_ms: i64) {
         let kept = self.bars.partition_point(|bar| bar.from_ms < to_ms);
         let removed = self.bars.split_off(kept);
-        let Some(later) = &mut self.later else { return };
         for bar in &removed {
-            add(later, bar.due);
+            add(&mut self.later, bar.due);
         }
         if let Some(first) = removed.iter().find(|bar| bar.due > 0) {
             self.later_from_ms = Some(first.from_ms);
@@ -370,11 +356,8 @@ impl Merge for Forecast {
         self.exact_to_ms = self.exact_to_ms.max(other.exact_to_ms);
         self.fastest_per_second += other.fastest_per_second;
         merge_by(&mut self.bars, other.bars, |it| it.to_ms);
-        self.later = self.later.zip(other.later).map(|(own, more)| own.saturating_add(more));
-        self.later_from_ms = match self.later {
-            Some(_) => self.later_from_ms.into_iter().chain(other.later_from_ms).min(),
-            None => None,
-        };
+        add(&mut self.later, other.later);
+        combine(&mut self.later_from_ms, other.later_from_ms, Ord::min);
     }
 }
 
@@ -476,12 +459,10 @@ mod tests {
             later_from_ms,
             ..Forecast::default()
         };
-        let mut all = of_proxy(Some(0), None);
-        all.merge(of_proxy(Some(2), Some(70)));
-        all.merge(of_proxy(Some(3), Some(50)));
-        assert_eq!((all.later, all.later_from_ms), (Some(5), Some(50)));
-        all.merge(of_proxy(None, None));
-        assert_eq!((all.bars[0].due, all.later, all.later_from_ms), (4, None, None));
+        let mut all = of_proxy(0, None);
+        all.merge(of_proxy(2, Some(70)));
+        all.merge(of_proxy(3, Some(50)));
+        assert_eq!((all.bars[0].due, all.later, all.later_from_ms), (3, 5, Some(50)));
     }
 
     #[test]

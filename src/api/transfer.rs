@@ -210,7 +210,7 @@ impl Merge for ImportChecked {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Evacuated {
     pub(crate) moved: usize,
-    /// Messages that both proxies deliver. Only release 0.1.0 reports any.
+    /// Always 0. The `evacuate` command of release 0.6.0 requires it.
     pub(crate) twice: usize,
     /// Each message's id here and at the target.
     pub(crate) ids: Vec<[String; 2]>,

@@ -180,10 +180,7 @@ impl App {
         let context = &self.context;
         let peers = &context.services.peers;
         let data_dir = &context.settings.data_dir;
-        let files = Arc::new(SavedFiles::new(data_dir, context.store.clone(), Arc::clone(peers)));
-        if peers.is_enabled() {
-            self.tasks.spawn_long_lived(Arc::clone(&files).watch_copies().map(Ok));
-        }
+        let files = Arc::new(SavedFiles::open(data_dir, context.store.clone(), Arc::clone(peers)));
         self.final_steps.saved_files = Some(Arc::clone(&files));
         files
     }

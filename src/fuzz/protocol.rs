@@ -15,7 +15,7 @@ use crate::remoting::properties::name::{self, DELAYS};
 use crate::remoting::route::{self, AddressMapper, BrokerId};
 use crate::remoting::{scan, stored};
 use crate::store::{Held, TimerId};
-use crate::timers::export_format::{self, LineFormat};
+use crate::timers::export_format;
 
 fn send(code: i32, properties: &[u8], body: &[u8]) -> Command {
     let ext = [("a", "shop"), ("b", "Orders"), ("e", "0"), ("f", "0"), ("g", "1"), ("h", "0")];
@@ -103,7 +103,7 @@ pub(super) fn import_line(input: &[u8]) -> bool {
     let Ok(first) = export_format::read(input, None, NOW_MS) else { return false };
     let held = Held { id: TimerId(64), hold: first.hold };
     let mut lines = [Vec::new(), Vec::new()];
-    export_format::write(&held, None, LineFormat::Exact, &mut lines[0]).unwrap();
+    export_format::write(&held, None, &mut lines[0]).unwrap();
     export_format::write_backup(&held, None, &mut lines[1]).unwrap();
     for line in lines {
         let again = export_format::read(line.trim_ascii_end(), None, NOW_MS).unwrap().hold;

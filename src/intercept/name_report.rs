@@ -54,7 +54,6 @@ pub(crate) struct NameReport {
     pub(crate) due_ms: Option<EpochMs>,
     /// A pause or a skip of the name covers the new series' first occurrence.
     pub(crate) is_paused: bool,
-    /// Lacks the messages of peers up to release 0.5.0.
     pub(crate) withdrawn: Vec<ReportedMessage>,
 }
 

@@ -130,7 +130,7 @@ impl Pattern {
     }
 }
 
-/// The header of a registration, with a rule that every release with series can read.
+/// The header of a registration, with its rule in the stored syntax.
 pub(super) fn in_stored_syntax(header: &Header) -> anyhow::Result<Header> {
     let mut zone = parse_property(header, name::SCHEDULE_ZONE, |it| Ok(dialects::zone(it)?))?;
     let rule = parse_property(header, name::SCHEDULE_REPEAT, |text| {

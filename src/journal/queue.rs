@@ -52,8 +52,6 @@ pub(super) struct Queue {
     pub(super) diagnostics: Mutex<Diagnostics>,
     /// The result of the last attempt to take the messages to the target of a permanent redirect.
     pub(super) reassignment: Mutex<Option<Result<(), String>>>,
-    /// When this process last recorded a change for the queue's proxy.
-    pub(super) last_change_at: Mutex<Option<Duration>>,
     pub(super) skipped_changes: Mutex<SkippedChanges>,
     /// The copies from before the queue lost entries, while the worker keeps them.
     pub(super) old_copies: Mutex<Weak<Copies>>,
@@ -134,7 +132,6 @@ impl Queue {
             stored: Mutex::default(),
             diagnostics: Mutex::default(),
             reassignment: Mutex::default(),
-            last_change_at: Mutex::default(),
             skipped_changes: Mutex::default(),
             old_copies: Mutex::default(),
             saved_copies: Mutex::default(),

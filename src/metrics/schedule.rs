@@ -6,10 +6,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use super::metric_table;
 
 metric_table! {
-    #[expect(dead_code, reason = "`open_withdrawals` is kept for released dashboards")]
     pub(crate) struct NameMetrics, prefix "names_" {
-        /// Always 0, because the producer repeats an unconfirmed request.
-        open_withdrawals: Gauge,
         /// Messages of this proxy that a later message of their name has replaced.
         pub(crate) replaced: Counter,
         /// Messages of this proxy that a send with `SCHEDULE_MODE=cancel` has cancelled.

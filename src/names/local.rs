@@ -59,7 +59,7 @@ impl NameService {
         // Read the floors after the search, because a message's floor is written before it is
         // removed.
         self.find_floors(steps, &mut results).await;
-        NameResults { results, supports_series: true, supports_pauses: true }
+        NameResults::new(results)
     }
 
     /// Searches this proxy's store for the name. Returns the result and the matching records.

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::NameService;
 use crate::api::client::Request;
-use crate::api::names::{MAX_STEPS, NameResult, NameResults, NameStep, NameSteps};
+use crate::api::names::{MAX_STEPS, NameResult, NameStep, NameSteps};
 use crate::api::{Merged, path};
 use crate::peers::Extent;
 use crate::util::rounds::Rounds;
@@ -103,22 +103,13 @@ impl NameService {
         let request = if peers.has_peers() { request.json(&steps) } else { request };
         let local = async { Ok(self.run_here(&steps.steps).await) };
         let responses = peers.gather(&request, local).await;
-        let older = responses.errors.iter().filter(|(_, problem)| problem.is_not_found());
-        let older: Vec<_> = older
-            .map(|(peer, _)| format!("{peer} runs a release that does not support named messages"))
-            .collect();
         let mut missing = Merged::complete(());
-        let NameResults { mut results, supports_series, supports_pauses } = match responses.merge()
-        {
-            Ok(merged) => missing.add_missing(merged),
+        let mut results = match responses.merge() {
+            Ok(merged) => missing.add_missing(merged).results,
             Err(problem) => return vec![NameResult::undecided(problem); steps.steps.len()],
         };
         self.table.raise_latest_half(results.iter().map(|it| it.latest_half).max().unwrap_or(0));
-        for result in &mut results {
-            result.lacks_series_support = !supports_series || !older.is_empty();
-            result.lacks_pause_support = !supports_pauses || !older.is_empty();
-        }
-        missing.problems.extend(older.into_iter().chain(peers.unsearched()));
+        missing.problems.extend(peers.unsearched());
         if let Err(cause) = missing.into_complete() {
             for result in &mut results {
                 result.undecided.get_or_insert_with(|| cause.to_string());

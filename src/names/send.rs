@@ -223,8 +223,6 @@ impl NamedSend {
     fn check_series(&self, found: &[NameResult]) -> Result<(), &'static str> {
         if self.found_for_keeps(found).any(|it| it.occurrence.is_some()) {
             Err("SCHEDULE_MODE=keep cannot be used with the name of a series")
-        } else if self.registers_series() && found.iter().any(|it| it.lacks_series_support) {
-            Err("a peer of this proxy does not support series; upgrade every proxy to 0.4.0")
         } else {
             Ok(())
         }

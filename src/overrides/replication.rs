@@ -172,7 +172,6 @@ impl Overrides {
         forget_removals((&self.name_targets, &mut versions.name_targets), oldest_ms);
         self.forget_queues_that_left_before(oldest_ms);
         self.forget_unlisted_proxies(oldest_ms);
-        self.saved_files.clear();
     }
 }
 

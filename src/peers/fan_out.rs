@@ -10,7 +10,6 @@ use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
 use super::addresses::label;
-use super::compat::legacy_owners;
 use super::members::Member;
 use super::owners::Owners;
 use super::responses::Responses;
@@ -18,7 +17,7 @@ use super::scope::{Extent, ScopeSnapshot};
 use super::{Candidate, Peers};
 use crate::api::actor::Actor;
 use crate::api::changes::{HasResults, Results};
-use crate::api::client::{Request, Response, unexpected};
+use crate::api::client::{Request, Response, WrongServer};
 use crate::api::journal::JournalScope;
 use crate::api::problem::Problem;
 use crate::api::{Merge, Merged, header};
@@ -46,8 +45,6 @@ pub(crate) struct FanOut {
     timeout: Duration,
     /// Peers that did not respond. Later exchanges skip them.
     unanswered: BTreeSet<String>,
-    /// The peers without a store id that have responded.
-    legacy: HashSet<SocketAddr>,
     /// Set if the request concerns messages, for which a journal's owner responds.
     extent: Option<Extent>,
     /// The journal scopes of this proxy and of the peers that responded in the last exchange.
@@ -63,7 +60,6 @@ impl FanOut {
             actor: Actor::default(),
             timeout,
             unanswered: BTreeSet::new(),
-            legacy: HashSet::new(),
             extent: None,
             scopes: Vec::new(),
         }
@@ -134,12 +130,20 @@ impl FanOut {
         all.silent.clone_from(&self.unanswered);
         all.unsearched = self.unsearched();
         for (address, response) in remote {
-            all.push(
-                address,
-                response.bytes().and_then(|body| T::decode(body).map_err(unexpected)),
-            );
+            all.push(address, response.json());
         }
+        all.errors.extend(self.outdated_peers());
         all
+    }
+
+    /// These peers are silent, but known to run. So they make a result incomplete even if no journal
+    /// shows that they have messages.
+    fn outdated_peers(&self) -> impl Iterator<Item = (String, Problem)> {
+        self.unanswered.iter().filter_map(|peer| {
+            let server = self.peers.as_ref()?.wrong_server(peer)?;
+            let is_outdated = matches!(server, WrongServer::Outdated { .. });
+            is_outdated.then(|| (peer.clone(), Problem::unavailable(server)))
+        })
     }
 
     /// Why a message that the last exchange has not found may exist, although no response is
@@ -261,10 +265,9 @@ impl FanOut {
             && let Ok(mut retry) = Box::pin(self.gather(request, local())).await.merge()
             && !retry.is_partial()
         {
-            let legacy_owners = Box::pin(legacy_owners(&self.legacy, &mut merged.body)).await;
             let has_all_journals = self.has_all_journals();
             for (first, second) in merged.body.results().zip(retry.body.results()) {
-                first.add_retry(std::mem::take(second), &legacy_owners);
+                first.add_retry(std::mem::take(second));
                 first.settle_departed(|store| peers.members.has_left(store));
                 if has_all_journals {
                     first.settle_taken_over();
@@ -335,13 +338,10 @@ impl FanOut {
                 let scope = response.journal_scope();
                 let journal = scope.as_ref().map(|it| it.name.clone());
                 self.scopes.extend(scope);
-                match response.header(header::STORE) {
-                    Some(store) if stores.insert(store.clone()) => {
-                        let member = Member { address, name, journal };
-                        peers.members.insert(&store, &process, member);
-                    }
-                    Some(_) => {}
-                    None => _ = self.legacy.insert(address),
+                if let Some(store) = response.header(header::STORE)
+                    && stores.insert(store.clone())
+                {
+                    peers.members.insert(&store, &process, Member { address, name, journal });
                 }
                 responses.push((address.to_string(), response));
             }

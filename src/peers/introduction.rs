@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::Method;
 
-use super::compat::{OutdatedPeers, update_outdated};
 use super::members::Member;
 use super::moves::{MoveDetector, NAME_CACHE_TIME};
 use super::resolution::Resolution;
@@ -24,16 +23,11 @@ impl Peers {
     pub(super) async fn introduce(
         self: &Arc<Self>,
         introduction: &Introduction,
-        outdated: &mut OutdatedPeers,
         moves: &mut MoveDetector,
     ) {
-        let request = |address: &str| match outdated.contains_key(address) {
-            true => Request::get(path::LIVE),
-            false => Request::new(Method::POST, path::INTRODUCTION).query(introduction),
-        };
+        let request = Request::new(Method::POST, path::INTRODUCTION).query(introduction);
         let mut fan_out = self.fan_out();
-        let responses = fan_out.send(request).await;
-        update_outdated(outdated, &responses);
+        let responses = fan_out.send(|_| request.clone()).await;
         let state_of = |(address, response): &(String, Response)| {
             let mut state: PeerState = response.json().ok()?;
             // A sidecar on another machine serves only its own applications.
@@ -131,9 +125,7 @@ impl Peers {
         };
         let ((name, live), has_moved) =
             tokio::join!(self.ping_new_address(address, name), check_former);
-        if live.as_ref().is_err_and(|err| err.wrong_server() == Some(WrongServer::OtherCluster))
-            || self.verifier.is_foreign(&process)
-        {
+        if live.as_ref().is_err_and(|err| err.wrong_server() == Some(WrongServer::OtherCluster)) {
             return Err(WrongServer::OtherCluster);
         }
         let responds_there = live.is_ok_and(|it| it.header(header::STORE).as_ref() == Some(&store));
@@ -193,6 +185,7 @@ mod tests {
     use tokio::time::{Instant, timeout};
 
     use super::*;
+    use crate::api::release;
     use crate::api::status::Live;
 
     fn peers_of(host: &str, dir: &tempfile::TempDir) -> Peers {
@@ -216,7 +209,12 @@ mod tests {
     ) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let headers = [(header::STORE, store), (header::PROCESS, process)];
+        let headers = [
+            (header::STORE, store),
+            (header::PROCESS, process),
+            (header::BROKERS, ""),
+            (header::RELEASE, release::CURRENT),
+        ];
         let respond = async move || (headers, axum::Json(Live::default()));
         let introduce = axum::routing::post(async move || (headers, axum::Json(state)));
         let router = axum::Router::new().route(path::INTRODUCTION, introduce).fallback(respond);
@@ -278,7 +276,7 @@ mod tests {
                 ["a", "own", "127.0.0.1:1", "pod"].map(String::from);
             let introduction = Introduction { store, process, admin, host };
 
-            peers.introduce(&introduction, &mut <_>::default(), &mut <_>::default()).await;
+            peers.introduce(&introduction, &mut <_>::default()).await;
 
             assert_eq!(peers.states().responses.len(), 1);
             assert_eq!(peers.states().is_complete, is_complete);

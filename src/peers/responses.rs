@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use super::compat::is_from_earlier_release;
 use crate::api::problem::{Preview, Problem};
 use crate::api::{Merge, Merged};
 
@@ -37,10 +36,6 @@ impl<T: Merge> Responses<T> {
     pub(super) fn push(&mut self, proxy: String, response: Result<T, Problem>) {
         match response {
             Ok(body) => self.bodies.push((proxy, body)),
-            Err(problem) if is_from_earlier_release(&problem) => {
-                let detail = format!("runs a release without this request ({problem})");
-                self.errors.push((proxy, Problem::unavailable(detail)));
-            }
             Err(problem) => self.errors.push((proxy, problem)),
         }
     }

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::sync::ask;
 use super::{Peers, SHORT_TIMEOUT};
-use crate::api::client::{Request, WrongServer};
+use crate::api::client::Request;
 use crate::api::journal::{JournalQueue, JournalScope, Journals};
 use crate::api::path;
 use crate::net::dns;
@@ -56,7 +56,7 @@ impl Peers {
     /// `peer` is an address, or an entry of `--peers` that did not resolve.
     async fn is_stopped(&self, peer: &str) -> bool {
         if let Some(server) = self.wrong_server(peer) {
-            return server != WrongServer::UnknownCluster;
+            return !server.may_be_peer();
         }
         let Ok(address) = peer.parse::<std::net::SocketAddr>() else {
             let resolved = dns::resolve(peer, dns::REFRESH_WAIT).await;

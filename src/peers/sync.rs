@@ -11,7 +11,6 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::addresses::{LOAD_BALANCED_PROBLEM, parse_label};
-use super::compat::OutdatedPeers;
 use super::moves::MoveDetector;
 use super::resolution::Resolution;
 use super::{FanOut, Peers};
@@ -39,11 +38,9 @@ impl Peers {
         guard: StartupGuard,
     ) {
         let mut guard = Some(guard);
-        // Avoids repeating a push. An earlier release ignores unknown fields, so it never catches
-        // up.
+        // Avoids repeating a push. A peer of another release may ignore a field, and never catch up.
         let mut last_push = None;
         let mut samples = FIRST_SAMPLES;
-        let mut outdated = OutdatedPeers::new();
         let mut moves = MoveDetector::default();
         loop {
             let served = self.sync_schedule.begin();
@@ -52,7 +49,7 @@ impl Peers {
             let ((others, mut errors), (), ()) = tokio::join!(
                 ask::<Overrides>(&mut fan_out, Request::get(path::OVERRIDES)),
                 self.sample_addresses(&resolution, samples),
-                self.introduce(&introduction, &mut outdated, &mut moves)
+                self.introduce(&introduction, &mut moves)
             );
             samples = 1;
             for (peer, cause) in &errors {
@@ -210,8 +207,6 @@ pub(super) async fn ask<T: DeserializeOwned>(
     for (peer, response) in responses {
         match response.json() {
             Ok(body) => all.push(body),
-            // Release 0.1.0 has no routes for overrides and journals.
-            Err(problem) if problem.is_not_found() => {}
             Err(problem) => drop(errors.insert(peer, problem.to_string())),
         }
     }

@@ -7,26 +7,24 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::PeerMembers;
-use super::compat::brokers_of_older_peer;
 use super::network::PeerNetwork;
 use crate::api::client::{AdminClient, ProxyCheck, Response, WrongServer};
 use crate::api::header;
 
 /// A proxy reports only the smallest hashes, so two similar lists still have some in common.
 const MAX_HASHES: usize = 32;
-const MAX_VERDICTS: usize = 1_000;
+const MAX_REMEMBERED: usize = 1_000;
 
 pub(crate) struct PeerVerifier {
     network: PeerNetwork,
     pub(crate) own_process: String,
     members: Option<Arc<PeerMembers>>,
-    /// Whether each of the latest processes belongs to this cluster. That holds while it runs.
-    verdicts: Mutex<VecDeque<(String, bool)>>,
+    /// The latest processes that were found to belong to this cluster. That holds while they run.
+    verified: Mutex<VecDeque<String>>,
     /// The process of each store that is a member only because it has introduced itself.
     unverified: Mutex<BTreeMap<String, String>>,
 }
@@ -41,7 +39,7 @@ impl PeerVerifier {
             network,
             own_process,
             members,
-            verdicts: Mutex::default(),
+            verified: Mutex::default(),
             unverified: Mutex::default(),
         })
     }
@@ -61,15 +59,9 @@ impl PeerVerifier {
         Vec::from_iter(self.own_hashes().into_iter().take(MAX_HASHES)).join(",")
     }
 
-    /// Whether this process is of an earlier release and of another cluster. It does not check whom
-    /// it sends requests to.
-    pub(crate) fn is_foreign(&self, process: &str) -> bool {
-        self.verdict(process) == Some(false)
-    }
-
     pub(super) fn add_unverified(&self, store: &str, process: &str) {
         let mut unverified = self.unverified.lock();
-        if unverified.len() < MAX_VERDICTS {
+        if unverified.len() < MAX_REMEMBERED {
             unverified.insert(store.to_owned(), process.to_owned());
         }
     }
@@ -79,61 +71,38 @@ impl PeerVerifier {
         self.network.brokers.last_listed().iter().map(hash).collect()
     }
 
-    fn verdict(&self, process: &str) -> Option<bool> {
-        self.verdicts.lock().iter().rfind(|(it, _)| it == process).map(|(_, is_ours)| *is_ours)
-    }
-
-    fn remember(&self, process: Option<String>, is_ours: bool) {
-        for (store, _) in
-            self.unverified.lock().extract_if(.., |_, it| Some(&*it) == process.as_ref())
-        {
-            if let Some(members) = self.members.as_ref().filter(|_| !is_ours) {
-                members.remove(&store, process.clone());
-            }
-        }
-        let mut verdicts = self.verdicts.lock();
-        verdicts.extend(process.map(|process| (process, is_ours)));
-        if verdicts.len() > MAX_VERDICTS {
-            verdicts.pop_front();
+    fn remember(&self, process: String) {
+        self.unverified.lock().retain(|_, it| *it != process);
+        let mut verified = self.verified.lock();
+        verified.push_back(process);
+        if verified.len() > MAX_REMEMBERED {
+            verified.pop_front();
         }
     }
 
-    async fn check(&self, client: &AdminClient, live: &Response) -> Result<(), WrongServer> {
-        let process = live.header(header::PROCESS);
-        match process.as_ref().map(|it| (*it == self.own_process, self.verdict(it))) {
-            Some((true, _) | (_, Some(true))) => return Ok(()),
-            Some((_, Some(false))) => return Err(WrongServer::OtherCluster),
-            _ => {}
-        }
-        let (ours, theirs) = (self.own_hashes(), live.header(header::BROKERS));
-        let mut members = self.members.as_ref().map(|it| it.all()).unwrap_or_default();
-        members.retain(|store, _| !self.unverified.lock().contains_key(store));
-        let is_member = live.header(header::STORE).is_some_and(|it| members.contains_key(&it));
-        if ours.is_empty() || theirs.as_deref() == Some("") {
-            return is_member.then_some(()).ok_or(WrongServer::UnknownCluster);
-        }
-        let is_ours = match theirs {
-            Some(theirs) if theirs.split(',').any(|hash| ours.contains(hash)) => true,
-            // This is not remembered: the next poll corrects a list that is outdated.
-            Some(_) => return Err(WrongServer::OtherCluster),
-            None => match brokers_of_older_peer(client, &self.network).await {
-                Some(theirs) => !theirs.is_disjoint(&self.network.brokers.last_listed()),
-                // A proxy on a new disk must still be able to join during a rolling upgrade.
-                None if is_member || members.is_empty() => true,
-                None => return Err(WrongServer::OtherCluster),
-            },
-        };
-        self.remember(process, is_ours);
-        is_ours.then_some(()).ok_or(WrongServer::OtherCluster)
+    fn is_verified_member(&self, store: &str) -> bool {
+        let is_member = self.members.as_ref().is_some_and(|it| it.all().contains_key(store));
+        is_member && !self.unverified.lock().contains_key(store)
     }
 }
 
 impl ProxyCheck for PeerVerifier {
-    fn verify<'a>(
-        &'a self,
-        client: &'a AdminClient,
-        live: &'a Response,
-    ) -> BoxFuture<'a, Result<(), WrongServer>> {
-        self.check(client, live).boxed()
+    fn verify(&self, live: &Response) -> Result<(), WrongServer> {
+        let header = |name| live.header(name).ok_or(WrongServer::UnknownCluster);
+        let process = header(header::PROCESS)?;
+        if process == self.own_process || self.verified.lock().contains(&process) {
+            return Ok(());
+        }
+        let (ours, theirs) = (self.own_hashes(), header(header::BROKERS)?);
+        if ours.is_empty() || theirs.is_empty() {
+            let is_member = self.is_verified_member(&header(header::STORE)?);
+            return is_member.then_some(()).ok_or(WrongServer::UnknownCluster);
+        }
+        // A mismatch is not remembered: the next poll corrects a list that is outdated.
+        if !theirs.split(',').any(|hash| ours.contains(hash)) {
+            return Err(WrongServer::OtherCluster);
+        }
+        self.remember(process);
+        Ok(())
     }
 }

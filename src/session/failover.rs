@@ -192,12 +192,7 @@ mod tests {
     use crate::peers::PeerNetwork;
 
     fn failover() -> Failover {
-        let network = PeerNetwork {
-            tls: None,
-            brokers: Arc::default(),
-            namesrv: vec![],
-            namesrv_options: <_>::default(),
-        };
+        let network = PeerNetwork::default();
         let (admin, dir) = (([127, 0, 0, 1], 0).into(), tempfile::tempdir().unwrap());
         let scope = Box::new(|| None);
         let peers = Peers::new(vec![], admin, &Disk::default(), dir.path(), 1, network, scope);

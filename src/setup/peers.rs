@@ -182,8 +182,7 @@ impl PeerCheck<'_> {
         let own =
             [("retry-delays", retry_delays.to_string()), ("max-pending", max_pending.to_string())];
         for (flag, value) in own {
-            // Earlier releases lack the flags.
-            if Some(stats.flag(flag)).filter(|it| !it.is_empty()).unwrap_or("off") != value {
+            if stats.flag(flag) != value {
                 add(Note, &format!("its --{flag} differs; give all proxies the same"));
             }
         }
@@ -230,6 +229,7 @@ impl PeerCheck<'_> {
 fn describe_failure(err: &anyhow::Error) -> (Verdict, String) {
     match err.downcast_ref().and_then(ClientError::wrong_server) {
         Some(server @ WrongServer::UnknownCluster) => (Note, server.to_string()),
+        Some(server @ WrongServer::Outdated { .. }) => (Failed, server.to_string()),
         Some(server) => (Failed, format!("{server}; it gets no request, so correct --peers")),
         // One proxy has to start first.
         None => {

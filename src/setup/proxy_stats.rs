@@ -6,9 +6,9 @@ use serde::Deserialize;
 
 use super::findings::REQUEST_TIMEOUT;
 use crate::api::client::{AdminClient, Request};
-use crate::api::header;
+use crate::api::{header, path};
 
-/// A part of `/api/v1/stats`, which every release serves without a token.
+/// A part of `/api/v1/stats`, which needs no token.
 #[derive(Deserialize)]
 pub(crate) struct ProxyStats {
     pub(crate) pending: u64,
@@ -21,7 +21,7 @@ pub(crate) struct ProxyStats {
 
 impl ProxyStats {
     pub(crate) async fn fetch(client: &AdminClient) -> anyhow::Result<Self> {
-        let request = Request::get("/api/v1/stats").max_response_bytes(1 << 20);
+        let request = Request::get(path::STATS).max_response_bytes(1 << 20);
         let response = client.send(&request, REQUEST_TIMEOUT).await?;
         let store = response.header(header::STORE);
         Ok(Self { store, process: response.header(header::PROCESS), ..response.json()? })

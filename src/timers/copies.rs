@@ -1,6 +1,5 @@
 //! Finds and changes the local copies of a message that were left by a producer's retries.
 
-mod compat;
 mod everywhere;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -11,7 +10,7 @@ use futures_util::future::try_join_all;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub(crate) use self::everywhere::{CopyStage, Originals};
+pub(crate) use self::everywhere::CopyStage;
 use super::change::UNSTORED_TIMEOUT;
 use super::describe::text;
 use super::resolve::{Operation, with_deadline};

@@ -6,7 +6,6 @@ use base64::engine::general_purpose::STANDARD;
 use super::resolve::Operation;
 use super::timer::{Timer, TimerState};
 use crate::api::actor::DescribedActor;
-use crate::api::changes::SERIES_ENDED;
 use crate::api::messages::{Delivered, EndedAs, Message, MessageState, Series};
 use crate::api::names::TopicAndName;
 use crate::api::series::{DescribedRun, Run};
@@ -148,7 +147,7 @@ impl Timer {
             EndedAs::Expired => "it has expired, and was saved in expired/".to_owned(),
         });
         if self.is_cancelled_series(operation) {
-            cause = Some(SERIES_ENDED.to_owned());
+            cause = Some("the whole series has ended".to_owned());
         }
         let unreplicated = self.unreplicated.as_ref().map(ToString::to_string);
         let parts = [cause, self.state.explanation(), unreplicated];

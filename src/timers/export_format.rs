@@ -24,7 +24,6 @@ use std::borrow::Cow;
 
 use anyhow::{Context, bail, ensure};
 
-pub(crate) use self::header::LineFormat;
 use self::json::{Line, is_compact_text};
 use self::record::listed_properties;
 pub(crate) use self::record::{ExportEntry, ExportRecord, TEMPLATE_TOPIC};
@@ -56,12 +55,11 @@ pub(crate) struct ImportedMessage {
 pub(crate) fn write(
     held: &Held,
     account: Option<&ProxyAccount>,
-    format: LineFormat,
     out: &mut Vec<u8>,
 ) -> anyhow::Result<()> {
     let (line, send) = to_line(held, account)?;
     let body = body_text(&held.hold.body).map(Cow::Borrowed);
-    header::add_to(Line { body, ..line }, send.header, format).write(&held.hold.body, out)
+    header::add_to(Line { body, ..line }, send.header).write(&held.hold.body, out)
 }
 
 /// Appends the backup line of a message. `account` is the proxy's account.
@@ -71,7 +69,7 @@ pub(crate) fn write_backup(
     out: &mut Vec<u8>,
 ) -> anyhow::Result<()> {
     let (line, send) = to_line(held, account)?;
-    let line = header::add_to(line, send.header.clone(), LineFormat::Exact);
+    let line = header::add_to(line, send.header.clone());
     let send = Send::of(&send.header).context("the record is not a send request")?;
     let properties = line.fields.is_some().then(|| listed_properties(send.properties()));
     Line { queue: Some(held.hold.lane.queue), properties, ..line }.write(&held.hold.body, out)
@@ -88,7 +86,9 @@ fn to_line(
     }
     let header = stored::decode(&hold.header)?;
     let mut send = Command { header, ..Command::request(0, &[], hold.body.clone()) };
-    let seal = account.and_then(|account| export_seal::apply(&mut send, account));
+    if let Some(account) = account {
+        export_seal::apply(&mut send, account);
+    }
     let line = Line {
         id: Some(message_id::short(held.id.0)),
         topic: Some(text(&hold.lane.topic)),
@@ -99,7 +99,6 @@ fn to_line(
         series: hold.is_series().then_some(true),
         client: Some(hold.client.clone()),
         marks: Some(marks(&text(&hold.keys)).to_owned()).filter(|marks| !marks.is_empty()),
-        seal,
         ..Line::default()
     };
     Ok((line, send))
@@ -223,7 +222,7 @@ mod tests {
         for body in [&b"hello"[..], b"\xff\x00"] {
             let held = held(body);
             let mut line = Vec::new();
-            write(&held, None, LineFormat::Exact, &mut line).unwrap();
+            write(&held, None, &mut line).unwrap();
             let imported = read(&line, None, NOW).unwrap();
             assert_eq!(imported.id, message_id::short(77));
             assert_eq!(producer_keys(&imported.hold.keys), b"k1 k2");
@@ -232,13 +231,7 @@ mod tests {
 
             // Transfer it again, to a third proxy.
             let mut third_hop = Vec::new();
-            write(
-                &Held { id: TimerId(3), hold: imported.hold },
-                None,
-                LineFormat::Exact,
-                &mut third_hop,
-            )
-            .unwrap();
+            write(&Held { id: TimerId(3), hold: imported.hold }, None, &mut third_hop).unwrap();
             let third_hop = read(&third_hop, None, NOW).unwrap();
             let keys: Vec<_> = third_hop.hold.keys.split(|byte| *byte == b' ').collect();
             assert!(
@@ -264,7 +257,7 @@ mod tests {
         held.hold.header = Signer::Proxy(crate::acl::Grant::for_operator()).encode(&header);
         let mut line = Vec::new();
         let mut backup = Vec::new();
-        write(&held, Some(&own), LineFormat::Exact, &mut line).unwrap();
+        write(&held, Some(&own), &mut line).unwrap();
         write_backup(&held, Some(&own), &mut backup).unwrap();
         let mut restored = read(&line, Some(&own), NOW).unwrap();
         restored.hold.set_restored();
@@ -298,7 +291,7 @@ mod tests {
     #[test]
     fn applies_valid_edits_and_explains_invalid_ones() {
         let mut line = Vec::new();
-        write(&held(b"x"), None, LineFormat::Exact, &mut line).unwrap();
+        write(&held(b"x"), None, &mut line).unwrap();
         let line = String::from_utf8(line).unwrap();
         let changed = |from: &str, to: &str| read(line.replacen(from, to, 1).as_bytes(), None, NOW);
         let moved = changed("\"topic\":\"Orders\"", "\"topic\":\"New\"").unwrap();
@@ -342,7 +335,7 @@ mod tests {
             let origin = origins.last().unwrap();
             hold.keys.truncate(hold.keys.len() - origin.mark.len() - 1);
             let mut written = Vec::new();
-            write(&Held { id: origin.id, hold }, None, LineFormat::Exact, &mut written).unwrap();
+            write(&Held { id: origin.id, hold }, None, &mut written).unwrap();
             assert_eq!(String::from_utf8(written).unwrap().trim_end(), line);
         }
     }
@@ -363,7 +356,7 @@ mod tests {
             let mut held = held(b"");
             let mut line = Vec::new();
             held.hold.body = vec![byte; MAX_ESCAPED_BYTES + 1].into();
-            write(&held, None, LineFormat::Exact, &mut line).unwrap();
+            write(&held, None, &mut line).unwrap();
             assert!(line.len() < held.hold.body.len() * 4 / 3 + 1_000, "{byte}: {}", line.len());
             assert!(read(&line, None, NOW).unwrap().hold.body == held.hold.body, "{byte}");
         }

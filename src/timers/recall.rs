@@ -4,13 +4,11 @@
 //! cancels. Usually the key has one message, and no body is read. In a group, all proxies report
 //! their candidates, and a second stage cancels the chosen one and its copies.
 
-mod compat;
 mod decision;
 
 use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
-use self::compat::AMBIGUOUS_WITH_OLDER_PEER;
 use self::decision::{Decision, decide, needs_content, shortlist};
 use super::change::{RECALL_TIMEOUT, UNSTORED_TIMEOUT};
 use super::resolve::{Operation, with_deadline};
@@ -307,16 +305,10 @@ impl<'a> RecallRequest<'a> {
             return peers.change(&request(self.recall, None)?, local).await;
         }
         let select = request(self.recall, Some(&RecallStep::Select))?;
-        let local = || async { Ok(self.run_here(Some(&RecallStep::Select)).await?) };
-        let mut first = Box::pin(peers.gather(&select, local())).await.merge()?;
-        let may_have_missed_copy = first.body.has_mismatch && !first.body.results.is_empty();
-        if first.body.selected.is_empty() && !may_have_missed_copy {
-            first.body.results.match_transfers();
-            if first.body.results.transferred.is_empty() || first.is_partial() {
-                return Ok(first);
-            }
-            // The message is in transit, and both of its owners may have missed it.
-            first = Box::pin(peers.gather(&select, local())).await.merge()?;
+        let local = async { Ok(self.run_here(Some(&RecallStep::Select)).await?) };
+        let first = Box::pin(peers.gather(&select, local)).await.merge()?;
+        if first.body.selected.is_empty() {
+            return Ok(first);
         }
         Box::pin(self.cancel_selected(peers, first)).await
     }
@@ -327,13 +319,9 @@ impl<'a> RecallRequest<'a> {
         peers: &mut FanOut,
         mut first: Merged<Recalled>,
     ) -> Result<Merged<Recalled>, Problem> {
-        let mut candidates = std::mem::take(&mut first.body.selected);
-        let changed = first.body.results.messages.clone();
-        let cause = if changed.is_empty() { AMBIGUOUS } else { AMBIGUOUS_WITH_OLDER_PEER };
-        candidates.extend(self.candidates_at_older_peers(peers, changed).await);
-        let chosen = match decide(candidates) {
+        let chosen = match decide(std::mem::take(&mut first.body.selected)) {
             Decision::Ambiguous => {
-                let body = Recalled::new(undecided(cause), RecallOutcome::Unknown);
+                let body = Recalled::new(undecided(AMBIGUOUS), RecallOutcome::Unknown);
                 return Ok(Merged { body, ..first });
             }
             Decision::NoMatch => Box::default(),
@@ -343,11 +331,10 @@ impl<'a> RecallRequest<'a> {
         if first.is_partial() && self.recall.due_ms.is_some() && chosen.fit != Fit::OriginalDue {
             return Ok(first);
         }
-        let step = RecallStep::Cancel(chosen.clone());
+        let step = RecallStep::Cancel(chosen);
         let local = || async { Ok(self.run_here(Some(&step)).await?) };
         let mut merged = peers.change(&request(self.recall, Some(&step))?, local).await?;
         merged.add_missing(first);
-        self.cancel_copies_at_older_peers(peers, *chosen, &mut merged).await;
         Ok(merged)
     }
 }

@@ -122,9 +122,7 @@ impl CancelRounds {
         let (this, step) =
             (Arc::clone(self), QueuedStep { step, actor, token, fence, reply: Some(reply) });
         let has_room = |steps: &[_]| steps.len() < MAX_CANCEL_STEPS;
-        if self.peers.have_cancel_rounds() {
-            self.rounds.submit(step, has_room, || |steps| this.run(steps).boxed());
-        }
+        self.rounds.submit(step, has_room, || |steps| this.run(steps).boxed());
     }
 
     async fn run(self: Arc<Self>, mut steps: Vec<QueuedStep>) {
@@ -191,7 +189,7 @@ impl CancelRounds {
     }
 }
 
-/// The peers' results for each step. Peers of earlier releases give none.
+/// The peers' results for each step.
 async fn ask_peers(
     peers: &mut FanOut,
     scope: Option<&ScopeSnapshot>,

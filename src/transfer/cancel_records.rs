@@ -12,11 +12,7 @@ use crate::timers::TimerService;
 
 const MAX_RECORDS_PER_REQUEST: usize = 50_000;
 
-/// Returns a warning if the target is of a release that has no cancel records.
-pub(super) async fn send(
-    timers: &TimerService,
-    target: &TargetClient,
-) -> anyhow::Result<Option<String>> {
+pub(super) async fn send(timers: &TimerService, target: &TargetClient) -> anyhow::Result<()> {
     // Cancels that are still queued count too.
     timers.store.sync().await?;
     let now_ms = timers.now_ms();
@@ -28,21 +24,16 @@ pub(super) async fn send(
     let mut cursor = Some(now_ms);
     while let Some(from_ms) = cursor {
         let (records, next_ms) = timers.store.list_cancels(None, from_ms).await?;
-        let has_records = !records.is_empty();
         unsent.extend(records);
         for chunk in unsent.chunks(MAX_RECORDS_PER_REQUEST) {
             let lines: String =
                 chunk.iter().map(|it| STANDARD.encode(it.export()) + "\n").collect();
-            if !target.import_cancels(lines).await? && has_records {
-                let warning = "the target's release keeps no cancel records: importing an older \
-                               export there restores the messages that were cancelled here";
-                return Ok(Some(warning.to_owned()));
-            }
+            target.import_cancels(lines).await?;
         }
         unsent.clear();
         cursor = next_ms;
     }
-    Ok(None)
+    Ok(())
 }
 
 /// Sends this proxy's cancel records to one peer before it leaves the group, so that imports and
@@ -57,9 +48,7 @@ pub(crate) async fn send_to_any_peer(timers: &TimerService, peers: &Peers) -> an
         let sent =
             async { send(timers, &TargetClient::connect(peers, &to, Some(&store)).await?).await };
         match sent.await {
-            Ok(None) => return Ok(()),
-            // The peer's release neither stores nor queries cancel records.
-            Ok(Some(_)) => {}
+            Ok(()) => return Ok(()),
             Err(err) => result = Err(err),
         }
     }

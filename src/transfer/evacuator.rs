@@ -221,16 +221,12 @@ impl Evacuator {
         let scan = Scan::new(&Filter::default(), after, limit).with_bodies(true);
         let page = self.timers.store.scan(scan).await?;
         let next = self.hand_off(page, to, &target).await?;
-        self.unreported.warning = target.warning(to, &self.peers, &self.overrides.snapshot());
+        self.unreported.warning = target.warning(&self.peers, &self.overrides.snapshot());
         if next.is_none() {
             // Copy the cancel records last, because cancels can arrive until the last page is
             // withdrawn.
             let copied = cancel_records::send(&self.timers, &target).await;
-            let warning =
-                copied.map_err(|err| TransferError::CancelsNotCopied(format!("{err:#}")))?;
-            let warnings = self.unreported.warning.take().into_iter().chain(warning);
-            self.unreported.warning = warnings.reduce(|all, next| format!("{all}; {next}"));
-            // Report these as rejections, so that clients of earlier releases fail too.
+            copied.map_err(|err| TransferError::CancelsNotCopied(format!("{err:#}")))?;
             let open_commits = (self.open_commits.get() > 0).then(|| OPEN_COMMITS.to_owned());
             let losses = self.losses.lines().into_iter().chain(open_commits);
             self.unreported.refused.extend(losses.map(|why| Refused { id: String::new(), why }));
@@ -258,7 +254,7 @@ impl Evacuator {
         }
         let recorded = name_target::record(&page, (to, target), &self.overrides, &self.peers).await;
         recorded.map_err(|err| rejection(to, &err))?;
-        let Some(handoff) = self.begin(page.messages, to, target.store.clone()).await? else {
+        let Some(handoff) = self.begin(page.messages, to, Some(target.store.clone())).await? else {
             return Ok(page.next);
         };
         let account = self.timers.settings.account.as_ref();

@@ -153,7 +153,7 @@ impl ExpiredMessages {
         let source = ImportSource::File { again: true };
         let peers =
             PeerCheck { peers: self.peers.fan_out(), ignores_missing: true, skips_held: true };
-        let results = Arc::clone(&self.importer).import(body, source, false, peers).await?;
+        let results = Arc::clone(&self.importer).import(body, source, peers).await?;
         let mut results = results.into_iter();
         let mut outcomes = Vec::with_capacity(errors.len());
         for error in errors {

@@ -12,7 +12,6 @@ use crate::metrics::Metrics;
 use crate::store::{
     Filter, Found, Held, LookupError, Loss, Lsn, Place, Rescheduled, RunningExport, Scan,
 };
-use crate::timers::export_format::LineFormat;
 use crate::timers::{Selection, Timer, TimerService};
 use crate::util::background::run_in_background;
 
@@ -54,7 +53,7 @@ pub(crate) async fn export(
     let encode = move || {
         messages.retain(|_, held| criteria.matches(&held.hold));
         let first = messages.values().take(limit);
-        let page = encode_page(first, account.as_deref(), LineFormat::Exact);
+        let page = encode_page(first, account.as_deref());
         let last = messages.keys().take(page.messages).next_back().copied();
         let is_cut = page.messages < messages.len();
         (page, if is_cut { last } else { next })
@@ -90,8 +89,8 @@ async fn begin_page(
     cursor: Option<ExportCursor>,
 ) -> Result<(ExportProgress, Vec<Loss>), TransferError> {
     let store = &timers.store;
-    let Some(ExportCursor { after, progress: Some(progress) }) = cursor else {
-        let export = store.begin_export(filter.due_ms.clone(), cursor.map(|it| it.after))?;
+    let Some(ExportCursor { after, progress }) = cursor else {
+        let export = store.begin_export(filter.due_ms.clone(), None)?;
         let end_ms = filter.due_ms.end;
         return Ok((ExportProgress { export, end_ms, state: ExportState::Intact }, Vec::new()));
     };
@@ -113,9 +112,9 @@ async fn begin_page(
 fn next_cursor(next: Option<Place>, mut progress: ExportProgress) -> Option<ExportCursor> {
     if next.is_none() && progress.state == ExportState::Partial {
         progress.state = ExportState::Failed;
-        return Some(ExportCursor { after: (progress.end_ms, Lsn(0)), progress: Some(progress) });
+        return Some(ExportCursor { after: (progress.end_ms, Lsn(0)), progress });
     }
-    Some(ExportCursor { after: next?, progress: Some(progress) })
+    Some(ExportCursor { after: next?, progress })
 }
 
 async fn select(

@@ -39,7 +39,7 @@ pub(super) struct Outgoing {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Intent {
     pub(super) target: String,
-    /// Unknown for a target of release 0.1.0.
+    /// Missing for a migration, and for a handoff to release 0.1.0.
     pub(super) target_store: Option<String>,
     pub(super) started_ms: EpochMs,
     /// Later than `started_ms` if the clock has been set back.

@@ -139,12 +139,10 @@ impl Importer {
     }
 
     /// One result for each line that is not blank. Completes even if the caller gives up.
-    /// `lacks_cancels`: the sender is a proxy of a release without cancel records.
     pub(crate) async fn import(
         self: Arc<Self>,
         body: Bytes,
         source: ImportSource,
-        lacks_cancels: bool,
         peers: PeerCheck,
     ) -> Result<Vec<ImportResult>, TransferError> {
         if self.observe_mode {
@@ -160,7 +158,8 @@ impl Importer {
         if memchr::memchr_iter(b'\n', &body).count() > MAX_IMPORT_LINES {
             return Err(TransferError::Conflict("one request may have at most 200000 lines"));
         }
-        if source == (ImportSource::File { again: false }) {
+        // An evacuation begins with an empty import, and does not depend on the receipts.
+        if source == (ImportSource::File { again: false }) && !body.is_empty() {
             self.await_recovery().await?;
         }
         let timers = Arc::clone(&self.timers);
@@ -178,9 +177,6 @@ impl Importer {
                 && let Some(journal) = &self.journal
             {
                 journal.await_recovery().await.map_err(TransferError::JournalUnavailable)?;
-            }
-            if lacks_cancels {
-                self.add_cancels(vec![self.missing_cancels()]).await?;
             }
             match source {
                 ImportSource::Handoff { store, sequence } => {

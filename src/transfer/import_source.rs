@@ -9,8 +9,6 @@ pub(crate) enum ImportSource {
     File {
         again: bool,
     },
-    /// A proxy of release 0.1.0, whose retries are indistinguishable from first attempts.
-    LegacyHandoff,
     Handoff {
         store: u64,
         sequence: i64,

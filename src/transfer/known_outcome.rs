@@ -149,10 +149,6 @@ fn ended(source: ImportSource) -> Option<(Rank, ImportOutcome)> {
     let outcome = match source {
         // Holding it again is safe in a handoff, because its source owns the message.
         ImportSource::Handoff { .. } | ImportSource::File { again: true } => return None,
-        // "Known" would make the source drop what may be the last copy.
-        ImportSource::LegacyHandoff => ImportOutcome::Refused(
-            "this proxy held it before; upgrade the source and evacuate again".to_owned(),
-        ),
         ImportSource::File { again: false } => ImportOutcome::Known(None),
     };
     Some((Rank::Ended, outcome))

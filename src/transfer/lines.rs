@@ -6,9 +6,9 @@ use std::borrow::Cow;
 use crate::acl::ProxyAccount;
 use crate::remoting::message_id;
 use crate::store::Held;
-use crate::timers::export_format::{self, LineFormat};
+use crate::timers::export_format;
 
-/// A quarter of what an import of any release accepts. A larger line gets its own page.
+/// A quarter of what an import accepts. A larger line gets its own page.
 pub(super) const MAX_PAGE_BYTES: usize = 16 << 20;
 /// The limit for one import request, and so for its check at a peer.
 pub(super) const MAX_IMPORT_LINES: usize = 200_000;
@@ -25,16 +25,15 @@ pub(super) struct EncodedPage {
 pub(super) fn encode_page<'a>(
     messages: impl Iterator<Item = &'a Held>,
     account: Option<&ProxyAccount>,
-    format: LineFormat,
 ) -> EncodedPage {
     let mut page = EncodedPage::default();
     for mut held in messages.map(Cow::Borrowed) {
-        // The importer derives this mark again. Release 0.1.0 would index it wrongly.
+        // The importer derives this mark again.
         if held.hold.original_id().is_some() {
             held.to_mut().hold.set_original_id(None);
         }
         let len = page.lines.len();
-        if let Err(cause) = export_format::write(&held, account, format, &mut page.lines) {
+        if let Err(cause) = export_format::write(&held, account, &mut page.lines) {
             page.lines.truncate(len);
             page.failures.push(encoding_failure(&held, &cause));
         } else if len > 0 && page.lines.len() > MAX_PAGE_BYTES {

@@ -79,11 +79,7 @@ fn explain_missing(responses: &Responses<ImportChecked>, count: usize) -> Vec<St
         missing.push(format!("no response from {peer}"));
     }
     for (peer, problem) in &responses.errors {
-        if problem.is_not_found() {
-            missing.push(format!("{peer} runs an earlier release"));
-        } else {
-            missing.push(format!("{peer}: {problem}"));
-        }
+        missing.push(format!("{peer}: {problem}"));
     }
     for (peer, body) in &responses.bodies {
         if body.outcomes.len() != count {

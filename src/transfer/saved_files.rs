@@ -1,8 +1,8 @@
 //! The files of expired and set-aside messages. They are not in the journal, so a graceful stop
 //! moves them to a peer.
 
-mod compat;
 mod moves;
+mod peer_copies;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,6 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::peer_copies::COPIES_DIR;
 use super::TransferError;
 use crate::api::transfer::{SavedFile, SavedFileQuery, SavedKind};
 use crate::disk::access;
@@ -33,7 +34,7 @@ pub(crate) struct SavedFiles {
     store: Store,
     peers: Arc<Peers>,
     /// Set once this proxy has listed its files to move them. It is locked while a peer's file is
-    /// written or deleted.
+    /// written.
     is_closed: Mutex<bool>,
 }
 
@@ -72,8 +73,15 @@ fn list(root: &Path) -> io::Result<BTreeSet<SavedFile>> {
 }
 
 impl SavedFiles {
-    pub(crate) fn new(data_dir: &Path, store: Store, peers: Arc<Peers>) -> Self {
-        Self { data_dir: data_dir.to_owned(), store, peers, is_closed: Mutex::default() }
+    /// May block.
+    pub(crate) fn open(data_dir: &Path, store: Store, peers: Arc<Peers>) -> Self {
+        let files =
+            Self { data_dir: data_dir.to_owned(), store, peers, is_closed: Mutex::default() };
+        // A full disk must not keep the proxy from delivering.
+        if let Err(err) = files.adopt_peer_copies() {
+            tracing::error!(%err, "the files in {COPIES_DIR}/ stay there until the next start");
+        }
+        files
     }
 
     /// Returns when the file is durable. A repeated request changes nothing.

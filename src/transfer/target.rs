@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use futures_util::future::{BoxFuture, FutureExt, ready};
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::api::client::{AdminClient, ClientError, ProxyCheck, Request, Response, WrongServer};
@@ -19,7 +18,6 @@ use crate::config::times::stamp;
 use crate::net::dns;
 use crate::overrides::{Override, Overrides, explain_name_target};
 use crate::peers::Peers;
-use crate::timers::export_format::LineFormat;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,10 +34,8 @@ pub(super) struct TargetClient {
     client: AdminClient,
     token: Option<String>,
     own_store: String,
-    /// Unknown for release 0.1.0.
-    pub(super) store: Option<String>,
+    pub(super) store: String,
     has_journal: bool,
-    pub(super) line_format: LineFormat,
 }
 
 impl TargetClient {
@@ -79,20 +75,17 @@ impl TargetClient {
             match with_store(store.cloned()).send(&Request::get(path::LIVE), CONNECT_TIMEOUT).await
             {
                 Ok(live) => {
-                    let is_exact = live.header(header::EXACT_HEADERS).is_some();
-                    let line_format =
-                        if is_exact { LineFormat::Exact } else { LineFormat::TextOnly };
+                    let store = live.header(header::STORE).context("it names no data directory")?;
                     let token = token.cloned().or_else(|| peers.own_token());
                     return Ok(Self {
-                        client: with_store(live.header(header::STORE)),
+                        client: with_store(Some(store.clone())),
                         token,
                         own_store: peers.store.clone(),
-                        store: live.header(header::STORE),
+                        store,
                         has_journal: live.header(header::JOURNAL).is_some(),
-                        line_format,
                     });
                 }
-                Err(err) if err.wrong_server() == Some(WrongServer::OtherStore) => {
+                Err(err) if err.wrong_server().is_some_and(|it| it != WrongServer::NotAProxy) => {
                     error = err.into()
                 }
                 Err(err) => {
@@ -111,16 +104,11 @@ impl TargetClient {
     }
 
     /// The warning, if any, for the operator about the messages now at the target.
-    pub(super) fn warning(
-        &self,
-        to: &EvacuationTarget,
-        peers: &Peers,
-        overrides: &Overrides,
-    ) -> Option<String> {
+    pub(super) fn warning(&self, peers: &Peers, overrides: &Overrides) -> Option<String> {
         let no_journal =
             "the target runs without --journal, so the messages now depend on its disk";
         let lacks_journal = peers.has_journal() && !self.has_journal;
-        let name_target = overrides.name_targets.get(self.store.as_ref().unwrap_or(&to.name));
+        let name_target = overrides.name_targets.get(&self.store);
         let mut warnings = Vec::from_iter(lacks_journal.then(|| no_journal.to_owned()));
         warnings.extend(name_target.map(|address| explain_name_target(address)));
         (!warnings.is_empty()).then(|| warnings.join("; "))
@@ -134,7 +122,7 @@ impl TargetClient {
     ) -> Result<Vec<ImportResult>, ClientError> {
         let request = Request::new(Method::POST, path::IMPORT)
             .header(header::STORE, Some(&self.own_store))
-            .header(header::TARGET, self.store.as_ref())
+            .header(header::TARGET, Some(&self.store))
             .header(header::HANDOFF, sequence)
             .header(header::CANCELS, Some(1));
         let response = self.send(request.body(lines)).await?;
@@ -148,14 +136,10 @@ impl TargetClient {
         }
     }
 
-    /// Returns `false` if the target's release does not know the request.
-    pub(super) async fn import_cancels(&self, lines: String) -> anyhow::Result<bool> {
+    pub(super) async fn import_cancels(&self, lines: String) -> anyhow::Result<()> {
         let request = Request::new(Method::POST, path::IMPORT_CANCELS).body(lines.into_bytes());
-        match self.send(request).await?.bytes() {
-            Ok(_) => Ok(true),
-            Err(problem) if problem.status() == StatusCode::NOT_FOUND => Ok(false),
-            Err(problem) => Err(problem.into()),
-        }
+        self.send(request).await?.bytes()?;
+        Ok(())
     }
 
     pub(super) async fn import_file(&self, file: &SavedFile, body: Vec<u8>) -> anyhow::Result<()> {
@@ -176,12 +160,8 @@ impl TargetClient {
                 );
             }
         }
-        theirs = self.call(Request::new(Method::PUT, path::OVERRIDES).json(&theirs)).await?;
-        let Some(key) = own.series_pauses.keys().find(|it| !theirs.series_pauses.contains_key(*it))
-        else {
-            return Ok(());
-        };
-        anyhow::bail!("the target cannot pause the series {key}; upgrade it, or resume the series")
+        self.call::<IgnoredAny>(Request::new(Method::PUT, path::OVERRIDES).json(&theirs)).await?;
+        Ok(())
     }
 
     /// Makes the target at least as restrictive as this proxy. Its own redirects take precedence.
@@ -256,8 +236,8 @@ fn missing_redirect<'a>(brokers: &'a [Broker], from: &str, to: &'a String) -> Op
 struct StoreCheck(Option<String>);
 
 impl ProxyCheck for StoreCheck {
-    fn verify(&self, _: &AdminClient, live: &Response) -> BoxFuture<'_, Result<(), WrongServer>> {
+    fn verify(&self, live: &Response) -> Result<(), WrongServer> {
         let is_expected = self.0.is_none() || self.0 == live.header(header::STORE);
-        ready(is_expected.then_some(()).ok_or(WrongServer::OtherStore)).boxed()
+        is_expected.then_some(()).ok_or(WrongServer::OtherStore)
     }
 }

@@ -72,7 +72,7 @@ impl Request {
 
     /// Poses as a peer, so that the response covers only the proxy that gets the request.
     pub fn local(self) -> Self {
-        self.header("x-timer-proxy-peer", "1")
+        self.header("x-timer-proxy-peer", "2")
     }
 
     pub fn body(mut self, body: &str) -> Self {

@@ -96,7 +96,6 @@ function union(first, second) {
 
 /**
  * The text may be a key, an id or a name, so no lookup's failure hides another's result.
- * An older peer cannot look up names, which must not make a match by key or id look partial.
  * An empty result is complete only if every lookup is.
  * @param {Filter} filter @returns {Promise<Messages>}
  */

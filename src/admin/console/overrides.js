@@ -234,7 +234,7 @@ export function overridesPanel() {
     ],
     async load() {
       const [topics, brokers, status] = await Promise.all([get("topics"), get("brokers"), getStatus()]);
-      const overrides = status.overrides ?? [];
+      const overrides = status.overrides;
       return { ...combineMissing(topics, brokers, status), topics: topics.topics, brokers: brokers.brokers, overrides };
     },
     render({ topics, brokers, overrides }) {

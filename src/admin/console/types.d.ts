@@ -77,7 +77,7 @@ export interface Status extends Merged {
   atMs: number;
   missing: string[];
   conditions: Condition[];
-  overrides: ActiveOverride[] | null;
+  overrides: ActiveOverride[];
   journals?: Journal[];
 }
 
@@ -314,7 +314,7 @@ export interface Responses {
   changes: Merged & { changes: AuditEntry[] };
   consumption: Merged & { deliveries: DeliveryReport[] };
   expired: Merged & { topics: ExpiredTopic[]; unreadable: number };
-  forecast: Merged & { bars: Bar[]; fastestPerSecond: number; later?: number };
+  forecast: Merged & { bars: Bar[]; fastestPerSecond: number; later: number };
   journal: Merged & { journals: Journal[] };
   peers: Merged & { peers: Peer[]; local?: ProxyHealth };
   selection: SearchStep;

@@ -32,9 +32,6 @@ pub(crate) async fn audit_log(State(api): Api, mut call: ApiCall) -> Reply<Audit
     } else {
         AuditKind::Operators
     };
-    // Peers of earlier releases reject the parameter.
-    let applications = query.applications.filter(|it| *it);
-    call.request = call.request.query(&AuditQuery { applications, limit: query.limit });
     let limit = bounded("limit", query.limit.unwrap_or(50), 1..=1_000)?;
     let failed = |err| Problem::internal(format!("cannot read {}: {err}", kind.file_name()));
     call.run_on_all(async {

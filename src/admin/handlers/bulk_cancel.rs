@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 
 use super::cancel_list::{self, ListedLine};
 use super::changes::has_no_message_id;
-use super::extract::{ApiCall, Caller};
+use super::extract::ApiCall;
 use super::messages::find_local;
 use super::{AdminServices, Api};
 use crate::admin::auth::BodyLimits;
@@ -18,9 +18,8 @@ use crate::api::messages::KeyQuery;
 use crate::api::problem::Problem;
 use crate::api::{Merged, header, path};
 use crate::intercept::schedule::check_name;
-use crate::remoting::message_id;
 use crate::store::Mark;
-use crate::timers::{CopyStage, Operation, Originals, Selector};
+use crate::timers::{CopyStage, Operation, Selector};
 
 /// Their floors are written together, within the timeout of one change.
 const NAMES_PER_PAGE: usize = 5_000;
@@ -42,15 +41,15 @@ pub(crate) async fn cancel(
     let list = cancel_list::parse(&body, &query)?;
     let names: Vec<_> = list.iter().map(|name| name.text.as_str()).collect();
     let (mut merged, mut call) = cancel_lines(&api, topic, &names, call).await?;
-    if call.caller == Caller::Peer {
+    if call.is_forwarded() {
         return Ok(Json(merged.body).into_response());
     }
-    if topic.is_some() && !call.is_forwarded() && !merged.is_partial() {
+    if topic.is_some() && !merged.is_partial() {
         call = Box::pin(cancel_unmatched_by_name(&api, topic, &names, &mut merged, call)).await?;
     }
     let text = result_lines(&names, &mut merged, &call, query.details == Some(true));
     let ended_count = merged.body.0.iter().filter_map(ended_series).count();
-    if !call.is_forwarded() && !merged.is_partial() && query.format != Some(ListFormat::Lines) {
+    if !merged.is_partial() && query.format != Some(ListFormat::Lines) {
         let checked = Box::pin(check_format(&api, &mut call, topic, &list, &merged.body.0)).await;
         if let Err(mut problem) = checked {
             if ended_count > 0 {
@@ -103,7 +102,7 @@ async fn cancel_page(
         Some((topic, names)) => api.names.cancel_transactions(topic, &names).await?,
         None => Vec::new(),
     };
-    // Peers of every release read plain lines.
+    // The list has been parsed, so peers get plain lines.
     let plain = CancelListQuery { topic: topic.map(Into::into), ..CancelListQuery::default() };
     let request = call.request.clone().query(&plain).body(lines.join("\n"));
     let attempt = |call| cancel_everywhere(api, topic, lines, &request, call);
@@ -156,8 +155,8 @@ async fn cancel_everywhere(
     let local =
         || async { Ok(api.timers.cancel_all(topic, names, is_forwarded, scope, actor).await?) };
     let mut merged = call.peers.change(request, local).await?;
-    if call.caller != Caller::Peer {
-        let originals = names.iter().zip(&mut merged.body.0).flat_map(named_by_id).collect();
+    if !is_forwarded {
+        let originals = merged.body.0.iter_mut().flat_map(|it| &mut it.results.messages).collect();
         let cancel = Operation::Cancel(actor);
         let missing = CopyStage::new(&api.timers, &mut call.peers, cancel).extend(originals).await;
         merged.add_missing(missing);
@@ -166,7 +165,7 @@ async fn cancel_everywhere(
 }
 
 fn ended_series(line: &LineResult) -> Option<&MessageResult> {
-    line.results.messages.iter().find(|it| it.has_ended_series())
+    line.results.messages.iter().find(|it| it.series_ended)
 }
 
 /// Programs read exactly two words from a line, so it has more only on request.
@@ -180,9 +179,6 @@ fn result_lines(
     let has_unsearched = call.peers.unsearched().is_some();
     let mut text = String::new();
     for (name, result) in names.iter().zip(&mut merged.body.0) {
-        if call.caller == Caller::LegacyPeer {
-            result.results.transferred.clear();
-        }
         result.results.finish();
         // A proxy without a result may hold another match, or an imported copy.
         let is_undecided = is_partial || has_unsearched && has_no_message_id(&result.results);
@@ -201,14 +197,6 @@ fn result_lines(
         text.push('\n');
     }
     text
-}
-
-/// The results of a line that is an id. Release 0.1.0 reports no ids.
-fn named_by_id<'a>((name, result): (&&str, &'a mut LineResult)) -> Originals<'a> {
-    let Some(id) = message_id::decode(name).map(message_id::short) else { return Vec::new() };
-    let results = result.results.messages.iter_mut();
-    let named = results.filter(|it| it.send.is_some() || it.id.is_empty() || it.id == id);
-    named.map(|it| (id.clone(), it)).collect()
 }
 
 /// Fails if a line appears to be unmatched only because of the list's format.

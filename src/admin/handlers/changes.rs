@@ -5,7 +5,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
 
-use super::extract::{ApiCall, Caller, bounded, parse_body};
+use super::extract::{ApiCall, bounded, parse_body};
 use super::messages::{by_id, by_key, by_schedule_name, find_local};
 use super::retry_fallback::{RetryFallback, may_match_retry};
 use super::series::explain_pauses;
@@ -25,8 +25,7 @@ use crate::clock::EpochMs;
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::Millis;
 use crate::timers::{
-    self, CopyStage, MAX_MESSAGES, Operation, Originals, RecallRequest, Selector, TimerError,
-    check_count,
+    self, CopyStage, MAX_MESSAGES, Operation, RecallRequest, Selector, TimerError, check_count,
 };
 
 /// A due time from a peer can be this far in the past.
@@ -121,7 +120,7 @@ fn new_due_time(api: &AdminServices, body: &Bytes, call: &mut ApiCall) -> Result
         ));
     }
     check_max_delay(api, delay)?;
-    // Use a form that peers of every release accept. A short delay must not become a past time.
+    // A short delay must not become a past time.
     let is_absolute = parse_time(&text, now_ms + 1) == Ok(due_ms);
     let due = if is_absolute { Time::Millis(due_ms) } else { Time::Text(format!("{delay}ms")) };
     call.request = call.request.clone().json(&Reschedule { due });
@@ -193,7 +192,7 @@ async fn change(
     let local = || async { Ok(api.timers.change(selector, operation, expect).await?) };
     let mut changed = call.peers.change(&call.request, local).await?;
     if changed.body.by == MatchedBy::Id {
-        let originals = with_ids(&mut changed.body.results).collect();
+        let originals = changed.body.results.messages.iter_mut().collect();
         let missing = extend_to_copies(api, operation, originals, &mut call).await;
         changed.add_missing(missing);
     }
@@ -374,22 +373,16 @@ pub(super) fn has_no_message_id(results: &Results) -> bool {
     results.transferred.is_empty() && results.messages.iter().all(|it| it.id.is_empty())
 }
 
-pub(super) fn with_ids(
-    results: &mut Results,
-) -> impl Iterator<Item = (String, &mut MessageResult)> {
-    results.messages.iter_mut().map(|it| (it.id.clone(), it))
-}
-
 /// Applies the change to retry copies, and returns the proxies that gave no result. Does nothing
 /// for a peer's request, because that peer runs the second stage.
 pub(super) async fn extend_to_copies(
     api: &AdminServices,
     operation: Operation<'_>,
-    mut originals: Originals<'_>,
+    originals: Vec<&mut MessageResult>,
     call: &mut ApiCall,
 ) -> Merged<()> {
-    if call.caller == Caller::Peer {
-        originals.clear();
+    if call.is_forwarded() {
+        return Merged::complete(());
     }
     CopyStage::new(&api.timers, &mut call.peers, operation).extend(originals).await
 }
@@ -397,10 +390,7 @@ pub(super) async fn extend_to_copies(
 /// Finalizes the response, unless the caller is a peer that merges it with others first.
 pub(super) fn finish(mut merged: Merged<Changed>, call: &ApiCall) -> Reply<Changed> {
     merged.body.results.messages.retain(|it| !it.is_more_placeholder());
-    if call.is_forwarded() && merged.body.more == Some(true) {
-        merged.body.results.messages.push(MessageResult::more_placeholder());
-    }
-    if call.caller == Caller::Peer {
+    if call.is_forwarded() {
         return Ok(Json(merged));
     }
     merged.body.more.take_if(|more| !*more);
@@ -429,10 +419,6 @@ pub(super) fn finish(mut merged: Merged<Changed>, call: &ApiCall) -> Reply<Chang
             }
             None => return Err(TimerError::NotFound.into()),
         }
-    }
-    if call.caller == Caller::LegacyPeer {
-        // A legacy peer also queries the new owners, but cannot match their results.
-        results.transferred.clear();
     }
     results.finish();
     merged.body.complete = !is_partial && merged.body.is_decided();

@@ -1,4 +1,4 @@
-//! What has happened after a delivery. The proxies only look the message up, as every release can,
+//! What has happened after a delivery. The proxies only look the message up,
 //! and the proxy that has received the request asks the brokers.
 
 use std::collections::BTreeMap;

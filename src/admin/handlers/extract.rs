@@ -17,6 +17,7 @@ use crate::api::actor::Actor;
 use crate::api::client::Request;
 use crate::api::messages::parse_cursor;
 use crate::api::problem::Problem;
+use crate::api::release::OLDEST_SUPPORTED;
 use crate::api::selection::SelectionQuery;
 use crate::api::{Merge, NoQuery, header, path};
 use crate::clock::EpochMs;
@@ -27,19 +28,11 @@ use crate::store::{Lsn, Place};
 use crate::timers::TopicScope;
 use crate::util::text_file;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Caller {
-    User,
-    Peer,
-    /// A peer of release 0.1.0.
-    LegacyPeer,
-}
-
 /// An incoming request, with the context needed to forward it to the peers. Extracting it fails if
 /// the request has a query and its route declares none.
 #[derive(Clone)]
 pub(crate) struct ApiCall {
-    pub(super) caller: Caller,
+    is_forwarded: bool,
     /// Empty on a public route.
     pub(super) principal: Arc<str>,
     /// Whom to record for the changes that the request makes.
@@ -65,10 +58,10 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
         if route.is_some_and(|it| !it.has_query) {
             parse_query::<NoQuery>(parts.uri.query().unwrap_or_default())?;
         }
-        let caller = match parts.headers.get(header::PEER) {
-            None => Caller::User,
-            Some(version) if version == "1" => Caller::LegacyPeer,
-            Some(_) => Caller::Peer,
+        let is_forwarded = match parts.headers.get(header::PEER) {
+            None => false,
+            Some(version) if version == header::PEER_VERSION => true,
+            Some(_) => return Err(outdated_caller()),
         };
         let token = token_for_peers(parts);
         let scope = match parts.extensions.get() {
@@ -80,7 +73,7 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
         let is_verified_peer = is_from_verified_peer(parts, &api.peers);
         let actor = actor_of(parts, is_verified_peer);
         let peers = FanOut::new(&api.peers, token.clone(), timeout).on_behalf_of(actor.clone());
-        let peers = if caller == Caller::User { peers } else { peers.local_only() };
+        let peers = if is_forwarded { peers.local_only() } else { peers };
         let is_for_messages = parts.uri.path().starts_with(path::TIMERS);
         let peers = if is_for_messages { peers.for_messages(extent_of(&parts.uri)) } else { peers };
         let request = Request::new(
@@ -90,7 +83,7 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
         let fence = parts.extensions.get().cloned();
         let Principal(principal) = parts.extensions.get::<Principal>().cloned().unwrap_or_default();
         Ok(Self {
-            caller,
+            is_forwarded,
             principal,
             actor,
             is_verified_peer,
@@ -106,7 +99,7 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
 
 impl ApiCall {
     pub(super) fn is_forwarded(&self) -> bool {
-        self.caller != Caller::User
+        self.is_forwarded
     }
 
     pub(super) fn check_is_from_peer(&self) -> Result<(), Problem> {
@@ -221,6 +214,11 @@ impl ApiCall {
     }
 }
 
+/// The response to a proxy whose request shows that its release is not supported.
+pub(super) fn outdated_caller() -> Problem {
+    Problem::forbidden(format!("upgrade the requesting proxy to {OLDEST_SUPPORTED} or later"))
+}
+
 fn has_param(uri: &Uri, parameter: &str) -> bool {
     form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
         .any(|(name, _)| name == parameter)
@@ -246,7 +244,7 @@ pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
             Extent::Names
         }
         path::SELECTION if is_topic_count(uri) => Extent::Overview,
-        path::CANCELLED_KEYS | path::TRANSACTIONS => Extent::Cancels,
+        path::TRANSACTIONS => Extent::Cancels,
         path::TIMERS | path::PARKED | path::SERIES_PAUSES => Extent::Overview,
         path::STATUS | path::TOPICS | path::BROKERS | path::FORECAST => Extent::Overview,
         path::PAUSES | path::RATES | path::QUOTAS | path::REDIRECTS | path::REDRIVE => {
@@ -321,7 +319,7 @@ pub(super) fn named_time_range(
     }
 }
 
-/// Formats a bound of a parsed range so that peers of every release read the same time.
+/// Formats a bound of a parsed range so that all peers read the same time.
 pub(super) fn absolute_time(given: Option<&str>, at_ms: EpochMs) -> Option<String> {
     given.map(|_| crate::config::times::stamp(at_ms))
 }
@@ -368,9 +366,7 @@ mod tests {
         for path in ["timers", "timers?to=1h", "status", "topics", "pauses?topic=a"] {
             assert_eq!(extent(path), Extent::Overview, "{path}");
         }
-        for path in ["copies/cancelled", "transactions"] {
-            assert_eq!(extent(path), Extent::Cancels, "{path}");
-        }
+        assert_eq!(extent("transactions"), Extent::Cancels);
         for path in ["timersets", "import", "export?key=a"] {
             assert_eq!(extent(path), Extent::AllMessages, "{path}");
         }

@@ -3,18 +3,18 @@
 use axum::extract::State;
 use axum::http::StatusCode;
 
-use super::changes::{change_by_key, extend_to_copies, finish, has_no_message_id, with_ids};
+use super::changes::{change_by_key, extend_to_copies, finish, has_no_message_id};
 use super::extract::ApiCall;
 use super::overrides::unknown_topic;
 use super::selection_parser::parse_selection;
 use super::{AdminServices, Api, Reply};
 use crate::api::Merged;
-use crate::api::changes::{CancelRangeQuery, Changed, MessageResult, Outcome, Results};
+use crate::api::changes::{CancelRangeQuery, Changed, MessageResult, Outcome};
 use crate::api::problem::Preview;
 use crate::api::selection::SelectionQuery;
 use crate::peers::{Extent, Responses};
 use crate::store::Filter;
-use crate::timers::{MAX_MESSAGES, Operation, RangeCancel};
+use crate::timers::{Operation, RangeCancel};
 
 /// Added to a preview's token if a peer did not respond. It matches no proxy's own token.
 const MISSING_TOKEN: &str = "0000000000000000";
@@ -35,11 +35,6 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
     let range = SelectionQuery::of_range(Some(topic), from, to);
     let filter = parse_selection(&range, api.timers.now_ms())?.filter;
     let mut all = run_exchanges(api, &mut call, query.clone(), &filter).await;
-    for (_, changed) in &mut all.bodies {
-        // Earlier releases do not say whether they reached their limit.
-        let Results { messages, transferred, .. } = &changed.results;
-        changed.more.get_or_insert(messages.len() + transferred.len() >= MAX_MESSAGES);
-    }
     if query.confirm.is_some() && query.tokens().all(|it| is_used(it, &all)) {
         // Ignore messages that have entered the range at other proxies since the preview.
         all.errors.retain(|(_, problem)| !problem.is_preview());
@@ -57,10 +52,7 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
         return Err(problem);
     }
     let has_cancelled = all.bodies.iter().any(|(_, it)| !it.confirmed.is_empty());
-    let is_missed = |token| {
-        token == MISSING_TOKEN
-            || (has_cancelled && !is_used(token, &all) && !has_unreported_token(&all))
-    };
+    let is_missed = |token| token == MISSING_TOKEN || (has_cancelled && !is_used(token, &all));
     let has_missed_part = query.tokens().any(is_missed);
     let mut changed = all.merge()?;
     if has_missed_part && !changed.is_partial() {
@@ -97,7 +89,7 @@ async fn cancel_copies(
     let is_saved = |it: &MessageResult| {
         matches!(it.outcome, Outcome::Cancelled | Outcome::MaybeDelivered | Outcome::Undecided)
     };
-    let originals = with_ids(&mut changed.body.results).filter(|(_, it)| is_saved(it)).collect();
+    let originals = changed.body.results.messages.iter_mut().filter(|it| is_saved(it)).collect();
     let actor = call.actor.clone();
     let missing = extend_to_copies(api, Operation::Cancel(&actor), originals, &mut call).await;
     changed.add_missing(missing);
@@ -131,7 +123,6 @@ async fn run_exchanges(
             wait = api.peers.handover_wait_for(peers.extent());
         }
         let needs_exchange = peers.has_peers()
-            && !has_unreported_token(&all)
             && (has_next_token || (is_undecided(&all) && wait.should_repeat().await));
         if !needs_exchange {
             all.bodies.splice(..0, finished);
@@ -148,9 +139,4 @@ fn is_undecided(all: &Responses<Changed>) -> bool {
 
 fn is_used(token: &str, all: &Responses<Changed>) -> bool {
     all.bodies.iter().any(|(_, it)| it.confirmed.iter().any(|used| used == token))
-}
-
-/// Earlier releases do not say which token they have used.
-fn has_unreported_token(all: &Responses<Changed>) -> bool {
-    all.bodies.iter().any(|(_, it)| it.confirmed.is_empty() && !has_no_message_id(&it.results))
 }

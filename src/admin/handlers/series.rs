@@ -47,11 +47,6 @@ pub(crate) async fn pause(
     }
     let found =
         if call.is_forwarded() { NameResult::default() } else { api.names.find(of.clone()).await };
-    if found.lacks_pause_support {
-        return Err(Problem::conflict(
-            "a peer's release would ignore the pause; upgrade every proxy",
-        ));
-    }
     // A pause that begins at its last millisecond would be a skip.
     let ending_at = |until_ms: EpochMs| Pause {
         since_ms: now_ms.min(until_ms.saturating_sub(1)),
@@ -70,7 +65,7 @@ pub(crate) async fn pause(
         Some(end) if call.is_forwarded() => {
             ending_at(parse_time(end, now_ms).map_err(Problem::in_field("for"))?)
         }
-        // A user's end is exclusive. A stored or forwarded one is inclusive, as in release 0.5.0.
+        // A user's end is exclusive. A stored or forwarded one is inclusive.
         Some(end) => ending_at(parse_pause_end(end, now_ms)? - 1),
     };
     let paused = SeriesPause::from(&pause);

@@ -28,14 +28,15 @@ const MAX_BARS: usize = 1_000;
 
 pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
     let all = call.gather_from_owners(async { Ok(api.status.status().await?) }).await;
-    let excluded: Vec<_> =
-        all.unanswered.iter().chain(all.errors.iter().map(|(proxy, _)| proxy)).cloned().collect();
+    let failed =
+        all.errors.iter().map(|(proxy, _)| proxy).filter(|it| !all.unanswered.contains(it));
+    let excluded: Vec<_> = all.unanswered.iter().chain(failed).cloned().collect();
     let unreported = unreported_work(&all);
     let in_effect = overrides::of_group(&all.bodies);
     let mut merged = all.merge()?;
-    merged.body.overrides = Some(in_effect);
+    merged.body.overrides = in_effect;
     merged.body.says = merged.body.summary(&excluded);
-    let listed = merged.body.unfinished.get_or_insert_default();
+    let listed = &mut merged.body.unfinished;
     for work in unreported {
         if !listed.iter().any(|it| it.work == work.work && it.subject == work.subject) {
             listed.push(work);
@@ -106,7 +107,7 @@ pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Foreca
             bars(at_ms, std::iter::repeat_n(step, count))
         }
     };
-    // All proxies use the same bars. Older releases reject `from` and `to`.
+    // All proxies use the same bars.
     let at = Some(stamp(at_ms));
     let forwarded = ForecastQuery { at, count: Some(count), from: None, to: None, ..query.clone() };
     call.request = call.request.query(&forwarded);

@@ -10,7 +10,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 
 use super::Api;
-use super::extract::{ApiCall, bounded, invalid_cursor, parse_after, parse_body};
+use super::extract::{ApiCall, bounded, invalid_cursor, outdated_caller, parse_after, parse_body};
 use super::selection_parser::parse_selection;
 use crate::api::header;
 use crate::api::problem::Problem;
@@ -44,7 +44,7 @@ pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, P
     let (mut given, ExportQuery { after, limit }) = call.selection_and::<ExportQuery>()?;
     let parse = |text: String| ExportCursor::parse(&text).ok_or_else(invalid_cursor);
     let cursor = after.map(parse).transpose()?;
-    if cursor.is_some_and(|cursor| cursor.has_range()) {
+    if cursor.is_some() {
         (given.from, given.to) = (None, None);
     }
     // The cursor fixes only the due times.
@@ -82,13 +82,14 @@ pub(crate) async fn import(
         .into());
     } else if text(header::TARGET).is_some_and(|store| store != api.peers.store) {
         return Err(TransferError::Conflict("this handoff is for another data directory").into());
+    } else if text(header::STORE).is_some() && text(header::CANCELS).is_none() {
+        return Err(outdated_caller());
     }
     let source = match (text(header::STORE), text(header::HANDOFF)) {
         (Some(store), Some(sequence)) => ImportSource::Handoff {
             store: u64::from_str_radix(store, 16).map_err(|err| Problem::of(header::STORE, err))?,
             sequence: sequence.parse().map_err(|err| Problem::of(header::HANDOFF, err))?,
         },
-        (Some(_), None) if !again => ImportSource::LegacyHandoff,
         _ => ImportSource::File { again },
     };
     let peers = PeerCheck {
@@ -96,9 +97,7 @@ pub(crate) async fn import(
         peers: call.peers.for_messages(Extent::AllMessages),
         ignores_missing: again || query.ignore_peers == Some(true),
     };
-    let lacks_cancels = text(header::STORE).is_some() && text(header::CANCELS).is_none();
-    let results =
-        Arc::clone(&api.importer).import(as_utf8(body)?, source, lacks_cancels, peers).await?;
+    let results = Arc::clone(&api.importer).import(as_utf8(body)?, source, peers).await?;
     Ok(results.iter().map(ToString::to_string).collect())
 }
 

@@ -306,7 +306,7 @@ mod tests {
                 .summary(&["b".into()])
                 .ends_with("messages at b are not counted: no valid response")
         );
-        let conditions = Some(vec![crate::api::status::ConditionCode::Starting.condition()]);
+        let conditions = vec![crate::api::status::ConditionCode::Starting.condition()];
         let starting = Status { conditions, ..healthy }.summary(&[]);
         assert!(starting.contains("not counted yet") && !starting.contains("lost"), "{starting}");
         let states =

@@ -70,7 +70,7 @@ impl StatusService {
                 bars,
                 exact_to_ms: sums.width_ms(),
                 fastest_per_second,
-                later: Some(later),
+                later,
                 later_from_ms,
             }
         })?)

@@ -37,18 +37,17 @@ pub(super) fn of_proxy(overrides: &Overrides, now_ms: EpochMs) -> Vec<ActiveOver
     all
 }
 
-/// Lists each override once. A proxy of a release that lists none is not said to lack them.
+/// Lists each override once.
 pub(in crate::admin) fn of_group(statuses: &[(String, Status)]) -> Vec<ActiveOverride> {
     let mut all: Vec<ActiveOverride> = Vec::new();
     let mut seen = HashSet::new();
-    for entry in statuses.iter().flat_map(|(_, status)| status.overrides.iter().flatten()) {
+    for entry in statuses.iter().flat_map(|(_, status)| &status.overrides) {
         if seen.insert(entry.key()) {
             all.push(entry.clone());
         }
     }
     for (proxy, status) in statuses {
-        let Some(listed) = &status.overrides else { continue };
-        let keys: HashSet<_> = listed.iter().map(ActiveOverride::key).collect();
+        let keys: HashSet<_> = status.overrides.iter().map(ActiveOverride::key).collect();
         for entry in all.iter_mut().filter(|it| !keys.contains(&it.key())) {
             entry.missing_at.push(proxy.clone());
         }
@@ -67,10 +66,10 @@ mod tests {
         let mut overrides = Overrides::default();
         overrides.series_pauses.insert(series_key("Orders", "job"), until(20));
         overrides.series_pauses.insert(series_key("Orders", "over"), until(5));
-        let behind = Some(of_proxy(&overrides, 10));
+        let behind = of_proxy(&overrides, 10);
         overrides.quotas.insert("Orders".into(), 7);
-        let current = Some(of_proxy(&overrides, 10));
-        let statuses = [("a", behind), ("b", current), ("old", None)].map(|(proxy, overrides)| {
+        let current = of_proxy(&overrides, 10);
+        let statuses = [("a", behind), ("b", current)].map(|(proxy, overrides)| {
             (proxy.to_owned(), Status { overrides, ..Status::default() })
         });
 

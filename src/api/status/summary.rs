@@ -10,7 +10,7 @@ const MAX_CONDITIONS: usize = 3;
 impl Status {
     /// `excluded` are the proxies whose messages are not counted.
     pub(crate) fn summary(&self, excluded: &[String]) -> String {
-        let conditions = self.conditions();
+        let conditions = &self.conditions;
         let mut parts = main_titles(&conditions);
         parts.push(match self.late {
             0 => format!(
@@ -122,9 +122,7 @@ fn main_titles(conditions: &[Condition]) -> Vec<String> {
         is_urgent && !is_counted && it.caused_by.is_none()
     };
     let lowercase = |condition: &Condition| {
-        // The generic title for a peer of an earlier release does not name the problem.
-        let is_generic = condition.title == ConditionCode::Other.definition().title;
-        let mut rest = if is_generic { &condition.detail } else { &condition.title }.chars();
+        let mut rest = condition.title.chars();
         rest.next().into_iter().flat_map(char::to_lowercase).chain(rest).collect()
     };
     conditions.iter().filter(is_main).take(MAX_CONDITIONS).map(lowercase).collect()

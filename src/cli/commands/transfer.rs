@@ -92,7 +92,7 @@ pub(crate) async fn run(
             let file = File::open(&path).with_context(|| path.display().to_string())?;
             import(proxy, file, &path.display().to_string(), &query).await
         }
-        TransferCommand::Evacuate { to, ids } => evacuate(proxy, &to, ids).await,
+        TransferCommand::Evacuate { to } => evacuate(proxy, &to).await,
         TransferCommand::Migrate(options) => migrate::run(proxy, &options).await,
     }
 }
@@ -154,7 +154,7 @@ async fn export(proxy: &AdminOptions, mut selection: SelectionQuery) -> anyhow::
     note!("exported {}", plural(progress.done, "message"));
     let status = proxy.send(Request::get(path::STATUS)).await;
     if let Ok(status) = status.and_then(|it| Ok(it.json::<Status>()?))
-        && status.conditions().iter().any(|it| it.code == ConditionCode::SeriesPaused)
+        && status.conditions.iter().any(|it| it.code == ConditionCode::SeriesPaused)
     {
         note!(
             "the export lacks the pauses of series, which `status` lists; set them before an import"
@@ -310,7 +310,7 @@ impl ImportCounts {
     }
 }
 
-async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<ExitCode> {
+async fn evacuate(proxy: &AdminOptions, to: &str) -> anyhow::Result<ExitCode> {
     /// While producers keep sending, every pass may find new messages.
     const MAX_PASSES: u32 = 10;
     let (mut progress, mut rejected) = (TransferProgress::new(), BTreeMap::<String, usize>::new());
@@ -321,18 +321,6 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
     loop {
         let (page, was_loading) =
             hand_off(proxy, &EvacuateQuery { to: to.to_owned(), after, limit: None }).await?;
-        if ids {
-            for [old, new] in &page.ids {
-                say!("{old} {new}");
-            }
-        }
-        if page.twice > 0 {
-            bail!(
-                "this proxy's disk failed, leaving {} in both proxies; to avoid duplicates, stop \
-                 this proxy and never start it on this data directory again",
-                plural(page.twice, "message")
-            );
-        }
         let (losses, refused): (Vec<_>, Vec<_>) =
             page.refused.iter().partition(|it| it.id.is_empty());
         for rejection in &refused {

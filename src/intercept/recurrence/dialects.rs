@@ -1,4 +1,4 @@
-//! Translates the rules of other schedulers into the stored syntax, which release 0.4.0 reads too.
+//! Translates the rules of other schedulers into the stored syntax.
 //!
 //! A cron rule is translated if all the dialects that accept it give it the same meaning.
 //! Text that is already in the stored syntax, or is not recognized, stays as it is.

@@ -13,7 +13,6 @@ use tokio::time::timeout;
 
 use super::Queue;
 use super::state::{Completeness, Mode};
-use crate::clock::since_boot;
 use crate::journal::copies::running_loads::RunningLoads;
 use crate::journal::format::record::put_change;
 use crate::store::{
@@ -216,7 +215,6 @@ impl Replicator for Queues {
         let mut records = Vec::new();
         changes().into_iter().for_each(|change| put_change(&mut records, change));
         let appends = queues.iter().map(|queue| {
-            *queue.last_change_at.lock() = Some(since_boot());
             let wait = (self.wait / WAIT_DIVISOR).saturating_sub(queue.outbox.lock().lag());
             timeout(wait, queue.append(records.clone()))
         });

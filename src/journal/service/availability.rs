@@ -1,9 +1,7 @@
 //! Decides how a send is handled while this proxy has no lease on its queue.
 
-use std::sync::Arc;
-
 use crate::api::peers::{Encryption, PeerStates};
-use crate::clock::{EpochMs, since_boot};
+use crate::clock::since_boot;
 use crate::journal::Journal;
 use crate::journal::queue::Queue;
 use crate::journal::queue::state::{Mode, QueueState};
@@ -104,16 +102,5 @@ impl Journal {
         let lease_end_ms = claimed.filter_map(|queue| queue.outbox.lock().lease_end_ms()).max();
         lease_end_ms.is_some_and(|end_ms| end_ms < self.context.wall_ms())
             && queues.iter().all(|queue| !queue.outbox.lock().is_writable())
-    }
-
-    /// The journals of other proxies for which this process has recorded a change, and when it last
-    /// did so.
-    pub(crate) fn last_recorded_changes(&self) -> Vec<(String, EpochMs)> {
-        let now_ms = self.context.wall_ms();
-        let last_change = |queue: &Arc<Queue>| {
-            let age = since_boot().saturating_sub((*queue.last_change_at.lock())?);
-            Some((queue.journal.clone(), now_ms - i64::try_from(age.as_millis()).ok()?))
-        };
-        self.queues.all().iter().filter_map(last_change).collect()
     }
 }

@@ -69,7 +69,7 @@ impl Journal {
     /// Which journals a response of this proxy covers.
     pub(in crate::journal) fn scope(&self, extent: Extent) -> ScopeSnapshot {
         let name = self.context.settings.name.clone();
-        let mut scope = JournalScope { name, checks_requests: true, ..JournalScope::default() };
+        let mut scope = JournalScope { name, ..JournalScope::default() };
         let mut journals = BTreeMap::<String, SharedJournal>::new();
         // Read the loads before the queues, because a load may add queues.
         let mut searchable = self.queues.loads.searchable(extent);

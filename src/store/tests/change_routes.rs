@@ -169,12 +169,7 @@ pub(super) fn services(fixture: &StoreFixture, dir: &Path) -> Arc<NameService> {
         journal_lease: None,
     };
     let timers = TimerService::new(store.clone(), clock, settings);
-    let network = PeerNetwork {
-        tls: None,
-        brokers: Arc::default(),
-        namesrv: vec![],
-        namesrv_options: <_>::default(),
-    };
+    let network = PeerNetwork::default();
     let admin = ([127, 0, 0, 1], 0).into();
     let peers = Peers::new(vec![], admin, store.disk(), dir, 1, network, Box::new(|| None));
     let metrics = fixture.metrics.names.clone();

@@ -6,29 +6,22 @@
 use std::collections::HashMap;
 
 use hyper::Method;
-use tokio::time::Instant;
 
 use crate::api::changes::{BulkResults, LineResult, MessageResult, Outcome};
 use crate::api::client::Request;
 use crate::api::copies::{ChangeCopies, SendIdentity};
-use crate::api::problem::Problem;
 use crate::api::{Merged, path};
 use crate::peers::FanOut;
 use crate::timers::resolve::Operation;
-use crate::timers::{BULK_TIMEOUT, MAX_MESSAGES, MAX_UNCONFIRMED, TimerService};
-
-/// The results of the first stage that need a second one, each with the id that selected it.
-pub(crate) type Originals<'a> = Vec<(String, &'a mut MessageResult)>;
+use crate::timers::{MAX_MESSAGES, MAX_UNCONFIRMED, TimerService};
 
 /// The second stage of one request.
 pub(crate) struct CopyStage<'a> {
-    pub(super) timers: &'a TimerService,
-    pub(super) peers: &'a mut FanOut,
-    pub(super) operation: Operation<'a>,
-    /// Limits the requests to older peers, which take one message at a time.
-    pub(super) deadline: Instant,
+    timers: &'a TimerService,
+    peers: &'a mut FanOut,
+    operation: Operation<'a>,
     /// The proxies that gave no result.
-    pub(super) missing: Merged<()>,
+    missing: Merged<()>,
 }
 
 impl<'a> CopyStage<'a> {
@@ -37,19 +30,16 @@ impl<'a> CopyStage<'a> {
         peers: &'a mut FanOut,
         operation: Operation<'a>,
     ) -> Self {
-        let missing = Merged::complete(());
-        Self { timers, peers, operation, deadline: Instant::now() + BULK_TIMEOUT.get(), missing }
+        Self { timers, peers, operation, missing: Merged::complete(()) }
     }
 
-    /// Returns the proxies that gave no result, and so may still hold a copy.
-    pub(crate) async fn extend(mut self, mut originals: Originals<'_>) -> Merged<()> {
-        for (name, result) in originals.iter_mut().filter(|(_, it)| it.send.is_none()) {
-            self.identify_at_older_peer(name, result).await;
-        }
+    /// `originals` are results of the first stage. Returns the proxies that gave no result, and so
+    /// may still hold a copy.
+    pub(crate) async fn extend(mut self, originals: Vec<&mut MessageResult>) -> Merged<()> {
         let mut known = HashMap::new();
         let mut sends = Vec::new();
         let mut results = Vec::new();
-        for (_, result) in originals {
+        for result in originals {
             if let Some(send) = result.send.take().filter(|it| it.key_hash.is_some()) {
                 known.insert((result.id.clone(), result.accepted_ms), result.clone());
                 sends.push(*send);
@@ -74,33 +64,20 @@ impl<'a> CopyStage<'a> {
         let request = Request::new(Method::POST, path::COPIES).json(&body);
         let (timers, actor) = (self.timers, self.operation.actor());
         let local = || async { Ok(timers.change_copies(&body, &actor).await?) };
-        let responses = self.peers.gather(&request, local()).await;
-        let unsupported = responses.errors.iter().filter(|(_, it)| it.is_not_found());
-        let older: Vec<_> = unsupported.map(|(peer, _)| peer.clone()).collect();
-        let mut merged = responses.merge();
+        let mut merged = self.peers.gather(&request, local()).await.merge();
         if merged.as_mut().is_ok_and(has_unmatched_transfer) {
             merged = self.peers.change(&request, local).await;
         }
-        let mut all = self.body_of(merged).map_or_else(Vec::new, |it| it.0);
-        all.resize_with(sends.len(), LineResult::default);
-        if !older.is_empty() {
-            for (send, LineResult { results, .. }) in sends.iter().zip(&mut all) {
-                results.messages.extend(self.change_at_older_peers(&older, send, due_ms).await);
-            }
-        }
-        all
-    }
-
-    /// Unwraps the response, and records the proxies that gave no result.
-    pub(super) fn body_of<T>(&mut self, response: Result<Merged<T>, Problem>) -> Option<T> {
-        match response {
-            Ok(merged) => Some(self.missing.add_missing(merged)),
+        let mut all = match merged {
+            Ok(merged) => self.missing.add_missing(merged).0,
             Err(problem) => {
                 let problems = vec![format!("cannot check for copies: {problem}")];
                 self.missing.add_missing(Merged { problems, ..Merged::complete(()) });
-                None
+                Vec::new()
             }
-        }
+        };
+        all.resize_with(sends.len(), LineResult::default);
+        all
     }
 }
 

@@ -14,23 +14,15 @@ use super::json::{Line, MAX_MAP_ENTRIES, TextMap, is_compact_text};
 use crate::remoting::header::Header;
 use crate::remoting::stored;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LineFormat {
-    Exact,
-    /// For releases up to 0.2.0 (format 3). Invalid UTF-8 becomes U+FFFD, as it does on delivery.
-    TextOnly,
-}
-
 /// Sets the fields of a line that describe the header.
-pub(super) fn add_to(line: Line<'_>, header: Header, format: LineFormat) -> Line<'_> {
+pub(super) fn add_to(line: Line<'_>, header: Header) -> Line<'_> {
     let parts = || {
         let fields = header.ext.iter().flat_map(|(name, value)| [&name[..], &value[..]]);
         fields.chain([&header.language[..]])
     };
-    let is_exact = format == LineFormat::Exact;
-    let has_text = !is_exact || (header.ext.len() <= MAX_MAP_ENTRIES && is_compact_text(parts));
+    let has_text = header.ext.len() <= MAX_MAP_ENTRIES && is_compact_text(parts);
     let is_binary = |part: &[u8]| !part.is_ascii() && std::str::from_utf8(part).is_err();
-    let has_bytes = is_exact && (!has_text || parts().any(is_binary));
+    let has_bytes = !has_text || parts().any(is_binary);
     Line {
         code: Some(header.code),
         version: Some(header.version),

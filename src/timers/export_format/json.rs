@@ -40,7 +40,7 @@ pub(super) struct Line<'a> {
     pub(super) id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) topic: Option<String>,
-    /// Backups only: release 0.1.0 rejects it in an export.
+    /// Backups only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) queue: Option<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -51,7 +51,6 @@ pub(super) struct Line<'a> {
     pub(super) broker: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) ordered: Option<bool>,
-    /// Releases before 0.4.0 reject it. They would deliver a series only once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) series: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -65,8 +64,7 @@ pub(super) struct Line<'a> {
     /// The ext fields of the send request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) fields: Option<TextMap>,
-    /// The stored header, if `language` and `fields` cannot hold it. Release 0.2.0 (format 3)
-    /// rejects it.
+    /// The stored header, if `language` and `fields` cannot hold it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) header_base64: Option<String>,
     /// Backups only, like `queue`.
@@ -79,7 +77,7 @@ pub(super) struct Line<'a> {
     /// The marks that proxies have added to the keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) marks: Option<String>,
-    /// The legacy seal of a message that the proxy signs.
+    /// How release 0.1.0 has sealed a message that the proxy signs. It is only read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) seal: Option<String>,
     /// The trailer of an export has only these two.

@@ -10,7 +10,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 
 use super::json::{MAX_ESCAPED_BYTES, MAX_MAP_ENTRIES};
-use super::{ExportEntry, LineFormat, message_id, read, write, write_backup};
+use super::{ExportEntry, message_id, read, write, write_backup};
 use crate::acl::{Grant, ProxyAccount, Signer};
 use crate::clock::EpochMs;
 use crate::config::Policy;
@@ -224,7 +224,7 @@ fn account() -> ProxyAccount {
 fn check_round_trip(hold: Hold, account: &ProxyAccount) {
     let held = Held { id: TimerId(77), hold };
     let mut file = Vec::new();
-    write(&held, Some(account), LineFormat::Exact, &mut file).unwrap();
+    write(&held, Some(account), &mut file).unwrap();
     write_backup(&held, Some(account), &mut file).unwrap();
     let mut lines = LineReader::new(&file[..]).unwrap();
     for marks in ["", " \u{1}r"] {
@@ -272,8 +272,7 @@ fn large_headers_survive_within_the_size_of_base64() {
         send.header.ext = own.chain::<Vec<_>>(fields).collect();
         let (_, hold) = accept(&send, Signer::Sender).remove(0);
         let mut line = Vec::new();
-        write(&Held { id: TimerId(1), hold: hold.clone() }, None, LineFormat::Exact, &mut line)
-            .unwrap();
+        write(&Held { id: TimerId(1), hold: hold.clone() }, None, &mut line).unwrap();
         assert!(line.len() < hold.header.len() * 4 / 3 + 1_000, "{}", line.len());
         check_round_trip(hold, &account());
     }
@@ -285,12 +284,9 @@ fn an_edit_takes_precedence_over_the_exact_header_and_keeps_the_other_bytes() {
     send.header.ext.set("i".into(), Bytes::from_static(b"DELAY\x013\x02KEYS\x01\xb6\xa9"));
     let (_, hold) = accept(&send, Signer::Sender).remove(0);
     let held = Held { id: TimerId(1), hold };
-    let line_in = |format| {
-        let mut line = Vec::new();
-        write(&held, None, format, &mut line).unwrap();
-        String::from_utf8(line).unwrap()
-    };
-    let line = line_in(LineFormat::Exact);
+    let mut line = Vec::new();
+    write(&held, None, &mut line).unwrap();
+    let line = String::from_utf8(line).unwrap();
     let edited = line.replace(r#""e":"0""#, r#""e":"2""#).replacen(r#""T""#, r#""U""#, 1);
     let hold = read(edited.as_bytes(), None, NOW).unwrap().hold;
     assert_eq!((hold.lane.queue, &hold.lane.topic[..]), (2, &b"U"[..]));
@@ -299,7 +295,6 @@ fn an_edit_takes_precedence_over_the_exact_header_and_keeps_the_other_bytes() {
     assert!(
         read(corrupt.as_bytes(), None, NOW).unwrap_err().to_string().starts_with("headerBase64: ")
     );
-    assert!(!line_in(LineFormat::TextOnly).contains("headerBase64"));
 }
 
 #[test]
@@ -322,8 +317,7 @@ fn a_message_that_was_taken_over_has_its_original_id() {
     for original in [None, Some(1 << 50)] {
         original.into_iter().for_each(|id| hold.ensure_origin(TimerId(id)));
         let mut line = Vec::new();
-        write(&Held { id: TimerId(77), hold: hold.clone() }, None, LineFormat::Exact, &mut line)
-            .unwrap();
+        write(&Held { id: TimerId(77), hold: hold.clone() }, None, &mut line).unwrap();
         let ExportEntry::Export(record) = ExportEntry::parse(&line, NOW).unwrap() else {
             panic!("no message")
         };

@@ -22,7 +22,7 @@ pub(super) async fn record(
     overrides: &Arc<OverrideStore>,
     peers: &Arc<Peers>,
 ) -> anyhow::Result<()> {
-    let store = target.store.clone().unwrap_or_else(|| to.name.clone());
+    let store = target.store.clone();
     let has_names = page.messages.iter().any(|(_, held)| held.hold.name().is_some());
     if !has_names || peers.is_store_in_group(&store) {
         return Ok(());

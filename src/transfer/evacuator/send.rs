@@ -38,13 +38,12 @@ pub(super) async fn send(
     attempt: Attempt,
 ) -> anyhow::Result<Sent> {
     let messages: Arc<[Held]> = handoff.messages.iter().map(|it| it.held().clone()).collect();
-    let format = target.line_format;
     let mut outcomes = Vec::with_capacity(messages.len());
     while outcomes.len() < messages.len() {
         let all = Arc::clone(&messages);
         let account = account.cloned();
         let sent = outcomes.len();
-        let encode = move || encode_page(all.iter().skip(sent), account.as_deref(), format);
+        let encode = move || encode_page(all.iter().skip(sent), account.as_deref());
         let page = run_in_background(encode).await?;
         let is_one_large_message = page.lines.len() > MAX_PAGE_BYTES;
         match target.import(page.lines, Some(sequence)).await {

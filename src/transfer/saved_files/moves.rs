@@ -29,7 +29,6 @@ impl SavedFiles {
 
     async fn close_and_list(self: Arc<Self>) -> io::Result<Vec<SavedFile>> {
         let close = move || {
-            self.adopt_copies_of_former_peers()?;
             *self.is_closed.lock() = true;
             Ok(Vec::from_iter(list(&self.data_dir)?))
         };

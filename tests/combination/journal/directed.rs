@@ -15,6 +15,7 @@ mod lifecycle;
 mod lost_broker;
 mod migration;
 mod missed_changes;
+mod outdated_peer;
 mod readiness;
 mod reassignment;
 mod renames;

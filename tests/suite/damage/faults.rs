@@ -64,7 +64,6 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("open-commits.reserve", Derived),
     ("order-topics.json", Derived),
     ("parked.json", Derived),
-    ("peer-files/*", Derived),
     ("peers.json", Essential),
     ("routes.json", Derived),
     ("shutdown.json", Derived),
@@ -82,8 +81,8 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
 pub(super) const OPTIONAL_KINDS: [&str; 2] = ["keys/N.sst", "keys/starts"];
 
 /// Only an operator reads these, with `import` or `send --from`.
-pub(super) const BACKUP_KINDS: [&str; 5] =
-    ["cancelled/*", "expired/*", "peer-files/*", "journal/set-aside/*", "undecided-commits/*"];
+pub(super) const BACKUP_KINDS: [&str; 4] =
+    ["cancelled/*", "expired/*", "journal/set-aside/*", "undecided-commits/*"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {

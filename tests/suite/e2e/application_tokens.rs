@@ -209,11 +209,9 @@ async fn the_headers_of_a_peer_grant_nothing() {
     ] {
         let token = format!("Bearer token-of-the-shop{suffix}");
         let path = format!("/api/v1/{path}");
-        for version in ["1", "2"] {
-            let headers = [("authorization", token.as_str()), ("x-timer-proxy-peer", version)];
-            let response = request(&node.process.admin, method, &path, &headers, body).await;
-            assert_eq!(response.status, status, "{token} {path}: {response:?}");
-        }
+        let headers = [("authorization", token.as_str()), ("x-timer-proxy-peer", "2")];
+        let response = request(&node.process.admin, method, &path, &headers, body).await;
+        assert_eq!(response.status, status, "{token} {path}: {response:?}");
     }
     assert_eq!(node.pending("Rides").await.len(), 1);
 }

@@ -104,9 +104,8 @@ async fn evacuation_transfers_every_message_exactly_once() {
         "{output}"
     );
     let (file, _, _) = run_cli(&source, &["export"]).await;
-    let (ids, output, code) = run_cli(&source, &["evacuate", "--ids", "--to", &to]).await;
+    let (_, output, code) = run_cli(&source, &["evacuate", "--to", &to]).await;
     assert!(output.contains("transferred 9 messages to") && code == Some(0), "{output}");
-    assert_eq!(ids.lines().count(), 9);
     source.pending(0).await;
     target.pending(9).await;
     let (output, _, _) = run_cli(&source, &["find", "AC110003close"]).await;

@@ -360,9 +360,8 @@ impl Render for Forecast {
             text.field("shown", format!("{} to {end}", Text::time(first.from_ms)));
             let from = self.later_from_ms.map_or(end, Text::time);
             let later = match self.later {
-                Some(0) => "0".to_owned(),
-                Some(count) => format!("{count}; see them with --from {from}"),
-                None => format!("not counted by an older proxy; see them with --from {from}"),
+                0 => "0".to_owned(),
+                count => format!("{count}; see them with --from {from}"),
             };
             text.field("due later", later);
         }

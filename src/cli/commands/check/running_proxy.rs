@@ -57,7 +57,7 @@ impl RunningProxy {
         let request = Request::get(path::STATUS).token(token);
         let response = self.admin.as_ref()?.send(&request, REQUEST_TIMEOUT).await.ok()?;
         let status: Status = response.json().ok()?;
-        status.conditions().into_iter().find(|it| it.code == code)
+        status.conditions.into_iter().find(|it| it.code == code)
     }
 
     /// Whether the running proxy uses `port`, or `None` if that is unknown.

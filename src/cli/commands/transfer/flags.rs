@@ -38,8 +38,8 @@ pub(crate) enum TransferCommand {
         /// lost.
         #[arg(long)]
         again: bool,
-        /// Import although a peer is unreachable or runs an earlier release. Messages that it has
-        /// cancelled are restored, and those that it holds become duplicates.
+        /// Import although a peer is unreachable. Messages that it has cancelled are restored, and
+        /// those that it holds become duplicates.
         #[arg(long)]
         ignore_peers: bool,
     },
@@ -54,9 +54,6 @@ pub(crate) enum TransferCommand {
         /// Admin address of the target proxy. Your token must also be valid there.
         #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
         to: String,
-        /// Print each message's id at the source and target. They differ only with older releases.
-        #[arg(long)]
-        ids: bool,
     },
     /// Move pending messages to the timers of a RocketMQ 5.x cluster.
     ///

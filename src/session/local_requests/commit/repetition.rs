@@ -1,20 +1,16 @@
 //! Decides whether a commit repeats one that this proxy or a peer has completed. Holding its
 //! message again would undo a cancel.
 
-mod compat;
-
 use std::future::ready;
 
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
-use self::compat::{ask_older_peers, check_histories};
 use super::set_aside::set_aside_at_ms;
 use super::{CommitError, HoldAttempt, Holding, real_topic};
 use crate::api::client::Request;
 use crate::api::path;
 use crate::api::transactions::{TransactionFound, TransactionQuery};
-use crate::clock::EpochMs;
 use crate::intercept::transaction_marks::TransactionMarks;
 use crate::peers::{Extent, FanOut};
 use crate::remoting::properties::name;
@@ -150,7 +146,7 @@ impl HoldAttempt<'_> {
                 key_hash: self.key_hash(),
                 born_ms: self.half.born_ms,
             };
-            if ask_peers(&mut peers, &query, self.parts.clock.wall_ms()).await? {
+            if ask_peers(&mut peers, &query).await? {
                 return Ok(true);
             }
         }
@@ -163,31 +159,14 @@ impl HoldAttempt<'_> {
 }
 
 /// Returns whether a peer has held the message. Fails if none has, but some result is missing.
-async fn ask_peers(
-    peers: &mut FanOut,
-    query: &TransactionQuery,
-    now_ms: EpochMs,
-) -> Result<bool, String> {
+async fn ask_peers(peers: &mut FanOut, query: &TransactionQuery) -> Result<bool, String> {
     let request = Request::get(path::TRANSACTIONS).query(query);
     let responses = peers.gather(&request, ready(Ok(TransactionFound::default()))).await;
-    let older = responses.errors.iter().filter(|(_, problem)| problem.is_not_found());
-    let older: Vec<_> = older.map(|(peer, _)| peer.clone()).collect();
     let merged = responses.merge().map_err(|problem| problem.detail)?;
-    if merged.body.held || !older.is_empty() && ask_older_peers(peers, query).await? {
-        return Ok(true);
+    if merged.body.held || !merged.is_partial() {
+        return Ok(merged.body.held);
     }
-    check_complete(&merged.unanswered, &merged.problems)?;
-    if !older.is_empty() {
-        check_histories(peers, &older, now_ms.saturating_sub(query.born_ms)).await?;
-    }
-    Ok(false)
-}
-
-fn check_complete(unanswered: &[String], problems: &[String]) -> Result<(), String> {
     let silent = |peer| format!("no response from {peer}: start it, or remove it if it is gone");
-    let missing: Vec<_> = unanswered.iter().map(silent).chain(problems.iter().cloned()).collect();
-    if missing.is_empty() {
-        return Ok(());
-    }
+    let missing: Vec<_> = merged.unanswered.iter().map(silent).chain(merged.problems).collect();
     Err(format!("another proxy may have held or cancelled the message: {}", missing.join("; ")))
 }

@@ -85,8 +85,6 @@ impl Populated {
         // The same function writes the files of these directories.
         copy_dir(&data.join("cancelled"), &data.join("undecided-commits"));
         copy_dir(&data.join("cancelled"), &data.join("expired"));
-        fs::create_dir_all(data.join("peer-files/1f")).unwrap();
-        copy_dir(&data.join("cancelled"), &data.join("peer-files/1f/expired"));
         fs::write(data.join("keys.foreign-1"), "not a database").unwrap();
         fs::write(data.join("parked.json"), r#"{"format": 1, "lanes": {}}"#).unwrap();
         // It is about no position of this log.

@@ -22,13 +22,13 @@ impl Render for Status {
         text.optional("oldest", self.oldest_ms.map(Text::time));
         text.field("not ready", Vec::from_iter(self.missing.clone()).join(", "));
         text.field("name servers", Vec::from_iter(self.name_servers.clone()).join(";"));
-        render_conditions(&self.conditions(), text);
-        overrides::render(self.overrides.as_deref().unwrap_or_default(), text);
+        render_conditions(&self.conditions, text);
+        overrides::render(&self.overrides, text);
         if !self.journals.is_empty() {
             text.line("");
             journal::render_queues(&self.journals, text);
         }
-        render_unfinished(self.unfinished.as_deref().unwrap_or_default(), text);
+        render_unfinished(&self.unfinished, text);
     }
 }
 
