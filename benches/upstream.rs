@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rocketmq_timer_proxy::clock::{Clock, SystemClock};
-use rocketmq_timer_proxy::metrics::Metrics;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::frame::{Frame, SerializeType};
 use rocketmq_timer_proxy::upstream::client::{Client, Request, Silence};
+use rocketmq_timer_proxy::upstream::connect_options::ConnectOptions;
 use rustix::time::{ClockId, clock_gettime};
 
 const REQUESTS: usize = 400_000;
@@ -41,8 +41,9 @@ fn main() {
 }
 
 async fn measure(address: &str, body: usize) {
-    let client =
-        Client::connect(address, TIMEOUT, &Metrics::new()).await.expect("connect to the peer");
+    let client = Client::connect(address, TIMEOUT, &ConnectOptions::default())
+        .await
+        .expect("connect to the peer");
     let request = send(Bytes::from(vec![b'x'; body]));
     let clock = SystemClock::new();
     let (wall, cpu) = (clock.monotonic(), thread_cpu());

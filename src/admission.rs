@@ -112,8 +112,7 @@ pub(crate) struct Admission {
     /// False if `--delay-levels` was given.
     pub(crate) uses_broker_levels: bool,
     pub(crate) broker: BrokerId,
-    /// `None` in sessions that a library user builds without upstream connections.
-    pub(crate) state: Option<Arc<BrokerMetadata>>,
+    pub(crate) state: Arc<BrokerMetadata>,
     /// The client's address and port.
     pub(crate) client: String,
     pub(crate) private: PrivateConnection,
@@ -140,8 +139,7 @@ impl Admission {
 
     /// False if the broker is known to make each message readable as soon as it is acknowledged.
     pub(crate) async fn may_have_write_buffer(&self) -> bool {
-        let Some(state) = &self.state else { return false };
-        let store = state.config.get().await.value().and_then(|config| config.store);
+        let store = self.state.config.get().await.value().and_then(|config| config.store);
         store.is_none_or(|store| store.has_write_buffer)
     }
 
@@ -150,9 +148,6 @@ impl Admission {
         request: &Command,
         action: AdmissionAction<'_>,
     ) -> Result<Admitted, Rejection> {
-        let Some(state) = &self.state else {
-            return Ok(Admitted { signer: Signer::Sender, config: ConfigState::Unknown });
-        };
         let right = action.right(request);
         if matches!(
             action,
@@ -160,12 +155,12 @@ impl Admission {
                 | AdmissionAction::Cancel
                 | AdmissionAction::Hold { cancels: true, .. }
         ) {
-            let signer = Box::pin(self.check_access(state, request, right)).await?;
+            let signer = Box::pin(self.check_access(request, right)).await?;
             if !matches!(action, AdmissionAction::Hold { .. }) {
-                return Ok(Admitted { signer, config: state.config.peek() });
+                return Ok(Admitted { signer, config: self.state.config.peek() });
             }
         }
-        let config_state = state.config.get().await;
+        let config_state = self.state.config.get().await;
         let config =
             config_state.value().ok_or_else(|| Rejection::acl_unknown(&self.broker.name))?;
         let right = match action {
@@ -187,7 +182,7 @@ impl Admission {
                     | AdmissionAction::Commit
             )
         {
-            self.confirm_rules(state, request, config).await?;
+            self.confirm_rules(request, config).await?;
         }
         if matches!(action, AdmissionAction::Prepare) {
             self.check_transactions(config.kind)?;
@@ -196,23 +191,17 @@ impl Admission {
         if let AdmissionAction::Hold { first, largest, .. }
         | AdmissionAction::Retry { send: first, size: largest } = action
         {
-            self.check_signature(state, request, config).await?;
-            let config = self.check_limits(state, first, largest, config).await?;
+            self.check_signature(request, config).await?;
+            let config = self.check_limits(first, largest, config).await?;
             let routable = async {
-                Self::check_topic(state, first, signer).await?;
-                self.check_queue(state, first).await
+                self.check_topic(first, signer).await?;
+                self.check_queue(first).await
             };
             // A one-way sender cannot be told, and the topic may exist by the due time.
             routable.await.or_else(|err| if request.is_oneway() { Ok(()) } else { Err(err) })?;
             if config.size_limit_needs_probe() {
-                self.check_effective_limit(
-                    state,
-                    (request, first),
-                    largest,
-                    &config,
-                    signer.grant(),
-                )
-                .await?;
+                self.check_effective_limit((request, first), largest, &config, signer.grant())
+                    .await?;
             }
         }
         Ok(Admitted { signer, config: config_state })
@@ -222,18 +211,17 @@ impl Admission {
     /// is not enough and probe results are not cached.
     async fn check_access(
         &self,
-        state: &BrokerMetadata,
         request: &Command,
         right: AccessRight,
     ) -> Result<Signer, Rejection> {
         if let Some(decision) = self.acl.authorize(request, &self.client, right) {
             let grant = decision.map_err(Rejection::denied)?.grant;
-            let config = state.config.get().await;
+            let config = self.state.config.get().await;
             let config = config.value().ok_or_else(|| Rejection::acl_unknown(&self.broker.name))?;
-            self.confirm_rules(state, request, config).await?;
+            self.confirm_rules(request, config).await?;
             return Ok(grant.map_or(Signer::Sender, Signer::Proxy));
         }
-        let ConfigState::Current(config) = state.config.get().await else {
+        let ConfigState::Current(config) = self.state.config.get().await else {
             return Err(Rejection::acl_unknown(&self.broker.name));
         };
         let verified = match &config.acl {
@@ -248,8 +236,8 @@ impl Admission {
                     "ACL is enabled, and authorizing a send that cancels or replaces messages needs the broker's rules (--acl file)",
                 ));
             }
-            BrokerAclMode::Enforced(_) if config.has_acl_v2 => self.verify_v2(state, request).await,
-            BrokerAclMode::Enforced(_) => self.verify_v1(state, request).await,
+            BrokerAclMode::Enforced(_) if config.has_acl_v2 => self.verify_v2(request).await,
+            BrokerAclMode::Enforced(_) => self.verify_v1(request).await,
         };
         match verified {
             Ok(()) => Ok(Signer::Sender),
@@ -263,14 +251,13 @@ impl Admission {
     /// `--acl file`.
     async fn confirm_rules(
         &self,
-        state: &BrokerMetadata,
         request: &Command,
         config: &BrokerConfig,
     ) -> Result<(), Rejection> {
         if !config.has_acl_v2 {
             return Ok(());
         }
-        let verdict = Box::pin(self.verify_v2(state, request)).await;
+        let verdict = Box::pin(self.verify_v2(request)).await;
         verdict.map_err(|err| Rejection::from_probe(err, &self.broker.name))
     }
 
@@ -369,12 +356,8 @@ impl Admission {
     }
 
     /// If the broker does not respond, the message is accepted; delivery retries until it succeeds.
-    async fn check_topic(
-        state: &BrokerMetadata,
-        send: &Command,
-        signer: Signer,
-    ) -> Result<(), Rejection> {
-        match state.topics.ensure(topic_of(send), &send.header, signer.grant()).await {
+    async fn check_topic(&self, send: &Command, signer: Signer) -> Result<(), Rejection> {
+        match self.state.topics.ensure(topic_of(send), &send.header, signer.grant()).await {
             ProbeVerdict::Accepted => Ok(()),
             ProbeVerdict::Rejected { code, remark } => {
                 Err(Rejection::new(code, why::TOPIC, remark))
@@ -382,13 +365,14 @@ impl Admission {
         }
     }
 
-    async fn check_queue(&self, state: &BrokerMetadata, send: &Command) -> Result<(), Rejection> {
+    async fn check_queue(&self, send: &Command) -> Result<(), Rejection> {
         let topic = topic_of(send);
         let queue = Send::of(&send.header).map_or(-1, |send| send.queue_id());
-        if !state.topics.may_be_out_of_range(topic, queue) {
+        if !self.state.topics.may_be_out_of_range(topic, queue) {
             return Ok(());
         }
-        let Some(count) = Box::pin(state.topics.count_if_out_of_range(topic, queue)).await else {
+        let Some(count) = Box::pin(self.state.topics.count_if_out_of_range(topic, queue)).await
+        else {
             return Ok(());
         };
         let count = plural(count, "queue");
@@ -403,13 +387,12 @@ impl Admission {
     /// Returns the policy with the applicable level table. An error matters only for messages with
     /// a delay level; all others can use `configured`. A table is never guessed.
     pub(crate) fn policy<'a>(&self, configured: &'a Policy) -> Result<Cow<'a, Policy>, Rejection> {
-        let state = match &self.state {
-            Some(state) if self.uses_broker_levels => state,
-            _ => return Ok(Cow::Borrowed(configured)),
-        };
+        if !self.uses_broker_levels {
+            return Ok(Cow::Borrowed(configured));
+        }
         let broker = &self.broker.name;
         // The table of an earlier connection is a guess: the broker may now have another one.
-        let config = state.config.current();
+        let config = self.state.config.current();
         let levels = config.as_ref().map_or(&DelayLevels::NotReadYet, |config| &config.levels);
         match levels {
             DelayLevels::Table(table) if *table == configured.delay_levels_ms => {

@@ -10,6 +10,7 @@ mod descriptor_monitor;
 mod descriptor_plan;
 mod discovery;
 mod disk_monitor;
+pub mod fixture;
 mod peer_state;
 mod ready_notification;
 mod services;
@@ -30,7 +31,6 @@ use tokio::time::timeout;
 
 use self::credentials::AppCredentials;
 use self::descriptor_monitor::{DescriptorMonitor, raise_open_file_limit};
-use self::descriptor_plan::MAX_CLIENTS;
 use self::discovery::{name_servers, open_brokers};
 use self::services::SharedServices;
 use self::shutdown::FinalSteps;
@@ -41,15 +41,10 @@ use crate::clock::Clock;
 use crate::config::{OnStoreFailure, Settings};
 use crate::dispatch::dispatcher::{self, Dispatcher, Failover};
 use crate::dispatch::lane::LaneConfig;
-use crate::dispatch::parked_lanes::ParkedLanes;
-use crate::dispatch::send_checks::SendChecks;
-use crate::dispatch::series::{AdvancerParts, SeriesAdvancer};
 use crate::dispatch::startup_gate::StartupGate;
-use crate::dispatch::write_queues::WriteQueues;
 use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::{Journal, JournalSetup};
 use crate::metrics::Metrics;
-use crate::names::series_checker;
 use crate::namesrv::endpoints::{self, EndpointSettings, Endpoints, LISTEN_BACKLOG, NewEndpoint};
 use crate::namesrv::facade::{self, ClientRouting};
 use crate::namesrv::routes::{LastRoutes, RouteSettings};
@@ -202,7 +197,8 @@ impl App {
         };
         context.start_journal(journal, &mut tasks).await?;
         let context = Arc::new(context);
-        let (sessions, requests) = context.build_sessions(&mut tasks)?;
+        let sessions = context.build_sessions(&mut tasks)?;
+        let requests = Arc::clone(&sessions.parts.requests);
         let mut app = Self {
             namesrv: listen,
             admin: admin.local_addr()?,
@@ -308,24 +304,18 @@ impl App {
             clock: Arc::clone(&context.clock),
         };
         let disk = context.store.disk();
-        let routes = LastRoutes::try_start(
+        let routes = LastRoutes::start(
             disk.clone(),
             RouteSettings::in_dir(&settings.data_dir),
             Arc::clone(&context.clock),
             context.metrics.clone(),
         )?;
         let offset = context.settings.external.as_ref().and_then(|it| it.local_offset(settings));
-        let endpoints = Endpoints::try_start(
-            disk.clone(),
-            endpoint_settings,
-            offset,
-            cluster.clone(),
-            created,
-        )?;
-        if let Some(consumers) = &self.sessions.extras.consumers {
-            consumers.endpoints.get_or_init(|| endpoints.clone());
-            self.tasks.spawn_long_lived(Arc::clone(consumers).resolve_hosts().map(Ok));
-        }
+        let endpoints =
+            Endpoints::start(disk.clone(), endpoint_settings, offset, cluster.clone(), created)?;
+        let consumers = &self.sessions.parts.consumers;
+        consumers.endpoints.get_or_init(|| endpoints.clone());
+        self.tasks.spawn_long_lived(Arc::clone(consumers).resolve_hosts().map(Ok));
         endpoints.settled().await;
         self.spawn_dispatch(due, gate);
         self.spawn_setup_monitor(endpoints.clone());
@@ -344,7 +334,6 @@ impl App {
             metrics: context.metrics.clone(),
             clock: Arc::clone(&context.clock),
             stopping: context.stopping.clone(),
-            max_connections: MAX_CLIENTS as usize,
         };
         let handshake = context.handshake(&context.credentials.tls.clients);
         let descriptors = context.descriptors.clone();
@@ -400,7 +389,7 @@ impl App {
         }
         let (stop, stopping) = crate::shutdown::stop();
         self.final_steps.dispatch = Some(stop);
-        let (dispatcher, controls) = Dispatcher::new(dispatcher::Parts {
+        let parts = dispatcher::Parts {
             source: context.store.clone(),
             due,
             cluster: cluster.clone(),
@@ -411,48 +400,17 @@ impl App {
             stopping,
             pace: lane_config,
             failover: Failover::new(settings.failover_after.clone()),
-        });
+        };
+        let services = context.dispatch_services(&self.requests, gate, &mut self.tasks);
+        let (dispatcher, controls) = Dispatcher::new(parts, services);
         // Cannot fail: dispatch is started only once.
         drop(context.services.overrides.controls.set(controls));
-        let permits = context.journal.as_ref().map(|journal| journal.permits());
-        let attempts = &context.services.timers.settings.attempts;
-        self.tasks.spawn_long_lived(Arc::clone(attempts).run().map(Ok));
-        let disk = context.store.disk().clone();
-        let (parked_lanes, save) =
-            ParkedLanes::load(disk, &settings.data_dir, context.clock.wall_ms());
-        self.tasks.spawn_long_lived(save.map(Ok));
-        let expiry = Arc::clone(&context.services.expiry);
-        self.tasks.spawn_long_lived(Arc::clone(&expiry).run_gauge_updates().map(Ok));
-        let (series, checker) = self.series_advancer();
-        self.tasks.spawn_long_lived(checker.map(Ok));
-        self.tasks.spawn_long_lived(context.store.clone().maintain_series_index().map(Ok));
-        let dispatcher = dispatcher
-            .with_services(SendChecks { expirer: expiry, series }, parked_lanes, &context.brokers)
-            .with_gates(context.services.overrides.current(), gate, permits, Arc::clone(attempts));
         self.drain_tasks.spawn_long_lived(async move {
             // Refresh first: if the directory was copied, the saved brokers may belong to another
             // cluster. They are still used if no name server responds.
             drop(timeout(FIRST_REFRESH_TIMEOUT, cluster.refresh()).await);
             dispatcher.run().await.context("dispatch failed")
         });
-    }
-
-    /// Also returns the task that checks the series after their advances.
-    fn series_advancer(&self) -> (SeriesAdvancer, impl Future<Output = ()> + use<>) {
-        let (context, names, problems) =
-            (&self.context, self.requests.names(), &self.requests.problems);
-        let write_queues = Arc::new(WriteQueues::new(context.brokers.nameservers.clone()));
-        let (names_to_check, checker) = series_checker(Arc::clone(names), Arc::clone(problems));
-        let parts = AdvancerParts {
-            store: context.store.clone(),
-            acl: context.credentials.acl.clone(),
-            names_to_check,
-            write_queues,
-            overrides: Arc::clone(&context.services.overrides),
-            recent_runs: Arc::clone(&names.recent_runs),
-            problems: Arc::clone(problems),
-        };
-        (SeriesAdvancer::new(parts), checker)
     }
 }
 

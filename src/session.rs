@@ -16,7 +16,6 @@ mod broker_port;
 mod buffer_pool;
 mod cancel;
 mod classify;
-mod compat;
 mod connection;
 pub(crate) mod consumer;
 mod context;
@@ -81,7 +80,7 @@ use crate::util::budget::Budget;
 use crate::util::log_limit::{LogLimiter, TopicLogLimiter};
 
 /// Accepts messages to hold. Implemented by the store and by test doubles.
-pub trait Holder: Send + Sync {
+pub(crate) trait Holder: Send + Sync {
     /// Queues a message, and calls `callback` with the result. Must not block.
     fn submit(&self, hold: Hold, callback: HoldCallback);
 
@@ -121,8 +120,7 @@ impl Holder for Store {
 
 /// State shared by all sessions.
 pub struct SessionShared {
-    parts: SessionParts,
-    pub(crate) extras: SessionExtras,
+    pub(crate) parts: SessionParts,
     gate: ConnectionGate,
     pub(crate) request_gate: Arc<RequestGate>,
     /// Only counts the listeners, which also belong to `tasks`.
@@ -137,13 +135,26 @@ pub struct SessionShared {
     pub(crate) problems: Arc<ClientProblems>,
 }
 
-/// Further dependencies. Adding fields to the public [`SessionParts`] would break its users.
-#[derive(Default)]
-pub(crate) struct SessionExtras {
-    /// `None`: messages are held without any check against their brokers.
-    pub(crate) brokers: Option<Arc<BrokerRegistry>>,
-    /// `None`: commits, recalls and queries are relayed to the broker.
-    pub(crate) requests: Option<Arc<LocalRequests>>,
+/// The dependencies of [`SessionShared`].
+pub(crate) struct SessionParts {
+    /// Provides the arrival time of messages.
+    pub(crate) clock: Arc<dyn Clock>,
+    /// The delay policy.
+    pub(crate) policy: Policy,
+    /// Topics with an order configuration.
+    pub(crate) ordered: watch::Receiver<Arc<OrderTopics>>,
+    /// The clusters that the data directory is bound to.
+    pub(crate) bound: watch::Receiver<ClusterBinding>,
+    /// Stores held messages.
+    pub(crate) holder: Arc<dyn Holder>,
+    /// The memory budget for buffered frames, reserved until they are on disk.
+    pub(crate) budget: Budget,
+    /// The process's metrics.
+    pub(crate) metrics: Metrics,
+    /// The shutdown signal.
+    pub(crate) stopping: Stopping,
+    pub(crate) brokers: Arc<BrokerRegistry>,
+    pub(crate) requests: Arc<LocalRequests>,
     pub(crate) handshake: Handshake,
     pub(crate) upstream_tls: Option<Arc<UpstreamConnector>>,
     pub(crate) acl: Acl,
@@ -153,37 +164,14 @@ pub(crate) struct SessionExtras {
     pub(crate) observed: ObservationRecorder,
     pub(crate) journal: Option<Arc<Journal>>,
     pub(crate) descriptors: DescriptorBudget,
-    pub(crate) consumers: Option<Arc<ConsumerShared>>,
-}
-
-/// The dependencies and limits of [`SessionShared`].
-pub struct SessionParts {
-    /// Provides the arrival time of messages.
-    pub clock: Arc<dyn Clock>,
-    /// The delay policy.
-    pub policy: Policy,
-    /// Topics with an order configuration.
-    pub ordered: watch::Receiver<Arc<OrderTopics>>,
-    /// The clusters that the data directory is bound to.
-    pub bound: watch::Receiver<ClusterBinding>,
-    /// Stores held messages.
-    pub holder: Arc<dyn Holder>,
-    /// The memory budget for buffered frames, reserved until they are on disk.
-    pub budget: Budget,
-    /// The process's metrics.
-    pub metrics: Metrics,
-    /// The shutdown signal.
-    pub stopping: Stopping,
-    /// The limit on client connections across all listeners.
-    pub max_connections: usize,
+    pub(crate) consumers: Arc<ConsumerShared>,
 }
 
 impl SessionShared {
-    pub(crate) fn with_extras(parts: SessionParts, extras: SessionExtras) -> Arc<Self> {
+    pub(crate) fn new(parts: SessionParts) -> Arc<Self> {
         let gate = ConnectionGate::new(
             ClientPort::Broker,
-            parts.max_connections,
-            extras.descriptors.clone(),
+            parts.descriptors.clone(),
             &parts.metrics,
             Arc::clone(&parts.clock),
         );
@@ -196,9 +184,8 @@ impl SessionShared {
             level_warnings: TopicLogLimiter::default(),
             closed_brokers: watch::Sender::default(),
             last_failed_send: watch::Sender::default(),
-            problems: extras.consumers.as_ref().map(|it| it.problems.clone()).unwrap_or_default(),
+            problems: Arc::clone(&parts.requests.problems),
             parts,
-            extras,
         })
     }
 
@@ -221,10 +208,10 @@ impl SessionShared {
     /// The admission pipeline for the requests of `client` to `broker`.
     pub(crate) fn admission(&self, broker: BrokerId, client: String) -> Admission {
         Admission {
-            acl: self.extras.acl.clone(),
-            adoption: Arc::clone(&self.extras.adoption),
-            uses_broker_levels: self.extras.uses_broker_levels,
-            state: self.extras.brokers.as_ref().map(|brokers| brokers.get(&broker)),
+            acl: self.parts.acl.clone(),
+            adoption: Arc::clone(&self.parts.adoption),
+            uses_broker_levels: self.parts.uses_broker_levels,
+            state: self.parts.brokers.get(&broker),
             broker,
             client,
             private: PrivateConnection::default(),
@@ -251,13 +238,13 @@ impl SessionShared {
 
     /// Without a journal, returns a token that is never fenced.
     fn fence_token(&self) -> FenceToken {
-        let journal = self.extras.journal.as_ref();
+        let journal = self.parts.journal.as_ref();
         journal.map_or_else(|| Fence::default().token(), |it| it.fence().token())
     }
 
     /// Makes the outcome of a hold for this broker wait for the journal, if there is one.
     fn after_journal(&self, broker: &str, callback: HoldCallback) -> HoldCallback {
-        match &self.extras.journal {
+        match &self.parts.journal {
             Some(journal) => journal.confirm_hold(broker, callback),
             None => callback,
         }

@@ -14,7 +14,7 @@ pub mod cluster;
 pub mod cluster_binding;
 pub(crate) mod config_cache;
 pub(crate) mod config_poller;
-pub(crate) mod connect_options;
+pub mod connect_options;
 pub(crate) mod consumer_queries;
 pub(crate) mod discovery_groups;
 pub(crate) mod failed_send;

@@ -12,7 +12,6 @@ use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::send::{Send, SendField, is_retry_topic};
 use crate::upstream::broker_config::BrokerConfig;
-use crate::upstream::broker_metadata::BrokerMetadata;
 use crate::upstream::capabilities::{Capability, CommitLog};
 use crate::upstream::size_probe::{ProbedSize, SizeVerdict};
 
@@ -33,7 +32,6 @@ impl Admission {
     /// The checks without side effects. Returns the configuration that they used.
     pub(super) async fn check_limits(
         &self,
-        state: &BrokerMetadata,
         send: &Command,
         size: StoredSize,
         config: &Arc<BrokerConfig>,
@@ -52,7 +50,7 @@ impl Admission {
             }
             None => return Ok(Arc::clone(config)),
         };
-        let refreshed = Box::pin(state.config.refreshed(max_age)).await;
+        let refreshed = Box::pin(self.state.config.refreshed(max_age)).await;
         let config = Arc::clone(refreshed.value().unwrap_or(config));
         let Some(limit) = exceeded_limit(size, &config) else { return Ok(config) };
         let note = if config.size_limit_needs_probe() { RESTART_NOTE } else { "" };
@@ -67,14 +65,13 @@ impl Admission {
     /// Asks a broker whose reported limit may not be the one in effect. The topic must exist.
     pub(super) async fn check_effective_limit(
         &self,
-        state: &BrokerMetadata,
         (request, send): (&Command, &Command),
         size: StoredSize,
         config: &BrokerConfig,
         grant: Option<Grant>,
     ) -> Result<(), Rejection> {
         let probed = ProbedSize { body: size.body, properties: size.properties };
-        match state.probe_size(super::topic_of(send), probed, config, grant).await {
+        match self.state.probe_size(super::topic_of(send), probed, config, grant).await {
             SizeVerdict::TooLarge => {
                 Err(self
                     .illegal(&format!("it rejects a body of {} bytes{RESTART_NOTE}", size.body)))

@@ -14,7 +14,6 @@ use crate::remoting::command::Command;
 use crate::remoting::send::Send;
 use crate::upstream::UpstreamError;
 use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
-use crate::upstream::broker_metadata::BrokerMetadata;
 use crate::upstream::client::Client;
 use crate::upstream::pool::Pool;
 use crate::upstream::signature_probe::{ProbeError, SignatureProbe, short_send, with_timeout};
@@ -31,8 +30,7 @@ impl Admission {
         address: &str,
         request: &Command,
     ) -> Result<Client, UpstreamError> {
-        let config = self.state.as_ref().map(|state| state.config.peek());
-        let may_cache = config.is_some_and(|it| it.value().is_none_or(|it| it.has_acl_v2));
+        let may_cache = self.state.config.peek().value().is_none_or(|it| it.has_acl_v2);
         let has_credentials = request.header.ext.get(ACCESS_KEY).is_some();
         if !may_cache || !has_credentials || self.acl.has_verified(request, &self.client) {
             return pool.client(address).await;
@@ -46,24 +44,16 @@ impl Admission {
         Ok(client)
     }
 
-    async fn probe(
-        &self,
-        state: &BrokerMetadata,
-        request: &Command,
-    ) -> Result<SignatureProbe, ProbeError> {
-        let address = state.cluster.master(&self.broker.name).ok_or(ProbeError::Unknown)?;
-        let client = self.connection(&state.pool, &address, request).await;
+    async fn probe(&self, request: &Command) -> Result<SignatureProbe, ProbeError> {
+        let address = self.state.cluster.master(&self.broker.name).ok_or(ProbeError::Unknown)?;
+        let client = self.connection(&self.state.pool, &address, request).await;
         client.map(SignatureProbe).map_err(|_| ProbeError::Unknown)
     }
 
     /// Asks a broker with ACL 1.0 whether it would allow a recall or a lookup.
-    pub(super) async fn verify_v1(
-        &self,
-        state: &BrokerMetadata,
-        request: &Command,
-    ) -> Result<(), ProbeError> {
+    pub(super) async fn verify_v1(&self, request: &Command) -> Result<(), ProbeError> {
         with_timeout(async {
-            let probe = self.probe(state, request).await?;
+            let probe = self.probe(request).await?;
             // A query is forwarded, so the broker checks its topic itself.
             if request.header.code != RECALL_MESSAGE {
                 return probe.verify(request).await;
@@ -76,23 +66,18 @@ impl Admission {
     }
 
     /// Asks a broker with ACL 2.0 whether it would allow the request. The result is not cached.
-    pub(super) async fn verify_v2(
-        &self,
-        state: &BrokerMetadata,
-        request: &Command,
-    ) -> Result<(), ProbeError> {
+    pub(super) async fn verify_v2(&self, request: &Command) -> Result<(), ProbeError> {
         // The sender's own signature would need the whole body.
         let short = Send::of(&request.header).map(|send| short_send(send, request));
         let short = short.and_then(|it| self.acl.sign_as_sender(it, request, &self.client));
         let request = short.as_ref().unwrap_or(request);
-        with_timeout(async { self.probe(state, request).await?.authorize_v2(request).await }).await
+        with_timeout(async { self.probe(request).await?.authorize_v2(request).await }).await
     }
 
     /// Without `--acl file`, lets the broker verify the signature of a send now and then. That
     /// needs `--acl probe`, or ACL 2.0, because deliveries share a connection.
     pub(super) async fn check_signature(
         &self,
-        state: &BrokerMetadata,
         send: &Command,
         config: &BrokerConfig,
     ) -> Result<(), Rejection> {
@@ -104,7 +89,7 @@ impl Admission {
         let host = self.client.rsplit_once(':').map_or("", |(host, _)| host);
         let origin = if config.has_acl_v2 { &self.client } else { host };
         let verify = async {
-            let probe = self.probe(state, send).await?;
+            let probe = self.probe(send).await?;
             if !config.has_acl_v2 {
                 return probe.verify(send).await;
             }
@@ -113,7 +98,7 @@ impl Admission {
             probe.authenticate_v2(send).await
         };
         let sender = Bytes::from([key, b"@", origin.as_bytes()].concat());
-        let verified = state.senders.check(sender, verify).await;
+        let verified = self.state.senders.check(sender, verify).await;
         verified.map_err(|err| Rejection::from_probe(err, &self.broker.name))
     }
 }

@@ -11,8 +11,6 @@ use crate::admin::tokens::Tokens;
 use crate::config::{Invalid, Settings};
 use crate::net::handshake::Handshake;
 use crate::net::tls::{ClientAcceptor, Tls};
-use crate::session;
-use crate::session::local_requests::LocalRequests;
 use crate::task::JoinSetExt;
 
 use crate::upstream::config_poller::PollSettings;
@@ -53,29 +51,6 @@ impl AppContext {
     pub(super) fn handshake(&self, tls: &Option<Arc<ClientAcceptor>>) -> Handshake {
         let balancers = self.settings.proxy_protocol_from.clone();
         Handshake { tls: tls.clone(), balancers, requires_header: false }
-    }
-
-    pub(super) fn session_extras(&self, requests: Arc<LocalRequests>) -> session::SessionExtras {
-        session::SessionExtras {
-            brokers: Some(Arc::clone(&self.brokers)),
-            consumers: Some(Arc::new(session::consumer::ConsumerShared {
-                settings: self.settings.clone(),
-                endpoints: Default::default(),
-                problems: Arc::clone(&requests.problems),
-            })),
-            requests: Some(requests),
-            handshake: Handshake {
-                requires_header: true,
-                ..self.handshake(&self.credentials.tls.clients)
-            },
-            upstream_tls: self.credentials.tls.upstream.clone(),
-            acl: self.credentials.acl.clone(),
-            adoption: Arc::new(self.settings.adoption.clone()),
-            uses_broker_levels: self.settings.own_levels().is_none(),
-            observed: self.observed.clone(),
-            journal: self.journal.clone(),
-            descriptors: self.descriptors.clone(),
-        }
     }
 }
 

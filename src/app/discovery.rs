@@ -37,14 +37,9 @@ pub(super) async fn name_servers(
     timeouts.connect_within *= slowdown::factor();
     let options = credentials.namesrv_options();
     let Some(url) = AddressServerUrl::of(&settings.namesrv)? else {
-        return Ok(NameServers::with_options(
-            &settings.namesrv,
-            timeouts,
-            metrics.clone(),
-            options,
-        ));
+        return Ok(NameServers::new(&settings.namesrv, timeouts, metrics.clone(), options));
     };
-    let nameservers = NameServers::with_options(&[], timeouts, metrics.clone(), options);
+    let nameservers = NameServers::new(&[], timeouts, metrics.clone(), options);
     let own = OwnAddress { listen, advertise: settings.advertise.clone() };
     let dir = &settings.data_dir;
     let poller = AddressServerPoller::start(url, own, nameservers.clone(), disk, dir).await?;
@@ -78,9 +73,8 @@ pub(super) async fn open_brokers(
         Some(store.pending() > 0)
     });
     let (servers, options) = (nameservers.clone(), credentials.broker_options());
-    let pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options.clone());
-    let cluster =
-        Cluster::start_with_store(disk, servers, binding, options, has_pending, is_empty).await?;
+    let pool = Pool::new(PoolSettings::brokers(), metrics.clone(), options.clone());
+    let cluster = Cluster::start(disk, servers, binding, options, has_pending, is_empty).await?;
     pool.set_check(BrokerCheck { cluster: cluster.clone(), nameservers: nameservers.clone() });
     Ok(Arc::new(BrokerRegistry::new(nameservers, cluster, pool, disk, &settings.data_dir)?))
 }

@@ -1,4 +1,4 @@
-//! Builds the services that the admin API and the client sessions share, loading their saved state.
+//! Builds the services of the admin API, the client sessions and dispatch, loading their saved state.
 
 use std::sync::Arc;
 
@@ -14,19 +14,27 @@ use crate::api::status::Condition;
 use crate::clock::Clock;
 use crate::config::Settings;
 use crate::dispatch::attempt_bound::AttemptBound;
+use crate::dispatch::dispatcher;
 use crate::dispatch::override_store::OverrideStore;
+use crate::dispatch::parked_lanes::ParkedLanes;
+use crate::dispatch::send_checks::SendChecks;
+use crate::dispatch::series::{AdvancerParts, SeriesAdvancer};
+use crate::dispatch::startup_gate::StartupGate;
+use crate::dispatch::write_queues::WriteQueues;
 use crate::journal::{JournalParts, JournalSetup};
 use crate::metrics::Metrics;
-use crate::names::NameService;
+use crate::names::{NameService, series_checker};
+use crate::net::handshake::Handshake;
 use crate::peers::{PeerNetwork, Peers};
-use crate::session;
+use crate::session::consumer::ConsumerShared;
 use crate::session::local_requests::{LocalRequestParts, LocalRequests};
+use crate::session::{SessionParts, SessionShared};
 use crate::store::Store;
 use crate::task::JoinSetExt;
 use crate::timers::{CancelRounds, DelayLevelSource, ExpiryService, TimerService, TimerSettings};
 use crate::transfer::{Evacuator, HandoffFiles};
 use crate::upstream::broker_metadata::BrokerRegistry;
-use crate::upstream::order::{self, OrderSettings};
+use crate::upstream::order::{self, OrderSettings, OrderTopics};
 
 pub(super) struct SharedServices {
     pub(super) timers: Arc<TimerService>,
@@ -103,18 +111,35 @@ fn delay_level_source(settings: &Settings, brokers: Arc<BrokerRegistry>) -> Dela
 }
 
 impl AppContext {
-    /// Also resumes the open commits, and returns the handler that retries them.
+    /// Also resumes the open commits.
     pub(super) fn build_sessions(
         &self,
         tasks: &mut JoinSet<anyhow::Result<()>>,
-    ) -> anyhow::Result<(Arc<session::SessionShared>, Arc<LocalRequests>)> {
-        let Self { store, services: SharedServices { timers, peers, overrides, .. }, .. } = self;
+    ) -> anyhow::Result<Arc<SessionShared>> {
+        let sessions = SessionShared::new(self.session_parts(tasks)?);
+        sessions
+            .parts
+            .requests
+            .resume_commits(|broker, client| sessions.admission(broker, client))
+            .context(
+                "cannot load the open commits; restore open-commits.json, or delete it and its \
+             .version file to leave them to the brokers' check-back",
+            )?;
+        Ok(sessions)
+    }
+
+    pub(super) fn session_parts(
+        &self,
+        tasks: &mut JoinSet<anyhow::Result<()>>,
+    ) -> anyhow::Result<SessionParts> {
+        let store = &self.store;
         let data_dir = &self.settings.data_dir;
         let nameservers = self.brokers.nameservers.clone();
         let (ordered, order_refresh) =
-            order::try_watch(store.disk().clone(), nameservers, OrderSettings::in_dir(data_dir))?;
+            order::watch(store.disk().clone(), nameservers, OrderSettings::in_dir(data_dir))?;
         tasks.spawn_long_lived(order_refresh.map(Ok));
-        let parts = session::SessionParts {
+        let requests = Arc::new(self.local_requests(ordered.clone()));
+        Ok(SessionParts {
             clock: Arc::clone(&self.clock),
             policy: self.settings.policy.clone(),
             ordered,
@@ -123,9 +148,29 @@ impl AppContext {
             budget: self.budget.clone(),
             metrics: self.metrics.clone(),
             stopping: self.stopping.clone(),
-            // The descriptor budget sets the limit, which depends on the number of brokers.
-            max_connections: usize::MAX,
-        };
+            brokers: Arc::clone(&self.brokers),
+            consumers: Arc::new(ConsumerShared {
+                settings: self.settings.clone(),
+                endpoints: Default::default(),
+                problems: Arc::clone(&requests.problems),
+            }),
+            requests,
+            handshake: Handshake {
+                requires_header: true,
+                ..self.handshake(&self.credentials.tls.clients)
+            },
+            upstream_tls: self.credentials.tls.upstream.clone(),
+            acl: self.credentials.acl.clone(),
+            adoption: Arc::new(self.settings.adoption.clone()),
+            uses_broker_levels: self.settings.own_levels().is_none(),
+            observed: self.observed.clone(),
+            journal: self.journal.clone(),
+            descriptors: self.descriptors.clone(),
+        })
+    }
+
+    fn local_requests(&self, order_topics: watch::Receiver<Arc<OrderTopics>>) -> LocalRequests {
+        let Self { store, services: SharedServices { timers, peers, overrides, .. }, .. } = self;
         let names = NameService::new(
             Arc::clone(timers),
             Arc::clone(peers),
@@ -134,14 +179,14 @@ impl AppContext {
             self.metrics.names.clone(),
         );
         let (quotas, flag) = (Arc::clone(overrides), self.settings.max_pending.clone());
-        let request_parts = LocalRequestParts {
+        let parts = LocalRequestParts {
             store: store.clone(),
             clock: Arc::clone(&self.clock),
-            policy: parts.policy.clone(),
+            policy: self.settings.policy.clone(),
             retry_delays: self.settings.retry_delays.clone(),
             quota_of: Box::new(move |topic| quotas.quota(topic, &flag)),
-            order_topics: parts.ordered.clone(),
-            bound: parts.bound.clone(),
+            order_topics,
+            bound: self.brokers.cluster.bound(),
             cluster: self.brokers.cluster.clone(),
             pool: self.brokers.pool.clone(),
             journal: self.journal.clone(),
@@ -154,14 +199,49 @@ impl AppContext {
             peers: Arc::clone(peers),
             broker_names: overrides.clone(),
         };
-        let requests = Arc::new(LocalRequests::new(request_parts, data_dir));
-        let extras = self.session_extras(Arc::clone(&requests));
-        let sessions = session::SessionShared::with_extras(parts, extras);
-        requests.resume_commits(|broker, client| sessions.admission(broker, client)).context(
-            "cannot load the open commits; restore open-commits.json, or delete it and its \
-             .version file to leave them to the brokers' check-back",
-        )?;
-        Ok((sessions, requests))
+        LocalRequests::new(parts, &self.settings.data_dir)
+    }
+
+    /// Adds their background work to `tasks`.
+    pub(super) fn dispatch_services(
+        &self,
+        requests: &LocalRequests,
+        startup: StartupGate,
+        tasks: &mut JoinSet<anyhow::Result<()>>,
+    ) -> dispatcher::Services {
+        let SharedServices { timers, expiry, overrides, .. } = &self.services;
+        let (names, problems) = (requests.names(), &requests.problems);
+        let attempts = Arc::clone(&timers.settings.attempts);
+        tasks.spawn_long_lived(Arc::clone(&attempts).run().map(Ok));
+        let (parked_lanes, save) = ParkedLanes::load(
+            self.store.disk().clone(),
+            &self.settings.data_dir,
+            self.clock.wall_ms(),
+        );
+        tasks.spawn_long_lived(save.map(Ok));
+        tasks.spawn_long_lived(Arc::clone(expiry).run_gauge_updates().map(Ok));
+        let (names_to_check, checker) = series_checker(Arc::clone(names), Arc::clone(problems));
+        tasks.spawn_long_lived(checker.map(Ok));
+        tasks.spawn_long_lived(self.store.clone().maintain_series_index().map(Ok));
+        let series = SeriesAdvancer::new(AdvancerParts {
+            store: self.store.clone(),
+            acl: self.credentials.acl.clone(),
+            names_to_check,
+            write_queues: Arc::new(WriteQueues::new(self.brokers.nameservers.clone())),
+            overrides: Arc::clone(overrides),
+            recent_runs: Arc::clone(&names.recent_runs),
+            problems: Arc::clone(problems),
+        });
+        dispatcher::Services {
+            checks: SendChecks { expirer: expiry.clone(), series },
+            parked_lanes,
+            without_acl: self.brokers.without_acl(),
+            new_topics: self.brokers.new_topics.clone(),
+            overrides: overrides.current(),
+            startup,
+            permits: self.journal.as_ref().map(|journal| journal.permits()),
+            attempts,
+        }
     }
 
     /// Adds the journal's task to `tasks`.

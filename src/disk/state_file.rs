@@ -36,7 +36,7 @@ pub(crate) enum Policy {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LoadError {
+pub enum LoadError {
     /// The read failed. The file may be intact, and a later read may succeed.
     #[error("cannot read {}: {cause}", .path.display())]
     Unreadable { path: PathBuf, cause: io::Error },
@@ -45,7 +45,7 @@ pub(crate) enum LoadError {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Damage {
+pub enum Damage {
     #[error("{0}")]
     Corrupt(String),
     #[error("missing, although its .version file shows that it was saved")]
@@ -124,7 +124,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> StateFile<T> {
         Ok(Some(decoded.value))
     }
 
-    /// For public constructors, which cannot fail. The program itself uses [`Self::load`].
+    /// Like [`Self::load`], for a file that the caller can do without.
     pub(crate) fn load_or_log(&self) -> Option<T> {
         self.load().inspect_err(|err| tracing::error!(%err, "ignoring a state file")).ok()?
     }

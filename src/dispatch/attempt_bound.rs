@@ -178,7 +178,7 @@ impl AttemptBound {
         spawn_blocking(move || this.write_blocking(is_last)).await?
     }
 
-    fn write_blocking(&self, is_last: bool) -> std::io::Result<()> {
+    pub(crate) fn write_blocking(&self, is_last: bool) -> std::io::Result<()> {
         let mut is_closed = self.is_closed.lock();
         if *is_closed {
             return Ok(());

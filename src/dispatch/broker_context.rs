@@ -16,9 +16,6 @@ pub(super) struct BrokerContext<S> {
     pub(super) pool: Pool,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) retries: ByWhy,
-    pub(super) checks: Option<Arc<SendChecks>>,
+    pub(super) checks: Arc<SendChecks>,
     pub(super) stopping: Stopping,
-    /// Whether each send needs the broker's configuration. False only for a library user's
-    /// dispatcher that sends no batches.
-    pub(super) needs_config: bool,
 }

@@ -52,7 +52,7 @@ pub(super) struct BrokerWorker<S> {
     pub(super) index: BrokerIndex,
     pub(super) budget: BudgetShare,
     pub(super) batch_support: BatchSupport,
-    pub(super) without_acl: Option<BrokersWithoutAcl>,
+    pub(super) without_acl: BrokersWithoutAcl,
     pub(super) events: UnboundedSender<DispatchEvent>,
 }
 
@@ -78,8 +78,7 @@ impl JobQueues {
 
 struct LoadedJobs {
     client: Client,
-    /// See [`BrokerContext::needs_config`].
-    config: Option<Arc<BrokerConfig>>,
+    config: Arc<BrokerConfig>,
     held: Vec<(Due, Result<Held, ReadError>)>,
     checked: CheckResults,
 }
@@ -202,10 +201,7 @@ impl<S: Source> BrokerWorker<S> {
             let BrokerContext { broker, source, cluster, pool, clock, checks, .. } = &*context;
             let master = MasterWatch::lookup(cluster, broker)?;
             let client = master.prepare(pool.client(&master.address)).await?;
-            let config = match context.needs_config {
-                true => Some(master.identify(&client).await?),
-                false => None,
-            };
+            let config = master.identify(&client).await?;
             let held = source.read(dues).await;
             if client.release().is_none()
                 && held.iter().flat_map(|it| &it.1).any(depends_on_version)
@@ -217,7 +213,7 @@ impl<S: Source> BrokerWorker<S> {
             }
             // Check expiry last. If a later step failed, the retry would save the expired messages
             // again.
-            let checked = CheckResults::of(checks.as_deref(), &held, &permits, &**clock).await;
+            let checked = CheckResults::of(checks, &held, &permits, &**clock).await;
             Ok(LoadedJobs { client, config, held, checked })
         })
     }
@@ -240,7 +236,7 @@ impl<S: Source> BrokerWorker<S> {
         if held.len() != jobs.len() {
             return Err(DispatchError::StoreGone);
         }
-        let target = config.and_then(|config| self.batch_target(&config));
+        let target = self.batch_target(&config);
         let lacks_acl = target.as_ref().is_some_and(|target| self.lacks_acl(target));
         let mut waves: Vec<Vec<(SendJob, Command)>> = Vec::with_capacity(jobs.len());
         for (mut job, (due, held)) in jobs.into_iter().zip(held) {
@@ -281,7 +277,7 @@ impl<S: Source> BrokerWorker<S> {
         let is_this = |(cluster, name): &(String, String)| {
             *cluster == target.cluster && *name == self.context.broker
         };
-        self.without_acl.as_ref().is_some_and(|brokers| brokers.borrow().iter().any(is_this))
+        self.without_acl.borrow().iter().any(is_this)
     }
 
     fn record_batch_rejection(&mut self, rejected_by: Option<Arc<BatchTarget>>) {

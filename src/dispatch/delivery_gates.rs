@@ -31,12 +31,10 @@ const STARTUP_POLL: Duration = Duration::from_millis(20);
 const BURST_SECS: f64 = 0.05;
 
 /// Enforces pauses, rate limits, leases and the startup gate.
-#[derive(Default)]
 pub(super) struct DeliveryGates {
     pub(super) overrides: Overrides,
-    pub(super) startup: StartupGate,
+    startup: StartupGate,
     pub(super) permits: Option<PermitSource>,
-    pub(super) attempts: Option<AttemptGate>,
     buckets: HashMap<Bytes, TokenBucket>,
 }
 
@@ -48,12 +46,21 @@ struct TokenBucket {
 }
 
 impl DeliveryGates {
+    pub(super) fn new(
+        overrides: Overrides,
+        startup: StartupGate,
+        permits: Option<PermitSource>,
+    ) -> Self {
+        Self { overrides, startup, permits, buckets: HashMap::new() }
+    }
+
     pub(super) fn set_overrides(&mut self, overrides: Overrides) {
         (self.overrides, self.buckets) = (overrides, HashMap::new());
     }
 
     pub(super) fn check_lane(
         &mut self,
+        attempts: &mut AttemptGate,
         permit: Option<&DeliveryPermit>,
         topic: &Bytes,
         now: Duration,
@@ -64,7 +71,7 @@ impl DeliveryGates {
         }
         let gate = self.check(topic, now, wall);
         let is_open = !matches!(gate, Gate::Closed(_));
-        if is_open && self.attempts.as_mut().is_some_and(|it| !it.allows(now, wall)) {
+        if is_open && !attempts.allows(now, wall) {
             return Gate::Closed(ATTEMPT_BOUND_POLL);
         }
         gate
@@ -133,7 +140,7 @@ mod tests {
             rates: BTreeMap::from([("slow".to_owned(), 100), ("crawls".to_owned(), 2)]),
             ..Overrides::default()
         };
-        DeliveryGates { overrides, ..DeliveryGates::default() }
+        DeliveryGates::new(overrides, StartupGate::default(), None)
     }
 
     #[test]

@@ -28,6 +28,7 @@ use self::route_lookup::RouteCache;
 use self::wake_queue::WakeQueue;
 pub use super::admin_handle::{Controls, ParkedMessage};
 use super::admin_handle::{DispatchCommand, admin_channel};
+use super::attempt_bound::{AttemptBound, AttemptGate};
 use super::batch_support::BatchSupport;
 use super::body_budget::BodyBudget;
 use super::broker_context::BrokerContext;
@@ -39,16 +40,19 @@ pub use super::event::DispatchError;
 use super::event::DispatchEvent;
 use super::lane::{Lane, LaneConfig};
 use super::parked_lanes::ParkedLanes;
+use super::permit::PermitSource;
 use super::poison_suspects::PoisonSuspects;
 use super::send_checks::SendChecks;
 use super::source::Source;
+use super::startup_gate::StartupGate;
 use crate::clock::Clock;
 use crate::config::failover::FailoverAfter;
 use crate::metrics::Metrics;
+use crate::overrides::Overrides;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::{Due, LaneId, Lsn, Notice, OrderGate, Withdrawal};
 use crate::task::{JoinSetExt, spawn_long_lived};
-use crate::upstream::broker_metadata::{BrokerRegistry, BrokersWithoutAcl};
+use crate::upstream::broker_metadata::BrokersWithoutAcl;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::new_topics::NewTopics;
@@ -95,6 +99,22 @@ pub struct Parts<S> {
     pub failover: Failover,
 }
 
+/// The saved state and the other components that deliveries depend on.
+pub struct Services {
+    pub(crate) checks: SendChecks,
+    pub(crate) parked_lanes: ParkedLanes,
+    /// Signed messages for these brokers can be batched.
+    pub(crate) without_acl: BrokersWithoutAcl,
+    /// The topics that a delivery may create.
+    pub(crate) new_topics: NewTopics,
+    pub(crate) overrides: Overrides,
+    pub(crate) startup: StartupGate,
+    /// `None` without a journal.
+    pub(crate) permits: Option<PermitSource>,
+    /// Records the wall time of delivery attempts.
+    pub(crate) attempts: Arc<AttemptBound>,
+}
+
 /// Controls when messages fail over from their home broker, the one that the producer chose.
 #[derive(Debug, Clone)]
 pub struct Failover {
@@ -122,12 +142,10 @@ pub struct Dispatcher<S> {
     events_tx: UnboundedSender<DispatchEvent>,
     tasks: JoinSet<Result<(), DispatchError>>,
     body_budget: Arc<BodyBudget>,
-    without_acl: Option<BrokersWithoutAcl>,
-    /// `None`: every delivery may create its topic.
-    new_topics: Option<NewTopics>,
-    parked_lanes: Option<ParkedLanes>,
-    /// `None`: no message expires or repeats.
-    checks: Option<Arc<SendChecks>>,
+    without_acl: BrokersWithoutAcl,
+    new_topics: NewTopics,
+    parked_lanes: ParkedLanes,
+    checks: Arc<SendChecks>,
     suspects: PoisonSuspects,
     /// The messages that a broker may have stored without confirming them. They are never spilled,
     /// so `--near-memory` limits their number.
@@ -143,6 +161,7 @@ pub struct Dispatcher<S> {
     /// Lanes that wait for the store to load earlier messages from disk.
     blocked_lanes: BTreeSet<LaneId>,
     gates: DeliveryGates,
+    attempts: AttemptGate,
     delivered: DeliveryCounts,
     /// Topic and broker pairs with messages parked after a topic-level rejection.
     rejected_topics: HashSet<(Bytes, BrokerIndex)>,
@@ -157,7 +176,7 @@ pub struct Dispatcher<S> {
 
 impl<S: Source> Dispatcher<S> {
     /// Creates the dispatcher and its admin handle. [`Dispatcher::run`] starts deliveries.
-    pub fn new(parts: Parts<S>) -> (Self, Controls) {
+    pub fn new(parts: Parts<S>, services: Services) -> (Self, Controls) {
         let (events_tx, events) = mpsc::unbounded_channel();
         let (controls, commands) = admin_channel();
         let dispatcher = Self {
@@ -171,10 +190,10 @@ impl<S: Source> Dispatcher<S> {
             events_tx,
             tasks: JoinSet::new(),
             body_budget: BodyBudget::new(BODY_BUDGET_BYTES),
-            without_acl: None,
-            new_topics: None,
-            parked_lanes: None,
-            checks: None,
+            without_acl: services.without_acl,
+            new_topics: services.new_topics,
+            parked_lanes: services.parked_lanes,
+            checks: Arc::new(services.checks),
             suspects: PoisonSuspects::default(),
             unconfirmed: HashSet::new(),
             in_flight: HashMap::new(),
@@ -182,7 +201,8 @@ impl<S: Source> Dispatcher<S> {
             unresponsive: BTreeSet::new(),
             order_gate: OrderGate::default(),
             blocked_lanes: BTreeSet::new(),
-            gates: DeliveryGates::default(),
+            gates: DeliveryGates::new(services.overrides, services.startup, services.permits),
+            attempts: AttemptGate::new(services.attempts),
             delivered: DeliveryCounts::default(),
             rejected_topics: HashSet::new(),
             fast_poll_until: Duration::ZERO,
@@ -192,21 +212,6 @@ impl<S: Source> Dispatcher<S> {
             draining: false,
         };
         (dispatcher, controls)
-    }
-
-    /// Adds expiry, series and the record of parked lanes. `brokers` tells which brokers have no
-    /// ACL, so that signed messages can be batched, and which topics may not exist yet.
-    pub(crate) fn with_services(
-        mut self,
-        checks: SendChecks,
-        parked_lanes: ParkedLanes,
-        brokers: &BrokerRegistry,
-    ) -> Self {
-        self.checks = Some(Arc::new(checks));
-        self.parked_lanes = Some(parked_lanes);
-        self.without_acl = Some(brokers.without_acl());
-        self.new_topics = Some(brokers.new_topics.clone());
-        self
     }
 
     /// Delivers until [`Stage::Draining`], then waits briefly for outstanding responses. A panic in
@@ -335,9 +340,8 @@ impl<S: Source> Dispatcher<S> {
                 pool: self.parts.pool.clone(),
                 clock: Arc::clone(&self.parts.clock),
                 retries: self.parts.metrics.dispatch_retries.clone(),
-                checks: self.checks.clone(),
+                checks: Arc::clone(&self.checks),
                 stopping: self.parts.stopping.clone(),
-                needs_config: sends_batches || self.without_acl.is_some(),
             });
             let worker = BrokerWorker {
                 context,
@@ -399,17 +403,17 @@ impl<S: Source> Dispatcher<S> {
                 self.wakeups.set(id, state.routing.recheck_at);
                 continue;
             };
-            let limit =
-                match self.gates.check_lane(state.permit.as_deref(), &state.key.topic, now, wall) {
-                    Gate::Open => usize::MAX,
-                    Gate::Limited(count) => count,
-                    Gate::Closed(wait) => {
-                        // Jitter gives each lane a fair chance to go first.
-                        let jitter = Duration::from_nanos(self.rng.random_range(0..10_000));
-                        self.wakeups.set(id, Some(now + wait + jitter));
-                        continue;
-                    }
-                };
+            let (permit, topic) = (state.permit.as_deref(), &state.key.topic);
+            let limit = match self.gates.check_lane(&mut self.attempts, permit, topic, now, wall) {
+                Gate::Open => usize::MAX,
+                Gate::Limited(count) => count,
+                Gate::Closed(wait) => {
+                    // Jitter gives each lane a fair chance to go first.
+                    let jitter = Duration::from_nanos(self.rng.random_range(0..10_000));
+                    self.wakeups.set(id, Some(now + wait + jitter));
+                    continue;
+                }
+            };
             if state.lane.stop_at(self.order_gate.of(&state.key)) {
                 self.blocked_lanes.insert(id);
             }
@@ -427,8 +431,7 @@ impl<S: Source> Dispatcher<S> {
             for attempt in &attempts {
                 self.in_flight.entry(attempt.due.lsn).or_insert((attempt.due, Vec::new()));
             }
-            let jobs =
-                state.jobs(attempts, queue, broker, self.new_topics.as_ref(), &self.suspects);
+            let jobs = state.jobs(attempts, queue, broker, &self.new_topics, &self.suspects);
             broker.start(jobs);
             if may_have_more {
                 state.is_ready = true;

@@ -42,8 +42,7 @@ impl<S: Source> BrokerContext<S> {
         let master = MasterWatch::lookup(&self.cluster, &self.broker);
         let mut held = self.source.read(vec![job.attempt.due]).await;
         let permits = [job.permit.as_ref().map(|guard| guard.permit())];
-        let mut checked =
-            CheckResults::of(self.checks.as_deref(), &held, &permits, &*self.clock).await;
+        let mut checked = CheckResults::of(&self.checks, &held, &permits, &*self.clock).await;
         if let Err(outcome) = checked.apply(&mut job) {
             return Ok(IsolatedResult { job, outcome, batch_rejected_by: None });
         }
@@ -93,10 +92,8 @@ impl<S: Source> BrokerContext<S> {
             () = stopping.reached(Stage::Draining) => return Err(SendOutcome::NotStarted),
         };
         let client = checked?;
-        if self.needs_config {
-            let config = master.identify(&client).await?;
-            target.take_if(|target| !target.applies_to(&config));
-        }
+        let config = master.identify(&client).await?;
+        target.take_if(|target| !target.applies_to(&config));
         Ok((master, client))
     }
 }

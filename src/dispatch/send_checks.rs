@@ -43,13 +43,12 @@ pub(super) struct CheckResults {
 impl CheckResults {
     /// Saves the messages that have expired. `permits` has one entry for each message.
     pub(super) async fn of(
-        checks: Option<&SendChecks>,
+        SendChecks { expirer, series }: &SendChecks,
         read: &[(Due, Result<Held, ReadError>)],
         permits: &[Option<Arc<DeliveryPermit>>],
         clock: &dyn Clock,
     ) -> Self {
         let mut results = Self::default();
-        let Some(SendChecks { expirer, series }) = checks else { return results };
         series.refresh_routes(read).await;
         let now_ms = clock.wall_ms();
         // Expiry requires the lease, because a new owner may have delivered or rescheduled the

@@ -21,11 +21,11 @@ pub trait Source: Clone + Send + Sync + 'static {
 
     /// Called with `true` when a lane starts delivering due messages, and with `false` when it has
     /// none left that new messages must wait for.
-    fn leaving(&self, _lane: LaneId, _leaving: bool) {}
+    fn leaving(&self, lane: LaneId, leaving: bool);
 
     /// Acknowledges a [`Notice::Due`](crate::store::Notice::Due), after all its lanes have been
     /// reported through [`Source::leaving`].
-    fn heard(&self) {}
+    fn heard(&self);
 }
 
 impl Source for Store {

@@ -155,36 +155,18 @@ struct OpenRequest {
 impl Endpoints {
     /// Binds the saved ports, then assigns ports to new brokers as they join the cluster. Each
     /// bound pair is sent to `created`.
+    ///
+    /// With `external_offset`, each broker has a second pair at that distance from its first. Fails
+    /// if the file cannot be read.
     pub fn start(
-        settings: EndpointSettings,
-        cluster: Cluster,
-        created: mpsc::Sender<NewEndpoint>,
-    ) -> Self {
-        let file = StateFile::new(Disk::default(), settings.file.clone(), Policy::Cache);
-        Self::start_from(file.load_or_log(), file, settings, None, cluster, created)
-    }
-
-    /// Like [`Endpoints::start`], but fails if the file cannot be read. With `external_offset`, each
-    /// broker has a second pair at that distance from its first.
-    pub(crate) fn try_start(
         disk: Disk,
         settings: EndpointSettings,
         external_offset: Option<i16>,
         cluster: Cluster,
         created: mpsc::Sender<NewEndpoint>,
     ) -> Result<Self, LoadError> {
-        let file = StateFile::new(disk, settings.file.clone(), Policy::Cache);
-        Ok(Self::start_from(file.load()?, file, settings, external_offset, cluster, created))
-    }
-
-    fn start_from(
-        saved: Option<EndpointsFile>,
-        file: StateFile<EndpointsFile>,
-        settings: EndpointSettings,
-        external_offset: Option<i16>,
-        cluster: Cluster,
-        created: mpsc::Sender<NewEndpoint>,
-    ) -> Self {
+        let file = StateFile::<EndpointsFile>::new(disk, settings.file, Policy::Cache);
+        let saved = file.load()?;
         let bound = Arc::new(ArcSwap::default());
         let (requests, receiver) = mpsc::channel(64);
         let advertise = settings.advertise;
@@ -203,7 +185,7 @@ impl Endpoints {
             created,
         };
         let task = AbortOnDropHandle::new(spawn_long_lived(task.run(receiver)));
-        Self { bound, errors, advertise, cluster, requests, _task: Arc::new(task) }
+        Ok(Self { bound, errors, advertise, cluster, requests, _task: Arc::new(task) })
     }
 
     /// Waits until the ports of all `brokers` are bound and persisted.

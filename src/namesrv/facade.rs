@@ -6,7 +6,6 @@
 
 mod acting_master;
 mod client_routing;
-mod compat;
 mod response;
 
 use std::io;
@@ -23,9 +22,8 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub(crate) use self::client_routing::ClientRouting;
+pub use self::client_routing::ClientRouting;
 use self::client_routing::should_leave;
-pub use self::compat::serve;
 use self::response::{FacadeResponse, Responder};
 use super::endpoints::Endpoints;
 use super::routes::LastRoutes;
@@ -63,7 +61,7 @@ const MIN_READ_BYTES: usize = 4 * 1024;
 /// The largest step in which a frame's buffer grows.
 const MAX_READ_BYTES: usize = 256 * 1024;
 
-/// The facade's dependencies and limits.
+/// The facade's dependencies.
 #[derive(Clone)]
 pub struct Parts {
     /// The real name servers.
@@ -82,16 +80,15 @@ pub struct Parts {
     pub clock: Arc<dyn Clock>,
     /// The shutdown signal.
     pub stopping: Stopping,
-    /// The connection limit. Further connections are closed immediately.
-    pub max_connections: usize,
 }
 
-pub(crate) type NameServerPort = (TcpListener, watch::Receiver<ClientRouting>);
+/// A listener, and the routing for its clients.
+pub type NameServerPort = (TcpListener, watch::Receiver<ClientRouting>);
 
 /// Serves until shutdown reaches [`Stage::LameDuck`], then closes the listeners and waits for all
 /// connections to close. A connection closes when its client goes idle, at [`Stage::Draining`] once
 /// its in-flight requests have completed, or at [`Stage::Cut`] at the latest.
-pub(crate) async fn run(
+pub async fn run(
     ports: Vec<NameServerPort>,
     parts: Parts,
     handshake: Handshake,
@@ -99,7 +96,6 @@ pub(crate) async fn run(
 ) {
     let gate = ConnectionGate::new(
         ClientPort::NameServer,
-        parts.max_connections,
         descriptors,
         &parts.metrics,
         Arc::clone(&parts.clock),

@@ -70,39 +70,23 @@ struct State {
 }
 
 impl LastRoutes {
-    /// Loads the cache file. If it is unreadable, logs the error and starts empty.
-    pub fn start(settings: RouteSettings, clock: Arc<dyn Clock>, metrics: Metrics) -> Self {
-        let file = StateFile::new(Disk::default(), settings.file, Policy::Cache);
-        Self::start_from(file.load_or_log(), file, settings.write_after, clock, metrics)
-    }
-
-    /// Like [`LastRoutes::start`], but fails if the file cannot be read.
-    pub(crate) fn try_start(
+    /// Loads the cache file. Fails if it cannot be read.
+    pub fn start(
         disk: Disk,
         settings: RouteSettings,
         clock: Arc<dyn Clock>,
         metrics: Metrics,
     ) -> Result<Self, LoadError> {
         let file = StateFile::new(disk, settings.file, Policy::Cache);
-        Ok(Self::start_from(file.load()?, file, settings.write_after, clock, metrics))
-    }
-
-    fn start_from(
-        saved: Option<RoutesFile>,
-        file: StateFile<RoutesFile>,
-        write_after: Duration,
-        clock: Arc<dyn Clock>,
-        metrics: Metrics,
-    ) -> Self {
-        let table = saved.map(|saved| into_table(saved, file.path())).unwrap_or_default();
+        let table = file.load()?.map(|saved| into_table(saved, file.path())).unwrap_or_default();
         tracing::debug!(routes = table.len(), "loaded cached routes");
         let state = Mutex::new(State { table, ..State::default() });
         let (changed, writing) = (Notify::new(), Semaphore::new(1));
         let served = AtomicU64::new(0);
         let shared = Arc::new(Inner { state, changed, file, writing, served, clock, metrics });
-        let writer = Arc::clone(&shared).save_changes(write_after);
+        let writer = Arc::clone(&shared).save_changes(settings.write_after);
         let writer = AbortOnDropHandle::new(spawn_boxed(writer));
-        Self { shared, _writer: Arc::new(writer) }
+        Ok(Self { shared, _writer: Arc::new(writer) })
     }
 
     /// Caches a route from a name server. `standard` means that the client expects standard JSON,

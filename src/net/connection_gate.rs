@@ -10,7 +10,6 @@ use crate::util::log_limit::LogLimiter;
 
 pub(crate) struct ConnectionGate {
     port: ClientPort,
-    max_connections: usize,
     descriptors: DescriptorBudget,
     over_limit: ByWhy,
     clock: Arc<dyn Clock>,
@@ -20,18 +19,17 @@ pub(crate) struct ConnectionGate {
 impl ConnectionGate {
     pub(crate) fn new(
         port: ClientPort,
-        max_connections: usize,
         descriptors: DescriptorBudget,
         metrics: &Metrics,
         clock: Arc<dyn Clock>,
     ) -> Self {
         let over_limit = metrics.session_over_limit.clone();
-        Self { port, max_connections, descriptors, over_limit, clock, log: LogLimiter::default() }
+        Self { port, descriptors, over_limit, clock, log: LogLimiter::default() }
     }
 
     /// `None` if the connection must be closed. That is counted and logged.
     pub(crate) fn admit(&self, peer: SocketAddr) -> Option<DescriptorPermit> {
-        let permit = self.descriptors.take(self.port, self.max_connections);
+        let permit = self.descriptors.take(self.port);
         if permit.is_none() {
             self.report_rejection(peer);
         }

@@ -40,7 +40,7 @@ pub(crate) struct Shares {
 }
 
 impl Default for Shares {
-    /// For listeners that a library user starts, which have only their `max_connections`.
+    /// Applies until the first plan, which is made before any connection is accepted.
     fn default() -> Self {
         Self {
             clients: u64::MAX,
@@ -53,7 +53,7 @@ impl Default for Shares {
 
 /// Clones share the same budget.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct DescriptorBudget(Arc<Mutex<State>>);
+pub struct DescriptorBudget(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -102,11 +102,11 @@ impl DescriptorBudget {
 
     /// Takes a connection's descriptors from the clients' share. `None` if it has fewer left, or if
     /// this kind of port has reached its limit.
-    pub(super) fn take(&self, port: ClientPort, limit: usize) -> Option<DescriptorPermit> {
+    pub(super) fn take(&self, port: ClientPort) -> Option<DescriptorPermit> {
         let mut state = self.0.lock();
         let limit = match port {
-            ClientPort::NameServer => limit.min(state.shares.name_server_connections),
-            ClientPort::Broker => limit,
+            ClientPort::NameServer => state.shares.name_server_connections,
+            ClientPort::Broker => usize::MAX,
         };
         if state.open[port as usize] >= limit || state.used + port.cost() > state.shares.clients {
             return None;
@@ -149,42 +149,41 @@ mod tests {
     fn connections_of_any_cost_share_one_budget() {
         let budget = DescriptorBudget::default();
         budget.set_shares(shares(4, 4));
-        let first = budget.take(ClientPort::Broker, usize::MAX).unwrap();
-        let _second = budget.take(ClientPort::NameServer, usize::MAX).unwrap();
-        assert!(budget.take(ClientPort::Broker, usize::MAX).is_none());
-        let _third = budget.take(ClientPort::NameServer, usize::MAX).unwrap();
-        assert!(budget.take(ClientPort::NameServer, usize::MAX).is_none());
+        let first = budget.take(ClientPort::Broker).unwrap();
+        let _second = budget.take(ClientPort::NameServer).unwrap();
+        assert!(budget.take(ClientPort::Broker).is_none());
+        let _third = budget.take(ClientPort::NameServer).unwrap();
+        assert!(budget.take(ClientPort::NameServer).is_none());
         drop(first);
-        assert!(budget.take(ClientPort::Broker, usize::MAX).is_some());
+        assert!(budget.take(ClientPort::Broker).is_some());
     }
 
     #[test]
-    fn each_kind_of_port_has_its_own_limit() {
+    fn the_name_server_port_has_its_own_limit() {
         let budget = DescriptorBudget::default();
         budget.set_shares(Shares { name_server_connections: 1, ..Shares::default() });
-        let _name_server = budget.take(ClientPort::NameServer, 2).unwrap();
-        assert!(budget.take(ClientPort::NameServer, 2).is_none());
-        let broker = budget.take(ClientPort::Broker, 1).unwrap();
-        assert!(budget.take(ClientPort::Broker, 1).is_none());
-        drop(broker);
-        assert!(budget.take(ClientPort::Broker, 1).is_some());
+        let name_server = budget.take(ClientPort::NameServer).unwrap();
+        assert!(budget.take(ClientPort::NameServer).is_none());
+        let _brokers = [(); 2].map(|()| budget.take(ClientPort::Broker).unwrap());
+        drop(name_server);
+        assert!(budget.take(ClientPort::NameServer).is_some());
     }
 
     #[test]
     fn a_smaller_share_closes_the_newest_connections_once() {
         let budget = DescriptorBudget::default();
         let mut permits: Vec<_> =
-            (0..4).map(|_| budget.take(ClientPort::Broker, usize::MAX).unwrap()).collect();
+            (0..4).map(|_| budget.take(ClientPort::Broker).unwrap()).collect();
         assert_eq!(budget.set_shares(shares(2, 8)), 0);
         assert_eq!(budget.set_shares(shares(2, 5)), 2);
         assert_eq!(budget.set_shares(shares(5, 5)), 0);
         let revoked: Vec<_> = permits.iter().map(|it| it.revoked().is_cancelled()).collect();
         assert_eq!(revoked, [false, false, true, true]);
         assert!(
-            budget.take(ClientPort::NameServer, usize::MAX).is_none(),
+            budget.take(ClientPort::NameServer).is_none(),
             "closing connections still have their descriptors"
         );
         permits.truncate(2);
-        assert!(budget.take(ClientPort::NameServer, usize::MAX).is_some());
+        assert!(budget.take(ClientPort::NameServer).is_some());
     }
 }

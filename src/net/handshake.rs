@@ -18,7 +18,7 @@ const MAX_HEADER_BYTES: usize = 4_096;
 
 /// The handshake of one kind of port. The default has no step.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Handshake {
+pub struct Handshake {
     pub(crate) tls: Option<Arc<ClientAcceptor>>,
     /// The addresses whose PROXY protocol headers are trusted.
     pub(crate) balancers: Networks,

@@ -24,14 +24,13 @@ const RESPONSE_BYTES: usize = 384;
 
 impl RequestContext {
     pub(super) fn cancel(self: &Arc<Self>, request: Command, reservation: Reservation) {
-        let (recall, requests) = match (target_of(&request), self.shared.extras.requests.clone()) {
-            (Ok(recall), Some(requests)) => (recall, requests),
-            (Ok(_), None) => return self.respond((None, None), reservation.permit),
-            (Err(cause), _) => {
+        let recall = match target_of(&request) {
+            Ok(recall) => recall,
+            Err(cause) => {
                 return self.respond_to_cancel(&request, Err(illegal(cause)), reservation);
             }
         };
-        let (this, rounds) = (Arc::clone(self), Arc::clone(requests.cancels()));
+        let (this, rounds) = (Arc::clone(self), Arc::clone(self.shared.parts.requests.cancels()));
         let started = since_boot();
         let means = if is_send(&request) { Means::CancellingSend } else { Means::Recall };
         let actor = self.actor(means, &request);
@@ -45,7 +44,12 @@ impl RequestContext {
             }
             let recall = recall.clone();
             Arc::clone(&this).spawn(async move {
-                let alone = Box::pin(requests.recall(&recall, &actor, started, Some(outcome)));
+                let alone = Box::pin(this.shared.parts.requests.recall(
+                    &recall,
+                    &actor,
+                    started,
+                    Some(outcome),
+                ));
                 match this.fence.guard(alone).await {
                     Some(done) => {
                         this.respond_to_cancel(&request, done.map(|()| &*recall.key), reservation)

@@ -71,9 +71,8 @@ impl RequestContext {
     ) -> Result<RequestClass, Rejection> {
         let (broker, send) = (&self.port.broker, Send::of(&request.header));
         let scope = self.admission.scope(topic_of(request));
-        if let Some(requests) = &self.shared.extras.requests
-            && !request.is_response()
-        {
+        if !request.is_response() {
+            let requests = &self.shared.parts.requests;
             let is_cancel = match &send {
                 Some(send) => {
                     always_relay_reason(send, broker.id == 0).is_none()
@@ -195,7 +194,7 @@ impl RequestContext {
         }
         let may_have_names = may_have_schedule(view.properties().bytes())
             || (view.is_batch() && may_have_schedule(&send.body));
-        if !may_have_names || !self.shared.extras.requests.as_ref()?.names().may_have_messages() {
+        if !may_have_names || !self.shared.parts.requests.names().may_have_messages() {
             return None;
         }
         let messages = self.validate_messages(send, arrival, due_ms, kind, policy).ok()?;
@@ -258,6 +257,6 @@ impl RequestContext {
             decision = Decision::Refuse { code: MESSAGE_ILLEGAL, remark, why: why::ILLEGAL };
         }
         let client = &self.admission.client;
-        self.shared.extras.observed.record(client, topic_of(send), &decision, is_half, arrival);
+        self.shared.parts.observed.record(client, topic_of(send), &decision, is_half, arrival);
     }
 }

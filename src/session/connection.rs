@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::SessionShared;
 use super::broker_port::BrokerPort;
 use super::consumer::Consumer;
 use super::context::RequestContext;
@@ -23,7 +24,6 @@ use super::in_flight::InFlightRequests;
 use super::producer_clock::ProducerClock;
 use super::response_queue::ResponseQueue;
 use super::throttle::Throttle;
-use super::{SessionExtras, SessionShared};
 use crate::overload::MAX_CHANGE_WAIT;
 use crate::remoting::code::{request, response};
 use crate::remoting::header::Header;
@@ -93,7 +93,7 @@ impl Session {
     ) -> Self {
         let (client, responses) = (peer.to_string(), ResponseQueue::new());
         let admission = Arc::new(shared.admission(port.broker.clone(), client.clone()));
-        let masters = shared.extras.brokers.as_ref().map_or(1, |it| it.master_count());
+        let masters = shared.parts.brokers.master_count();
         let context = Arc::new(RequestContext {
             shared: Arc::clone(&shared),
             port: Arc::clone(&port),
@@ -107,10 +107,9 @@ impl Session {
             producer_clock: Mutex::new(ProducerClock::new(accepted_at)),
             throttle: Throttle::new(masters),
         });
-        let SessionExtras { requests, consumers, .. } = &shared.extras;
         Self {
-            failover: requests.as_ref().and_then(|it| it.failover()).map(Box::new),
-            consumer: consumers.as_ref().and_then(|it| Consumer::new(it, peer, local)),
+            failover: shared.parts.requests.failover().map(Box::new),
+            consumer: Consumer::new(&shared.parts.consumers, peer, local),
             shared,
             port,
             client,
@@ -131,28 +130,22 @@ impl Session {
 
     /// Called at the first frame, because a health check only connects.
     pub(super) fn record_client(&self) {
-        if let Some(brokers) = &self.shared.extras.brokers {
-            brokers.get(&self.port.broker).has_clients.store(true, Ordering::Relaxed);
-        }
+        self.context.admission.state.has_clients.store(true, Ordering::Relaxed);
     }
 
     /// Tracks a client frame that is relayed unchanged.
     pub(super) fn track_relayed(&self, peek: Option<HeaderPeek>, header: &[u8]) {
         if let Some(peek) = peek {
             let is_half = request::SENDS.contains(&peek.code) && scan::may_be_half(header);
-            let key = match &self.shared.extras.requests {
-                Some(requests) if is_half => {
-                    scan::unique_key(header).map(|key| requests.relayed_halves.hash(key))
-                }
-                _ => None,
-            };
+            let key = if is_half { scan::unique_key(header) } else { None };
+            let key = key.map(|key| self.shared.parts.requests.relayed_halves.hash(key));
             self.track_request(peek, key);
         }
     }
 
     /// Caches the broker's response to a relayed half message, so its commit can be relayed too.
     pub(super) fn cache_relayed_half(&self, key: KeyHash, head: RawHeader<'_>) {
-        let Some(requests) = &self.shared.extras.requests else { return };
+        let requests = &self.shared.parts.requests;
         let Ok(header) = Header::decode(head.serialize, head.bytes) else { return };
         let id = header.ext.get("msgId").and_then(|id| std::str::from_utf8(id).ok());
         if header.code == response::SUCCESS

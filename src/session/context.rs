@@ -97,8 +97,7 @@ impl RequestContext {
             tracing::warn!(client = self.admission.client, code, remark, unlogged, "{message}");
         }
         let response = if is_send(request) {
-            let config = self.admission.state.as_ref().map(|state| state.config.peek());
-            self.pending_response(request, &config.unwrap_or(ConfigState::Unknown))
+            self.pending_response(request, &self.admission.state.config.peek())
                 .error_response(*code, remark)
         } else if request.is_oneway() {
             None

@@ -176,9 +176,9 @@ impl RequestContext {
             result = Err(rejection);
         }
         if let (Ok(Some(_)), Intent::Prepare { named, stamp, .. }) = (&result, &mut intent)
-            && let Some((requests, send)) = self.shared.extras.requests.as_ref().zip(named.take())
+            && let Some(send) = named.take()
         {
-            match Box::pin(requests.names().stamp_half_message(*send)).await {
+            match Box::pin(self.shared.parts.requests.names().stamp_half_message(*send)).await {
                 Ok(issued) => *stamp = Some(issued),
                 Err(cause) => {
                     result = Err(Rejection::unavailable(format!("{cause}{NOTHING_STORED}")))
@@ -233,8 +233,7 @@ impl RequestContext {
             Intent::Read => AdmissionAction::Read,
             Intent::Cancel => {
                 if self.admission.scope(topic_of(request)) != HoldScope::Held
-                    && let Some(requests) = &self.shared.extras.requests
-                    && !Box::pin(requests.holds_target(request))
+                    && !Box::pin(self.shared.parts.requests.holds_target(request))
                         .await
                         .map_err(Rejection::unavailable)?
                 {
@@ -261,7 +260,7 @@ impl RequestContext {
     /// Waits briefly for a lease. Without one, the send is held with code 11, except in the two
     /// cases below, which reject it.
     async fn await_journal(&self, send: &Command) -> Result<(), Rejection> {
-        let Some(journal) = &self.shared.extras.journal else { return Ok(()) };
+        let Some(journal) = &self.shared.parts.journal else { return Ok(()) };
         let broker = &self.port.broker.name;
         if journal.await_lease(broker).await.is_err() && journal.is_cut_off_while_peer_serves() {
             let remark =
@@ -277,8 +276,7 @@ impl RequestContext {
 
     /// Rejects a half message that could not be held if it were committed now.
     fn check_store(&self) -> Result<(), Rejection> {
-        let index_failed =
-            self.shared.extras.requests.as_ref().is_some_and(|it| it.store().key_index_failed());
+        let index_failed = self.shared.parts.requests.store().key_index_failed();
         let remark = match self.shared.hold_error(&self.port.broker.cluster) {
             Some(err) => err.to_string(),
             None if index_failed => "delayed transactions are unavailable while the proxy rebuilds its key index; retry later".to_owned(),
@@ -317,7 +315,7 @@ impl RequestContext {
                     ConfigState::Current(config) => config.kind.has(Capability::IgnoresTimers),
                     ConfigState::LastKnown(_) | ConfigState::Unknown => false,
                 };
-                self.shared.extras.requests.iter().for_each(|it| it.note_delayed_half(&request));
+                self.shared.parts.requests.note_delayed_half(&request);
                 let mut half = rewrite_half(&request, kind, due_ms, ignores_timers, stamp);
                 if let (Some(account), Some(grant)) = (&self.admission.acl.account, signer.grant())
                 {
@@ -348,8 +346,8 @@ impl RequestContext {
 
     /// Hands the command back while the broker has no address, which also ends the session.
     fn client_request(&self, command: Command) -> Result<ClientRequest, Box<Command>> {
-        let known = self.shared.extras.requests.clone().zip(self.port.target.borrow().clone());
-        let Some((shared, address)) = known else { return Err(command.into()) };
+        let Some(address) = self.port.target.borrow().clone() else { return Err(command.into()) };
+        let shared = Arc::clone(&self.shared.parts.requests);
         let admission = Arc::clone(&self.admission);
         let store_host = SocketAddr::new(self.host, self.port.port);
         Ok(ClientRequest { shared, command, admission, address, store_host })
@@ -380,7 +378,7 @@ impl RequestContext {
     /// P21: rejects a request for a topic at its quota, unless it cancels a message or has a name that
     /// may be pending. Rejecting a heartbeat would deliver the timeout that it replaces.
     async fn check_quota(&self, request: &Command, intent: &Intent) -> Result<(), Rejection> {
-        let Some(requests) = &self.shared.extras.requests else { return Ok(()) };
+        let requests = &self.shared.parts.requests;
         let topic = topic_of(request);
         let Err(rejection) = requests.check_quota(topic) else { return Ok(()) };
         let namings: Vec<Naming> = match intent {

@@ -178,13 +178,13 @@ impl RequestContext {
         if names.is_empty() {
             return Ok(None);
         }
-        let topic = std::str::from_utf8(topic_of(send)).ok();
-        let Some((requests, topic)) = self.shared.extras.requests.as_ref().zip(topic) else {
-            let remark = "SCHEDULE_NAME needs a topic in UTF-8, and a proxy that has a store";
+        let Ok(topic) = std::str::from_utf8(topic_of(send)) else {
+            let remark = "SCHEDULE_NAME needs a topic in UTF-8";
             return Err(Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark));
         };
         let actor = self.actor(Means::NamedSend, send);
-        Ok(Some(requests.names().begin(&self.port.broker.name, topic, names, actor).into()))
+        let service = self.shared.parts.requests.names();
+        Ok(Some(service.begin(&self.port.broker.name, topic, names, actor).into()))
     }
 
     pub(super) fn hold(
@@ -231,7 +231,7 @@ impl RequestContext {
         let with_actor = |recall| (recall, self.actor(Means::CancellingSend, request));
         let recalls: Vec<_> = recalls.into_iter().map(with_actor).collect();
         let mut pending = pending.with_placeholders(positions);
-        if let Some((requests, mut send)) = shared.extras.requests.as_ref().zip(messages.named) {
+        if let Some(mut send) = messages.named {
             let members: Vec<_> = held.iter().map(|it| to_member(it, record)).collect();
             let is_single = Send::of(&request.header).is_some_and(|view| !view.is_batch());
             if is_single {
@@ -241,12 +241,12 @@ impl RequestContext {
                 send.set_replaceable(Replaceable::of(&request.header));
             }
             let named = NamedRequest { send: *send, members, recalls, pending };
-            return self.hold_named(requests, named, reservation);
+            return self.hold_named(named, reservation);
         }
         let is_mixed = !recalls.is_empty() || held.iter().any(|member| member.kind.is_none());
         let holds: Vec<_> = held.iter().map(record).collect();
-        if is_mixed && let Some(requests) = &shared.extras.requests {
-            return self.hold_mixed_batch(requests, holds, recalls, pending, reservation);
+        if is_mixed {
+            return self.hold_mixed_batch(holds, recalls, pending, reservation);
         }
         let callbacks = self.responses.batch_callbacks(pending, reservation, holds.len());
         let callbacks = callbacks.into_iter().map(|it| shared.after_journal(&broker.name, it));

@@ -70,7 +70,7 @@ impl RequestContext {
         messages: &mut ValidatedMessages,
         time: SendTime,
     ) -> Result<(), Rejection> {
-        let Some(requests) = &self.shared.extras.requests else { return Ok(()) };
+        let requests = &self.shared.parts.requests;
         let timers = requests.timers();
         let overtaken = || Rejection::unavailable(format!("{OVERTAKEN}{NOTHING_STORED}"));
         let names: Vec<_> =

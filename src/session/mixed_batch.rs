@@ -22,7 +22,6 @@ use crate::clock::since_boot;
 use crate::intercept::hold::PendingResponse;
 use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, SYSTEM_BUSY};
 use crate::remoting::command::Command;
-use crate::session::local_requests::LocalRequests;
 use crate::store::{DeliverySubscription, Hold, HoldCallback, HoldError, Outcome};
 use crate::util::slowdown::RequestTimeout;
 
@@ -41,14 +40,13 @@ pub(super) struct StoredBatch {
 impl RequestContext {
     pub(super) fn hold_mixed_batch(
         self: &Arc<Self>,
-        requests: &Arc<LocalRequests>,
         holds: Vec<Hold>,
         recalls: Vec<(Recall, Actor)>,
         pending: PendingResponse,
         reservation: Reservation,
     ) {
-        let (outcomes, deliveries) = self.submit_batch(requests, holds);
-        let (this, requests) = (Arc::clone(self), Arc::clone(requests));
+        let (outcomes, deliveries) = self.submit_batch(holds);
+        let this = Arc::clone(self);
         self.spawn(async move {
             let outcomes = outcomes.await;
             let Reservation { budget: spent, permit } = reservation;
@@ -62,7 +60,7 @@ impl RequestContext {
             let mut response = pending.batch_response(&outcomes);
             let deadline = Instant::now() + CONFIRM_TIMEOUT.get();
             let stored = StoredBatch { deliveries, recalls, deadline };
-            this.confirm_batch(requests, stored, &mut response).await;
+            this.confirm_batch(stored, &mut response).await;
             this.respond((response, None), permit);
         });
     }
@@ -71,7 +69,6 @@ impl RequestContext {
     /// unless they may be replaced or expire instead.
     pub(super) fn submit_batch(
         &self,
-        requests: &LocalRequests,
         holds: Vec<Hold>,
     ) -> (impl Future<Output = Vec<Outcome>> + use<>, Vec<oneshot::Receiver<DeliverySubscription>>)
     {
@@ -81,7 +78,7 @@ impl RequestContext {
             let respond = Box::new(move |outcome| drop(sender.send(outcome)));
             let mut callback = self.shared.after_journal(&hold.lane.broker, respond);
             if hold.due_ms <= hold.accepted_ms && !hold.has_schedule() {
-                let subscribe = requests.store().delivery_subscriber();
+                let subscribe = self.shared.parts.requests.store().delivery_subscriber();
                 let (subscribed, delivery) = oneshot::channel();
                 deliveries.push(delivery);
                 callback = Box::new(move |outcome| {
@@ -104,14 +101,13 @@ impl RequestContext {
     /// Applies the recalls, waits for the deliveries, and adds a failure to the response.
     pub(super) async fn confirm_batch(
         self: &Arc<Self>,
-        requests: Arc<LocalRequests>,
         StoredBatch { deliveries, recalls, deadline }: StoredBatch,
         response: &mut Option<Command>,
     ) {
         if deliveries.is_empty() && recalls.is_empty() {
             return;
         }
-        let cancelled = self.start_cancels(requests, recalls);
+        let cancelled = self.start_cancels(recalls);
         let confirmed = async {
             let subscriptions = join_all(deliveries).await.into_iter().flatten();
             join_all(subscriptions.map(DeliverySubscription::wait)).await;
@@ -133,7 +129,6 @@ impl RequestContext {
     /// Applies the cancels, even after the response has been sent. Reports those that failed.
     fn start_cancels(
         self: &Arc<Self>,
-        requests: Arc<LocalRequests>,
         cancels: Vec<(Recall, Actor)>,
     ) -> oneshot::Receiver<Vec<(String, Rejection)>> {
         let (this, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
@@ -143,6 +138,7 @@ impl RequestContext {
             let mut applied = HashSet::new();
             let distinct: Vec<_> =
                 cancels.into_iter().filter(|it| applied.insert(it.0.clone())).collect();
+            let requests = &this.shared.parts.requests;
             let cancel = async |cancel: (Recall, Actor)| {
                 let (recall, actor) = cancel;
                 let (started, step) = (since_boot(), CancelStep::Recall(recall.clone()));

@@ -20,7 +20,6 @@ use crate::remoting::code::response::{
     FLUSH_DISK_TIMEOUT, ILLEGAL_OPERATION, MESSAGE_ILLEGAL, SUCCESS, SYSTEM_BUSY,
 };
 use crate::remoting::command::Command;
-use crate::session::local_requests::LocalRequests;
 use crate::store::{Outcome, producer_keys};
 use crate::timers::{NOTHING_STORED, text};
 
@@ -38,29 +37,27 @@ pub(super) struct NamedRequest {
 impl RequestContext {
     pub(super) fn hold_named(
         self: &Arc<Self>,
-        requests: &Arc<LocalRequests>,
         NamedRequest { send, members, recalls, pending }: NamedRequest,
         reservation: Reservation,
     ) {
         // Until the messages are in the store's queue, cancels by key find them only here.
         let announce = |member: &Member| {
             let hold = member.hold()?;
-            let commits = &requests.timers().commits;
+            let commits = &self.shared.parts.requests.timers().commits;
             Some(commits.begin_with_keys(&hold.unique_key, producer_keys(&hold.keys)))
         };
         let announced: Vec<_> = members.iter().filter_map(announce).collect();
         let deadline = Instant::now() + CONFIRM_TIMEOUT.get();
         let this = Arc::clone(self);
-        let requests = Arc::clone(requests);
         self.spawn(Box::pin(async move {
             let mut deliveries = Vec::new();
             let submit = |holds| {
-                let (outcomes, due) = this.submit_batch(&requests, holds);
+                let (outcomes, due) = this.submit_batch(holds);
                 deliveries = due;
                 drop(announced);
                 outcomes
             };
-            let applied = requests.names().apply(send, members, submit).await;
+            let applied = this.shared.parts.requests.names().apply(send, members, submit).await;
             let Reservation { budget: spent, permit } = reservation;
             drop(spent);
             let applied = match applied {
@@ -93,7 +90,7 @@ impl RequestContext {
             let mut response = response_to(pending, &applied);
             add_report(response.as_mut(), applied.report.as_deref());
             let stored = StoredBatch { deliveries, recalls, deadline };
-            this.confirm_batch(requests, stored, &mut response).await;
+            this.confirm_batch(stored, &mut response).await;
             this.respond((response, None), permit);
         }));
     }
@@ -106,7 +103,7 @@ impl RequestContext {
         request: &Command,
         namings: Vec<&Naming>,
     ) -> Result<bool, Rejection> {
-        let Some(requests) = &self.shared.extras.requests else { return Ok(false) };
+        let requests = &self.shared.parts.requests;
         let topic = text(topic_of(request));
         let of = |name: &String| TopicAndName { topic: topic.clone(), name: name.clone() };
         let names = namings.iter().map(|it| of(&it.name)).collect();

@@ -45,7 +45,7 @@ pub(super) async fn serve(
     let (mut client, peer) = tokio::select! {
         biased;
         // Boxed, or this future would use memory for the whole connection.
-        result = Box::pin(client.negotiate(&shared.extras.handshake, peer)) => match result {
+        result = Box::pin(client.negotiate(&shared.parts.handshake, peer)) => match result {
             Ok(negotiated) => negotiated,
             Err(why) => return report_rejection(peer, &port, &shared, &why),
         },
@@ -130,11 +130,10 @@ async fn connect_and_relay(
 }
 
 async fn connect_and_identify(session: &Session, address: &str) -> anyhow::Result<MaybeTlsStream> {
-    let (vip, tls) = (session.port.vip, session.shared.extras.upstream_tls.as_deref());
+    let (vip, tls) = (session.port.vip, session.shared.parts.upstream_tls.as_deref());
     let stream = connect(address, address, vip, tls).await?;
-    let Some(brokers) = &session.shared.extras.brokers else { return Ok(stream) };
     let reached = stream.socket().peer_addr()?.ip();
-    match brokers.pool.identify(address).await? {
+    match session.shared.parts.brokers.pool.identify(address).await? {
         verified if verified.ip() == reached => Ok(stream),
         verified => Ok(connect(address, &verified.to_string(), vip, tls).await?),
     }

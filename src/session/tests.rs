@@ -17,16 +17,20 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 
 use super::{BrokerEndpoint, Holder, SessionParts, SessionShared, listener};
+use crate::app::fixture::Fixture;
 use crate::clock::{Clock, ManualClock};
-use crate::config::Policy;
 use crate::metrics::Metrics;
 use crate::namesrv::endpoints::Lease;
+use crate::net::descriptor_budget::Shares;
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::FLAG_ONEWAY;
 use crate::remoting::route::BrokerId;
 use crate::shutdown::{Stop, stop};
 use crate::store::{Hold, HoldCallback, HoldError, Outcome, TimerId};
+use crate::upstream::cluster::Cluster;
+use crate::upstream::nameservers::NameServers;
+use crate::upstream::pool::{Pool, PoolSettings};
 use crate::util::budget::Budget;
 
 const NOW: i64 = 1_700_000_000_000;
@@ -55,14 +59,15 @@ struct Harness {
 
 struct HarnessOptions {
     budget: usize,
-    connections: usize,
+    /// How many descriptors the client connections may use.
+    descriptors: u64,
     broker_id: i64,
     vip: bool,
 }
 
 impl Default for HarnessOptions {
     fn default() -> Self {
-        Self { budget: 64 * 1024 * 1024, connections: 10_000, broker_id: 0, vip: false }
+        Self { budget: 64 * 1024 * 1024, descriptors: u64::MAX, broker_id: 0, vip: false }
     }
 }
 
@@ -76,6 +81,19 @@ async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
 
 async fn loopback() -> TcpListener {
     TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap()
+}
+
+/// Returns the broker's side of a new session, once that is ready to relay.
+async fn accept_session(broker: &TcpListener) -> TcpStream {
+    let (upstream, _) = with_timeout("an upstream connection", broker.accept()).await.unwrap();
+    accept_check(broker).await;
+    upstream
+}
+
+/// After a session has connected, the pool identifies the broker on a connection to its main port.
+async fn accept_check(broker: &TcpListener) {
+    let (mut check, _) = with_timeout("the check of the broker", broker.accept()).await.unwrap();
+    expect_closed(&mut check).await;
 }
 
 impl Harness {
@@ -93,17 +111,23 @@ impl Harness {
         let budget = Budget::new(options.budget);
         let metrics = Metrics::new();
         let clock = ManualClock::new(NOW);
+        let fixture = Fixture::open(
+            test_support::data_dir::temporary(),
+            Arc::new(clock.clone()),
+            stopping,
+            NameServers::new(&[], Default::default(), metrics.clone(), Default::default()),
+            Cluster::fixed(Default::default()),
+            Pool::new(PoolSettings::brokers(), metrics.clone(), Default::default()),
+        );
         let shared = SessionShared::new(SessionParts {
-            clock: Arc::new(clock.clone()),
-            policy: Policy::default(),
-            ordered: watch::Sender::default().subscribe(),
-            bound: watch::Sender::default().subscribe(),
             holder: Arc::new(ChannelHolder(holds_tx)),
             budget: budget.clone(),
-            metrics: metrics.clone(),
-            stopping,
-            max_connections: options.connections,
+            ..fixture.unwrap().session_parts()
         });
+        shared
+            .parts
+            .descriptors
+            .set_shares(Shares { clients: options.descriptors, ..Shares::default() });
         let listener = loopback().await;
         let address = listener.local_addr().unwrap();
         let endpoint = BrokerEndpoint {
@@ -118,15 +142,16 @@ impl Harness {
             lease: Lease::default(),
             target: target_rx,
         };
+        shared.parts.brokers.get(&endpoint.broker).assume_topics(&["topic", "T"]);
         listener::spawn(listener, endpoint.clone(), Arc::clone(&shared));
         Self { address, broker, target, holds, stop, budget, metrics, clock, shared, endpoint }
     }
 
     /// Returns a new client and the broker's side of its upstream connection.
     async fn connect_pair(&self) -> (TcpStream, TcpStream) {
+        let _time = test_support::FrozenTime::new();
         let client = TcpStream::connect(self.address).await.unwrap();
-        let (broker, _) = self.broker.accept().await.unwrap();
-        (client, broker)
+        (client, accept_session(&self.broker).await)
     }
 
     async fn next_hold(&mut self) -> (Hold, HoldCallback) {

@@ -254,3 +254,12 @@ impl BrokerRegistry {
         }
     }
 }
+
+#[cfg(test)]
+impl BrokerMetadata {
+    /// Caches a default configuration and these topics, so that admission asks the broker nothing.
+    pub(crate) fn assume_topics(&self, topics: &[&'static str]) {
+        self.config.set(BrokerConfig::default(), tokio::time::Instant::now());
+        topics.iter().for_each(|topic| self.topics.assume_accepted(Bytes::from(*topic)));
+    }
+}

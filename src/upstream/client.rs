@@ -9,7 +9,6 @@ mod shared_state;
 mod writer;
 
 use std::net::SocketAddr;
-use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -54,8 +53,7 @@ struct Inner {
     account: Option<Arc<ProxyAccount>>,
     broker_config: OnceLock<Arc<BrokerConfig>>,
     is_identified: AtomicBool,
-    /// A panic leaves the cell empty.
-    store_start: AssertUnwindSafe<OnceCell<Option<EpochMs>>>,
+    store_start: OnceCell<Option<EpochMs>>,
 }
 
 /// A request, either decoded or as a raw frame.
@@ -107,24 +105,22 @@ pub struct InFlight {
 // === impl Client ===
 
 impl Client {
-    /// Connects within `connect_timeout`, and sets `TCP_NODELAY`. Late and unexpected responses
-    /// are counted in `metrics`.
+    /// Connects within `connect_timeout`, and sets `TCP_NODELAY`. Only the connections of a
+    /// [`super::pool::Pool`] count late responses in the metrics.
     pub async fn connect(
-        address: &str,
-        connect_timeout: Duration,
-        metrics: &Metrics,
-    ) -> Result<Self, UpstreamError> {
-        Self::connect_at(address, address, connect_timeout, metrics, &ConnectOptions::default())
-            .await
-    }
-
-    /// Like [`Client::connect`], with TLS and credential options, and without metrics.
-    pub(crate) async fn connect_with(
         address: &str,
         connect_timeout: Duration,
         options: &ConnectOptions,
     ) -> Result<Self, UpstreamError> {
         Self::connect_at(address, address, connect_timeout, &Metrics::new(), options).await
+    }
+
+    pub(crate) async fn connect_with(
+        address: &str,
+        connect_timeout: Duration,
+        options: &ConnectOptions,
+    ) -> Result<Self, UpstreamError> {
+        Self::connect(address, connect_timeout, options).await
     }
 
     /// Connects to `target`, which is `address` or one of the IP addresses of its host.
@@ -168,7 +164,7 @@ impl Client {
             account: options.account.clone(),
             broker_config: OnceLock::new(),
             is_identified: AtomicBool::new(false),
-            store_start: AssertUnwindSafe(OnceCell::new()),
+            store_start: OnceCell::new(),
         });
         Ok(Self { shared })
     }

@@ -41,10 +41,10 @@ pub struct ClusterSettings {
     /// How long a broker must be missing from responses before it is removed. A restarted name
     /// server lists no brokers until they register again (30 s), which must not disconnect clients.
     pub gone_after: Duration,
-    /// The file that persists the table, if any.
-    pub file: Option<PathBuf>,
-    /// The file that persists the cluster binding, if any.
-    pub bound: Option<PathBuf>,
+    /// The file that persists the table.
+    pub file: PathBuf,
+    /// The file that persists the cluster binding.
+    pub bound: PathBuf,
     /// Whether to rebind held messages to the name servers' clusters (`--adopt-store`).
     pub adopt: bool,
 }
@@ -55,19 +55,15 @@ impl ClusterSettings {
         Self {
             every: Duration::from_secs(5),
             gone_after: Duration::from_secs(40),
-            file: Some(data_dir.join("brokers.json")),
-            bound: Some(data_dir.join("cluster.json")),
+            file: data_dir.join("brokers.json"),
+            bound: data_dir.join("cluster.json"),
             adopt: false,
         }
-    }
-
-    fn files(&self, disk: &Disk) -> ClusterFiles {
-        ClusterFiles::new(disk, self.file.clone(), self.bound.clone())
     }
 }
 
 /// Reports whether the store holds any messages; `None` if not yet known.
-pub(crate) type HasMessages = Arc<dyn Fn() -> Option<bool> + Send + Sync>;
+pub type HasMessages = Arc<dyn Fn() -> Option<bool> + Send + Sync>;
 
 /// The brokers' real addresses. Clones share the table, and dropping the last one stops polling.
 #[derive(Debug, Clone)]
@@ -81,22 +77,10 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Loads the saved table and starts polling. An unreadable table is logged, and replaced after
-    /// the first response. An unreadable binding needs [`ClusterSettings::adopt`].
-    pub fn start(nameservers: NameServers, settings: ClusterSettings) -> Self {
-        let files = settings.files(&Disk::default());
-        let log = |err: &LoadError| tracing::error!(%err, "cannot load the cluster metadata");
-        let (table, _) = files.load_table().inspect_err(log).unwrap_or_default();
-        let binding = files.load_binding(&table).inspect_err(log);
-        let binding = binding.unwrap_or_else(|_| ClusterBinding::lost());
-        let state = PublishedState::new(table, binding);
-        ClusterPoller::start(state, nameservers, settings, files, Arc::new(|| Some(true)))
-    }
-
-    /// Like [`Cluster::start`], but fails if a file cannot be read, and a store without messages is
-    /// rebound to any cluster it finds. Awaits `is_store_empty` only if no file names a cluster.
-    /// From now on, `nameservers` identifies its servers.
-    pub(crate) async fn start_with_store(
+    /// Loads the saved table and starts polling. Fails if a file cannot be read. A store without
+    /// messages is rebound to any cluster it finds. Awaits `is_store_empty` only if no file names a
+    /// cluster. From now on, `nameservers` identifies its servers.
+    pub async fn start(
         disk: &Disk,
         nameservers: NameServers,
         settings: ClusterSettings,
@@ -104,7 +88,7 @@ impl Cluster {
         has_messages: HasMessages,
         is_store_empty: impl Future<Output = bool>,
     ) -> Result<Self, LoadError> {
-        let files = settings.files(disk);
+        let files = ClusterFiles::new(disk, settings.file.clone(), settings.bound.clone());
         let (table, fingerprints) = files.load_table()?;
         let binding = files.load_or_create_binding(&table, is_store_empty).await?;
         tracing::debug!(brokers = table.len(), "loaded saved brokers");

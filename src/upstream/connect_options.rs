@@ -7,7 +7,7 @@ use crate::net::tls::UpstreamConnector;
 
 /// Options shared by all connections of a pool.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ConnectOptions {
+pub struct ConnectOptions {
     /// `None` means plaintext.
     pub(crate) tls: Option<Arc<UpstreamConnector>>,
     /// Used by [`super::client::Client::sign`].

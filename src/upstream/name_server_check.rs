@@ -117,7 +117,7 @@ impl NameServerCheck {
         if let Some(client) = known.connection.as_ref().filter(|it| it.is_open()) {
             return client.read_broker_config(limit).await.map(|_| true);
         }
-        let client = Client::connect_with(address, limit, &self.broker_options).await?;
+        let client = Client::connect(address, limit, &self.broker_options).await?;
         Ok(client.broker_config(limit).await?.fingerprint.is_same_process(&known.fingerprint))
     }
 }

@@ -81,13 +81,8 @@ struct Inner {
 
 impl NameServers {
     /// Creates a client for `addresses` (`host:port`). It connects on first use.
-    pub fn new(addresses: &[String], settings: NameServerSettings, metrics: Metrics) -> Self {
-        Self::with_options(addresses, settings, metrics, ConnectOptions::default())
-    }
-
-    /// Like [`NameServers::new`], with TLS and credential options. Without `addresses`, the list
-    /// comes from an address server.
-    pub(crate) fn with_options(
+    /// Without `addresses`, the list comes from an address server.
+    pub fn new(
         addresses: &[String],
         settings: NameServerSettings,
         metrics: Metrics,
@@ -99,7 +94,7 @@ impl NameServers {
             next_id: AtomicUsize::new(0),
             is_discovered: addresses.is_empty(),
             list_problem: Mutex::default(),
-            pool: Pool::with_options(PoolSettings::name_servers(), metrics.clone(), options),
+            pool: Pool::new(PoolSettings::name_servers(), metrics.clone(), options),
             check: OnceLock::new(),
             settings,
             metrics,

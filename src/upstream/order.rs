@@ -44,31 +44,15 @@ impl OrderSettings {
 }
 
 /// Returns a receiver that starts with the saved topics, and the future that keeps it updated.
+/// Fails if the file cannot be read.
 pub fn watch(
-    nameservers: NameServers,
-    settings: OrderSettings,
-) -> (watch::Receiver<Arc<OrderTopics>>, impl Future<Output = ()> + Send) {
-    let file = StateFile::new(Disk::default(), settings.file, Policy::Cache);
-    let saved = file.load_or_log();
-    watch_from(saved, file, nameservers, settings.every)
-}
-
-/// Like [`watch()`], but fails if the file cannot be read.
-pub(crate) fn try_watch(
     disk: Disk,
     nameservers: NameServers,
     settings: OrderSettings,
 ) -> Result<(watch::Receiver<Arc<OrderTopics>>, impl Future<Output = ()> + Send), LoadError> {
-    let file = StateFile::new(disk, settings.file, Policy::Cache);
-    Ok(watch_from(file.load()?, file, nameservers, settings.every))
-}
-
-fn watch_from(
-    saved: Option<OrderTopicsFile>,
-    file: StateFile<OrderTopicsFile>,
-    nameservers: NameServers,
-    every: Duration,
-) -> (watch::Receiver<Arc<OrderTopics>>, impl Future<Output = ()> + Send) {
+    let OrderSettings { every, file } = settings;
+    let file = StateFile::<OrderTopicsFile>::new(disk, file, Policy::Cache);
+    let saved = file.load()?;
     // No file is created while no topic is ordered.
     let mut has_file = file.path().exists();
     let saved = saved.into_iter().flat_map(|saved| saved.topics).map(Bytes::from).collect();
@@ -102,7 +86,7 @@ fn watch_from(
             }
         }
     };
-    (receiver, poll)
+    Ok((receiver, poll))
 }
 
 async fn fetch(nameservers: &NameServers) -> Result<OrderTopics, String> {

@@ -137,16 +137,7 @@ type ConnectState = Option<Result<Client, UpstreamError>>;
 
 impl Pool {
     /// Creates an empty pool. Using it requires a tokio runtime.
-    pub fn new(settings: PoolSettings, metrics: Metrics) -> Self {
-        Self::with_options(settings, metrics, ConnectOptions::default())
-    }
-
-    /// Like [`Pool::new`], with TLS and credential options.
-    pub(crate) fn with_options(
-        settings: PoolSettings,
-        metrics: Metrics,
-        options: ConnectOptions,
-    ) -> Self {
+    pub fn new(settings: PoolSettings, metrics: Metrics, options: ConnectOptions) -> Self {
         let dialer = Arc::new(Dialer { settings, metrics, options, check: OnceLock::new() });
         let (entries, checks) = Default::default();
         Self { shared: Arc::new(Inner { entries, checks, dialer }) }

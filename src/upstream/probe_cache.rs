@@ -170,6 +170,12 @@ impl<A: Prober> ProbeCache<A> {
         self.publish(key, ProbeVerdict::Accepted, Some(cached));
     }
 
+    #[cfg(test)]
+    pub(super) fn assume_accepted(&self, key: Bytes) {
+        self.entries
+            .insert(key, ProbeState::CachedUntil(Instant::now() + Duration::from_hours(24)));
+    }
+
     fn has_waiting_messages(&self, key: &Bytes) -> bool {
         matches!(self.entries.get(key).as_deref(), Some(ProbeState::FirstProbe(_)))
     }

@@ -34,7 +34,7 @@ use self::fake_store::FakeStore;
 use self::harness::{Harness, lane_config};
 use crate::support::client::send_v2;
 use crate::support::fault::{BlackHole, Fault, FaultRelay};
-use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
+use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer, without_acl};
 use crate::support::with_timeout;
 
 fn send(queue: i32, number: usize) -> Command {
@@ -115,7 +115,7 @@ async fn all_messages_arrive_despite_periodic_failures() {
 async fn retry_metrics_count_every_failed_send() {
     const COUNT: usize = 1_000;
     let sends = Arc::new(Mutex::new((0, [0u64; 2])));
-    let broker = ScriptedPeer::start({
+    let broker = ScriptedPeer::start(without_acl({
         let sends = Arc::clone(&sends);
         move |_| {
             let (send_count, failed) = &mut *sends.lock().unwrap();
@@ -130,7 +130,7 @@ async fn retry_metrics_count_every_failed_send() {
             }
             Act::Reply(Reply::stored(0, 0))
         }
-    })
+    }))
     .await;
     let harness = Harness::start(&[("a", broker.address())]).await;
     harness.make_due(fill(&harness.store, "a", COUNT));
@@ -153,11 +153,13 @@ async fn delivers_all_after_refused_and_half_open_connections() {
     let mut parts = due.chunks(COUNT).map(<[Due]>::to_vec);
     harness.make_due(parts.next().unwrap());
     with_timeout("a refused connection", until(|| harness.retries("connect") > 3)).await;
+    relay.set(Fault::Pass).await;
+    harness.store.until_completed(COUNT).await;
     relay.set(Fault::BlackHole).await;
     harness.make_due(parts.next().unwrap());
     with_timeout("a timeout", until(|| harness.retries("timeout") > 0)).await;
-    assert_eq!(harness.metrics.dispatch_overdue.get(), 800);
-    assert_eq!(harness.metrics.dispatch_delivered.get(), 0);
+    assert_eq!(harness.metrics.dispatch_overdue.get(), 400);
+    assert_eq!(harness.metrics.dispatch_delivered.get(), 400);
     relay.set(Fault::Pass).await;
     harness.make_due(parts.next().unwrap());
     harness.store.until_completed(COUNT * 3).await;
@@ -170,10 +172,10 @@ async fn delivers_all_after_refused_and_half_open_connections() {
 /// Codes 10, 11 and 12 mean that the message was stored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unconfirmed_flush_is_counted_and_not_retried() {
-    let broker = ScriptedPeer::start(|seen| {
+    let broker = ScriptedPeer::start(without_acl(|seen| {
         let number: i32 = std::str::from_utf8(&seen.request.body).unwrap().parse().unwrap();
         Act::Reply(Reply::code(10 + number % 3))
-    })
+    }))
     .await;
     let harness = Harness::start(&[("a", broker.address())]).await;
     harness.make_due(fill(&harness.store, "a", 300));
@@ -189,7 +191,7 @@ async fn unconfirmed_flush_is_counted_and_not_retried() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_brokers_do_not_delay_a_healthy_one() {
     let healthy = ScriptedPeer::broker().await;
-    let silent = ScriptedPeer::start(|_| Act::Never).await;
+    let silent = ScriptedPeer::start(without_acl(|_| Act::Never)).await;
     let hole = BlackHole::new();
     let mut gone = ScriptedPeer::broker().await;
     gone.stop().await;
@@ -347,7 +349,7 @@ async fn only_the_poison_message_is_parked() {
 /// The server accepts and closes connections for longer than `park_after`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_that_always_disconnects_parks_nothing() {
-    let broker = ScriptedPeer::start(|_| Act::Close).await;
+    let broker = ScriptedPeer::start(without_acl(|_| Act::Close)).await;
     let config = LaneConfig { park_after: Duration::from_millis(1), ..lane_config() };
     let name_server = ScriptedPeer::name_server("{}", "{}").await;
     let brokers = [("a", broker.address())];
@@ -457,7 +459,7 @@ async fn dispatch_stops_when_the_store_stops() {
 /// In-flight messages complete, and no new delivery starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drain_waits_for_responses() {
-    let broker = ScriptedPeer::start(|_| Act::Never).await;
+    let broker = ScriptedPeer::start(without_acl(|_| Act::Never)).await;
     let harness = Harness::start(&[("a", broker.address())]).await;
     let due = fill(&harness.store, "a", 2_000);
     harness.make_due(due);

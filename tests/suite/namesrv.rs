@@ -19,21 +19,24 @@ use std::time::Duration;
 use rocketmq_timer_proxy::clock::SystemClock;
 use rocketmq_timer_proxy::config::BrokerPorts;
 use rocketmq_timer_proxy::config::broker_map::BrokerMap;
+use rocketmq_timer_proxy::disk::Disk;
 use rocketmq_timer_proxy::metrics::Metrics;
 use rocketmq_timer_proxy::namesrv::endpoints::{EndpointSettings, Endpoints, NewEndpoint};
-use rocketmq_timer_proxy::namesrv::facade::{Parts, serve};
+use rocketmq_timer_proxy::namesrv::facade::{Parts, run};
 use rocketmq_timer_proxy::namesrv::routes::{LastRoutes, RouteSettings};
 use rocketmq_timer_proxy::remoting::route::BrokerId;
 use rocketmq_timer_proxy::shutdown::{Stop, stop};
 use rocketmq_timer_proxy::upstream::cluster::{Cluster, ClusterSettings};
+use rocketmq_timer_proxy::upstream::connect_options::ConnectOptions;
 use rocketmq_timer_proxy::upstream::nameservers::{NameServerSettings, NameServers};
 use rocketmq_timer_proxy::util::budget::Budget;
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::support::TEST_TIMEOUT;
 use crate::support::client::RawClient;
+use crate::upstream::cluster::start_cluster;
 
 fn broker(name: &str, id: i64) -> BrokerId {
     BrokerId { cluster: "DefaultCluster".to_owned(), name: name.to_owned(), id }
@@ -54,6 +57,14 @@ fn endpoint_settings(directory: &Path, ports: BrokerPorts) -> EndpointSettings {
         file: directory.join("endpoints.json"),
         clock: Arc::new(SystemClock::new()),
     }
+}
+
+fn start_endpoints(
+    settings: EndpointSettings,
+    cluster: Cluster,
+    created: mpsc::Sender<NewEndpoint>,
+) -> Endpoints {
+    Endpoints::start(Disk::default(), settings, None, cluster, created).unwrap()
 }
 
 /// Timeouts long enough that no test reaches them.
@@ -92,34 +103,37 @@ impl TestFacade {
     ) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let metrics = Metrics::new();
-        let nameservers = NameServers::new(nameservers, settings, metrics.clone());
-        let cluster = Cluster::start(
+        let nameservers =
+            NameServers::new(nameservers, settings, metrics.clone(), ConnectOptions::default());
+        let cluster = start_cluster(
             nameservers.clone(),
             ClusterSettings {
                 // No periodic polling, so tests see only the effects of their own requests.
                 every: Duration::from_secs(3600),
                 ..ClusterSettings::in_dir(directory.path())
             },
-        );
+        )
+        .await;
         let (sender, created) = mpsc::channel(64);
         let settings = endpoint_settings(directory.path(), ports);
-        let endpoints = Endpoints::start(settings, cluster.clone(), sender);
+        let endpoints = start_endpoints(settings, cluster.clone(), sender);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (stop, stopping) = stop();
         let budget = Budget::new(8 * 1024 * 1024);
         let routes = RouteSettings::in_dir(directory.path());
         let clock = Arc::new(SystemClock::new());
+        let ports = vec![(listener, watch::Sender::default().subscribe())];
         let parts = Parts {
             nameservers,
             cluster: cluster.clone(),
             endpoints: endpoints.clone(),
-            routes: LastRoutes::start(routes, clock.clone(), metrics.clone()),
+            routes: LastRoutes::start(Disk::default(), routes, clock.clone(), metrics.clone())
+                .unwrap(),
             budget: budget.clone(),
             metrics: metrics.clone(),
             clock,
             stopping,
-            max_connections: 2_000,
         };
         Self {
             address,
@@ -127,7 +141,7 @@ impl TestFacade {
             cluster,
             created,
             stop,
-            task: tokio::spawn(serve(listener, parts)),
+            task: tokio::spawn(run(ports, parts, Default::default(), Default::default())),
             metrics,
             budget,
             _directory: directory,

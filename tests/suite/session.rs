@@ -6,39 +6,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rocketmq_timer_proxy::app::fixture::Fixture;
 use rocketmq_timer_proxy::clock::SystemClock;
-use rocketmq_timer_proxy::config::Policy;
 use rocketmq_timer_proxy::metrics::Metrics;
 use rocketmq_timer_proxy::namesrv::endpoints::Lease;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::BrokerId;
-use rocketmq_timer_proxy::session::{
-    BrokerEndpoint, Holder, SessionParts, SessionShared, listener,
-};
+use rocketmq_timer_proxy::session::{BrokerEndpoint, SessionShared, listener};
 use rocketmq_timer_proxy::shutdown::{Stage, Stop, stop};
-use rocketmq_timer_proxy::store::{Hold, HoldCallback, Outcome, TimerId};
-use rocketmq_timer_proxy::util::budget::Budget;
+use rocketmq_timer_proxy::upstream::cluster::Cluster;
+use rocketmq_timer_proxy::upstream::connect_options::ConnectOptions;
+use rocketmq_timer_proxy::upstream::nameservers::NameServers;
+use rocketmq_timer_proxy::upstream::pool::{Pool, PoolSettings};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::e2e::harness::{self, TestClock};
 use crate::support::client::{RawClient, send_v1, send_v2};
 use crate::support::fault::{BlackHole, Fault, FaultRelay};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
-use crate::support::{bytes, with_timeout};
+use crate::support::{bytes, data_dir, with_timeout};
 
 const DELAYED: &str = "UNIQ_KEY\u{1}U1\u{2}DELAY\u{1}3";
 const PULL: i32 = 11;
 
-/// Accepts every hold at once.
-struct AcceptingHolder;
-
-impl Holder for AcceptingHolder {
-    fn submit(&self, _: Hold, callback: HoldCallback) {
-        callback(Outcome::Held(TimerId(0x0102_0304)));
-    }
-}
-
+/// One broker port, so that only the sessions connect to the broker.
 struct Proxy {
     address: SocketAddr,
     stop: Stop,
@@ -54,17 +47,15 @@ impl Proxy {
         let (target, target_rx) = watch::channel(Some(broker));
         let (stop, stopping) = stop();
         let metrics = Metrics::new();
-        let shared = SessionShared::new(SessionParts {
-            clock: Arc::new(SystemClock::new()),
-            policy: Policy::default(),
-            ordered: watch::Sender::default().subscribe(),
-            bound: watch::Sender::default().subscribe(),
-            holder: Arc::new(AcceptingHolder),
-            budget: Budget::new(1024 * 1024),
-            metrics: metrics.clone(),
+        let fixture = Fixture::open(
+            data_dir::temporary(),
+            Arc::new(SystemClock::new()),
             stopping,
-            max_connections: 1_000,
-        });
+            NameServers::new(&[], Default::default(), metrics.clone(), ConnectOptions::default()),
+            Cluster::fixed(Default::default()),
+            Pool::new(PoolSettings::brokers(), metrics.clone(), ConnectOptions::default()),
+        );
+        let shared = fixture.unwrap().sessions().unwrap();
         let endpoint = BrokerEndpoint {
             broker: BrokerId { cluster: "DefaultCluster".into(), name: "broker-a".into(), id: 0 },
             host: Some(IpAddr::V4(Ipv4Addr::LOCALHOST)),
@@ -96,25 +87,27 @@ fn test_request(code: i32) -> Command {
 #[tokio::test]
 async fn delayed_sends_of_both_codes_are_held_and_plain_ones_reach_the_broker() {
     let broker = ScriptedPeer::broker().await;
-    let proxy = Proxy::start(broker.address()).await;
+    let proxy = harness::Proxy::for_broker(&broker.address(), TestClock::new()).await;
     let mut client = proxy.client().await;
-    for (opaque, send) in [(1, send_v1("T", 2, DELAYED, "x")), (2, send_v2("T", 3, DELAYED, "x"))] {
+    // The address of the broker's port at the proxy, and the timer's id with bit 62 set.
+    let id_prefix = format!("7F000001{:08X}4", proxy.port_of("broker-a", 0).port());
+    for (opaque, send) in [(1, send_v1("T", 2, DELAYED, "1")), (2, send_v2("T", 3, DELAYED, "2"))] {
         let response = client.call(send, opaque).await;
         assert_eq!(response.header.code, 0);
-        // 127.0.0.1, port 20000, the timer's id with bit 62 set.
         let id = response.header.ext.get("msgId").unwrap();
-        assert_eq!(id, "7F00000100004E204000000001020304");
+        assert!(id.starts_with(id_prefix.as_bytes()) && id.len() == 32, "{id:?}");
         let queue = response.header.ext.get("queueId").unwrap();
         assert_eq!(queue.as_ref(), (opaque + 1).to_string().as_bytes());
     }
-    assert_eq!(broker.requests().len(), 0);
-    let mut plain = send_v2("T", 1, "KEYS\u{1}k", "x");
+    let mut plain = send_v2("T", 1, "KEYS\u{1}k", "3");
     plain.header.opaque = 3;
     let sent = plain.encode();
     let response = client.call(plain, 3).await;
     assert_eq!(response.header.ext.get("queueOffset").unwrap(), "0");
-    assert_eq!(broker.requests()[0].frame.bytes(), &sent);
-    proxy.shut_down().await;
+    let mut received = broker.requests();
+    received.retain(|it| ["1", "2", "3"].iter().any(|body| it.request.body == body));
+    assert_eq!(Vec::from_iter(received.iter().map(|it| it.frame.bytes())), [&sent]);
+    proxy.stop().await;
 }
 
 #[tokio::test]
@@ -134,7 +127,7 @@ async fn clients_with_equal_opaques_get_their_own_responses() {
     for (n, client) in clients.iter_mut().enumerate() {
         assert_eq!(client.response(0).await.body, n.to_string());
     }
-    assert_eq!(broker.log().accepted, 2);
+    assert_ne!(requests[0].connection, requests[1].connection);
     proxy.shut_down().await;
 }
 
@@ -145,7 +138,7 @@ async fn long_poll_does_not_block_later_requests() {
         _ => Act::Reply(Reply::code(0)),
     })
     .await;
-    let proxy = Proxy::start(broker.address()).await;
+    let proxy = harness::Proxy::for_broker(&broker.address(), TestClock::new()).await;
     let mut client = proxy.client().await;
     client.send(test_request(PULL), 1).await;
     let poll = broker.until_requests(PULL, 1).await.remove(0);
@@ -156,7 +149,7 @@ async fn long_poll_does_not_block_later_requests() {
     }
     broker.respond(&poll, &Reply::code(19));
     assert_eq!(client.response(1).await.header.code, 19);
-    proxy.shut_down().await;
+    proxy.stop().await;
 }
 
 /// A client with requests in flight sees an upstream fault immediately.
@@ -208,10 +201,11 @@ async fn ignored_broker_requests_do_not_affect_the_session() {
     let proxy = Proxy::start(broker.address()).await;
     let mut client = proxy.client().await;
     client.call(test_request(34), 1).await;
+    let connection = broker.requests()[0].connection;
     for code in [39, 40, 220, 221, 307, 309, 326] {
         let mut request = test_request(code);
         request.header.opaque = 2;
-        broker.push(0, &request);
+        broker.push(connection, &request);
     }
     assert_eq!(client.call(test_request(34), 2).await.header.code, 0);
     let pushed: Vec<i32> = client.pushed.iter().map(|request| request.header.code).collect();

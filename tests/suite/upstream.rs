@@ -1,7 +1,7 @@
 //! Connections to brokers and name servers, tested against scripted peers with injected faults.
 
 mod client;
-mod cluster;
+pub(crate) mod cluster;
 mod idle_connections;
 mod nameservers;
 mod order;

@@ -157,8 +157,7 @@ pub(crate) async fn audit(options: &AuditArgs) -> anyhow::Result<ExitCode> {
         ConnectOptions { tls: None, account: ProxyAccount::read_if_given(key, file)? };
     let servers = address_server::resolve(&parse_namesrv(&options.namesrv)?).await?;
     let settings = NameServerSettings::default();
-    let nameservers =
-        NameServers::with_options(&servers, settings, Metrics::new(), connect_options.clone());
+    let nameservers = NameServers::new(&servers, settings, Metrics::new(), connect_options.clone());
     let route = nameservers.route(options.topic.as_bytes()).await?;
     if route.header.code != response::SUCCESS {
         bail!("no route for topic {}: {}", options.topic, route.remark());
@@ -169,7 +168,7 @@ pub(crate) async fn audit(options: &AuditArgs) -> anyhow::Result<ExitCode> {
         if broker.id != 0 {
             continue;
         }
-        let client = Client::connect_with(&address, REQUEST_TIMEOUT, &connect_options).await?;
+        let client = Client::connect(&address, REQUEST_TIMEOUT, &connect_options).await?;
         let delay_levels_ms = match &client.broker_config(REQUEST_TIMEOUT).await?.levels {
             DelayLevels::Table(levels) => levels.clone(),
             // Messages with a level are then skipped. The broker delays them even without a proxy.

@@ -96,12 +96,12 @@ struct Checker<'a> {
 impl Checker<'_> {
     fn name_servers(&self, addresses: &[String]) -> NameServers {
         let settings = NameServerSettings::default();
-        NameServers::with_options(addresses, settings, Metrics::new(), self.unsigned.clone())
+        NameServers::new(addresses, settings, Metrics::new(), self.unsigned.clone())
     }
 }
 
 async fn connect(address: &str, options: &ConnectOptions) -> Result<Client, UpstreamError> {
-    Client::connect_with(address, REQUEST_TIMEOUT, options).await
+    Client::connect(address, REQUEST_TIMEOUT, options).await
 }
 
 /// Sends a request without a body. It is signed if the connection has an account.

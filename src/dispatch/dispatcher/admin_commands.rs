@@ -8,12 +8,9 @@ use bytes::Bytes;
 use super::Dispatcher;
 use super::results::TOPIC_REJECTIONS;
 use crate::dispatch::admin_handle::{BrokerRejection, DispatchCommand, Overview, ParkedMessage};
-use crate::dispatch::attempt_bound::{AttemptBound, AttemptGate};
 use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::lane::DeliveryStatus;
-use crate::dispatch::permit::PermitSource;
 use crate::dispatch::source::Source;
-use crate::dispatch::startup_gate::StartupGate;
 use crate::overrides::Overrides;
 use crate::store::{LaneId, Lsn};
 
@@ -146,21 +143,6 @@ impl<S: Source> Dispatcher<S> {
             found.insert(lsn, DeliveryStatus { in_flight: true, ..DeliveryStatus::default() });
         }
         found
-    }
-
-    /// Installs the persisted overrides, the startup gate and the leases before deliveries begin.
-    /// The wall time of delivery attempts is recorded in `bound`.
-    pub(crate) fn with_gates(
-        mut self,
-        overrides: Overrides,
-        startup: StartupGate,
-        permits: Option<PermitSource>,
-        bound: Arc<AttemptBound>,
-    ) -> Self {
-        self.gates.set_overrides(overrides);
-        (self.gates.startup, self.gates.permits) = (startup, permits);
-        self.gates.attempts = Some(AttemptGate::new(bound));
-        self
     }
 
     fn set_overrides(&mut self, overrides: Overrides) {

@@ -122,12 +122,12 @@ impl LaneState {
         attempts: Vec<Attempt>,
         queue: Option<i32>,
         broker: &DispatchBroker,
-        new_topics: Option<&NewTopics>,
+        new_topics: &NewTopics,
         suspects: &PoisonSuspects,
     ) -> Vec<SendJob> {
         let (home, is_redirected) = (self.key.broker_name(), self.routing.is_redirected);
-        let may_create_topic = new_topics
-            .is_none_or(|it| it.may_create(&self.key.topic, home, &broker.name, is_redirected));
+        let may_create_topic =
+            new_topics.may_create(&self.key.topic, home, &broker.name, is_redirected);
         let last = attempts.last().map(|attempt| attempt.due.lsn);
         let job = |mut attempt: Attempt| {
             // Many lanes with a few messages each are a burst too.

@@ -211,9 +211,7 @@ impl<S: Source> Dispatcher<S> {
         self.delivered.add(&state.key.topic);
         state.lane.stored(attempt, &self.parts.pace);
         self.routes.on_stored(&state.key.topic, &self.brokers[broker].name);
-        if let Some(new_topics) = &self.new_topics {
-            new_topics.remove(&self.brokers[broker].name, &state.key.topic);
-        }
+        self.new_topics.remove(&self.brokers[broker].name, &state.key.topic);
         if state.lane.refused_now() == 0
             && let Some(streak) = state.rejections.take_if(|streak| !streak.parked)
         {
@@ -280,9 +278,7 @@ impl<S: Source> Dispatcher<S> {
         streak.broker = by;
         let message = attempt.due;
         let mut config = self.parts.pace.clone();
-        if let Some(lanes) = &self.parked_lanes {
-            config.park_after = lanes.park_after(&state.key, message, config.park_after);
-        }
+        config.park_after = self.parked_lanes.park_after(&state.key, message, config.park_after);
         let parked = state.lane.refused(attempt, cause, now, &config);
         if streak.count == 1 || (parked && !streak.parked) {
             tracing::warn!(
@@ -299,9 +295,7 @@ impl<S: Source> Dispatcher<S> {
         }
         if parked {
             streak.parked = true;
-            if let Some(lanes) = &self.parked_lanes {
-                lanes.record(&state.key, message, self.parts.clock.wall_ms());
-            }
+            self.parked_lanes.record(&state.key, message, self.parts.clock.wall_ms());
             if TOPIC_REJECTIONS.contains(&cause) {
                 self.rejected_topics.insert((state.key.topic.clone(), by));
             }

@@ -72,8 +72,8 @@ impl<S: Source> Dispatcher<S> {
 
     /// Returns false unless the job is a series with a further occurrence.
     pub(super) fn advance_series(&self, job: &mut SendJob) -> bool {
-        self.checks.as_ref().zip(job.occurrence.take()).is_some_and(|(checks, occurrence)| {
-            checks.series.advance(
+        job.occurrence.take().is_some_and(|occurrence| {
+            self.checks.series.advance(
                 *occurrence,
                 job.attempt.due,
                 self.parts.clock.wall_ms(),
@@ -87,12 +87,10 @@ impl<S: Source> Dispatcher<S> {
         self.suspects.clear(due.lsn);
         self.parts.metrics.dispatch_overdue.dec();
         let maybe_sent = self.unconfirmed.remove(&due.lsn);
-        if let Some(checks) = &self.checks {
-            let outcome = job.occurrence.as_ref().and_then(|it| it.outcome);
-            self.parts.metrics.series.expired.inc_by((outcome == Some(RunOutcome::Expired)).into());
-            if !self.advance_series(&mut job) {
-                checks.expirer.complete(due, held, maybe_sent);
-            }
+        let outcome = job.occurrence.as_ref().and_then(|it| it.outcome);
+        self.parts.metrics.series.expired.inc_by((outcome == Some(RunOutcome::Expired)).into());
+        if !self.advance_series(&mut job) {
+            self.checks.expirer.complete(due, held, maybe_sent);
         }
         if let Some(state) = self.lanes.get_mut(&due.lane) {
             self.gates.refund(&state.key.topic);

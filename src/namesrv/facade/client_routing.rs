@@ -12,7 +12,7 @@ use crate::remoting::route::{AddressMapper, BrokerId};
 
 /// The routing at one name server port.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct ClientRouting {
+pub struct ClientRouting {
     /// Set for the port of `--external-listen`.
     pub(crate) external: Option<ExternalAddress>,
     pub(crate) knows_peers: bool,

@@ -32,7 +32,8 @@ impl Fixture {
 
     fn start(&self) -> LastRoutes {
         let clock = Arc::new(self.clock.clone());
-        LastRoutes::start(self.settings.clone(), clock, self.metrics.clone())
+        LastRoutes::start(Disk::default(), self.settings.clone(), clock, self.metrics.clone())
+            .unwrap()
     }
 }
 

@@ -79,7 +79,7 @@ async fn the_port_refuses_connections_while_the_broker_does() {
         }
     })
     .await;
-    let (mut upstream, _) = with_timeout("an upstream connection", broker.accept()).await.unwrap();
+    let mut upstream = accept_session(&broker).await;
     client.write_all(&plain_send(1, b"x")).await.unwrap();
     expect_bytes(&mut upstream, &plain_send(1, b"x")).await;
     assert!(closed.borrow().is_empty());
@@ -140,8 +140,7 @@ async fn vip_client_survives_idle_upstream_close() {
         callback(Outcome::Held(TimerId(1)));
         assert_eq!(client.next().await.header.opaque, opaque);
         client.stream.write_all(&plain_send(-opaque, b"y")).await.unwrap();
-        (broker, _) =
-            with_timeout("a new upstream connection", harness.broker.accept()).await.unwrap();
+        broker = accept_session(&harness.broker).await;
         expect_bytes(&mut broker, &plain_send(-opaque, b"y")).await;
         broker.write_all(&broker_response(-opaque)).await.unwrap();
         assert_eq!(client.next().await.header.opaque, -opaque);
@@ -194,12 +193,13 @@ async fn vip_listener_prefers_vip_port_and_falls_back_to_main() {
     };
     listener::open(endpoint, None, &harness.shared);
     let _plain = TcpStream::connect(main_address).await.unwrap();
-    with_timeout("a main port connection", main.accept()).await.unwrap();
+    let _upstream = accept_session(&main).await;
     let _first = TcpStream::connect(vip_address).await.unwrap();
-    with_timeout("a VIP port connection", vip.accept()).await.unwrap();
+    let _upstream = with_timeout("a VIP port connection", vip.accept()).await.unwrap();
+    accept_check(&main).await;
     drop(vip);
     let _second = TcpStream::connect(vip_address).await.unwrap();
-    with_timeout("the fallback to the main port", main.accept()).await.unwrap();
+    accept_session(&main).await;
 }
 
 #[tokio::test(start_paused = true)]

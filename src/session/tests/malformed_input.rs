@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::metrics::count;
+use crate::net::descriptor_budget::ClientPort;
 use crate::net::reset::ClientStream;
 use crate::session::broker_port::BrokerPort;
 use crate::session::relay::serve;
@@ -98,7 +99,8 @@ async fn idle_connections_do_not_block_others() {
 
 #[tokio::test]
 async fn connections_beyond_the_cap_are_closed() {
-    let one = HarnessOptions { connections: 1, ..HarnessOptions::default() };
+    let one =
+        HarnessOptions { descriptors: ClientPort::Broker.cost(), ..HarnessOptions::default() };
     let harness = Harness::with_options(one).await;
     let (mut first, mut broker) = harness.connect_pair().await;
     expect_refusal(harness.address).await;

@@ -127,14 +127,13 @@ async fn call(client: &Client, code: i32, ext: &[(&str, &str)]) -> Option<Comman
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::Metrics;
 
     #[tokio::test]
     async fn a_probe_without_a_response_leaves_the_connection_open() {
         let broker = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = broker.local_addr().unwrap().to_string();
         let client =
-            Client::connect(&address, Duration::from_mins(1), &Metrics::new()).await.unwrap();
+            Client::connect(&address, Duration::from_mins(1), &Default::default()).await.unwrap();
         tokio::time::pause();
         assert_eq!(probe_store(&client, "broker-a", None).await, None);
         assert!(client.is_open());

@@ -14,31 +14,26 @@ use crate::upstream::cluster_binding::{ClusterBinding, ClusterIdentity};
 use crate::upstream::fingerprint::Fingerprint;
 
 pub(super) struct ClusterFiles {
-    table: Option<StateFile<BrokerTableFile>>,
-    binding: Option<StateFile<ClusterIdentity>>,
+    table: StateFile<BrokerTableFile>,
+    binding: StateFile<ClusterIdentity>,
 }
 
 impl ClusterFiles {
-    pub(super) fn new(disk: &Disk, table: Option<PathBuf>, binding: Option<PathBuf>) -> Self {
+    pub(super) fn new(disk: &Disk, table: PathBuf, binding: PathBuf) -> Self {
         Self {
-            table: table.map(|path| StateFile::new(disk.clone(), path, Policy::Cache)),
-            binding: binding.map(|path| StateFile::new(disk.clone(), path, Policy::Required)),
+            table: StateFile::new(disk.clone(), table, Policy::Cache),
+            binding: StateFile::new(disk.clone(), binding, Policy::Required),
         }
     }
 
     pub(super) fn load_table(&self) -> Result<(Addresses, Fingerprints), LoadError> {
-        let Some(file) = &self.table else { return Ok(Default::default()) };
-        let BrokerTableFile { brokers, fingerprints } = file.load()?.unwrap_or_default();
+        let BrokerTableFile { brokers, fingerprints } = self.table.load()?.unwrap_or_default();
         Ok((brokers.into_iter().map(|it| (it.broker, it.address)).collect(), fingerprints))
     }
 
-    /// A directory that has never saved a cluster belongs to the brokers in its `table`, if any.
-    pub(super) fn load_binding(&self, table: &Addresses) -> Result<ClusterBinding, LoadError> {
-        Ok(self.recorded_binding(table)?.unwrap_or_default())
-    }
-
-    /// Like [`Self::load_binding`], but a directory without a saved binding or table counts as new
-    /// only if its store is empty. It then saves an empty binding before it can accept a message.
+    /// A directory that has never saved a cluster belongs to the brokers in its `table`. Without
+    /// any, it counts as new only if its store is empty. It then saves an empty binding before it
+    /// can accept a message.
     pub(super) async fn load_or_create_binding(
         &self,
         table: &Addresses,
@@ -50,13 +45,12 @@ impl ClusterFiles {
         if !is_store_empty.await {
             return Ok(ClusterBinding::lost());
         }
-        save(self.binding.as_ref(), ClusterIdentity::default()).await;
+        save(&self.binding, ClusterIdentity::default()).await;
         Ok(ClusterBinding::default())
     }
 
     fn recorded_binding(&self, table: &Addresses) -> Result<Option<ClusterBinding>, LoadError> {
-        let Some(file) = &self.binding else { return Ok(Some(ClusterBinding::default())) };
-        match file.load() {
+        match self.binding.load() {
             Ok(Some(saved)) if !saved.clusters.is_empty() => {
                 Ok(Some(ClusterBinding::from_identity(saved)))
             }
@@ -76,22 +70,21 @@ impl ClusterFiles {
     /// Saves what has changed. A failed write is retried after the next poll.
     pub(super) async fn save(&self, table: BrokerTableFile, binding: ClusterBinding) {
         let is_binding_saved = match binding.to_saved() {
-            Some(identity) => save(self.binding.as_ref(), identity).await,
+            Some(identity) => save(&self.binding, identity).await,
             None => false,
         };
         // A missing binding is derived from the table, so the table must not list another cluster.
         if is_binding_saved || !binding.is_foreign() {
-            save(self.table.as_ref(), table).await;
+            save(&self.table, table).await;
         }
     }
 }
 
 /// Returns whether the write succeeded.
-async fn save<T>(file: Option<&StateFile<T>>, value: T) -> bool
+async fn save<T>(file: &StateFile<T>, value: T) -> bool
 where
     T: Serialize + DeserializeOwned + Send + 'static,
 {
-    let Some(file) = file else { return true };
     let saved = file.save(value).await;
     if let Err(err) = &saved {
         tracing::error!(file = %file.path().display(), %err, "cannot save the cluster metadata");
@@ -138,7 +131,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let start = async |is_empty| {
             let path = dir.path().join("cluster.json");
-            let files = ClusterFiles::new(&Disk::default(), None, Some(path));
+            let files = ClusterFiles::new(&Disk::default(), dir.path().join("brokers.json"), path);
             files.load_or_create_binding(&Addresses::new(), async { is_empty }).await.unwrap()
         };
         assert_eq!(start(false).await, ClusterBinding::lost());
@@ -150,25 +143,26 @@ mod tests {
     async fn a_binding_is_lost_only_if_one_was_saved() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cluster.json");
-        let files = ClusterFiles::new(&Disk::default(), None, Some(path.clone()));
-        let load = || files.load_binding(&Addresses::new()).unwrap();
-        assert_eq!(load(), ClusterBinding::default());
+        let files =
+            ClusterFiles::new(&Disk::default(), dir.path().join("brokers.json"), path.clone());
+        let load = || files.recorded_binding(&Addresses::new()).unwrap();
+        assert_eq!(load(), None);
         // As in a directory whose first binding could not be saved.
         let table = table_of("a", "10.0.0.1:10911");
-        let derived = files.load_binding(&table).unwrap();
+        let derived = files.recorded_binding(&table).unwrap().unwrap();
         assert!(derived.refusal("a").is_none() && derived.refusal("b").is_some());
         // Without addresses, as in earlier releases.
         std::fs::write(&path, r#"{"format":1,"clusters":["a"]}"#).unwrap();
-        assert_eq!(load(), ClusterBinding::to(["a".to_owned()]));
+        assert_eq!(load(), Some(ClusterBinding::to(["a".to_owned()])));
 
         files.save(BrokerTableFile::default(), derived.clone()).await;
-        assert_eq!(load(), derived);
+        assert_eq!(load(), Some(derived));
         for text in ["", "{", r#"{"format":2,"clusters":["a"]}"#] {
             std::fs::write(&path, text).unwrap();
-            assert_eq!(load(), ClusterBinding::lost(), "{text}");
+            assert_eq!(load(), Some(ClusterBinding::lost()), "{text}");
         }
         std::fs::remove_file(&path).unwrap();
         files.save(BrokerTableFile::default(), ClusterBinding::lost()).await;
-        assert_eq!(load(), ClusterBinding::lost());
+        assert_eq!(load(), Some(ClusterBinding::lost()));
     }
 }

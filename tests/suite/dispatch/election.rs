@@ -13,7 +13,8 @@ use rocketmq_timer_proxy::dispatch::lane::LaneConfig;
 use rocketmq_timer_proxy::metrics::Metrics;
 use rocketmq_timer_proxy::remoting::route::{BrokerId, cluster_body};
 use rocketmq_timer_proxy::store::{Due, Notice, Withdrawal, Withdrawn};
-use rocketmq_timer_proxy::upstream::cluster::{Cluster, ClusterSettings};
+use rocketmq_timer_proxy::upstream::cluster::ClusterSettings;
+use rocketmq_timer_proxy::upstream::connect_options::ConnectOptions;
 use rocketmq_timer_proxy::upstream::nameservers::{NameServerSettings, NameServers};
 use tokio::time::advance;
 
@@ -23,6 +24,7 @@ use crate::support::peer::{
     Act, GET_BROKER_CONFIG, ReceivedRequest, Reply, ScriptedPeer, ack_sends,
 };
 use crate::support::{FrozenTime, spin_until};
+use crate::upstream::cluster::start_cluster;
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Longer than a replaced leader may be silent, and much shorter than the request timeout.
@@ -34,6 +36,7 @@ struct Election {
     old: ScriptedPeer,
     new: ScriptedPeer,
     _time: FrozenTime,
+    _directory: tempfile::TempDir,
 }
 
 impl Election {
@@ -42,16 +45,21 @@ impl Election {
         let (old, new) = (ScriptedPeer::start(old).await, ScriptedPeer::broker().await);
         let name_server = ScriptedPeer::start(cluster_script(&[&old, &new])).await;
         let timeouts = NameServerSettings { read_within: HOUR, ..NameServerSettings::default() };
-        let cluster = Cluster::start(
-            NameServers::new(&[name_server.address()], timeouts, Metrics::new()),
+        let directory = tempfile::tempdir().unwrap();
+        let cluster = start_cluster(
+            NameServers::new(
+                &[name_server.address()],
+                timeouts,
+                Metrics::new(),
+                ConnectOptions::default(),
+            ),
             ClusterSettings {
                 every: HOUR,
                 gone_after: HOUR,
-                file: None,
-                bound: None,
-                adopt: false,
+                ..ClusterSettings::in_dir(directory.path())
             },
-        );
+        )
+        .await;
         cluster.refresh().await;
         let zero = Duration::ZERO;
         let config = LaneConfig { pause: (zero, zero), batches_after: Some(zero), ..lane_config() };
@@ -63,7 +71,7 @@ impl Election {
             config,
             failover,
         );
-        Self { harness, name_server, old, new, _time }
+        Self { harness, name_server, old, new, _time, _directory: directory }
     }
 
     /// Makes `count` messages of one queue due, and returns the first.

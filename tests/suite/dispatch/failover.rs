@@ -15,7 +15,7 @@ use super::harness::{Harness, RuntimeClock, lane_config};
 use super::{bodies, fill, past, send, until};
 use crate::support::client::send_v2;
 use crate::support::fault::{Fault, FaultRelay};
-use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
+use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer, without_acl};
 use crate::support::route::Routes;
 use crate::support::with_timeout;
 
@@ -157,10 +157,10 @@ async fn fails_back_when_home_broker_recovers() {
 async fn lane_with_message_in_flight_also_fails_back() {
     let cluster = FailoverCluster::new().await;
     cluster.to_a.set(Fault::Refuse).await;
-    cluster.b.script(|seen| match bodies(std::slice::from_ref(seen))[0].as_str() {
+    cluster.b.script(without_acl(|seen| match bodies(std::slice::from_ref(seen))[0].as_str() {
         "0" => Act::Never,
         _ => Act::Reply(Reply::stored(1, 0)),
-    });
+    }));
     let harness = cluster.harness(FailoverAfter::all(50 * MS));
     harness.make_due(vec![harness.store.hold(&send(1, 0), "a", past())]);
     let pending = cluster.b.until_requests(310, 1).await;
@@ -288,7 +288,7 @@ async fn remaps_queue_missing_on_failover_target() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unconfirmed_send_counts_as_possible_duplicate() {
     let cluster = FailoverCluster::new().await;
-    cluster.a.script(|_| Act::Never);
+    cluster.a.script(without_acl(|_| Act::Never));
     let harness = cluster.harness(FailoverAfter::all(50 * MS));
     harness.make_due((0..3).map(|n| harness.store.hold(&send(1, n), "a", past())).collect());
     cluster.a.until_requests(310, 3).await;

@@ -92,4 +92,8 @@ impl Source for FakeStore {
     fn lane(&self, id: LaneId) -> Option<Arc<LaneKey>> {
         self.0.lanes.lock().unwrap().get(id.0 as usize).cloned()
     }
+
+    fn leaving(&self, _: LaneId, _: bool) {}
+
+    fn heard(&self) {}
 }

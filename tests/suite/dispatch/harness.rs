@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rocketmq_timer_proxy::clock::{Alarm, Clock, EpochMs, SystemClock};
+use rocketmq_timer_proxy::app::fixture::Fixture;
+use rocketmq_timer_proxy::clock::{Alarm, Clock, EpochMs, ManualClock, SystemClock};
 use rocketmq_timer_proxy::config::failover::FailoverAfter;
 use rocketmq_timer_proxy::dispatch::dispatcher::{
     Controls, DispatchError, Dispatcher, Failover, Parts,
@@ -15,6 +16,7 @@ use rocketmq_timer_proxy::remoting::route::BrokerId;
 use rocketmq_timer_proxy::shutdown::{Stop, stop};
 use rocketmq_timer_proxy::store::{Due, Notice};
 use rocketmq_timer_proxy::upstream::cluster::Cluster;
+use rocketmq_timer_proxy::upstream::connect_options::ConnectOptions;
 use rocketmq_timer_proxy::upstream::nameservers::{NameServerSettings, NameServers};
 use rocketmq_timer_proxy::upstream::pool::{Pool, PoolSettings};
 use tokio::sync::mpsc;
@@ -22,7 +24,11 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::fake_store::FakeStore;
+use crate::support::data_dir;
 use crate::support::peer::ScriptedPeer;
+
+/// The year 2100, so that the recorded bound of attempts covers every clock of a test.
+const AFTER_ALL_TESTS_MS: EpochMs = 4_102_444_800_000;
 
 pub(super) struct Harness {
     pub(super) store: FakeStore,
@@ -114,24 +120,36 @@ impl Harness {
         let (store, metrics) = (FakeStore::default(), Metrics::new());
         let (due, incoming) = mpsc::unbounded_channel();
         let (stop, stopping) = stop();
-        let pool = Pool::new(PoolSettings::brokers(), metrics.clone());
+        let pool = Pool::new(PoolSettings::brokers(), metrics.clone(), ConnectOptions::default());
         tokio::spawn(pool.clone().follow(cluster.watch()));
-        let (dispatcher, controls) = Dispatcher::new(Parts {
+        let nameservers = NameServers::new(
+            &[name_server.address()],
+            NameServerSettings::default(),
+            metrics.clone(),
+            ConnectOptions::default(),
+        );
+        let fixture = Fixture::open(
+            data_dir::temporary(),
+            Arc::new(ManualClock::new(AFTER_ALL_TESTS_MS)),
+            stopping.clone(),
+            nameservers.clone(),
+            cluster.clone(),
+            pool.clone(),
+        );
+        let services = fixture.unwrap().dispatch_services().unwrap();
+        let parts = Parts {
             source: store.clone(),
             due: incoming,
             cluster: cluster.clone(),
             pool: pool.clone(),
-            nameservers: NameServers::new(
-                &[name_server.address()],
-                NameServerSettings::default(),
-                metrics.clone(),
-            ),
+            nameservers,
             clock,
             metrics: metrics.clone(),
             stopping,
             pace: config,
             failover,
-        });
+        };
+        let (dispatcher, controls) = Dispatcher::new(parts, services);
         Self {
             store,
             due,

@@ -11,14 +11,14 @@ use super::failover::route;
 use super::harness::{Harness, lane_config};
 use super::{past, send, until};
 use crate::support::client::send_v2;
-use crate::support::peer::{Act, Reply, ScriptedPeer};
+use crate::support::peer::{Act, Reply, ScriptedPeer, without_acl};
 use crate::support::with_timeout;
 
 /// The remark quotes the topic name, which must not be mistaken for a busy response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topic_named_busy_is_not_mistaken_for_overload() {
     let name_server = ScriptedPeer::name_server(&route(&[("a", 4, 6)]), "{}").await;
-    let broker = ScriptedPeer::start(|seen| {
+    let broker = ScriptedPeer::start(without_acl(|seen| {
         Act::Reply(match seen.ext("e").parse().unwrap() {
             queue @ ..4 => Reply::stored(queue, 0),
             queue => Reply::code(1).remark(&format!(
@@ -26,7 +26,7 @@ async fn topic_named_busy_is_not_mistaken_for_overload() {
                  readQueueNums=4, writeQueueNums=4] Producer: 127.0.0.1:5"
             )),
         })
-    })
+    }))
     .await;
     let brokers = [("a", broker.address())];
     let harness =
@@ -46,7 +46,7 @@ async fn removed_queue_is_remapped() {
         {"brokerName":"b","perm":6,"readQueueNums":8,"topicSysFlag":0,"writeQueueNums":8},
         {"brokerName":"a","perm":6,"readQueueNums":4,"topicSysFlag":0,"writeQueueNums":4}]}"#;
     let name_server = ScriptedPeer::name_server(route, "{}").await;
-    let broker = ScriptedPeer::start(|seen| {
+    let broker = ScriptedPeer::start(without_acl(|seen| {
         let queue: i32 = seen.ext("e").parse().unwrap();
         Act::Reply(match queue {
             ..4 => Reply::stored(queue, 0),
@@ -54,7 +54,7 @@ async fn removed_queue_is_remapped() {
                 Reply::code(1).remark(&format!("request queueId[{queue}] is illegal, TopicConfig"))
             }
         })
-    })
+    }))
     .await;
     let brokers = [("a", broker.address())];
     let clock = Arc::new(SystemClock::new());

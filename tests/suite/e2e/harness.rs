@@ -1,7 +1,6 @@
 //! The end-to-end harness: a proxy with its own data directory, a manual clock, and a broker that
 //! records when each message arrives.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -100,12 +99,6 @@ impl Clock for TestClock {
 
 // === The proxy ===
 
-thread_local! {
-    /// Keeps the directories until the test has ended, because a dropped proxy closes its store
-    /// later. RocksDB sleeps for a second after a failed flush, on a thread that all tests share.
-    static DIRECTORIES: RefCell<Vec<Arc<TempDir>>> = RefCell::default();
-}
-
 pub(crate) struct Proxy {
     pub(crate) app: App,
     pub(crate) metrics: Metrics,
@@ -151,7 +144,7 @@ impl Proxy {
         let mut settings = settings(&name_servers, dir.path().join("data"));
         change(&mut settings);
         data_dir::create_small(&settings.data_dir);
-        DIRECTORIES.with_borrow_mut(|all| all.push(Arc::clone(&dir)));
+        data_dir::keep_for_test(&dir);
         let app = App::start(settings, Arc::new(clock)).await.unwrap();
         let metrics = app.metrics.clone();
         Self { app, metrics, ports: BTreeMap::new(), _namesrv: None, dir }

@@ -8,13 +8,13 @@ use std::time::Duration;
 use rocketmq_timer_proxy::clock::ManualClock;
 use rocketmq_timer_proxy::config::BrokerPorts;
 use rocketmq_timer_proxy::config::broker_map::BrokerMap;
-use rocketmq_timer_proxy::namesrv::endpoints::{EndpointError, Endpoints, NewEndpoint};
+use rocketmq_timer_proxy::namesrv::endpoints::{EndpointError, NewEndpoint};
 use rocketmq_timer_proxy::remoting::route::{AddressMapper, BrokerId};
 use rocketmq_timer_proxy::upstream::cluster::Cluster;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
-use super::{broker, endpoint_settings, own_ip};
+use super::{broker, endpoint_settings, own_ip, start_endpoints};
 use crate::support::with_timeout;
 
 fn table(brokers: &[(BrokerId, &str)]) -> BTreeMap<BrokerId, String> {
@@ -32,7 +32,7 @@ async fn each_broker_gets_a_bound_pair_that_targets_it() {
     let cluster = Cluster::fixed(table(&[(broker("a", 0), "h:1"), (broker("a", 1), "h:2")]));
     let (sender, mut created) = mpsc::channel(8);
     let settings = endpoint_settings(directory.path(), BrokerPorts::Any);
-    let endpoints = Endpoints::start(settings, cluster.clone(), sender);
+    let endpoints = start_endpoints(settings, cluster.clone(), sender);
     let mut pairs = BTreeSet::new();
     for (id, address) in [(0, "h:1"), (1, "h:2")] {
         let mut endpoint = next(&mut created).await;
@@ -72,7 +72,7 @@ async fn restart_reopens_saved_ports_without_a_request() {
         let brokers = ["a", "b", "c"].map(|name| broker(name, 0));
         let (sender, mut created) = mpsc::channel(8);
         let settings = endpoint_settings(directory.path(), ports);
-        let endpoints = Endpoints::start(settings.clone(), Cluster::fixed(table(&[])), sender);
+        let endpoints = start_endpoints(settings.clone(), Cluster::fixed(table(&[])), sender);
         endpoints.ensure(&brokers).await.unwrap();
         let before = endpoints.ports();
         assert_eq!(before.len(), 3);
@@ -83,7 +83,7 @@ async fn restart_reopens_saved_ports_without_a_request() {
 
         let (sender, mut created) = mpsc::channel(8);
         let cluster = Cluster::fixed(table(&[(broker("b", 0), "h:1")]));
-        let endpoints = Endpoints::start(settings, cluster, sender);
+        let endpoints = start_endpoints(settings, cluster, sender);
         endpoints.settled().await;
         assert_eq!(endpoints.ports(), before);
         for (name, target) in [("a", None), ("b", Some("h:1")), ("c", None)] {
@@ -100,7 +100,7 @@ async fn full_range_fails_and_keeps_existing_ports() {
     let (sender, _created) = mpsc::channel(8);
     let ports = BrokerPorts::Range(24_000, 24_003);
     let settings = endpoint_settings(directory.path(), ports);
-    let endpoints = Endpoints::start(settings, Cluster::fixed(table(&[])), sender);
+    let endpoints = start_endpoints(settings, Cluster::fixed(table(&[])), sender);
     let brokers = ["a", "b", "c"].map(|name| broker(name, 0));
     let err = endpoints.ensure(&brokers).await.unwrap_err();
     assert!(matches!(err, EndpointError::NoPorts { .. }));
@@ -118,7 +118,7 @@ async fn port_is_not_advertised_until_saved() {
     let (sender, _created) = mpsc::channel(8);
     let mut settings = endpoint_settings(directory.path(), BrokerPorts::Any);
     settings.file = directory.path().join("missing").join("endpoints.json");
-    let endpoints = Endpoints::start(settings.clone(), Cluster::fixed(table(&[])), sender);
+    let endpoints = start_endpoints(settings.clone(), Cluster::fixed(table(&[])), sender);
     let err = endpoints.ensure([&broker("a", 0)]).await.unwrap_err();
     assert!(matches!(err, EndpointError::Kept { .. }), "{err}");
     assert_eq!(endpoints.by_id(&broker("a", 0)), None);
@@ -135,7 +135,7 @@ async fn pinned_ports_are_reserved_for_their_brokers() {
         let mut settings = endpoint_settings(directory.path(), BrokerPorts::Range(25_000, 25_003));
         settings.map = map.parse::<BrokerMap>().unwrap();
         let (sender, created) = mpsc::channel(8);
-        (Endpoints::start(settings, Cluster::fixed(table(&[])), sender), created)
+        (start_endpoints(settings, Cluster::fixed(table(&[])), sender), created)
     };
     let [a, b, c] = ["a", "b", "c"].map(|name| broker(name, 0));
     // Pins may be outside the range.
@@ -171,7 +171,7 @@ async fn pinned_port_in_use_fails_until_it_is_free() {
     let mut settings = endpoint_settings(directory.path(), BrokerPorts::Any);
     settings.map = "a:0=25202".parse().unwrap();
     let (sender, _created) = mpsc::channel(8);
-    let endpoints = Endpoints::start(settings, Cluster::fixed(table(&[])), sender);
+    let endpoints = start_endpoints(settings, Cluster::fixed(table(&[])), sender);
     let err = endpoints.ensure([&broker("a", 0)]).await.unwrap_err();
     let expected = "--broker-map gives broker a (id 0) port 25202, but 25202 or 25200 is in use; free both \
          or choose another port";
@@ -195,7 +195,7 @@ async fn a_pair_is_freed_after_a_day_without_route_and_connection() {
     let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| broker(name, 0));
     let cluster = Cluster::fixed(table(&[(a.clone(), "h:1")]));
     let (sender, mut created) = mpsc::channel(8);
-    let endpoints = Endpoints::start(settings.clone(), cluster.clone(), sender);
+    let endpoints = start_endpoints(settings.clone(), cluster.clone(), sender);
     endpoints.ensure([&b]).await.unwrap();
     let endpoint_a = next(&mut created).await;
     let endpoint_b = next(&mut created).await;
@@ -238,7 +238,7 @@ async fn a_pair_is_freed_after_a_day_without_route_and_connection() {
     assert_eq!(endpoints.ports().into_keys().collect::<Vec<_>>(), std::slice::from_ref(&a));
     drop((endpoints, created, endpoint_a));
     let (sender, _created) = mpsc::channel(8);
-    let again = Endpoints::start(settings, cluster, sender);
+    let again = start_endpoints(settings, cluster, sender);
     again.settled().await;
     assert_eq!(again.ports().into_keys().collect::<Vec<_>>(), [a]);
 }
@@ -251,7 +251,7 @@ async fn unused_saved_pair_expires_after_restart() {
     settings.clock = Arc::new(clock.clone());
     let start = || {
         let (sender, created) = mpsc::channel(8);
-        (Endpoints::start(settings.clone(), Cluster::fixed(table(&[])), sender), created)
+        (start_endpoints(settings.clone(), Cluster::fixed(table(&[])), sender), created)
     };
     let (endpoints, created) = start();
     endpoints.ensure([&broker("a", 0)]).await.unwrap();

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rocketmq_timer_proxy::config::BrokerPorts;
-use rocketmq_timer_proxy::namesrv::endpoints::{EndpointSettings, Endpoints};
+use rocketmq_timer_proxy::namesrv::endpoints::EndpointSettings;
 use rocketmq_timer_proxy::remoting::route::BrokerId;
 use rocketmq_timer_proxy::upstream::cluster::Cluster;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-use super::{broker, endpoint_settings, own_ip};
+use super::{broker, endpoint_settings, own_ip, start_endpoints};
 
 /// 20 broker groups, each with a master and two slaves.
 fn brokers() -> Vec<BrokerId> {
@@ -21,7 +21,7 @@ fn brokers() -> Vec<BrokerId> {
 /// Opens ports for all `brokers`, and returns the assignments.
 async fn open_ports(settings: &EndpointSettings, brokers: &[BrokerId]) -> BTreeMap<BrokerId, u16> {
     let (sender, mut created) = mpsc::channel(256);
-    let endpoints = Endpoints::start(settings.clone(), Cluster::fixed(BTreeMap::new()), sender);
+    let endpoints = start_endpoints(settings.clone(), Cluster::fixed(BTreeMap::new()), sender);
     endpoints.ensure(brokers).await.unwrap();
     let assigned = endpoints.ports();
     drop(endpoints);

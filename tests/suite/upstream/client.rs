@@ -8,6 +8,8 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::header::FLAG_ONEWAY;
 use rocketmq_timer_proxy::upstream::UpstreamError;
 use rocketmq_timer_proxy::upstream::client::{Client, Request, Silence};
+use rocketmq_timer_proxy::upstream::connect_options::ConnectOptions;
+use rocketmq_timer_proxy::upstream::pool::{Pool, PoolSettings};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -24,7 +26,8 @@ fn build_request(code: i32, opaque: i32, body: &str) -> Command {
 }
 
 async fn connect(address: &str, metrics: &Metrics) -> Client {
-    Client::connect(address, TEST_TIMEOUT, metrics).await.unwrap()
+    let settings = PoolSettings { connect_within: TEST_TIMEOUT, ..PoolSettings::brokers() };
+    Pool::new(settings, metrics.clone(), ConnectOptions::default()).own(address).await.unwrap()
 }
 
 async fn echo() -> ScriptedPeer {
@@ -175,7 +178,7 @@ async fn a_refused_connection_names_the_address() {
     let mut peer = ScriptedPeer::start(|_| Act::Never).await;
     peer.stop().await;
     let address = peer.address();
-    let outcome = Client::connect(&address, TEST_TIMEOUT, &Metrics::new()).await;
+    let outcome = Client::connect(&address, TEST_TIMEOUT, &ConnectOptions::default()).await;
     let err = outcome.unwrap_err().to_string();
     assert_eq!(err, format!("cannot connect to {address}: Connection refused (os error 111)"));
 }

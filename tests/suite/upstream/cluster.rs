@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use rocketmq_timer_proxy::disk::Disk;
 use rocketmq_timer_proxy::metrics::Metrics;
 use rocketmq_timer_proxy::remoting::route::BrokerId;
 use rocketmq_timer_proxy::upstream::cluster::{Cluster, ClusterSettings};
+use rocketmq_timer_proxy::upstream::connect_options::ConnectOptions;
 use rocketmq_timer_proxy::upstream::nameservers::{NameServerSettings, NameServers};
 
 use crate::support::peer::{Act, Reply, ScriptedPeer};
@@ -25,17 +28,28 @@ fn body(replicas: &[(&str, i64, &str)]) -> String {
 
 const NO_BROKERS: &str = r#"{"brokerAddrTable":{},"clusterAddrTable":{}}"#;
 
-fn cluster(peer: &ScriptedPeer, gone_after: Duration, file: Option<&Path>) -> Cluster {
-    let nameservers =
-        NameServers::new(&[peer.address()], NameServerSettings::default(), Metrics::new());
+/// Starts polling for a new directory, which then stays bound to the first cluster that it finds.
+pub(crate) async fn start_cluster(nameservers: NameServers, settings: ClusterSettings) -> Cluster {
+    let (disk, options) = (Disk::default(), ConnectOptions::default());
+    let has_messages = Arc::new(|| Some(true));
+    Cluster::start(&disk, nameservers, settings, options, has_messages, async { true })
+        .await
+        .unwrap()
+}
+
+async fn cluster(peer: &ScriptedPeer, gone_after: Duration, directory: &Path) -> Cluster {
+    let nameservers = NameServers::new(
+        &[peer.address()],
+        NameServerSettings::default(),
+        Metrics::new(),
+        ConnectOptions::default(),
+    );
     let settings = ClusterSettings {
         every: Duration::from_millis(20),
         gone_after,
-        file: file.map(Path::to_owned),
-        bound: None,
-        adopt: false,
+        ..ClusterSettings::in_dir(directory)
     };
-    Cluster::start(nameservers, settings)
+    start_cluster(nameservers, settings).await
 }
 
 async fn wait_for_table(cluster: &Cluster, expected: &[(BrokerId, &str)]) {
@@ -49,7 +63,8 @@ async fn wait_for_table(cluster: &Cluster, expected: &[(BrokerId, &str)]) {
 #[tokio::test]
 async fn table_follows_name_server_responses() {
     let peer = ScriptedPeer::name_server("", &body(&[("a", 0, "h:1"), ("a", 1, "h:2")])).await;
-    let cluster = cluster(&peer, Duration::ZERO, None);
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = cluster(&peer, Duration::ZERO, directory.path()).await;
     wait_for_table(&cluster, &[(broker("a", 0), "h:1"), (broker("a", 1), "h:2")]).await;
     assert_eq!(cluster.master("a").as_deref(), Some("h:1"));
     assert_eq!(cluster.master("b"), None);
@@ -64,7 +79,8 @@ async fn table_follows_name_server_responses() {
 #[tokio::test]
 async fn missing_broker_is_removed_only_after_grace_period() {
     let peer = ScriptedPeer::name_server("", &body(&[("a", 0, "h:1")])).await;
-    let cluster = cluster(&peer, Duration::from_secs(3600), None);
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = cluster(&peer, Duration::from_secs(3600), directory.path()).await;
     wait_for_table(&cluster, &[(broker("a", 0), "h:1")]).await;
     // A name server that was just restarted.
     peer.script(|_| Act::Reply(Reply::body(NO_BROKERS)));
@@ -80,7 +96,8 @@ async fn missing_broker_is_removed_only_after_grace_period() {
 #[tokio::test]
 async fn broker_learned_from_route_lasts_until_next_poll() {
     let peer = ScriptedPeer::name_server("", NO_BROKERS).await;
-    let cluster = cluster(&peer, Duration::ZERO, None);
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = cluster(&peer, Duration::ZERO, directory.path()).await;
     cluster.refresh().await;
     let mut watch = cluster.watch();
     watch.mark_unchanged();
@@ -93,14 +110,13 @@ async fn broker_learned_from_route_lasts_until_next_poll() {
 #[tokio::test]
 async fn saved_table_survives_restart_without_name_servers() {
     let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("brokers.json");
     let mut peer = ScriptedPeer::name_server("", &body(&[("a", 0, "h:1")])).await;
-    let first = cluster(&peer, Duration::ZERO, Some(&file));
+    let first = cluster(&peer, Duration::ZERO, directory.path()).await;
     first.refresh().await;
     assert_eq!(first.master("a").as_deref(), Some("h:1"));
     drop(first);
     peer.stop().await;
-    let second = cluster(&peer, Duration::ZERO, Some(&file));
+    let second = cluster(&peer, Duration::ZERO, directory.path()).await;
     assert_eq!(second.master("a").as_deref(), Some("h:1"));
     second.refresh().await;
     assert_eq!(second.master("a").as_deref(), Some("h:1"));
@@ -119,7 +135,7 @@ async fn corrupt_file_and_invalid_responses_are_ignored() {
     let file = directory.path().join("brokers.json");
     std::fs::write(&file, "{\"format\":1,\"brokers\":[{").unwrap();
     let peer = ScriptedPeer::name_server("", &body(&[("a", 0, "h:1")])).await;
-    let cluster = cluster(&peer, Duration::ZERO, Some(&file));
+    let cluster = cluster(&peer, Duration::ZERO, directory.path()).await;
     wait_for_table(&cluster, &[(broker("a", 0), "h:1")]).await;
     for reply in [Reply::code(1).remark("busy"), Reply::body("[1,2"), Reply::body("")] {
         peer.script(move |_| Act::Reply(reply.clone()));

@@ -9,6 +9,7 @@ use rocketmq_timer_proxy::metrics::Metrics;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::upstream::UpstreamError;
 use rocketmq_timer_proxy::upstream::client::{Client, Request, Silence};
+use rocketmq_timer_proxy::upstream::connect_options::ConnectOptions;
 use rocketmq_timer_proxy::upstream::pool::{Pool, PoolSettings};
 use tokio::time::{Instant, advance};
 
@@ -97,7 +98,7 @@ fn message(body: &str) -> Command {
 async fn keepalive_preserves_idle_connection() {
     let broker = FirewalledBroker::start(Duration::from_secs(60)).await;
     let settings = PoolSettings::brokers();
-    let pool = Pool::new(settings.clone(), Metrics::new());
+    let pool = Pool::new(settings.clone(), Metrics::new(), ConnectOptions::default());
     let first = pool.client(&broker.peer.address()).await.unwrap();
     let mut sent = Vec::new();
     for idle in [130, 300, 3600] {
@@ -120,7 +121,7 @@ async fn dropped_connection_is_replaced_before_next_send() {
     let settings = PoolSettings::brokers();
     let keep_alive_after = settings.keep_alive_after.unwrap();
     let keep_alive_within = settings.keep_alive_within;
-    let pool = Pool::new(settings, Metrics::new());
+    let pool = Pool::new(settings, Metrics::new(), ConnectOptions::default());
     for round in 0..ROUNDS {
         let client = pool.client(&broker.peer.address()).await.unwrap();
         let since = client.last_heard();
@@ -141,7 +142,7 @@ async fn dropped_connection_is_replaced_before_next_send() {
 #[tokio::test(start_paused = true)]
 async fn send_on_dropped_connection_times_out_once() {
     let broker = FirewalledBroker::start(Duration::from_secs(20)).await;
-    let pool = Pool::new(PoolSettings::brokers(), Metrics::new());
+    let pool = Pool::new(PoolSettings::brokers(), Metrics::new(), ConnectOptions::default());
     let timeout = Duration::from_secs(3);
     let client = pool.client(&broker.peer.address()).await.unwrap();
     advance(Duration::from_secs(25)).await;
@@ -162,8 +163,9 @@ async fn other_responses_extend_the_timeout() {
     const LATE: i32 = 310;
     let broker = FirewalledBroker::start(Duration::MAX).await;
     broker.peer.script(|seen| if seen.code() == LATE { Act::Never } else { ack_sends(seen) });
-    let client =
-        Client::connect(&broker.peer.address(), TEST_TIMEOUT, &Metrics::new()).await.unwrap();
+    let client = Client::connect(&broker.peer.address(), TEST_TIMEOUT, &ConnectOptions::default())
+        .await
+        .unwrap();
     let (timeout, max_wait) = (Duration::from_secs(10), Duration::from_secs(60));
     let spawn_request = |body| {
         let (client, request) = (client.clone(), Request::Command(message(body)));

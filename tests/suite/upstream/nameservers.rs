@@ -6,6 +6,7 @@ use rocketmq_timer_proxy::metrics::Metrics;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::upstream::UpstreamError;
 use rocketmq_timer_proxy::upstream::client::Request;
+use rocketmq_timer_proxy::upstream::connect_options::ConnectOptions;
 use rocketmq_timer_proxy::upstream::nameservers::{NameServerSettings, NameServers};
 
 use crate::support::fault::{BlackHole, Fault, FaultRelay};
@@ -31,13 +32,13 @@ async fn server_with_body(body: &'static str) -> ScriptedPeer {
 }
 
 fn servers(addresses: &[String], metrics: &Metrics) -> NameServers {
-    NameServers::new(addresses, settings(), metrics.clone())
+    NameServers::new(addresses, settings(), metrics.clone(), ConnectOptions::default())
 }
 
 /// Like [`servers`], but a read also fails over when a server is slow.
 fn fast_failover(addresses: &[String]) -> NameServers {
     let settings = NameServerSettings { next_after: FAILOVER_DELAY, ..settings() };
-    NameServers::new(addresses, settings, Metrics::new())
+    NameServers::new(addresses, settings, Metrics::new(), ConnectOptions::default())
 }
 
 const FAILOVER_DELAY: Duration = Duration::from_millis(50);
@@ -211,7 +212,8 @@ async fn unknown_code_times_out_without_closing_connection() {
     })
     .await;
     let settings = NameServerSettings { answer_within: Duration::from_millis(80), ..settings() };
-    let nameservers = NameServers::new(&[peer.address()], settings, Metrics::new());
+    let nameservers =
+        NameServers::new(&[peer.address()], settings, Metrics::new(), ConnectOptions::default());
     let err = nameservers.request(build_request(9999)).await.unwrap_err();
     assert!(matches!(err, UpstreamError::Timeout { .. }), "{err}");
     assert_eq!(nameservers.request(build_request(105)).await.unwrap().body, "route");

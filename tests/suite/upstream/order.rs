@@ -4,7 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rocketmq_timer_proxy::disk::Disk;
 use rocketmq_timer_proxy::metrics::Metrics;
+use rocketmq_timer_proxy::upstream::connect_options::ConnectOptions;
 use rocketmq_timer_proxy::upstream::nameservers::{NameServerSettings, NameServers};
 use rocketmq_timer_proxy::upstream::order::{self, OrderSettings, OrderTopics};
 use tokio::sync::watch;
@@ -16,11 +18,15 @@ use crate::support::with_timeout;
 type Topics = watch::Receiver<Arc<OrderTopics>>;
 
 fn start(peer: &ScriptedPeer, dir: &Path) -> (Topics, AbortOnDropHandle<()>) {
-    let nameservers =
-        NameServers::new(&[peer.address()], NameServerSettings::default(), Metrics::new());
+    let nameservers = NameServers::new(
+        &[peer.address()],
+        NameServerSettings::default(),
+        Metrics::new(),
+        ConnectOptions::default(),
+    );
     let every = Duration::from_millis(20);
     let settings = OrderSettings { every, ..OrderSettings::in_dir(dir) };
-    let (topics, task) = order::watch(nameservers, settings);
+    let (topics, task) = order::watch(Disk::default(), nameservers, settings).unwrap();
     (topics, AbortOnDropHandle::new(tokio::spawn(task)))
 }
 

@@ -7,6 +7,7 @@ use rocketmq_timer_proxy::metrics::Metrics;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::BrokerId;
 use rocketmq_timer_proxy::upstream::UpstreamError;
+use rocketmq_timer_proxy::upstream::connect_options::ConnectOptions;
 use rocketmq_timer_proxy::upstream::pool::{Pool, PoolSettings};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -40,7 +41,7 @@ fn passive_settings() -> PoolSettings {
 #[tokio::test]
 async fn callers_share_one_connect() {
     let peer = ScriptedPeer::broker().await;
-    let pool = Pool::new(passive_settings(), Metrics::new());
+    let pool = Pool::new(passive_settings(), Metrics::new(), ConnectOptions::default());
     let mut calls = JoinSet::new();
     for _ in 0..20 {
         let (pool, address) = (pool.clone(), peer.address());
@@ -60,7 +61,7 @@ async fn connect_failures_are_not_cached() {
     let peer = ScriptedPeer::broker().await;
     let relay = FaultRelay::start(peer.address()).await;
     relay.set(Fault::Refuse).await;
-    let pool = Pool::new(passive_settings(), Metrics::new());
+    let pool = Pool::new(passive_settings(), Metrics::new(), ConnectOptions::default());
     for _ in 0..3 {
         let failed = pool.client(&relay.address()).await;
         assert!(matches!(failed, Err(UpstreamError::Connect { .. })));
@@ -82,7 +83,7 @@ async fn connect_failures_are_not_cached() {
 #[tokio::test]
 async fn closed_connection_reconnects_in_background() {
     let peer = ScriptedPeer::broker().await;
-    let pool = Pool::new(fast_settings(), Metrics::new());
+    let pool = Pool::new(fast_settings(), Metrics::new(), ConnectOptions::default());
     let first = pool.client(&peer.address()).await.unwrap();
     peer.close_all();
     peer.until("a second connection", |log| log.accepted == 2).await;
@@ -94,7 +95,7 @@ async fn closed_connection_reconnects_in_background() {
 #[tokio::test]
 async fn idle_connection_sends_keepalives() {
     let peer = ScriptedPeer::broker().await;
-    let pool = Pool::new(fast_settings(), Metrics::new());
+    let pool = Pool::new(fast_settings(), Metrics::new(), ConnectOptions::default());
     let client = pool.client(&peer.address()).await.unwrap();
     peer.until_own_requests(46, 3).await;
     assert!(client.is_open());
@@ -106,7 +107,7 @@ async fn half_open_connection_is_detected_and_replaced() {
     let peer = ScriptedPeer::broker().await;
     let relay = FaultRelay::start(peer.address()).await;
     let settings = PoolSettings { keep_alive_within: Duration::from_millis(60), ..fast_settings() };
-    let pool = Pool::new(settings, Metrics::new());
+    let pool = Pool::new(settings, Metrics::new(), ConnectOptions::default());
     let client = pool.client(&relay.address()).await.unwrap();
     relay.set(Fault::BlackHole).await;
     with_timeout("the half-open connection to close", client.ended()).await;
@@ -128,7 +129,7 @@ async fn addresses_that_left_the_cluster_are_forgotten() {
     let broker = BrokerId { cluster: "C".to_owned(), name: "broker-a".to_owned(), id: 0 };
     let table = |peer: &ScriptedPeer| BTreeMap::from([(broker.clone(), peer.address())]);
     let cluster = watch::Sender::new(table(&old));
-    let pool = Pool::new(fast_settings(), Metrics::new());
+    let pool = Pool::new(fast_settings(), Metrics::new(), ConnectOptions::default());
     let following = tokio::spawn(pool.clone().follow(cluster.subscribe()));
     let client = pool.client(&old.address()).await.unwrap();
     cluster.send_replace(table(&new));
@@ -145,7 +146,7 @@ async fn addresses_that_left_the_cluster_are_forgotten() {
 async fn hanging_connect_times_out() {
     let hole = BlackHole::new();
     let settings = PoolSettings { connect_within: Duration::from_millis(50), ..passive_settings() };
-    let pool = Pool::new(settings, Metrics::new());
+    let pool = Pool::new(settings, Metrics::new(), ConnectOptions::default());
     let err = pool.client(&hole.address()).await.unwrap_err();
     let address = hole.address();
     let expected = format!("cannot connect to {address}: timed out after 50ms");

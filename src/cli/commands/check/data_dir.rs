@@ -100,7 +100,7 @@ async fn check_binding(checker: &Checker<'_>, name_servers: &[String], has_messa
         return report.warn(SUBJECT, UNKNOWN);
     }
     let name_servers = checker.name_servers(name_servers);
-    let cluster = Cluster::start_with_store(
+    let cluster = Cluster::start(
         &Disk::new(Arc::new(ReadOnly)),
         name_servers.clone(),
         ClusterSettings::in_dir(&settings.data_dir),

@@ -58,7 +58,7 @@ pub(super) async fn check_first_start(
     // An error has been reported already.
     let Ok(Some(setup)) = JournalSetup::new(settings, signed.account.clone()) else { return };
     if !JournalSetup::was_enabled(&settings.data_dir) {
-        let pool = Pool::with_options(PoolSettings::brokers(), Metrics::new(), signed.clone());
+        let pool = Pool::new(PoolSettings::brokers(), Metrics::new(), signed.clone());
         let clock = Arc::new(SystemClock::new());
         report.require("journal", setup.check_unused(name_servers, cluster, pool, clock).await);
     }

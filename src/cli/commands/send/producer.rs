@@ -102,7 +102,7 @@ impl Producer {
         let listed = Vec::from_iter(namesrv.split_terminator(';').map(str::to_owned));
         let namesrv = address_server::resolve(&listed).await?;
         let nameservers =
-            NameServers::with_options(&namesrv, settings, Metrics::new(), connect_options.clone());
+            NameServers::new(&namesrv, settings, Metrics::new(), connect_options.clone());
         let connections = HashMap::new();
         let routes = HashMap::new();
         Ok(Self { nameservers, connect_options, connections, routes, is_for_stock_brokers: false })
@@ -112,7 +112,7 @@ impl Producer {
         if let Some(client) = self.connections.get(address).filter(|it| it.is_open()) {
             return Ok(client.clone());
         }
-        let client = Client::connect_with(address, REQUEST_TIMEOUT, &self.connect_options).await?;
+        let client = Client::connect(address, REQUEST_TIMEOUT, &self.connect_options).await?;
         self.connections.insert(address.to_owned(), client.clone());
         Ok(client)
     }

@@ -28,6 +28,7 @@ use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::shutdown::{Stage, Stop, Stopping, stop};
 use crate::upstream::cluster::Cluster;
+use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
 
 /// The names that accept messages. Every process stands by for both.
@@ -195,7 +196,12 @@ fn parts(disk: &MemoryDisk, stopping: Stopping) -> JournalParts {
         overrides: Arc::new(overrides),
         peers: Arc::new(peers.unwrap()),
         cluster: Cluster::fixed(disk.shared.state.lock().addresses()),
-        nameservers: NameServers::new(&[], NameServerSettings::default(), metrics.clone()),
+        nameservers: NameServers::new(
+            &[],
+            NameServerSettings::default(),
+            metrics.clone(),
+            ConnectOptions::default(),
+        ),
         clock,
         metrics,
         stopping,
