@@ -140,7 +140,6 @@ pub mod why {
 
 metric_table! {
     /// The per-topic gauges.
-    #[non_exhaustive]
     pub struct TopicMetrics, prefix "topic_" {
         /// Messages of a topic that are accepted and not yet delivered. Label `topic`: the top 100
         /// topics by lateness, then by size, sampled every 5 s.

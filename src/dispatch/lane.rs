@@ -215,14 +215,9 @@ impl Lane {
         Some(self.begin_attempt(due, None, false))
     }
 
-    /// Starts the next batch, in send order. It is empty while a wave is in flight or batching is
-    /// off, and smaller for a busy broker.
-    pub fn start_batch(&mut self, now: Duration, wall: EpochMs) -> Vec<Attempt> {
-        self.start_batch_up_to(MAX_BATCH_MESSAGES, now, wall)
-    }
-
-    /// Like [`Lane::start_batch`], with at most `limit` messages.
-    pub(super) fn start_batch_up_to(
+    /// Starts a batch of at most `limit` messages, in send order. It is empty while a wave is in
+    /// flight or batching is off, and smaller for a busy broker.
+    pub(super) fn start_batch(
         &mut self,
         limit: usize,
         now: Duration,

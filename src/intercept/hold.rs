@@ -158,11 +158,6 @@ impl PendingResponse {
         Self { stamp, ..self }
     }
 
-    /// Builds the response; `None` for one-way sends.
-    pub fn answer_to(&self, outcome: &Outcome) -> Option<Command> {
-        self.batch_response(std::slice::from_ref(outcome))
-    }
-
     /// Appends the response frame for the messages of one request. Returns `false` for one-way
     /// sends.
     pub fn write_answer(&self, outcomes: &[Outcome], out: &mut Vec<u8>) -> bool {
@@ -332,7 +327,7 @@ mod tests {
         let host = "192.168.1.10".parse().unwrap();
         for serialize in [SerializeType::Json, SerializeType::RocketMq] {
             let pending = PendingResponse::of(&send(310, serialize, 0, "2"), host, 20_011);
-            let response = pending.answer_to(&Outcome::Held(TimerId(0xAB_CDEF))).unwrap();
+            let response = pending.batch_response(&[Outcome::Held(TimerId(0xAB_CDEF))]).unwrap();
             assert_eq!(response.serialize, serialize);
             let header = &response.header;
             assert_eq!((header.code, header.opaque, header.flag), (0, -7, 1));
@@ -359,8 +354,8 @@ mod tests {
             let pending = PendingResponse::of(&send(310, serialize, 0, "2"), host, 20_011);
             let why = HoldError::Stalled(2_000);
             let unconfirmed = Outcome::Unconfirmed { id: TimerId(0xAB_CDEF), why: why.clone() };
-            let response = pending.answer_to(&unconfirmed).unwrap();
-            let mut success = pending.answer_to(&Outcome::Held(TimerId(0xAB_CDEF))).unwrap();
+            let response = pending.batch_response(std::slice::from_ref(&unconfirmed)).unwrap();
+            let mut success = pending.batch_response(&[Outcome::Held(TimerId(0xAB_CDEF))]).unwrap();
             success.header.code = 10;
             success.header.remark = Some(why.to_string().into());
             assert_eq!(response, success);
@@ -385,7 +380,8 @@ mod tests {
         ] {
             let refused = Outcome::Refused(HoldError::Closed);
             for outcome in [Outcome::Held(TimerId(0xAB_CDEF)), refused] {
-                let response = pending.answer_to(&outcome).unwrap().encode();
+                let response =
+                    pending.batch_response(std::slice::from_ref(&outcome)).unwrap().encode();
                 let mut written = b"before".to_vec();
                 assert!(pending.write_answer(&[outcome], &mut written));
                 assert_eq!(written, [&b"before"[..], &response].concat());
@@ -398,7 +394,7 @@ mod tests {
         for queue in ["-1", "nonsense"] {
             let send = send(10, SerializeType::Json, 0, queue);
             let pending = PendingResponse::of(&send, "127.0.0.1".parse().unwrap(), 1);
-            let response = pending.answer_to(&Outcome::Held(TimerId(0))).unwrap();
+            let response = pending.batch_response(&[Outcome::Held(TimerId(0))]).unwrap();
             assert_eq!(response.header.ext.get("queueId").unwrap(), "0");
         }
     }
@@ -427,7 +423,7 @@ mod tests {
         let pending = PendingResponse::of(&send, "127.0.0.1".parse().unwrap(), 1).stamped(stamp);
         for (err, code) in expected {
             let remark = err.to_string();
-            let response = pending.answer_to(&Outcome::Refused(err)).unwrap();
+            let response = pending.batch_response(&[Outcome::Refused(err)]).unwrap();
             assert_eq!((response.header.code, response.header.opaque), (code, -7));
             assert_eq!(response.header.remark.as_ref().unwrap(), remark.as_str());
             assert_eq!(ext(&response), [("MSG_REGION", "north"), ("TRACE_ON", "false")]);
@@ -438,7 +434,7 @@ mod tests {
     fn one_way_send_gets_no_response() {
         let send = send(10, SerializeType::Json, 2, "0");
         let pending = PendingResponse::of(&send, "127.0.0.1".parse().unwrap(), 1);
-        assert_eq!(pending.answer_to(&Outcome::Held(TimerId(1))), None);
-        assert_eq!(pending.answer_to(&Outcome::Refused(HoldError::Closed)), None);
+        assert_eq!(pending.batch_response(&[Outcome::Held(TimerId(1))]), None);
+        assert_eq!(pending.batch_response(&[Outcome::Refused(HoldError::Closed)]), None);
     }
 }

@@ -62,11 +62,6 @@ impl<'a> Text<'a> {
         self.quote
     }
 
-    /// Whether the token contains escapes, so that [`Text::bytes`] differs from the input.
-    pub fn is_escaped(&self) -> bool {
-        self.escaped
-    }
-
     /// The unescaped value. Invalid UTF-8 is preserved.
     #[inline]
     pub fn bytes(&self) -> Result<Cow<'a, [u8]>, JsonError> {

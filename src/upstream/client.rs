@@ -115,14 +115,6 @@ impl Client {
         Self::connect_at(address, address, connect_timeout, &Metrics::new(), options).await
     }
 
-    pub(crate) async fn connect_with(
-        address: &str,
-        connect_timeout: Duration,
-        options: &ConnectOptions,
-    ) -> Result<Self, UpstreamError> {
-        Self::connect(address, connect_timeout, options).await
-    }
-
     /// Connects to `target`, which is `address` or one of the IP addresses of its host.
     pub(super) async fn connect_at(
         address: &str,

@@ -25,7 +25,7 @@ fn job(lsn: u64) -> SendJob {
     let mut lane = Lane::new(&LaneConfig::new(Duration::ZERO), false);
     let home = Home::default();
     lane.push(Due { due_ms: 0, lsn: Lsn(lsn), len: 100, lane: LaneId(1), home });
-    let attempt = lane.start_batch(Duration::ZERO, 9_000).pop().unwrap();
+    let attempt = lane.start_batch(usize::MAX, Duration::ZERO, 9_000).pop().unwrap();
     SendJob::new(attempt, None, false, false)
 }
 

@@ -105,7 +105,7 @@ impl LaneState {
         let singles = std::iter::from_fn(|| self.lane.start(now, wall));
         let mut attempts: Vec<_> = singles.take(slots.min(limit)).collect();
         let may_have_more = attempts.len() == slots.min(limit);
-        let mut batch = self.lane.start_batch_up_to(limit - attempts.len(), now, wall);
+        let mut batch = self.lane.start_batch(limit - attempts.len(), now, wall);
         // A poison message suspect is sent alone, and later messages wait for it.
         let suspect = batch.iter().position(|attempt| suspects.contains(attempt.due.lsn));
         let keep = suspect.map_or(batch.len(), |at| at.max(1));

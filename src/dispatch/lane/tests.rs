@@ -461,7 +461,7 @@ impl LaneModel {
         let wake = self.lane.wake(self.now, self.wall);
         let mut started: Vec<_> = self.lane.start(self.now, self.wall).into_iter().collect();
         if started.is_empty() {
-            started = self.lane.start_batch(self.now, self.wall);
+            started = self.lane.start_batch(usize::MAX, self.now, self.wall);
             assert!(started.is_empty() || !self.ordered, "an ordered lane sent a batch");
         }
         let others = self.attempts.iter().any(|attempt| attempt.rejections.is_none());
@@ -587,7 +587,7 @@ impl LaneModel {
             while let Some(attempt) = self.lane.start(self.now, self.wall) {
                 self.attempts.push(attempt);
             }
-            self.attempts.append(&mut self.lane.start_batch(self.now, self.wall));
+            self.attempts.append(&mut self.lane.start_batch(usize::MAX, self.now, self.wall));
             if self.attempts.is_empty() {
                 let Some(wake) = self.lane.wake(self.now, self.wall) else {
                     break;

@@ -11,7 +11,7 @@ fn lane_of(dues: &[(EpochMs, u64)]) -> Lane {
 /// Starts all attempts allowed at this wall-clock time, batched or not.
 fn next(lane: &mut Lane, wall: EpochMs) -> Vec<Attempt> {
     let mut attempts: Vec<_> = std::iter::from_fn(|| lane.start(S, wall)).collect();
-    attempts.append(&mut lane.start_batch(S, wall));
+    attempts.append(&mut lane.start_batch(usize::MAX, S, wall));
     attempts
 }
 
