@@ -432,3 +432,6 @@ fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
         .and_then(|socket| socket.listen(LISTEN_BACKLOG))
         .with_context(|| format!("cannot listen on {address}; free the port or change --{flag}"))
 }
+
+#[cfg(test)]
+mod tests;

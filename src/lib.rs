@@ -33,7 +33,7 @@
 //! - `transfer`: export, import and evacuation.
 //! - `overrides`: the state that a group shares: pauses, limits, redirects and the roster.
 //! - `peers`: membership, request forwarding and override synchronization between proxies.
-//! - [`admin`]: the HTTP server for health checks, metrics, the console and the admin API.
+//! - `admin`: the HTTP server for health checks, metrics, the console and the admin API.
 //! - `setup`: compares the settings with the cluster and the peers, for `check` and the status.
 //! - `api`: the admin API's types and client.
 //!
@@ -70,7 +70,7 @@ macro_rules! note {
 }
 
 mod acl;
-pub mod admin;
+mod admin;
 mod admission;
 mod api;
 pub mod app;

@@ -41,7 +41,7 @@ use crate::peers::Peers;
 use crate::timers::{CancelRounds, TimerService};
 use crate::transfer::{EvacuatorHandle, ExpiredMessages, Importer, SavedFiles};
 
-type Api = State<Arc<AdminServices>>;
+pub(super) type Api = State<Arc<AdminServices>>;
 type Reply<T> = Result<Json<Merged<T>>, Problem>;
 
 /// Each lookup of consumers opens its own connections to the brokers.
@@ -59,10 +59,4 @@ pub(crate) struct AdminServices {
     pub(crate) peers: Arc<Peers>,
     pub(crate) consumer_lookups: Semaphore,
     pub(crate) auth: AuthState,
-}
-
-impl std::fmt::Debug for AdminServices {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("AdminServices").finish_non_exhaustive()
-    }
 }

@@ -50,7 +50,7 @@ pub(super) struct AdminListener {
 
 impl AdminListener {
     pub(super) fn new(options: ServerOptions) -> Arc<Self> {
-        let router = super::router(options.clone());
+        let router = super::router(Arc::clone(&options.api));
         Arc::new(Self { router, options, log: LogLimiter::default() })
     }
 
@@ -87,7 +87,7 @@ impl AdminListener {
         }
         while connections.count() >= self.options.descriptors.admin_connections() {
             if connections.evict_one() {
-                let metrics = &self.options.state.metrics;
+                let metrics = &self.options.api.status.metrics;
                 metrics.session_over_limit.get_or_create(&Why { why: why::ADMIN_PORT }).inc();
                 if let Some(unlogged) = self.log.may_log("full", since_boot()) {
                     tracing::warn!(
@@ -153,7 +153,7 @@ impl AdminListener {
             Err(reason) => reason,
         };
         let kind = reason.kind()?;
-        let metrics = &self.options.state.metrics;
+        let metrics = &self.options.api.status.metrics;
         metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
         if let Some(unlogged) = self.log.may_log(kind, since_boot()) {
             tracing::warn!(%peer, %reason, unlogged, "rejected a connection to the admin address");

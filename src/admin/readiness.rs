@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 /// A readiness condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Latch {
+pub(crate) enum Latch {
     /// All listeners are bound.
     Ports,
     /// The store has recovered its messages from disk and accepts new ones.
@@ -23,11 +23,11 @@ pub enum Latch {
 
 impl Latch {
     /// All conditions.
-    pub const ALL: [Self; 5] =
+    pub(crate) const ALL: [Self; 5] =
         [Self::Ports, Self::Recovered, Self::NameServer, Self::StoreHealthy, Self::OwnCluster];
 
     /// The name that `/ready` reports.
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Ports => "ports",
             Self::Recovered => "recovered",
@@ -44,23 +44,23 @@ impl Latch {
 
 /// The set of readiness conditions that are met. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct Readiness {
+pub(crate) struct Readiness {
     set: Arc<AtomicU8>,
 }
 
 impl Readiness {
     /// Creates a set in which no condition is met.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::default()
     }
 
     /// Marks a condition as met.
-    pub fn set(&self, latch: Latch) {
+    pub(crate) fn set(&self, latch: Latch) {
         self.set.fetch_or(latch.bit(), Ordering::Relaxed);
     }
 
     /// Marks a condition as no longer met.
-    pub fn clear(&self, latch: Latch) {
+    pub(crate) fn clear(&self, latch: Latch) {
         self.set.fetch_and(!latch.bit(), Ordering::Relaxed);
     }
 
@@ -69,7 +69,7 @@ impl Readiness {
     }
 
     /// The names of the unmet conditions; empty when the proxy is ready.
-    pub fn missing(&self) -> Vec<&'static str> {
+    pub(crate) fn missing(&self) -> Vec<&'static str> {
         let set = self.set.load(Ordering::Relaxed);
         Latch::ALL.into_iter().filter(|latch| set & latch.bit() == 0).map(Latch::name).collect()
     }

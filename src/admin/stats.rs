@@ -8,12 +8,13 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Metric, Registry};
 use serde::Serialize;
 
+use crate::config::Settings;
 use crate::metrics::{ByWhy, Metrics};
 
 /// The response of `/api/v1/stats`. Counters start at zero with each process.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Stats {
+pub(super) struct Stats {
     /// The proxy's version.
     version: &'static str,
     /// Messages accepted and not yet confirmed by a broker.
@@ -63,11 +64,8 @@ pub(super) struct Bucket {
 }
 
 impl Stats {
-    /// Takes a snapshot of the metrics, with the configuration given as flag names and values.
-    pub fn with_flags(
-        metrics: &Metrics,
-        flags: Vec<(&'static str, String)>,
-    ) -> Result<Self, fmt::Error> {
+    /// Takes a snapshot of the metrics.
+    pub(super) fn read(metrics: &Metrics, settings: &Settings) -> Result<Self, fmt::Error> {
         Ok(Self {
             version: env!("CARGO_PKG_VERSION"),
             pending: non_negative(&metrics.store_pending),
@@ -81,7 +79,7 @@ impl Stats {
             dropped: by_reason(&metrics.intercept_dropped)?,
             parked: non_negative(&metrics.dispatch_parked),
             lateness: Lateness::of(lateness_buckets(metrics)?),
-            config: flags.into_iter().collect(),
+            config: settings.flags().into_iter().collect(),
         })
     }
 }
@@ -178,7 +176,7 @@ mod tests {
         metrics.dispatch_parked.set(6);
         metrics.intercept_refused.get_or_create(&crate::metrics::Why { why: "other" }).inc_by(7);
         metrics.dispatch_lateness_seconds.observe(0.5);
-        let stats = Stats::with_flags(&metrics, Vec::new()).unwrap();
+        let stats = Stats::read(&metrics, &Settings::new("10.0.0.1:9876").unwrap()).unwrap();
         let Stats { pending, overdue, in_flight, accepted, delivered, parked, .. } = stats;
         assert_eq!([pending, overdue, in_flight, accepted, delivered, parked], [1, 2, 0, 4, 5, 6]);
         assert_eq!(stats.refused["other"], 7);

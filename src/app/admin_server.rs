@@ -1,7 +1,6 @@
 //! Starts the admin HTTP server and the background tasks of its services.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::net::TcpListener;
@@ -237,29 +236,16 @@ impl App {
     ) -> Result<(StartupGate, Arc<StatusService>), LoadError> {
         let context = Arc::clone(&self.context);
         let tokens = context.credentials.tokens.clone();
-        let (settings, clock, guard) = (&context.settings, &context.clock, StartupGuard::default());
+        let guard = StartupGuard::default();
         let services = self.spawn_services(evacuator, &guard)?;
         self.spawn_reassigner();
         let status = Arc::clone(&services.status);
-        let (due, wall) = (context.store.clone(), Arc::clone(clock));
-        let mut admin_state = admin::ServerOptions::from(admin::State {
-            metrics: context.metrics.clone(),
-            readiness: context.readiness.clone(),
-            config: Arc::new(settings.clone()),
-            wheel_stuck_for: Arc::new(move || {
-                let lateness_ms =
-                    due.next_due().map_or(0, |due| wall.wall_ms().saturating_sub(due));
-                Duration::from_millis(lateness_ms.max(0).cast_unsigned())
-            }),
-            stopping: context.stopping.clone(),
-        });
-        admin_state.flags = settings.flags();
-        admin_state.handshake = context.handshake(&context.credentials.tls.admin);
-        admin_state.descriptors = context.descriptors.clone();
-        admin_state.api = Some(Arc::new(services));
-        self.tasks.spawn_long_lived(
-            admin::serve(listener, admin_state, context.stopping.clone()).map(Ok),
-        );
+        let options = admin::ServerOptions {
+            api: Arc::new(services),
+            handshake: context.handshake(&context.credentials.tls.admin),
+            descriptors: context.descriptors.clone(),
+        };
+        self.tasks.spawn_long_lived(admin::serve(listener, options).map(Ok));
         if let Some(tokens) = tokens {
             self.tasks.spawn_long_lived(async move { tokens.watch().map(Ok).await });
         }

@@ -320,15 +320,6 @@ fn limit(conditions: &mut Vec<Condition>) {
     });
 }
 
-/// For a library user's admin server, which has no status service.
-pub(in crate::admin) fn basic_ready(
-    readiness: &Readiness,
-    stopping: &Stopping,
-    metrics: &Metrics,
-) -> Ready {
-    ready(&unmet_latches(readiness, stopping), &conditions_of_metrics(metrics))
-}
-
 fn unmet_latches(readiness: &Readiness, stopping: &Stopping) -> Vec<&'static str> {
     let mut missing = readiness.missing();
     if stopping.stage() > Stage::Running {
