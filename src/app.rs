@@ -158,19 +158,12 @@ impl App {
         let (stop, stopping) = crate::shutdown::stop();
         let readiness = Readiness::new();
         let mut tasks = JoinSet::new();
-        let nameservers =
+        let servers =
             name_servers(&settings, listen, &credentials, &metrics, store.disk(), &mut tasks)
                 .await?;
-        let brokers = open_brokers(
-            &settings,
-            nameservers,
-            &credentials,
-            &metrics,
-            &store,
-            is_new,
-            &readiness,
-        )
-        .await?;
+        let brokers =
+            open_brokers(&settings, servers, &credentials, &metrics, &store, is_new, &readiness)
+                .await?;
         let (services, evacuator) = SharedServices::open(
             &settings,
             &store,
