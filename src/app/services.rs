@@ -81,8 +81,6 @@ impl SharedServices {
         let network = PeerNetwork {
             tls: credentials.tls.peers.clone(),
             brokers: Arc::clone(brokers.cluster.known_brokers()),
-            namesrv: settings.namesrv.clone(),
-            namesrv_options: credentials.namesrv_options(),
         };
         let (names, admin) = (settings.peers.clone(), settings.admin);
         let peers =

@@ -3,14 +3,10 @@
 use std::sync::Arc;
 
 use crate::net::tls::UpstreamConnector;
-use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::known_brokers::KnownBrokers;
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerNetwork {
     pub(crate) tls: Option<Arc<UpstreamConnector>>,
     pub(crate) brokers: Arc<KnownBrokers>,
-    /// `--namesrv`.
-    pub(crate) namesrv: Vec<String>,
-    pub(crate) namesrv_options: ConnectOptions,
 }

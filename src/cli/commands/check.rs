@@ -140,12 +140,7 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
 
     let running = data_dir::check(checker, &cluster.name_servers).await;
     let own_process = running.as_ref().and_then(|proxy| proxy.stats.as_ref()?.process.clone());
-    let network = PeerNetwork {
-        tls: tls.peers.clone(),
-        brokers: Arc::default(),
-        namesrv: settings.namesrv.clone(),
-        namesrv_options: checker.unsigned.clone(),
-    };
+    let network = PeerNetwork { tls: tls.peers.clone(), brokers: Arc::default() };
     network.brokers.on_poll(Some(&cluster.brokers));
     let peers = PeerCheck {
         settings,
