@@ -112,9 +112,7 @@ async fn hand_off(
             Ok(page) => return Ok((page, is_loading(&response))),
             Err(problem) => problem,
         };
-        // Release 0.1.0 reports the doubt only once, and relies on this loop.
-        let is_open = problem.status() == StatusCode::GATEWAY_TIMEOUT
-            || doubt.is_some() && problem.status().is_server_error();
+        let is_open = problem.status() == StatusCode::GATEWAY_TIMEOUT;
         let detail = escaped(&problem.detail);
         if !is_open || clock.monotonic() > DOUBT_TIMEOUT {
             bail!("{detail}");

@@ -120,7 +120,7 @@ impl QueueReadiness<'_> {
         let is_empty = state.is_unused && state.last_entry.owner.is_none();
         match state.listing(self.roster) {
             Some(Listing::Owned(_)) if is_empty => true,
-            // Release 0.2.0 (format 3) has no roster.
+            // The directories of release 0.2.0 (format 3) have no roster.
             None if is_empty && self.peer_rows().any(has_messages) => true,
             Some(Listing::Ended | Listing::Dropped) if state.is_unused => false,
             _ => state.lacks_copies(),
@@ -129,7 +129,7 @@ impl QueueReadiness<'_> {
 
     fn peer_may_have_messages(&self) -> bool {
         let Some(owner) = self.state.listed_owner(self.roster) else {
-            // Release 0.2.0 (format 3) has no roster.
+            // The directories of release 0.2.0 (format 3) have no roster.
             return self.peer_rows().any(has_messages);
         };
         // A peer that has just started has not counted its messages yet.

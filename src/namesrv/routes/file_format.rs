@@ -19,7 +19,7 @@ pub(super) struct RoutesFile {
 struct SavedRoute {
     topic: String,
     body: String,
-    /// The other topics with this body. Releases up to 0.5.0 ignore them.
+    /// The other topics with this body.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     others: Vec<String>,
 }
