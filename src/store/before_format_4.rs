@@ -3,12 +3,9 @@
 
 use std::collections::HashSet;
 
-use xxhash_rust::xxh3::xxh3_64_with_seed;
-
 use super::cancel_record::CancelRecord;
 use super::far::tombstones::{Tombstone, find_tombstones};
 use super::handle::Store;
-use super::key_request::KeyRequest;
 use super::message::TimerId;
 use super::query::{Finder, LookupError, lookup_io_error};
 
@@ -40,12 +37,5 @@ impl Store {
             find_tombstones(&finder.files.dir.far, &wanted).map_err(|err| lookup_io_error(&err))
         };
         self.shared.finder.run_cancel_scan(find).await
-    }
-}
-
-impl KeyRequest {
-    /// The request as release 0.2.0 (format 4) recorded it when the proxy of `journal` missed it.
-    pub(crate) fn missed_by(self, journal: &str) -> Self {
-        Self { selector_hash: xxh3_64_with_seed(journal.as_bytes(), self.selector_hash), ..self }
     }
 }

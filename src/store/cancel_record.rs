@@ -68,7 +68,7 @@ pub(crate) enum CancelCause {
     /// The unconfirmed cancel at `place` has been resolved.
     Settled,
     /// Release 0.2.0 (format 4) confirmed a change by key although a proxy had not responded. The
-    /// record's hashes identify a [`super::KeyRequest`] instead of a message.
+    /// record's hashes identify a [`super::KeyRequest`] instead of a message. It is ignored.
     KeyRequest,
     /// The floor of the name that the key identifies. A commit or import must not hold a message
     /// with that name and a stamp before `time`.
@@ -87,7 +87,7 @@ pub(crate) struct CancelRecord {
     /// How many origins the message had.
     pub(crate) origins: u8,
     pub(crate) cause: CancelCause,
-    /// Lets a proxy that returns after a takeover find out whether a send's retry was cancelled.
+    /// Part of the stored record and of its form in the journal; no search uses it.
     pub(crate) unique_key_hash: Option<NonZeroU64>,
     /// Whether the message was replaced or expired. It is needed to finish an unconfirmed
     /// withdrawal after a restart.
@@ -382,8 +382,7 @@ impl CancelRecord {
     pub(crate) fn import(bytes: &[u8]) -> Option<Self> {
         let record = Self::decode(bytes).filter(|_| bytes.len() == CANCEL_RECORD_LEN)?;
         let is_valid = record.place == NO_PLACE && record.key.id < TimerId::LIMIT;
-        let is_known = record.is_propagated() || record.cause == CancelCause::KeyRequest;
-        (is_known && is_valid).then_some(record)
+        (record.is_propagated() && is_valid).then_some(record)
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {

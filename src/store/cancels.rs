@@ -6,7 +6,6 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
 use super::cancel_record::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord, CancelSearch};
-use super::completion::Completion;
 use super::error::HoldError;
 use super::far::CancelHorizon;
 use super::handle::Store;
@@ -49,17 +48,6 @@ impl CancelMatches {
     }
 }
 
-/// The result of a search by unique key. A time is the later of a record's latest due time and the
-/// time of its cancel.
-#[derive(Debug)]
-pub(crate) struct UniqueKeyCancels {
-    pub(crate) records: Vec<CancelRecord>,
-    /// This store's own records before this time may be expired or damaged.
-    pub(crate) lost_until_ms: EpochMs,
-    /// For imported messages, records before this time may be missing.
-    pub(crate) imported_from_ms: EpochMs,
-}
-
 /// Collects the records with the earliest due times. The cursor is a time, so the records of one
 /// millisecond stay together even if they exceed the limit.
 struct CancelPage {
@@ -91,26 +79,6 @@ impl CancelPage {
 }
 
 impl Store {
-    /// Finds cancels and key requests by unique key hash. Returns only cancels that may have been
-    /// reported as final. The caller needs only those made at or after `since_ms`. Reads all cancel
-    /// files.
-    pub(crate) async fn find_cancels_by_unique_key(
-        &self,
-        hashes: HashSet<u64>,
-        since_ms: EpochMs,
-    ) -> Result<UniqueKeyCancels, LookupError> {
-        let is_wanted = move |record: &CancelRecord| {
-            let is_cancel = record.as_requested_cancel() == Some(Completion::Cancelled);
-            (is_cancel || record.cause == CancelCause::KeyRequest)
-                && record.unique_key_hash.is_some_and(|hash| hashes.contains(&hash.get()))
-        };
-        let (records, horizon) = self.scan_cancels(None, ALL_TIMES, is_wanted).await?;
-        let cancels = &self.shared.finder.key_index.latest()?.cancels;
-        let is_unexpired = cancels.is_unexpired_since(since_ms);
-        let lost_until_ms = if is_unexpired { horizon.damaged_ms } else { horizon.own_ms };
-        Ok(UniqueKeyCancels { records, lost_until_ms, imported_from_ms: horizon.imported_ms })
-    }
-
     /// Finds the records of these messages.
     pub(crate) async fn find_cancels(
         &self,

@@ -43,12 +43,6 @@ impl KeyRequest {
         topics.iter().map(|it| Self::of_hash(Some(it.as_bytes()), self.key_hash, None)).collect()
     }
 
-    /// A wildcard that represents every request.
-    pub(crate) fn any() -> Self {
-        // No key has a space.
-        Self::new(None, b"any key", None)
-    }
-
     /// The requests that select a message. Its keys are separated by spaces.
     pub(crate) fn selecting(
         topic: &[u8],

@@ -1,4 +1,4 @@
-//! The cancel records that stand for what earlier releases have done.
+//! The gap markers for the formats before 4, which had no cancel records.
 
 use super::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord, NO_KEY};
 use crate::clock::EpochMs;
@@ -9,17 +9,8 @@ use crate::store::message_key::MessageKey;
 /// When [`CancelCause::Unrecorded`] records expire: in 2100. A fixed time keeps them in one file.
 /// It is part of the journal's format, whose tombstones have no field for the cause.
 pub(super) const UNRECORDED_UNTIL_MS: EpochMs = 4_102_444_800_000;
-/// How long release 0.2.0 (format 4) kept a request's record. Used to derive the time of the
-/// request.
-const KEY_REQUEST_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
 
 impl CancelRecord {
-    /// When the request was made, for a record of [`CancelCause::KeyRequest`].
-    pub(crate) fn key_request_ms(&self) -> Option<EpochMs> {
-        let made_ms = self.latest_due_ms.saturating_sub(KEY_REQUEST_RETENTION_MS);
-        (self.cause == CancelCause::KeyRequest).then_some(made_ms)
-    }
-
     /// A gap marker for transactions that an earlier release cancelled before `upgraded_ms`.
     pub(crate) fn unrecorded_transactions(upgraded_ms: EpochMs) -> Self {
         let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;
