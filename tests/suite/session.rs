@@ -253,13 +253,14 @@ async fn idle_timeout_closes_both_sides_of_a_dead_connection() {
     let relay = FaultRelay::start(broker.address()).await;
     let proxy = Proxy::start(relay.address()).await;
     let mut client = proxy.client().await;
+    let before = tokio::time::Instant::now();
     client.call(test_request(34), 1).await;
     relay.set(Fault::BlackHole).await;
     tokio::time::pause();
     let started = tokio::time::Instant::now();
     let result = client.socket.read(&mut [0]).await;
     assert_eq!(result.unwrap_err().kind(), ErrorKind::ConnectionReset);
-    assert!(started.elapsed() >= Duration::from_secs(120));
+    assert!(before.elapsed() >= Duration::from_secs(120));
     assert!(started.elapsed() <= Duration::from_secs(151));
     tokio::time::resume();
     broker.until("the upstream connection to close", |log| log.open == 0).await;

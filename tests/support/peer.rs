@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -28,8 +27,6 @@ const GET_KVLIST_BY_NAMESPACE: i32 = 219;
 /// A request that the peer received.
 #[derive(Debug, Clone)]
 pub struct ReceivedRequest {
-    /// Its position among all requests, including the proxy's own, in arrival order.
-    pub number: usize,
     /// The index of its connection, in accept order from 0.
     pub connection: usize,
     /// How long the connection was idle before this request, by the runtime's clock.
@@ -201,7 +198,6 @@ struct Shared {
     log: watch::Sender<PeerLog>,
     connections: Mutex<HashMap<usize, mpsc::UnboundedSender<Outgoing>>>,
     clock: SystemClock,
-    next_number: AtomicUsize,
 }
 
 enum Outgoing {
@@ -232,7 +228,6 @@ impl ScriptedPeer {
             log: watch::Sender::new(PeerLog::default()),
             connections: Mutex::default(),
             clock: SystemClock::new(),
-            next_number: AtomicUsize::new(0),
         });
         let listening = tokio::spawn(accept(listener, Arc::clone(&shared)));
         Self { address, shared, listening: Some(listening), _reservation: reservation }
@@ -484,8 +479,7 @@ fn receive(frame: Frame, connection: usize, idle: Duration, shared: &Arc<Shared>
         return;
     }
     let at_ms = shared.clock.wall_ms();
-    let number = shared.next_number.fetch_add(1, Ordering::Relaxed);
-    let received = ReceivedRequest { number, connection, idle, at_ms, request: command, frame };
+    let received = ReceivedRequest { connection, idle, at_ms, request: command, frame };
     let script = Arc::clone(&shared.script.lock().unwrap());
     let act = script(&received);
     shared.log.send_modify(|log| log.add(received.clone()));

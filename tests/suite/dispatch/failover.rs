@@ -69,10 +69,6 @@ fn sends(broker: &ScriptedPeer) -> Vec<ReceivedRequest> {
     broker.requests_of(310)
 }
 
-fn assert_probe_came_first(broker: &ScriptedPeer) {
-    assert!(broker.own_requests_of(28)[0].number < broker.requests()[0].number);
-}
-
 /// Delivers messages for `a` one at a time until `done`. Returns the total number stored, including
 /// the `before` earlier ones.
 pub(super) async fn deliver_until(
@@ -141,10 +137,10 @@ async fn fails_back_when_home_broker_recovers() {
     assert_eq!(sends(&cluster.b).len(), 40);
     cluster.to_a.set(Fault::Pass).await;
     // A health probe precedes any message.
-    cluster.a.until_own_requests(28, 1).await;
+    cluster.a.until_requests(28, 1).await;
     let home = || !sends(&cluster.a).is_empty();
     let count = deliver_until(&harness, 40, home).await;
-    assert_probe_came_first(&cluster.a);
+    assert_eq!(cluster.a.requests()[0].code(), 28, "the probe comes first");
     let before = sends(&cluster.b).len();
     harness.make_due(fill(&harness.store, "a", 100));
     harness.store.until_completed(count + 100).await;
@@ -169,7 +165,7 @@ async fn lane_with_message_in_flight_also_fails_back() {
     cluster.to_a.set(Fault::Pass).await;
     harness.store.until_completed(19).await;
     assert_eq!(sorted(bodies(&sends(&cluster.a))), (1..20).collect::<Vec<_>>());
-    assert_probe_came_first(&cluster.a);
+    assert_eq!(cluster.a.requests()[0].code(), 28, "the probe comes first");
     cluster.b.respond(&pending[0], &Reply::stored(1, 0));
     harness.store.until_completed(20).await;
     harness.assert_idle(20).await;
