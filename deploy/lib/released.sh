@@ -2,13 +2,12 @@
 # The releases that this source must stay compatible with. Needs report.sh, cache.sh, processes.sh,
 # and ROOT (the clone).
 
-# Oldest first.
-# shellcheck disable=SC2034 # read by tests/support/releases.rs
-readonly RELEASES=(1e5166b 89519ed 0cd96f6 bbe34d13 7d84e73d 9ba2093d 8962cc07)
+# Oldest first. The data that any of them has written must open; see tests/suite/compat.rs.
+readonly RELEASES=(1e5166b 89519ed 0cd96f6 bbe34d13 7d84e73d 9ba2093d 8962cc07 64021b6c)
 
 # Its program is the one that the upgrade tests start from.
 # shellcheck disable=SC2034 # read by the scripts that source this one
-readonly LAST_RELEASE=64021b6c
+readonly LAST_RELEASE=${RELEASES[-1]}
 
 # unpack_release DIR RELEASE: its sources, with the current time, so that Cargo takes no earlier build for theirs.
 unpack_release() {

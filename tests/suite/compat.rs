@@ -1,35 +1,35 @@
-//! Compatibility with released binaries. The tests check this build against recordings, and do not
-//! need the old binaries.
+//! Compatibility with releases. The tests check this build against recordings, and do not need the
+//! releases' programs.
 //!
 //! | directory | contents |
 //! |---|---|
-//! | `compat/merged` | the contract and the API responses that any release has promised |
+//! | `compat/interfaces` | what the last release documents, and the intended [`breaks`] of that |
 //! | `compat/COMMIT` | the data directories, exports and journals that one release has written |
 //!
 //! To add a release:
 //!
 //! 1. Append its commit to `RELEASES` in `deploy/lib/released.sh`.
-//! 2. Build that commit, name the binary after it, and record. This adds lines to `merged`, and
-//!    removes none.
+//! 2. Record it. This adds its samples, replaces the interfaces, and empties the list of breaks.
 //!
 //!    ```text
-//!    export ROCKETMQ_TIMER_PROXY_TEST_RECORD=/path/to/COMMIT
-//!    cargo test --test suite compat:: -- --ignored --skip formats::
-//!    ./tests/run.sh --test combination journal::released:: -- --ignored
+//!    ./tests/run.sh --test suite --test combination -- --ignored --skip formats:: compat:: journal::released::
 //!    ```
-//! 3. Review the added lines. If one describes a passing state, remove it, and name it in
-//!    `depends_on_timing` in `compat/api.rs`.
+//! 3. Review the changes to the interfaces. If a line describes a passing state, remove it, and name
+//!    it in `depends_on_timing` in `compat/api.rs`. Name a new route that the manual does not show
+//!    in `INTERNAL_ROUTES`.
 //!
 //! If the release has a new disk format, also give it in `Samples` here, and in
 //! `tests/combination/journal/released.rs`, which checks the journals on a stock broker.
 
 mod api;
+mod breaks;
 pub(crate) mod contract;
 mod data;
 mod formats;
 pub(crate) mod http;
 mod openapi;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use crate::support::releases;
@@ -40,9 +40,32 @@ const FIRST_WITH_SAMPLES: &str = "89519ed";
 const FIRST_WITH_SERIES: &str = "de0b82c3";
 const FIRST_WITH_SERIES_PAUSES: &str = "8962cc07";
 
-/// A file of the recordings that all releases share.
-fn merged_file(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/compat/merged").join(name)
+/// The manual does not show them. The upgrade tests cover those that peers use.
+const INTERNAL_ROUTES: [&str; 11] = [
+    "/api/v1/cancels",
+    "/api/v1/copies",
+    "/api/v1/copies/cancelled",
+    "/api/v1/import/check",
+    "/api/v1/journal/acknowledge",
+    "/api/v1/names",
+    "/api/v1/overrides",
+    "/api/v1/peers/introduction",
+    "/api/v1/peers/presence",
+    "/api/v1/recall",
+    "/api/v1/transactions",
+];
+
+fn interfaces_file(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/suite/compat/interfaces").join(name)
+}
+
+/// Paragraphs of a name and its indented lines.
+fn parse_paragraphs(text: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let parse = |paragraph: &str| {
+        let mut lines = paragraph.lines().map(|line| line.trim().to_owned());
+        Some((lines.next()?, lines.collect()))
+    };
+    text.split("\n\n").filter_map(parse).collect()
 }
 
 fn read(path: &Path) -> String {
@@ -90,4 +113,20 @@ impl Samples {
         std::fs::create_dir_all(&self.dir).unwrap();
         std::fs::write(self.path(file), text).unwrap();
     }
+}
+
+/// The other tests find the samples by these lists, and fail if a file is missing.
+#[test]
+fn no_release_has_samples_that_the_tests_leave_out() {
+    let root = releases::samples_of("");
+    let entries = std::fs::read_dir(&root).unwrap().map(|entry| entry.unwrap().file_name());
+    let mut commits = BTreeSet::from_iter(entries.map(|name| name.into_string().unwrap()));
+    commits.retain(|name| name.chars().all(|it| it.is_ascii_hexdigit()));
+    let mut checked = BTreeSet::from_iter(releases::since(FIRST_WITH_SAMPLES));
+    checked.insert(FIRST_WITH_SERIES);
+    assert_eq!(Vec::from_iter(&commits), Vec::from_iter(checked));
+
+    let series = commits.iter().map(|commit| Samples::series_of(commit).dir);
+    let checked = Samples::all_series().map(|samples| samples.dir);
+    assert_eq!(BTreeSet::from_iter(series.filter(|dir| dir.exists())), checked.collect());
 }

@@ -48,6 +48,18 @@ struct Manifest {
     broker_address: String,
     /// Only the pending messages.
     messages: Vec<PendingMessage>,
+    /// Since 0.6.0.
+    #[serde(default)]
+    completed: Vec<CompletedMessage>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct CompletedMessage {
+    case: String,
+    side: Side,
+    id: String,
+    state: String,
+    ended_by: Value,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -58,6 +70,9 @@ struct PendingMessage {
     id: String,
     due_ms: i64,
     content: Content,
+    /// Since 0.6.0.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    rescheduled_by: Value,
 }
 
 /// What a consumer must receive unchanged.
@@ -109,11 +124,18 @@ fn check_release(samples: &Path, format: u64) {
     replace_broker_address(&group.data_dir(B), &manifest.broker_address, &cluster.broker());
     // No other test uses this address, so the directory's own broker port is free.
     group.members[B].settings.listen = "127.31.9.4:0".to_owned();
+    // The samples age.
+    [A, B].into_iter().for_each(|side| group.set_flag(side, "--history", "3660d"));
 
     group.start_both();
     assert_recovered(&group, A, 1);
     // After a takeover, its messages would be from the journal instead of the directory.
     assert_recovered(&group, B, 0);
+    for CompletedMessage { case, side, id, state, ended_by } in &manifest.completed {
+        let row = find(&group, *side, id);
+        assert_eq!(row["state"], *state, "{case}: {row}");
+        assert_eq!(row["endedBy"], *ended_by, "{case}: {row}");
+    }
     let unknown = [A, B].map(|side| unknown_line(&group, side, &manifest.messages));
     assert_delivery(&group, &cluster, &manifest.messages);
     if format == 3 {
@@ -209,10 +231,11 @@ fn find(group: &Group, side: Side, name: &str) -> Value {
 /// The samples age, so a message that is not due yet is rescheduled, and any other just arrives.
 fn assert_delivery(group: &Group, cluster: &Cluster, messages: &[PendingMessage]) {
     let mut earliest_ms = BTreeMap::new();
-    for PendingMessage { case, side, id, due_ms, content } in messages {
+    for PendingMessage { case, side, id, due_ms, content, rescheduled_by } in messages {
         let row = find(group, *side, id);
         assert_eq!(row["uniqueKey"], content.key(), "{case}: {row}");
         assert_eq!(row["dueMs"], *due_ms, "{case}: {row}");
+        assert_eq!(row["rescheduledBy"], *rescheduled_by, "{case}: {row}");
         let now = now_ms();
         earliest_ms.insert(content.key(), now.min(*due_ms));
         if now < *due_ms {

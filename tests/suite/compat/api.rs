@@ -1,5 +1,5 @@
-//! Admin API responses keep the statuses, fields, types and enum values of each release. The same
-//! scenario runs against the released binary to record them, and against this build to check them.
+//! Admin API responses keep the statuses, fields, types and enum values of the last release. The
+//! same scenario runs against its binary to record them, and against this build to check them.
 
 mod journal;
 mod scenario;
@@ -9,28 +9,29 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use self::shape::Facts;
+use super::breaks::Breaks;
 use super::http::{Admin, Response, is_transient};
-use super::{merged_file, read};
+use super::{interfaces_file, parse_paragraphs, read};
 use crate::support::releases;
 
 /// The facts of each step.
 type Recording = BTreeMap<String, Facts>;
 
 struct Checker {
-    /// What the releases have promised.
+    /// What the release has promised.
     recorded: Recording,
+    breaks: Breaks,
     observed: Recording,
 }
 
 impl Checker {
-    fn new(scenario: Scenario) -> Self {
-        let recorded = parse(&read(&scenario.file()));
-        Self { recorded, observed: Recording::new() }
+    fn new(recorded: Recording) -> Self {
+        Self { recorded, breaks: Breaks::read(), observed: Recording::new() }
     }
 
     /// A request that is safe to repeat until background work has caught up.
     async fn read(&mut self, step: &str, admin: &Admin, request: &str) -> Response {
-        let matches = |it: &Response| self.lost(step, &shape::of_response(it)).is_empty();
+        let matches = |it: &Response| self.objections(step, &shape::of_response(it)).is_empty();
         let response = admin.poll(request, matches).await;
         self.check(step, request, &response);
         response
@@ -43,16 +44,16 @@ impl Checker {
         self.check(step, request, &response);
     }
 
-    fn lost(&self, step: &str, facts: &Facts) -> Vec<String> {
-        let lost = self.recorded.get(step).into_iter().flat_map(|it| it.difference(facts));
-        lost.filter(|it| !depends_on_timing(step, it)).cloned().collect()
+    fn objections(&self, step: &str, facts: &Facts) -> Vec<String> {
+        let recorded = self.recorded.get(step).into_iter().flatten();
+        recorded.filter_map(|it| self.breaks.objection(it, facts.contains(it))).collect()
     }
 
     fn check(&mut self, step: &str, request: &str, response: &Response) {
         let mut facts = shape::of_response(response);
         facts.retain(|fact| !depends_on_timing(step, fact));
-        let (lost, Response { status, body, .. }) = (self.lost(step, &facts), response);
-        assert!(lost.is_empty(), "{step} ({request}) lost {lost:#?}\nnow: {status} {body}");
+        let (objections, Response { status, body, .. }) = (self.objections(step, &facts), response);
+        assert!(objections.is_empty(), "{step} ({request}): {objections:#?}\nnow: {status} {body}");
         assert!(self.observed.insert(step.to_owned(), facts).is_none(), "duplicate step {step}");
     }
 }
@@ -62,8 +63,10 @@ fn depends_on_timing(step: &str, fact: &str) -> bool {
     match step {
         // The worker may begin a forced takeover before the response is built.
         "take over" if fact.contains(".unrecovered ") => true,
-        // A silent peer has no detail. The recorded one is that of a passing condition.
-        "peer down, status" => fact.starts_with("$.conditions[].detail "),
+        // The peer's condition appears with its next poll, and others pass.
+        "peer down, status" => {
+            fact.starts_with("$.conditions[].detail ") || fact.starts_with("$.conditions[].params.")
+        }
         // The first interval appears with the second sample of the metrics.
         "activity" => fact.starts_with("$.intervals[]"),
         _ => fact.starts_with("$.journals[].backfilling "),
@@ -80,9 +83,9 @@ enum Scenario {
 impl Scenario {
     fn file(self) -> PathBuf {
         match self {
-            Self::Single => merged_file("api.txt"),
-            Self::Peers => merged_file("api-peers.txt"),
-            Self::Journal => merged_file("api-journal.txt"),
+            Self::Single => interfaces_file("api.txt"),
+            Self::Peers => interfaces_file("api-peers.txt"),
+            Self::Journal => interfaces_file("api-journal.txt"),
         }
     }
 
@@ -95,15 +98,6 @@ impl Scenario {
     }
 }
 
-/// Paragraphs of a step's name and its indented facts.
-fn parse(text: &str) -> Recording {
-    let step = |paragraph: &str| {
-        let mut lines = paragraph.lines().map(|line| line.trim().to_owned());
-        (lines.next().unwrap(), lines.collect())
-    };
-    text.split("\n\n").map(step).collect()
-}
-
 fn format(recording: &Recording) -> String {
     let mut paragraphs = Vec::new();
     for (step, facts) in recording {
@@ -113,9 +107,9 @@ fn format(recording: &Recording) -> String {
     paragraphs.join("\n")
 }
 
-async fn check_releases(scenario: Scenario) {
+async fn check_release(scenario: Scenario) {
     let binary = Path::new(crate::BINARY);
-    let mut checker = Checker::new(scenario);
+    let mut checker = Checker::new(parse_paragraphs(&read(&scenario.file())));
     scenario.run(binary, &mut checker).await;
     for step in checker.recorded.keys() {
         assert!(checker.observed.contains_key(step), "the scenario skips {step}");
@@ -124,32 +118,30 @@ async fn check_releases(scenario: Scenario) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_of_a_single_proxy_stay_compatible() {
-    check_releases(Scenario::Single).await;
+    check_release(Scenario::Single).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_merged_from_peers_stay_compatible() {
-    check_releases(Scenario::Peers).await;
+    check_release(Scenario::Peers).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_with_a_journal_stay_compatible() {
-    check_releases(Scenario::Journal).await;
+    check_release(Scenario::Journal).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes into the source tree: see compat.rs"]
 async fn record() {
-    let (_, binary) = releases::to_record();
+    let binary = releases::last_binary();
     for scenario in [Scenario::Single, Scenario::Peers, Scenario::Journal] {
-        let [mut first, mut second] = [Checker::new(scenario), Checker::new(scenario)];
+        let [mut first, mut second] = [(); 2].map(|()| Checker::new(Recording::new()));
         scenario.run(&binary, &mut first).await;
         scenario.run(&binary, &mut second).await;
-        let mut merged = first.recorded;
-        for (step, facts) in first.observed {
-            assert_eq!(facts, second.observed[&step], "{step} depends on timing");
-            merged.entry(step).or_default().extend(facts);
+        for (step, facts) in &first.observed {
+            assert_eq!(*facts, second.observed[step], "{step} depends on timing");
         }
-        std::fs::write(scenario.file(), format(&merged)).unwrap();
+        std::fs::write(scenario.file(), format(&first.observed)).unwrap();
     }
 }

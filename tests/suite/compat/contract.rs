@@ -1,22 +1,21 @@
 //! The user-facing contract: command line, exit codes, ready line, endpoints and metrics.
-//! It is extracted from this build and compared with the snapshot in `snapshots/`.
-//!
-//! Additions are accepted like any snapshot change. Removals require deleting the line manually.
+//! It is extracted from this build, must include that of the last release, and is kept as a
+//! snapshot, from which the next release is recorded.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use clap::{Arg, Command};
 use prometheus_client::encoding::text::encode;
 use rocketmq_timer_proxy::cli;
 use rocketmq_timer_proxy::metrics::{Metrics, OfTopic, Why};
 
-use super::{merged_file, read};
+use super::breaks::Breaks;
+use super::{INTERNAL_ROUTES, interfaces_file, read};
 use crate::support::process::{ProxyProcess, Settings as Start};
 use crate::support::releases;
 
 const SNAPSHOT: &str = "tests/suite/compat/snapshots/suite__compat__contract__offered.snap";
-/// The sorted lines of all releases. Accepting or editing the snapshot does not change it.
+/// The lines of the last release. Accepting or editing the snapshot does not change it.
 const RELEASED: &str = "contract.txt";
 
 /// The prefix of each kind of snapshot line, and the impact of removing such a line.
@@ -43,48 +42,37 @@ fn released_contract_is_preserved() {
     collect_metrics(&mut contract);
     assert_eq!(contract.iter().collect::<BTreeSet<_>>().len(), contract.len(), "duplicate line");
 
-    let snapshot = read(&Path::new(env!("CARGO_MANIFEST_DIR")).join(SNAPSHOT));
-    let released = read(&merged_file(RELEASED));
-    let recorded: BTreeSet<_> = snapshot_lines(&snapshot).chain(released.lines()).collect();
     // Making a required argument optional is backward compatible.
     let satisfies =
         |current: &String, line: &str| current == line || current.replace(['[', ']'], "") == line;
-    let lost: Vec<_> = recorded
-        .into_iter()
-        .filter(|line| !contract.iter().any(|current| satisfies(current, line)))
-        .map(|line| {
-            let kind = KINDS.iter().find(|(kind, _)| line.starts_with(kind));
-            format!("  {line}\n    {}", kind.map_or("users rely on it", |(_, impact)| impact))
-        })
-        .collect();
-    assert!(
-        lost.is_empty(),
-        "this build removes parts of the released contract:\n{}\nRestore them or, for a breaking \
-         release, delete the lines from {SNAPSHOT} and tests/suite/compat/merged/{RELEASED}.",
-        lost.join("\n")
-    );
+    let breaks = Breaks::read();
+    let objection = |line: &str| {
+        let is_kept = contract.iter().any(|current| satisfies(current, line));
+        let objection = breaks.objection(line, is_kept)?;
+        let kind = KINDS.iter().find(|(kind, _)| !is_kept && line.starts_with(kind));
+        Some(kind.map_or(objection.clone(), |(_, impact)| format!("{objection} ({impact})")))
+    };
+    let objections = Vec::from_iter(read(&interfaces_file(RELEASED)).lines().filter_map(objection));
+    assert!(objections.is_empty(), "{objections:#?}");
     insta::assert_snapshot!("offered", contract.join("\n"));
 }
 
-/// The lines after the header.
-fn snapshot_lines(snapshot: &str) -> impl Iterator<Item = &str> {
-    snapshot.splitn(3, "---\n").nth(2).expect("a snapshot").lines()
-}
-
-/// Adds the snapshot of the release's commit to the released contract.
+/// Takes the contract from the snapshot of the release's commit.
 #[test]
 #[ignore = "writes into the source tree: see compat.rs"]
 fn record() {
-    let (commit, _) = releases::to_record();
     let output = std::process::Command::new("git")
-        .args(["show", &format!("{commit}:{SNAPSHOT}")])
+        .args(["show", &format!("{}:{SNAPSHOT}", releases::last())])
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
     let snapshot = String::from_utf8(output.stdout).unwrap();
-    let released = read(&merged_file(RELEASED));
-    let lines: BTreeSet<_> = released.lines().chain(snapshot_lines(&snapshot)).collect();
-    std::fs::write(merged_file(RELEASED), Vec::from_iter(lines).join("\n") + "\n").unwrap();
+    let after_header = snapshot.splitn(3, "---\n").nth(2).expect("a snapshot");
+    let is_internal =
+        |line: &str| line.strip_prefix("page ").is_some_and(|it| INTERNAL_ROUTES.contains(&it));
+    let lines = BTreeSet::from_iter(after_header.lines().filter(|line| !is_internal(line)));
+    std::fs::write(interfaces_file(RELEASED), Vec::from_iter(lines).join("\n") + "\n").unwrap();
+    Breaks::clear();
 }
 
 // === The command line ===

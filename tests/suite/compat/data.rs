@@ -1,19 +1,23 @@
 //! Data directories and export files of each release load completely, and their messages are
 //! delivered once, intact, in order, never early, and with a signature that the broker accepts.
 
+mod format_2;
 mod record;
 mod series;
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use rocketmq_timer_proxy::app::App;
 use rocketmq_timer_proxy::clock::{Alarm, Clock, EpochMs, ManualClock, SystemClock};
 use rocketmq_timer_proxy::config::{BrokerPorts, Settings};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use tempfile::TempDir;
 
 use super::Samples;
@@ -31,6 +35,10 @@ use crate::support::with_timeout;
 const FLAG: i32 = 7;
 /// The born time that `send_v2` gives a message.
 const BORN_MS: EpochMs = 1_700_000_000_000;
+/// The fields of a message that say who has changed it, and how.
+const CHANGE_FIELDS: [&str; 4] = ["endedAs", "endedBy", "rescheduled", "rescheduledBy"];
+/// The name server of the cluster that has the migrated message.
+const NEW_CLUSTER: &str = "new-cluster:9876";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Setup {
@@ -72,6 +80,12 @@ struct Manifest {
     /// The quota that an operator has set for [`TOPIC`].
     #[serde(skip_serializing_if = "Option::is_none")]
     quota: Option<u64>,
+}
+
+impl Manifest {
+    fn read(samples: &Samples, setup: Setup) -> Self {
+        serde_json::from_str(&samples.read(&setup.file("manifest.json"))).unwrap()
+    }
 }
 
 /// A half message for [`TOPIC`] and [`QUEUE`], as the broker had it.
@@ -126,6 +140,9 @@ struct Message {
     /// Since 0.5.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     series: Option<series::State>,
+    /// Those of the [`CHANGE_FIELDS`] that it has. Since 0.6.0.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    changes: Map<String, Value>,
 }
 
 fn body_of(name: &str) -> Vec<u8> {
@@ -137,6 +154,22 @@ fn write_acl_files(dir: &Path) -> PathBuf {
     fs::write(dir.join("plain_acl.yml"), acl_file()).unwrap();
     fs::write(dir.join("secret"), Account::ShopProxy.secret()).unwrap();
     dir.join("secret")
+}
+
+/// Creates `dir/data`, as if the release had just written it in front of `cluster`.
+fn unpack(archive: &Path, dir: &Path, manifest: &Manifest, cluster: &Model) {
+    let mut tar = Command::new("tar");
+    assert!(
+        tar.args(["--touch", "-xzf"]).arg(archive).current_dir(dir).status().unwrap().success()
+    );
+    let address = cluster.address().to_string();
+    replace_broker_address(&dir.join("data"), &manifest.broker_address, &address);
+}
+
+/// A loopback address on which the recorded broker port is free.
+fn unused_ip() -> Ipv4Addr {
+    static NEXT: AtomicU32 = AtomicU32::new(Ipv4Addr::new(127, 31, 10, 1).to_bits());
+    Ipv4Addr::from_bits(NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Manual wall time, real timeouts.
@@ -171,26 +204,19 @@ struct Replay {
 impl Replay {
     async fn start(samples: &Samples, setup: Setup, archive: Option<PathBuf>) -> Self {
         println!("{}", samples.path(&setup.file("*")).display());
-        let manifest = samples.read(&setup.file("manifest.json"));
-        let manifest: Manifest = serde_json::from_str(&manifest).unwrap();
+        let manifest = Manifest::read(samples, setup);
         let clock = ManualClock::new(manifest.killed_ms);
         let cluster = model_cluster::start_with(setup != Setup::NoAcl, clock.clone());
         cluster.restore_half_messages(manifest.halves.iter().map(HalfMessage::to_record));
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         if let Some(archive) = archive {
-            let mut tar = Command::new("tar");
-            assert!(tar.arg("-xzf").arg(archive).current_dir(&dir).status().unwrap().success());
+            unpack(&archive, dir.path(), &manifest, &cluster);
             let format = fs::read_to_string(data.join("FORMAT")).unwrap();
-            assert_eq!(
-                serde_json::from_str::<serde_json::Value>(&format).unwrap()["format"],
-                samples.format
-            );
-            replace_broker_address(&data, &manifest.broker_address, &cluster.address().to_string());
+            assert_eq!(serde_json::from_str::<Value>(&format).unwrap()["format"], samples.format);
         }
         let mut settings = Settings::new(&cluster.namesrv_address()).unwrap();
-        // No other test uses this address, so the recorded broker port is free.
-        settings.listen = ([127, 31, 9, 3], 0).into();
+        settings.listen = (unused_ip(), 0).into();
         settings.advertise = settings.listen.ip().to_string();
         settings.admin.set_port(0);
         settings.broker_ports = BrokerPorts::Any;
@@ -223,6 +249,12 @@ impl Replay {
         let [one] = &found["messages"].as_array().unwrap()[..] else { panic!("{path}: {found}") };
         assert_eq!(one["state"], message.state, "{found}");
         assert_eq!(one["dueMs"], message.due_ms, "{found}");
+        for (field, value) in &message.changes {
+            assert_eq!(one[field], *value, "{field}: {found}");
+        }
+        if message.state == "moved" {
+            assert!(one["why"].as_str().unwrap().contains(NEW_CLUSTER), "{found}");
+        }
     }
 
     fn import(&self, file: &Path) {

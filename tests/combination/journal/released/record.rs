@@ -4,10 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use serde_json::json;
 use test_support::releases;
 
 use super::{
-    ARCHIVE, Content, LIMITED_TOPIC, MANIFEST, Manifest, PendingMessage, create_group, find, run,
+    ARCHIVE, CompletedMessage, Content, LIMITED_TOPIC, MANIFEST, Manifest, PendingMessage,
+    create_group, find, run,
 };
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
@@ -28,6 +30,7 @@ struct Recorder {
     group: Group,
     producer: Producer,
     pending: Vec<(&'static str, Side, Index)>,
+    completed: Vec<CompletedMessage>,
 }
 
 impl Recorder {
@@ -77,19 +80,28 @@ impl Recorder {
         for index in [to_cancel, batch + 1] {
             assert_eq!(self.producer.cancel(side, By::Id, index), "never");
         }
+        self.note_completed("cancelled", side, self.producer.messages[batch + 1].id.clone());
+        self.migrate(side);
         let half = self.send(side, Kind::Half, NEAR);
         self.producer.end(Some(side), half, Decision::Commit);
         self.pending.push(("committed", side, half));
 
         // These leave a transient record and a floor.
         let mut sender = NamedSender::new(&self.group);
+        let mut ids = Vec::new();
         for mode in ["replace", "replace", "cancel"] {
-            let mut message = named("job", mode, FAR);
+            let mut message = named("job", mode, NEAR);
             message.set("UNIQ_KEY", format!("named-{}", message.key()));
             let response = sender.send(side, Kind::Single, &[message]);
             assert_eq!(response.code, OK, "{response:?}");
+            ids.push(response.get("msgId").to_owned());
         }
         drop(sender);
+        // A journal has no history of replaced messages.
+        if side == B {
+            self.note_completed("replaced", side, ids[0].clone());
+        }
+        self.note_completed("cancelled by name", side, ids[1].clone());
 
         let delivered = self.send(side, Kind::Single, 500);
         let id = &self.producer.messages[delivered].id;
@@ -97,6 +109,29 @@ impl Recorder {
         poll_until(TIMEOUT, || "a delivery".into(), is_delivered);
         let path = format!("rates?topic={LIMITED_TOPIC}");
         assert_eq!(self.group.api(side, "PUT", &path, r#"{"perSecond": 5}"#).status, 200);
+    }
+
+    /// Makes the requests of `migrate` for a new message.
+    fn migrate(&mut self, side: Side) {
+        let index = self.send(side, Kind::Single, NEAR);
+        let id = self.producer.messages[index].id.clone();
+        let row = find(&self.group, side, &id);
+        let messages = [json!({"id": row["id"], "dueMs": row["dueMs"]})];
+        let request = json!({"to": "new:9876", "messages": messages}).to_string();
+        let reserved = self.group.api(side, "POST", "migration/reserve", &request).json();
+        let report =
+            json!({"reservation": reserved["reservation"], "moved": [row["id"]], "kept": []});
+        let response = self.group.api(side, "POST", "migration/complete", &report.to_string());
+        assert_eq!(response.status, 200, "{response:?}");
+        self.note_completed("migrated", side, id);
+    }
+
+    fn note_completed(&mut self, case: &str, side: Side, id: String) {
+        let mut row = find(&self.group, side, &id);
+        let state = row["state"].as_str().unwrap().to_owned();
+        assert!(state == "moved" || row["endedBy"].is_object(), "{case}: {row}");
+        let (case, ended_by) = (case.to_owned(), row["endedBy"].take());
+        self.completed.push(CompletedMessage { case, side, id, state, ended_by });
     }
 
     fn describe(&self, case: &str, side: Side, index: Index) -> PendingMessage {
@@ -110,6 +145,7 @@ impl Recorder {
             id: row["id"].as_str().unwrap().to_owned(),
             due_ms: row["dueMs"].as_i64().unwrap(),
             content: Content::of(&record),
+            rescheduled_by: row["rescheduledBy"].clone(),
         }
     }
 
@@ -138,14 +174,15 @@ fn archive(cluster: &Cluster, data_dir: &Path, file: &Path) {
 #[test]
 #[ignore = "writes into the source tree: see tests/suite/compat.rs"]
 fn record() {
-    let (commit, binary) = releases::to_record();
-    let samples = releases::samples_of(&commit);
+    let (commit, binary) = (releases::last(), releases::last_binary());
+    let samples = releases::samples_of(commit);
     let cluster = Cluster::start("4.9.7");
     let mut group = create_group(&cluster);
     for member in &mut group.members {
         member.settings.binary.clone_from(&binary);
     }
-    let mut recorder = Recorder { producer: group.producer(), group, pending: Vec::new() };
+    let (pending, completed) = Default::default();
+    let mut recorder = Recorder { producer: group.producer(), group, pending, completed };
     recorder.producer.body = Some(b"\xff\0 a body".to_vec());
     let data_dir = recorder.group.data_dir(B);
     let mut messages = Vec::new();
@@ -166,7 +203,8 @@ fn record() {
     }
     fs::create_dir_all(&samples).unwrap();
     archive(&cluster, &data_dir, &samples.join(ARCHIVE));
-    let manifest = Manifest { broker_address: cluster.broker(), messages };
+    let manifest =
+        Manifest { broker_address: cluster.broker(), messages, completed: recorder.completed };
     let text = serde_json::to_string_pretty(&manifest).unwrap();
     fs::write(samples.join(MANIFEST), text + "\n").unwrap();
 }

@@ -62,7 +62,7 @@ async fn check_forced_takeover(cluster: &Model, standby: &Admin, checker: &mut C
     let of_a_newer_version = |offset: u64| [b"RTPJ\xff\xff", &offset.to_be_bytes()[..]].concat();
     cluster.append("RTP_JOURNAL_a", of_a_newer_version);
     await_journal(standby, "a", |it| it["problems"][0].is_string()).await;
-    let local = standby.with_header("x-timer-proxy-peer: 1");
+    let local = standby.with_header("x-timer-proxy-peer: 2");
     checker.read("journal when blocked", &local, "GET /api/v1/journal").await;
     checker.write("take over", standby, "POST /api/v1/journal/takeover?name=a").await;
     await_journal(standby, "a", |it| it["role"] == "owner" && it["compacted"].is_string()).await;
@@ -78,7 +78,7 @@ async fn await_journal(admin: &Admin, name: &str, condition: impl Fn(&Value) -> 
         let mut rows = body["journals"].as_array().into_iter().flatten();
         rows.any(|row| row["journal"] == name && condition(row))
     };
-    let local = admin.with_header("x-timer-proxy-peer: 1");
+    let local = admin.with_header("x-timer-proxy-peer: 2");
     let response = local.poll("GET /api/v1/journal", is_met).await;
     assert!(is_met(&response), "{name}: {response:?}");
 }

@@ -39,7 +39,6 @@ const READS: &[(&str, &str)] = &[
     ("activity", "GET /api/v1/activity"),
     ("access", "GET /api/v1/access"),
     ("peers", "GET /api/v1/peers"),
-    ("overrides", "GET /api/v1/overrides"),
     ("handoff", "GET /api/v1/handoff"),
     ("journal when disabled", "GET /api/v1/journal"),
     ("bad parameter", "GET /api/v1/timers?limit=x"),
@@ -63,7 +62,6 @@ const WRITES: &[(&str, &str)] = &[
     ("resume", "DELETE /api/v1/pauses?topic=Paused"),
     ("cancel parked", "DELETE /api/v1/timers/PARKED"),
     ("redrive", "POST /api/v1/parked/redrive?topic=Rejected"),
-    ("recall by a client", r#"POST /api/v1/recall {"topic": "Orders", "key": "D"}"#),
     ("resolve no handoff", "POST /api/v1/handoff/resolve?owner=source"),
     ("remove an unknown peer", "DELETE /api/v1/peers?address=unknown"),
     ("retire when disabled", "POST /api/v1/journal/retire?name=a"),
@@ -113,8 +111,6 @@ pub(super) async fn run(binary: &Path, has_peers: bool, checker: &mut Checker) {
     for (step, request) in READS {
         checker.read(step, admin, request).await;
     }
-    let overrides = admin.call("GET /api/v1/overrides").await.body;
-    checker.write("merge overrides", admin, &format!("PUT /api/v1/overrides {overrides}")).await;
     for (step, request) in WRITES {
         checker.write(step, admin, request).await;
     }
@@ -179,7 +175,7 @@ async fn populate(proxies: &[Proxy], checker: &mut Checker) {
         proxy.send(message("Bulk", "BULK", HOUR)).await;
     }
     for proxy in proxies {
-        let local = proxy.admin.with_header("x-timer-proxy-peer: 1");
+        let local = proxy.admin.with_header("x-timer-proxy-peer: 2");
         for (_, name) in due {
             let state = format!(r#""state":"{}""#, name.to_lowercase());
             local.wait_for(&format!("GET /api/v1/timers/{name}"), &state).await;
@@ -216,18 +212,12 @@ async fn check_series_and_quotas(proxy: &Proxy, checker: &mut Checker) {
     checker.write("remove quota", admin, &format!("DELETE {QUOTA}")).await;
 }
 
-/// What proxies of different releases exchange during an upgrade.
 async fn check_transfers(admin: &Admin, other: &Proxy, checker: &mut Checker) {
     let page = checker.read("export", admin, "GET /api/v1/export?topic=Orders&limit=1").await;
     let import = format!("POST /api/v1/import {}", page.body);
     checker.write("import", &other.admin, &import).await;
     checker.write("import again", &other.admin, &import).await;
     checker.write("import a bad line", &other.admin, "POST /api/v1/import {}\n").await;
-    let peer = admin.with_header("x-timer-proxy-peer: 1");
-    for key in ["D", "DELIVERED", "UNKNOWN"] {
-        let recall = format!(r#"POST /api/v1/recall {{"topic": "Orders", "key": "{key}"}}"#);
-        checker.write(&format!("recall {key}"), &peer, &recall).await;
-    }
     checker
         .write("evacuate", admin, &format!("POST /api/v1/evacuate?to={}", other.process.admin))
         .await;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use crate::compat::INTERNAL_ROUTES;
 use crate::compat::http::Response;
 
 pub(super) type Facts = BTreeSet<String>;
@@ -24,6 +25,10 @@ const ENUMS: [&str; 11] = [
     ".replication",
 ];
 
+/// Those that the manual shows. The others are for peers.
+const HEADERS: [&str; 3] =
+    ["x-timer-proxy-ended-series", "x-timer-proxy-next", "x-timer-proxy-partial"];
+
 pub(super) fn of_response(response: &Response) -> Facts {
     let mut facts = Facts::from([format!("status {}", response.status)]);
     for (name, value) in &response.headers {
@@ -31,11 +36,8 @@ pub(super) fn of_response(response: &Response) -> Facts {
             // Errors may gain the specific type: they lose it when they are merged from peers.
             facts.insert(format!("content-type {}", value.replace("problem+", "")));
             facts.insert(format!("content-type {value}"));
-        } else if name.starts_with("x-timer-proxy") {
+        } else if HEADERS.contains(&name.as_str()) {
             facts.insert(format!("header {name}"));
-            if let Ok(object @ Value::Object(_)) = serde_json::from_str(value) {
-                add_value(&format!("header {name}"), &object, &mut facts);
-            }
         }
     }
     match serde_json::from_str::<Value>(&response.body) {
@@ -72,7 +74,8 @@ fn add_value(path: &str, value: &Value, facts: &mut Facts) {
 
 /// Covers the parameters, fields and enum values that the scenarios do not produce.
 fn add_openapi(document: &Value, facts: &mut Facts) {
-    for (path, methods) in members(&document["paths"]) {
+    let routes = members(&document["paths"]);
+    for (path, methods) in routes.filter(|(path, _)| !INTERNAL_ROUTES.contains(&path.as_str())) {
         for (method, operation) in members(methods) {
             for parameter in items(&operation["parameters"]) {
                 let at = format!("{method} {path} ?{}", parameter["name"].as_str().unwrap());
@@ -90,7 +93,8 @@ fn add_schema(path: &str, schema: &Value, document: &Value, facts: &mut Facts) {
         return add_schema(path, document.pointer(&reference[1..]).unwrap(), document, facts);
     }
     let kinds = items(&schema["type"]).chain([&schema["type"]]).filter_map(Value::as_str);
-    facts.extend(kinds.map(|kind| format!("{path} {kind}")));
+    // A field that is never null breaks no client that expects null.
+    facts.extend(kinds.filter(|kind| *kind != "null").map(|kind| format!("{path} {kind}")));
     facts.extend(items(&schema["enum"]).map(|value| format!("{path} = {value}")));
     for alternative in ["anyOf", "oneOf", "allOf"].into_iter().flat_map(|kind| items(&schema[kind]))
     {

@@ -4,8 +4,12 @@ use std::path::Path;
 use std::process::Command;
 
 use rocketmq_timer_proxy::clock::{Clock, SystemClock};
+use serde_json::{Value, json};
 
-use super::{FLAG, HalfMessage, Manifest, Message, Setup, body_of, write_acl_files};
+use super::{
+    CHANGE_FIELDS, FLAG, HalfMessage, Manifest, Message, NEW_CLUSTER, Setup, body_of,
+    write_acl_files,
+};
 use crate::compat::Samples;
 use crate::compat::http::Admin;
 use crate::model_cluster::{self, QUEUE, TOPIC};
@@ -37,6 +41,9 @@ const EARLY: &[Sample] = &[
     ("transaction-far", "TIMER_DELAY_SEC", 4 * HOUR),
     ("transaction-checked-back", "TIMER_DELIVER_MS", 5 * HOUR),
     ("transaction-delivered", "TIMER_DELAY_SEC", 3),
+    ("far-moved", "TIMER_DELAY_SEC", 8 * HOUR),
+    ("named-replaced", "TIMER_DELAY_SEC", 9 * HOUR),
+    ("client-cancelled", "TIMER_DELAY_SEC", 10 * HOUR),
 ];
 /// Held by another proxy, exported there and imported here.
 const IMPORTED: &[Sample] =
@@ -46,6 +53,7 @@ const LATE: &[Sample] = &[
     ("far-in-log", "TIMER_DELAY_SEC", 7 * HOUR),
     ("near-level", "DELAY", 5),
     ("transaction-near", "TIMER_DELAY_SEC", 100),
+    ("named-newest", "TIMER_DELAY_SEC", 11 * HOUR),
 ];
 const CHANGES: [&str; 5] = [
     "DELETE /api/v1/timers/near-cancelled",
@@ -82,7 +90,10 @@ impl Recorder {
         let mut producer = self.setup.producer(&proxy.namesrv).await;
         for &(name, property, value) in samples {
             let is_transaction = name.starts_with("transaction");
-            if self.setup == Setup::SenderSigned && (is_transaction || property == "DELAY") {
+            let is_named = name.starts_with("named");
+            let needs_account =
+                is_transaction || is_named || name.starts_with("client") || property == "DELAY";
+            if self.setup == Setup::SenderSigned && needs_account {
                 continue;
             }
             let is_absolute = property.contains("DELIVER");
@@ -93,6 +104,9 @@ impl Recorder {
             );
             if is_transaction {
                 properties.push_str("TRAN_MSG\u{1}true\u{2}PGROUP\u{1}group\u{2}");
+            }
+            if is_named {
+                properties.push_str("SCHEDULE_NAME\u{1}job\u{2}");
             }
             let mut send = send_v2(TOPIC, QUEUE, &properties, body_of(name));
             send.header.ext.set("h".into(), FLAG.to_string().into());
@@ -113,21 +127,29 @@ impl Recorder {
     async fn manifest(&self, admin: &Admin) -> Manifest {
         let mut messages = Vec::new();
         for &(name, half) in &self.sent {
-            let state = ["delivered", "cancelled"].into_iter().find(|end| name.ends_with(end));
-            let state = state.unwrap_or("pending").to_owned();
+            let state = match name.rsplit('-').next() {
+                Some("replaced") => "cancelled",
+                Some(end @ ("delivered" | "cancelled" | "moved")) => end,
+                _ => "pending",
+            };
             let request = format!("GET /api/v1/timers/{name}");
             let found = admin.wait_for(&request, &format!(r#""state":"{state}""#)).await.json();
             let id = found["messages"][0]["id"].as_str().unwrap().to_owned();
             let due_ms = found["messages"][0]["dueMs"].as_i64().unwrap();
             let has_lost_flag = name.ends_with("checked-back");
+            let mut changes = found["messages"][0].as_object().unwrap().clone();
+            changes.retain(|field, value| CHANGE_FIELDS.contains(&&**field) && !value.is_null());
+            assert_eq!(changes.contains_key("endedBy"), state == "cancelled", "{found}");
+            assert_eq!(changes.contains_key("rescheduledBy"), name.starts_with("resch"), "{found}");
             messages.push(Message {
                 name: name.to_owned(),
                 id,
-                state,
+                state: state.to_owned(),
                 due_ms,
                 half,
                 has_lost_flag,
                 series: None,
+                changes,
             });
         }
         Manifest {
@@ -159,7 +181,13 @@ async fn record_setup(samples: &Samples, binary: &Path, setup: Setup) {
     for request in CHANGES {
         admin.ok(request).await;
     }
+    if setup != Setup::SenderSigned {
+        let cancel = send_v2(TOPIC, QUEUE, "TIMER_DEL_UNIQKEY\u{1}client-cancelled", "body");
+        setup.producer(&proxy.namesrv).await.call(cancel).await;
+    }
+    migrate(&admin, "far-moved").await;
     proxy.restart_gracefully();
+    proxy.settle();
     recorder.send(&proxy, LATE).await;
 
     samples.write(&setup.file("export.jsonl"), &run_command(&proxy, &["export"]));
@@ -167,6 +195,16 @@ async fn record_setup(samples: &Samples, binary: &Path, setup: Setup) {
     samples.write(&setup.file("manifest.json"), &(manifest + "\n"));
     proxy.kill();
     archive(&dir.path().join("data"), &samples.path(&setup.file("data.tar.gz")));
+}
+
+/// Makes the requests of `migrate` for one message.
+async fn migrate(admin: &Admin, name: &str) {
+    let found = admin.ok(&format!("GET /api/v1/timers/{name}")).await.json();
+    let [id, due_ms]: [&Value; 2] = ["id", "dueMs"].map(|field| &found["messages"][0][field]);
+    let request = json!({"to": NEW_CLUSTER, "messages": [{"id": id, "dueMs": due_ms}]});
+    let reserved = admin.ok(&format!("POST /api/v1/migration/reserve {request}")).await.json();
+    let report = json!({"reservation": reserved["reservation"], "moved": [id], "kept": []});
+    admin.ok(&format!("POST /api/v1/migration/complete {report}")).await;
 }
 
 /// Runs a command of the proxy's binary against it, and returns the output.
@@ -191,8 +229,8 @@ pub(super) fn archive(data: &Path, archive: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes into the source tree: see compat.rs"]
 async fn record() {
-    let (commit, binary) = releases::to_record();
-    let samples = Samples::of(&commit);
+    let (commit, binary) = (releases::last(), releases::last_binary());
+    let samples = Samples::of(commit);
     for setup in Setup::ALL {
         record_setup(&samples, &binary, setup).await;
     }

@@ -99,6 +99,7 @@ async fn write_directory_and_export(samples: &Samples, binary: &Path) {
     register(&cluster, &proxy, EARLY).await;
     until("a slot file", || data.join("far/0000000001.slot").exists()).await;
     proxy.restart_gracefully();
+    proxy.settle();
     let messages = finish(&cluster, &proxy).await;
     samples.write(EXPORT, &run_command(&proxy, &["export"]));
     proxy.kill();
@@ -134,8 +135,8 @@ async fn write_journal(samples: &Samples, binary: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes into the source tree: see compat.rs"]
 async fn record() {
-    let (commit, binary) = releases::to_record();
-    let samples = Samples::series_of(&commit);
+    let (commit, binary) = (releases::last(), releases::last_binary());
+    let samples = Samples::series_of(commit);
     write_directory_and_export(&samples, &binary).await;
     write_journal(&samples, &binary).await;
 }
