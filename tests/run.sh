@@ -23,12 +23,13 @@ For each change (CI runs the first three):
   (none)*       7 min  Unit tests, the journal's simulation, the suite against mock brokers, crash tests,
                        and the main paths on a stock 4.9.7 cluster with the Java client.
   --rest       10 min  Features and faults in combination, pairs and journals, other clients and brokers,
-                       the console, the packages, earlier releases as peers, the bench command, and
-                       the main paths with the timeouts of a release build.
-  lint          2 min  Format, clippy, shellcheck, ESLint, ruff, the manual's links, and the library's
-                       compatibility with the last release. "lint --write" also formats the console.
+                       the console, the packages, the rolling upgrade from the last release (which it builds once),
+                       the bench command, and the main paths with the timeouts of a release build.
+  lint          2 min  Format, clippy, shellcheck, ESLint, ruff, and the manual's links.
+                       "lint --write" also formats the console.
   stress [FILTER]      Provokes races in these tests. Run it for those that you change. Has its own --help.
   --test NAME, --lib   Runs cargo test with these arguments: --test combination journal::
+                       For --lib, suite, crash and allocations, it installs only the compilers.
 
 Every night:
   extended*    12 min  The long tests that CI leaves out: more seeds, clients and brokers, a DLedger failover,
@@ -195,8 +196,7 @@ main() {
         alerts) cargo_test --test combination -- --include-ignored --test-threads "${jobs:-8}" "alerts::${2:-}" ;;
         operations)
             prepare_operations
-            cargo_test --test combination -- --ignored --nocapture --test-threads "${jobs:-2}" \
-                "journal::operations::${2:-}" "journal::names::upgrade::${2:-}" "journal::directed::readiness::${2:-}"
+            cargo_test --test combination -- --ignored --nocapture --test-threads "${jobs:-2}" "journal::operations::${2:-}"
             ;;
         *) cargo_test "$@" ;;
     esac

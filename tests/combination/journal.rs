@@ -108,7 +108,7 @@ struct Group {
     lease: Duration,
     /// The times at which a delivery may go unrecorded, and so be repeated.
     faults: Vec<Range<i64>>,
-    /// Whether a proxy has come back with changes that it had not journaled, or runs 0cd96f6.
+    /// Whether a proxy has come back with changes that it had not journaled.
     may_repeat_commits: bool,
     /// They make restarts quick, but limit the size of a message.
     has_small_segments: bool,

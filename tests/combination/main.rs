@@ -29,8 +29,8 @@
 //! | `PAIRWISE` | `full` runs all pairs under every proxy configuration against stock brokers |
 //!
 //! A seed fixes the configuration and the steps, but not the timing, so a race may need several
-//! runs to recur. `tests/run.sh` provides the jars for the `stock` tests and the older binary for
-//! `pair::directed::mixed`, and the browser for `console`.
+//! runs to recur. `tests/run.sh` provides the jars for the `stock` tests, the last release for the
+//! upgrades, and the browser for `console`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 #![allow(clippy::disallowed_methods, reason = "real processes run on the real clock")]
@@ -46,7 +46,6 @@ mod endpoint;
 mod generator;
 mod journal;
 mod ledger;
-mod older_peers;
 mod pair;
 mod producer;
 mod proxy;
@@ -59,7 +58,7 @@ mod timeouts;
 
 use test_support::{
     accounts, browser, child_guard, clock, cluster, command, fault, http, model, ports, process,
-    seed, tls as certificates, variable, wire,
+    releases, seed, tls as certificates, variable, wire,
 };
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");

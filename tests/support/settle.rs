@@ -1,8 +1,6 @@
 //! Waits until proxies have finished their background work, by the list `unfinished` of their
 //! status.
 
-mod earlier_release;
-
 use std::cell::RefCell;
 
 use serde_json::Value;
@@ -29,7 +27,6 @@ pub struct AdminServer {
 }
 
 /// One proxy's report about itself.
-#[derive(Default)]
 struct Report {
     unfinished: Vec<Value>,
     queues: Vec<Value>,
@@ -59,18 +56,13 @@ impl AdminServer {
 
     fn report(&self) -> Result<Report, String> {
         let response = self.get("/api/v1/status")?;
-        match response.status {
-            200 => {}
-            // The first release has no status.
-            404 => return Ok(Report::default()),
-            _ => return Err(format!("{}: {response:?}", self.address)),
+        if response.status != 200 {
+            return Err(format!("{}: {response:?}", self.address));
         }
         let status = response.json();
         let queues = status["journals"].as_array().cloned().unwrap_or_default();
-        let unfinished = match status["unfinished"].as_array() {
-            Some(listed) => listed.clone(),
-            None => earlier_release::infer_unfinished(self, &status)?,
-        };
+        let unfinished =
+            status["unfinished"].as_array().expect("a list of unfinished work").clone();
         Ok(Report { unfinished, queues })
     }
 
@@ -141,13 +133,9 @@ fn check_each(proxies: &[AdminServer], goal: Goal) -> Result<Vec<Value>, String>
 }
 
 fn has_applied(standby: &Value, owner: &Value) -> bool {
-    if standby["role"] != "standby" || standby["owner"] != owner["name"] {
-        return false;
-    }
-    match (standby["appliedOffset"].as_u64(), owner["appliedOffset"].as_u64()) {
-        (Some(applied), Some(written)) => applied >= written,
-        _ => earlier_release::has_caught_up(standby, owner),
-    }
+    standby["role"] == "standby"
+        && standby["owner"] == owner["name"]
+        && standby["appliedOffset"].as_u64() >= owner["appliedOffset"].as_u64()
 }
 
 fn is_same_queue(a: &Value, b: &Value) -> bool {

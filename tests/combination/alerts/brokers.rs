@@ -11,8 +11,8 @@ use super::deployment::Deployment;
 use super::prometheus::Files;
 use super::{A, B};
 use crate::accounts::Account;
-use crate::cluster::from_env;
 use crate::model::Model;
+use crate::releases;
 use crate::scenario::{Fault, HOUR, Setup};
 use crate::wire::request::{ALL_SENDS, CONFIG, RUNTIME_INFO};
 use crate::wire::response::BUSY;
@@ -47,10 +47,10 @@ fn frozen_broker_of_a_pair() {
 #[ignore = "run by tests/run.sh alerts"]
 fn dead_broker_during_an_upgrade() {
     let mut test = Deployment::new();
-    test.settings[B].binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+    test.settings[B].binary = releases::last_binary();
     let mut test = test.pair();
     test.with_due_messages(|| test.set_broker_link(Refuse));
-    test.expect_alerts(&[UNREACHABLE, "TimerProxyOutdated ticket"]);
+    test.expect(UNREACHABLE);
     test.expect_explained_lateness();
 }
 

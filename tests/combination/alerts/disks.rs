@@ -14,7 +14,6 @@ use super::{A, B, TOPICS};
 use crate::backend::Backend;
 use crate::child_guard::{now_ms, poll_until};
 use crate::client::{Client, Transactions};
-use crate::cluster::from_env;
 use crate::endpoint::Endpoint;
 use crate::model::Model;
 use crate::producer::{record, send_request};
@@ -176,15 +175,6 @@ fn corruption_before_the_first_scrape() {
     test.start(A);
     test.expect_recovery();
     test.expect_messages(0, 3);
-}
-
-#[test]
-#[ignore = "run by tests/run.sh alerts"]
-fn corruption_at_an_earlier_release() {
-    let mut test = Deployment::new();
-    test.settings[A].binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
-    start_damaged(&mut test);
-    test.expect_alerts(&["TimerProxyDamage page damage", "TimerProxyOutdated ticket"]);
 }
 
 #[test]

@@ -7,7 +7,6 @@ use super::prometheus::Files;
 use super::{A, B, TOPICS};
 use crate::child_guard::now_ms;
 use crate::clock::Clock;
-use crate::cluster::from_env;
 use crate::scenario::{Fault, HOUR, Kind};
 use crate::wire::request::{ALL_SENDS, PULL};
 use crate::wire::response::{BUSY, NO_SLAVE, OK};
@@ -105,16 +104,6 @@ fn full_broker_deletes_entries() {
     test.expect("TimerProxyJournalUnprotected page journal-entries-expired");
     test.broker.configure(|it| it.disk_usage = 0.3);
     test.expect_recovery();
-}
-
-#[test]
-#[ignore = "run by tests/run.sh alerts"]
-fn an_earlier_release_cannot_compact() {
-    let mut test = Deployment::new();
-    test.settings[A].binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
-    let mut test = block_compaction(test);
-    test.expect_alerts(&["TimerProxyJournalProblems ticket other", "TimerProxyOutdated ticket"]);
-    test.await_status(B, "TICKET other");
 }
 
 #[test]

@@ -14,8 +14,7 @@ fn call_every_route(console: &Console) -> usize {
         for method in methods.as_object().unwrap().keys().filter(|it| *it != "get") {
             console.api(&method.to_uppercase(), &format!("{path}?invalid=1"), "{");
             // Peers send these all the time.
-            let unlogged =
-                ["peers/introduction", "peers/presence", "peers/file", "peers/files", "names"];
+            let unlogged = ["peers/introduction", "names"];
             count += usize::from(!unlogged.contains(&&*path));
         }
     }

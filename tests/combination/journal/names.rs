@@ -2,7 +2,7 @@
 
 mod access;
 mod actors;
-mod audit;
+pub(super) mod audit;
 mod command_table;
 mod commands;
 mod expiry;
@@ -15,7 +15,7 @@ mod saved_expired;
 mod saved_files;
 mod seeded;
 pub(super) mod sender;
-mod series;
+pub(super) mod series;
 mod shared_topics;
 mod transactions;
 mod upgrade;

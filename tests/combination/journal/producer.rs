@@ -30,6 +30,8 @@ pub(super) type Index = usize;
 pub(super) enum By {
     Id,
     UniqueKey,
+    /// The one in `KEYS` that no other message has.
+    Key,
     RecallHandle,
 }
 
@@ -189,8 +191,14 @@ impl Producer {
                 };
                 outcome.into()
             }
-            By::Id if !message.id.is_empty() => self.change(at, "DELETE", &message.id, ""),
-            _ => self.change(at, "DELETE", key, ""),
+            By::Id if !message.id.is_empty() => {
+                self.change(at, "DELETE", &format!("/{}", message.id), "")
+            }
+            By::Key => {
+                let (_, own) = message.record.get("KEYS").split_once(' ').unwrap();
+                self.change(at, "DELETE", &format!("?topic={TOPIC}&key={own}"), "")
+            }
+            _ => self.change(at, "DELETE", &format!("/{key}"), ""),
         };
         self.check_outcome(&format!("cancel by {by:?}"), at, index, &outcome);
         self.messages[index].promise.record_cancel(&outcome);
@@ -199,21 +207,23 @@ impl Producer {
 
     pub(super) fn reschedule(&mut self, at: Side, index: Index, delay_ms: i64) -> String {
         let (key, requested_ms) = (self.messages[index].record.key(), now_ms());
-        let outcome = self.change(at, "PATCH", key, &format!(r#"{{"due": "{delay_ms}ms"}}"#));
+        let body = format!(r#"{{"due": "{delay_ms}ms"}}"#);
+        let outcome = self.change(at, "PATCH", &format!("/{key}"), &body);
         self.check_outcome(&format!("reschedule by {delay_ms}"), at, index, &outcome);
         let due = requested_ms + delay_ms..=now_ms() + delay_ms;
         self.messages[index].due.record_reschedule(&outcome, due, requested_ms);
         outcome
     }
 
-    fn change(&self, at: Side, method: &str, name: &str, body: &str) -> String {
-        let response = self.endpoints[at].api(method, &format!("timers/{name}"), body);
+    /// `selector` is the rest of the path after `timers`.
+    fn change(&self, at: Side, method: &str, selector: &str, body: &str) -> String {
+        let response = self.endpoints[at].api(method, &format!("timers{selector}"), body);
         let json = response.json();
         let outcome = outcome::of_response(response.status, &json);
-        let outcome = outcome.unwrap_or_else(|| panic!("{method} {name}: {response:?}"));
+        let outcome = outcome.unwrap_or_else(|| panic!("{method} {selector}: {response:?}"));
         if outcome == "undecided" {
             // Shown if the test fails.
-            eprintln!("{}: {method} {name}: {}", now_ms(), response.body);
+            eprintln!("{}: {method} {selector}: {}", now_ms(), response.body);
         }
         outcome.into()
     }

@@ -1,10 +1,12 @@
 //! Clients with two proxies in their name server list. A client uses one proxy for as long as the
 //! connection stays open, so a proxy that cannot serve it must make it switch to the other.
 
+use std::path::Path;
+
 use serde_json::json;
+use test_support::releases;
 
 use crate::child_guard::poll_until;
-use crate::cluster::from_env;
 use crate::driver::{Producer, Send};
 use crate::harness::{self, RECEIVE_TIMEOUT};
 use crate::ports::ReservedPorts;
@@ -13,9 +15,23 @@ use crate::proxy::{proxy_settings, start_proxy, upgrade};
 
 #[test]
 fn rolling_restart_of_two_proxies_fails_no_send() {
+    restart_in_turn(Path::new(crate::BINARY));
+}
+
+#[test]
+fn rolling_upgrade_of_two_proxies_fails_no_send() {
+    restart_in_turn(&releases::last_binary());
+}
+
+/// Replaces two proxies that run `binary` with this build, under load.
+fn restart_in_turn(binary: &Path) {
+    const FLAGS: &[&str] = &["--lame-duck", "8s"];
     let harness = harness::lock();
     let topic = harness.topic("LameDuck", 4);
-    let start = || start_proxy(&harness.cluster.namesrv, &["--lame-duck", "8s"]);
+    let start = || {
+        let settings = proxy_settings(&harness.cluster.namesrv).flags(FLAGS);
+        ProxyProcess::start(Settings { binary: binary.into(), ..settings })
+    };
     let (mut first, mut second) = (start(), start());
     // Make the client connect to the first proxy.
     second.kill();
@@ -30,9 +46,9 @@ fn rolling_restart_of_two_proxies_fails_no_send() {
         let is_connected = || (proxy.metric("session_open") > 0).then_some(());
         poll_until(RECEIVE_TIMEOUT, || "a client to connect".to_owned(), is_connected);
     };
-    first.restart_gracefully();
+    upgrade(&mut first, FLAGS);
     await_client(&second);
-    second.restart_gracefully();
+    upgrade(&mut second, FLAGS);
     await_client(&first);
 
     let stats = load.stop();
@@ -41,38 +57,6 @@ fn rolling_restart_of_two_proxies_fails_no_send() {
     let all = || (harness.stored_count(&topic, 4) > stats.sent).then_some(());
     poll_until(RECEIVE_TIMEOUT, || format!("{} messages", stats.sent), all);
     assert_eq!(harness.stored_count(&topic, 4), 1 + stats.sent, "{stats:?}");
-}
-
-/// The previous release has no `--lame-duck`, so attempts may fail while it stops. No message may
-/// be lost, and only a client retry may cause a duplicate.
-#[test]
-fn two_proxies_of_the_last_release_are_upgraded_under_load() {
-    let harness = harness::lock();
-    let topic = harness.topic("Upgrade", 4);
-    let released = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED");
-    let start = || {
-        let settings = proxy_settings(&harness.cluster.namesrv);
-        ProxyProcess::start(Settings { binary: released.clone(), ..settings })
-    };
-    let (mut first, mut second) = (start(), start());
-    let list = format!("{};{}", first.namesrv, second.namesrv);
-    let producer = Producer::start_with(&harness.driver, &list, &json!({"routePollMs": 2000}));
-    let load = producer.start_load(2, &Send::new(&topic, "x").with_delay("TIMER_DELAY_MS", "1000"));
-    let await_progress = || {
-        let before = harness.stored_count(&topic, 4);
-        let more = || (harness.stored_count(&topic, 4) > before + 500).then_some(());
-        poll_until(RECEIVE_TIMEOUT, || "500 more messages".to_owned(), more);
-    };
-    await_progress();
-    for proxy in [&mut first, &mut second] {
-        upgrade(proxy, &[]);
-        await_progress();
-    }
-    let stats = load.stop();
-    let all = || (harness.stored_count(&topic, 4) >= stats.sent).then_some(());
-    poll_until(RECEIVE_TIMEOUT, || format!("{} messages", stats.sent), all);
-    let stored = harness.stored_count(&topic, 4);
-    assert!((stats.sent..=stats.sent + stats.failed).contains(&stored), "{stored}: {stats:?}");
 }
 
 #[test]

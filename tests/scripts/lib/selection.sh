@@ -91,6 +91,8 @@ readonly EXTENDED_COMBINATION=(
     # The interop tests have these brokers, and a takeover.
     journal::stock::
     stock::broker_4_9_7
+    # Directed tests cover the wait for a backfill, and upgrades.
+    readiness::an_upgraded_standby
     # Large backlogs.
     during_load::a_paused_load
     during_load::an_evacuation

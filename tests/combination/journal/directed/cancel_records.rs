@@ -4,7 +4,6 @@ use super::super::producer::By;
 use super::super::{A, B, TOPIC, copy_dir};
 use super::Test;
 use crate::child_guard::poll_until;
-use crate::cluster::from_env;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Decision, Fault, HOUR, Kind};
 use crate::wire::request::{END_TRANSACTION, PULL};
@@ -153,51 +152,6 @@ fn a_standby_without_peers_knows_a_cancelled_transaction_from_its_copies() {
     test.finish();
 }
 
-/// Leaves a transaction open that `a`, of an earlier release, has cancelled. Stops `a`.
-fn cancel_at_earlier_release() -> Test {
-    let mut test = Test::timed();
-    test.group.has_small_segments = false;
-    for side in [A, B] {
-        let peers = format!("--peers={}", test.group.members[1 - side].endpoint.admin);
-        *test.group.flags(side) = vec![peers];
-    }
-    test.group.members[A].settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
-    test.group.start(A);
-    test.group.start(B);
-    test.broker.inject(&[END_TRANSACTION], Fault::Reject(BUSY));
-    let cancelled = test.producer.send(A, Kind::Half, HOUR);
-    test.producer.end(Some(A), cancelled, Decision::Commit);
-    let is_held = || test.group.api(A, "GET", "status", "").json()["pending"] == 1;
-    poll_until(TIMEOUT, || "the hold".into(), || is_held().then_some(()));
-    assert_eq!(test.producer.cancel(A, By::UniqueKey, cancelled), "never");
-    test.producer.disconnect();
-    // The restart ends its own retries of the rollback.
-    test.group.stop(A);
-    test
-}
-
-#[test]
-fn a_peer_of_an_earlier_release_is_asked_about_a_transaction() {
-    let mut test = cancel_at_earlier_release();
-    test.group.start(A);
-    test.assert_check_back_holds_nothing(B);
-}
-
-#[test]
-fn a_commit_waits_after_an_upgraded_proxy_has_left_with_its_history() {
-    let mut test = cancel_at_earlier_release();
-    test.group.members[A].settings.binary = test.group.members[B].settings.binary.clone();
-    test.group.start(A);
-    test.group.stop(A);
-    std::fs::remove_dir_all(test.group.data_dir(A)).unwrap();
-    test.group.start(A);
-    test.broker.heal();
-    test.producer.connect(B).unwrap();
-    let is_waiting = || test.group.process(B).log().contains("has left soon after its upgrade");
-    poll_until(TIMEOUT, || "the commit".into(), || is_waiting().then_some(()));
-    assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 0);
-}
-
 #[test]
 fn a_restored_directory_does_not_deny_a_message_before_it_has_read_its_journal() {
     let mut test = Test::timed_single();
@@ -222,39 +176,4 @@ fn a_restored_directory_does_not_deny_a_message_before_it_has_read_its_journal()
     test.broker.heal();
     test.group.await_owner(A, A);
     assert_eq!(test.producer.cancel(A, By::Id, later), "never");
-}
-
-#[test]
-fn a_commit_waits_if_the_history_of_an_earlier_release_does_not_cover_it() {
-    let mut test = Test::timed();
-    test.group.has_small_segments = false;
-    for side in [A, B] {
-        let peers = format!("--peers={}", test.group.members[1 - side].endpoint.admin);
-        *test.group.flags(side) = vec![peers, "--history=0s".into()];
-    }
-    let released = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
-    let current = std::mem::replace(&mut test.group.members[A].settings.binary, released);
-    test.group.start(A);
-    let open = test.producer.send(A, Kind::Half, HOUR);
-    test.hold();
-    test.producer.disconnect();
-    test.producer.end(None, open, Decision::Commit);
-    let await_cause = |test: &mut Test, cause: &str| {
-        let has_cause = || {
-            test.producer.connect(B)?;
-            test.group.process(B).log().contains(cause).then_some(())
-        };
-        poll_until(TIMEOUT, || cause.into(), has_cause);
-        assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 1);
-        test.producer.disconnect();
-        test.group.stop(B);
-    };
-    test.group.start(B);
-    await_cause(&mut test, "not known to be within its --history");
-
-    test.group.stop(A);
-    test.group.members[A].settings.binary = current;
-    test.group.start(A);
-    test.group.start(B);
-    await_cause(&mut test, "the transaction is older than --history");
 }

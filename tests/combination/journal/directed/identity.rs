@@ -9,14 +9,13 @@ use super::Test;
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::client::{Client, Transactions, broker_address};
-use crate::cluster::from_env;
 use crate::dns::Dns;
 use crate::fault::FaultRelay;
 use crate::http::Request;
 use crate::journal::producer::By;
 use crate::journal::{A, B, GROUP, TOPIC};
 use crate::model::Model;
-use crate::ports::ReservedPorts;
+use crate::releases;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Kind, Setup};
 use crate::wire::request::CONFIG;
@@ -210,8 +209,7 @@ fn another_clusters_name_server_is_not_believed_at_the_address_of_ours() {
 
 #[test]
 fn proxies_of_two_clusters_do_not_become_peers() {
-    let older = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
-    for production_binary in [None, Some(older)] {
+    for production_binary in [None, Some(releases::last_binary())] {
         let (mut test, staging) = (Test::new(Setup::default()), other_cluster());
         let production = &mut test.group.members[A];
         if let Some(binary) = production_binary {
@@ -237,53 +235,6 @@ fn proxies_of_two_clusters_do_not_become_peers() {
         );
         assert!(!test.status(A).contains(&test.group.members[B].endpoint.admin));
     }
-}
-
-#[test]
-fn an_older_stranger_is_no_peer_while_its_name_server_cannot_be_asked() {
-    let mut test = Test::timed_pair();
-    let (staging, namesrv) = (other_cluster(), ReservedPorts::new(1));
-    let pod = FaultRelay::spawn_at(namesrv.address(), staging.namesrv());
-    test.group.lose(B);
-    pod.switch(None);
-    let stranger = &mut test.group.members[B].settings;
-    stranger.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
-    stranger.upstream = namesrv.address();
-    test.group.start(B);
-    test.await_status(A, OTHER_CLUSTER);
-    test.group.api(A, "PUT", "pauses?topic=Orders", r#"{"reason": "production"}"#);
-    let logs = test.group.logs();
-    assert!(
-        !logs.lines().any(|it| it.contains("production") && it.contains("forwarded=true")),
-        "{logs}"
-    );
-}
-
-#[test]
-fn an_older_stranger_that_could_not_be_reached_does_not_stay_a_peer() {
-    let (mut test, staging) = (Test::timed(), other_cluster());
-    let [own, theirs] = [A, B].map(|side| test.group.members[side].endpoint.admin.clone());
-    test.group.flags(A).push(format!("--peers={own}"));
-    test.start_owner();
-    let stranger = &mut test.group.members[B].settings;
-    stranger.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
-    stranger.upstream = staging.namesrv();
-    test.group.start(B);
-    let link = FaultRelay::spawn(&theirs);
-    link.switch(None);
-    let live = test.group.members[B].endpoint.send(Request::get("/live"));
-    let [store, process] =
-        ["x-timer-proxy-store", "x-timer-proxy-process"].map(|name| live.header(name).expect(name));
-    let admin = link.address();
-    let path = format!(
-        "/api/v1/peers/introduction?store={store}&process={process}&admin={admin}&host=127.0.0.1"
-    );
-    let introduction = Request::new("POST", &path).header("x-timer-proxy-peer", "2");
-    let response = test.group.members[A].endpoint.send(introduction);
-    assert_eq!(response.status, 200, "{response:?}");
-    test.await_status(A, &admin);
-    link.switch(Some(theirs));
-    poll_until(TIMEOUT, || test.status(A), || (!test.status(A).contains(&admin)).then_some(()));
 }
 
 #[test]

@@ -3,9 +3,7 @@
 use std::thread::scope;
 
 use super::Test;
-use super::bad_input::set_aside;
 use crate::child_guard::{now_ms, poll_until};
-use crate::cluster::from_env;
 use crate::journal::producer::Index;
 use crate::journal::{A, B, TOPIC};
 use crate::runner::TIMEOUT;
@@ -18,13 +16,8 @@ const UNREPLICATED: i32 = 11;
 
 impl Test {
     /// Its lease outlasts the sends of [`Self::crash_with_unjournaled`].
-    fn pair_with_default_lease(binary_of_b: Option<&str>) -> Self {
-        let mut test = Self::with_default_lease();
-        if let Some(variable) = binary_of_b {
-            test.group.members[B].settings.binary = from_env(variable);
-        }
-        test.group.start_pair();
-        test
+    fn pair_with_default_lease() -> Self {
+        Self::with_default_lease().into_pair()
     }
 
     /// A message that is no copy of `other`, but has its keys.
@@ -73,7 +66,7 @@ impl Test {
 
 #[test]
 fn every_change_reaches_a_proxy_that_was_down() {
-    let mut test = Test::pair_with_default_lease(None);
+    let mut test = Test::pair_with_default_lease();
     let [cancelled, moved, listed, by_id] = [(); 4].map(|()| test.send(B, OK));
     let retried_key = test.producer.messages[by_id].record.key().to_owned();
     let unjournaled = [
@@ -105,7 +98,7 @@ fn every_change_reaches_a_proxy_that_was_down() {
 
 #[test]
 fn a_change_that_finds_nothing_is_recorded_and_survives_the_loss_of_its_disk() {
-    let mut test = Test::pair_with_default_lease(None);
+    let mut test = Test::pair_with_default_lease();
     let kept = test.hold();
     let requests = ["cancelled", "kept"].map(|name| test.with_same_keys(kept, name, "tag"));
     test.crash_with_unjournaled(requests.into());
@@ -115,19 +108,6 @@ fn a_change_that_finds_nothing_is_recorded_and_survives_the_loss_of_its_disk() {
     test.group.start_both();
     assert_eq!(test.after_return("cancelled")["state"], "cancelled");
     assert_eq!(test.after_return("kept")["state"], "pending");
-}
-
-#[test]
-fn unjournaled_messages_are_set_aside_if_the_standby_records_no_changes() {
-    let mut test =
-        Test::pair_with_default_lease(Some("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6"));
-    let journaled = test.hold();
-    test.crash_with_unjournaled(vec![test.with_same_keys(journaled, "unjournaled", "tag")]);
-    test.group.start(A);
-    test.group.await_recovery();
-    let saved = set_aside(&test, A);
-    assert!(saved.contains("unjournaled"), "{saved}");
-    assert_eq!(test.state(A, journaled), "pending");
 }
 
 #[test]

@@ -5,9 +5,9 @@ use rustix::process::Signal;
 use super::roster::await_entry;
 use super::{JOURNAL_A, Test};
 use crate::backend::Backend;
-use crate::cluster::from_env;
 use crate::journal::{A, B, NAMES, Side, TOPIC, journal_topic};
 use crate::model::Model;
+use crate::releases;
 use crate::scenario::Setup;
 use crate::wire::response::OK;
 
@@ -232,13 +232,12 @@ fn removing_a_lost_proxy_ends_the_wait_for_its_backfill() {
 }
 
 #[test]
-#[ignore = "./tests/run.sh operations"]
-fn a_standby_upgraded_from_0_4_0_waits_only_for_an_unfinished_backfill() {
+fn an_upgraded_standby_waits_only_for_an_unfinished_backfill() {
     for (is_finished, status) in [(false, 503), (true, 200)] {
         let mut test = Test::timed();
         let current = test.group.members[B].settings.binary.clone();
         for member in &mut test.group.members {
-            member.settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_9BA2093D");
+            member.settings.binary = releases::last_binary();
         }
         let mut test = with_paused_backfill(test);
         test.group.stop(A);

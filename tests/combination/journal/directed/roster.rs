@@ -6,7 +6,6 @@ use super::{JOURNAL_A, Test};
 use crate::accounts::Account;
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
-use crate::cluster::from_env;
 use crate::journal::producer::{By, Index};
 use crate::journal::{A, B, Side, add_second_broker};
 use crate::model::{INJECTED, Model};
@@ -315,28 +314,6 @@ fn a_retire_sees_that_the_other_owner_has_just_retired() {
     let [first, second] = [A, B].map(|at| test.group.api(at, "POST", "journal/retire?name=c", ""));
     assert!(first.body.contains("are retired, but b owns the journal c"), "{first:?}");
     assert_eq!(second.status, 200, "{second:?}");
-}
-
-#[test]
-fn an_earlier_release_takes_over_a_queue_that_has_the_roster() {
-    let mut test = Test::timed();
-    test.group.members[B].settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
-    test.group.start_pair();
-    let message = test.hold();
-    await_entry(&test.broker, JOURNAL_A, r#""roster""#);
-    // One heartbeat per 400 ms, so the peers have compared their overrides three times.
-    let end = test.broker.end_offset(JOURNAL_A) + 15;
-    let has_passed = || (test.broker.end_offset(JOURNAL_A) > end).then_some(());
-    poll_until(TIMEOUT, || "heartbeats".into(), has_passed);
-    let pushes = test.group.process(B).log().matches("PUT /api/v1/overrides").count();
-    assert!((1..=2).contains(&pushes), "{pushes}");
-
-    test.group.lose(A);
-    test.await_messages(B, "broker-a", 1);
-    test.start_owner();
-    test.group.await_recovery();
-    test.deliver(A, message);
-    test.finish();
 }
 
 #[test]

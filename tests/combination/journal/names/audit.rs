@@ -12,18 +12,18 @@ use crate::wire::response::OK;
 
 /// One message, with all attempts to send it.
 #[derive(Debug, Clone)]
-pub(super) struct Operation {
-    pub(super) message: Record,
+pub(in crate::journal) struct Operation {
+    pub(in crate::journal) message: Record,
     /// From the start of the first attempt until no attempt can take effect any more.
-    pub(super) active_ms: Range<i64>,
+    pub(in crate::journal) active_ms: Range<i64>,
     /// The last attempt.
-    pub(super) last_ms: Range<i64>,
-    pub(super) code: i32,
+    pub(in crate::journal) last_ms: Range<i64>,
+    pub(in crate::journal) code: i32,
     /// The last attempt may have returned another message.
-    pub(super) may_have_kept: bool,
+    pub(in crate::journal) may_have_kept: bool,
     /// For a transaction: when its half message was acknowledged. Later requests cover it, although
     /// it is not committed yet. The response to its commit says nothing about older messages.
-    pub(super) prepared_ms: Option<i64>,
+    pub(in crate::journal) prepared_ms: Option<i64>,
 }
 
 /// What has become of a message.
@@ -83,7 +83,7 @@ impl Operation {
 
 /// `expired` is the text of all files of expired messages. A message that is in flight reaches its
 /// broker within `transit_ms`.
-pub(super) fn audit(
+pub(in crate::journal) fn audit(
     operations: &[Operation],
     arrivals: &[Record],
     expired: &str,

@@ -7,7 +7,6 @@ use super::{NAME, Test, assert_response};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::clock::Clock;
-use crate::cluster::from_env;
 use crate::journal::{A, B, DEFAULT_LEASE, GROUP, Group, LONG_LEASE, TOPIC};
 use crate::producer::send_request;
 use crate::runner::TIMEOUT;
@@ -76,19 +75,6 @@ fn a_silent_peer_makes_each_mode_unconfirmed_until_it_is_repeated() {
     test.start(B);
     test.accept(A, &named(NAME, "keep", HOUR));
     test.finish(&[&newest]);
-}
-
-#[test]
-fn a_peer_without_names_makes_every_result_unconfirmed() {
-    let mut test = Test::new(Setup::default());
-    test.group.members[B].settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
-    test.start_peers();
-    test.accept(B, &named(NAME, "replace", HOUR));
-    let cause = "runs a release that does not support named messages";
-    assert_response(&test.send(A, &named(NAME, "replace", HOUR)), UNCONFIRMED, cause);
-    assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, cause);
-    test.expect_exit(A, &["cancel", "--topic", TOPIC, "--name", NAME], 1);
-    test.expect_exit(A, &["find", "--name", "unused"], 1);
 }
 
 #[test]

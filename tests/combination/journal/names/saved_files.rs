@@ -4,9 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::Test;
-use crate::child_guard::poll_until;
 use crate::journal::{A, B};
-use crate::runner::TIMEOUT;
 
 #[test]
 fn expired_files_survive_a_rolling_update_on_empty_disks() {
@@ -62,22 +60,17 @@ fn a_stop_moves_every_file_of_every_kind() {
 }
 
 #[test]
-fn the_copies_that_release_bbe34d13_has_kept_are_taken_over_once_their_peer_is_removed() {
-    let mut test = Test::timed_pair();
-    let peers = || test.group.api(B, "GET", "peers", "").json();
-    let store_of_a = || peers()["peers"][0]["store"].as_str().map(str::to_owned);
-    let store = poll_until(TIMEOUT, || peers().to_string(), store_of_a);
-    test.group.crash(A);
-    test.group.stop(B);
-    let copies = test.group.data_dir(B).join(format!("peer-files/{store}/expired"));
-    fs::create_dir_all(&copies).unwrap();
-    fs::write(copies.join("old.jsonl"), "{\"whole\":1}\n{\"torn").unwrap();
-    test.group.start(B);
-    let check = test.group.api(B, "GET", "peers/files", "").json();
-    assert!(check["problem"].is_null(), "{check}");
-    assert_eq!(test.saved(B), "");
-
-    assert_eq!(test.group.api(B, "DELETE", "peers?address=a", "").status, 200);
-    poll_until(TIMEOUT, || "the takeover of the copy".into(), || (!copies.exists()).then_some(()));
-    assert_eq!(test.saved(B).trim(), r#"{"whole":1}"#);
+fn the_copies_that_release_0_2_0_has_kept_are_adopted_once() {
+    let mut test = Test::single(&[]);
+    test.group.stop(A);
+    let copies = test.group.data_dir(A).join("peer-files");
+    let expired = copies.join("0123456789abcdef/expired");
+    fs::create_dir_all(&expired).unwrap();
+    fs::write(expired.join("old.jsonl"), "{\"whole\":1}\n{\"torn").unwrap();
+    for _ in 0..2 {
+        test.start(A);
+        assert!(!copies.exists());
+        assert_eq!(test.saved(A).trim(), r#"{"whole":1}"#);
+        test.group.stop(A);
+    }
 }

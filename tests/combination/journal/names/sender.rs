@@ -49,7 +49,7 @@ pub(in crate::journal) struct NamedSender {
     endpoints: Vec<Endpoint>,
     timeout: Duration,
     clients: BTreeMap<Side, Client>,
-    pub(super) transactions: Transactions,
+    pub(in crate::journal) transactions: Transactions,
     pub(super) credentials: Sender,
     pub(super) broker: Option<&'static str>,
 }

@@ -11,7 +11,7 @@ mod occurrences;
 mod pauses;
 mod registrations;
 mod sends;
-pub(super) mod takeover;
+mod takeover;
 mod transfers;
 
 use serde_json::Value;
@@ -30,7 +30,7 @@ use crate::wire::response::OK;
 use crate::wire::{Packet, Record};
 
 /// A registration. Its tag is its name.
-pub(super) fn series(name: &str, rule: &str) -> Record {
+pub(in crate::journal) fn series(name: &str, rule: &str) -> Record {
     let mut message = named(name, "repeat", 0);
     message.set("SCHEDULE_REPEAT", rule);
     message.set("TAGS", name);

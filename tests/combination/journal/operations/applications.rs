@@ -17,8 +17,8 @@ use self::deployment::{DISK_MIB, Deployment};
 use super::C;
 use crate::child_guard::{now_ms, poll_until};
 use crate::client::{Client, Transactions, brokers};
-use crate::cluster::from_env;
 use crate::journal::{A, B, Side, TOPIC};
+use crate::releases;
 use crate::runner::TIMEOUT;
 use crate::wire::{ONE_WAY, Packet, request};
 
@@ -213,16 +213,11 @@ fn a_pair_that_names_itself_in_routes() {
 #[ignore = "./tests/run.sh operations"]
 fn a_pair_is_upgraded_and_grows() {
     let mut site = Deployment::new("2", &[A, B]);
-    let current = std::mem::replace(
-        &mut site.binary,
-        from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_BBE34D13"),
-    );
-    let flags = std::mem::take(&mut site.flags);
-    // That release leaves a Go consumer that lists both proxies without half of its queues.
+    let current = std::mem::replace(&mut site.binary, releases::last_binary());
     site.start_applications(&site.hosts(&[A, B]));
-    // That release does not take over at once after a graceful stop.
-    site.event("rolling upgrade from bbe34d13", SINGLE_ADDRESS, |site| {
-        (site.binary, site.flags) = (current, flags);
+    // The release is not optimized, so it may be too slow for a handover under this load.
+    site.event("rolling upgrade", SINGLE_ADDRESS, |site| {
+        site.binary = current;
         [B, A].into_iter().for_each(|side| site.restart(side));
     });
     site.event("a third proxy is added, and the others are restarted in turn", NONE, |site| {

@@ -6,10 +6,10 @@ use super::servers::Servers;
 use super::{A, B, BROKER_A, BROKER_B, DISKS, Disk, Site};
 use crate::accounts::Sender;
 use crate::child_guard::now_ms;
-use crate::cluster::from_env;
 use crate::journal::GROUP;
 use crate::journal::producer::{By, Index};
 use crate::producer::send_request;
+use crate::releases;
 use crate::scenario::{HOUR, Kind, Send};
 
 #[test]
@@ -45,12 +45,10 @@ fn upgrade(disk: Disk) {
     let mut site = Site::new(Servers::with_two_masters(""));
     let current = site.group.members[A].settings.binary.clone();
     for member in &mut site.group.members {
-        member.settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+        member.settings.binary = releases::last_binary();
     }
-    // That release can commit an overdue transaction at the broker while its peer holds it.
-    site.group.may_repeat_commits = true;
     site.start_pair();
-    site.event(&format!("rolling upgrade from 0cd96f6, {disk:?}"), |site| {
+    site.event(&format!("rolling upgrade, {disk:?}"), |site| {
         for side in [B, A] {
             site.stop(&[side], disk);
             site.group.members[side].settings.binary = current.clone();

@@ -1,17 +1,16 @@
-//! A rolling upgrade: A is this build, and B is release 89519ed, which has no durable handoff and
-//! gives imported messages new ids.
+//! A rolling upgrade: A is this build, and B is the last release.
 
 use super::check_with;
-use crate::cluster::from_env;
-use crate::pair::step::{By, Evacuation, Fault};
+use crate::pair::step::{By, Fault};
 use crate::pair::{A, B, Pair, Peers, other};
 use crate::process::Settings;
+use crate::releases;
 use crate::scenario::{HOUR, Kind};
 
 fn check_mixed(test: impl FnOnce(&mut Pair)) {
     let configure = |side, settings: &mut Settings| {
         if side == B {
-            settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_PEER");
+            settings.binary = releases::last_binary();
         }
     };
     check_with(Peers::Both, configure, test);
@@ -68,32 +67,4 @@ fn a_handoff_to_the_older_release_resolves_after_a_kill() {
             pair.kill(A);
         });
     }
-}
-
-#[test]
-fn the_older_release_does_not_drop_the_last_copy() {
-    check_mixed(|pair| {
-        let [id] = pair.hold(B);
-        let file = pair.export(B);
-        let response = |pair: &mut Pair| pair.api(A, "POST", "import", &file).body;
-        pair.wait_for("a rejection", |pair| response(pair).contains("an earlier release"));
-        let import = |pair: &mut Pair| pair.api(A, "POST", "import?ignorePeers=true", &file);
-        pair.wait_for("the import", |pair| import(pair).status == 200);
-        pair.evacuate(A);
-        pair.evacuate_while(Evacuation::of(B), |_| {});
-        pair.wait_for("an owner", |pair| pair.owns(A, id) || pair.owns(B, id));
-    });
-}
-
-#[test]
-fn an_import_after_an_evacuation_from_the_older_release_restores_no_cancelled_message() {
-    check_mixed(|pair| {
-        let [cancelled] = pair.hold(B);
-        let file = pair.export(B);
-        pair.hold::<1>(B);
-        assert_eq!(pair.cancel(B, By::Id, cancelled), "never");
-        pair.evacuate(B);
-        let response = pair.api(A, "POST", "import?ignorePeers=true", &file);
-        assert!(response.body.contains("may have been cancelled"), "{response:?}");
-    });
 }

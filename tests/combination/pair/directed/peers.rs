@@ -286,19 +286,6 @@ fn an_import_restores_nothing_that_a_peer_holds_or_has_cancelled() {
 }
 
 #[test]
-fn an_older_release_at_a_peers_address_does_not_respond_for_it() {
-    check(Peers::Other, |pair| {
-        await_peer(pair, 0);
-        pair.nodes[B].process.settings.binary =
-            crate::cluster::from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_PEER");
-        pair.nodes[B].replace_store();
-        assert_unanswered(pair);
-        pair.run(A, &["peers", "--remove", &pair.address(B)]);
-        await_not_found(pair);
-    });
-}
-
-#[test]
 fn corrupt_peers_or_overrides_prevent_a_start() {
     check(Peers::Other, |pair| {
         pair.kill(A);

@@ -1,19 +1,16 @@
-//! Series in a journal, and beside older releases. These tests run in real time.
+//! Series in a journal. These tests run in real time.
 
 use super::{await_condition, due_of, series};
 use crate::child_guard::now_ms;
-use crate::cluster::from_env;
 use crate::journal::names::sender::named;
-use crate::journal::names::{NAME, Test, assert_response};
+use crate::journal::names::{NAME, Test};
 use crate::journal::{A, B, TOPIC};
 use crate::scenario::{Fault, Kind, Setup};
 use crate::wire::request::ALL_SENDS;
-use crate::wire::response::{ILLEGAL, NOT_CANCELLED, OK};
-
-const WITHOUT_NAMES: &str = "ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6";
+use crate::wire::response::{NOT_CANCELLED, OK};
 
 /// Waits for an occurrence that is not due yet.
-pub(in crate::journal::names) fn await_occurrence(test: &Test) {
+fn await_occurrence(test: &Test) {
     let start_ms = now_ms();
     let has_arrived = || test.occurrences(NAME).iter().any(|it| due_of(it) > start_ms);
     await_condition("an occurrence", has_arrived);
@@ -110,48 +107,6 @@ fn a_range_cancel_covers_a_peer_that_has_returned_since_its_preview() {
         assert_eq!(Vec::from_iter(outcomes), ["never"; 3], "{response}");
         assert_eq!(test.list_series(B).len(), 0);
     }
-}
-
-/// `release` is the variable with the path of its binary.
-pub(in crate::journal::names) fn check_older_peer(release: &str) {
-    let mut test = Test::new(Setup::default());
-    test.group.members[B].settings.binary = from_env(release);
-    test.start_peers();
-    assert_response(&test.send(A, &series(NAME, "1h")), ILLEGAL, "upgrade every proxy");
-    assert_eq!(test.metric(A, "store_pending"), 0);
-}
-
-/// `a` is lost, and `b` has taken its series over with the binary in the variable `release`.
-pub(in crate::journal::names) fn series_at_older_standby(release: &str) -> Test {
-    let mut test = running_series();
-    test.group.stop(B);
-    test.group.lose(B);
-    test.group.members[B].settings.binary = from_env(release);
-    test.group.start(B);
-    test.group.await_recovery();
-    assert!(!test.group.waits_for_journal(B));
-    test.group.lose(A);
-    test.group.await_owner(B, A);
-    await_condition("a failed read", || test.group.process(B).log().contains("unknown version"));
-    test
-}
-
-/// `release` is the variable with the path of its binary.
-pub(in crate::journal::names) fn check_older_standby(release: &str) {
-    let mut test = series_at_older_standby(release);
-    test.start(A);
-    test.group.await_owner(A, A);
-    await_occurrence(&test);
-}
-
-#[test]
-fn an_older_peer_prevents_a_registration() {
-    check_older_peer(WITHOUT_NAMES);
-}
-
-#[test]
-fn an_older_standby_does_not_end_a_series() {
-    check_older_standby(WITHOUT_NAMES);
 }
 
 #[test]
