@@ -15,6 +15,7 @@ use crate::producer::Producer;
 use crate::support::client::send_v2;
 use crate::support::model::Model;
 use crate::support::process::{ProxyProcess, Settings};
+use crate::support::releases;
 use crate::support::wire::Record;
 
 const COMMIT: &str = "0cd96f6";
@@ -39,6 +40,16 @@ async fn only_a_near_message_may_have_been_attempted() {
     SETUP.producer(&replay.app.namesrv.to_string()).await.call(send).await;
     let outcomes = [("near-relative", "maybe"), ("far-relative", "never"), ("new", "never")];
     assert_cancels(&replay, &outcomes).await;
+}
+
+/// The release held three messages in slot files, and then its clock was set 121 minutes ahead.
+/// `due` became due, and `rescheduled` was made due. It was killed while both were in flight.
+/// The replay has the clock set back again, which the times of the files do not show.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_attempt_from_before_the_clock_was_set_back_is_not_forgotten() {
+    let samples = Samples { dir: releases::samples_of(COMMIT).join("clock-set-back"), format: 2 };
+    let outcomes = [("due", "maybe"), ("rescheduled", "maybe"), ("future", "never")];
+    assert_cancels(&replay(&samples).await, &outcomes).await;
 }
 
 /// Its transaction has begun a minute ago, so before the upgrade.
