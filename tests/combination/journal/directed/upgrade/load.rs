@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng};
 use crate::child_guard::{now_ms, poll_until};
 use crate::journal::names::audit::Operation;
 use crate::journal::names::sender::{NamedSender, named};
-use crate::journal::producer::{By, Index, Producer};
+use crate::journal::producer::{By, Index, Producer, SentMessage};
 use crate::journal::{A, B, Group, Side};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Decision, HOUR, Kind};
@@ -161,10 +161,13 @@ impl Client {
             Step::Named(mode) => return self.send_named(at, mode, delay_ms),
             Step::Cancel(by) => self.outcome.producer.cancel(at, by, recent),
             Step::Reschedule => {
-                // After an undecided one, the audit must still know whether to wait for it.
+                // A handover leaves one to a near time undecided; see docs/reference/guarantees.md.
                 let producer = &mut self.outcome.producer;
-                let is_far = producer.messages[recent].due.earliest() > now_ms() + HOUR / 2;
-                producer.reschedule(at, recent, if is_far { HOUR + delay_ms } else { delay_ms })
+                let is_far = |it: &SentMessage| it.due.earliest() > now_ms() + HOUR / 2;
+                let Some(far) = producer.messages[..recent].iter().rposition(is_far) else {
+                    return Ok(());
+                };
+                producer.reschedule(at, far, HOUR + delay_ms)
             }
         };
         if outcome == "undecided" { Err(outcome) } else { Ok(()) }
