@@ -53,12 +53,11 @@ async fn ready_lists_unmet_conditions() {
     while context.store.is_key_index_starting() {
         tokio::task::yield_now().await;
     }
-    assert_eq!(proxy.ready().await, (503, json!(["recovered", "nameServer"])));
+    assert_eq!(proxy.ready().await, (503, json!(["recovered", "nameServer", "storeHealthy"])));
     proxy.app.ready().await.unwrap();
-    context.readiness.set(Latch::NameServer);
-    assert_eq!(proxy.ready().await, (200, json!([])));
+    assert_eq!(proxy.ready().await, (503, json!(["nameServer"])));
     proxy.app.stop.enter(Stage::LameDuck);
-    assert_eq!(proxy.ready().await, (503, json!(["running"])));
+    assert_eq!(proxy.ready().await, (503, json!(["nameServer", "running"])));
     proxy.app.stop().await;
 }
 
