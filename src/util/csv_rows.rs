@@ -1,9 +1,9 @@
 //! Reads the rows of a CSV text, as in RFC 4180, with optional spaces around the cells.
 //!
-//! The `csv` crate accepts any input: it reads `"a"b` as `ab`, and an unclosed quote takes the rest
-//! of the file. Each cell is therefore compared with its source.
+//! The parser accepts any input: it reads `"a"b` as `ab`, and an unclosed quote takes the rest of
+//! the file. Each quoted cell is therefore compared with its source.
 
-use csv::{Reader, ReaderBuilder, StringRecord, Terminator};
+use csv_core::{ReadFieldResult, Reader, ReaderBuilder, Terminator};
 
 /// As many as a spreadsheet has.
 const MAX_COLUMNS: usize = 16_384;
@@ -12,7 +12,7 @@ const MAX_COLUMNS: usize = 16_384;
 pub(crate) struct Row {
     /// The line on which it starts, from 1.
     pub(crate) line: usize,
-    /// Without the quotes and the spaces outside them. An unquoted cell keeps its spaces.
+    /// Without the quotes and the spaces outside them. An unquoted cell keeps its trailing spaces.
     pub(crate) cells: Vec<String>,
 }
 
@@ -25,9 +25,10 @@ pub(crate) struct RowError {
 
 /// The rows, which may differ in length, without the empty lines. Stop after an error.
 pub(crate) struct Rows<'a> {
-    text: &'a str,
-    reader: Reader<&'a [u8]>,
-    record: StringRecord,
+    rest: &'a str,
+    reader: Reader,
+    /// Large enough for any cell.
+    buffer: Vec<u8>,
     /// The line on which the reader is.
     line: usize,
 }
@@ -35,37 +36,35 @@ pub(crate) struct Rows<'a> {
 impl<'a> Rows<'a> {
     /// `text` is the result of [`decode_lines`](super::text_file::decode_lines).
     pub(crate) fn new(text: &'a str, delimiter: u8) -> Self {
-        let reader = ReaderBuilder::new()
-            .delimiter(delimiter)
-            .terminator(Terminator::Any(b'\n'))
-            .has_headers(false)
-            .flexible(true)
-            .from_reader(text.as_bytes());
-        Self { text, reader, record: StringRecord::new(), line: 1 }
+        let reader =
+            ReaderBuilder::new().delimiter(delimiter).terminator(Terminator::Any(b'\n')).build();
+        Self { rest: text, reader, buffer: vec![0; text.len()], line: 1 }
     }
 
     fn read_row(&mut self) -> Result<Option<Row>, String> {
-        let start = self.reader.position().byte();
-        if !self.reader.read_record(&mut self.record).map_err(|err| err.to_string())? {
+        self.advance(self.rest.len() - self.rest.trim_start_matches([' ', '\n']).len());
+        if self.rest.is_empty() {
             return Ok(None);
         }
-        let rest = usize::try_from(start).ok().and_then(|start| self.text.get(start..));
-        let rest = rest.unwrap_or_default();
-        let mut source = rest.trim_start_matches('\n');
-        self.line += rest.len() - source.len();
-        if self.record.len() > MAX_COLUMNS {
-            return Err(format!("has over {MAX_COLUMNS} columns"));
+        let mut row = Row { line: self.line, cells: Vec::new() };
+        while row.cells.len() < MAX_COLUMNS {
+            self.rest = self.rest.trim_start_matches(' ');
+            let (result, read, written) =
+                self.reader.read_field(self.rest.as_bytes(), &mut self.buffer);
+            let field = str::from_utf8(&self.buffer[..written]).map_err(|err| err.to_string())?;
+            row.cells.push(checked_cell(field, self.rest)?);
+            self.advance(read);
+            if result != (ReadFieldResult::Field { record_end: false }) {
+                return Ok(Some(row));
+            }
         }
-        let mut row = Row { line: self.line, cells: Vec::with_capacity(self.record.len()) };
-        for field in &self.record {
-            let (cell, after) = checked_cell(field, source)?;
-            row.cells.push(cell);
-            self.line += field.matches('\n').count();
-            // Skips the delimiter or the line's end.
-            source = after.get(1..).unwrap_or_default();
-        }
-        self.line += 1;
-        Ok(Some(row))
+        Err(format!("has over {MAX_COLUMNS} columns"))
+    }
+
+    fn advance(&mut self, bytes: usize) {
+        let (read, rest) = self.rest.split_at(bytes);
+        self.line += read.matches('\n').count();
+        self.rest = rest;
     }
 }
 
@@ -77,30 +76,19 @@ impl Iterator for Rows<'_> {
     }
 }
 
-/// The cell that was read as `field` from the start of `source`, and the source after it.
-fn checked_cell<'a>(field: &str, source: &'a str) -> Result<(String, &'a str), &'static str> {
+/// The cell that was read as `field` from the start of `source`.
+fn checked_cell(field: &str, source: &str) -> Result<String, &'static str> {
     const TEXT_AFTER_QUOTE: &str =
         "has text after a closing quote; is the format csv, semicolon or tsv?";
-    let Some(quoted) = source.strip_prefix('"') else {
-        return Ok((unquote_padded(field)?, source.get(field.len()..).unwrap_or_default()));
-    };
+    let Some(quoted) = source.strip_prefix('"') else { return Ok(field.to_owned()) };
     // The field includes any spaces after the closing quote.
     let text = field.trim_end_matches(' ');
     let spaces = quoted.strip_prefix(&text.replace('"', "\"\"")).ok_or(TEXT_AFTER_QUOTE)?;
     let closing = spaces.trim_start_matches(' ');
-    let after = closing.strip_prefix('"').ok_or("has an opening quote without a closing one")?;
-    let cell = [text, &spaces[..spaces.len() - closing.len()]].concat();
-    Ok((cell, after.trim_start_matches(' ')))
-}
-
-/// After a space, the `csv` crate takes a quote as text, and splits the cell at any separator.
-fn unquote_padded(field: &str) -> Result<String, &'static str> {
-    let Some(quoted) = field.trim_matches(' ').strip_prefix('"') else {
-        return Ok(field.to_owned());
-    };
-    let text = quoted.strip_suffix('"').filter(|it| !it.replace("\"\"", "").contains('"'));
-    let text = text.ok_or("has a space before an opening quote; remove it")?;
-    Ok(text.replace("\"\"", "\""))
+    if !closing.starts_with('"') {
+        return Err("has an opening quote without a closing one");
+    }
+    Ok([text, &spaces[..spaces.len() - closing.len()]].concat())
 }
 
 #[cfg(test)]
@@ -116,8 +104,11 @@ mod tests {
 
     #[test]
     fn spaces_outside_quotes_are_ignored() {
-        let cells = ["a ", " b\"", " c ", ""].map(str::to_owned).to_vec();
-        assert_eq!(read("\n\"a \" , \" b\"\"\" , c ,\"\""), Ok(vec![Row { line: 2, cells }]));
+        let cells = ["a ", " b\"", "c ", "d, e", ""].map(str::to_owned).to_vec();
+        assert_eq!(
+            read("\n\"a \" , \" b\"\"\" , c , \"d, e\",\"\""),
+            Ok(vec![Row { line: 2, cells }])
+        );
     }
 
     #[test]
@@ -130,8 +121,7 @@ mod tests {
             ("\"a\" \"", "line 1: has text after"),
             ("\"\"a", "line 1: has text after"),
             ("\"a\";\"b\"", "line 1: has text after"),
-            ("a, \"b,c\"", "line 1: has a space before"),
-            (" \"a\"b\"", "line 1: has a space before"),
+            (" \"a\"b\"", "line 1: has text after"),
             (&",".repeat(MAX_COLUMNS), "line 1: has over 16384 columns"),
         ] {
             let error = read(text).unwrap_err();
