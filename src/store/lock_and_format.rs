@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::Disk;
 use crate::disk::access::if_exists;
+use crate::disk::failure::Failure;
 use crate::store::error::OpenError;
 use crate::util::random::new_rng;
 
@@ -178,10 +179,15 @@ pub(crate) fn read_or_create(
 ) -> Result<Format, OpenError> {
     let path = dir.join("FORMAT");
     if let Some((format, version)) = read_with_version(dir)? {
-        // Write only if needed: the disk may be full.
         if version < FORMAT_VERSION {
-            write(&path, format, disk).map_err(OpenError::io("cannot write", &path))?;
-            tracing::info!(format = FORMAT_VERSION, "raised the format of the data directory");
+            match write(&path, format, disk) {
+                Ok(()) => tracing::info!(format = FORMAT_VERSION, "raised the directory's format"),
+                // The number only keeps older releases out, and the next start raises it.
+                Err(err) if Failure::of(&err) == Failure::Full => {
+                    tracing::warn!(%err, "cannot raise the directory's format yet");
+                }
+                Err(err) => return Err(OpenError::io("cannot write", &path)(err)),
+            }
         }
         return Ok(format);
     }
@@ -264,6 +270,7 @@ impl Format {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disk::{DiskOp, Fault};
 
     fn disk() -> Disk {
         Disk::default()
@@ -302,6 +309,26 @@ mod tests {
             assert_eq!(std::fs::read_to_string(dir.path().join("FORMAT")).unwrap(), text);
             assert_eq!(read_or_create(dir.path(), 1 << 20, &disk()).unwrap(), format);
             assert_eq!(read_with_version(dir.path()).unwrap(), Some((format, 5)));
+        }
+    }
+
+    #[test]
+    fn a_full_disk_postpones_the_raise() {
+        struct Full;
+        impl Fault for Full {
+            fn before(&self, op: DiskOp, _: &Path) -> std::io::Result<()> {
+                match op {
+                    DiskOp::Write => Err(std::io::ErrorKind::StorageFull.into()),
+                    _ => Ok(()),
+                }
+            }
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let text = r#"{"format":4,"store":"2a","segment_bytes":8192}"#;
+        std::fs::write(dir.path().join("FORMAT"), text).unwrap();
+        for (disk, version) in [(Disk::new(std::sync::Arc::new(Full)), 4), (disk(), 5)] {
+            let format = read_or_create(dir.path(), 1 << 20, &disk).unwrap();
+            assert_eq!(read_with_version(dir.path()).unwrap(), Some((format, version)));
         }
     }
 
