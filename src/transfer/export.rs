@@ -89,8 +89,8 @@ async fn begin_page(
     cursor: Option<ExportCursor>,
 ) -> Result<(ExportProgress, Vec<Loss>), TransferError> {
     let store = &timers.store;
-    let Some(ExportCursor { after, progress }) = cursor else {
-        let export = store.begin_export(filter.due_ms.clone(), None)?;
+    let Some(ExportCursor { after, progress: Some(progress) }) = cursor else {
+        let export = store.begin_export(filter.due_ms.clone(), cursor.map(|it| it.after))?;
         let end_ms = filter.due_ms.end;
         return Ok((ExportProgress { export, end_ms, state: ExportState::Intact }, Vec::new()));
     };
@@ -112,9 +112,9 @@ async fn begin_page(
 fn next_cursor(next: Option<Place>, mut progress: ExportProgress) -> Option<ExportCursor> {
     if next.is_none() && progress.state == ExportState::Partial {
         progress.state = ExportState::Failed;
-        return Some(ExportCursor { after: (progress.end_ms, Lsn(0)), progress });
+        return Some(ExportCursor { after: (progress.end_ms, Lsn(0)), progress: Some(progress) });
     }
-    Some(ExportCursor { after: next?, progress })
+    Some(ExportCursor { after: next?, progress: Some(progress) })
 }
 
 async fn select(

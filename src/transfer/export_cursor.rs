@@ -1,6 +1,6 @@
 //! The cursor of an export: `{due}.{lsn}.{end of the range}.{start}.{export id}.{state}`.
 //!
-//! Earlier releases issued only the first two parts. Such a cursor begins an export at that place.
+//! A list's cursor has only the first two parts. It begins an export at that place.
 
 use std::fmt;
 

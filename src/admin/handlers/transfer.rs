@@ -44,7 +44,7 @@ pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, P
     let (mut given, ExportQuery { after, limit }) = call.selection_and::<ExportQuery>()?;
     let parse = |text: String| ExportCursor::parse(&text).ok_or_else(invalid_cursor);
     let cursor = after.map(parse).transpose()?;
-    if cursor.is_some() {
+    if cursor.is_some_and(|cursor| cursor.has_range()) {
         (given.from, given.to) = (None, None);
     }
     // The cursor fixes only the due times.
