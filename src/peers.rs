@@ -38,8 +38,10 @@ pub(crate) use self::addresses::LOAD_BALANCED_PROBLEM;
 use self::addresses::PeerAddresses;
 pub(crate) use self::fan_out::FanOut;
 use self::handover::Handover;
-pub(crate) use self::members::PeerMembers;
+pub(crate) use self::members::{Member, PeerMembers};
 pub(crate) use self::network::PeerNetwork;
+#[cfg(test)]
+pub(crate) use self::owners::Owners;
 use self::resolution::Resolution;
 pub(crate) use self::responses::{LOCAL, Responses};
 use self::scope::ScopeSource;
@@ -47,8 +49,6 @@ pub(crate) use self::scope::{Extent, MissCheck, ScopeSnapshot};
 pub(crate) use self::survey::PeerSurvey;
 use self::sync_schedule::SyncSchedule;
 pub(crate) use self::verifier::PeerVerifier;
-#[cfg(test)]
-pub(crate) use self::{members::Member, owners::Owners};
 use crate::api::client::{
     AdminClient, ClientError, ConnectionPool, Request, Response, WrongServer,
 };
@@ -313,6 +313,11 @@ impl Peers {
                 Some(response)
             }
             Err(err) => {
+                // A refused peer is still needed when it stops, or is too slow to name its release.
+                if let Some(store) = err.outdated_store() {
+                    let member = Member { address, name: peer.client.name.clone(), journal: None };
+                    self.members.insert_if_unknown(store, member);
+                }
                 if self.suspects.insert(address, err.wrong_server()).is_none()
                     && let Some(unlogged) = self.log.may_log("peer", since_boot())
                 {
@@ -341,7 +346,10 @@ impl Peers {
             if is_suspect { SUSPECT_PING_TIMEOUT.get() } else { PING_TIMEOUT.get() };
         if !peer.is_configured {
             // The address may belong to a proxy of another group on the same cluster by now.
-            let store = ping(ping_timeout).await?.header(header::STORE);
+            let store = match ping(ping_timeout).await {
+                Ok(live) => live.header(header::STORE),
+                Err(err) => Some(err.outdated_store().ok_or(err)?),
+            };
             if !store.is_some_and(|store| self.members.all().contains_key(&store)) {
                 return Err(ClientError::NoEffect(WrongServer::OtherStore.into()));
             }

@@ -176,6 +176,8 @@ pub(crate) enum WrongServer {
         release: Release,
         /// The id by which its own requests are recognized.
         process: Option<u64>,
+        /// The id of its data directory.
+        store: Option<u64>,
     },
 }
 
@@ -190,6 +192,12 @@ impl WrongServer {
 }
 
 impl ClientError {
+    /// The store id of a proxy that was refused for its release, if it has named one.
+    pub(crate) fn outdated_store(&self) -> Option<String> {
+        let WrongServer::Outdated { store, .. } = self.wrong_server()? else { return None };
+        Some(format!("{:x}", store?))
+    }
+
     pub(crate) fn wrong_server(&self) -> Option<WrongServer> {
         let (Self::NoEffect(err) | Self::NoResponse(err)) = self;
         err.downcast_ref().copied()
@@ -294,14 +302,20 @@ impl AdminClient {
             ensure!(!is_gateway_error, "{} has status {}", path::LIVE, live.0.status());
             bail!(WrongServer::NotAProxy);
         }
+        let verdict = self.check.as_ref().map_or(Ok(()), |check| check.verify(&live));
+        // The release of another group's proxy does not matter.
+        if let Err(server) = verdict
+            && !server.may_be_peer()
+        {
+            bail!(server);
+        }
         let release = self.release_of(&live, connection).await?;
         if release < OLDEST_SUPPORTED {
-            let process = live.header(header::PROCESS).and_then(|it| it.parse().ok());
-            bail!(WrongServer::Outdated { release, process });
+            let id = |name, radix| u64::from_str_radix(&live.header(name)?, radix).ok();
+            let (process, store) = (id(header::PROCESS, 10), id(header::STORE, 16));
+            bail!(WrongServer::Outdated { release, process, store });
         }
-        if let Some(check) = &self.check {
-            check.verify(&live)?;
-        }
+        verdict?;
         Ok(live)
     }
 

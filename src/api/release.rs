@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 /// This build's release.
 pub(crate) const CURRENT: &str = env!("CARGO_PKG_VERSION");
-/// The oldest release that can be a peer, or the other side of an evacuation or a command.
+/// The oldest release that can be a peer, or the target of an evacuation or a command.
 pub(crate) const OLDEST_SUPPORTED: Release = Release([0, 6, 0]);
 
 /// Major, minor and patch number.

@@ -98,6 +98,13 @@ impl PeerMembers {
         }
     }
 
+    pub(super) fn insert_if_unknown(&self, store: String, member: Member) {
+        let mut state = self.state.lock();
+        if state.peers.len() < MAX_MEMBERS {
+            state.peers.entry(store).or_insert(member);
+        }
+    }
+
     /// Removes the peers with this address, store id or name, and returns them.
     pub(crate) fn remove(&self, name: &str, leaving_process: Option<String>) -> Vec<Member> {
         let state = &mut *self.state.lock();

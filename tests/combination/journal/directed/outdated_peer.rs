@@ -10,6 +10,7 @@ use super::Test;
 use crate::fault::FaultRelay;
 use crate::http::{Request, Response};
 use crate::journal::A;
+use crate::journal::producer::By;
 use crate::scenario::Setup;
 
 const REMEDY: &str = "it runs release 0.5.0; upgrade it to 0.6.0 or later";
@@ -23,6 +24,11 @@ struct OldProxy {
 
 impl OldProxy {
     fn start() -> Self {
+        Self::with_brokers("")
+    }
+
+    /// `brokers` has the hashes of their addresses.
+    fn with_brokers(brokers: &'static str) -> Self {
         let (server, (sender, other_paths)) = (FaultRelay::spawn_http(None), channel());
         server.set_hook(move |exchange| {
             let (status, body) = match exchange.request.path.as_str() {
@@ -33,7 +39,11 @@ impl OldProxy {
                     (404, json!({"status": 404, "title": "Not Found", "detail": "no message"}))
                 }
             };
-            let headers = [("x-timer-proxy-process", PROCESS), ("x-timer-proxy-store", "1f")];
+            let headers = [
+                ("x-timer-proxy-process", PROCESS),
+                ("x-timer-proxy-store", "1f"),
+                ("x-timer-proxy-brokers", brokers),
+            ];
             let headers = headers.map(|(name, value)| (name.into(), value.into())).into();
             exchange.respond(Response { status, headers, body: body.to_string() });
         });
@@ -79,6 +89,25 @@ fn an_outdated_peer_is_needed_although_no_journal_shows_its_messages() {
         let response = test.group.members[A].endpoint.send(request);
         assert!(response.status == 403 && response.body.contains("upgrade"), "{response:?}");
     }
+    old.assert_unused();
+
+    drop(old);
+    let response = test.group.api(A, "DELETE", "timers/7F01", "");
+    assert!(response.status == 503 && response.body.contains(&address), "{response:?}");
+}
+
+#[test]
+fn an_outdated_proxy_of_another_cluster_is_no_peer() {
+    let (mut test, old) = (Test::new(Setup::default()), OldProxy::with_brokers("0123456789abcdef"));
+    let peers = format!("--peers={}", old.server.address());
+    test.group.flags(A).extend([peers, "--standby-for=b".to_owned()]);
+    test.group.start_unsettled(A);
+    test.group.await_owner(A, A);
+    test.await_status(A, "a proxy of another cluster");
+
+    let message = test.hold();
+
+    assert_eq!(test.producer.cancel(A, By::Id, message), "never");
     old.assert_unused();
 }
 
