@@ -73,8 +73,8 @@ pub(crate) enum TransferError {
     NotJournaled(Unavailable),
     /// The request has had no effect.
     #[error(
-        "a peer may hold these messages, or have cancelled them: {0}. Retry when it responds and \
-         is upgraded. If it is gone for good, repeat with --ignore-peers"
+        "a peer may hold these messages, or have cancelled them: {0}. Retry when it responds. If it is \
+         gone for good, repeat with --ignore-peers"
     )]
     PeersUnchecked(String),
     /// The request has had no effect.

@@ -21,8 +21,7 @@ use super::send::SendField;
 
 /// The current format version.
 const VERSION: u8 = 1;
-/// The same layout, for a series. A release that would deliver it only once cannot decode it. So if
-/// such a release takes a series over, it parks it, and the series survives.
+/// The same layout, for a series.
 const SERIES_VERSION: u8 = 2;
 
 const TRUNCATED: StoredError = StoredError("unexpected end of data");

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
 
 use super::extract::ApiCall;
 use super::overrides::{MAX_NAME_BYTES, check_length, unknown_topic};
@@ -84,12 +83,7 @@ async fn run_everywhere<T: Merge>(
     call: &mut ApiCall,
     local: impl Future<Output = Result<T, Problem>>,
 ) -> Result<Merged<T>, Problem> {
-    let mut responses = call.peers.gather(&call.request, local).await;
-    for (_, problem) in responses.errors.iter_mut().filter(|it| it.1.is_not_found()) {
-        let detail = "its release does not have this command; upgrade it";
-        *problem = Problem::new(StatusCode::NOT_IMPLEMENTED, detail);
-    }
-    responses.merge()
+    call.peers.gather(&call.request, local).await.merge()
 }
 
 fn preview(all: Merged<ExpiredHandled>) -> Problem {

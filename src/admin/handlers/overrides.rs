@@ -224,12 +224,7 @@ async fn change_limit(
         set(api, &topic, kind(limit)).await?;
         Ok(RateSet { pending: api.status.pending(&topic), topic, limit, warning: None })
     };
-    let mut responses = call.gather_from_owners(local).await;
-    for (_, problem) in responses.errors.iter_mut().filter(|it| it.1.is_not_found()) {
-        let detail = "its release does not have this command; upgrade it";
-        *problem = Problem::new(StatusCode::NOT_IMPLEMENTED, detail);
-    }
-    let mut all = Json(responses.merge()?);
+    let mut all = call.run_on_owners(local).await?;
     if limit.is_some() {
         all.body.warning = topic_warning(api, call, &all.body.topic, all.body.pending).await;
     } else if all.body.pending.unwrap_or(0) == 0 {

@@ -225,10 +225,6 @@ fn combine<T: Merge>(
     given: &SelectionQuery,
     progress_of: fn(&T) -> &ScanProgress,
 ) -> Result<(Merged<T>, Cursor, ScanProgress), Problem> {
-    // Otherwise this status would mean that the peer has no match.
-    for (_, problem) in all.errors.iter_mut().filter(|(_, it)| it.is_not_found()) {
-        *problem = Problem::unavailable("runs a release without selections; upgrade it");
-    }
     let mut has_next_step = false;
     for (proxy, body) in &all.bodies {
         let text = progress_of(body).cursor.as_deref().unwrap_or_default();

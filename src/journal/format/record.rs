@@ -7,17 +7,16 @@
 //! 2 tombstone: u64 id │ u64 hash │ u64 the writer's local id │ i64 time │ i64 due │ i64 accepted
 //!              │ u8 state: 0 delivered, 1 cancelled, 2 possibly delivered, 3 transferred
 //!              │ i32 queue │ u64 offset + 1 │ u32 rejections │ topic │ client │ broker │ key hashes
-//!              │ labels, if known; earlier releases ignore them
-//!              │ if either is known: who ended it │ its last reschedule; 0.5.0 ignores both
+//!              │ labels, if known
+//!              │ if either is known: who ended it │ its last reschedule
 //! 3 overrides: JSON, as in steering.json
-//!              or {"lastHolds": ...}, which earlier releases read as empty overrides
+//!              or {"lastHolds": ...}
 //! ```
 //!
 //! Each variable-length field starts with its length as a u32. A hold replaces an earlier one with
 //! the same key.
 //!
-//! Cancel records and changes are encoded as tombstones without a topic, because earlier releases
-//! reject other kinds. Decoding tells them apart:
+//! Cancel records and changes are encoded as tombstones without a topic. Decoding tells them apart:
 //!
 //! | It has | Decoded as |
 //! |---|---|
@@ -130,7 +129,6 @@ pub(crate) fn encode_cancels(cancels: &[CancelRecord]) -> Vec<u8> {
     out
 }
 
-/// Earlier releases read it as a cancel record that has expired.
 pub(crate) fn put_change(out: &mut Vec<u8>, KeyChange { request, new_due_ms }: KeyChange) {
     let key = MessageKey { id: TimerId(0), hash: request.selector_hash };
     let accepted_ms = new_due_ms.unwrap_or(0);

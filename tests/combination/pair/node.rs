@@ -123,10 +123,8 @@ impl Node {
         Some(timers)
     }
 
-    /// Zero for a release without handoffs.
     pub(super) fn in_doubt(&self) -> Option<u64> {
-        let response = Endpoint::of(&self.process).api("GET", "handoff", "");
-        if response.status == 404 { Some(0) } else { response.json()["inDoubt"].as_u64() }
+        Endpoint::of(&self.process).api("GET", "handoff", "").json()["inDoubt"].as_u64()
     }
 
     pub(super) fn delivered(&self) -> Vec<Record> {

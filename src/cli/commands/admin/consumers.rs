@@ -69,12 +69,7 @@ fn has_delivery(message: &Message) -> bool {
 async fn request(proxy: &AdminOptions, id: &str) -> Result<Consumption, String> {
     let request = Request::get(path::CONSUMPTION).query(&ConsumptionQuery { id: id.to_owned() });
     let response = proxy.send(request).await.map_err(|err| format!("{err:#}"))?;
-    response.json().map_err(|problem| {
-        if problem.detail.starts_with("no such endpoint") {
-            return "this proxy's release cannot ask the brokers; upgrade it".to_owned();
-        }
-        problem.detail
-    })
+    response.json().map_err(|problem| problem.detail)
 }
 
 /// Adds the worst finding about each run to the run's own line.

@@ -57,12 +57,7 @@ impl<'a> Steps<'a> {
     ) -> anyhow::Result<Merged<T>> {
         let query = WithSelection { selection: self.selection.clone(), rest };
         let response = self.proxy.send(Request::new(method, path::SELECTION).query(&query)).await?;
-        match response.json() {
-            Err(problem) if problem.is_not_found() => {
-                anyhow::bail!("the proxy runs a release without selections; upgrade it")
-            }
-            step => Ok(step?),
-        }
+        Ok(response.json()?)
     }
 
     fn report(&mut self, progress: &ScanProgress, count: u64, verb: &str) {

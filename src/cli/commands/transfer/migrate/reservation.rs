@@ -29,9 +29,6 @@ pub(super) async fn reserve(
     let response = response.context("the page was not sent; `handoff` shows if it is in doubt")?;
     match response.json() {
         Ok(reserved) => Ok(reserved),
-        Err(problem) if problem.is_not_found() => {
-            bail!("the proxy's release cannot reserve messages for a migration; upgrade it first")
-        }
         Err(problem) => bail!("{}", escaped(&problem.detail)),
     }
 }
