@@ -63,7 +63,7 @@ impl TopicSampler {
         let status = self.0.status_of(overview);
         metrics.ready.set(status.missing.is_empty().into());
         let conditions = &status.conditions;
-        let current: HashSet<_> = conditions.iter().map(|it| labels_of(it, &conditions)).collect();
+        let current: HashSet<_> = conditions.iter().map(|it| labels_of(it, conditions)).collect();
         for labels in &current {
             metrics.condition.get_or_create(labels).set(1);
         }

@@ -11,7 +11,7 @@ impl Status {
     /// `excluded` are the proxies whose messages are not counted.
     pub(crate) fn summary(&self, excluded: &[String]) -> String {
         let conditions = &self.conditions;
-        let mut parts = main_titles(&conditions);
+        let mut parts = main_titles(conditions);
         parts.push(match self.late {
             0 => format!(
                 "{}, none is late",
