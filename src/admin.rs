@@ -42,7 +42,7 @@ use crate::api::status::Live;
 use crate::api::{header, path, release};
 use crate::net::descriptor_budget::DescriptorBudget;
 use crate::net::handshake::Handshake;
-use crate::peers::{Peers, ScopeSnapshot};
+use crate::peers::ScopeSnapshot;
 use crate::shutdown::Stage;
 
 /// `/live` fails once the timing wheel has made no progress for this long while a message is due.
@@ -105,12 +105,13 @@ fn router(services: Arc<AdminServices>) -> Router {
     };
     let router = router.route("/", get(root)).with_state(Arc::clone(&services));
     let router = router.merge(console::router());
-    let identify = from_fn_with_state(Arc::clone(&services.peers), identify);
+    let identify = from_fn_with_state(Arc::clone(&services), identify);
     router.merge(routes::router(services)).layer(identify)
 }
 
 /// Adds the headers by which peers recognize this proxy.
-async fn identify(State(peers): State<Arc<Peers>>, request: Request, next: Next) -> Response {
+async fn identify(State(api): Api, request: Request, next: Next) -> Response {
+    let peers = &api.peers;
     let scope = peers.scope_snapshot(extent_of(request.uri()));
     // A proxy learns from this response that one of its `--peers` is itself. Skip the handler in
     // that case, because the request has already run locally.
@@ -125,7 +126,11 @@ async fn identify(State(peers): State<Arc<Peers>>, request: Request, next: Next)
     } else {
         next.run(request).await
     };
-    let scope = scope.as_ref().map(ScopeSnapshot::finish);
+    let mut scope = scope.as_ref().map(ScopeSnapshot::finish);
+    // A stop releases the queues next. The caller then repeats its request with their new owner.
+    if let Some(scope) = scope.as_mut().filter(|_| api.timers.store.has_lost_dispatcher()) {
+        scope.release_all();
+    }
     let scope = scope.and_then(|it| Some([(header::JOURNAL, serde_json::to_string(&it).ok()?)]));
     let identity = [(header::PROCESS, peers.process.clone()), (header::STORE, peers.store.clone())];
     let features = [

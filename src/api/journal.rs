@@ -214,6 +214,12 @@ impl JournalScope {
                 && shares().flat_map(|it| &it.others).all(has_owner))
     }
 
+    /// Reports every journal of which this proxy has a queue as changing owner.
+    pub(crate) fn release_all(&mut self) {
+        self.changing.append(&mut self.owned);
+        self.changing.extend(std::mem::take(&mut self.shared).into_keys());
+    }
+
     /// Returns a journal that is changing owner or has an unread queue. Some of its messages may
     /// not be in any proxy's store.
     pub(crate) fn unrecovered(&self) -> Option<&String> {
@@ -239,6 +245,14 @@ mod tests {
         assert!(!is_owned(&[share(&[1], &[2]), share(&[2], &[1, 3])]));
         assert!(!is_owned(&[share(&[1], &[2])]));
         assert!(!is_owned(&[JournalScope::default()]));
+    }
+
+    #[test]
+    fn a_proxy_that_releases_all_queues_covers_no_journal() {
+        let mut scope = JournalScope { owned: ["b".to_owned()].into(), ..share(&[1], &[]) };
+        scope.release_all();
+        assert!(!scope.owns("a", 1) && !scope.owns("b", 1));
+        assert_eq!(Vec::from_iter(scope.changing), ["a", "b"]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::mpsc::{UnboundedReceiver, WeakUnboundedSender};
 use tokio::sync::{SetOnce, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -73,6 +73,8 @@ pub(super) struct Inner {
     pub(super) max_record_bytes: u64,
     pub(super) space: Arc<FreeSpace>,
     pub(super) closed: watch::Receiver<bool>,
+    /// Weak, so that the dispatcher notices when the store's threads exit.
+    pub(super) notices: WeakUnboundedSender<Notice>,
     pub(super) delivery_waiters: Arc<DeliveryWaiters>,
     pub(super) withdrawn: Arc<WithdrawnSet>,
     pub(super) replicator: Option<Arc<dyn Replicator>>,
@@ -422,6 +424,12 @@ impl Store {
     /// Number of messages accepted and not yet completed.
     pub fn pending(&self) -> u64 {
         self.shared.counts.total()
+    }
+
+    /// Whether [`Opening::due`] is dropped, so that due messages cannot be examined or changed. It is
+    /// true before a request fails for that reason.
+    pub(crate) fn has_lost_dispatcher(&self) -> bool {
+        self.shared.notices.upgrade().is_none_or(|it| it.is_closed())
     }
 
     /// Whether the lane may have messages due by `by_ms` that have not reached the broker yet.

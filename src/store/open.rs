@@ -150,6 +150,7 @@ fn start_engine(
         max_record_bytes: dir.format.largest_record(),
         space: Arc::clone(&ctx.space),
         closed: ended_rx,
+        notices: due.downgrade(),
         delivery_waiters: Arc::default(),
         replicator: replicator.clone(),
         at_start: Arc::default(),

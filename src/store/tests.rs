@@ -397,6 +397,24 @@ fn rejects_a_record_larger_than_a_segment() {
 }
 
 #[test]
+fn the_loss_of_the_dispatcher_is_known_when_a_probe_fails_for_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    fixture.hold(hold(NOW, b"")).unwrap();
+    let due = fixture.wait_due(1);
+    let (due, held) = fixture.read(due).remove(0);
+    let StoreFixture { store, notices, .. } = fixture;
+    let probe = store.is_pending(&Found { lsn: due.lsn, held: held.unwrap() });
+    assert!(!store.has_lost_dispatcher());
+
+    drop(notices);
+
+    assert_eq!(block_on(probe), Err(HoldError::Closed));
+    assert!(store.has_lost_dispatcher());
+    block_on(store.close());
+}
+
+#[test]
 fn rejects_holds_after_close() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = StoreFixture::open(options(dir.path()));

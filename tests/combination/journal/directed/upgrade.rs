@@ -55,6 +55,8 @@ struct Upgrade<'a> {
     series: Vec<String>,
     /// From each stop until that proxy was ready again.
     downtimes: Vec<Range<i64>>,
+    /// From the signal to the exit of each proxy of the last release.
+    old_stops: Vec<Range<i64>>,
 }
 
 impl Upgrade<'_> {
@@ -63,6 +65,9 @@ impl Upgrade<'_> {
         self.load.stop_using(side);
         let start_ms = now_ms();
         self.group.stop(side);
+        if self.group.members[side].settings.binary == releases::last_binary() {
+            self.old_stops.push(start_ms..now_ms());
+        }
         if self.storage != Storage::Disks {
             self.group.await_owner(1 - side, side);
             self.await_occurrences();
@@ -168,15 +173,15 @@ fn upgrade(storage: Storage, [first, second]: [Side; 2]) {
     let mut test = start_last_release(storage);
     let load = Load::start(&test.group);
     let (group, broker) = (&mut test.group, &test.broker);
-    let (series, downtimes) = Default::default();
-    let mut upgrade = Upgrade { storage, group, broker, load: &load, series, downtimes };
+    let (series, downtimes, old_stops) = Default::default();
+    let mut upgrade = Upgrade { storage, group, broker, load: &load, series, downtimes, old_stops };
     upgrade.use_both();
     upgrade.restart(first);
     // The last release takes over from this build, and then this build from it.
     upgrade.restart(first);
     upgrade.restart(second);
     upgrade.cancel_series();
-    let Upgrade { series, downtimes, .. } = upgrade;
+    let Upgrade { series, downtimes, old_stops, .. } = upgrade;
 
     let Outcome { producer, operations, failures } = load.stop();
     let mut report = test.group.audit(producer, || test.broker.read_topic(TOPIC));
@@ -184,11 +189,13 @@ fn upgrade(storage: Storage, [first, second]: [Side; 2]) {
     check_names_and_series(&arrivals, &series, &mut report);
     arrivals.retain(|it| it.key().starts_with(NAMED_PREFIX));
     report.merge(audit(&operations, &arrivals, "", TRANSIT_MS));
+    // Without journals, nobody can change the messages of a proxy that is down. With them, release
+    // 0.6.0 fails its peer's lookups of due messages between its last delivery and its release.
+    let outages = if storage == Storage::Disks { &downtimes } else { &old_stops };
     for failure in failures {
-        // Without journals, nobody can change the messages of a proxy that is down.
         let overlaps = |it: &Range<i64>| failure.ms.start <= it.end && it.start <= failure.ms.end;
         let needs_peer = !matches!(failure.step, Step::Send(_));
-        if !(storage == Storage::Disks && needs_peer && downtimes.iter().any(overlaps)) {
+        if !(needs_peer && outages.iter().any(overlaps)) {
             report.add(Violation::WrongResponse, format!("{failure:?}"));
         }
     }
