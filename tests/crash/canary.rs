@@ -26,11 +26,11 @@ async fn killed_with_messages_pending(seed: u64) -> Harness {
     harness
 }
 
-fn copy_files(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for name in file_names(from) {
-        std::fs::copy(from.join(&name), to.join(&name)).unwrap();
-    }
+/// Replaces the directory `to`.
+fn copy_dir(from: &Path, to: &Path) {
+    drop(std::fs::remove_dir_all(to));
+    let copy = std::process::Command::new("cp").arg("-aT").args([from, to]).status();
+    assert!(copy.unwrap().success());
 }
 
 fn clear_dir(dir: &Path) {
@@ -51,10 +51,11 @@ async fn deleted_timerlog_is_detected_as_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restored_old_timerlog_is_detected_as_duplicates() {
+async fn restored_old_directory_is_detected_as_duplicates() {
     let mut harness = killed_with_messages_pending(seed()).await;
     let backup = harness.scratch().join("aside");
-    copy_files(&harness.log_dir(), &backup);
+    // The timerlog alone would be refused once a checkpoint has passed its end.
+    copy_dir(harness.data_dir(), &backup);
     harness.restart().await;
     harness.resume_deliveries(&TOPICS);
     harness.await_all_delivered().await;
@@ -63,9 +64,9 @@ async fn restored_old_timerlog_is_detected_as_duplicates() {
     harness.await_elapsed(2 * SLACK_MS).await;
 
     harness.kill();
-    clear_dir(&harness.log_dir());
-    copy_files(&backup, &harness.log_dir());
+    copy_dir(&backup, harness.data_dir());
     harness.restart().await;
+    harness.resume_deliveries(&TOPICS);
     harness.await_all_delivered().await;
     let verdict = harness.ledger.verdict();
     assert_eq!(verdict.violated_rules(), [Duplicate], "{verdict}");
