@@ -261,7 +261,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::admin::status::delivery_conditions::conditions;
     use crate::admin::status::missing_brokers::add_commands;
+    use crate::api::status::{ConditionCode, ConditionParams};
     use crate::dispatch::admin_handle::BrokerOutage;
     use crate::overrides::Pause;
 
@@ -306,14 +308,15 @@ mod tests {
                 .summary(&["b".into()])
                 .ends_with("messages at b are not counted: no valid response")
         );
-        let conditions = vec![crate::api::status::ConditionCode::Starting.condition()];
-        let starting = Status { conditions, ..healthy }.summary(&[]);
+        let starting = vec![ConditionCode::Starting.condition()];
+        let starting = Status { conditions: starting, ..healthy }.summary(&[]);
         assert!(starting.contains("not counted yet") && !starting.contains("lost"), "{starting}");
         let states =
             topics(&[], &overview(), &Overrides::default(), &DeliveryRates::default(), NOW);
         let mut degraded = status(&states, &overview(), NOW);
         let clusters = BTreeMap::from(["a", "b"].map(|it| (it.to_owned(), "main".to_owned())));
         add_commands(&mut degraded.causes, &clusters, &Overrides::default(), &Default::default());
+        degraded.conditions = conditions(&overview(), &degraded.causes, NOW);
         assert_eq!(
             degraded.summary(&[]),
             "deliveries to broker b fail; 12,400 messages are late, the oldest by 9m; 3 are \
@@ -328,17 +331,12 @@ mod tests {
             remedies,
             [(12_400, "/api/v1/redirects?from=b&to=a"), (3, "/api/v1/parked/redrive?topic=x")]
         );
-        let worse = Status {
-            refuses: Some("disk full".into()),
-            closed: ["b".into()].into(),
-            damaged: 2,
-            missing: [crate::admin::readiness::Latch::NameServer.name().into()].into(),
-            ..Status::default()
-        };
+        let unreachable = ConditionCode::BrokerUnreachable.about(ConditionParams::of_broker("b"));
+        let conditions = vec![unreachable, ConditionCode::NoNameServer.condition()];
+        let worse = Status { conditions, damaged: 2, ..Status::default() };
         assert_eq!(
             worse.summary(&[]),
-            "broker b is unreachable; new delayed messages are rejected: disk full; \
-             no name server responds; \
+            "broker b is unreachable; no name server responds; \
              0 messages are pending, none is late; 2 corrupt records on disk: see the log"
         );
     }
@@ -398,7 +396,9 @@ mod tests {
         overview.brokers.clear();
         overview.backlogs.values_mut().for_each(|backlog| backlog.unwritable = backlog.parked == 0);
         let states = topics(&[], &overview, &Overrides::default(), &DeliveryRates::default(), NOW);
-        let summary = status(&states, &overview, NOW).summary(&[]);
+        let mut status = status(&states, &overview, NOW);
+        status.conditions = conditions(&overview, &status.causes, NOW);
+        let summary = status.summary(&[]);
         let why = "topic orders is not writable on broker b;";
         assert!(summary.contains(why), "{summary}");
     }

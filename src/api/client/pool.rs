@@ -116,6 +116,8 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
+    use crate::api::header::RELEASE;
+    use crate::api::release::CURRENT;
 
     const TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -139,8 +141,8 @@ mod tests {
             let close = if head.contains("/close") { "connection: close\r\n" } else { "" };
             let body = r#"{"live":true,"wheelStuckMs":0}"#;
             let length = body.len();
-            let response =
-                format!("HTTP/1.1 200 OK\r\n{close}content-length: {length}\r\n\r\n{body}");
+            let headers = format!("{close}{RELEASE}: {CURRENT}\r\ncontent-length: {length}");
+            let response = format!("HTTP/1.1 200 OK\r\n{headers}\r\n\r\n{body}");
             socket.write_all(response.as_bytes()).await.unwrap();
         }
     }

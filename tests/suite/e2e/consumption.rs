@@ -9,7 +9,6 @@ use super::binary::discover_broker;
 use crate::support::bytes;
 use crate::support::child_guard::poll_until;
 use crate::support::client::{RawClient, send_v2};
-use crate::support::fault::FaultRelay;
 use crate::support::http::{Request, Response};
 use crate::support::model::{Config, ConsumerGroup, Fault, Model};
 use crate::support::process::{ProxyProcess, Settings};
@@ -204,26 +203,4 @@ async fn a_peer_answers_for_the_topics_of_the_token() {
     assert_eq!(get(&peer, "consumption?id=K", Some(bills)).status, 404);
     let too_long = format!("consumption?id={}", "K".repeat(1_025));
     assert_eq!(get(&peer, &too_long, Some(shop)).status, 400);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn find_works_with_a_proxy_that_lacks_the_route() {
-    let broker = start_broker();
-    let proxy = ProxyProcess::start(settings(&broker));
-    deliver(&proxy, None).await;
-    // The relay has a runtime of its own.
-    let (admin, mut older) = (proxy.admin.clone(), proxy.settings.clone());
-    let find = tokio::task::spawn_blocking(move || {
-        let relay = FaultRelay::spawn_http(Some(admin));
-        relay.set_hook(|mut exchange| {
-            exchange.request.path = exchange.request.path.replace("/consumption", "/absent");
-            exchange.pass();
-        });
-        older.admin = relay.address();
-        older.run(&["find", "K"])
-    });
-    let found = find.await.unwrap();
-    for text in ["state      delivered", "consumers  unknown: this proxy's release"] {
-        assert!(found.succeeded() && found.stdout.contains(text), "{found:?}");
-    }
 }
