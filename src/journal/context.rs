@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::Context;
 use rand::RngExt;
@@ -23,6 +24,11 @@ use crate::shutdown::Stopping;
 use crate::store::{Changed, Completion, Found, Held, Identity};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
+use crate::util::slowdown;
+
+/// A standby that has all queues of a frozen proxy confirms a retry at once. So the fence must be
+/// raised before a client gives up, which takes 3 s.
+const MAX_FREEZE: Duration = Duration::from_millis(1_500);
 
 /// The services that the journal depends on.
 pub(crate) struct JournalParts {
@@ -58,6 +64,7 @@ impl JournalContext {
     ) -> Self {
         let process = ProcessRecord { id: (host.new_rng)().random(), log_end: None, lock };
         let started_ms = parts.clock.wall_ms();
+        let fence = Fence::new(MAX_FREEZE.min(settings.lease / 2) * slowdown::factor());
         Self {
             parts,
             settings,
@@ -65,7 +72,7 @@ impl JournalContext {
             keys,
             process,
             started_ms,
-            fence: Fence::default(),
+            fence,
             is_closing: AtomicBool::new(false),
         }
     }

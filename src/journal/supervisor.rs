@@ -96,7 +96,10 @@ impl Supervisor {
         self.tasks.spawn_long_lived(delete_unused_copies(self.journal()));
         let mut next_metrics = Duration::ZERO;
         loop {
-            self.journal.context.fence.check();
+            let context = &self.journal.context;
+            if context.settings.is_enabled && context.host.has_peers {
+                context.fence.keep_alive();
+            }
             let now = since_boot();
             let queues = self.journal.queues.all();
             for queue in &queues {

@@ -30,6 +30,7 @@ const STARTUP_SEEDS: u64 = 9;
 const GROUP_SEEDS: u64 = 16;
 /// One for each transition.
 const TRANSITION_SEEDS: u64 = 4;
+const REPEATED_FREEZE_SEEDS: u64 = 3;
 /// The search for a defect ends at the first seed that shows it.
 const MAX_DEFECT_SEEDS: u64 = 60;
 /// Few freezes leave an unjournaled message whose retry is cancelled. This one does.
@@ -154,6 +155,24 @@ fn a_freeze_needs_the_record_the_fence_and_the_replay() {
         });
         assert!(is_detected, "{defect:?} was not detected");
     }
+}
+
+#[test]
+fn a_proxy_that_freezes_repeatedly_keeps_the_guarantees() {
+    assert_seeds_pass(REPEATED_FREEZE_SEEDS, |seed| {
+        group::run(seed, group::Event::RepeatedFreeze, None)
+    });
+}
+
+#[test]
+fn a_repeated_freeze_needs_the_freeze_deadline() {
+    let run = |seed, defect| group::run(seed, group::Event::RepeatedFreeze, defect).violation;
+    let changes_later_message = |seed: &u64| {
+        let violation = run(*seed, Some(Defect::NoFreezeDeadline));
+        matches!(violation, Some(Violation::ChangedLaterMessage { .. }))
+    };
+    let seed = (0..MAX_DEFECT_SEEDS).find(changes_later_message).expect("a seed with the fault");
+    assert_eq!(run(seed, None), None, "{seed}");
 }
 
 #[test]

@@ -33,12 +33,24 @@ impl QueueContext {
         }
     }
 
-    /// Extends the fence deadline after a request to the queue that began at `contact`. The
-    /// deadline is halfway between the end of a lease and the takeover timeout of 1.6 leases.
-    pub(super) fn extend_fence(&self, contact: Duration) {
-        if self.queue.is_own() && self.journal.host.has_peers {
-            self.journal.fence.extend(contact + self.journal.settings.lease * 13 / 10);
+    /// Extends the fence after a read of the queue that began at `started`.
+    pub(super) fn extend_fence_after_read(&self, started: Duration) {
+        if let Some(deadline) = self.fence_deadline(started) {
+            self.journal.fence.extend_contact(deadline);
         }
+    }
+
+    /// Extends the fence after a valid entry that was sent at `sent`.
+    pub(super) fn extend_fence_after_append(&self, sent: Duration) {
+        if let Some(deadline) = self.fence_deadline(sent) {
+            self.journal.fence.extend_ownership(deadline);
+        }
+    }
+
+    /// Halfway between the end of a lease and the takeover timeout of 1.6 leases.
+    fn fence_deadline(&self, contact: Duration) -> Option<Duration> {
+        let has_fence = self.queue.is_own() && self.journal.host.has_peers;
+        has_fence.then(|| contact + self.journal.settings.lease * 13 / 10)
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -48,7 +60,7 @@ impl QueueContext {
     pub(super) fn forget_queue(&self, view: &mut QueueView, mode: Mode) {
         *view = QueueView::at(0, None, since_boot());
         if mode == Mode::Retired && self.queue.is_own() {
-            self.journal.fence.clear_deadline();
+            self.journal.fence.end_contact();
         }
         self.queue.stop_journaling(mode);
         self.queue.saved_copies.lock().take();

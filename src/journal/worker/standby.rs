@@ -141,7 +141,7 @@ impl Standby {
                 self.start_replay(link, &mut cursor.view).await?;
                 continue;
             };
-            link.ctx.extend_fence(started);
+            link.ctx.extend_fence_after_read(started);
             if !is_last {
                 link.ctx.report_applied(&cursor.view);
                 continue;

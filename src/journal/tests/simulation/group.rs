@@ -39,6 +39,8 @@ pub(super) enum Event {
     Crash,
     LostDisk,
     Freeze,
+    /// After a takeover, the proxy runs for a moment in which its brokers may be silent.
+    RepeatedFreeze,
     /// The machine drops all packets.
     Isolation,
     CutOffFromBrokers,
@@ -176,6 +178,9 @@ impl Run {
         if self.event == Event::RestartsDuringOutage {
             return self.restart_during_outage(machine);
         }
+        if self.event == Event::RepeatedFreeze {
+            return self.freeze_repeatedly(machine);
+        }
         if self.event == Event::BrokerFreezeDuringStop {
             self.begin_shutdown(machine);
             self.await_exit(machine);
@@ -197,6 +202,24 @@ impl Run {
         }
         if self.world.machines[machine].process.is_none() {
             self.world.start_process(machine);
+        }
+        self.run_for(LEASE);
+    }
+
+    fn freeze_repeatedly(&mut self, machine: usize) {
+        let mut duration = 3 * LEASE;
+        for _ in 0..4 {
+            // A freeze after a handback needs another takeover, so the time limit starts again.
+            self.excused_until = self.world.now();
+            self.until = self.world.now() + duration;
+            tracing::info!(machine, ?duration, "freezing");
+            self.inject(machine);
+            let running = TICK * self.rng.random_range(2..=20);
+            if self.rng.random_ratio(2, 3) {
+                self.world.shared.state.lock().cut_until[machine] = self.until + running;
+            }
+            self.run_for(duration + running);
+            duration = TICK * self.rng.random_range(40..100);
         }
         self.run_for(LEASE);
     }
@@ -291,7 +314,7 @@ impl Run {
             Event::Restart | Event::RestartOnEmptyDisk => self.begin_shutdown(machine),
             Event::Crash => self.world.kill(machine),
             Event::LostDisk => self.world.replace_directory(machine, None),
-            Event::Freeze => process.unwrap().frozen_until = until,
+            Event::Freeze | Event::RepeatedFreeze => process.unwrap().frozen_until = until,
             Event::Isolation => {
                 let token = process.unwrap().enter(|app| app.journal.fence().token());
                 self.network.isolate(machine, until, token);

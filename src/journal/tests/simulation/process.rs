@@ -25,6 +25,7 @@ use crate::journal::host::{Host, JournalStore};
 use crate::journal::queue::Queues;
 use crate::journal::supervisor::Supervisor;
 use crate::metrics::Metrics;
+use crate::net::fence::Fence;
 use crate::peers::Peers;
 use crate::shutdown::{Stage, Stop, Stopping, stop};
 use crate::upstream::cluster::Cluster;
@@ -73,7 +74,11 @@ impl Process {
         let parts = parts(&disk, stopping);
         let states = disk.directory.lock().states.values().cloned().collect();
         let host = host(&store, parts.cluster.clone());
-        let context = JournalContext::new(parts, settings, host, Keyring::default(), Some(lock));
+        let mut context =
+            JournalContext::new(parts, settings, host, Keyring::default(), Some(lock));
+        if shared.defect == Some(Defect::NoFreezeDeadline) {
+            context.fence = Fence::new(Duration::from_hours(1));
+        }
         let supervisor = Supervisor::new(context, queues, states);
         let app = Application::new(supervisor.journal(), store);
         let supervisor = tokio::spawn(supervisor.run());

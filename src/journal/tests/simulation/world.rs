@@ -43,6 +43,8 @@ pub(super) enum Defect {
     /// A standby records no changes.
     NoRecord,
     NoFence,
+    /// Only the loss of contact with the queues raises the fence.
+    NoFreezeDeadline,
     /// A proxy that returns ignores the recorded changes.
     NoReplay,
 }

@@ -214,7 +214,7 @@ impl Session {
                 // This part may have granted the lease.
                 link.ctx.queue.wake_waiters();
             }
-            link.ctx.extend_fence(appended.sent);
+            link.ctx.extend_fence_after_append(appended.sent);
             self.next_heartbeat = appended.sent + heartbeat_interval(lease);
             self.was_slow = wait && since_boot() >= self.next_heartbeat;
         }

@@ -56,7 +56,6 @@ struct Scenario {
     transition: Transition,
     /// The subject has claimed all its queues since its journal was turned on.
     has_claimed: bool,
-    has_frozen: bool,
     /// When the fault of a link ends. Until then, all interruptions are planned.
     cut_until: Duration,
 }
@@ -67,13 +66,7 @@ pub(in crate::journal::tests::simulation) fn run(seed: u64) -> Outcome {
     let world = World::new(two_brokers(&mut rng));
     let mut run = Run::new(world, rng, Event::Crash, CLIENTS);
     run.excused_until = INDEFINITELY;
-    let mut scenario = Scenario {
-        run,
-        transition,
-        has_claimed: false,
-        has_frozen: false,
-        cut_until: Duration::ZERO,
-    };
+    let mut scenario = Scenario { run, transition, has_claimed: false, cut_until: Duration::ZERO };
     tracing::info!(?transition, proxies = scenario.proxies(), "beginning");
     scenario.choose_older_release();
     match transition {
@@ -216,12 +209,7 @@ impl Scenario {
         self.pause(max_ticks);
         let may_fail = self.run.world.now() >= self.cut_until;
         let choices: &[_] = if may_fail { &[Stop, Stop, Crash, Freeze] } else { &[Stop] };
-        let mut interruption = *choices.choose(&mut self.run.rng).unwrap();
-        if interruption == Freeze && self.has_frozen && self.run.world.problem().is_some() {
-            // That would be a second fault, because the first freeze is not over.
-            interruption = Stop;
-        }
-        self.has_frozen |= interruption == Freeze;
+        let interruption = *choices.choose(&mut self.run.rng).unwrap();
         self.interrupt(SUBJECT, interruption);
         self.pause(200);
         if self.run.rng.random_ratio(2, 3) {
