@@ -52,7 +52,7 @@ pub(crate) struct BrokerConfig {
     pub(crate) account: AccountStatus,
     /// `None` if the broker has not returned its settings.
     pub(crate) store: Option<StoreSettings>,
-    /// `None` unless it has the timers of 5.x, and they are running.
+    /// `None` unless it has the timer settings of 5.x.
     pub(crate) timers: Option<BrokerTimers>,
     pub(crate) kind: BrokerKind,
     /// `brokerName`.

@@ -26,11 +26,6 @@ pub(crate) struct BrokerTimers {
 impl BrokerTimers {
     pub(super) fn parse(config: ConfigText<'_>) -> Option<Self> {
         let is_rocksdb = config.is_true("timerRocksDBEnable");
-        let stop = if is_rocksdb { "timerRocksDBStopScan" } else { "timerStopEnqueue" };
-        let is_stopped = config.is_true(stop) || config.is_true("timerStopDequeue");
-        if is_stopped || !config.is_true("timerWheelEnable") {
-            return None;
-        }
         let number = |name| config.number::<i32>(name).map(i64::from);
         let at_least = |min: i64, name| number(name).filter(|it| *it >= min);
         // Both timers get a time that is rounded down to this precision, and read one step ahead.
@@ -81,8 +76,7 @@ mod tests {
 
     /// The first value of a setting counts.
     fn parse(settings: &str) -> Option<BrokerTimers> {
-        let defaults = "timerWheelEnable=true timerPrecisionMs=1000 timerMaxDelaySec=9 \
-                        timerRollWindowSlot=172800";
+        let defaults = "timerPrecisionMs=1000 timerMaxDelaySec=9 timerRollWindowSlot=172800";
         let text = format!("{settings} {defaults}").replace(' ', "\n");
         BrokerTimers::parse(ConfigText(text.as_bytes()))
     }
@@ -119,17 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn only_running_timers_count() {
-        for (settings, is_running) in [
-            ("", true),
-            ("timerWheelEnable=false", false),
-            ("timerStopEnqueue=true", false),
-            ("timerStopDequeue=true", false),
-            ("timerStopEnqueue=true timerRocksDBEnable=true", true),
-            ("timerRocksDBEnable=true timerRocksDBStopScan=true", false),
-        ] {
-            assert_eq!(parse(settings).is_some(), is_running, "{settings}");
-        }
+    fn a_broker_without_the_settings_has_no_timers() {
         assert_eq!(BrokerTimers::parse(ConfigText(b"brokerName=of-4.x")), None);
     }
 }

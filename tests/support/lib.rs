@@ -28,6 +28,7 @@ pub mod ledger;
 pub mod model;
 pub mod peer;
 pub mod ports;
+pub mod probed_timer;
 pub mod process;
 pub mod releases;
 pub mod report;

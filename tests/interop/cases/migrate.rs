@@ -46,8 +46,7 @@ fn messages_move_once_and_are_not_early() {
     ] {
         producer.must_send(&send);
     }
-    for (to, cause) in
-        [(&harness.cluster.namesrv, "no running timers"), (&proxy.namesrv, "is a proxy")]
+    for (to, cause) in [(&harness.cluster.namesrv, "has no timers"), (&proxy.namesrv, "is a proxy")]
     {
         let (succeeded, output) = migrate(to, &["--confirm"]);
         assert!(!succeeded && output.contains(cause), "{output}");

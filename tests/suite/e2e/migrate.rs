@@ -14,6 +14,7 @@ use crate::support::clock::{Clock, MINUTE};
 use crate::support::http::request;
 use crate::support::model::Model;
 use crate::support::peer::{Act, GET_BROKER_CONFIG, ReceivedRequest, Reply, ScriptedPeer};
+use crate::support::probed_timer::{ProbedTimer, TimerBehavior};
 use crate::support::process::{ProxyProcess, Settings};
 use crate::support::route::Routes;
 use crate::support::with_timeout;
@@ -37,17 +38,20 @@ fn store(_: &ReceivedRequest) -> Act {
 impl Test {
     /// The target has only the topic `Orders`. Its `settings` take precedence over the defaults.
     async fn start(flags: &[&str], settings: &str, on_send: fn(&ReceivedRequest) -> Act) -> Self {
-        Self::start_with(|proxy| proxy.flags(flags), settings, on_send).await
+        Self::start_with(|proxy| proxy.flags(flags), settings, TimerBehavior::Works, on_send).await
     }
 
     async fn start_with(
         configure: impl FnOnce(Settings) -> Settings,
         settings: &str,
+        behavior: TimerBehavior,
         on_send: fn(&ReceivedRequest) -> Act,
     ) -> Self {
         let config = format!("{settings} {DEFAULTS}").replace(' ', "\n");
+        let timer = ProbedTimer::new(behavior);
         let broker = ScriptedPeer::start(move |received| match received.code() {
             GET_BROKER_CONFIG => Act::Reply(Reply::body(config.clone())),
+            _ if ProbedTimer::is_probe(received) => timer.respond(received),
             _ => on_send(received),
         })
         .await;
@@ -82,6 +86,17 @@ impl Test {
         let to = self.namesrv.address();
         let arguments = ["migrate", "--admin", self.proxy.admin.as_str(), "--to", to.as_str()];
         run(&[&arguments[..], flags].concat()).await
+    }
+
+    /// Runs `send --from` with an export of the pending messages.
+    async fn send_export(&self) -> (String, bool) {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("export.jsonl");
+        let lines = self.export().await;
+        let trailer = json!({"messages": lines.lines().count(), "complete": true});
+        std::fs::write(&file, format!("{lines}{trailer}")).unwrap();
+        let to = self.namesrv.address();
+        run(&["send", "--from", file.to_str().unwrap(), "--namesrv", &to]).await
     }
 
     async fn api(&self, method: &str, path: &str, body: &str) -> Value {
@@ -154,14 +169,35 @@ async fn a_message_that_the_retention_would_lose_stays() {
     let (output, succeeded) = test.migrate(&["--confirm"]).await;
     assert!(succeeded && output.contains("raise its fileReservedTime of 6h above 2d"), "{output}");
 
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("export.jsonl");
-    std::fs::write(&file, test.export().await + r#"{"messages":1,"complete":true}"#).unwrap();
-    let to = test.namesrv.address();
-    let (output, succeeded) =
-        run(&["send", "--from", file.to_str().unwrap(), "--namesrv", &to]).await;
+    let (output, succeeded) = test.send_export().await;
     assert!(!succeeded && output.contains("fileReservedTime"), "{output}");
     assert_eq!(test.sent(), ["near"]);
+}
+
+async fn nothing_is_sent_to_a_timer_that(behavior: TimerBehavior, cause: &str) {
+    let mut test = Test::start_with(|proxy| proxy, "", behavior, store).await;
+    test.hold("A1", 1).await;
+    let results = tokio::join!(test.migrate(&["--confirm"]), test.send_export());
+    for (output, succeeded) in [results.0, results.1] {
+        assert!(!succeeded && output.contains(cause), "{output}");
+    }
+    assert!(test.sent().is_empty());
+    assert_eq!(test.cancel("A1").await, "never");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_timer_that_delivers_nothing_gets_no_message() {
+    nothing_is_sent_to_a_timer_that(TimerBehavior::DeliversNothing, "has not delivered").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_timer_that_is_early_gets_no_message() {
+    nothing_is_sent_to_a_timer_that(TimerBehavior::DeliversAtOnce, "arrived early").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denied_test_of_a_timer_names_the_permissions() {
+    nothing_is_sent_to_a_timer_that(TimerBehavior::DeniesAccess, "SUB on BenchmarkTest").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -294,7 +330,7 @@ async fn a_reservation_without_a_report_ends_without_an_operator() {
         installed = Some(Clock::install(&mut settings, 0));
         settings
     };
-    let mut test = Test::start_with(configure, "", store).await;
+    let mut test = Test::start_with(configure, "", TimerBehavior::Works, store).await;
     let (mut clock, mut timeline) = installed.unwrap();
     test.hold("A1", 1).await;
     let body = json!({"to": "new:9876", "messages": test.exported().await}).to_string();

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use futures_util::future::try_join_all;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::named::{blocked_report, describe_applied, describe_blocked};
-use super::stock_broker::{Unsupported, UsableTimers, properties_for, timers_of};
-use super::{ProducerArgs, SendOutcome};
+use super::stock_broker::{Unsupported, UsableTimers, check_plain, properties_for, timers_of};
+use super::{ProducerArgs, SendOutcome, timer_probe};
 use crate::acl::signature::remove_credentials;
 use crate::acl::{Grant, ProxyAccount, Signer};
 use crate::cli::text::Text;
@@ -39,9 +40,9 @@ const EARLY_TOLERANCE_MS: i64 = 5_000;
 const NOT_HELD_REMEDY: &str =
     "--namesrv must be the --listen of a timer proxy that holds this topic (--mode, --hold-topics)";
 /// For connecting and for a response: brokers wait for their disk and for a slave.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Response codes that mean the message was stored.
-const STORED_CODES: [i32; 4] = [
+pub(super) const STORED_CODES: [i32; 4] = [
     response::SUCCESS,
     response::FLUSH_DISK_TIMEOUT,
     response::SLAVE_NOT_AVAILABLE,
@@ -55,6 +56,8 @@ pub(crate) struct Producer {
     connections: HashMap<String, Client>,
     /// By topic, and only for stock brokers, which may be far away.
     routes: HashMap<String, Command>,
+    /// The timers that have been tested, by broker address.
+    timers: HashMap<String, UsableTimers>,
     /// Whether messages are converted for the timers of stock brokers.
     pub(crate) is_for_stock_brokers: bool,
 }
@@ -105,7 +108,14 @@ impl Producer {
             NameServers::new(&namesrv, settings, Metrics::new(), connect_options.clone());
         let connections = HashMap::new();
         let routes = HashMap::new();
-        Ok(Self { nameservers, connect_options, connections, routes, is_for_stock_brokers: false })
+        Ok(Self {
+            nameservers,
+            connect_options,
+            connections,
+            routes,
+            timers: HashMap::new(),
+            is_for_stock_brokers: false,
+        })
     }
 
     async fn connection(&mut self, address: &str) -> Result<Client, UpstreamError> {
@@ -117,12 +127,29 @@ impl Producer {
         Ok(client)
     }
 
-    /// The timers of a stock broker, or why they cannot be used.
-    pub(crate) async fn timers(&mut self, address: &str) -> Result<UsableTimers, UpstreamError> {
-        Ok(timers_of(&*self.connection(address).await?.broker_config(REQUEST_TIMEOUT).await?))
+    /// Tests the timers of these stock brokers at the same time, which takes a few seconds.
+    pub(crate) async fn test_timers(&mut self, addresses: &[&str]) -> anyhow::Result<()> {
+        let mut tests = Vec::new();
+        for address in addresses {
+            let client = self.connection(address).await?;
+            tests.push(async move { tested_timers(&client).await });
+        }
+        let results = try_join_all(tests).await?;
+        self.timers.extend(addresses.iter().map(|it| (*it).to_owned()).zip(results));
+        Ok(())
     }
 
-    /// Sends no message.
+    /// The timers of a stock broker, or why they cannot be used. Tests them once.
+    pub(crate) async fn timers(&mut self, address: &str) -> anyhow::Result<UsableTimers> {
+        if let Some(timers) = self.timers.get(address) {
+            return Ok(timers.clone());
+        }
+        let timers = tested_timers(&self.connection(address).await?).await?;
+        self.timers.insert(address.to_owned(), timers.clone());
+        Ok(timers)
+    }
+
+    /// Does not send the message.
     pub(crate) async fn prepare(
         &mut self,
         record: ExportRecord,
@@ -132,9 +159,13 @@ impl Producer {
         let due_ms = record.due_ms;
         let mut request = request(record, &to)?;
         if self.is_for_stock_brokers {
-            let timers = self.timers(&to.address).await?;
-            let properties = properties_for(timers, request.header.properties(), due_ms, now_ms)?;
-            request.header.set_field(SendField::Properties, properties);
+            check_plain(request.header.properties())?;
+            if let Some(due_ms) = due_ms.filter(|it| *it > now_ms) {
+                let timers = self.timers(&to.address).await??;
+                let properties =
+                    properties_for(timers, request.header.properties(), due_ms, now_ms)?;
+                request.header.set_field(SendField::Properties, properties);
+            }
         }
         Ok(PreparedSend { to, request, due_ms })
     }
@@ -239,6 +270,17 @@ impl Producer {
             queue: if has_queue { send.queue_id() } else { send.queue_id() % queues.write_queues },
             is_substitute: !has_queue || is_other(&queues.broker),
         })
+    }
+}
+
+async fn tested_timers(client: &Client) -> anyhow::Result<UsableTimers> {
+    let timers = match timers_of(&*client.broker_config(REQUEST_TIMEOUT).await?) {
+        Ok(timers) => timers,
+        unusable => return Ok(unusable),
+    };
+    match timer_probe::run(client, timers).await {
+        Ok(()) => Ok(Ok(timers)),
+        Err(err) => err.downcast::<Unsupported>().map(Err),
     }
 }
 

@@ -6,11 +6,10 @@ use crate::remoting::properties::{Properties, name};
 use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::broker_timers::BrokerTimers;
 
-const NO_TIMERS: &str = "the broker has no running timers: it needs RocketMQ 5.x with \
-    timerWheelEnable=true, and without timerStopEnqueue and timerStopDequeue";
+const NO_TIMERS: &str = "the broker has no timers: it needs RocketMQ 5.x";
 
 /// The destination cannot hold this message, and has stored nothing.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Unsupported(pub(crate) String);
 
@@ -21,21 +20,22 @@ pub(super) fn timers_of(config: &BrokerConfig) -> UsableTimers {
     config.timers.ok_or_else(|| Unsupported(config.denial().map_or(NO_TIMERS, |_| denied).into()))
 }
 
+/// Fails if the message needs something that only a proxy does.
+pub(super) fn check_plain(properties: Properties<'_>) -> Result<(), Unsupported> {
+    match name::SCHEDULE.into_iter().find(|it| properties.get(it).is_some()) {
+        Some(name) => Err(Unsupported(format!("a stock broker ignores {name}"))),
+        None => Ok(()),
+    }
+}
+
 /// The properties with which the broker delivers the message at `due_ms`, or soon after.
 /// `properties` must have no level and no relative delay.
 pub(super) fn properties_for(
-    timers: UsableTimers,
+    timers: BrokerTimers,
     properties: Properties<'_>,
-    due_ms: Option<EpochMs>,
+    due_ms: EpochMs,
     now_ms: EpochMs,
 ) -> Result<Vec<u8>, Unsupported> {
-    if let Some(name) = name::SCHEDULE.into_iter().find(|it| properties.get(it).is_some()) {
-        return Err(Unsupported(format!("a stock broker ignores {name}")));
-    }
-    let Some(due_ms) = due_ms.filter(|it| *it > now_ms) else {
-        return Ok(properties.bytes().to_vec());
-    };
-    let timers = timers?;
     let deliver_ms = timers.deliver_ms(due_ms);
     if deliver_ms - now_ms > timers.max_delay_ms {
         let limit = Millis(timers.max_delay_ms.into());

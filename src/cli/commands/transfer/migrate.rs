@@ -57,7 +57,7 @@ pub(crate) struct MigrateArgs {
     /// longer be cancelled or replaced by name.
     #[arg(long)]
     as_plain: bool,
-    /// Move the messages. Without it, nothing is changed.
+    /// Move the messages. Without it, the command only tests the brokers' timers.
     #[arg(long)]
     confirm: bool,
     #[command(flatten)]
@@ -124,13 +124,16 @@ pub(super) async fn run(proxy: &AdminOptions, options: &MigrateArgs) -> anyhow::
     Ok(if has_rejections { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// Shows the timers of each master, and fails unless one has them.
+/// Tests and shows the timers of each master, and fails unless one works.
 async fn check_brokers(producer: &mut Producer) -> anyhow::Result<()> {
     let request = Command::request(GET_BROKER_CLUSTER_INFO, &[], "".into());
     let cluster = producer.nameservers.request(request).await?;
     let brokers = broker_addresses(&cluster.body).context("--to is not a name server")?;
+    let masters = Vec::from_iter(brokers.iter().filter(|(it, _)| it.id == 0));
+    let addresses = Vec::from_iter(masters.iter().map(|(_, address)| address.as_str()));
+    producer.test_timers(&addresses).await?;
     let mut has_timers = false;
-    for (broker, address) in brokers.iter().filter(|(it, _)| it.id == 0) {
+    for (broker, address) in masters {
         let timers = producer.timers(address).await?;
         has_timers |= timers.is_ok();
         let verdict = match timers.map(|it| (it.max_delay_ms, it.max_retained_delay_ms())) {

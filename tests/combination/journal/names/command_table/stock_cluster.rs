@@ -1,6 +1,7 @@
 //! A scripted 5.x cluster for `migrate`.
 
 use test_support::peer::{Act, GET_BROKER_CONFIG, Reply, ScriptedPeer};
+use test_support::probed_timer::{ProbedTimer, TimerBehavior};
 use test_support::route::Routes;
 use tokio::runtime::{Builder, Runtime};
 
@@ -20,8 +21,10 @@ pub(super) struct StockCluster {
 impl StockCluster {
     pub(super) fn start() -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let broker = runtime.block_on(ScriptedPeer::start(|received| match received.code() {
+        let timer = ProbedTimer::new(TimerBehavior::Works);
+        let broker = runtime.block_on(ScriptedPeer::start(move |received| match received.code() {
             GET_BROKER_CONFIG => Act::Reply(Reply::body(CONFIG)),
+            _ if ProbedTimer::is_probe(received) => timer.respond(received),
             _ => Act::Reply(Reply::stored(0, 0)),
         }));
         let routes = Routes::single(&broker.address());
@@ -44,7 +47,7 @@ impl StockCluster {
     /// The bodies of the messages that it has received.
     pub(super) fn received(&self) -> Vec<String> {
         let mut sends = self.broker.requests();
-        sends.retain(|it| request::ALL_SENDS.contains(&it.code()));
+        sends.retain(|it| request::ALL_SENDS.contains(&it.code()) && !ProbedTimer::is_probe(it));
         sends.iter().flat_map(|it| it.bodies()).map(|body| text(&body)).collect()
     }
 }
