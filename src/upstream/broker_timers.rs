@@ -8,6 +8,12 @@ const HOUR_MS: i64 = 3_600_000;
 const MAX_ROLL_SLOTS: i64 = 7 * 86_400 - 60;
 /// Allows for a timer that lags, or whose broker restarts.
 const RETENTION_MARGIN_MS: i64 = 600_000;
+const DEFAULT_MAX_MESSAGE_BYTES: usize = 4 << 20;
+/// The fixed fields of a record with IPv6 hosts, and the timer's own topic.
+const RECORD_OVERHEAD_BYTES: usize = 115 + "rmq_sys_wheel_timer".len();
+/// What a broker adds to the properties when it stores, rolls and delivers a message, apart from
+/// the names of its topic, cluster and region. Releases up to 5.5 usually add under 300 bytes.
+const ADDED_PROPERTIES_BYTES: usize = 1 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BrokerTimers {
@@ -20,6 +26,12 @@ pub(crate) struct BrokerTimers {
     pub(crate) roll_ms: i64,
     /// `fileReservedTime`.
     pub(crate) retention_ms: i64,
+    /// `maxMessageSize`. A broker applies it to the body of a send, but its timer to the whole
+    /// record. The RocksDB timer drops a larger one. The other timer has 100 bytes to spare (64 KiB
+    /// in 5.5.1), and stops for good at a record beyond that.
+    pub(crate) max_record_bytes: usize,
+    /// The lengths of `brokerClusterName` and `regionId`.
+    name_bytes: usize,
     is_rocksdb: bool,
 }
 
@@ -41,11 +53,14 @@ impl BrokerTimers {
             (precision_ms, slots.min(MAX_ROLL_SLOTS) * precision_ms)
         };
         let hours = number("fileReservedTime").unwrap_or(DEFAULT_RETENTION_HOURS.into());
+        let len = |name| config.value(name).map_or(0, <[u8]>::len);
         Some(Self {
             lead_ms: precision_ms + step_ms,
             max_delay_ms: at_least(1, "timerMaxDelaySec")? * 1_000,
             roll_ms,
             retention_ms: hours.max(0) * HOUR_MS,
+            max_record_bytes: config.number("maxMessageSize").unwrap_or(DEFAULT_MAX_MESSAGE_BYTES),
+            name_bytes: len("brokerClusterName") + len("regionId"),
             is_rocksdb,
         })
     }
@@ -53,6 +68,19 @@ impl BrokerTimers {
     /// The `TIMER_DELIVER_MS` with which a message is not early.
     pub(crate) fn deliver_ms(self, due_ms: EpochMs) -> EpochMs {
         due_ms + self.lead_ms
+    }
+
+    /// The most that the properties of a message can grow to at the broker.
+    pub(crate) fn properties_bytes(self, topic: &[u8], properties: &[u8]) -> usize {
+        // A broker also replaces invalid UTF-8.
+        let own = String::from_utf8_lossy(properties).len();
+        own + topic.len() + self.name_bytes + ADDED_PROPERTIES_BYTES
+    }
+
+    /// Whether the timer can read the record of a message.
+    pub(crate) fn can_read(self, topic: &[u8], properties: &[u8], body_bytes: usize) -> bool {
+        RECORD_OVERHEAD_BYTES + self.properties_bytes(topic, properties) + body_bytes
+            <= self.max_record_bytes
     }
 
     /// The longest delay with which a message outlasts the commit log's retention. `None`: any.

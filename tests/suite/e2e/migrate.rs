@@ -174,6 +174,24 @@ async fn a_message_that_the_retention_would_lose_stays() {
     assert_eq!(test.sent(), ["near"]);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_is_too_large_for_the_timer_stays() {
+    let mut test = Test::start(&[], "maxMessageSize=65536", store).await;
+    let sizes = [(64_000, 1), (65_500, 1), (40_000, 25_500), (1, 32_000)];
+    for (body_bytes, property_bytes) in sizes {
+        let properties =
+            format!("TIMER_DELAY_SEC\u{1}3600\u{2}P\u{1}{}", "p".repeat(property_bytes));
+        let send = send_v2("Orders", 0, &properties, "b".repeat(body_bytes));
+        assert_eq!(test.producer.call(send).await.header.code, 0);
+    }
+    let (output, succeeded) = test.migrate(&["--confirm"]).await;
+    assert!(succeeded && output.contains("staying at the proxy: 3"), "{output}");
+    let (output, succeeded) = test.send_export().await;
+    assert!(!succeeded && output.matches("maxMessageSize").count() == 2, "{output}");
+    assert!(output.contains("leave no room"), "{output}");
+    assert_eq!(Vec::from_iter(test.sent().iter().map(String::len)), [64_000]);
+}
+
 async fn nothing_is_sent_to_a_timer_that(behavior: TimerBehavior, cause: &str) {
     let mut test = Test::start_with(|proxy| proxy, "", behavior, store).await;
     test.hold("A1", 1).await;

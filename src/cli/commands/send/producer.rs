@@ -11,7 +11,9 @@ use futures_util::future::try_join_all;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::named::{blocked_report, describe_applied, describe_blocked};
-use super::stock_broker::{Unsupported, UsableTimers, check_plain, properties_for, timers_of};
+use super::stock_broker::{
+    Unsupported, UsableTimers, check_plain, check_size, properties_for, timers_of,
+};
 use super::{ProducerArgs, SendOutcome, timer_probe};
 use crate::acl::signature::remove_credentials;
 use crate::acl::{Grant, ProxyAccount, Signer};
@@ -164,6 +166,8 @@ impl Producer {
                 let timers = self.timers(&to.address).await??;
                 let properties =
                     properties_for(timers, request.header.properties(), due_ms, now_ms)?;
+                let topic = Send::of(&request.header).context("not a send request")?.topic();
+                check_size(timers, topic, &properties, request.body.len())?;
                 request.header.set_field(SendField::Properties, properties);
             }
         }

@@ -2,6 +2,7 @@
 
 use crate::clock::EpochMs;
 use crate::config::units::Millis;
+use crate::intercept::validate::MAX_PROPERTIES_BYTES;
 use crate::remoting::properties::{Properties, name};
 use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::broker_timers::BrokerTimers;
@@ -26,6 +27,27 @@ pub(super) fn check_plain(properties: Properties<'_>) -> Result<(), Unsupported>
         Some(name) => Err(Unsupported(format!("a stock broker ignores {name}"))),
         None => Ok(()),
     }
+}
+
+/// A broker accepts a message that is too large for its timer, and then loses it or stops the timer.
+pub(super) fn check_size(
+    timers: BrokerTimers,
+    topic: &[u8],
+    properties: &[u8],
+    body_bytes: usize,
+) -> Result<(), Unsupported> {
+    if timers.properties_bytes(topic, properties) > MAX_PROPERTIES_BYTES {
+        let cause = "its properties leave no room for those that the broker's timer adds";
+        return Err(Unsupported(cause.to_owned()));
+    }
+    if !timers.can_read(topic, properties, body_bytes) {
+        return Err(Unsupported(format!(
+            "it is too large for the broker's timer, whose maxMessageSize of {} bytes includes the \
+             properties; a higher one needs a restart of the broker",
+            timers.max_record_bytes
+        )));
+    }
+    Ok(())
 }
 
 /// The properties with which the broker delivers the message at `due_ms`, or soon after.
