@@ -19,6 +19,8 @@ const ADDED_PROPERTIES_BYTES: usize = 1 << 10;
 pub(crate) struct BrokerTimers {
     /// How long before its `TIMER_DELIVER_MS` a message can be delivered.
     lead_ms: i64,
+    /// `timerPrecisionMs`.
+    precision_ms: i64,
     /// `timerMaxDelaySec`.
     pub(crate) max_delay_ms: i64,
     /// A timer only points into the commit log. This is the longest time until it reads a message,
@@ -56,6 +58,7 @@ impl BrokerTimers {
         let len = |name| config.value(name).map_or(0, <[u8]>::len);
         Some(Self {
             lead_ms: precision_ms + step_ms,
+            precision_ms,
             max_delay_ms: at_least(1, "timerMaxDelaySec")? * 1_000,
             roll_ms,
             retention_ms: hours.max(0) * HOUR_MS,
@@ -68,6 +71,12 @@ impl BrokerTimers {
     /// The `TIMER_DELIVER_MS` with which a message is not early.
     pub(crate) fn deliver_ms(self, due_ms: EpochMs) -> EpochMs {
         due_ms + self.lead_ms
+    }
+
+    /// The step in which a RocksDB timer keeps a message that is due then. `None` for other timers.
+    pub(crate) fn rocksdb_slot(self, due_ms: EpochMs) -> Option<i64> {
+        // A multiple of the precision belongs to the step before it.
+        self.is_rocksdb.then(|| (self.deliver_ms(due_ms) - 1) / self.precision_ms)
     }
 
     /// The most that the properties of a message can grow to at the broker.

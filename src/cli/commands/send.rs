@@ -5,6 +5,7 @@ mod file;
 mod named;
 pub(super) mod producer;
 pub(super) mod stock_broker;
+mod timer_keys;
 mod timer_probe;
 
 use std::path::PathBuf;

@@ -9,6 +9,7 @@ use super::recall::ext_field;
 use super::timer_api::{outcomes, states};
 use crate::model_cluster;
 use crate::producer::Producer;
+use crate::support::child_guard::now_ms;
 use crate::support::client::send_v2;
 use crate::support::clock::{Clock, MINUTE};
 use crate::support::http::request;
@@ -269,6 +270,21 @@ async fn the_delivery_time_allows_for_the_rocksdb_timer() {
     let properties = test.broker.requests_of(SEND)[0].ext("i");
     let expected = format!("TIMER_DELIVER_MS\u{1}{}", due_ms + 1_100);
     assert!(properties.contains(&expected), "{properties:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn different_messages_do_not_share_a_key_in_the_rocksdb_timer() {
+    let mut test = Test::start(&[], "timerRocksDBEnable=true", store).await;
+    let second_ms = (now_ms() + 60 * MINUTE) / 1_000 * 1_000;
+    for (body, after_ms) in [("one", 1), ("one", 2), ("other", 1_000), ("later", 1_001)] {
+        let due_ms = second_ms + after_ms;
+        let properties = format!("UNIQ_KEY\u{1}SHARED\u{2}TIMER_DELIVER_MS\u{1}{due_ms}");
+        test.producer.call(send_v2("Orders", 0, &properties, body)).await;
+    }
+    assert!(test.migrate(&["--confirm"]).await.1);
+    let sends = test.broker.requests_of(SEND);
+    let keeps_key = Vec::from_iter(sends.iter().map(|it| it.ext("i").contains("SHARED")));
+    assert_eq!(keeps_key, [true, true, false, true]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

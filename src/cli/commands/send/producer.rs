@@ -14,6 +14,7 @@ use super::named::{blocked_report, describe_applied, describe_blocked};
 use super::stock_broker::{
     Unsupported, UsableTimers, check_plain, check_size, properties_for, timers_of,
 };
+use super::timer_keys::TimerKeys;
 use super::{ProducerArgs, SendOutcome, timer_probe};
 use crate::acl::signature::remove_credentials;
 use crate::acl::{Grant, ProxyAccount, Signer};
@@ -60,6 +61,7 @@ pub(crate) struct Producer {
     routes: HashMap<String, Command>,
     /// The timers that have been tested, by broker address.
     timers: HashMap<String, UsableTimers>,
+    timer_keys: TimerKeys,
     /// Whether messages are converted for the timers of stock brokers.
     pub(crate) is_for_stock_brokers: bool,
 }
@@ -116,6 +118,7 @@ impl Producer {
             connections,
             routes,
             timers: HashMap::new(),
+            timer_keys: TimerKeys::default(),
             is_for_stock_brokers: false,
         })
     }
@@ -164,10 +167,15 @@ impl Producer {
             check_plain(request.header.properties())?;
             if let Some(due_ms) = due_ms.filter(|it| *it > now_ms) {
                 let timers = self.timers(&to.address).await??;
-                let properties =
+                let mut properties =
                     properties_for(timers, request.header.properties(), due_ms, now_ms)?;
                 let topic = Send::of(&request.header).context("not a send request")?.topic();
                 check_size(timers, topic, &properties, request.body.len())?;
+                if let Some(slot) = timers.rocksdb_slot(due_ms) {
+                    let place = (to.address.as_str(), slot);
+                    properties =
+                        self.timer_keys.make_distinct(place, topic, properties, &request.body);
+                }
                 request.header.set_field(SendField::Properties, properties);
             }
         }
