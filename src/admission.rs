@@ -24,6 +24,7 @@ use bytes::Bytes;
 pub(crate) use self::probes::PrivateConnection;
 pub(crate) use self::rejection::Rejection;
 use self::signing::SigningFacts;
+pub(crate) use self::signing::UNCHECKED_SENDER;
 use crate::acl::{AccessRight, Acl, Grant, Signer};
 use crate::config::Policy;
 use crate::config::adoption::{Adoption, Mode};
@@ -296,6 +297,7 @@ impl Admission {
             account_needs: if is_send(send) { self.acl.own_account_needs(send) } else { None },
             probes: self.acl.probes,
             is_commit: matches!(action, AdmissionAction::Commit),
+            is_oneway: request.is_oneway(),
         }
         .choose()
     }

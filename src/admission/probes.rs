@@ -74,15 +74,13 @@ impl Admission {
         with_timeout(async { self.probe(request).await?.authorize_v2(request).await }).await
     }
 
-    /// Without `--acl file`, lets the broker verify the signature of a send now and then. That
-    /// needs `--acl probe`, or ACL 2.0, because deliveries share a connection.
+    /// Without `--acl file`, lets the broker verify the signature of a send now and then.
     pub(super) async fn check_signature(
         &self,
         send: &Command,
         config: &BrokerConfig,
     ) -> Result<(), Rejection> {
-        let is_needed = self.acl.probes || (config.has_acl_v2 && !self.acl.has_rules());
-        if !is_needed || config.acl == BrokerAclMode::Disabled {
+        if self.acl.has_rules() || !matches!(config.acl, BrokerAclMode::Enforced(_)) {
             return Ok(());
         }
         let key = send.header.ext.get(ACCESS_KEY).map_or(&[][..], |key| key);

@@ -10,6 +10,11 @@ use crate::upstream::broker_config::{
 };
 use crate::upstream::capabilities::Capability;
 
+/// Why `--acl none` rejects a delayed send to a broker with ACL, and the remedy.
+pub(crate) const UNCHECKED_SENDER: &str = "\
+    ACL is enabled, and the proxy cannot check the sender of a delayed message. Start the proxy \
+    with --acl file, --acl-dir, --access-key and --secret-key-file";
+
 /// Everything that the choice depends on.
 pub(super) struct SigningFacts<'a> {
     pub(super) broker: &'a str,
@@ -21,6 +26,8 @@ pub(super) struct SigningFacts<'a> {
     pub(super) account_needs: Option<String>,
     pub(super) probes: bool,
     pub(super) is_commit: bool,
+    /// A one-way sender gets no response, so a rejection would only lose its message.
+    pub(super) is_oneway: bool,
 }
 
 impl SigningFacts<'_> {
@@ -41,6 +48,10 @@ impl SigningFacts<'_> {
         // The signature of a whitelisted client is unverified, and the broker sees only the proxy.
         let is_by_address = authorized.is_some_and(|it| it.method == AuthMethod::Address);
         let signature = if is_by_address { SignatureStatus::Missing } else { self.signature };
+        let is_checked = authorized.is_some() || self.probes || self.is_oneway;
+        if !is_checked && signature != SignatureStatus::Missing {
+            return Err(unsupported(UNCHECKED_SENDER));
+        }
         let sender = match signature {
             SignatureStatus::Valid => Ok(Signer::Sender),
             _ if signature.is_valid_on_v4() && self.config.kind.has(Capability::IgnoresTimers) => {
@@ -128,8 +139,9 @@ mod tests {
                 rules,
                 signature,
                 account_needs: if account_lacks_topic { Some("PUB".to_owned()) } else { None },
-                probes: false,
+                probes: true,
                 is_commit: false,
+                is_oneway: false,
             };
             assert_eq!(facts.choose().map_err(|err| err.code), expected, "row {row}");
         }

@@ -117,6 +117,7 @@ impl Setup {
         let illegal = send.messages.contains(&Message::Unreadable)
             || (cancels > 0 && send.kind == Kind::Half)
             || (cancels > 0 && self.broker_acl && self.acl != AclMode::File)
+            || (self.broker_acl && self.acl == AclMode::None)
             || (signer.is_none() && !only_cancels);
         let lacks_account =
             signer == Some(Signer::Proxy) && now.changed_secrets.contains(&Account::Proxy);
@@ -139,10 +140,9 @@ impl Setup {
     /// Whether this ACL mode cannot detect at acceptance that the sender is unauthorized.
     fn fails_to_detect(self, sender: Sender, now: &Conditions) -> bool {
         match self.acl {
-            AclMode::None => sender != Sender::Unsigned,
             AclMode::Probe if sender == Sender::WrongSecret => now.publisher_seen,
             AclMode::Probe => sender == Sender::Subscriber,
-            AclMode::File => false,
+            AclMode::None | AclMode::File => false,
         }
     }
 }

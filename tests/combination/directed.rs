@@ -5,7 +5,7 @@ mod cancels;
 mod retries_and_quotas;
 
 use crate::accounts::Account;
-use crate::accounts::Sender::{Partner, Publisher, UnknownKey, Unsigned};
+use crate::accounts::Sender::{Partner, Publisher, Subscriber, UnknownKey, Unsigned, WrongSecret};
 use crate::report::run_all;
 use crate::runner::run_on_model;
 use crate::scenario::Decision::Commit;
@@ -26,7 +26,8 @@ const NO_ACL: Setup = Setup {
     store: None,
 };
 const ACL_NONE: Setup = Setup { broker_acl: true, ..NO_ACL };
-const ACL_PROBE: Setup = Setup { acl: AclMode::Probe, account: true, ..ACL_NONE };
+const ACL_PROBE_ONLY: Setup = Setup { acl: AclMode::Probe, ..ACL_NONE };
+const ACL_PROBE: Setup = Setup { account: true, ..ACL_PROBE_ONLY };
 const ACL_FILE: Setup = Setup { acl: AclMode::File, account: true, ..ACL_NONE };
 
 const IN_AN_HOUR: Message = Delayed(StartDeliverTime, HOUR);
@@ -88,8 +89,18 @@ fn unauthorized_send_creates_no_topic() {
 }
 
 #[test]
-fn slow_config_admits_no_unsigned_client() {
+fn the_default_mode_holds_nothing_for_a_broker_with_acl() {
     check(ACL_NONE, |scenario| {
+        for sender in [Publisher, Subscriber, WrongSecret, Unsigned] {
+            scenario.send(single(IN_AN_HOUR).by(sender));
+            scenario.send(single(Plain).by(sender));
+        }
+    });
+}
+
+#[test]
+fn slow_config_admits_no_unsigned_client() {
+    check(ACL_PROBE_ONLY, |scenario| {
         let id = scenario.send(single(IN_AN_HOUR));
         scenario.then(SLOW_CONFIG).then(Step::Kill);
         scenario.then(Step::View(id, Unsigned.into())).then(Step::Recall(id, Unsigned.into()));
@@ -255,7 +266,7 @@ fn deliver_ms_can_be_rescheduled_earlier_on_5x() {
 
 #[test]
 fn reschedule_keeps_the_sender_signature_valid_on_5x() {
-    check(Setup { release: Release::V5, ..ACL_NONE }, |scenario| {
+    check(Setup { release: Release::V5, ..ACL_PROBE_ONLY }, |scenario| {
         let id = scenario.send(single(Delayed(DeliverMs, HOUR)));
         scenario.then(Step::Reschedule(id, 100));
     });

@@ -179,7 +179,9 @@ fn with_account() -> Deployment {
 #[test]
 #[ignore = "run by tests/run.sh alerts"]
 fn changed_secret() {
-    let mut test = with_account().pair();
+    let mut test = with_account();
+    [A, B].into_iter().for_each(|at| test.flag(at, "--acl=probe"));
+    let mut test = test.pair();
     test.with_due_messages(|| test.broker.set_changed_secrets(&[Account::Proxy]));
     test.expect("TimerProxyAccountRejected page account-rejected");
     test.expect_explained_lateness();

@@ -49,7 +49,7 @@ fn assert_rejected(sent: &Sent, code: i32, remark: &str) {
 #[test]
 fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
     let cluster = Cluster::start_with_acl("4.9.7", ACCOUNTS);
-    let proxy = start_proxy(&cluster.namesrv, &[]);
+    let proxy = start_proxy(&cluster.namesrv, &["--acl", "probe"]);
     let java = Driver::start(&cluster.scratch(), VALID_CLIENT);
     let producer = Producer::start(&java, &proxy.namesrv);
     // The first message makes the broker create the topic.
@@ -81,14 +81,18 @@ fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
         assert_rejected(&unsigned.send(&send), 1, "still failed");
     }
 
-    // By default, a wrong secret key is detected only by the broker, at delivery.
+    let by_default = start_proxy(&cluster.namesrv, &[]);
+    let sent = Producer::start(&java, &by_default.namesrv).send(&timed(3_600_000));
+    assert_rejected(&sent, 13, "--acl file");
+
+    // The key has just been verified, so only the broker detects a wrong secret, at delivery.
     let wrong = Driver::start(&cluster.scratch(), WRONG_SECRET_CLIENT);
     let wrong = Producer::start(&wrong, &proxy.namesrv);
     assert_rejected(&wrong.send(&Send::new("Signed", "x")), 1, "still failed");
     let held = wrong.must_send(&timed(3_600_000));
     assert_held(&held, &proxy);
     proxy.deliver_now(&held.result().offset_msg_id);
-    // `--acl probe` detects it at send time, with one check per access key and client address.
+    // A proxy that has not verified the key detects it at send time.
     let probing = start_proxy(&cluster.namesrv, &["--acl", "probe"]);
     for (client, is_valid) in [(WRONG_SECRET_CLIENT, false), (VALID_CLIENT, true)] {
         let java = Driver::start(&cluster.scratch(), client);
@@ -106,7 +110,7 @@ fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
 #[test]
 fn recall_requires_permission_to_send() {
     let cluster = Cluster::start_with_acl("4.9.7", ACCOUNTS);
-    let proxy = start_proxy(&cluster.namesrv, &[]);
+    let proxy = start_proxy(&cluster.namesrv, &["--acl", "probe"]);
     let owner = Driver::start(&cluster.scratch(), VALID_CLIENT_5_3_3);
     let owner = Producer::start(&owner, &proxy.namesrv);
     owner.must_send(&Send::new("Signed", "plain"));

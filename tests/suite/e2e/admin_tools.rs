@@ -9,7 +9,7 @@ use rocketmq_timer_proxy::config::failover::FailoverAfter;
 use rocketmq_timer_proxy::remoting::command::Command;
 
 use super::harness::{Proxy, START, TestClock, namesrv_for};
-use super::validation::NO_KEY_REMARK;
+use super::validation::{NO_KEY_REMARK, start_with_acl_probe};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer, without_acl};
 
@@ -193,7 +193,7 @@ async fn with_acl_a_push_needs_a_signature_and_is_not_signed_again() {
     })
     .await;
     let clock = TestClock::new();
-    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    let (proxy, _namesrv) = start_with_acl_probe(&broker, &clock).await;
     let mut client = proxy.client().await;
     let id = hold(&mut client).await;
     assert_fails(&mut client, push(&id), NO_KEY_REMARK).await;

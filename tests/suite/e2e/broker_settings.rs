@@ -283,7 +283,10 @@ async fn size_probe_that_cannot_be_signed_is_not_sent() {
     let secret = dir.path().join("secret");
     std::fs::write(&secret, "12345678").unwrap();
     let account = ("timer-proxy".to_owned(), secret);
-    let with_account = |settings: &mut Settings| settings.acl.own = Some(account);
+    let with_account = |settings: &mut Settings| {
+        settings.acl.own = Some(account);
+        settings.acl.probes = true;
+    };
     let mut proxy =
         Proxy::with_settings(dir, vec![namesrv.address()], TestClock::new(), with_account).await;
     proxy.ready().await;

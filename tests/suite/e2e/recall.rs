@@ -6,7 +6,7 @@ use rocketmq_timer_proxy::remoting::command::Command;
 
 use super::admin_tools::{BROKER, stored};
 use super::harness::{Proxy, START, TestClock, until};
-use super::validation::{NO_KEY_REMARK, acl_broker};
+use super::validation::{NO_KEY_REMARK, acl_broker, start_with_acl_probe};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 
@@ -185,7 +185,7 @@ async fn queries_merge_held_messages_with_broker_results() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsigned_clients_cannot_query_or_recall_with_acl() {
     let (clock, broker) = (TestClock::new(), acl_broker(false).await);
-    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    let (proxy, _namesrv) = start_with_acl_probe(&broker, &clock).await;
     let mut client = proxy.client().await;
     let signed = |mut command: Command| {
         command.header.ext.set("Signature".into(), "s".into());

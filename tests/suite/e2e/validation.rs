@@ -126,7 +126,7 @@ async fn rejects_messages_whose_signature_would_fail_at_delivery() {
     let absolute = format!("__STARTDELIVERTIME\u{1}{at}\u{2}");
     for whitelisted in [false, true] {
         let (clock, broker) = (TestClock::new(), acl_broker(whitelisted).await);
-        let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
+        let (proxy, _namesrv) = start_with_acl_probe(&broker, &clock).await;
         let mut client = proxy.client().await;
         let level = format!("{relative}{DELAY}");
         for (send, code, expected) in [
@@ -156,7 +156,10 @@ async fn rejects_messages_whose_signature_would_fail_at_delivery() {
 }
 
 /// Starts a proxy with `--acl probe`. Also returns its name server.
-async fn start_with_acl_probe(broker: &ScriptedPeer, clock: &TestClock) -> (Proxy, ScriptedPeer) {
+pub(super) async fn start_with_acl_probe(
+    broker: &ScriptedPeer,
+    clock: &TestClock,
+) -> (Proxy, ScriptedPeer) {
     let cluster = cluster_body(&[("broker-a", 0, &broker.address())], "");
     let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
     let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 
 use super::{CheckReport, Checker, REQUEST_TIMEOUT, ask, connect, retries};
+use crate::admission::UNCHECKED_SENDER;
 use crate::clock::{Clock, SystemClock};
 use crate::config::address_server::AddressServerUrl;
+use crate::config::adoption::Mode;
 use crate::config::{Settings, format_levels};
 use crate::remoting::code::request::{
     GET_BROKER_CLUSTER_INFO, GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO,
@@ -144,6 +146,12 @@ async fn check_broker(checker: &Checker<'_>, name: &str, address: &str) {
     };
     if config.acl == BrokerAclMode::WhiteListed {
         report.warn(&subject, broker_config::WHITE_LIST_WARNING);
+    }
+    let checks_senders = settings.acl.probes || settings.acl.rules.is_some();
+    let is_enforced = matches!(config.acl, BrokerAclMode::Enforced(_));
+    // Only a warning, because the name servers may also list other teams' clusters.
+    if is_enforced && !checks_senders && settings.adoption.mode == Mode::Hold {
+        report.warn(&subject, format!("delayed sends are rejected: {UNCHECKED_SENDER}"));
     }
     if settings.acl.probes && config.acl == BrokerAclMode::Disabled {
         report.warn(

@@ -20,10 +20,10 @@ enum AclMode {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "ACL (for brokers with aclEnable=true)")]
 pub(crate) struct AclArgs {
-    /// How to authenticate and authorize a delayed send before holding it. "none" leaves both to
-    /// the broker at the due time. "probe" has the broker verify one signature per access key and
-    /// client host every five minutes. "file" verifies the signature and the topic permission
-    /// against --acl-dir. A held message that the broker later rejects is parked.
+    /// How to authenticate and authorize a delayed send before holding it. "none" is for brokers
+    /// without ACL, and rejects delayed sends to others. "file" verifies the signature and the topic
+    /// permission against --acl-dir. "probe" only has the broker verify one signature per access key
+    /// and client host every five minutes, and parks a message that the broker later rejects.
     #[arg(
         long,
         value_name = "MODE",
