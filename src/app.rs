@@ -81,14 +81,8 @@ pub(crate) async fn run_until(
 ) -> anyhow::Result<()> {
     let mut app = App::start(settings, clock).await?;
     let outcome = tokio::select! {
-        ready = app.ready() => match ready.and_then(|()| ready_notification::ready(&app)) {
-            Ok(()) => tokio::select! {
-                signal = signals.stop_requested() => Ok(signal),
-                failure = app.failed() => Err(failure),
-            },
-            // Do not return early: clients that waited for recovery still need a response.
-            Err(failure) => Err(failure),
-        },
+        // Do not return early: clients that waited for recovery still need a response.
+        failure = serve(&mut app) => Err(failure),
         signal = signals.stop_requested() => Ok(signal),
     };
     ready_notification::stopping();
@@ -98,6 +92,18 @@ pub(crate) async fn run_until(
     }
     app.stop().await;
     outcome.map(drop)
+}
+
+/// Returns the failure that ends the proxy.
+async fn serve(app: &mut App) -> anyhow::Error {
+    if let Err(failure) = app.ready().await {
+        return failure;
+    }
+    let announced = ready_notification::ready(app);
+    tokio::select! {
+        Err(failure) = announced => failure,
+        failure = app.failed() => failure,
+    }
 }
 
 /// A running proxy.

@@ -98,6 +98,14 @@ pub enum OnStoreFailure {
     Exit,
 }
 
+/// The format of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LogFormat {
+    Text,
+    /// One object per line.
+    Json,
+}
+
 /// What to do with a delay that is invalid or too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BadDelay {
@@ -145,6 +153,8 @@ impl Default for Policy {
 // === Value parsers ===
 
 pub(crate) const FLUSH_MODES: [(&str, Flush); 2] = [("sync", Flush::Sync), ("async", Flush::Async)];
+pub(crate) const LOG_FORMATS: [(&str, LogFormat); 2] =
+    [("text", LogFormat::Text), ("json", LogFormat::Json)];
 pub(crate) const BAD_DELAY_MODES: [(&str, BadDelay); 2] =
     [("refuse", BadDelay::Refuse), ("relay", BadDelay::Relay)];
 pub(crate) const STORE_FAILURE_MODES: [(&str, OnStoreFailure); 2] =

@@ -48,8 +48,8 @@
 //! - [`remoting`]: the RocketMQ wire protocol, without I/O.
 //! - `acl`: signatures, accounts and broker ACL rules.
 //! - `net`: accepting connections, TCP and TLS streams, and connection resets.
-//! - [`config`], [`clock`], [`disk`], [`metrics`], [`shutdown`], `task` and [`util`]: basic
-//!   services.
+//! - [`config`], [`clock`], [`disk`], `logging`, [`metrics`], [`shutdown`], `task` and [`util`]:
+//!   basic services.
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -84,6 +84,7 @@ pub mod dispatch;
 pub mod fuzz;
 pub mod intercept;
 mod journal;
+mod logging;
 pub mod metrics;
 mod names;
 pub mod namesrv;

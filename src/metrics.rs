@@ -6,7 +6,7 @@ pub(crate) mod journal;
 pub(crate) mod schedule;
 mod table;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -20,6 +20,9 @@ use self::health::HealthMetrics;
 use self::journal::JournalMetrics;
 use self::schedule::{ExpiryMetrics, NameMetrics, SeriesMetrics};
 use self::table::metric_table;
+
+/// The log belongs to the process, and starts before any registry exists.
+pub(crate) static DROPPED_LOG_LINES: LazyLock<Counter> = LazyLock::new(Counter::default);
 
 /// The `why` label.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -360,6 +363,8 @@ metric_table! {
         /// Route queries served from the last known routes, because no name server responded or
         /// none knew a broker. Alert on a sustained increase.
         pub namesrv_last_known: Counter,
+        /// Log lines that were dropped, because stderr is not read fast enough or is closed.
+        pub log_dropped_lines: Counter = DROPPED_LOG_LINES.clone(),
     }
     other fields {
         /// Gauges for the topics with the highest lateness or the most messages.

@@ -1,7 +1,6 @@
 //! The entry point: parses the command line, starts logging and the runtime, runs the command and
 //! returns its exit code.
 
-use std::io::{IsTerminal, stderr};
 use std::process::{ExitCode, Termination};
 use std::sync::Arc;
 
@@ -16,21 +15,24 @@ use crate::bench::child;
 use crate::cli::commands::bench::BenchChild;
 use crate::cli::commands::{admin, audit, check, generate, inspect, send, transfer};
 use crate::clock::SystemClock;
-use crate::config::Settings;
 use crate::config::tls::Identity;
-use crate::{app, bench};
+use crate::config::{LogFormat, Settings};
+use crate::{app, bench, logging};
 
 /// Runs the program with the process's arguments and environment. Installs the global logger.
 pub fn main() -> ExitCode {
-    parse_and_run().unwrap_or_else(|error| {
+    let code = parse_and_run().unwrap_or_else(|error| {
         if let Some(usage) = error.downcast_ref::<clap::Error>() {
             // If the terminal is closed, the error cannot be reported anywhere.
             drop(usage.print());
             return ExitCode::from(exit_code(usage));
         }
-        format!("error: {error:#}").lines().for_each(|line| note!("{}", escaped(line)));
+        let lines = Vec::from_iter(format!("{error:#}").lines().map(escaped));
+        logging::report_failure(&lines.join("\n"));
         ExitCode::FAILURE
-    })
+    });
+    logging::flush();
+    code
 }
 
 fn parse_and_run() -> anyhow::Result<ExitCode> {
@@ -103,13 +105,10 @@ fn init_logging(action: &Command, sources: &Sources) -> anyhow::Result<()> {
             filter = of_file;
         }
     }
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(stderr)
-        .with_ansi(stderr().is_terminal())
-        // Internal errors are reported with `eprintln!`, which panics if stderr is closed.
-        .log_internal_errors(false)
-        .init();
+    match action {
+        Command::Serve(args) => logging::init_for_proxy(filter, args.log_format)?,
+        _ => logging::init(filter, LogFormat::Text),
+    }
     Ok(())
 }
 

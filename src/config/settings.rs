@@ -19,8 +19,8 @@ use super::{
     BAD_DELAY_MODES, BrokerPorts, DEFAULT_ADMIN, DEFAULT_BROKER_PORTS, DEFAULT_DATA_DIR,
     DEFAULT_FAILOVER_AFTER, DEFAULT_GRACE, DEFAULT_HISTORY, DEFAULT_LAME_DUCK, DEFAULT_LISTEN,
     DEFAULT_MAX_FRAME, DEFAULT_MIN_FREE, DEFAULT_NEAR_MEMORY, DEFAULT_PARK_AFTER,
-    DEFAULT_SCRUB_RATE, FLUSH_MODES, Flush, Invalid, OnStoreFailure, Policy, STORE_FAILURE_MODES,
-    format_levels, name_in,
+    DEFAULT_SCRUB_RATE, FLUSH_MODES, Flush, Invalid, LOG_FORMATS, LogFormat, OnStoreFailure,
+    Policy, STORE_FAILURE_MODES, format_levels, name_in,
 };
 
 /// The input of [`crate::app::run`].
@@ -88,6 +88,7 @@ pub struct Settings {
     pub(crate) expire_after: TopicDurations,
     pub(crate) retry_delays: RetryDelays,
     pub(crate) max_pending: MaxPending,
+    pub(crate) log_format: LogFormat,
     /// Whether the level table was given, even if it equals the default.
     pub(crate) has_own_levels: bool,
 }
@@ -133,6 +134,7 @@ impl Settings {
             expire_after: TopicDurations::off(),
             retry_delays: RetryDelays::all(None),
             max_pending: MaxPending::all(None),
+            log_format: LogFormat::Text,
             has_own_levels: false,
         })
     }
@@ -245,6 +247,7 @@ impl Settings {
             ("expire-after", self.expire_after.to_string()),
             ("retry-delays", self.retry_delays.to_string()),
             ("max-pending", self.max_pending.to_string()),
+            ("log-format", name_in(&LOG_FORMATS, self.log_format)),
         ];
         flags.extend(ExternalListener::flags(self.external.as_ref()));
         flags.push(("proxy-protocol-from", self.proxy_protocol_from.to_string()));

@@ -16,6 +16,7 @@ pub(super) fn spawn(
         thread::sleep(delay);
         if catch_unwind(AssertUnwindSafe(body)).is_err() {
             tracing::error!(thread = name, "a store thread panicked; aborting the process");
+            crate::logging::flush();
             std::process::abort();
         }
     })

@@ -29,6 +29,7 @@ pub(crate) mod harness;
 mod header_encodings;
 mod health_metrics;
 mod listeners;
+mod logging;
 mod malformed_input;
 mod memory;
 mod migrate;

@@ -26,7 +26,7 @@ use crate::config::max_pending::MaxPending;
 use crate::config::retry_delays::RetryDelays;
 use crate::config::topics::TopicPatterns;
 use crate::config::{
-    self, BadDelay, BrokerPorts, Flush, Invalid, OnStoreFailure, Policy, Settings,
+    self, BadDelay, BrokerPorts, Flush, Invalid, LogFormat, OnStoreFailure, Policy, Settings,
 };
 
 /// The minimum and maximum of `--max-delay`.
@@ -323,6 +323,15 @@ pub(crate) struct ServeArgs {
     )]
     admin: SocketAddr,
 
+    /// Format of the log on stderr: "text", or "json" for one object per line.
+    #[arg(
+        long,
+        value_name = "FORMAT",
+        default_value = "text",
+        value_parser = one_of(config::LOG_FORMATS)
+    )]
+    pub(crate) log_format: LogFormat,
+
     #[command(flatten)]
     external: ExternalArgs,
 
@@ -391,6 +400,7 @@ impl ServeArgs {
             expire_after: self.expire_after,
             retry_delays: self.retry_delays,
             max_pending: self.max_pending,
+            log_format: self.log_format,
             has_own_levels,
         };
         settings.check()?;

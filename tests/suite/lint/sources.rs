@@ -11,6 +11,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("task", &[]),
     ("clock disk metrics shutdown", &["task"]),
     ("config", &["clock"]),
+    ("logging", &["config", "metrics"]),
     ("util", &["clock", "config", "disk"]),
     ("net", &["clock", "config", "metrics", "task", "util"]),
     ("api", &["config", "net", "task", "util"]),
@@ -120,7 +121,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 ];
 
 /// Other modules may import these without listing them. These list all their own imports.
-const SHARED: &str = "acl api clock config disk metrics net shutdown sync task util";
+const SHARED: &str = "acl api clock config disk logging metrics net shutdown sync task util";
 
 /// Exceptions to `SHARED`. The protocol codec must not read a clock; callers pass the time in.
 const EXCEPT: &[(&str, &str)] = &[("remoting", "clock")];
