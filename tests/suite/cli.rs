@@ -1,6 +1,7 @@
 //! Tests the binary's exit codes, messages and output streams.
 
 mod check;
+mod files;
 mod host;
 mod messages;
 mod remedies;
