@@ -81,6 +81,15 @@ pub(crate) enum AccessRight {
     Topic,
     /// For a send-back: SUB on its group, and for older brokers PUB on its topic.
     SendBack { needs_topic: bool },
+    /// Whatever a broker requires for the request, if it does not check that itself.
+    Relay(AclDialect),
+}
+
+/// Releases differ in what ACL 1.0 requires for retries and traces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AclDialect {
+    Before4_9_4,
+    Since4_9_4,
 }
 
 /// A request that the rules allow.
@@ -140,6 +149,17 @@ impl Acl {
     /// Whether it has `--acl file`.
     pub(crate) fn has_rules(&self) -> bool {
         self.rules.is_some()
+    }
+
+    /// False if the rules show that no account has a whitelist of its own.
+    pub(crate) fn may_whitelist_accounts(&self) -> bool {
+        self.rules.as_ref().is_none_or(|rules| rules.load().has_account_whitelist)
+    }
+
+    /// False if the rules show that this account has no whitelist of its own.
+    pub(crate) fn may_whitelist(&self, access_key: &[u8]) -> bool {
+        let key = String::from_utf8_lossy(access_key);
+        self.rules.as_ref().is_none_or(|rules| !rules.load().lacks_whitelist(&key))
     }
 
     /// Reloads the files whenever they change, and never returns. While a file is invalid, its

@@ -15,6 +15,7 @@ mod limits;
 mod probes;
 mod rejection;
 mod signing;
+mod whitelist_guard;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ pub(crate) use self::probes::PrivateConnection;
 pub(crate) use self::rejection::Rejection;
 use self::signing::SigningFacts;
 pub(crate) use self::signing::UNCHECKED_SENDER;
+pub(crate) use self::whitelist_guard::{Screening, WhitelistGuard};
 use crate::acl::{AccessRight, Acl, Grant, Signer};
 use crate::config::Policy;
 use crate::config::adoption::{Adoption, Mode};
@@ -116,6 +118,8 @@ pub(crate) struct Admission {
     pub(crate) state: Arc<BrokerMetadata>,
     /// The client's address and port.
     pub(crate) client: String,
+    /// Whether the client is on the proxy's host, so that a broker would see the same address.
+    pub(crate) is_local: bool,
     pub(crate) private: PrivateConnection,
 }
 
@@ -240,11 +244,17 @@ impl Admission {
             BrokerAclMode::Enforced(_) if config.has_acl_v2 => self.verify_v2(request).await,
             BrokerAclMode::Enforced(_) => self.verify_v1(request).await,
         };
-        match verified {
-            Ok(()) => Ok(Signer::Sender),
-            // `--acl none` leaves the decision to the broker, which trusts everything from here.
-            Err(ProbeError::WhiteListed) if !self.acl.probes => Ok(Signer::Sender),
-            Err(err) => Err(Rejection::from_probe(err, &self.broker.name)),
+        let verified = self.allow_local(verified);
+        verified
+            .map(|()| Signer::Sender)
+            .map_err(|err| Rejection::from_probe(err, &self.broker.name))
+    }
+
+    /// A whitelist that admits the proxy would admit a client on its host too.
+    fn allow_local(&self, verdict: Result<(), ProbeError>) -> Result<(), ProbeError> {
+        match verdict {
+            Err(ProbeError::WhiteListed) if self.is_local => Ok(()),
+            other => other,
         }
     }
 

@@ -354,8 +354,8 @@ metric_table! {
         /// Brokers that reject requests signed with the proxy's ACL account (`--access-key`). Alert
         /// above 0.
         pub upstream_account_refused: Gauge,
-        /// Brokers with ACL enabled that skip authentication because this proxy's address is on
-        /// their IP whitelist. Alert above 0, and remove the address from the whitelist.
+        /// Brokers with ACL enabled that have this proxy's address on their global whitelist. The
+        /// proxy then checks clients on other hosts with `--acl file`, or else rejects them.
         pub upstream_white_listed: Gauge,
         /// Failovers from one name server to another. An increase means that a name server is down
         /// or slow.

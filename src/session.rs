@@ -214,6 +214,7 @@ impl SessionShared {
             state: self.parts.brokers.get(&broker),
             broker,
             client,
+            is_local: false,
             private: PrivateConnection::default(),
         }
     }

@@ -1,5 +1,6 @@
 //! The proxy's own connections to brokers and name servers. They never join a user's group.
 
+pub(crate) mod acl_probe;
 pub(crate) mod address_server;
 pub(crate) mod broker_check;
 pub(crate) mod broker_config;

@@ -369,14 +369,6 @@ groups:
           description: >-
             `rocketmq-timer-proxy status` names them, and `check` gives a full report.
           affects: *affects
-      - alert: TimerProxyAclBypassed
-        expr: max by (job, cluster, code, severity) (rocketmq_timer_proxy:cause{code="acl-bypassed"})
-        for: 5m
-        annotations:
-          summary: "a broker skips its ACL because a proxy's address is on its IP whitelist"
-          description: >-
-            Remove the address from that whitelist; the proxy's log names the broker.
-          affects: *affects
       - alert: TimerProxyAccountRejected
         expr: max by (job, cluster, code, severity) (rocketmq_timer_proxy:cause{code="account-rejected"})
         for: 1m

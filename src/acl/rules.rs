@@ -9,6 +9,7 @@
 //! (before 4.9.3), IPv6 and `10.*.*.*` (before 4.6), default permissions and `admin` (4.4).
 
 mod account_entry;
+mod relayed;
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
@@ -18,10 +19,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use self::account_entry::{AccountDefinition, AclAction, parse_whitelist};
-use super::AccessRight;
 use super::ip_whitelist::IpWhitelist;
 use super::signature::ACCESS_KEY;
 use super::yaml::{Node, Value, decode, parse};
+use super::{AccessRight, AclDialect};
 use crate::config::Invalid;
 use crate::remoting::code::request::QUERY_MESSAGE;
 use crate::remoting::command::Command;
@@ -38,6 +39,8 @@ const MAX_WARNINGS: usize = 20;
 pub(super) struct AclRules {
     global_whitelist: Vec<IpWhitelist>,
     accounts: HashMap<String, AclAccount>,
+    /// Whether any account has a `whiteRemoteAddress`.
+    pub(super) has_account_whitelist: bool,
 }
 
 /// How a sender was authenticated.
@@ -160,6 +163,7 @@ impl AclRules {
                     account.location
                 ));
             }
+            self.has_account_whitelist |= definition.whitelist != IpWhitelist::Empty;
             account.definitions.push(definition);
         }
         Ok(warnings)
@@ -187,6 +191,9 @@ impl AclRules {
                 let mut needed = [group].into_iter().chain(topic);
                 needed.find(|(action, name)| !account.allows(*action, name)).map(|(_, name)| name)
             }
+            AccessRight::Relay(dialect) => {
+                return account.check_relayed(request, dialect).map(|()| AuthMethod::Signature);
+            }
         };
         denied
             .map_or(Ok(AuthMethod::Signature), |it| Err(format!("No default permission for {it}")))
@@ -196,6 +203,13 @@ impl AclRules {
     /// access key is not listed.
     pub(super) fn may_send(&self, access_key: &str, send: &Command) -> Option<bool> {
         Some(permits(self.accounts.get(access_key)?, send))
+    }
+
+    /// Whether the account is listed, and has no `whiteRemoteAddress`.
+    pub(super) fn lacks_whitelist(&self, access_key: &str) -> bool {
+        self.accounts.get(access_key).is_some_and(|account| {
+            account.definitions.iter().all(|it| it.whitelist == IpWhitelist::Empty)
+        })
     }
 
     /// Returns the account that signed the request, or `None` if the address is whitelisted and no
@@ -227,6 +241,25 @@ impl AclAccount {
     pub(super) fn sign(&self, request: &mut Command) {
         let AccountDefinition { access_key, secret, .. } = &self.definitions[0];
         secret.sign(access_key, request);
+    }
+
+    fn check_relayed(&self, request: &Command, dialect: AclDialect) -> Result<(), String> {
+        let (code, key) = (request.header.code, &self.definitions[0].access_key);
+        if relayed::ADMIN_CODES.contains(&code) && !self.definitions.iter().all(|it| it.is_admin) {
+            return Err(format!(
+                "Need admin permission for request code={code}, but accessKey={key} is not"
+            ));
+        }
+        let mut needed = relayed::needed(request, dialect)?.into_iter();
+        let Some((action, name)) = needed.find(|(action, name)| !self.allows(*action, name)) else {
+            return Ok(());
+        };
+        let permission = if action == AclAction::Publish { "PUB" } else { "SUB" };
+        let resource = match name.strip_prefix(RETRY_PREFIX) {
+            Some(group) => format!("group:{group}"),
+            None => format!("topic:{name}"),
+        };
+        Err(format!("No default permission for {resource}; the account {key} needs {permission}"))
     }
 
     fn allows(&self, action: AclAction, resource: &str) -> bool {

@@ -89,7 +89,7 @@ impl Admission {
         let verify = async {
             let probe = self.probe(send).await?;
             if !config.has_acl_v2 {
-                return probe.verify(send).await;
+                return self.allow_local(probe.verify(send).await);
             }
             // Most producers need it for nothing else.
             self.private.0.lock().take();

@@ -6,7 +6,7 @@ use crate::acl::{AuthMethod, Authorized, Denial, Signer};
 use crate::intercept::signature_status::SignatureStatus;
 use crate::remoting::properties::name;
 use crate::upstream::broker_config::{
-    ACCOUNT_REJECTED_WARNING, AccountStatus, BrokerAclMode, BrokerConfig, WHITE_LIST_WARNING,
+    ACCOUNT_REJECTED_WARNING, AccountStatus, BrokerAclMode, BrokerConfig,
 };
 use crate::upstream::capabilities::Capability;
 
@@ -39,9 +39,7 @@ impl SigningFacts<'_> {
             // The account is used anyway, in case ACL is enabled before the due time.
             (BrokerAclMode::Disabled, _) => return Ok(proxy.unwrap_or(Signer::Sender)),
             (_, Some(Err(denial))) => return Err(Rejection::denied(denial)),
-            (BrokerAclMode::WhiteListed, _) if self.probes => {
-                return Err(unsupported(WHITE_LIST_WARNING));
-            }
+            // The session's guard has checked a client on another host.
             (BrokerAclMode::WhiteListed, _) => return Ok(proxy.unwrap_or(Signer::Sender)),
             (BrokerAclMode::Enforced(remark), _) => remark,
         };

@@ -30,6 +30,7 @@ pub mod request {
     ];
     pub(crate) const QUERY_MESSAGE: i32 = 12;
     pub(crate) const QUERY_CONSUMER_OFFSET: i32 = 14;
+    pub(crate) const UPDATE_CONSUMER_OFFSET: i32 = 15;
     /// VIEW_MESSAGE_BY_ID.
     pub const VIEW_MESSAGE_BY_ID: i32 = 33;
     pub(crate) const SEARCH_OFFSET_BY_TIMESTAMP: i32 = 29;
@@ -43,6 +44,7 @@ pub mod request {
     pub const GET_BROKER_RUNTIME_INFO: i32 = 28;
     /// Every client sends it periodically, whatever else it does.
     pub(crate) const HEART_BEAT: i32 = 34;
+    pub(crate) const UNREGISTER_CLIENT: i32 = 35;
     /// A send-back: a consumer asks for a later retry of a message.
     pub(crate) const CONSUMER_SEND_MSG_BACK: i32 = 36;
     /// END_TRANSACTION.

@@ -2,7 +2,7 @@
 
 use std::future::pending;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -24,6 +24,7 @@ use super::in_flight::InFlightRequests;
 use super::producer_clock::ProducerClock;
 use super::response_queue::ResponseQueue;
 use super::throttle::Throttle;
+use crate::admission::Admission;
 use crate::overload::MAX_CHANGE_WAIT;
 use crate::remoting::code::{request, response};
 use crate::remoting::header::Header;
@@ -83,6 +84,12 @@ pub(super) enum CloseReason {
     Shed,
 }
 
+/// Other loopback addresses do not count, because service meshes relay remote clients from them.
+fn is_same_host(peer: SocketAddr, local: SocketAddr) -> bool {
+    let (peer, local) = (peer.ip().to_canonical(), local.ip().to_canonical());
+    peer == local || (peer == Ipv4Addr::LOCALHOST && local.is_loopback())
+}
+
 impl Session {
     pub(super) fn new(
         shared: Arc<SessionShared>,
@@ -92,7 +99,8 @@ impl Session {
         accepted_at: Duration,
     ) -> Self {
         let (client, responses) = (peer.to_string(), ResponseQueue::new());
-        let admission = Arc::new(shared.admission(port.broker.clone(), client.clone()));
+        let admission = shared.admission(port.broker.clone(), client.clone());
+        let admission = Arc::new(Admission { is_local: is_same_host(peer, local), ..admission });
         let masters = shared.parts.brokers.master_count();
         let context = Arc::new(RequestContext {
             shared: Arc::clone(&shared),

@@ -107,6 +107,17 @@ impl RequestContext {
         self.respond((response, None), reservation.permit);
     }
 
+    /// Responds in the broker's place to a request that its ACL would deny.
+    pub(super) fn deny(&self, request: &Command, rejection: &Rejection, reservation: Reservation) {
+        let Rejection { code, remark, .. } = rejection;
+        if let Some(unlogged) = self.shared.may_log("denied") {
+            let client = &self.admission.client;
+            tracing::warn!(client, code, remark, unlogged, "request denied");
+        }
+        let response = (!request.is_oneway()).then(|| request.reply(*code, Some(remark)));
+        self.respond((response, None), reservation.permit);
+    }
+
     /// Captures the data needed to respond to a send as its broker would.
     pub(super) fn pending_response(&self, send: &Command, config: &ConfigState) -> PendingResponse {
         let pending = PendingResponse::of(send, self.host, self.port.port);

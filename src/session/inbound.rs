@@ -19,7 +19,7 @@ use super::connection::{CloseReason, Session};
 use super::handler::Forward;
 use super::read_backlog::ReadBacklog;
 use super::response_queue::{MAX_PENDING_RESPONSES, Reservation};
-use crate::admission::Rejection;
+use crate::admission::{Rejection, Screening, WhitelistGuard};
 use crate::clock::EpochMs;
 use crate::intercept::mistakes::{batch_has_misspelling, intended_name};
 use crate::metrics::why;
@@ -60,6 +60,10 @@ pub(super) struct Inbound<'a> {
     has_valid_prefix: bool,
     /// Boxed, because most connections never have one.
     backlog: Option<Box<ReadBacklog>>,
+    /// `None` for a client on the proxy's host.
+    guard: Option<Box<WhitelistGuard>>,
+    /// Whether the guard must check the current frame.
+    needs_check: bool,
 }
 
 /// The next action for the buffered bytes.
@@ -72,6 +76,8 @@ enum InboundStep {
     Decode(Prefix),
     /// Read the rest of the frame into its own buffer.
     Buffer(Prefix),
+    /// Ask the broker whether it checks the requests with this access key.
+    Probe(Bytes),
     /// Reject an oversized request.
     Reject(Prefix, HeaderPeek),
     /// Discard this many bytes of an oversized request.
@@ -87,7 +93,12 @@ enum FrameOutcome {
 }
 
 impl<'a> Inbound<'a> {
-    pub(super) fn new(session: &'a Session, client: ReadSide<'a>, broker: WriteSide<'a>) -> Self {
+    pub(super) fn new(
+        session: &'a Session,
+        client: ReadSide<'a>,
+        broker: WriteSide<'a>,
+        guard: Option<Box<WhitelistGuard>>,
+    ) -> Self {
         Self {
             session,
             client,
@@ -97,6 +108,8 @@ impl<'a> Inbound<'a> {
             partial: Vec::new(),
             has_valid_prefix: false,
             backlog: None,
+            guard,
+            needs_check: false,
         }
     }
 
@@ -179,6 +192,7 @@ impl<'a> Inbound<'a> {
             start.copy_from_slice(&self.partial);
         }
         self.partial = Vec::new();
+        self.guard.iter_mut().for_each(|it| it.refresh(&self.session.context.admission));
         let decoded = self.process_chunk(&mut chunk, partial_len + n).await?;
         drop(chunk);
         if partial_len + n == CHUNK_BYTES {
@@ -249,6 +263,11 @@ impl<'a> Inbound<'a> {
                         }
                     }
                 }
+                Ok(InboundStep::Probe(key)) => {
+                    self.flush(chunk, &mut relayed).await?;
+                    Box::pin(self.probe(key)).await?;
+                    continue;
+                }
                 Ok(InboundStep::Reject(prefix, peek)) => {
                     let reservation = self.reserve_or_flush(0, chunk, &mut relayed).await?;
                     self.reject_oversized(prefix, peek, reservation);
@@ -295,6 +314,9 @@ impl<'a> Inbound<'a> {
         let Some(header) = bytes.get(PREFIX_LEN..header_end) else {
             return Ok(InboundStep::NeedMore);
         };
+        if let Some(key) = self.screen(prefix.serialize, header) {
+            return Ok(InboundStep::Probe(key));
+        }
         self.session.failover.iter().for_each(|it| it.record_language(prefix.serialize, header));
         let len = prefix.frame_len();
         let available = len.min(bytes.len());
@@ -303,7 +325,7 @@ impl<'a> Inbound<'a> {
             let body = bytes.get(header_end..available).unwrap_or_default();
             consumer.on_request(peek, prefix.serialize, header, body);
         }
-        match delay_candidate(prefix.serialize, header, peek) {
+        match self.candidate(prefix.serialize, header, peek) {
             None => self.relay_remaining = len - available,
             Some(_) if available < len => return Ok(InboundStep::Buffer(prefix)),
             Some(DelayCandidate::Body) if !body_has_delay(bytes, header_end, len) => {}
@@ -311,6 +333,36 @@ impl<'a> Inbound<'a> {
         }
         self.session.track_relayed(peek, header);
         Ok(InboundStep::Relay(available))
+    }
+
+    /// Sets `needs_check`, or returns the access key that must be probed first.
+    fn screen(&mut self, serialize: SerializeType, header: &[u8]) -> Option<Bytes> {
+        match self.guard.as_ref()?.screen(&self.session.context.admission, serialize, header) {
+            Screening::Probe(key) => return Some(key),
+            screening => self.needs_check = screening == Screening::Check,
+        }
+        None
+    }
+
+    async fn probe(&mut self, key: Bytes) -> Result<(), CloseReason> {
+        let Some(guard) = &mut self.guard else { return Ok(()) };
+        match guard.probe(&self.session.context.admission, key).await {
+            true => Ok(()),
+            false => Err(CloseReason::BrokerDown),
+        }
+    }
+
+    /// Like [`delay_candidate`], but a frame that the guard must check is always decoded.
+    fn candidate(
+        &self,
+        serialize: SerializeType,
+        header: &[u8],
+        peek: Option<HeaderPeek>,
+    ) -> Option<DelayCandidate> {
+        match self.needs_check {
+            true => Some(DelayCandidate::Header),
+            false => delay_candidate(serialize, header, peek),
+        }
     }
 
     async fn flush(&mut self, chunk: &Chunk, relayed: &mut usize) -> Result<(), CloseReason> {
@@ -350,7 +402,10 @@ impl<'a> Inbound<'a> {
         self.read_up_to(&mut bytes, header_end, deadline).await?;
         let header = bytes.get(PREFIX_LEN..header_end).unwrap_or_default();
         let peek = HeaderPeek::parse(prefix.serialize, header);
-        let Some(candidate) = delay_candidate(prefix.serialize, header, peek) else {
+        while let Some(key) = self.screen(prefix.serialize, header) {
+            self.probe(key).await?;
+        }
+        let Some(candidate) = self.candidate(prefix.serialize, header, peek) else {
             self.session.track_relayed(peek, header);
             self.relay_remaining = len - bytes.len();
             return self.write(&bytes).await;
@@ -399,11 +454,17 @@ impl<'a> Inbound<'a> {
         let context = &self.session.context;
         let is_safe = |peek: HeaderPeek| local_requests::is_safe_to_relay(peek.code);
         let has_backlog = self.backlog.as_deref().is_some_and(ReadBacklog::is_lasting);
+        let guard = self.guard.as_ref().filter(|_| self.needs_check);
+        let may_relay = || peek.is_some_and(is_safe) || context.admission.is_observe_mode();
         let forward = match Command::decode(&frame) {
-            Ok(command) => context.handle(command, arrival, reservation, has_backlog),
-            Err(_) if peek.is_some_and(is_safe) || context.admission.is_observe_mode() => {
-                Some(Forward::Unchanged)
+            Ok(command) => {
+                if let Some(Err(denial)) = guard.map(|it| it.check(&context.admission, &command)) {
+                    context.deny(&command, &denial, reservation);
+                    return Ok(FrameOutcome::Intercepted);
+                }
+                context.handle(command, arrival, reservation, has_backlog)
             }
+            Err(_) if guard.is_none() && may_relay() => Some(Forward::Unchanged),
             Err(err) => self.reject_unreadable(&frame, &err, reservation).map(|()| None)?,
         };
         Ok(match forward {

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
+use anyhow::Context;
 use tokio::task::unconstrained;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -21,6 +22,7 @@ use super::connection::{CLOSE_GRACE, CloseReason, Session};
 use super::failover::keep_registered;
 use super::inbound::Inbound;
 use super::outbound::Outbound;
+use crate::admission::WhitelistGuard;
 use crate::clock::since_boot;
 use crate::metrics::Why;
 use crate::net::reset::ClientStream;
@@ -95,7 +97,7 @@ async fn connect_and_relay(
         if is_reconnect && !client.wait_for_data().await.map_err(failed)? {
             return Err(CloseReason::Client(None));
         }
-        Box::pin(connect_and_identify(session, &address)).await.map_err(|err| {
+        Box::pin(open_upstream(session, &address)).await.map_err(|err| {
             if let Some(unlogged) = session.shared.may_log("unreachable") {
                 let broker = &session.port.broker.name;
                 tracing::warn!(%broker, address, %err, unlogged, "cannot reach broker; closing client");
@@ -108,11 +110,11 @@ async fn connect_and_relay(
         opened = opened => opened,
         reason = &mut interrupted => return reason,
     };
-    let mut broker = match opened {
-        Ok(broker) => broker,
+    let (mut broker, guard) = match opened {
+        Ok(opened) => opened,
         Err(reason) => return reason,
     };
-    let reason = relay(session, client, &mut broker, interrupted).await;
+    let reason = relay(session, client, &mut broker, guard, interrupted).await;
     if let Some(failover) = &session.failover {
         // The connection closes in any case.
         drop(Box::pin(timeout(CLOSE_GRACE, failover.end_requests(client))).await);
@@ -127,6 +129,20 @@ async fn connect_and_relay(
         _ => close(&mut broker).await,
     }
     reason
+}
+
+/// Also returns the guard for a client on another host.
+async fn open_upstream(
+    session: &Session,
+    address: &str,
+) -> anyhow::Result<(MaybeTlsStream, Option<Box<WhitelistGuard>>)> {
+    let stream = connect_and_identify(session, address).await?;
+    let admission = &session.context.admission;
+    if admission.is_local {
+        return Ok((stream, None));
+    }
+    let guard = WhitelistGuard::open(admission, address).await;
+    Ok((stream, Some(Box::new(guard.context("no response to the proxy's ACL check")?))))
 }
 
 async fn connect_and_identify(session: &Session, address: &str) -> anyhow::Result<MaybeTlsStream> {
@@ -145,12 +161,13 @@ async fn relay(
     session: &Session,
     client: &mut MaybeTlsStream,
     broker: &mut MaybeTlsStream,
+    guard: Option<Box<WhitelistGuard>>,
     mut interrupted: Pin<&mut impl Future<Output = CloseReason>>,
 ) -> CloseReason {
     let mut stopping = session.shared.parts.stopping.clone();
     let (client_read, client_write) = client.split();
     let (broker_read, broker_write) = broker.split();
-    let mut inbound = pin!(Inbound::new(session, client_read, broker_write).run());
+    let mut inbound = pin!(Inbound::new(session, client_read, broker_write, guard).run());
     let mut outbound = Outbound::new(session, broker_read, client_write);
     let mut outbound = pin!(outbound.run());
     let mut grace_expired = pin!(session.grace_expired());

@@ -16,11 +16,11 @@ use crate::remoting::code::response::{NO_PERMISSION, REQUEST_CODE_NOT_SUPPORTED,
 use crate::remoting::command::Command;
 use crate::remoting::send::Stamp;
 
-/// Explains [`BrokerAclMode::WhiteListed`] and its remedy.
+/// Why a whitelist keeps a proxy without `--acl file` from serving other hosts, and the remedy.
 pub(crate) const WHITE_LIST_WARNING: &str = "\
-     the broker has ACL enabled, but this proxy's address is on a white list, so clients of the \
-     proxy bypass authentication. Remove the address from globalWhiteRemoteAddresses and from \
-     each account's whiteRemoteAddress, then restart the broker";
+     its ACL has the proxy's address on a whitelist, so it does not check the proxy's clients, and \
+     those on other hosts are rejected. Start the proxy with --acl file and --acl-dir, or remove \
+     the address from globalWhiteRemoteAddresses and from each account's whiteRemoteAddress";
 pub(crate) const ACCOUNT_REJECTED_WARNING: &str = "\
      the broker rejected the proxy's account, so messages that the proxy must sign cannot be \
      held; check --access-key and its secret key";
@@ -277,7 +277,11 @@ impl BrokerAclMode {
                 "the broker has ACL enabled: delayed messages are held only if they can be \
                  delivered with a valid signature"
             ),
-            Self::WhiteListed => tracing::warn!(broker, "{WHITE_LIST_WARNING}"),
+            Self::WhiteListed => tracing::info!(
+                broker,
+                "the broker's ACL has the proxy's address on a whitelist: clients on other hosts \
+                 are admitted only by the rules of --acl file"
+            ),
         }
     }
 }

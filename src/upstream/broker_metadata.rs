@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 
+use super::acl_probe::KeyVerdicts;
 use super::broker_config::{BrokerConfig, DelayLevels};
 use super::cluster::Cluster;
 use super::config_cache::ConfigCache;
@@ -56,6 +57,7 @@ pub(crate) struct BrokerMetadata {
     pub(crate) config: ConfigCache,
     pub(crate) topics: Arc<TopicCache>,
     pub(crate) senders: VerifiedSenders,
+    pub(crate) keys: KeyVerdicts,
     pub(crate) cluster: Cluster,
     pub(crate) pool: Pool,
     pub(super) largest_probe: Mutex<StoredProbe>,
@@ -163,6 +165,7 @@ impl BrokerRegistry {
                     pool: pool.clone(),
                 })),
                 senders: VerifiedSenders::new(),
+                keys: KeyVerdicts::default(),
                 cluster: cluster.clone(),
                 pool: pool.clone(),
                 reachability: Mutex::default(),

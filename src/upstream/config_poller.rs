@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::acl_probe::acl_in_effect;
 use super::broker_config::{
     AccountStatus, BrokerAclMode, BrokerConfig, DelayLevels, unsigned_request,
 };
@@ -185,7 +186,7 @@ impl ConfigPoller {
         };
         let is_current = || self.broker.config.current().is_some();
         // Any unsigned request shows whether the broker demands signatures. It does not reveal a
-        // white list, which makes no difference under `--acl none`.
+        // whitelist, so sessions do not rely on it.
         let fallback = async {
             if is_retry
                 && !self.settings.acl.authenticates_senders()
@@ -198,11 +199,19 @@ impl ConfigPoller {
                 publish(BrokerConfig { acl, kind, levels, store: None, ..self.last() });
             }
         };
-        let config = tokio::select! {
+        let mut config = tokio::select! {
             Some(config) = fetch(unsigned_request(GET_BROKER_CONFIG)) => config,
             Some(config) = async { fallback.await; None } => config,
             else => return None,
         };
+        // A broker reports ACL that was enabled at run time, but applies it only after a restart.
+        if config.acl != BrokerAclMode::Disabled
+            && config.data_version.is_some()
+            && acl_in_effect(client).await?.acl == BrokerAclMode::Disabled
+        {
+            config.acl = BrokerAclMode::Disabled;
+            config.has_acl_v2 = false;
+        }
         let (BrokerAclMode::Enforced(_), Some(account)) = (&config.acl, &self.settings.acl.account)
         else {
             publish(config);

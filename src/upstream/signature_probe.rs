@@ -26,13 +26,13 @@ use crate::remoting::header::ExtFields;
 use crate::remoting::send::{RETRY_PREFIX, SIGNATURE, Send, SendField, is_send};
 use crate::util::slowdown::RequestTimeout;
 
-const WRONG_SIGNATURE: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
+pub(super) const WRONG_SIGNATURE: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 /// A request code that no broker implements. ACL 2.0 authenticates before it looks for a handler.
 const UNASSIGNED_CODE: i32 = 9_999;
 /// The prefix of `RecallMessageProcessor`'s errors. One of them has the same code as an ACL denial.
 const RECALL_REMARK_PREFIX: &str = "recall failed";
 /// Clients wait for 3 s, so a pause of the broker that a plain send survives fails no probe.
-const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_700);
+pub(super) const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_700);
 /// How long a verified sender is not probed again.
 const CACHE_TTL: Duration = Duration::from_secs(300);
 const MAX_CACHED_SENDERS: usize = 10_000;

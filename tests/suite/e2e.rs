@@ -1,6 +1,7 @@
 //! End-to-end tests of an in-process proxy, with raw-frame clients, scripted name servers and
 //! brokers, and a clock that the test controls.
 
+mod acl;
 pub(crate) mod address_server;
 mod admin_tools;
 mod admission;

@@ -224,12 +224,6 @@ impl Model {
         self.state().config.has_acl = false;
     }
 
-    pub fn restart_without_whitelist(&self) {
-        let mut state = self.state();
-        state.config.has_acl = true;
-        state.connections.drain(..).for_each(|socket| socket.close());
-    }
-
     pub fn delete_topic(&self, topic: &str) {
         self.state().broker.topics.remove(topic);
     }

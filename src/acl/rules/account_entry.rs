@@ -23,7 +23,7 @@ pub(super) struct AccountDefinition {
     pub(super) access_key: String,
     pub(super) secret: Secret,
     pub(super) whitelist: IpWhitelist,
-    is_admin: bool,
+    pub(super) is_admin: bool,
     default_topic: AllowedActions,
     default_group: AllowedActions,
     resources: HashMap<String, AllowedActions>,

@@ -164,10 +164,6 @@ export const zhConditions = {
     title: "Broker {broker} 的版本或配置需要关注",
     remedy: "运行 `check` 可查看完整报告。",
   },
-  "acl-bypassed": {
-    title: "定时代理的地址在某个 Broker 的 IP 白名单中，该 Broker 因此跳过 ACL 检查",
-    remedy: "请从白名单中移除该地址；Broker 名称见日志。",
-  },
   "account-rejected": {
     title: "有 Broker 拒绝定时代理的账号",
     remedy: "请更正 --access-key 和 --secret-key-file，或在日志指出的 Broker 上添加该账号。",

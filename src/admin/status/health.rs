@@ -365,7 +365,6 @@ fn is_warning(condition: &Condition, missing: &[&str]) -> bool {
 fn conditions_of_metrics(metrics: &Metrics) -> Vec<Condition> {
     let has_no_index = metrics.store_keys_failed.get() > 0 && metrics.store_keys_ready.get() == 0;
     let mut all = present([
-        (ConditionCode::AclBypassed, metrics.upstream_white_listed.get() > 0),
         (ConditionCode::KeyIndexFailed, has_no_index),
         (ConditionCode::HandoffInDoubt, metrics.handoff_in_doubt.get() > 0),
     ]);

@@ -289,11 +289,6 @@ condition_codes! {
         title: "The release or settings of broker {broker} need attention",
         remedy: "Run `check` for a full report.",
     }
-    AclBypassed = "acl-bypassed" {
-        severity: Ticket,
-        title: "A broker skips its ACL because this proxy's address is on its IP whitelist",
-        remedy: "Remove the address from that whitelist; the log names the broker.",
-    }
     AccountRejected = "account-rejected" {
         severity: Page,
         title: "A broker rejects the proxy's account",

@@ -191,19 +191,6 @@ fn changed_secret() {
 
 #[test]
 #[ignore = "run by tests/run.sh alerts"]
-fn whitelisted_proxy() {
-    let mut test = with_account();
-    test.flag(A, "--acl=probe");
-    test.broker.whitelist_all();
-    let mut test = test.single();
-    test.expect("TimerProxyAclBypassed ticket acl-bypassed");
-    test.broker.restart_without_whitelist();
-    test.expect_recovery();
-    test.hold_everywhere(HOUR);
-}
-
-#[test]
-#[ignore = "run by tests/run.sh alerts"]
 fn unknown_acl_setting() {
     let mut test = with_account();
     test.flag(A, "--acl=probe");

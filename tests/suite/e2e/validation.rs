@@ -18,7 +18,7 @@ fn send_with_field(key: &'static str, value: &'static str) -> Command {
     send
 }
 
-fn remark(response: &Command) -> String {
+pub(super) fn remark(response: &Command) -> String {
     String::from_utf8(response.header.remark.clone().unwrap().to_vec()).unwrap()
 }
 
@@ -171,25 +171,7 @@ pub(super) async fn start_with_acl_probe(
     (proxy, namesrv)
 }
 
-#[tokio::test]
-async fn warns_at_startup_when_the_broker_whitelists_the_proxy() {
-    for whitelisted in [false, true] {
-        let broker = acl_broker(whitelisted).await;
-        let (proxy, _namesrv) = start_with_acl_probe(&broker, &TestClock::new()).await;
-        // The first request only identifies the broker.
-        broker.until_own_requests(GET_BROKER_CONFIG, 2).await;
-        let white_listed = &proxy.metrics.upstream_white_listed;
-        until("the whitelist metric", || white_listed.get() == i64::from(whitelisted)).await;
-        let (status, ready) = proxy.json("/ready").await;
-        assert_eq!((status, ready["warnings"].is_array()), (200, whitelisted), "{ready}");
-        // The sender cannot be authenticated in either case.
-        let response = proxy.client().await.call(send_v2("Orders", 0, DELAY, "x"), 1).await;
-        let expected = if whitelisted { "white list" } else { NO_KEY_REMARK };
-        assert!(response.header.code != 0 && remark(&response).contains(expected), "{response:?}");
-    }
-}
-
-/// The broker authenticates only the key `good`, and accepts `listed` with any signature.
+/// The broker authenticates only the key `good`.
 #[tokio::test]
 async fn probes_the_broker_once_per_valid_sender() {
     const BAD_SIGNATURE: &str =
@@ -198,7 +180,6 @@ async fn probes_the_broker_once_per_valid_sender() {
         Act::Reply(match (seen.code(), &*seen.ext("AccessKey")) {
             (10 | 310, "good") => Reply::stored(0, 0),
             (_, "good") if seen.ext("Signature") == "s" => Reply::code(0),
-            (_, "listed") => Reply::code(0),
             (_, "") => Reply::code(1).remark(NO_KEY_REMARK),
             _ => Reply::code(1).remark(BAD_SIGNATURE),
         })
@@ -218,8 +199,6 @@ async fn probes_the_broker_once_per_valid_sender() {
         let response = client.call(signed("bad", "x".to_owned()), 1).await;
         assert_eq!((response.header.code, remark(&response)), (1, BAD_SIGNATURE.to_owned()));
     }
-    let response = client.call(signed("listed", "x".to_owned()), 1).await;
-    assert!(remark(&response).contains("white list"), "{response:?}");
     let good = (0..20).map(|number| signed("good", number.to_string())).collect::<Vec<_>>();
     hold_all(&mut client, good).await;
     let probes = broker.own_requests_of(28);

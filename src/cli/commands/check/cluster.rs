@@ -144,7 +144,7 @@ async fn check_broker(checker: &Checker<'_>, name: &str, address: &str) {
         Ok(responses) => responses,
         Err(err) => return report.fail(&subject, describe_failure(&err, unsigned)),
     };
-    if config.acl == BrokerAclMode::WhiteListed {
+    if config.acl == BrokerAclMode::WhiteListed && settings.acl.rules.is_none() {
         report.warn(&subject, broker_config::WHITE_LIST_WARNING);
     }
     let checks_senders = settings.acl.probes || settings.acl.rules.is_some();
