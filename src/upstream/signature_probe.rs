@@ -15,7 +15,7 @@ use super::client::Client;
 use crate::acl;
 use crate::remoting::code::request::{
     CONSUME_MESSAGE_DIRECTLY, END_TRANSACTION, GET_BROKER_RUNTIME_INFO, RECALL_MESSAGE,
-    SEND_MESSAGE, VIEW_MESSAGE_BY_ID,
+    SEND_MESSAGE, UNREGISTER_CLIENT, VIEW_MESSAGE_BY_ID,
 };
 use crate::remoting::code::response::{
     ILLEGAL_OPERATION, MESSAGE_ILLEGAL, REQUEST_CODE_NOT_SUPPORTED, SUCCESS, SYSTEM_ERROR,
@@ -27,8 +27,6 @@ use crate::remoting::send::{RETRY_PREFIX, SIGNATURE, Send, SendField, is_send};
 use crate::util::slowdown::RequestTimeout;
 
 pub(super) const WRONG_SIGNATURE: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
-/// A request code that no broker implements. ACL 2.0 authenticates before it looks for a handler.
-const UNASSIGNED_CODE: i32 = 9_999;
 /// The prefix of `RecallMessageProcessor`'s errors. One of them has the same code as an ACL denial.
 const RECALL_REMARK_PREFIX: &str = "recall failed";
 /// Clients wait for 3 s, so a pause of the broker that a plain send survives fails no probe.
@@ -131,7 +129,7 @@ impl SignatureProbe {
 
     /// Asks a broker with ACL 2.0 whether it knows the signer of a request.
     pub(crate) async fn authenticate_v2(&self, request: &Command) -> Result<(), ProbeError> {
-        self.send_as(UNASSIGNED_CODE, request.clone(), &[REQUEST_CODE_NOT_SUPPORTED]).await
+        self.send_as(UNREGISTER_CLIENT, as_unregistration(request), &[SUCCESS]).await
     }
 
     /// Asks a broker with ACL 2.0 whether it would allow this request. The permissions are those of
@@ -196,6 +194,31 @@ fn verdict(response: &Command, passed: &[i32]) -> Result<(), ProbeError> {
         return Err(ProbeError::Denied { code, remark });
     }
     if passed.contains(&code) { Ok(()) } else { Err(ProbeError::Unknown) }
+}
+
+/// Rewrites the request as a producer's unregistration, keeping its signature valid. That needs no
+/// permission, whereas 5.5.1 denies every request that it has no rule for.
+///
+/// The concatenated values are split before their last letter or digit. The rest names the group,
+/// which is therefore never one that the proxy has joined.
+fn as_unregistration(request: &Command) -> Command {
+    let mut fields: Vec<_> = request.header.ext.iter().collect();
+    fields.sort_unstable_by_key(|(name, _)| *name);
+    let mut ext = ExtFields::default();
+    let mut values = String::new();
+    for (name, value) in fields {
+        // The names of the credentials begin with a capital letter.
+        match name[..] < b"a"[..] {
+            true => ext.set(name.clone(), value.clone()),
+            false => values += &String::from_utf8_lossy(value),
+        }
+    }
+    let group = values.split_off(values.rfind(char::is_alphanumeric).unwrap_or(0));
+    ext.set("clientID".into(), values.into());
+    ext.set("producerGroup".into(), group.into());
+    let mut unregistration = request.clone();
+    unregistration.header.ext = ext;
+    unregistration
 }
 
 /// Rewrites the request as a recall on the same topic, keeping its signature valid. A recall needs
