@@ -193,7 +193,8 @@ fn stray_environment() -> Vec<String> {
     name = "rocketmq-timer-proxy",
     version = VERSION,
     max_term_width = 100,
-    after_help = "Example: rocketmq-timer-proxy serve --namesrv '10.0.0.1:9876;10.0.0.2:9876'\n\
+    after_help = "Example: rocketmq-timer-proxy serve --namesrv 10.0.0.1:9876 \
+                  --data-dir /var/lib/rocketmq-timer-proxy\n\
                   Then set the clients' name server address to 127.0.0.1:9877.\n\
                   `rocketmq-timer-proxy serve --help` explains every flag."
 )]

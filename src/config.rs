@@ -27,8 +27,6 @@ use units::parse_duration;
 pub const DEFAULT_LISTEN: &str = "127.0.0.1:9877";
 /// Default of `--broker-ports`.
 pub const DEFAULT_BROKER_PORTS: &str = "20000-20999";
-/// Default of `--data-dir`.
-pub const DEFAULT_DATA_DIR: &str = "./timer-data";
 /// Default of `--delay-levels`: the table of a stock broker.
 pub const DEFAULT_DELAY_LEVELS: &str = "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h";
 /// Default of `--max-delay`.

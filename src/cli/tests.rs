@@ -1,9 +1,12 @@
 use super::*;
 use crate::bench::Scenario;
 
-/// Parses `serve` with a fixed `--namesrv` and these arguments.
+/// Parses `serve` with the required flags and these arguments.
 fn serve(args: &[&str]) -> Result<Settings, clap::Error> {
-    let all = ["rocketmq-timer-proxy", "serve", "--namesrv", "10.0.0.1:9876"];
+    let mut all = vec!["rocketmq-timer-proxy", "serve", "--namesrv", "10.0.0.1:9876"];
+    if !args.iter().any(|it| it.starts_with("--data-dir")) {
+        all.push("--data-dir=data");
+    }
     match parse_command(all.iter().chain(args).map(OsString::from))? {
         (Command::Serve(args), invocation) => invocation.settings(*args),
         other => panic!("{other:?}"),
@@ -23,7 +26,8 @@ fn clap_definition_is_valid() {
 
 #[test]
 fn flag_defaults_match_settings_defaults() {
-    assert_eq!(serve(&[]).unwrap(), Settings::new("10.0.0.1:9876").unwrap());
+    let defaults = Settings::new("10.0.0.1:9876").unwrap();
+    assert_eq!(serve(&[]).unwrap(), Settings { data_dir: "data".into(), ..defaults });
 }
 
 #[test]

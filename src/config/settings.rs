@@ -16,11 +16,11 @@ use super::retry_delays::RetryDelays;
 use super::tls::TlsSettings;
 use super::units::{Bytes, Millis, parse_duration, parse_size};
 use super::{
-    BAD_DELAY_MODES, BrokerPorts, DEFAULT_ADMIN, DEFAULT_BROKER_PORTS, DEFAULT_DATA_DIR,
-    DEFAULT_FAILOVER_AFTER, DEFAULT_GRACE, DEFAULT_HISTORY, DEFAULT_LAME_DUCK, DEFAULT_LISTEN,
-    DEFAULT_MAX_FRAME, DEFAULT_MIN_FREE, DEFAULT_NEAR_MEMORY, DEFAULT_PARK_AFTER,
-    DEFAULT_SCRUB_RATE, FLUSH_MODES, Flush, Invalid, LOG_FORMATS, LogFormat, OnStoreFailure,
-    Policy, STORE_FAILURE_MODES, format_levels, name_in,
+    BAD_DELAY_MODES, BrokerPorts, DEFAULT_ADMIN, DEFAULT_BROKER_PORTS, DEFAULT_FAILOVER_AFTER,
+    DEFAULT_GRACE, DEFAULT_HISTORY, DEFAULT_LAME_DUCK, DEFAULT_LISTEN, DEFAULT_MAX_FRAME,
+    DEFAULT_MIN_FREE, DEFAULT_NEAR_MEMORY, DEFAULT_PARK_AFTER, DEFAULT_SCRUB_RATE, FLUSH_MODES,
+    Flush, Invalid, LOG_FORMATS, LogFormat, OnStoreFailure, Policy, STORE_FAILURE_MODES,
+    format_levels, name_in,
 };
 
 /// The input of [`crate::app::run`].
@@ -94,7 +94,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The default settings for these name servers, in the syntax of `--namesrv`.
+    /// The default settings for these name servers, in the syntax of `--namesrv`. The data
+    /// directory has no default, so the caller must set it.
     pub fn new(namesrv: &str) -> Result<Self, Invalid> {
         let address = |text: &str| {
             text.parse::<SocketAddr>().map_err(|_| Invalid(format!("{text} is not IP:PORT")))
@@ -106,7 +107,7 @@ impl Settings {
             advertise: listen.ip().to_string(),
             broker_ports: DEFAULT_BROKER_PORTS.parse()?,
             broker_map: BrokerMap::default(),
-            data_dir: DEFAULT_DATA_DIR.into(),
+            data_dir: PathBuf::new(),
             policy: Policy::default(),
             flush: Flush::Sync,
             failover_after: DEFAULT_FAILOVER_AFTER.parse()?,

@@ -55,7 +55,7 @@ check_packaged_settings() {
     try $A "echo ROCKETMQ_TIMER_PROXY_ADMIN=127.0.0.1:9878 >>$SETTINGS; $NAME check" 1 "^bad +peer $B.*loopback"
     try $A "echo export ROCKETMQ_TIMER_PROXY_GRACE=5s >>$SETTINGS; $NAME check" 1 '^bad +settings: .*systemd ignores'
     try $A "$NAME check --name b" 1 '^bad +--listen .*check --name'
-    try $A "$NAME check --namesrv 10.0.0.1:9876" 0 '--listen 127.0.0.1:9877: free'
+    try $A "$NAME check --namesrv 10.0.0.1:9876 --data-dir other" 0 '--listen 127.0.0.1:9877: free'
     try $A "$NAME serve" 64 '--namesrv'
     try $A "$NAME status --admin $B:9878" 1 'a token is required'
     try $A "$NAME peers --admin $B:9878 --token-file $TOKENS" 0 "$A:9878 +reachable"

@@ -112,9 +112,11 @@ fn the_allocator_reads_its_options_from_the_binary() {
 
 #[test]
 fn usage_errors_name_the_cause_and_exit_with_64() {
-    const SERVE: [&str; 3] = ["serve", "--namesrv", "10.0.0.1:9876"];
+    const SERVE: [&str; 3] = ["serve", "--namesrv=127.0.0.1:1", "--data-dir=/dev/null/x"];
     for (args, expected) in [
         (&["serve"][..], "--namesrv"),
+        (&SERVE[..2], "--data-dir"),
+        (&["check", "--namesrv=127.0.0.1:1"], "--data-dir"),
         (&["server"], "'serve'"),
         (&["serve", "--namesrv", "10.0.0.1"], "is not HOST:PORT"),
     ] {

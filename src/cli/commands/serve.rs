@@ -98,7 +98,7 @@ pub(crate) struct ServeArgs {
 
     /// Directory that stores held messages, created if missing. It must be on persistent storage,
     /// and only one process can use it at a time.
-    #[arg(long, value_name = "DIR", default_value = config::DEFAULT_DATA_DIR)]
+    #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
 
     /// Delay of each level (message property DELAY), level 1 first, in the syntax of the brokers'

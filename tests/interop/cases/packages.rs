@@ -171,7 +171,9 @@ fn string(value: &Value) -> String {
 /// its certificate, so it exits before it binds or contacts an example's addresses.
 fn assert_accepted(file: &str, args: &[String], variables: &Variables) -> String {
     let mut command = Command::new(BINARY);
-    command.args(args).env_clear().envs(variables);
+    // The unit and the image set the directory.
+    command.args(args).env_clear().env("ROCKETMQ_TIMER_PROXY_DATA_DIR", "/dev/null/data");
+    command.envs(variables);
     command.args(["--tls=required", "--tls-cert=/dev/null/tls", "--tls-key=/dev/null/tls"]);
     let output = command.output().unwrap();
     let log = String::from_utf8_lossy(&output.stderr).into_owned();

@@ -26,7 +26,9 @@ fn an_invalid_value_stops_the_start() {
     ] {
         // If the value is accepted, the start fails on the token file, with another exit code.
         let serve = ["serve", "--namesrv=127.0.0.1:1", "--admin-token-file=missing"];
-        let stderr = usage_error(&[&serve[..], &["--max-delay=2h", flag]].concat());
+        let stderr = usage_error(
+            &[&serve[..], &["--data-dir=/dev/null/x", "--max-delay=2h", flag]].concat(),
+        );
         let name = flag.split('=').next().unwrap();
         assert!(stderr.contains(name) && stderr.contains(cause), "{flag}: {stderr}");
     }

@@ -5,7 +5,7 @@ use super::host::{Host, TOKEN, expect, utf16};
 use crate::support::tls::TestCa;
 
 /// Logs its configuration, and fails before it binds or contacts any address.
-const SERVE: &str = "serve --admin-token-file=missing";
+const SERVE: &str = "serve --admin-token-file=missing --data-dir=/dev/null/x";
 
 #[test]
 fn flags_override_the_environment_which_overrides_the_file() {
