@@ -41,6 +41,8 @@ mod lost_completions;
 mod marks;
 mod message;
 mod message_key;
+mod migrated;
+mod migration_end;
 mod near;
 mod open;
 mod options;
@@ -88,6 +90,7 @@ pub(crate) use self::marks::{
 };
 pub use self::message::{Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, TimerId};
 pub(crate) use self::message_key::MessageKey;
+pub(crate) use self::migrated::Migrated;
 pub use self::near::order_gate::{Notice, OrderGate, SpillRequest, Withdrawal, Withdrawn};
 pub use self::options::{NEAR_BYTES, Options};
 pub(crate) use self::pending_lookup::Candidates;

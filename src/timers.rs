@@ -10,6 +10,7 @@ mod copies;
 mod describe;
 mod expiry;
 pub(crate) mod export_format;
+mod migrated;
 mod pending_commits;
 mod previews;
 mod range_cancel;

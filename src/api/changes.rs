@@ -182,6 +182,8 @@ pub(crate) struct Results {
 
 impl Transferred {
     const CLUSTER_PREFIX: &'static str = "the cluster at ";
+    /// In place of a [`Self::cluster`] whose address is no longer known.
+    pub(crate) const UNNAMED_CLUSTER: &'static str = "a 5.x cluster";
 
     /// The owner of a message that was migrated to the timers of stock brokers.
     pub(crate) fn cluster(namesrv: &str) -> String {
@@ -190,7 +192,7 @@ impl Transferred {
 
     /// Whether `owner` is a [`Self::cluster`], which no request can reach.
     pub(crate) fn is_cluster(owner: &str) -> bool {
-        owner.starts_with(Self::CLUSTER_PREFIX)
+        owner.starts_with(Self::CLUSTER_PREFIX) || owner == Self::UNNAMED_CLUSTER
     }
 
     /// Formats `to`. Address and store id share one string because the history has only one field.
@@ -299,6 +301,12 @@ impl Results {
         if self.messages.len() < 2 {
             return;
         }
+        // One proxy may know only the id of a migrated message that another one describes.
+        let is_maybe = |it: &MessageResult| it.outcome == Outcome::MaybeDelivered && !it.forgotten;
+        let described = self.messages.iter().filter(|it| is_maybe(it) && it.accepted_ms.is_some());
+        let described: HashSet<_> = described.map(|it| it.id.clone()).collect();
+        self.messages
+            .retain(|it| !is_maybe(it) || it.accepted_ms.is_some() || !described.contains(&it.id));
         // Keep the worst outcome of each message. Results without history have lowest priority.
         let mut all: Vec<_> = self.messages.drain(..).enumerate().collect();
         all.sort_by_key(|(_, it)| (it.forgotten, std::cmp::Reverse(it.outcome)));

@@ -308,6 +308,17 @@ impl Messages {
         self.messages
             .retain(|it| !is_former(it) || !owned.contains(&(it.id.clone(), it.accepted.clone())));
         self.hide_repeated_completions();
+        self.hide_repeated_migrations();
+    }
+
+    /// Several proxies may know a migrated message, some of them only by its id.
+    fn hide_repeated_migrations(&mut self) {
+        let is_bare = |it: &Message| it.state == MessageState::Transferred && it.due_ms.is_none();
+        if self.messages.iter().any(is_bare) {
+            let described = self.messages.iter().filter(|it| !is_bare(it));
+            let mut seen: HashSet<_> = described.map(|it| it.id.clone()).collect();
+            self.messages.retain(|it| !is_bare(it) || seen.insert(it.id.clone()));
+        }
     }
 
     /// After a takeover, the former and the new owner both have a completion in their history.

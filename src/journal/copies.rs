@@ -8,6 +8,7 @@
 //! 'x' hash of a tombstone's id or key, ring position ─► nothing
 //! 'c' latest due time, key ─► the tombstone record of a cancel; a floor has its time for an id
 //! 'w' hash in the cancel record of a transaction ─► the time until which it is needed
+//! 'v' hash of a selector, id ─► the time until which it is needed, the migration marker
 //! 's' ─► the checkpoint, as JSON             'o' ─► the overrides, as JSON
 //! ```
 //!
@@ -49,6 +50,7 @@ const INDEX: u8 = b'k';
 pub(super) const LOOKUP_KEYS: u8 = b'n';
 const TRANSACTIONS: u8 = b't';
 const WITHDRAWN_TRANSACTIONS: u8 = b'w';
+const MIGRATION_MARKERS: u8 = b'v';
 
 /// Brokers stop checking a transaction back after about 15 minutes.
 const TRANSACTION_TTL_MS: i64 = 24 * 3_600_000;
@@ -372,6 +374,27 @@ impl Copies {
         Ok(false)
     }
 
+    /// The markers with one of these selectors. Fails beyond `limit`.
+    pub(super) fn find_migration_markers(
+        &self,
+        hashes: &[u64],
+        limit: usize,
+    ) -> anyhow::Result<Vec<CancelRecord>> {
+        let mut markers = Vec::new();
+        for prefix in hashes.iter().map(|hash| numbered(MIGRATION_MARKERS, *hash)) {
+            self.table.scan(&prefix, &mut |key, value| {
+                if !key.starts_with(&prefix) {
+                    return Ok(false);
+                }
+                let marker = value.get(size_of::<EpochMs>()..).and_then(CancelRecord::import);
+                markers.push(marker.context("a copy is corrupt")?);
+                ensure!(markers.len() <= limit, "more than {limit} messages match");
+                Ok(true)
+            })?;
+        }
+        Ok(markers)
+    }
+
     /// Reads [`MESSAGES`] by due time, or [`TOMBSTONES`]. The cursor starts as that one byte, or
     /// as [`cancels_from`].
     pub(super) fn read_page(&self, cursor: &mut Vec<u8>) -> anyhow::Result<Vec<Record>> {
@@ -430,6 +453,10 @@ fn put_cancel(batch: &mut TableBatch, record: &CancelRecord, encoded: &[u8]) {
     if record.is_transaction() {
         batch.put(&numbered(WITHDRAWN_TRANSACTIONS, key.hash), &due_ms.to_be_bytes());
     }
+    if let Some(id) = record.migrated_id() {
+        let key = [&numbered(MIGRATION_MARKERS, key.hash)[..], &id.0.to_be_bytes()].concat();
+        batch.put(&key, &[&due_ms.to_be_bytes()[..], &record.export()].concat());
+    }
 }
 
 /// The cursor for the cancels whose latest due time is at or after `due_ms`.
@@ -475,6 +502,7 @@ fn transaction_key(topic: &[u8], mark: &[u8]) -> Vec<u8> {
 pub(super) fn is_expired(key: &[u8], value: &[u8], now_ms: EpochMs) -> bool {
     let ttl_ms = match key.first() {
         Some(&CANCELS) => return *key < *cancels_from(now_ms.saturating_sub(CANCEL_TTL_MS)),
+        Some(&MIGRATION_MARKERS) => CANCEL_TTL_MS,
         Some(&TRANSACTIONS) => TRANSACTION_TTL_MS,
         Some(&WITHDRAWN_TRANSACTIONS) => WITHDRAWN_TRANSACTION_TTL_MS,
         _ => return false,

@@ -10,6 +10,7 @@
 //!
 //! A floor has cause 7, and the time of its stamp at offset 48.
 
+mod migration_marker;
 mod unrecorded;
 
 use std::collections::HashSet;

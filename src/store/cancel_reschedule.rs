@@ -8,6 +8,7 @@ use futures_util::future::{BoxFuture, ready};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::sync::oneshot;
 
+use super::cancel_record::CancelRecord;
 use super::completion::Completion;
 use super::error::HoldError;
 use super::handle::Store;
@@ -327,6 +328,11 @@ pub(crate) struct WithdrawnMessage {
 impl WithdrawnMessage {
     pub(crate) fn held(&self) -> &Held {
         &self.held
+    }
+
+    pub(super) fn with_markers(mut self, markers: Vec<CancelRecord>) -> Self {
+        self.removal.set_markers(markers);
+        self
     }
 
     /// Completes the message here. It is durable once [`Store::is_withdrawn`] is false.

@@ -198,10 +198,14 @@ impl Store {
         let mut records = page.records;
         records.extend(self.own_unrecorded_marker()?.filter(|_| next_ms.is_none()));
         // Each load of a journal adds its cancels again.
-        records.sort_unstable_by_key(|record| (record.key, Reverse(record.latest_due_ms)));
+        records.sort_unstable_by_key(|record| {
+            (record.key, record.migrated_id(), Reverse(record.latest_due_ms))
+        });
         // A higher floor may be kept for a shorter time.
-        records
-            .dedup_by(|next, kept| next.key == kept.key && next.floor_time() <= kept.floor_time());
+        records.dedup_by(|next, kept| {
+            (next.key, next.migrated_id()) == (kept.key, kept.migrated_id())
+                && next.floor_time() <= kept.floor_time()
+        });
         let lost_until_ms = horizon.own_ms.max(horizon.imported_ms);
         records.extend((lost_until_ms > from_ms).then(|| CancelRecord::forgotten(lost_until_ms)));
         let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;
@@ -283,6 +287,7 @@ impl Store {
 
     /// Adds records of messages that this store does not hold. Returns when they are durable.
     pub(crate) async fn add_cancels(&self, records: Vec<CancelRecord>) -> Result<(), HoldError> {
+        self.shared.migration_end.include(&records);
         let now_ms = self.shared.history.now_ms();
         let records = records.into_iter().flat_map(|record| record.with_short_lived_copy(now_ms));
         let cancels = records.map(|record| QueuedCancel { due: None, record });

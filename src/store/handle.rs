@@ -23,6 +23,7 @@ use super::log::record;
 use super::lookup_hashes::LookupHashes;
 use super::loss::Loss;
 use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Place, TimerId};
+use super::migration_end::MigrationEnd;
 use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
 use super::query::bulk_lookup::BulkQuery;
@@ -79,6 +80,7 @@ pub(super) struct Inner {
     pub(super) withdrawn: Arc<WithdrawnSet>,
     pub(super) replicator: Option<Arc<dyn Replicator>>,
     pub(super) at_start: Arc<StateAtStart>,
+    pub(super) migration_end: MigrationEnd,
 }
 
 /// The state left by earlier processes, and how far this one has processed it.

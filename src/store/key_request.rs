@@ -6,6 +6,7 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::key_hash::unique_key_hash;
+use super::message::TimerId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyRequest {
@@ -27,6 +28,11 @@ impl KeyRequest {
     /// Without a topic, the key is a unique key.
     pub(crate) fn new(topic: Option<&[u8]>, key: &[u8], tag: Option<&[u8]>) -> Self {
         Self::of_hash(topic, unique_key_hash(key), tag)
+    }
+
+    /// An id is its own hash.
+    pub(crate) fn of_id(topic: Option<&[u8]>, id: TimerId) -> Self {
+        Self::of_hash(topic, id.0, None)
     }
 
     pub(crate) fn of_hash(topic: Option<&[u8]>, key_hash: u64, tag: Option<&[u8]>) -> Self {

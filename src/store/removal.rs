@@ -38,6 +38,8 @@ pub(super) struct Removal {
     /// The cancel records; their cause is set at write time. The last one has the message's key.
     cancels: Vec<CancelRecord>,
     transaction: Option<CancelRecord>,
+    /// The migration markers, if the message has moved to a stock broker.
+    markers: Vec<CancelRecord>,
     /// See [`Self::set_covered`].
     is_covered: bool,
     /// See [`CancelFallback::names`].
@@ -104,6 +106,7 @@ impl Store {
             identity,
             cancels,
             transaction: None,
+            markers: Vec::new(),
             is_covered: false,
             names: None,
             queue: Arc::clone(&shared.queue),
@@ -124,6 +127,10 @@ impl Removal {
             record.unique_key_hash = None;
             record.ended_as = Some(ended_as);
         }
+    }
+
+    pub(super) fn set_markers(&mut self, markers: Vec<CancelRecord>) {
+        self.markers = markers;
     }
 
     pub(super) fn set_ended_by(&mut self, actor: Actor) {
@@ -230,7 +237,12 @@ impl Removal {
     }
 
     fn extra_cancels(&self) -> Vec<CancelRecord> {
-        self.transaction.iter().chain(self.identity.floor.as_deref()).copied().collect()
+        self.transaction
+            .iter()
+            .chain(self.identity.floor.as_deref())
+            .chain(&self.markers)
+            .copied()
+            .collect()
     }
 
     fn records(&self, cause: CancelCause) -> Vec<CancelRecord> {

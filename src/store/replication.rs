@@ -132,6 +132,9 @@ pub trait Replicator: Send + Sync {
     /// Finds the records in that history that have one of the query's hashes.
     fn find_history(&self, query: &HistoryQuery) -> HistorySearch;
 
+    /// Finds the migration markers with these selectors that a takeover has not loaded yet.
+    fn find_migration_markers(&self, hashes: &[u64]) -> BoxFuture<'static, Vec<CancelRecord>>;
+
     /// Finds the ids and key hashes that may match a message in a queue without a running owner.
     /// `None` if this proxy does not respond for any such queue.
     fn find_unreachable(

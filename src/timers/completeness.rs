@@ -66,6 +66,9 @@ impl TimerService {
         for target in targets.iter_mut().filter(|it| it.cause.is_none()) {
             target.cause = self.check_store(target).err();
         }
+        if self.store.may_have_migrated() {
+            Box::pin(self.find_migrated(targets)).await;
+        }
         let is_unmatched =
             |it: &&mut Target| it.cause.is_none() && it.search_scope == SearchScope::History;
         let unmatched: Vec<_> = targets.iter_mut().filter(is_unmatched).collect();

@@ -156,12 +156,14 @@ impl TimerService {
         };
         self.execute_change(operation, &mut targets, &mut timers[..proven], deadline).await;
         self.inspect(&mut timers[proven..]).await;
-        let result = |((send, copies), target): ((&SendIdentity, Option<Vec<usize>>), Target)| {
-            let timers = copies.iter().flatten().map(|at| &timers[*at]);
-            let mut results = self.results_of_copies(send, timers);
-            target.report(&mut results);
-            LineResult { results, many: copies.is_none() }
-        };
+        let result =
+            |((send, copies), mut target): ((&SendIdentity, Option<Vec<usize>>), Target)| {
+                let timers = copies.iter().flatten().map(|at| &timers[*at]);
+                let mut results = self.results_of_copies(send, timers);
+                target.migrated.retain(|it| send.copy_due_times().contains(&it.due_ms));
+                target.report(&mut results);
+                LineResult { results, many: copies.is_none() }
+            };
         Ok(BulkResults(sends.iter().zip(indexes_by_send).zip(targets).map(result).collect()))
     }
 

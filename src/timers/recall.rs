@@ -57,7 +57,9 @@ impl<'a> RecallRequest<'a> {
     pub(crate) async fn run_here(&self, step: Option<&RecallStep>) -> Result<Recalled, TimerError> {
         let mut selection = self.select().await?;
         if selection.timers.is_empty() {
-            return Ok(Recalled::default());
+            let mut results = Results::default();
+            selection.target.report(&mut results);
+            return Ok(Recalled::new(results, RecallOutcome::Unknown));
         }
         if step.is_some() || selection.timers.len() > 1 {
             Box::pin(self.prepare_comparison(&mut selection)).await?;
@@ -87,6 +89,10 @@ impl<'a> RecallRequest<'a> {
             Decision::Ambiguous if chosen.is_none() => undecided(AMBIGUOUS),
             Decision::Ambiguous | Decision::Target(_) => undecided(CHANGED),
         };
+        if let Some(due_ms) = self.recall.due_ms.filter(|_| !results.is_empty()) {
+            // The others only share the unique key with the target.
+            selection.target.migrated.retain(|it| it.due_ms == due_ms);
+        }
         selection.target.report(&mut results);
         Ok(Recalled::new(results, if_empty))
     }

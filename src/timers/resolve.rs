@@ -301,6 +301,7 @@ impl TimerService {
     async fn resolve_cancelled(&self, timers: Vec<&mut Timer>) -> Result<(), LookupError> {
         let records: Vec<_> = timers.iter().filter_map(|timer| timer.record.as_ref()).collect();
         let cancelled = self.store.find_cancelled(&records).await?;
+        let mut transferred = Vec::new();
         for timer in timers {
             match timer.record.as_ref().and_then(|record| cancelled.get(&record.lsn)) {
                 Some(CancelCause::Completed(Completion::Cancelled)) => {
@@ -312,10 +313,11 @@ impl TimerService {
                 Some(CancelCause::Unconfirmed { .. }) => {
                     timer.state = TimerState::Unknown(Undecided::Unconfirmed("retry".into()));
                 }
+                Some(CancelCause::Completed(Completion::Transferred)) => transferred.push(timer),
                 _ => {}
             }
         }
-        Ok(())
+        self.resolve_migrated(transferred).await
     }
 
     /// Like [`Self::follow_reassignments`], for timers that were inspected before a change.

@@ -74,6 +74,14 @@ impl TimerService {
             timers.sort_by_key(|timer| (timer.accepted_ms, timer.local_id));
         }
         self.inspect_or_fail(&mut timers).await?;
+        if selector.matched_by(&timers) != MatchedBy::Id && self.store.may_have_migrated() {
+            Box::pin(self.find_migrated(&mut targets)).await;
+            for migrated in &targets[0].migrated {
+                if timers.iter().all(|it| it.id != migrated.id) {
+                    timers.push(Timer::migrated(migrated.id));
+                }
+            }
+        }
         if timers.is_empty() {
             self.check_after_lookup(&mut targets).await;
             targets[0].check()?;

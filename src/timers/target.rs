@@ -4,13 +4,14 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::timer::Timer;
+use super::timer::{Timer, TimerState};
 use super::topic_scope::TopicScope;
 use super::undecided::Undecided;
 use crate::api::changes::{MessageResult, Outcome, Recall, Results};
 use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
-use crate::store::{HistoryQuery, KeyRequest, TimerId, key_hash, unique_key_hash};
+use crate::remoting::message_id;
+use crate::store::{HistoryQuery, KeyRequest, Migrated, TimerId, key_hash, unique_key_hash};
 
 /// The messages that a result must account for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -55,6 +56,8 @@ pub(crate) struct Target {
     pub(crate) search_scope: SearchScope,
     /// Only [`super::completeness`] sets it.
     pub(super) cause: Option<Undecided>,
+    /// The matches that a stock broker has yet to deliver. Set with `cause`.
+    pub(crate) migrated: Vec<Migrated>,
 }
 
 impl Target {
@@ -108,8 +111,16 @@ impl Target {
         self.cause.clone().map_or(Ok(()), Err)
     }
 
-    /// Makes the results undecided if a message may have been missed.
+    /// Adds the migrated messages that the results lack, and makes the results undecided if a
+    /// message may have been missed.
     pub(super) fn report(&self, Results { messages, .. }: &mut Results) {
+        for id in self.migrated.iter().map(|it| message_id::short(it.id.0)) {
+            if messages.iter().all(|it| it.id != id) {
+                let (outcome, why) =
+                    (Outcome::MaybeDelivered, TimerState::migrated().explanation());
+                messages.push(MessageResult { id, outcome, why, ..MessageResult::default() });
+            }
+        }
         let Some(cause) = &self.cause else { return };
         let why = format!("further messages may match: {cause}");
         if matches!(self.search_scope, SearchScope::Copies(_)) && !messages.is_empty() {

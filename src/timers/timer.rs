@@ -39,6 +39,11 @@ impl TimerState {
         }
     }
 
+    /// For a message whose history, which names the cluster, has expired.
+    pub(crate) fn migrated() -> Self {
+        Self::Transferred(Transferred::UNNAMED_CLUSTER.to_owned())
+    }
+
     pub(crate) fn may_be_held(&self) -> bool {
         matches!(
             self,
@@ -116,6 +121,20 @@ impl From<HistoryRecord> for Timer {
 }
 
 impl Timer {
+    /// A migrated message of which only the id is known.
+    pub(super) fn migrated(id: TimerId) -> Self {
+        Self {
+            id,
+            local_id: id,
+            accepted_ms: 0,
+            state: TimerState::migrated(),
+            record: None,
+            history: None,
+            content_hash: None,
+            unreplicated: None,
+        }
+    }
+
     /// One timer per message: those with a record in their order, then those only in the history.
     pub(crate) fn join(records: Vec<Found>, history: Vec<HistoryRecord>) -> Vec<Self> {
         let mut timers: Vec<_> = records.into_iter().map(Self::from).collect();

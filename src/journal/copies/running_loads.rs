@@ -21,8 +21,8 @@ use crate::clock::EpochMs;
 use crate::journal::host::threads::{COUNTS, SCANS};
 use crate::peers::Extent;
 use crate::store::{
-    DueHistogram, Filter, HistoryQuery, HistoryRecord, HistorySearch, Hold, LookupHashes,
-    PageCheck, TopicCounter,
+    CancelRecord, DueHistogram, Filter, HistoryQuery, HistoryRecord, HistorySearch, Hold,
+    LookupHashes, PageCheck, TopicCounter,
 };
 use crate::util::slowdown::RequestTimeout;
 
@@ -218,6 +218,12 @@ impl RunningLoad {
         self.search(count, self.copies.run(find)).await
     }
 
+    async fn find_migration_markers(self: Arc<Self>, hashes: Arc<[u64]>) -> Vec<CancelRecord> {
+        let count = hashes.len();
+        let find = move |it: &Copies| it.find_migration_markers(&hashes, MAX_MATCHES);
+        self.search(count, self.copies.run(find)).await
+    }
+
     /// Loads the copies for one page. Returns the due time from which matches may be unloaded.
     async fn load_page(self: Arc<Self>, filter: Filter, limit: usize) -> Option<EpochMs> {
         if filter.due_ms.end <= self.progress.lock().unloaded_from_ms() {
@@ -368,6 +374,18 @@ impl RunningLoads {
         let hashes = Arc::from(query.hashes());
         let searches = loads.into_iter().map(|load| load.find_history(Arc::clone(&hashes)));
         join_all(searches).map(|found| found.concat()).boxed()
+    }
+
+    /// See [`crate::store::Replicator::find_migration_markers`].
+    pub(crate) fn find_migration_markers(
+        &self,
+        hashes: &[u64],
+    ) -> BoxFuture<'static, Vec<CancelRecord>> {
+        let mut loads = Vec::clone(&self.0.load());
+        loads.retain(|load| !load.has_reached(MetadataStage::CancelsLoaded));
+        let hashes = Arc::<[u64]>::from(hashes);
+        let find = |load: Arc<RunningLoad>| load.find_migration_markers(Arc::clone(&hashes));
+        join_all(loads.into_iter().map(find)).map(|found| found.concat()).boxed()
     }
 
     /// See [`crate::store::Replicator::load_page`].

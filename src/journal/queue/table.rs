@@ -250,6 +250,10 @@ impl Replicator for Queues {
         self.loads.find_history(query)
     }
 
+    fn find_migration_markers(&self, hashes: &[u64]) -> BoxFuture<'static, Vec<CancelRecord>> {
+        self.loads.find_migration_markers(hashes)
+    }
+
     fn find_unreachable(
         &self,
         names: &dyn Fn() -> LookupHashes,

@@ -94,6 +94,10 @@ impl Replicator for ScriptedJournal {
         ready(self.unloaded_history.lock().clone()).boxed()
     }
 
+    fn find_migration_markers(&self, _: &[u64]) -> BoxFuture<'static, Vec<CancelRecord>> {
+        ready(Vec::new()).boxed()
+    }
+
     fn load_page(&self, filter: &Filter, _: usize) -> Option<BoxFuture<'static, PageCheck>> {
         let load = self.load(|hold| filter.topic.as_ref() == Some(&hold.lane.topic));
         Some(load.map(|()| Box::new(drop) as PageCheck).boxed())

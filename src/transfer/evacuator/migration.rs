@@ -17,7 +17,7 @@ use super::handoff::Handoff;
 use crate::api::changes::Transferred;
 use crate::api::transfer::{HandoffResolved, MigrationReserved, Owner};
 use crate::clock::EpochMs;
-use crate::remoting::message_id;
+use crate::remoting::{message_id, stored};
 use crate::store::{Held, Hold, LookupError, Lsn, TimerId};
 use crate::timers::{TimerState, text};
 use crate::transfer::TransferError;
@@ -151,10 +151,9 @@ impl Evacuator {
         if let Err(err) = self.files.record_activity().await {
             return Err(self.mark_in_doubt(handoff, &TransferError::Disk(err).into()));
         }
-        let owner = handoff.owner();
-        for message in handoff.messages.extract_if(.., |it| moved.contains(&it.held().id)) {
-            message.transferred_to(&owner);
-        }
+        let confirmed = handoff.messages.extract_if(.., |it| moved.contains(&it.held().id));
+        let confirmed = Vec::from_iter(confirmed);
+        self.timers.store.complete_migrated(confirmed, &handoff.owner(), stored::tag);
         if handoff.messages.iter().all(|it| kept.contains(&it.held().id)) {
             return self.close(handoff).await;
         }

@@ -122,6 +122,15 @@ impl Test {
         self.export().await.lines().map(describe).collect()
     }
 
+    /// Makes the requests of `migrate`, whatever the proxy's clock shows.
+    async fn move_all(&self) {
+        let body = json!({"to": "new:9876", "messages": self.exported().await}).to_string();
+        let reserved = self.api("POST", "migration/reserve", &body).await;
+        let report =
+            json!({"reservation": reserved["reservation"], "moved": reserved["ids"], "kept": []});
+        assert_eq!(self.api("POST", "migration/complete", &report.to_string()).await["inDoubt"], 0);
+    }
+
     fn sent(&self) -> Vec<String> {
         self.broker.requests_of(SEND).iter().map(body_of).collect()
     }
@@ -160,6 +169,34 @@ async fn no_cancel_of_a_moved_message_reports_success() {
         let bulk = request(admin, "POST", "/api/v1/timers/cancel", &[], "A1").await;
         assert_eq!(bulk.body, "maybe A1\n");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_moved_message_is_known_until_it_is_due() {
+    let mut installed = None;
+    let configure = |mut settings: Settings| {
+        installed = Some(Clock::install(&mut settings, 0));
+        settings.flags(&["--history=1m"])
+    };
+    let mut test = Test::start_with(configure, "", TimerBehavior::Works, store).await;
+    let (mut clock, mut timeline) = installed.unwrap();
+    let held = test.hold("A1", 1).await;
+    test.move_all().await;
+    clock.step(&mut timeline, 30 * MINUTE);
+
+    let by_id = format!("timers/{}", ext_field(&held, "msgId"));
+    let paths = [&by_id[..], "timers/A1", "timers?topic=Orders&key=key-A1"];
+    for _ in 0..2 {
+        for path in paths {
+            assert_eq!(states(&test.api("GET", path, "").await), ["moved"], "{path}");
+            let response = test.api("DELETE", path, "").await;
+            assert_eq!(outcomes(&response), ["maybe"], "{path}");
+            assert!(response.to_string().contains("migrated to a 5.x cluster"), "{response}");
+        }
+        test.proxy.restart();
+    }
+    clock.step(&mut timeline, 31 * MINUTE);
+    assert!(!test.api("GET", "timers/A1", "").await.to_string().contains("migrated"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

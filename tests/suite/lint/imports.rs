@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 52] = [
+const STORE: [&str; 54] = [
     "error",
     "message",
     "marks",
@@ -17,6 +17,7 @@ const STORE: [&str; 52] = [
     "completion",
     "encoding",
     "cancel_record",
+    "migration_end",
     "corruption",
     "loss",
     "export_tracker",
@@ -57,6 +58,7 @@ const STORE: [&str; 52] = [
     "pending_lookup",
     "series_list",
     "journaled",
+    "migrated",
     "before_format_4",
     "open",
 ];

@@ -20,7 +20,7 @@ impl Test {
         response.body.lines().map(Into::into).collect()
     }
 
-    fn compact(&self) {
+    pub(super) fn compact(&self) {
         assert_eq!(self.group.api(A, "POST", "journal/compact?name=a", "").status, 200);
         let is_done = || self.group.process(A).log().contains("journal compacted");
         poll_until(TIMEOUT, || "a compaction".into(), || is_done().then_some(()));
