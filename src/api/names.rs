@@ -225,6 +225,9 @@ pub(crate) struct NameResult {
     /// A message has moved to another proxy before it could be withdrawn.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) has_moved: bool,
+    /// The id of a message of the name that a stock broker has yet to deliver.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) migrated: Option<u64>,
     /// This proxy's own store could not be searched.
     #[serde(skip)]
     pub(crate) has_failed: bool,
@@ -258,6 +261,7 @@ impl NameResult {
         self.undecided = self.undecided.take().or(other.undecided);
         self.is_transferring |= other.is_transferring;
         self.has_moved |= other.has_moved;
+        self.migrated = self.migrated.or(other.migrated);
         self.has_failed |= other.has_failed;
     }
 

@@ -40,6 +40,27 @@ fn query_of(of: &TopicAndName) -> KeyQuery {
     KeyQuery::name(of.topic.as_bytes(), &of.name)
 }
 
+/// No proxy can withdraw a migrated message, so it has its name until it is due.
+fn migrated_result(target: &Target, search: NameSearch) -> NameResult {
+    let Some(id) = target.migrated.first().map(|it| it.id.0) else { return NameResult::default() };
+    let survivor = Survivor { id, stamp: Default::default(), is_protected: true };
+    NameResult {
+        migrated: Some(id),
+        survivor: search.wants_survivor.then_some(survivor),
+        ..NameResult::default()
+    }
+}
+
+/// A message may have been migrated while its withdrawal waited.
+fn migrated_id(target: &Target, timers: &[Timer]) -> Option<u64> {
+    let is_migrated = |it: &&Timer| match &it.state {
+        TimerState::Transferred(to) => Transferred::is_cluster(to),
+        _ => false,
+    };
+    let awaited = timers.iter().find(is_migrated).map(|it| it.id);
+    awaited.or(target.migrated.first().map(|it| it.id)).map(|id| id.0)
+}
+
 pub(super) fn replacement_of(withdrawal: &NameWithdrawal) -> Replacement {
     Replacement { stamp: withdrawal.below, latest_due_ms: withdrawal.latest_due_ms }
 }
@@ -97,6 +118,7 @@ impl NameService {
             ..self.empty_result()
         };
         result.include(running);
+        result.include(migrated_result(&targets[0], search));
         self.include_series(&mut result, &records);
         if search.wants_survivor
             && let Some(newest) = newest
@@ -257,6 +279,11 @@ impl NameService {
             withdrawn: withdrawn_among(described, &timers),
             ..self.empty_result()
         };
+        if let Some(id) = migrated_id(&targets[0], &timers) {
+            let why = TimerState::migrated().explanation().unwrap_or_default();
+            result.late = Some(format!("{}: {why}", message_id::short(id)));
+            result.migrated = Some(id);
+        }
         self.include_series(&mut result, timers.iter().filter_map(|it| it.record.as_ref()));
         let mut completed = Vec::new();
         for timer in &timers {

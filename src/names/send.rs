@@ -30,6 +30,8 @@ pub(super) const SUBMIT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_
 /// Clients wait for 3 s.
 const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_600);
 pub(super) const TIMED_OUT: &str = "the disk or a peer has not responded in time";
+const MIGRATED: &str = "the message with this name was migrated to a 5.x cluster, where it \
+    cannot be replaced; use another name until it is due";
 const NO_STAMP_LEFT: &str = "a message with this name has the highest possible SCHEDULE_STAMP";
 
 /// One message of a request.
@@ -228,6 +230,12 @@ impl NamedSend {
         }
     }
 
+    fn check_migrated(&self, found: &[NameResult]) -> Result<(), &'static str> {
+        let replaces = self.members.iter().filter(|it| matches!(it, Member::Replace(..)));
+        let mut replaced = replaces.filter_map(|it| found.get(self.position_of(it)?));
+        if replaced.any(|it| it.migrated.is_some()) { Err(MIGRATED) } else { Ok(()) }
+    }
+
     /// Applies the members in order. `None` if a name has run out of stamps.
     fn plan(&mut self, found: &[NameResult], stamper: &mut Stamper<'_>) -> Option<Plan> {
         let mut plan = Plan { names: found.iter().map(NamePlan::of).collect(), ..Plan::default() };
@@ -424,6 +432,7 @@ impl NameService {
         let (found, records) = self.search(send, search).await.map_err(NotApplied::Unavailable)?;
         send.check_replaceable(&found)?;
         send.check_series(&found).map_err(NotApplied::Illegal)?;
+        send.check_migrated(&found).map_err(NotApplied::Illegal)?;
         self.check_may_submit(&send.broker, deadline).map_err(NotApplied::Unavailable)?;
         Ok((found, records))
     }
@@ -529,6 +538,7 @@ impl NameService {
         let ([name], [found]) = (&send.names[..], &found[..]) else {
             unreachable!("a half message has one name");
         };
+        ensure!(found.migrated.is_none(), MIGRATED);
         // This leaves room for the stamp of a `keep`.
         let after = found.latest_time().saturating_add(1);
         let stamp = self.table.stamp(send.arrival_ms, store, |it| it.next(name, after));
@@ -672,6 +682,11 @@ impl NameService {
             for (step, mut result) in steps.iter().zip(results.unwrap_or_else(timed_out)) {
                 if matches!(&step.action, NameAction::Withdraw(it) if it.cause.is_cancel()) {
                     applied.late = applied.late.take().or(result.late.take());
+                }
+                let replaces =
+                    matches!(&step.action, NameAction::Withdraw(it) if !it.cause.is_cancel());
+                if replaces && result.migrated.is_some() {
+                    result.undecided = Some(MIGRATED.to_owned());
                 }
                 applied.undecided = applied.undecided.take().or(result.undecided.take());
                 withdrawn.include(result);

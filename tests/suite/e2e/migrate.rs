@@ -200,6 +200,27 @@ async fn a_moved_message_is_known_until_it_is_due() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_moved_message_keeps_its_name() {
+    let mut test = Test::start(&["--history=0s"], "", store).await;
+    let named = |mode: &str| {
+        let delay = if mode == "cancel" { "" } else { "\u{2}TIMER_DELAY_SEC\u{1}3600" };
+        let properties = format!("SCHEDULE_NAME\u{1}n\u{2}SCHEDULE_MODE\u{1}{mode}{delay}");
+        send_v2("Orders", 0, &properties, mode.to_owned())
+    };
+    let held = test.producer.call(named("replace")).await;
+    assert!(test.migrate(&["--confirm", "--as-plain"]).await.1);
+
+    let kept = test.producer.call_once(named("keep")).await;
+    assert_eq!((kept.header.code, ext_field(&kept, "msgId")), (0, ext_field(&held, "msgId")));
+    for mode in ["replace", "cancel", "cancel"] {
+        let response = test.producer.call_once(named(mode)).await;
+        assert_ne!(response.header.code, 0, "{mode}");
+        assert!(format!("{:?}", response.header.remark).contains("migrated"), "{response:?}");
+    }
+    assert_eq!(test.export().await, "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_that_the_retention_would_lose_stays() {
     let mut test = Test::start(&[], "fileReservedTime=6", store).await;
     test.hold("near", 5).await;
