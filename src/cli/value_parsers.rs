@@ -2,9 +2,10 @@
 
 use std::fmt::Display;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser};
 
 use crate::config::times::parse_time;
 use crate::config::units::{Bytes, Millis, parse_duration, parse_size};
@@ -34,6 +35,39 @@ pub(super) fn address(text: &str) -> Result<SocketAddr, Invalid> {
 pub(super) fn host_port(text: &str) -> Result<String, Invalid> {
     let why = "expected a host name or IP address and a port, such as 10.0.0.8:9878";
     if is_address(text) { Ok(text.to_owned()) } else { Err(Invalid(why.to_owned())) }
+}
+
+/// Parses a directory that is created if it is missing. Other paths fail on a mistake, because
+/// their file does not exist.
+pub(super) fn new_directory() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| {
+        let is_established = path.is_absolute() && path.is_dir();
+        match unprocessed_syntax(&path.to_string_lossy()) {
+            Some(syntax) if !is_established => Err(Invalid(format!(
+                "it has {syntax}, which would become part of the directory's name; write the plain \
+                 absolute path, and if an earlier start has created that directory, move it there"
+            ))),
+            _ => Ok(path),
+        }
+    })
+}
+
+/// What a shell would have removed or expanded, but `docker --env-file` or a manifest does not.
+fn unprocessed_syntax(path: &str) -> Option<&'static str> {
+    const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
+    if path.split('/').any(|name| name.starts_with(QUOTES) || name.ends_with(QUOTES)) {
+        Some("quotes")
+    } else if path.starts_with('~') {
+        Some("a ~")
+    } else if path.contains('$') {
+        Some("a variable")
+    } else if path.contains(" #") {
+        Some("a comment")
+    } else if path.trim() != path {
+        Some("white space at its start or end")
+    } else {
+        None
+    }
 }
 
 /// Parses a duration in `range`.

@@ -18,7 +18,9 @@ use super::serve::journal_flags::JournalArgs;
 use super::serve::rollout_flags::RolloutArgs;
 use super::serve::tls_flags::TlsArgs;
 use crate::cli::sources::as_setting;
-use crate::cli::value_parsers::{List, address, duration_within, one_of, size_within};
+use crate::cli::value_parsers::{
+    List, address, duration_within, new_directory, one_of, size_within,
+};
 use crate::clock::millis;
 use crate::config::broker_map::BrokerMap;
 use crate::config::failover::{FailoverAfter, TopicDurations};
@@ -98,7 +100,7 @@ pub(crate) struct ServeArgs {
 
     /// Directory that stores held messages, created if missing. It must be on persistent storage,
     /// and only one process can use it at a time.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = new_directory())]
     data_dir: PathBuf,
 
     /// Delay of each level (message property DELAY), level 1 first, in the syntax of the brokers'
