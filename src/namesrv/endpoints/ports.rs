@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 
 use tokio::net::{TcpListener, TcpSocket};
 
@@ -19,6 +20,8 @@ use crate::remoting::route::BrokerId;
 pub(crate) const LISTEN_BACKLOG: u32 = 1024;
 /// How many ephemeral ports to try when no range is configured.
 const MAX_EPHEMERAL_ATTEMPTS: usize = 256;
+/// Dubbo providers listen on 20880, and further ones on the next ports. They may start later.
+const DUBBO_PORTS: RangeInclusive<u16> = 20_880..=20_899;
 
 #[derive(Debug)]
 pub(super) struct PortAllocator {
@@ -74,7 +77,7 @@ impl PortAllocator {
         };
         let pair = match self.range {
             BrokerPorts::Range(first, last) => {
-                let mut candidates = candidates(first, last, hash(broker));
+                let mut candidates = candidates(first, last, hash(broker), self.external_offset);
                 candidates.find_map(|port| is_free(&port).then(|| self.bind(port)).flatten())
             }
             BrokerPorts::Any => (0..MAX_EPHEMERAL_ATTEMPTS).find_map(|_| self.bind_any(is_free)),
@@ -166,11 +169,22 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
 }
 
 /// The main ports of all non-overlapping pairs in the range, starting at a position set by `hash`.
-pub(super) fn candidates(first: u16, last: u16, hash: u32) -> impl Iterator<Item = u16> {
+/// Those that would occupy a port of Dubbo come last.
+pub(super) fn candidates(
+    first: u16,
+    last: u16,
+    hash: u32,
+    external_offset: Option<i16>,
+) -> impl Iterator<Item = u16> {
     let mut all: Vec<u16> =
         (first..=last).filter(|port| (port - first) % 4 >= VIP && port - VIP > 0).collect();
     let start = (hash as usize).checked_rem(all.len()).unwrap_or(0);
     all.rotate_left(start);
+    all.sort_by_key(|&port| {
+        let external = port.wrapping_add_signed(external_offset.unwrap_or(0));
+        let occupied = [port, port - VIP, external, external.wrapping_sub(VIP)];
+        occupied.iter().any(|it| DUBBO_PORTS.contains(it))
+    });
     all.into_iter()
 }
 

@@ -20,7 +20,7 @@ fn pairs_of_a_range_never_overlap_and_fill_it() {
     ] {
         let mut seen = BTreeSet::new();
         let mut count = 0;
-        for port in candidates(first, last, 12_345) {
+        for port in candidates(first, last, 12_345, None) {
             assert!((first..=last).contains(&port) && (first..=last).contains(&(port - 2)));
             assert!(seen.insert(port) && seen.insert(port - 2), "{port} overlaps");
             count += 1;
@@ -33,8 +33,19 @@ fn pairs_of_a_range_never_overlap_and_fill_it() {
 fn first_port_choice_is_stable() {
     // The hash must never change, or a proxy that lost its file would choose different ports.
     assert_eq!(hash(&broker("broker-a", 0)), 0xAF14_5619);
-    let first = candidates(20_000, 20_999, hash(&broker("broker-a", 0))).next();
+    let first = candidates(20_000, 20_999, hash(&broker("broker-a", 0)), None).next();
     assert_eq!(first, Some(20_123));
+}
+
+#[test]
+fn a_new_broker_gets_a_port_of_dubbo_only_if_no_other_is_left() {
+    for (first, offset) in [(20_000, None), (21_000, Some(-1_000))] {
+        for hash in 0..500 {
+            let port = candidates(first, first + 999, hash, offset).next().unwrap() - first;
+            assert!(!(880..900).contains(&port) && !(880..900).contains(&(port - 2)), "{port}");
+        }
+    }
+    assert_eq!(Vec::from_iter(candidates(20_880, 20_882, 0, None)), [20_882]);
 }
 
 #[tokio::test]
