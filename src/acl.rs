@@ -7,23 +7,28 @@ pub(crate) mod export_seal;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod ip_whitelist;
+mod missing_permission;
 mod rules;
 pub(crate) mod signature;
 mod signer;
 mod yaml;
 
+use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::bail;
+use parking_lot::Mutex;
 
+pub(crate) use self::missing_permission::MissingPermission;
 use self::rules::AclRules;
 pub(crate) use self::rules::AuthMethod;
 use self::signature::Secret;
 pub(crate) use self::signer::{Signer, has_reserved_field};
 use crate::config::Invalid;
 use crate::config::acl::AclSettings;
+use crate::remoting::code::request::UPDATE_AND_CREATE_TOPIC;
 use crate::remoting::code::response::NO_PERMISSION;
 use crate::remoting::command::Command;
 use crate::remoting::header::Header;
@@ -33,6 +38,8 @@ use crate::util::text_file::unquote;
 
 /// Size limit of `--secret-key-file`.
 const MAX_SECRET_FILE_BYTES: u64 = 4_096;
+/// How many different missing permissions are logged.
+const MAX_LOGGED_PERMISSIONS: usize = 1_000;
 
 /// Permission to sign with the proxy's account. It comes from [`Acl::authorize`], or from a record
 /// or a sealed export line that stores such a decision.
@@ -110,6 +117,8 @@ pub(crate) struct Denial(pub(crate) String);
 pub(crate) struct ProxyAccount {
     access_key: String,
     secret: Reloadable<Secret>,
+    /// The missing permissions that have been logged.
+    logged: Mutex<HashSet<String>>,
 }
 
 /// The ACL rules and the proxy's account. Clones share state.
@@ -257,7 +266,7 @@ impl ProxyAccount {
             move || vec![path.clone()],
             move || read_secret(&file).map(Arc::new),
         );
-        Ok(Self { access_key: key.to_owned(), secret: secret? })
+        Ok(Self { access_key: key.to_owned(), secret: secret?, logged: Mutex::default() })
     }
 
     /// For a command's `--access-key` and `--secret-key-file`, which require each other.
@@ -279,6 +288,28 @@ impl ProxyAccount {
     /// Like [`derive_key`], with this account's current secret.
     pub(crate) fn derive_key(&self, purpose: &str) -> String {
         self.secret.load().derived_mac(purpose, &[])
+    }
+
+    /// Whether the request names this account.
+    pub(crate) fn is_sender_of(&self, request: &Header) -> bool {
+        request.ext.get(signature::ACCESS_KEY).is_some_and(|key| *key == self.access_key)
+    }
+
+    /// If `response` denies this account's request with this code, adds the missing permission to
+    /// its remark. Logs each permission once, because some callers can do without their response.
+    pub(crate) fn explain_denial(&self, code: i32, response: &mut Header) {
+        let remark = response.remark.as_deref().unwrap_or_default();
+        let remark = String::from_utf8_lossy(remark).into_owned();
+        let Some(missing) = MissingPermission::of(code, &remark) else { return };
+        response.remark = Some(missing.reword(&remark).into());
+        let mut logged = self.logged.lock();
+        // A journal has another way to create its topic.
+        if code != UPDATE_AND_CREATE_TOPIC
+            && logged.len() < MAX_LOGGED_PERMISSIONS
+            && logged.insert(missing.to_string())
+        {
+            tracing::warn!("the account {} lacks a permission; grant {missing}", self.access_key);
+        }
     }
 
     /// Replaces the request's credentials with this account's.

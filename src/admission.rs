@@ -417,7 +417,9 @@ impl Admission {
                 "broker {broker} has not reported its delay levels"
             ))),
             DelayLevels::Unavailable => {
-                let remark = format!("broker {broker}: {UNAVAILABLE_LEVELS_WARNING}");
+                let denial = config.as_ref().and_then(|config| config.permission_warning());
+                let cause = denial.as_deref().unwrap_or(UNAVAILABLE_LEVELS_WARNING);
+                let remark = format!("broker {broker}: {cause}");
                 Err(Rejection::new(MESSAGE_ILLEGAL, why::UNAVAILABLE, remark))
             }
         }

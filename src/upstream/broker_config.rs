@@ -9,9 +9,10 @@ use super::broker_timers::BrokerTimers;
 use super::capabilities::{BrokerKind, Capability, CommitLog};
 use super::fingerprint::Fingerprint;
 use super::store_settings::{ConfigText, StoreSettings};
-use crate::acl;
+use crate::acl::{self, MissingPermission};
 use crate::config::{format_levels, parse_delay_levels};
 use crate::metrics::Metrics;
+use crate::remoting::code::request::GET_BROKER_CONFIG;
 use crate::remoting::code::response::{NO_PERMISSION, REQUEST_CODE_NOT_SUPPORTED, SUCCESS};
 use crate::remoting::command::Command;
 use crate::remoting::send::Stamp;
@@ -50,6 +51,8 @@ pub(crate) struct BrokerConfig {
     /// Whether it has ACL 2.0 enabled, which keeps the users and their permissions at the broker.
     pub(crate) has_acl_v2: bool,
     pub(crate) account: AccountStatus,
+    /// Why a valid account cannot read the configuration.
+    pub(crate) missing_permission: Option<MissingPermission>,
     /// `None` if the broker has not returned its settings.
     pub(crate) store: Option<StoreSettings>,
     /// `None` unless it has the timer settings of 5.x.
@@ -111,11 +114,12 @@ impl BrokerConfig {
             }),
             code if acl::is_denial(code, &remark) => {
                 let kind = BrokerKind::of_version(version);
+                let missing_permission = MissingPermission::of(GET_BROKER_CONFIG, &remark);
                 let acl = BrokerAclMode::Enforced(remark);
                 // ACL 1.0 denies a request with a general error.
                 let has_acl_v2 = code == NO_PERMISSION && !kind.predates_5x();
                 let levels = DelayLevels::Unavailable;
-                Some(Self { acl, has_acl_v2, kind, levels, ..Self::default() })
+                Some(Self { acl, has_acl_v2, missing_permission, kind, levels, ..Self::default() })
             }
             _ => None,
         }
@@ -223,7 +227,15 @@ impl BrokerConfig {
         };
         let has_responded = self.levels != DelayLevels::NotReadYet;
         let unlisted = self.kind.unlisted_warning().filter(|_| has_responded);
-        unlisted.into_iter().chain(levels).collect()
+        unlisted.into_iter().chain(levels).chain(self.permission_warning()).collect()
+    }
+
+    pub(crate) fn permission_warning(&self) -> Option<String> {
+        let missing = self.missing_permission.as_ref()?;
+        Some(format!(
+            "the proxy cannot read its delay levels and limits; grant {missing} to the proxy's \
+             account (--access-key)"
+        ))
     }
 
     /// Logs and counts what has changed since `before`.
@@ -289,7 +301,6 @@ impl BrokerAclMode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::remoting::code::request::GET_BROKER_CONFIG;
 
     #[test]
     fn parses_config_as_properties() {
@@ -309,6 +320,7 @@ mod tests {
                 acl: BrokerAclMode::Disabled,
                 has_acl_v2: false,
                 account: AccountStatus::NotNeeded,
+                missing_permission: None,
                 store: Some(StoreSettings::default()),
                 kind: BrokerKind::of_version(407),
                 name: Some("a".to_owned()),

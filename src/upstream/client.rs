@@ -31,6 +31,7 @@ use crate::metrics::Metrics;
 use crate::net::dns;
 use crate::net::stream::MaybeTlsStream;
 use crate::remoting::code::request::{CHECK_CLIENT_CONFIG, GET_BROKER_CONFIG};
+use crate::remoting::code::response::SUCCESS;
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::{FLAG_ONEWAY, Header};
@@ -96,6 +97,8 @@ pub struct InFlight {
     shared: Arc<Inner>,
     opaque: i32,
     original_opaque: i32,
+    /// The request's code, if it is signed with the proxy's account.
+    own_code: Option<i32>,
     started: Instant,
     timeout: Duration,
     silence: Silence,
@@ -222,12 +225,15 @@ impl Client {
     ) -> Result<InFlight, UpstreamError> {
         let started = Instant::now();
         let original_opaque = request.header().opaque;
+        let account = self.shared.account.as_ref().filter(|it| it.is_sender_of(request.header()));
+        let own_code = account.map(|_| request.header().code);
         let permit = self.reserve(started, timeout, silence).await?;
         let (opaque, response) = self.shared.state.register()?;
         let in_flight = InFlight {
             shared: Arc::clone(&self.shared),
             opaque,
             original_opaque,
+            own_code,
             started,
             timeout,
             silence,
@@ -460,6 +466,11 @@ impl InFlight {
             wait_limit = extended;
         };
         response.header.opaque = self.original_opaque;
+        if response.header.code != SUCCESS
+            && let (Some(account), Some(code)) = (&self.shared.account, self.own_code)
+        {
+            account.explain_denial(code, &mut response.header);
+        }
         Ok(response)
     }
 }

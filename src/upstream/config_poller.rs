@@ -26,7 +26,7 @@ use crate::task::JoinSetExt;
 use crate::util::backoff::Backoff;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// While the broker rejects the proxy's account, so that a corrected secret takes effect soon.
+/// While the broker rejects the proxy's account, so that a correction takes effect soon.
 const REJECTED_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Less than the silence after which a broker is reported as unreachable.
@@ -142,7 +142,8 @@ impl ConfigPoller {
             drop(attempts);
             // The other attempts will get no response.
             self.broker.reachability.lock().on_response();
-            let is_rejected = account == AccountStatus::Rejected;
+            let is_rejected =
+                account == AccountStatus::Rejected || self.last().missing_permission.is_some();
             let interval = if is_rejected { REJECTED_POLL_INTERVAL } else { POLL_INTERVAL };
             let earliest = Instant::now() + MIN_INTERVAL;
             drop(timeout(interval, self.broker.config.reread_needed.notified()).await);
@@ -226,8 +227,8 @@ impl ConfigPoller {
         }
         let signed = fetch(account.request(GET_BROKER_CONFIG)).await?;
         let account = match signed.denial() {
-            Some(_) => AccountStatus::Rejected,
-            None => AccountStatus::Accepted,
+            Some(_) if signed.missing_permission.is_none() => AccountStatus::Rejected,
+            _ => AccountStatus::Accepted,
         };
         let has_acl_v2 = config.has_acl_v2 || signed.has_acl_v2;
         publish(BrokerConfig { acl: config.acl, has_acl_v2, account, ..signed });

@@ -205,7 +205,7 @@ export const zhConditions = {
   "discovery-rejected": {
     title: "此定时代理无法查找非对等定时代理",
     remedy:
-      "有 Broker 拒绝了查找。启用 ACL 时，查找需要有效的 --access-key。在此之前，请确保使用同一主题的所有定时代理都在同一个 --group 或 --peers 列表中。",
+      "有 Broker 拒绝了查找。启用 ACL 时，查找需要有效的 --access-key；使用 ACL 2.0 时还需要集群的 Get 权限。在此之前，请确保使用同一主题的所有定时代理都在同一个 --group 或 --peers 列表中。",
   },
   "peer-settings": {
     title: "取消和命名发送可能无法到达对等定时代理 {peer}",

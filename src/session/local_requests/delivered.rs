@@ -29,8 +29,24 @@ impl ClientRequest {
         &self,
         timer: &Timer,
         grant: Option<Grant>,
-    ) -> Option<(String, BrokerMessage)> {
-        let history = timer.history.as_ref()?;
+    ) -> Result<(String, BrokerMessage), String> {
+        let unavailable = || why_unavailable(timer);
+        let history = timer.history.as_ref().ok_or_else(unavailable)?;
+        let (broker, response) = self.pull(history, grant).await.ok_or_else(unavailable)?;
+        let (code, remark) = (response.header.code, response.remark());
+        if grant.is_some() && is_denial(code, &remark) {
+            return Err(format!("{}, and the proxy cannot read it: {remark}", unavailable()));
+        }
+        let message = BrokerMessage::read(&response.body);
+        let message = message.filter(|it| code == SUCCESS && is_delivery_of(history, it));
+        Ok((broker, message.ok_or_else(unavailable)?))
+    }
+
+    async fn pull(
+        &self,
+        history: &HistoryRecord,
+        grant: Option<Grant>,
+    ) -> Option<(String, Command)> {
         let details = history.details.as_ref()?;
         let (queue, offset) = (details.queue.to_string(), details.offset?.to_string());
         let text = |name| std::str::from_utf8(name).ok();
@@ -44,9 +60,7 @@ impl ClientRequest {
         let pull = Command::request(PULL_MESSAGE, &pull, Bytes::new());
         let broker = self.shared.parts.cluster.master(text(&details.broker)?)?;
         let response = self.call_broker(&broker, pull, grant, RESPONSE_TIMEOUT.get()).await?;
-        let message = BrokerMessage::read(&response.body)?;
-        (response.header.code == SUCCESS && is_delivery_of(history, &message))
-            .then_some((broker, message))
+        Some((broker, response))
     }
 
     /// Gives the proxy's store host to those results of a query by key that this proxy delivered.
@@ -87,8 +101,7 @@ impl ClientRequest {
                 stamp(record.held.hold.due_ms)
             ));
         }
-        let delivered = self.fetch_delivered(&timer, grant).await;
-        let (broker, message) = delivered.ok_or_else(|| why_unavailable(&timer))?;
+        let (broker, message) = self.fetch_delivered(&timer, grant).await?;
         let (id, mut push) = (message.id(), self.command.clone());
         push.header.ext.set(MESSAGE_ID_FIELD.into(), id.clone().into());
         // Never signed with the proxy's account: the broker passes all fields on to the consumer,

@@ -41,21 +41,25 @@ impl ClientRequest {
         let id = TimerId(ext_number(&self.command, "offset").unwrap_or_default() & !TIMER_BIT);
         let timer = self.shared.timers().find_id(id).await.map_err(|err| err.to_string())?;
         let body = match timer.history {
-            Some(_) => self.encode_delivered(&timer, grant).await,
+            Some(_) => self.encode_delivered(&timer, grant).await?,
             None => self.encode_held(&timer).await.ok().flatten(),
         };
         let body = body.ok_or_else(|| why_unavailable(&timer))?.into();
         Ok(Command { body, ..self.command.reply(SUCCESS, None) })
     }
 
-    async fn encode_delivered(&self, timer: &Timer, grant: Option<Grant>) -> Option<Vec<u8>> {
+    async fn encode_delivered(
+        &self,
+        timer: &Timer,
+        grant: Option<Grant>,
+    ) -> Result<Option<Vec<u8>>, String> {
         let (broker, mut message) = self.fetch_delivered(timer, grant).await?;
         // Tools send the log offset to the store host. After a failover, this port leads to a
         // broker that has another message there.
         if broker == self.address {
             message.store_host = self.store_host;
         }
-        encode(&message)
+        Ok(encode(&message))
     }
 
     /// A held message in a broker's format.

@@ -94,7 +94,9 @@ async fn check_broker(checker: &Checker<'_>, subject: &str, address: &str) -> an
             code if is_denial(code, &response.remark()) => report.fail(
                 subject,
                 format!(
-                    "--access-key needs PUB and SUB on {topic}, and SUB on the group TOOLS_CONSUMER"
+                    "--access-key needs PUB and SUB on {topic}, and SUB on the group \
+                     TOOLS_CONSUMER ({})",
+                    response.remark()
                 ),
             ),
             TOPIC_NOT_EXIST if needs_administrator => {

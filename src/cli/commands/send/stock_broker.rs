@@ -17,8 +17,10 @@ pub(crate) struct Unsupported(pub(crate) String);
 pub(crate) type UsableTimers = Result<BrokerTimers, Unsupported>;
 
 pub(super) fn timers_of(config: &BrokerConfig) -> UsableTimers {
-    let denied = "the broker denies access to its timer settings; give an admin's --access-key";
-    config.timers.ok_or_else(|| Unsupported(config.denial().map_or(NO_TIMERS, |_| denied).into()))
+    let cause = |denial: &str| {
+        format!("the broker denies access to its timer settings; check --access-key ({denial})")
+    };
+    config.timers.ok_or_else(|| Unsupported(config.denial().map_or(NO_TIMERS.to_owned(), cause)))
 }
 
 /// Fails if the message needs something that only a proxy does.
