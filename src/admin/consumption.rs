@@ -149,11 +149,11 @@ async fn report_group(
         Err(why) => Err(why.clone()),
     };
     let retry_topic = format!("{RETRY_PREFIX}{group}");
-    let mut retry = None;
+    let mut retry = Ok(None);
     let mut dead_letter = Ok(None);
     if let Some(key) = &location.unique_key {
-        // A send-back stays at the message's broker. Only a retry that is found is reported.
-        retry = queries.find(broker, &retry_topic, key).await.unwrap_or_default();
+        // A send-back stays at the message's broker.
+        retry = queries.find(broker, &retry_topic, key).await;
         // An orderly consumer sends its dead letters to any broker.
         let dead_letters = format!("{DEAD_LETTER_PREFIX}{group}");
         let found = find_anywhere(queries, broker, &dead_letters, key).await;

@@ -83,6 +83,9 @@ pub(crate) struct GroupReport {
     /// The number of the latest retry that was found. Its absence does not rule out a retry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retries: Option<u32>,
+    /// Why the query for retries failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) retries_unknown: Option<WhyUnknown>,
     /// The due time of a retry that a proxy holds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) next_retry_ms: Option<i64>,
@@ -128,7 +131,7 @@ impl UnknownCause {
 
     fn text(self) -> &'static str {
         match self {
-            Self::Denied => "the broker's ACL denies the query; grant SUB to the proxy's account",
+            Self::Denied => "the broker's ACL denies the query to the proxy's account",
             Self::Broadcasting => "the group broadcasts, so only its consumers know their progress",
             Self::NoOffset => "the group has committed no progress in this queue",
             Self::NotIndexed => {

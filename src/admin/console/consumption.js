@@ -12,7 +12,7 @@ import { Panel } from "./panel.js";
 
 /** @type {Record<WhyUnknown["cause"], Text>} */
 const CAUSES = {
-  denied: "The broker's ACL denies the query. Grant SUB to the proxy's account.",
+  denied: "The broker's ACL denies the query to the proxy's account.",
   broadcasting: "The group broadcasts, so only its consumers know their progress.",
   "no-offset": "The group has committed no progress in this queue.",
   "not-indexed": "The broker's index lacks the message. It may be disabled, or the message too old.",
@@ -52,11 +52,12 @@ function deadLetterVerdict({ deadLetter, deadLetterUnknown, deadLetterMs }) {
 
 /** @param {GroupReport} group */
 function failureCell(group) {
-  const { retries, nextRetryMs } = group;
+  const { retries, retriesUnknown, nextRetryMs } = group;
   const retried = retries ? dim(badge("warning", t("Failed, reached retry {count}", { count: retries }))) : null;
   const time = formatTime(nextRetryMs);
   const waiting = time && dim(badge("warning", t("Failed, retry at {time}", { time })));
-  return html("div", {}, ...deadLetterVerdict(group), retried, waiting);
+  const unchecked = retriesUnknown ? [dim(t("Retries:")), ...unknown(retriesUnknown)] : [];
+  return html("div", {}, ...deadLetterVerdict(group), retried, waiting, ...unchecked);
 }
 
 /** @returns {Column<GroupReport>[]} */
@@ -89,7 +90,7 @@ export function worstFinding({ groups, groupsUnknown }) {
     [badge("bad", t("Dead letter")), (it) => it.deadLetter === "yes"],
     [badge("warning", t("Failed at least once")), (it) => Boolean(it.retries ?? it.nextRetryMs)],
     [badge("warning", t("Has not passed it")), (it) => it.passed === "no"],
-    [badge("neutral", t("Unknown")), (it) => it.passed === "unknown" || it.deadLetter === "unknown"],
+    [badge("neutral", t("Unknown")), (it) => [it.passed, it.deadLetter].includes("unknown") || !!it.retriesUnknown],
   ];
   for (const [finding, applies] of worstFirst) {
     const names = groups.filter(applies).map((it) => it.group);

@@ -232,6 +232,7 @@ export interface GroupReport {
   deadLetterUnknown?: WhyUnknown;
   deadLetterMs?: number;
   retries?: number;
+  retriesUnknown?: WhyUnknown;
   nextRetryMs?: number;
 }
 

@@ -386,6 +386,7 @@ export const zh = {
   "Not subscribed to this tag": "未订阅此 Tag",
   "Dead letter": "死信",
   "No dead letter": "没有死信",
+  "Retries:": "重试：",
   "Failed at least once": "至少消费失败一次",
   "Failed, reached retry {count}": "消费失败，已到第 {count} 次重试",
   "Failed, retry at {time}": "消费失败，{time} 重试",
@@ -393,8 +394,7 @@ export const zh = {
   "The broker knows no consumer group of this topic.": "Broker 上没有此主题的消费者组。",
   "{count} more groups were not looked up.": "另有 {count} 个消费者组未查询。",
   "An offset that has passed a message does not prove that it was handled.": "消费位点越过消息，并不能证明它已被处理。",
-  "The broker's ACL denies the query. Grant SUB to the proxy's account.":
-    "Broker 的 ACL 拒绝了查询。请为定时代理的账号授予 SUB 权限。",
+  "The broker's ACL denies the query to the proxy's account.": "Broker 的 ACL 拒绝了定时代理账号的查询。",
   "The group broadcasts, so only its consumers know their progress.": "该组使用广播模式，只有消费者自己知道进度。",
   "The group has committed no progress in this queue.": "该组尚未在此队列提交任何进度。",
   "The broker's index lacks the message. It may be disabled, or the message too old.":

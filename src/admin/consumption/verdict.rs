@@ -17,7 +17,7 @@ pub(super) struct GroupFacts {
     pub(super) end_offset: Option<u64>,
     pub(super) membership: Answer<Membership>,
     pub(super) committed: Answer<Option<u64>>,
-    pub(super) retry: Option<StoredCopy>,
+    pub(super) retry: Answer<Option<StoredCopy>>,
     pub(super) dead_letter: Answer<Option<StoredCopy>>,
 }
 
@@ -26,7 +26,8 @@ impl GroupFacts {
         let mut report = GroupReport {
             offline: self.membership == Ok(Membership::Offline),
             tag_excluded: self.is_tag_excluded(),
-            retries: self.retry.map(|it| it.retries.max(1)),
+            retries: self.retry.clone().ok().flatten().map(|it| it.retries.max(1)),
+            retries_unknown: self.retry.clone().err(),
             ..GroupReport::default()
         };
         match self.offsets() {
@@ -110,7 +111,7 @@ mod tests {
             end_offset: Some(10),
             membership: Ok(online(false, &[])),
             committed: Ok(Some(committed)),
-            retry: None,
+            retry: Ok(None),
             dead_letter: Ok(None),
         }
     }
@@ -159,7 +160,8 @@ mod tests {
             assert_eq!(report.dead_letter, Verdict::Unknown);
             assert_eq!(report.dead_letter_unknown, Some(cause.into()));
         }
-        let failed = GroupFacts { dead_letter: Ok(Some(COPY)), retry: Some(COPY), ..unindexed() };
+        let failed =
+            GroupFacts { dead_letter: Ok(Some(COPY)), retry: Ok(Some(COPY)), ..unindexed() };
         let report = failed.judge();
         assert_eq!((report.dead_letter, report.dead_letter_ms), (Verdict::Yes, Some(99)));
         assert_eq!(report.retries, Some(2));

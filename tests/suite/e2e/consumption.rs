@@ -135,6 +135,7 @@ async fn a_failed_query_is_unknown_and_groups_are_bounded() {
         let group = first_delivery(&proxy)["groups"][0].take();
         assert_eq!(group[field], "unknown", "{group}");
         assert_eq!(group[format!("{field}Unknown")]["cause"], cause, "{group}");
+        assert_eq!(group["retriesUnknown"]["cause"] == "denied", cause == "denied", "{group}");
         broker.heal();
     }
     broker.crash();

@@ -91,7 +91,9 @@ fn worst_finding(delivery: &DeliveryReport) -> Option<String> {
         ("DEAD LETTER", |it| it.dead_letter == Verdict::Yes),
         ("FAILED at least once", |it| it.retries.is_some() || it.next_retry_ms.is_some()),
         ("NOT PASSED", |it| it.passed == Verdict::No),
-        ("unknown", |it| it.passed == Verdict::Unknown || it.dead_letter == Verdict::Unknown),
+        ("unknown", |it| {
+            [it.passed, it.dead_letter].contains(&Verdict::Unknown) || it.retries_unknown.is_some()
+        }),
     ];
     for (finding, applies) in worst_first {
         let groups = delivery.groups.iter().filter(|it| applies(it));
@@ -146,6 +148,9 @@ fn findings(group: &GroupReport) -> Vec<String> {
     }
     if let Some(due_ms) = group.next_retry_ms {
         all.push(format!("FAILED, and a retry is due at {}", Text::time(due_ms)));
+    }
+    if let Some(why) = &group.retries_unknown {
+        all.push(unknown("retries", Some(why)));
     }
     all.push(match group.passed {
         Verdict::Yes => "its offset has passed the message".to_owned(),
