@@ -249,6 +249,13 @@ pub fn parse_advertise(text: &str) -> Result<String, Invalid> {
     }
 }
 
+/// Whether `host` is `localhost` or a loopback address, which may be in brackets.
+pub(crate) fn is_loopback_host(host: &str) -> bool {
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
 fn is_host(text: &str) -> bool {
     let letter = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_');
     // `127.0.1` and `10.0.0.256` are mistyped addresses: top-level domains are never numeric.

@@ -20,7 +20,7 @@ use super::{
     DEFAULT_GRACE, DEFAULT_HISTORY, DEFAULT_LAME_DUCK, DEFAULT_LISTEN, DEFAULT_MAX_FRAME,
     DEFAULT_MIN_FREE, DEFAULT_NEAR_MEMORY, DEFAULT_PARK_AFTER, DEFAULT_SCRUB_RATE, FLUSH_MODES,
     Flush, Invalid, LOG_FORMATS, LogFormat, OnStoreFailure, Policy, STORE_FAILURE_MODES,
-    format_levels, name_in,
+    format_levels, is_loopback_host, name_in,
 };
 
 /// The input of [`crate::app::run`].
@@ -152,6 +152,7 @@ impl Settings {
     /// custom table that exceeds `--max-delay` is treated as a mistake.
     pub fn check(&self) -> Result<(), Invalid> {
         self.check_ports()?;
+        self.check_lent_certificate()?;
         let max = self.policy.max_delay_ms;
         let levels = &self.policy.delay_levels_ms;
         let is_custom = *levels != Policy::default().delay_levels_ms;
@@ -165,6 +166,27 @@ impl Settings {
             ))),
             _ => Ok(()),
         }
+    }
+
+    /// Brokers see the proxy's certificate for every client, so the proxy must check the clients.
+    fn check_lent_certificate(&self) -> Result<(), Invalid> {
+        let checks_clients =
+            self.tls.client_ca.is_some() || self.acl.rules.is_some() || self.acl.probes;
+        if self.tls.to_brokers.is_none() || checks_clients || self.has_only_local_clients() {
+            return Ok(());
+        }
+        let why = "--upstream-tls-cert would let any client on another machine use the brokers with \
+                   the proxy's certificate; set --tls required and --tls-client-ca, or --acl file if \
+                   the brokers have ACL, or keep --listen and --advertise on loopback";
+        Err(Invalid(why.to_owned()))
+    }
+
+    /// A forwarder or a load balancer can also bring remote clients to a loopback address.
+    fn has_only_local_clients(&self) -> bool {
+        self.listen.ip().is_loopback()
+            && is_loopback_host(&self.advertise)
+            && self.external.is_none()
+            && self.proxy_protocol_from == Networks::default()
     }
 
     fn check_ports(&self) -> Result<(), Invalid> {

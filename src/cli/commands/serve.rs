@@ -405,9 +405,9 @@ impl ServeArgs {
             log_format: self.log_format,
             has_own_levels,
         };
-        settings.check()?;
         settings.retry_delays.check(settings.policy.max_delay_ms)?;
         settings.external = self.external.into_listener(&settings)?;
+        settings.check()?;
         settings.journal.check(&settings)?;
         settings.journal.check_standbys(&settings.peers)?;
         Ok(settings)

@@ -157,3 +157,26 @@ fn an_example_token_gets_a_warning() {
     assert!(host.start_unsettled().log().contains("line 1: anybody can know this example token"));
     host.expect("check", 0, "example token");
 }
+
+#[test]
+fn remote_clients_use_the_proxys_certificate_only_if_they_are_checked() {
+    let host = Host::new();
+    let serve =
+        format!("{SERVE} --upstream-tls=unverified --upstream-tls-cert=c --upstream-tls-key=k");
+    host.expect(&serve, 1, "effective");
+    let external = "--broker-ports=100-103 --external-local-ports=104-107 \
+                    --external-listen=127.0.0.1:0 --external-advertise=127.0.0.1";
+    for remote in [
+        "--listen=0.0.0.0:0 --advertise=127.0.0.1",
+        "--advertise=proxy.invalid",
+        "--proxy-protocol-from=127.0.0.1",
+        external,
+    ] {
+        host.expect(&format!("{serve} {remote}"), 64, "set --tls required and --tls-client-ca");
+        for remedy in
+            ["--tls=required --tls-cert=c --tls-key=k --tls-client-ca=ca", "--acl=file --acl-dir=."]
+        {
+            host.expect(&format!("{serve} {remote} {remedy}"), 1, "effective");
+        }
+    }
+}

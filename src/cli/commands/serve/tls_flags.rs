@@ -46,7 +46,8 @@ pub(crate) struct TlsArgs {
     #[arg(long, value_name = "NAME")]
     upstream_tls_name: Option<String>,
 
-    /// Client certificate chain (PEM) for brokers and name servers that require mutual TLS.
+    /// Client certificate chain (PEM) for brokers and name servers that require mutual TLS. Clients
+    /// on other machines then need --tls-client-ca or --acl.
     #[arg(long, value_name = "FILE", requires = "upstream_tls_key")]
     upstream_tls_cert: Option<PathBuf>,
 
