@@ -2,6 +2,7 @@
 //!
 //! Routes are rewritten to list the proxy's ports, and come from the cache during an outage. Writes
 //! go to every name server. Broker-only requests are rejected. Everything else is relayed.
+//! Name servers authenticate nobody, so the external port serves only routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -19,7 +20,7 @@ use crate::remoting::code::request::{
     REGISTER_BROKER, UNREGISTER_BROKER, UPDATE_NAMESRV_CONFIG, WIPE_WRITE_PERM_OF_BROKER,
 };
 use crate::remoting::code::response::{
-    REQUEST_CODE_NOT_SUPPORTED, SUCCESS, SYSTEM_ERROR, TOPIC_NOT_EXIST,
+    NO_PERMISSION, REQUEST_CODE_NOT_SUPPORTED, SUCCESS, SYSTEM_ERROR, TOPIC_NOT_EXIST,
 };
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
@@ -75,6 +76,8 @@ impl Responder {
         let code = header.code;
         let outcome = if matches!(code, REGISTER_BROKER | UNREGISTER_BROKER | QUERY_DATA_VERSION) {
             Err(broker_only_error(code))
+        } else if self.routing.borrow().external.is_some() && !is_for_clients(code) {
+            Err(internal_only_error(code))
         } else {
             let request = Request::Frame { frame, header };
             if command.is_oneway() {
@@ -294,6 +297,11 @@ impl Responder {
     }
 }
 
+/// Whether producers and consumers need this request.
+fn is_for_clients(code: i32) -> bool {
+    matches!(code, GET_ROUTEINFO_BY_TOPIC | GET_BROKER_CLUSTER_INFO)
+}
+
 /// Whether clients send this write to all of their name servers.
 fn is_broadcast(code: i32) -> bool {
     matches!(
@@ -337,6 +345,14 @@ fn broker_only_error(code: i32) -> ErrorReply {
          servers"
     );
     (REQUEST_CODE_NOT_SUPPORTED, proxy_remark(&remark))
+}
+
+fn internal_only_error(code: i32) -> ErrorReply {
+    let remark = format!(
+        "the port of --external-listen serves only routes, not request code {code}; give admin \
+         tools the port of --listen, or a real name server"
+    );
+    (NO_PERMISSION, proxy_remark(&remark))
 }
 
 fn system_error(cause: impl std::fmt::Display) -> ErrorReply {

@@ -94,6 +94,30 @@ async fn external_routes_name_only_a_peer_that_external_clients_can_reach() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_external_port_relays_no_admin_request() {
+    // The writes, the configuration, the topic list, and a code of a later release.
+    const CODES: [i32; 10] = [100, 102, 205, 216, 217, 318, 327, 319, 206, 9_999];
+    let broker = ScriptedPeer::broker().await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(&namesrv, dir.path(), Some(["nat.example", "31000-31002"]), &[]);
+    let request = |code| Command::request(code, &[("topic", "Doomed")], bytes(""));
+    let relayed = || namesrv.requests().iter().filter(|it| it.ext("topic") == "Doomed").count();
+    let mut external = RawClient::connect(&node.external).await;
+    for code in CODES {
+        let mut one_way = request(code);
+        one_way.header.flag |= 2;
+        external.send(one_way, 1).await;
+        let response = external.call(request(code), 2).await;
+        assert_eq!(response.header.code, 16, "{code}: {response:?}");
+    }
+    assert_eq!(relayed(), 0);
+    let mut internal = RawClient::connect(&node.proxy.namesrv).await;
+    internal.send(request(216), 1).await;
+    until("the internal request", || relayed() == 1).await;
+}
+
 fn header_for(client: &str) -> Vec<u8> {
     format!("PROXY TCP4 {client} 192.0.2.1 4711 9877\r\n").into_bytes()
 }
