@@ -309,7 +309,7 @@ impl App {
             Arc::clone(&context.clock),
             context.metrics.clone(),
         )?;
-        let offset = context.settings.external.as_ref().and_then(|it| it.local_offset(settings));
+        let offset = context.settings.external.as_ref().map(|it| it.local_offset(settings));
         let endpoints =
             Endpoints::start(disk.clone(), endpoint_settings, offset, cluster.clone(), created)?;
         let consumers = &self.sessions.parts.consumers;

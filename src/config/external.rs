@@ -26,10 +26,11 @@ pub(crate) struct ExternalAddress {
 pub(crate) struct ExternalListener {
     pub(crate) listen: SocketAddr,
     pub(crate) address: ExternalAddress,
-    /// The external ports. They lead to `local_ports`, or else to `--broker-ports`.
+    /// The external ports. They lead to `local_ports`.
     pub(crate) broker_ports: BrokerPorts,
-    /// The broker ports that only external clients use.
-    pub(crate) local_ports: Option<BrokerPorts>,
+    /// The broker ports that only external clients use. A port is all that tells them from the
+    /// others, and some consumers lose a failed message unless the proxy recognizes them.
+    pub(crate) local_ports: BrokerPorts,
 }
 
 impl ExternalListener {
@@ -37,7 +38,7 @@ impl ExternalListener {
         listen: SocketAddr,
         host: String,
         broker_ports: BrokerPorts,
-        local_ports: Option<BrokerPorts>,
+        local_ports: BrokerPorts,
         settings: &Settings,
     ) -> Result<Self, Invalid> {
         let port_offset = offset(settings.broker_ports, broker_ports);
@@ -46,13 +47,13 @@ impl ExternalListener {
         this.check(settings).map(|()| this)
     }
 
-    /// What to add to a broker port to get the one for external clients, if they have their own.
-    pub(crate) fn local_offset(&self, settings: &Settings) -> Option<i16> {
-        Some(offset(settings.broker_ports, self.local_ports?))
+    /// What to add to a broker port to get the one for external clients.
+    pub(crate) fn local_offset(&self, settings: &Settings) -> i16 {
+        offset(settings.broker_ports, self.local_ports)
     }
 
     pub(crate) fn is_local_port(&self, port: u16) -> bool {
-        matches!(self.local_ports, Some(BrokerPorts::Range(first, last)) if (first..=last).contains(&port))
+        matches!(self.local_ports, BrokerPorts::Range(first, last) if (first..=last).contains(&port))
     }
 
     fn check(&self, settings: &Settings) -> Result<(), Invalid> {
@@ -74,10 +75,9 @@ impl ExternalListener {
         }
         let (external, local) = (self.broker_ports, settings.broker_ports);
         match (self.local_ports, local) {
-            (None, _) => {}
-            (Some(BrokerPorts::Range(a, b)), BrokerPorts::Range(c, d))
+            (BrokerPorts::Range(a, b), BrokerPorts::Range(c, d))
                 if b - a == d - c && (b < c || d < a) => {}
-            (Some(own), _) => {
+            (own, _) => {
                 return Err(Invalid(format!(
                     "--external-local-ports {own} and --broker-ports {local} must be ranges of the \
                      same length that do not overlap"
@@ -85,7 +85,6 @@ impl ExternalListener {
             }
         }
         let local_range = match (external, local) {
-            _ if external == local && self.local_ports.is_none() => return Ok(()),
             (BrokerPorts::Range(a, b), BrokerPorts::Range(c, d)) if b - a == d - c => c + 2..=d,
             _ => {
                 return Err(Invalid(format!(
@@ -105,12 +104,11 @@ impl ExternalListener {
 
     pub(super) fn flags(this: Option<&Self>) -> [(&'static str, String); 4] {
         let text = |of: fn(&Self) -> String| this.map(of).unwrap_or_default();
-        let local_ports = this.and_then(|it| it.local_ports);
         [
             ("external-listen", text(|it| it.listen.to_string())),
             ("external-advertise", text(|it| it.address.host.clone())),
             ("external-broker-ports", text(|it| it.broker_ports.to_string())),
-            ("external-local-ports", local_ports.map(|it| it.to_string()).unwrap_or_default()),
+            ("external-local-ports", text(|it| it.local_ports.to_string())),
         ]
     }
 }
@@ -167,8 +165,9 @@ mod tests {
         settings.broker_map = map.parse().unwrap();
         let listen = "0.0.0.0:9879".parse().unwrap();
         let ports = external.parse().unwrap();
+        let own = "40000-40015".parse().unwrap();
         let listener =
-            ExternalListener::new(listen, "nat.example".to_owned(), ports, None, &settings);
+            ExternalListener::new(listen, "nat.example".to_owned(), ports, own, &settings);
         listener.map(|it| it.address.port_offset).map_err(|it| it.0)
     }
 
@@ -179,7 +178,6 @@ mod tests {
             ("20000-20015", "1000-1015", 20_015, 1_015),
             ("1000-1015", "65520-65535", 1_015, 65_535),
             ("65520-65535", "1-16", 65_522, 3),
-            ("0", "0", 45_678, 45_678),
         ] {
             let offset = check("0.0.0.0:9877", local, "", external).unwrap();
             assert_eq!(port.wrapping_add_signed(offset), expected);
@@ -199,7 +197,6 @@ mod tests {
             let error = check(listen, local, map, external).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
-        assert_eq!(check("0.0.0.0:9877", "20000-20015", "a:0=21002", "20000-20015"), Ok(0));
     }
 
     #[test]
@@ -209,7 +206,7 @@ mod tests {
         for (local, expected) in
             [("20000-20007", Some(-100)), ("20107-20114", None), ("20000-20003", None), ("0", None)]
         {
-            let (listen, local) = ("127.0.0.1:9879".parse().unwrap(), local.parse().ok());
+            let (listen, local) = ("127.0.0.1:9879".parse().unwrap(), local.parse().unwrap());
             let listener = ExternalListener::new(
                 listen,
                 "nat".into(),
@@ -217,7 +214,7 @@ mod tests {
                 local,
                 &settings,
             );
-            assert_eq!(listener.ok().map(|it| it.local_offset(&settings).unwrap()), expected);
+            assert_eq!(listener.ok().map(|it| it.local_offset(&settings)), expected);
         }
     }
 

@@ -140,6 +140,10 @@ fn usage_errors_name_the_cause_and_exit_with_64() {
         ),
         (&["--broker-map", "a:0=2"], "a PORT from 3 to 65535"),
         (&["--broker-map", "a:0=9879"], "a:0=9879 conflicts with --listen 127.0.0.1:9877"),
+        (
+            &["--external-listen=127.0.0.1:0", "--external-advertise=127.0.0.1"],
+            "--external-listen requires --external-local-ports",
+        ),
         (&["--delay-levels", "1s 1x"], "level 2 is \"1x\""),
         (&["--delay-levels", ""], "--delay-levels <LIST>"),
         (&["--delay-levels", "1s 3h", "--max-delay", "2h"], "level 2 of --delay-levels is 3h"),

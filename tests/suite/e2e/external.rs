@@ -40,12 +40,13 @@ struct Node {
 impl Node {
     /// `nat` is the external host and its ports.
     fn start(namesrv: &ScriptedPeer, dir: &Path, nat: Option<[&str; 2]>, more: &[&str]) -> Self {
-        let ports = ReservedPorts::new(4);
+        let ports = ReservedPorts::new(7);
         let (external, broker_port) = (ports.address(), ports.first + 3);
+        let local = format!("{}-{}", ports.first + 4, ports.first + 6);
         let mut flags = more.to_vec();
         if let Some([host, range]) = nat {
             flags.extend(["--external-listen", &external, "--external-advertise", host]);
-            flags.extend(["--external-broker-ports", range]);
+            flags.extend(["--external-broker-ports", range, "--external-local-ports", &local]);
         }
         std::fs::create_dir_all(dir).unwrap();
         let mut settings = settings(namesrv, dir).flags(&flags);

@@ -26,8 +26,6 @@ const SYNC_SAMPLES: u32 = 20;
 const SLOW_SYNC: Duration = Duration::from_millis(20);
 /// Enough file descriptors for a small producer group.
 const MIN_OPEN_FILES: u64 = 4_096;
-const NO_EXTERNAL_PORTS: &str = "not set, so an external Python consumer loses a message that it \
-    fails, and an orderly Go consumer can get stuck; give external clients their own ports";
 
 pub(super) fn check_open_files(report: &CheckReport) {
     let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
@@ -65,11 +63,9 @@ pub(super) async fn check_ports(
         }
     }
     check_range(report, settings, ("--broker-ports", settings.broker_ports), brokers, running);
-    let flag = "--external-local-ports";
-    match settings.external.as_ref().map(|it| it.local_ports) {
-        Some(Some(ports)) => check_range(report, settings, (flag, ports), brokers, running),
-        Some(None) => report.warn(flag, NO_EXTERNAL_PORTS),
-        None => {}
+    if let Some(external) = &settings.external {
+        let range = ("--external-local-ports", external.local_ports);
+        check_range(report, settings, range, brokers, running);
     }
 }
 

@@ -26,8 +26,8 @@ pub(crate) struct ExternalArgs {
     )]
     external_advertise: Option<String>,
 
-    /// A second range of broker ports, as long as --broker-ports, for external clients only. Without
-    /// it, some external consumers cannot return a failed message [default: they use --broker-ports].
+    /// A second range of broker ports, as long as --broker-ports, for external clients only.
+    /// Required by --external-listen.
     #[arg(long, value_name = "FIRST-LAST", requires = "external_listen")]
     external_local_ports: Option<BrokerPorts>,
 
@@ -51,8 +51,13 @@ impl ExternalArgs {
         let Some((listen, advertise)) = self.external_listen.zip(self.external_advertise) else {
             return Ok(None);
         };
-        let local = self.external_local_ports;
-        let ports = self.external_broker_ports.or(local).unwrap_or(settings.broker_ports);
+        let Some(local) = self.external_local_ports else {
+            let why = "--external-listen requires --external-local-ports, or some external consumers \
+                       lose their failed messages; to keep your NAT rules, give it the range of \
+                       --broker-ports, and move --broker-ports to another range of the same length";
+            return Err(Invalid(why.to_owned()));
+        };
+        let ports = self.external_broker_ports.unwrap_or(local);
         ExternalListener::new(listen, advertise, ports, local, settings).map(Some)
     }
 }
