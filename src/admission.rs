@@ -173,8 +173,8 @@ impl Admission {
             _ => right,
         };
         let mut signer = self.choose_signer(request, action, right, config)?;
-        if matches!(action, AdmissionAction::Hold { cancels: true, .. })
-            && request.header.properties().get(name::SCHEDULE_REPEAT).is_some()
+        if let AdmissionAction::Hold { first, cancels: true, .. } = action
+            && first.header.properties().get(name::SCHEDULE_REPEAT).is_some()
         {
             signer = self.series_signer(request, signer, config)?;
         }
@@ -299,11 +299,18 @@ impl Admission {
             AdmissionAction::Retry { send, .. } => send,
             _ => request,
         };
+        // A one-way send may have been corrected. The members of a batch have no signature.
+        let signed = match action {
+            AdmissionAction::Hold { first, .. } if first.header.ext.get(SIGNATURE).is_some() => {
+                first
+            }
+            _ => request,
+        };
         SigningFacts {
             broker: &self.broker.name,
             config,
             rules,
-            signature: SignatureStatus::of(request),
+            signature: SignatureStatus::of(signed),
             account_needs: if is_send(send) { self.acl.own_account_needs(send) } else { None },
             probes: self.acl.probes,
             is_commit: matches!(action, AdmissionAction::Commit),

@@ -10,6 +10,8 @@ pub mod delay;
 pub(crate) mod half_message;
 pub mod hold;
 mod java_number;
+pub(crate) mod meant_time;
+pub(crate) mod misspellings;
 pub(crate) mod mistakes;
 pub(crate) mod name_report;
 pub(crate) mod observe_mode;

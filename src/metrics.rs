@@ -57,11 +57,11 @@ pub mod why {
     pub const SLAVE: &str = "slave";
     /// P1, P3, P12: an invalid delay, relayed because of `--bad-delay relay`.
     pub const BAD_DELAY: &str = "bad_delay";
-    /// P3: a one-way send with an invalid delay, for which no error can be returned.
+    /// P3: a one-way send whose delay has no recognizable meaning.
     pub const ONEWAY_UNREADABLE: &str = "oneway_unreadable";
     /// P1, P11: the delay exceeds `--max-delay` or the timeout of a request-reply message.
     pub const OVER_MAX_DELAY: &str = "over_max_delay";
-    /// P3: the delay is not a number, or is negative.
+    /// P3, P12: the delay is not a number, is negative or is decades ago, or a property is misspelled.
     pub const UNREADABLE: &str = "unreadable";
     /// P12: a timestamp is in seconds instead of milliseconds.
     pub const SECONDS: &str = "seconds";
@@ -205,7 +205,8 @@ metric_table! {
         /// Delayed sends rejected by validation or authorization, not counting failures to store
         /// them. An increase usually means a producer error. Label `why`: `over_max_delay` (the
         /// delay exceeds `--max-delay`, or reaches the timeout of a request-reply message),
-        /// `unreadable` (the delay is not a number, or is negative), `seconds` (a timestamp in
+        /// `unreadable` (the delay is not a number, is negative or is a duration instead of a time,
+        /// or a property is misspelled), `seconds` (a timestamp in
         /// seconds instead of milliseconds), `batch` (a message in a batch has a delay that cannot
         /// be honored), `half` (a transactional message has `TIMER_DEL_UNIQKEY` or a level under
         /// `--delay-levels off`, its broker is not known to check back, or the store or key index
@@ -222,7 +223,7 @@ metric_table! {
         /// are unknown), `system_topic` (an `RMQ_SYS_` topic, or a `%RETRY%` or `%DLQ%` topic with
         /// a level), `request` (a request-reply message without a future due time), `slave` (sent
         /// to a slave broker), `bad_delay` (an invalid delay under `--bad-delay relay`),
-        /// `oneway_unreadable` (an invalid delay in a one-way send), `left_alone` (excluded by
+        /// `oneway_unreadable` (a meaningless delay in a one-way send), `left_alone` (excluded by
         /// `--hold-topics` or `--skip-topics`), `observed` (`--mode observe`). Alert if `bad_delay`
         /// or `oneway_unreadable` increases: consumers get those messages immediately.
         pub intercept_relayed: ByWhy = zeroed(&[&why::RELAYED, &why::BY_FLAG]),

@@ -10,7 +10,7 @@ use clap::builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser};
 use crate::config::times::parse_time;
 use crate::config::units::{Bytes, Millis, parse_duration, parse_size};
 use crate::config::{Invalid, is_address};
-use crate::intercept::mistakes::EARLY_MS;
+use crate::intercept::meant_time::EARLY_MS;
 use crate::intercept::schedule::check_name;
 
 /// A list that one value gives. Clap would treat a field of type `Vec` as a repeatable flag.

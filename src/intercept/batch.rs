@@ -3,6 +3,7 @@
 //! Does no I/O. Used for batches that [`super::decide`] decides to hold.
 
 use super::delay::RequestedDelay;
+use super::mistakes::corrected_properties;
 use super::schedule::Schedule;
 use crate::acl::signature::remove_credentials;
 use crate::clock::EpochMs;
@@ -64,6 +65,11 @@ pub(crate) fn split_batch(
     let Some(view) = Send::of(&batch.header) else { return Vec::new() };
     let member = |entry: Entry<'_>| {
         let properties = merge_properties(entry.properties, view.properties());
+        let corrected = match batch.is_oneway() {
+            true => corrected_properties(Properties::new(&properties), arrival_ms, policy),
+            false => None,
+        };
+        let properties = corrected.unwrap_or(properties);
         // Brokers ignore TRAN_MSG in a batch. In a single send it would create a half message that
         // is never committed.
         let properties = Properties::new(&properties).without(&[name::TRAN_MSG]);

@@ -7,6 +7,9 @@
 
 use super::batch;
 use super::delay::{Excerpt, Fault, Kind, RequestedDelay, has_level};
+use super::half_message::is_transactional;
+use super::misspellings::has_similar_name;
+use super::mistakes::{corrected_properties, corrected_send, misspelling_remark};
 use super::request_reply::ReplyExpectation;
 use super::schedule::{NameMode, Schedule};
 use super::series::first_occurrence;
@@ -64,38 +67,56 @@ pub fn decide(command: &Command, arrival_ms: EpochMs, master: bool, policy: &Pol
     if send.is_batch() {
         return decider.decide_batch(&send, &command.body, arrival_ms, master);
     }
-    let delay = RequestedDelay::of(send.properties(), arrival_ms, policy);
-    let schedule = Schedule::of(send.properties());
-    if delay == RequestedDelay::Nothing && schedule.as_ref().is_ok_and(|it| it.naming.is_none()) {
+    let corrected = corrected_send(command, arrival_ms, policy);
+    let command = corrected.as_ref().unwrap_or(command);
+    let properties = command.header.properties();
+    let (misspelling, is_recall) = match corrected {
+        Some(_) => (None, properties.get(name::TIMER_DEL_UNIQKEY).is_some()),
+        None => (misspelling_remark(properties, arrival_ms, policy), false),
+    };
+    let delay = RequestedDelay::of(properties, arrival_ms, policy);
+    let schedule = Schedule::of(properties);
+    let is_unnamed = schedule.as_ref().is_ok_and(|it| it.naming.is_none());
+    if delay == RequestedDelay::Nothing && is_unnamed && misspelling.is_none() && !is_recall {
         return RELAY_NO_DELAY;
     }
-    if let Some(why) = always_relay_reason(&send, master) {
-        return Decision::Relay { why: Some(why) };
+    // A client's own retry has no such time, so an application has set it.
+    let is_timed_retry =
+        is_group_topic(send.topic()) && delay.outlasts_level(properties, arrival_ms, policy);
+    match (always_relay_reason(&send, master), misspelling, schedule) {
+        (Some(why), ..) if !(master && is_timed_retry) => Decision::Relay { why: Some(why) },
+        (_, Some(remark), _) => reject(why::UNREADABLE, remark),
+        (.., Err(err)) => reject(why::ILLEGAL, err.to_string()),
+        _ if is_recall => Decision::Hold { due_ms: arrival_ms, kind: name::TIMER_DEL_UNIQKEY },
+        (.., Ok(schedule)) => decide_message(&decider, command, delay, &schedule, arrival_ms),
     }
-    let request = ReplyExpectation::of(send.properties(), &command.header.language);
-    let schedule = match schedule {
-        Ok(schedule) => schedule,
-        Err(err) => return reject(why::ILLEGAL, err.to_string()),
-    };
-    if is_transactional(send.properties())
-        && schedule.mode().is_some_and(|it| it != NameMode::Replace)
-    {
+}
+
+/// Decides on a single send that has a delay property or a name.
+fn decide_message(
+    decider: &Decider<'_>,
+    command: &Command,
+    delay: RequestedDelay<'_>,
+    schedule: &Schedule,
+    arrival_ms: EpochMs,
+) -> Decision {
+    let properties = command.header.properties();
+    let request = ReplyExpectation::of(properties, &command.header.language);
+    if is_transactional(properties) && schedule.mode().is_some_and(|it| it != NameMode::Replace) {
         let remark = "SCHEDULE_MODE must be replace in a transaction, because the response to a \
                       commit reaches no producer: send it as an ordinary message";
         return reject(why::HALF, remark.to_owned());
     }
     if schedule.mode() == Some(NameMode::Repeat) {
-        return match first_occurrence(command, arrival_ms, policy) {
+        return match first_occurrence(command, arrival_ms, decider.policy) {
             Ok(due_ms) => Decision::Hold { due_ms, kind: name::SCHEDULE_REPEAT },
             Err(err) => reject(why::ILLEGAL, err.to_string()),
         };
     }
-    if let Some(decision) =
-        decider.decide_scheduled(&schedule, delay, send.properties(), arrival_ms)
-    {
+    if let Some(decision) = decider.decide_scheduled(schedule, delay, properties, arrival_ms) {
         return decision;
     }
-    if is_transactional(send.properties()) {
+    if is_transactional(properties) {
         return decider.decide_half(delay, arrival_ms);
     }
     match delay {
@@ -148,12 +169,6 @@ pub(crate) fn is_system_topic(topic: &[u8]) -> bool {
 /// The retry or dead-letter topic of a consumer group.
 fn is_group_topic(topic: &[u8]) -> bool {
     is_retry_topic(topic) || topic.starts_with(b"%DLQ%")
-}
-
-/// Reads `TRAN_MSG` as a broker does, like Java's `Boolean.parseBoolean`.
-fn is_transactional(properties: Properties<'_>) -> bool {
-    let value = properties.get(name::TRAN_MSG);
-    value.is_some_and(|value| value.eq_ignore_ascii_case(b"true"))
 }
 
 /// Whether the decision for this send depends on the level table.
@@ -230,11 +245,11 @@ impl Decider<'_> {
     }
 
     fn decide_invalid(&self, kind: Kind, value: &[u8], fault: Fault) -> Decision {
-        // A one-way sender never sees a rejection. An invalid value has no due time to violate, so
-        // the message is relayed. One with an excessive delay would arrive early, so it is not.
+        // A one-way sender never sees a rejection. A value that could not be corrected has no due
+        // time to violate, so the message is relayed. The others would arrive early.
         let relayed = match (self.policy.bad_delay, fault) {
             (BadDelay::Relay, _) => Some(why::BAD_DELAY),
-            (BadDelay::Refuse, Fault::TooLong(_)) => None,
+            (BadDelay::Refuse, Fault::TooLong(_) | Fault::Seconds | Fault::Duration) => None,
             (BadDelay::Refuse, _) => self.oneway.then_some(why::ONEWAY_UNREADABLE),
         };
         let property = kind.property();
@@ -272,6 +287,13 @@ impl Decider<'_> {
                      1000; {limit}"
                 ),
             ),
+            Fault::Duration => (
+                why::UNREADABLE,
+                format!(
+                    "{setting} is decades ago; {property} takes {unit}, so add the current time to \
+                     a duration, or use 0 for no delay; {limit}"
+                ),
+            ),
             Fault::TooLong(Some(delay)) => {
                 let delay = Millis(delay);
                 (why::OVER_MAX_DELAY, format!("{setting} requests a delay of {delay}; {limit}"))
@@ -295,7 +317,8 @@ impl Decider<'_> {
         let mut malformed = false;
         let mut names = 0;
         let (mut count, mut overall) = (0, RELAY_NO_DELAY);
-        let has_batch_delay = body_names_a_delay(send.properties().bytes());
+        let has_batch_delay =
+            body_names_a_delay(send.properties().bytes()) || has_similar_name(send.properties());
         for entry in Entries::new(body) {
             let Ok(entry) = entry else {
                 malformed = true;
@@ -305,6 +328,11 @@ impl Decider<'_> {
             let own = entry.properties;
             let merged = has_batch_delay.then(|| batch::merge_properties(own, send.properties()));
             let properties = merged.as_deref().map_or(own, Properties::new);
+            let corrected = match self.oneway {
+                true => corrected_properties(properties, arrival_ms, self.policy),
+                false => None,
+            };
+            let properties = corrected.as_deref().map_or(properties, Properties::new);
             let schedule = Schedule::of(properties);
             names += usize::from(schedule.as_ref().is_ok_and(|it| it.naming.is_some()));
             let decision = match names > batch::MAX_NAMES {
@@ -345,6 +373,11 @@ impl Decider<'_> {
     ) -> Decision {
         let delay = RequestedDelay::of(properties, arrival_ms, self.policy);
         let decision = match schedule {
+            _ if !self.oneway
+                && let Some(remark) = misspelling_remark(properties, arrival_ms, self.policy) =>
+            {
+                reject(why::BATCH, remark)
+            }
             Err(err) => reject(why::BATCH, err.to_string()),
             Ok(schedule) if schedule.mode() == Some(NameMode::Repeat) => {
                 reject(why::BATCH, "a series must be sent singly".to_owned())

@@ -1,20 +1,16 @@
-//! Parses the five delay properties: which one takes precedence, and the due time it requests.
+//! Parses the five delay properties: which one applies, and the due time it requests.
 //!
 //! The functions are pure; the arrival time is an argument. Numbers are parsed as in Java (see
 //! `java_number`), and no value can overflow the arithmetic. Called by [`super::decide`].
 
 use std::fmt;
 use std::num::IntErrorKind;
-use std::ops::RangeInclusive;
 
 use super::java_number;
+use super::meant_time::{self, EARLY_MS, is_epoch_seconds};
 use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::remoting::properties::{Properties, name};
-
-/// Absolute times that were given in epoch seconds by mistake (P12). As seconds they span 2001 to
-/// 2286; as milliseconds, January to April 1970.
-const EPOCH_SECONDS: RangeInclusive<i64> = 1_000_000_000..=10_000_000_000;
 
 /// Length limit for a value quoted in a remark or log line.
 const MAX_EXCERPT_CHARS: usize = 64;
@@ -35,8 +31,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All kinds, in order of precedence. An absolute time in the past, or an inherited level,
-    /// yields to the kinds after it (P4).
+    /// All kinds. Of two that ask for the same time, the first applies (P4).
     pub const ALL: [Self; 5] =
         [Self::Level, Self::StartDeliverTime, Self::DelaySec, Self::DelayMs, Self::DeliverMs];
 
@@ -75,7 +70,7 @@ pub enum RequestedDelay<'a> {
     BadLevel(&'a [u8]),
     /// A due time in the future.
     Later {
-        /// The property that takes precedence.
+        /// The property that applies.
         kind: Kind,
         /// The raw property value.
         value: &'a [u8],
@@ -84,7 +79,7 @@ pub enum RequestedDelay<'a> {
     },
     /// An invalid or excessive delay.
     Bad {
-        /// The property that takes precedence.
+        /// The property that applies.
         kind: Kind,
         /// The raw property value.
         value: &'a [u8],
@@ -104,6 +99,8 @@ pub enum Fault {
     Negative,
     /// Epoch seconds instead of milliseconds (P12).
     Seconds,
+    /// A duration instead of an absolute time (P12).
+    Duration,
     /// Exceeds `--max-delay` (P1). Contains the delay in ms, or `None` if the value overflows 64
     /// bits.
     TooLong(Option<i128>),
@@ -122,10 +119,7 @@ impl<'a> RequestedDelay<'a> {
             return Self::Nothing;
         };
         for (mut loser, other) in delays {
-            // A consumer that resends a received message also copies its old delivery time or level.
-            let is_inherited = delay == Self::Past(Kind::StartDeliverTime)
-                || winner == Kind::Level && level_yields(delay, other, properties);
-            if is_inherited && !matches!(other, Self::Past(_)) {
+            if delay.yields_to(other, properties, arrival_ms) {
                 delay = other;
                 std::mem::swap(&mut winner, &mut loser);
             }
@@ -138,6 +132,78 @@ impl<'a> RequestedDelay<'a> {
         }
         delay
     }
+
+    /// P4: whether `other`, of a kind further down in [`Kind::ALL`], applies instead. The later one
+    /// does, unless a consumer has probably received one of them with the message.
+    fn yields_to(self, other: Self, properties: Properties<'_>, arrival_ms: EpochMs) -> bool {
+        let (own_ms, other_ms) = (self.meant_due_ms(arrival_ms), other.meant_due_ms(arrival_ms));
+        match (self, other) {
+            (_, Self::Past(_)) => false,
+            (Self::Past(Kind::StartDeliverTime), _) => true,
+            (Self::Bad { fault: Fault::Duration, .. }, Self::Later { .. }) => {
+                other_ms >= own_ms || is_received(properties)
+            }
+            (Self::Bad { .. }, _) => false,
+            _ if self.is_level() && level_yields(self, other, properties) => true,
+            (Self::Later { .. }, Self::Later { kind: Kind::DelaySec | Kind::DelayMs, .. })
+                if is_received(properties) =>
+            {
+                false
+            }
+            _ => own_ms.is_some() && other_ms > own_ms,
+        }
+    }
+
+    fn is_level(self) -> bool {
+        matches!(
+            self,
+            Self::Past(Kind::Level)
+                | Self::BrokerLevel
+                | Self::BadLevel(_)
+                | Self::Later { kind: Kind::Level, .. }
+        )
+    }
+
+    /// When the producer expects the message, if that can be told.
+    pub(super) fn meant_due_ms(self, arrival_ms: EpochMs) -> Option<EpochMs> {
+        match self {
+            Self::Nothing | Self::Past(_) => Some(arrival_ms),
+            Self::BrokerLevel | Self::BadLevel(_) => None,
+            Self::Later { due_ms, .. } => Some(due_ms),
+            Self::Bad { fault: Fault::TooLong(_), .. } => Some(EpochMs::MAX),
+            Self::Bad { kind, value, .. } => {
+                let unit_ms = match kind {
+                    Kind::Level => return None,
+                    Kind::StartDeliverTime | Kind::DeliverMs => None,
+                    Kind::DelaySec => Some(1_000),
+                    Kind::DelayMs => Some(1),
+                };
+                meant_time::due_ms(value, unit_ms, arrival_ms)
+            }
+        }
+    }
+
+    /// Whether this is an absolute time after the message's level has passed.
+    pub(super) fn outlasts_level(
+        self,
+        properties: Properties<'_>,
+        arrival_ms: EpochMs,
+        policy: &Policy,
+    ) -> bool {
+        let Self::Later { kind: Kind::StartDeliverTime | Kind::DeliverMs, due_ms, .. } = self
+        else {
+            return false;
+        };
+        let level = properties.get(name::DELAY);
+        let level = level.map(|it| parse_level(it, arrival_ms, &policy.delay_levels_ms));
+        level.and_then(|it| it.meant_due_ms(arrival_ms)).is_some_and(|level_ms| due_ms > level_ms)
+    }
+}
+
+/// Whether a consumer has received the message, and sends it on with its old properties.
+pub(super) fn is_received(properties: Properties<'_>) -> bool {
+    let marks = properties.find([name::RETRY_TOPIC, name::REAL_TOPIC, name::MAX_OFFSET]);
+    marks.iter().any(Option::is_some)
 }
 
 /// Whether a consumer has probably received `level` with the message, and has added `other`.
@@ -156,10 +222,10 @@ fn level_yields(
         ) => due_ms > level_ms && !has(name::TIMER_OUT_MS),
         _ => true,
     };
-    has(name::RETRY_TOPIC) || is_other_new && (has(name::REAL_TOPIC) || has(name::MAX_OFFSET))
+    has(name::RETRY_TOPIC) || is_other_new && is_received(properties)
 }
 
-fn parse_value<'a>(
+pub(super) fn parse_value<'a>(
     kind: Kind,
     value: &'a [u8],
     arrival_ms: EpochMs,
@@ -176,8 +242,9 @@ fn parse_value<'a>(
         Err(_) => return bad(Fault::NotANumber),
     };
     let delay_ms = match kind {
-        Kind::StartDeliverTime | Kind::DeliverMs if EPOCH_SECONDS.contains(&number) => {
-            return bad(Fault::Seconds);
+        Kind::StartDeliverTime | Kind::DeliverMs if EARLY_MS.contains(&number) => {
+            let is_seconds = is_epoch_seconds(number, arrival_ms);
+            return bad(if is_seconds { Fault::Seconds } else { Fault::Duration });
         }
         Kind::StartDeliverTime | Kind::DeliverMs => i128::from(number) - i128::from(arrival_ms),
         _ if number < 0 => return bad(Fault::Negative),

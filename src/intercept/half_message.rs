@@ -33,6 +33,12 @@ const BROKER_CLOCK_MARGIN_MS: u64 = 5_000;
 /// Where brokers keep half messages. The second is used with `transRocksDBEnable`, since 5.4.0.
 const HALF_TOPICS: [&str; 2] = ["RMQ_SYS_TRANS_HALF_TOPIC", "RMQ_SYS_ROCKSDB_TRANS_HALF_TOPIC"];
 
+/// Reads `TRAN_MSG` as a broker does, like Java's `Boolean.parseBoolean`.
+pub(super) fn is_transactional(properties: Properties<'_>) -> bool {
+    let value = properties.get(name::TRAN_MSG);
+    value.is_some_and(|value| value.eq_ignore_ascii_case(b"true"))
+}
+
 /// The half message to store at the broker; `None` if it can go unchanged.
 ///
 /// It carries exactly one delay property, an absolute time that the broker ignores. A 5.x broker
@@ -208,7 +214,7 @@ mod tests {
         assert_eq!((view.topic(), view.queue_id(), view.is_batch()), (&b"Orders"[..], 2, false));
         assert_eq!(send.header.ext.get("g").unwrap(), &sample().born_ms.to_string());
         assert_eq!(send.body, sample().body);
-        for not_delayed in ["", "__STARTDELIVERTIME\u{1}5", "DELAY\u{1}x"] {
+        for not_delayed in ["", "__STARTDELIVERTIME\u{1}0", "DELAY\u{1}x"] {
             assert_eq!(
                 committed_message(&half(not_delayed), NOW, &Policy::default()),
                 None,

@@ -160,14 +160,14 @@ pub(crate) fn check_name(name: &[u8]) -> anyhow::Result<&str> {
     Ok(name)
 }
 
-fn parse_mode(mode: &[u8]) -> anyhow::Result<NameMode> {
+pub(super) fn parse_mode(mode: &[u8]) -> anyhow::Result<NameMode> {
     let modes = [NameMode::Replace, NameMode::Keep, NameMode::Cancel, NameMode::Repeat];
     modes.into_iter().find(|it| it.as_str().as_bytes() == mode).with_context(|| {
         format!("SCHEDULE_MODE={} is not replace, keep, cancel or repeat", Excerpt(mode))
     })
 }
 
-fn parse_expiry(value: &[u8]) -> anyhow::Result<u64> {
+pub(super) fn parse_expiry(value: &[u8]) -> anyhow::Result<u64> {
     let number = java_number::parse_long(value).ok().and_then(|ms| u64::try_from(ms).ok());
     number.filter(|ms| (1..=LONGEST_DELAY_MS.cast_unsigned()).contains(ms)).with_context(|| {
         format!(

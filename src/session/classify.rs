@@ -10,7 +10,6 @@ use crate::intercept::decide::{
     Decision, always_relay_reason, decide, hold_behind_backlog, is_half, uses_level,
 };
 use crate::intercept::hold::lane;
-use crate::intercept::mistakes::{report_early_date, report_misspellings};
 use crate::intercept::schedule::Schedule;
 use crate::intercept::send_back::SendBack;
 use crate::intercept::validate;
@@ -19,6 +18,7 @@ use crate::names::NamedSend;
 use crate::remoting::code::request::{END_TRANSACTION, GET_CONSUMER_LIST_BY_GROUP, RECALL_MESSAGE};
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
+use crate::remoting::properties::name;
 use crate::remoting::scan::may_have_schedule;
 use crate::remoting::send::Send;
 use crate::session::local_requests::may_find_held;
@@ -59,6 +59,14 @@ pub(super) enum RequestClass {
     ConsumerList,
     /// Admitted later, once its message has been fetched.
     SendBack(SendBack),
+}
+
+/// Whether a single one-way send is held for a time, and not for its level. It must not wait for the
+/// broker's table, without which it would be relayed with only that level.
+fn is_timed_oneway(send: &Command, decision: &Decision) -> bool {
+    send.is_oneway()
+        && Send::of(&send.header).is_some_and(|it| !it.is_batch())
+        && matches!(decision, Decision::Hold { kind, .. } if *kind != name::DELAY)
 }
 
 impl RequestContext {
@@ -117,9 +125,6 @@ impl RequestContext {
         arrival: EpochMs,
         before_hold: impl FnOnce() -> Result<(), Rejection>,
     ) -> Result<RequestClass, Rejection> {
-        if scope != HoldScope::Skipped {
-            report_misspellings(send, &self.admission.client, &self.shared.problems);
-        }
         let known_policy = self.admission.policy(&self.shared.parts.policy);
         let policy = known_policy.as_deref().unwrap_or(&self.shared.parts.policy);
         let decision = decide(send, arrival, self.port.broker.id == 0, policy);
@@ -127,13 +132,13 @@ impl RequestContext {
             && scope == HoldScope::Held
             && !matches!(decision, Decision::Relay { .. })
             && uses_level(send)
+            && !is_timed_oneway(send, &decision)
         {
             return Ok(RequestClass::Admit(Intent::AwaitLevels { arrival }));
         }
         let unheld_names = self.unheld_names(send, &decision, scope, arrival, policy);
         let relayed = match (decision, scope) {
             (Decision::Relay { why: Some(why::PAST) }, HoldScope::Held) => {
-                report_early_date(send, &self.admission.client, &self.shared.problems);
                 if let Some(messages) = self.overtaken_messages(send, arrival, policy) {
                     return Ok(RequestClass::Admit(Intent::Hold(messages)));
                 }
@@ -155,9 +160,6 @@ impl RequestContext {
             }
             (Decision::Hold { due_ms, kind }, HoldScope::Held) => {
                 before_hold()?;
-                if due_ms <= arrival {
-                    report_early_date(send, &self.admission.client, &self.shared.problems);
-                }
                 return Ok(RequestClass::Admit(match is_half(send) {
                     true => {
                         let schedule = Schedule::of_transaction(send.header.properties());

@@ -16,6 +16,7 @@ use crate::config::Policy;
 use crate::intercept::batch::{BatchMember, split_batch};
 use crate::intercept::delay::level_above_table;
 use crate::intercept::hold::signed_record;
+use crate::intercept::mistakes::corrected_send;
 use crate::intercept::name_report::Replaceable;
 use crate::intercept::schedule::{NameMode, Naming, Schedule};
 use crate::intercept::series::into_series;
@@ -25,7 +26,7 @@ use crate::names::{Member, NamedSend};
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
-use crate::remoting::send::Send;
+use crate::remoting::send::{SIGNATURE, Send};
 use crate::store::Hold;
 use crate::timers::PendingCommit;
 
@@ -46,7 +47,7 @@ enum SendContents {
         kind: &'static str,
         expire_ms: Option<u64>,
     },
-    /// A batch, or a single send that has a name.
+    /// A batch, or a single send that has a name or is corrected.
     Batch {
         held: Vec<BatchMember>,
         /// The members with `TIMER_DEL_UNIQKEY`, with their positions in the batch.
@@ -116,6 +117,15 @@ fn cancels_name(member: &BatchMember) -> bool {
     member.schedule.mode() == Some(NameMode::Cancel)
 }
 
+/// Whether a signed send needs only its corrected due time. The original is held then, because the
+/// sender's signature may be the only one that can deliver it.
+fn can_stay_as_signed(corrected: &Command) -> bool {
+    let properties = corrected.header.properties();
+    corrected.header.ext.get(SIGNATURE).is_some()
+        && properties.get(name::TIMER_DEL_UNIQKEY).is_none()
+        && Schedule::of(properties).is_ok_and(|it| it.is_empty())
+}
+
 impl RequestContext {
     /// Splits a request into its messages, and rejects it if any of them is invalid.
     pub(super) fn validate_messages(
@@ -135,14 +145,17 @@ impl RequestContext {
             })
         };
         let single = Send::of(&send.header).filter(|view| !view.is_batch());
+        let corrected = corrected_send(send, arrival, policy).filter(|it| !can_stay_as_signed(it));
         // A send with an invalid schedule is not held, so the default is never used.
-        let members = match single.map(|it| Schedule::of(it.properties()).unwrap_or_default()) {
-            Some(Schedule { naming: None, expire_ms }) => {
+        let properties = corrected.as_ref().unwrap_or(send).header.properties();
+        let members = match single.map(|_| Schedule::of(properties).unwrap_or_default()) {
+            Some(Schedule { naming: None, expire_ms }) if corrected.is_none() => {
                 let contents = SendContents::Single { due_ms, kind, expire_ms };
                 return Ok(ValidatedMessages::new(arrival, validate(send, None)?, contents));
             }
             Some(schedule) => {
-                vec![BatchMember { send: send.clone(), due_ms, kind: Some(kind), schedule }]
+                let send = corrected.unwrap_or_else(|| send.clone());
+                vec![BatchMember { send, due_ms, kind: Some(kind), schedule }]
             }
             None => split_batch(send, arrival, policy),
         };

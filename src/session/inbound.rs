@@ -21,7 +21,7 @@ use super::read_backlog::ReadBacklog;
 use super::response_queue::{MAX_PENDING_RESPONSES, Reservation};
 use crate::admission::{Rejection, Screening, WhitelistGuard};
 use crate::clock::EpochMs;
-use crate::intercept::mistakes::{batch_has_misspelling, intended_name};
+use crate::intercept::misspellings::{batch_has_similar_name, intended_name};
 use crate::metrics::why;
 use crate::net::stream::{ReadSide, WriteSide};
 use crate::remoting::code::request;
@@ -615,5 +615,5 @@ fn delay_candidate(
 
 fn body_has_delay(frame: &[u8], header_end: usize, len: usize) -> bool {
     let body = frame.get(header_end..len).unwrap_or_default();
-    scan::body_names_a_delay(body) || batch_has_misspelling(body)
+    scan::body_names_a_delay(body) || batch_has_similar_name(body)
 }

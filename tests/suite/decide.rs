@@ -2,6 +2,7 @@
 //! and decoded in both header formats with every send code, and all results must agree.
 
 mod case;
+mod mistakes;
 
 use std::fmt::Write;
 
@@ -98,7 +99,7 @@ fn arrangements<T: Copy>(items: &[T]) -> Vec<Vec<T>> {
 }
 
 #[test]
-fn precedence_does_not_depend_on_property_order() {
+fn the_latest_time_applies_in_any_property_order() {
     let values = ["3", "1800000020000", "30", "40000", "1800000050000"];
     let dues = [10_000, 20_000, 30_000, 40_000, 50_000];
     let all = arrangements(&[0, 1, 2, 3, 4]);
@@ -108,7 +109,7 @@ fn precedence_does_not_depend_on_property_order() {
         for i in &chosen {
             write!(properties, "\x02{}\x01{}", Kind::ALL[*i].property(), values[*i]).unwrap();
         }
-        let expected = chosen.iter().min().map_or(RELAY_NO_DELAY, |winner| Decision::Hold {
+        let expected = chosen.iter().max().map_or(RELAY_NO_DELAY, |winner| Decision::Hold {
             due_ms: NOW + dues[*winner],
             kind: Kind::ALL[*winner].property(),
         });
@@ -141,12 +142,10 @@ fn every_kind_has_a_metric_label() {
     assert_eq!(why::HELD, Kind::ALL.map(Kind::property));
 }
 
-/// Names that only resemble delay properties are ordinary user properties.
 #[test]
 fn sends_without_a_delay_are_relayed() {
     let later = NOW + 5_000;
-    let user_properties =
-        ["__startdelivertime", "timer_deliver_ms", "CONSUME_START_TIME", "DeliverTime"];
+    let user_properties = ["CONSUME_START_TIME", "DeliverTime"];
     let user_properties = user_properties.map(|name| format!("{name}\x01{later}"));
     let no_delay =
         ["", "KEYS\x01DELAY\x02", "DELAY\x010", "DELAY\x01-1\x02", "DELAY\x01", "delay\x013"];
@@ -223,13 +222,9 @@ fn rejects_delay_over_the_maximum() {
 fn rejects_invalid_values() {
     let digits = "9".repeat(65_536);
     let zeros = format!("x{}", "0".repeat(65_536));
-    let values: [(&[u8], &str); 14] = [
+    let values: [(&[u8], &str); 10] = [
         (b" ", "unreadable"),
-        (b"5e3", "unreadable"),
-        (b"5000L", "unreadable"),
         (b"0x10", "unreadable"),
-        (b"1,000", "unreadable"),
-        (b"2026-01-01 00:00:00", "unreadable"),
         (b"TIMER_DELAY_MS", "unreadable"),
         (zeros.as_bytes(), "unreadable"),
         (b"50\0", "unreadable"),
@@ -255,6 +250,7 @@ fn rejects_invalid_values() {
             assert!(remark.len() < 300 && !remark.contains(char::is_control), "{remark}");
             let oneway = SendCase::oneway(&properties).decide();
             match why {
+                "unreadable" if value.starts_with(b"-") => assert_eq!(oneway, relayed("past")),
                 "unreadable" => assert_eq!(oneway, relayed("oneway_unreadable")),
                 _ => assert_eq!(rejection_label(&oneway), Some(why), "must not be delivered early"),
             }
@@ -263,7 +259,7 @@ fn rejects_invalid_values() {
     for kind in ["TIMER_DELAY_SEC", "TIMER_DELAY_MS"] {
         let properties = format!("{kind}\x01-1");
         assert!(SendCase::with(&properties).remark().contains("is negative"));
-        assert_eq!(SendCase::oneway(&properties).decide(), relayed("oneway_unreadable"));
+        assert_eq!(SendCase::oneway(&properties).decide(), relayed("past"));
     }
     let too_small = SendCase::with("TIMER_DELIVER_MS\x01-9223372036854775809").remark();
     assert!(too_small.contains(" is below the smallest 64-bit number; "), "{too_small}");
@@ -305,7 +301,6 @@ fn rejects_epoch_seconds_and_names_the_unit() {
         let remark = case.remark();
         assert!(remark.contains("is a time in seconds"), "{remark}");
         assert!(remark.contains("takes milliseconds since 1970"), "{remark}");
-        assert_eq!(SendCase::oneway(&properties).decide(), relayed("oneway_unreadable"));
     }
 }
 
@@ -317,6 +312,7 @@ fn bad_delays_are_relayed_if_configured() {
         "TIMER_DELAY_MS\x01x",
         "TIMER_DELAY_SEC\x01-1",
         "TIMER_DELIVER_MS\x011800000005",
+        "__STARTDELIVERTIME\x011800000",
         "__STARTDELIVERTIME\x0199999999999999999999",
     ] {
         for oneway in [false, true] {
@@ -399,7 +395,7 @@ fn request_is_held_only_within_its_reply_timeout() {
 #[test]
 fn request_without_a_future_due_time_is_relayed() {
     assert_eq!(request("3000", "").decide(), RELAY_NO_DELAY);
-    for properties in ["TIMER_DELAY_MS\x010", "__STARTDELIVERTIME\x011", "DELAY\x01x"] {
+    for properties in ["TIMER_DELAY_MS\x010", "__STARTDELIVERTIME\x010", "DELAY\x01x"] {
         assert_eq!(request("3000", properties).decide(), relayed("request"), "{properties:?}");
     }
     assert_eq!(

@@ -238,12 +238,6 @@ groups:
           description: >-
             At 100%, its delayed sends are rejected. `rocketmq-timer-proxy topics` shows the use of
             each quota of --max-pending.
-      - alert: TimerProxyDurationAsTime
-        expr: rocketmq_timer_proxy:cause{code="duration-as-time"}
-        annotations:
-          summary: "{{ $labels.instance }}: a producer gives a duration as the due time"
-          description: >-
-            Its messages arrive at once. `rocketmq-timer-proxy status` names the topic and the client.
       - alert: TimerProxyRetryDelaysIgnored
         expr: rocketmq_timer_proxy:cause{code="retry-delays-ignored"}
         annotations:

@@ -69,14 +69,6 @@ export const zhConditions = {
     remedy:
       "达到 100% 后，该主题的延时消息会被拒绝，其消费重试则改用 Broker 的延时。请停止其生产者、取消消息，或用 `quota` 提高配额。",
   },
-  "duration-as-time": {
-    title: "主题 {topic} 的消息被立即投递，因为其到期时间在几十年前",
-    remedy: "生产者必须在延时时长上加上当前时间，或改用 TIMER_DELAY_MS。",
-  },
-  "misspelled-property": {
-    title: "主题 {topic} 的消息带有疑似拼写错误的属性",
-    remedy: "定时代理会忽略该属性。如果它不是应用自己的属性，请在生产者中改正名称。",
-  },
   "retry-delays-ignored": {
     title: "{topic} 的消费重试没有按 --retry-delays 执行",
     remedy: "请排除原因，或在 --retry-delays 的最前面加上 GROUP=off。",

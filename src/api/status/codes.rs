@@ -161,18 +161,6 @@ condition_codes! {
         remedy: "At 100%, its delayed sends are rejected, or its retries get the broker's delay. \
              Stop its producer, cancel messages, or raise the quota with `quota`.",
     }
-    DurationAsTime = "duration-as-time" {
-        severity: Ticket,
-        title: "Messages of topic {topic} arrive at once, because their due time is decades ago",
-        remedy: "The producer must add the current time to its delay, or use TIMER_DELAY_MS.",
-    }
-    // No alert, because an application may own such a name.
-    MisspelledProperty = "misspelled-property" {
-        severity: Info,
-        title: "Messages of topic {topic} have a property that may be misspelled",
-        remedy: "The proxy ignores that property. Correct its name in the producer, unless it is \
-             the application's own.",
-    }
     RetryDelaysIgnored = "retry-delays-ignored" {
         severity: Ticket,
         title: "Retries of {topic} do not follow --retry-delays",

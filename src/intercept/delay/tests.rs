@@ -174,12 +174,16 @@ fn huge_delays_do_not_wrap() {
 }
 
 #[test]
-fn detects_epoch_seconds_given_as_milliseconds() {
+fn detects_epoch_seconds_and_durations_given_as_times() {
     for kind in [Kind::StartDeliverTime, Kind::DeliverMs] {
-        assert_eq!(due(kind, "999999999"), Ok(None));
-        assert_eq!(due(kind, "1000000000"), Err(Fault::Seconds));
-        assert_eq!(due(kind, "10000000000"), Err(Fault::Seconds));
-        assert_eq!(due(kind, "10000000001"), Ok(None));
+        for seconds in ["1799999000", "1800000060", "1900000000"] {
+            assert_eq!(due(kind, seconds), Err(Fault::Seconds), "{seconds}");
+        }
+        // Including 15, 21 and 30 days.
+        for duration in ["1", "1800000", "1296000000", "1814400000", "2592000000", "999999999999"] {
+            assert_eq!(due(kind, duration), Err(Fault::Duration), "{duration}");
+        }
+        assert_eq!(due(kind, "1000000000000"), Ok(None));
     }
 }
 
@@ -263,7 +267,8 @@ fn excerpts_are_short_and_on_one_line() {
 fn a_future_time_wins_over_an_inherited_level() {
     const NOW_MS: i64 = 1_800_000_000_000;
     for (others, expected_ms) in [
-        ("__STARTDELIVERTIME=1800001800000", 10_000),
+        ("__STARTDELIVERTIME=1800001800000", 1_800_000),
+        ("__STARTDELIVERTIME=1800000003000", 10_000),
         ("RETRY_TOPIC=T;__STARTDELIVERTIME=1800001800000", 1_800_000),
         ("REAL_TOPIC=T;TIMER_DELIVER_MS=1800000003000", 3_000),
         ("MAX_OFFSET=7;TIMER_DELAY_MS=60000", 60_000),

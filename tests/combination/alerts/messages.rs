@@ -39,26 +39,6 @@ fn near_memory_is_full() {
 
 #[test]
 #[ignore = "run by tests/run.sh alerts"]
-fn producer_gives_a_duration_as_the_due_time() {
-    let mut test = Deployment::new().single();
-    let send = |test: &Deployment, id, property: Property, value: i64| {
-        let message = Message::Delayed(property, HOUR);
-        let send = Send::new(Kind::Single, &[message]);
-        let mut records = [record(GROUP, TOPICS[0], &send, id, message, now_ms())];
-        records[0].set(property.name(), value);
-        let call = || test.call(A, send_request(GROUP, &send, &records));
-        test.wait_until("the send", || call().is_some_and(|it| it.code == OK));
-    };
-    send(&test, 0, Property::StartDeliverTime, HOUR);
-    test.expect("TimerProxyDurationAsTime ticket duration-as-time");
-    // The report outlasts its cause by 15 minutes, so the test does not wait for its end.
-    send(&test, 1, Property::StartDeliverTime, now_ms() + HOUR);
-    send(&test, 2, Property::DelayMs, HOUR);
-    test.expect_messages(2, 1);
-}
-
-#[test]
-#[ignore = "run by tests/run.sh alerts"]
 fn topic_nears_its_quota() {
     let mut test = Deployment::new();
     test.flag(A, format!("--max-pending={}=10", TOPICS[0]));

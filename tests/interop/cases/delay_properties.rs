@@ -14,7 +14,7 @@ use crate::process::ProxyProcess;
 
 const MODES: [&str; 4] = ["sync", "async", "oneway", "selector"];
 
-/// The delay properties, highest precedence first (P4), each with a test delay in milliseconds.
+/// The delay properties, each with a test delay in milliseconds.
 pub(super) const KINDS: [(&str, i64); 5] = [
     ("DELAY", 1000),
     ("__STARTDELIVERTIME", 1500),
@@ -108,37 +108,34 @@ fn level_from_the_client_setter_is_held() {
 }
 
 #[test]
-fn highest_precedence_property_wins() {
+fn the_latest_of_several_delays_applies() {
     let harness = harness::lock();
     let topic = harness.topic("Several", 1);
     let proxy = harness.proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
-    let far = now_ms() + 3_600_000;
-    let near = now_ms() + 1500;
-    // Each send also carries every lower-precedence property, set to one hour.
-    let sends = [
-        ("DELAY", "1", 1000),
-        ("__STARTDELIVERTIME", &near.to_string(), 0),
-        ("TIMER_DELAY_SEC", "1", 1000),
-        ("TIMER_DELAY_MS", "900", 900),
-    ];
 
     let mut expected = Vec::new();
-    for (rank, (kind, value, delay_ms)) in sends.iter().enumerate() {
-        let mut send = Send::new(&topic, kind).property(kind, value);
-        for (lower, _) in KINDS.iter().skip(rank + 1) {
-            send = send.property(lower, property_value(lower, 3_600_000, far));
+    // The level 2 is 5 s. Each send also has all other properties, with a delay of 1 s.
+    for (kind, _) in KINDS {
+        let (now, mut send) = (now_ms(), Send::new(&topic, kind));
+        for (other, _) in KINDS {
+            let delay_ms = if other == kind { 5_000 } else { 1_000 };
+            send = match other {
+                "DELAY" => send.property(other, if other == kind { "2" } else { "1" }),
+                _ => send.property(other, property_value(other, delay_ms, now + delay_ms)),
+            };
         }
         let sent = producer.must_send(&send);
-        assert_held_until(&sent, &proxy, if *delay_ms == 0 { near } else { i64::MAX });
+        let is_absolute = matches!(kind, "__STARTDELIVERTIME" | "TIMER_DELIVER_MS");
+        assert_held_until(&sent, &proxy, if is_absolute { now + 5_000 } else { i64::MAX });
         let due =
-            if *delay_ms == 0 { DueWindow::at(near) } else { DueWindow::after(&sent, *delay_ms) };
+            if is_absolute { DueWindow::at(now + 5_000) } else { DueWindow::after(&sent, 5_000) };
         expected.push((kind, due));
     }
 
     let messages =
-        direct_consumer.messages(expected.len(), Duration::from_secs(3) + RECEIVE_TIMEOUT);
+        direct_consumer.messages(expected.len(), Duration::from_secs(5) + RECEIVE_TIMEOUT);
     for (kind, due) in expected {
         due.check(find(&messages, kind));
     }

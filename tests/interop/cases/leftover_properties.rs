@@ -22,7 +22,7 @@ fn held_message_is_not_delayed_again_by_the_broker() {
     let before = level_queue_offsets(&harness);
     let at_ms = now_ms() + 1200;
     let at = at_ms.to_string();
-    let overridden = (at_ms + 3_600_000).to_string();
+    let overridden = (at_ms - 3_600_000).to_string();
     let cases: [&[(&str, &str)]; 8] = [
         &[("DELAY", "1")],
         &[("__STARTDELIVERTIME", &at)],
@@ -57,7 +57,7 @@ fn held_message_is_not_delayed_again_by_the_broker() {
         expected.extend(
             delays
                 .iter()
-                .filter(|(name, value)| *name == "DELAY" || *value == at)
+                .filter(|(name, value)| *name == "DELAY" || *value == at || *value == overridden)
                 .map(|&(name, value)| (name.to_owned(), value.to_owned())),
         );
         let mut held = producer_properties(find(&messages, &format!("held {i}")));

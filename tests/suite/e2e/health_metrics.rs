@@ -55,7 +55,7 @@ async fn send_others(client: &mut RawClient) {
     }
     client.send(oneway(delayed("TIMER_DELAY_SEC", i64::MAX)), 1).await;
     for send in [
-        delayed("__STARTDELIVERTIME", 5),
+        delayed("__STARTDELIVERTIME", START - 5),
         delayed("TIMER_DELAY_MS", 0),
         delayed("DELAY", "soon"),
         send_v2("%RETRY%g", 0, "DELAY\u{1}3", "x"),

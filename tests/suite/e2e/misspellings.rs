@@ -1,43 +1,79 @@
-//! A property that resembles one of the proxy's is reported, and its send is not rejected.
+//! A send with a mistaken property never reaches the broker early.
 
-use super::binary::{call_api, discover_broker, settings};
-use super::harness::namesrv_for;
-use crate::support::client::{RawClient, batch, send_v2};
+use rocketmq_timer_proxy::remoting::command::Command;
+use rocketmq_timer_proxy::remoting::frame::SerializeType;
+
+use super::harness::{Proxy, START, TestClock, is_from_proxy, oneway};
+use crate::support::client::{batch, send_v2};
 use crate::support::peer::ScriptedPeer;
-use crate::support::process::ProxyProcess;
+
+/// A single send and a batch, in both header formats.
+fn sends(properties: &str) -> Vec<Command> {
+    let mut batched = send_v2("Orders", 0, "", batch(&[(properties, "body")]));
+    batched.header.ext.set("m".into(), "true".into());
+    let both = [send_v2("Orders", 0, properties, "body"), batched];
+    let binary = both.clone().map(|it| Command { serialize: SerializeType::RocketMq, ..it });
+    [both, binary].concat()
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_and_the_log_name_the_topic_the_client_and_the_spelling() {
-    let broker = ScriptedPeer::broker().await;
-    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
-    let dir = tempfile::tempdir().unwrap();
-    let proxy = ProxyProcess::start(settings(&namesrv, dir.path()));
-    let mut client = RawClient::connect(discover_broker(&proxy).await.0).await;
-    for (given, intended) in [
-        ("schedule_mode", "SCHEDULE_MODE"),
-        ("schedule_name", "SCHEDULE_NAME"),
-        ("SCHEDULE_CRON", "SCHEDULE_REPEAT"),
-        ("SCHEDULE_UNTILL", "SCHEDULE_UNTIL"),
+async fn a_mistaken_send_is_rejected_and_a_one_way_send_arrives_corrected() {
+    let (broker, clock) = (ScriptedPeer::broker().await, TestClock::new());
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    let mut client = proxy.client().await;
+    let due = START + 5_000;
+    for properties in [
+        "__STARTDELIVERTIME\u{1}5000".to_owned(),
+        format!("_STARTDELIVERTIME\u{1}{due}"),
+        format!("USERS___STARTDELIVERTIME\u{1}{due}"),
+        format!("KEYS\u{1}k\u{2}startDeliverTime\u{1}{due}"),
     ] {
-        let property = format!("{given}\u{1}x");
-        let mut batched = send_v2("Batched", 0, "", batch(&[(&property, "body")]));
-        batched.header.ext.set("m".into(), "true".into());
-        let held = send_v2("Held", 0, &format!("TIMER_DELAY_SEC\u{1}3600\u{2}{property}"), "body");
-        for (topic, send) in [
-            ("Plain", send_v2("Plain", 0, &property, "body")),
-            ("Batched", batched),
-            ("Held", held),
-        ] {
-            assert_eq!(client.call(send, 1).await.header.code, 0);
-            let says_all = |text: &str| {
-                [topic, "client 127.0.0.1:", given, &format!("may mean {intended}")]
-                    .iter()
-                    .all(|it| text.contains(it))
-            };
-            let (_, status) = call_api(&proxy, "GET", "status", "").await;
-            let mut conditions = status["conditions"].as_array().unwrap().iter();
-            assert!(conditions.any(|it| says_all(&it.to_string())), "{status}");
-            assert!(proxy.log().lines().any(says_all), "{}", proxy.log());
+        for send in sends(&properties) {
+            let response = client.call(send.clone(), 1).await;
+            assert_eq!(response.header.code, 13, "{properties:?}: {response:?}");
+            client.send(oneway(send), 2).await;
         }
     }
+    proxy.pending(16).await;
+    assert_eq!(broker.requests().len(), 0);
+
+    clock.set(due);
+    proxy.delivered(16).await;
+    for seen in broker.requests_of(310) {
+        let properties = seen.ext("i");
+        let others = properties.replace(&format!("__STARTDELIVERTIME\u{1}{due}\u{2}"), "");
+        assert!(["", "KEYS\u{1}k\u{2}"].contains(&others.as_str()), "{properties:?}");
+        let forwarded = client.call(send_v2("Other", 0, &properties, "body"), 3).await;
+        assert_eq!(forwarded.header.code, 0, "{forwarded:?}");
+    }
+    for send in sends("schedule_mode\u{1}auto") {
+        let response = client.call(send, 4).await;
+        assert!(response.header.code == 0 && !is_from_proxy(&response), "{response:?}");
+    }
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_misspelled_one_way_cancel_is_applied() {
+    let broker = ScriptedPeer::broker().await;
+    let mut proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
+    proxy.ready().await;
+    let mut client = proxy.client().await;
+    let cancels =
+        ["SCHEDULE_NAME\u{1}order-7\u{2}schedule_mode\u{1}cancel", "timer_del_uniqkey\u{1}KEY"];
+    for (number, cancel) in cancels.into_iter().flat_map(|it| [it; 2]).enumerate() {
+        let key = format!("AC1{number}");
+        let named = "SCHEDULE_NAME\u{1}order-7\u{2}TIMER_DELAY_SEC\u{1}60";
+        let send = send_v2("Orders", 0, &format!("{named}\u{2}UNIQ_KEY\u{1}{key}"), "body");
+        assert_eq!(client.call(send, 1).await.header.code, 0);
+        let cancel = sends(&cancel.replace("KEY", &key)).swap_remove(number % 2);
+        assert_eq!(client.call(cancel.clone(), 2).await.header.code, 13);
+        proxy.pending(1).await;
+        client.send(oneway(cancel), 3).await;
+        proxy.pending(0).await;
+    }
+    assert_eq!(broker.requests_of(310).len() + broker.requests_of(320).len(), 0);
+    drop(client);
+    proxy.stop().await;
 }

@@ -148,7 +148,7 @@ fn values() -> Vec<(String, [SendOutcome; 3])> {
     // Brokers ignore a property with an empty value.
     values.push((String::new(), [Relayed, Relayed, Relayed]));
     // Java parses these as 5000: a timestamp in 1970, or a valid delay.
-    let readable = [Relayed, Held, Held];
+    let readable = [Rejected, Held, Held];
     values.push(("+5000".to_owned(), readable));
     values.push(("005000".to_owned(), readable));
     values.push(("\u{ff15}\u{ff10}\u{ff10}\u{ff10}".to_owned(), readable));
@@ -197,21 +197,25 @@ async fn non_numeric_delays_get_an_immediate_response() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_way_sends_with_invalid_delays_are_relayed_or_dropped() {
+async fn one_way_sends_with_invalid_delays_are_corrected_relayed_or_dropped() {
     let mut fixture = SendFixture::new(TestClock::new()).await;
     let (mut unreadable, mut too_long) = (0, 0);
     for (value, outcomes) in values() {
         let excerpt: String = value.chars().take(20).collect();
-        let digits = value.len() > 18 && value.bytes().all(|b| b.is_ascii_digit());
+        let is_huge = value.len() > 18 && value.bytes().all(|b| b.is_ascii_digit());
+        let is_too_late = is_huge || value.starts_with("2031");
+        let has_meaning = outcomes[1] == SendOutcome::Held
+            || ["5e3", "5000L", "1,000", "5.0", " 5000", "5000 "].contains(&value.as_str());
         for kind in ["DELAY"].iter().chain(&TIME_PROPERTIES) {
             let outcome = match *kind {
                 "DELAY" => outcomes[2],
                 "__STARTDELIVERTIME" | "TIMER_DELIVER_MS" => outcomes[0],
                 _ => outcomes[1],
             };
-            // Relaying a huge number would deliver it early. A non-numeric value has no due time.
+            // Relaying a huge number would deliver it early. A meaningless value has no due time.
             let outcome = match outcome {
-                SendOutcome::Rejected if digits => SendOutcome::Dropped,
+                SendOutcome::Rejected if is_too_late => SendOutcome::Dropped,
+                SendOutcome::Rejected if has_meaning => SendOutcome::Held,
                 SendOutcome::Rejected => SendOutcome::Relayed,
                 outcome => outcome,
             };
@@ -229,7 +233,7 @@ async fn one_way_sends_with_invalid_delays_are_relayed_or_dropped() {
     assert_eq!(count(&metrics.intercept_relayed, "oneway_unreadable"), unreadable);
     assert_eq!(count(&metrics.intercept_dropped, "over_max_delay"), too_long);
     assert_eq!(total(&metrics.intercept_refused, &["unreadable", "over_max_delay"]), 0);
-    assert!(unreadable > 0 && too_long == 8, "{unreadable} {too_long}");
+    assert!(unreadable > 0 && too_long == 12, "{unreadable} {too_long}");
     let SendFixture { proxy, client, .. } = fixture;
     drop(client);
     proxy.stop().await;
@@ -296,13 +300,15 @@ async fn handles_past_zero_and_negative_times() {
     let low = i64::MIN;
     let mut cases = Vec::new();
     for kind in ["__STARTDELIVERTIME", "TIMER_DELIVER_MS"] {
-        for past in [now - 1, now, 0, -1, low, 1] {
+        for past in [now - 1, now, 0, -1, low, 1_000_000_000_000] {
             cases.push((kind, past, Relayed));
         }
         cases.push((kind, now + 1, Held));
         cases.push((kind, now + 3, Held));
         // Timestamps in seconds instead of milliseconds.
-        cases.extend([1_000_000_000, now / 1_000, 10_000_000_000].map(|s| (kind, s, Rejected)));
+        cases.extend(
+            [now / 1_000 - 86_400, now / 1_000 - 1, now / 1_000].map(|s| (kind, s, Rejected)),
+        );
     }
     for kind in ["TIMER_DELAY_SEC", "TIMER_DELAY_MS"] {
         cases.push((kind, 0, Relayed));
@@ -319,7 +325,7 @@ async fn handles_past_zero_and_negative_times() {
             if outcome == Rejected && value > 0 {
                 assert!(std::str::from_utf8(&remark).unwrap().contains("seconds"), "{remark:?}");
             }
-            // One-way sends have the same outcome, except that they are relayed, not rejected.
+            // One-way sends have the same outcome, except that these are taken to be due.
             let outcome = if outcome == Rejected { Relayed } else { outcome };
             fixture.assert_outcome(oneway(send), outcome, &format!("{what}, one-way")).await;
         }
@@ -330,7 +336,7 @@ async fn handles_past_zero_and_negative_times() {
     assert!(count(&metrics.intercept_relayed, "past") >= 2 * (2 * 12 + 2 * 2));
     assert!(count(&metrics.intercept_refused, "seconds") >= 2 * 6);
     assert!(count(&metrics.intercept_refused, "unreadable") >= 2 * 4);
-    assert_eq!(count(&metrics.intercept_relayed, "oneway_unreadable"), 2 * (6 + 4));
+    assert_eq!(count(&metrics.intercept_relayed, "oneway_unreadable"), 0);
     assert_eq!(count(&metrics.intercept_relayed, "bad_level"), 0);
     // The held messages are delivered when due, and the pending gauge returns to zero.
     let held = usize::try_from(proxy.held()).unwrap();

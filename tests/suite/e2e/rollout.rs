@@ -30,8 +30,14 @@ async fn observe_mode_relays_everything_and_reports_would_be_outcomes() {
     let (proxy, _namesrv) = start_proxy(&broker, |adoption| adoption.mode = Mode::Observe).await;
     let mut client = proxy.client().await;
     let at = format!("__STARTDELIVERTIME\u{1}{}\u{2}", START + 60_000);
-    let sends =
-        ["DELAY\u{1}3\u{2}", &at, "TIMER_DELAY_MS\u{1}soon\u{2}", "TIMER_DEL_UNIQKEY\u{1}A\u{2}"];
+    let misspelled = "timer_delay_ms\u{1}5000\u{2}";
+    let sends = [
+        "DELAY\u{1}3\u{2}",
+        &at,
+        misspelled,
+        "TIMER_DELAY_MS\u{1}soon\u{2}",
+        "TIMER_DEL_UNIQKEY\u{1}A\u{2}",
+    ];
     for properties in sends {
         let response = client.call(send_v2("Orders", 0, properties, "x"), 1).await;
         assert!(response.header.code == 0 && !is_from_proxy(&response), "{response:?}");
@@ -59,6 +65,7 @@ async fn observe_mode_relays_everything_and_reports_would_be_outcomes() {
             ["refuse", "unreadable", "0s"],
         ]
     );
+    assert_eq!(observed["observed"][3]["messages"], 2);
     assert_eq!(proxy.metrics.store_pending.get(), 0);
     drop(client);
     proxy.stop().await;

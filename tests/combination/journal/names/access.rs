@@ -5,8 +5,12 @@ use std::fs;
 use super::sender::{named, unnamed, with_expiry};
 use super::{NAME, Test, assert_response};
 use crate::accounts::{Account, Sender, acl_file};
-use crate::journal::A;
-use crate::scenario::{HOUR, Setup};
+use crate::child_guard::{now_ms, poll_until};
+use crate::journal::{A, GROUP};
+use crate::producer::send_request;
+use crate::runner::TIMEOUT;
+use crate::scenario::{HOUR, Kind, Send, Setup};
+use crate::wire::Packet;
 use crate::wire::response::{ILLEGAL, OK};
 
 fn with_acl() -> Test {
@@ -37,6 +41,29 @@ fn whoever_may_publish_may_change_a_name_and_nobody_else() {
     test.sender.credentials = Sender::Partner;
     let second = test.apply(A, "replace");
     test.finish(&[&second]);
+}
+
+#[test]
+fn a_signed_one_way_send_with_a_misspelled_delay_is_held_and_delivered() {
+    for has_account in [false, true] {
+        let mut test = with_acl();
+        use_acl_file(&mut test);
+        if has_account {
+            test.group.use_account(A, Account::Proxy);
+        }
+        test.start(A);
+        let mut messages = [unnamed(0), unnamed(0)];
+        for (message, sender) in messages.iter_mut().zip([Sender::Subscriber, Sender::Publisher]) {
+            message.set("_STARTDELIVERTIME", now_ms() + HOUR);
+            let send = Send::new(Kind::Single, &[]);
+            let request = send_request(GROUP, &send, std::slice::from_ref(message));
+            test.sender.connect(A).unwrap().write(&Packet { flag: 2, ..sender.sign(request) });
+        }
+        let is_held = || (test.metric(A, "store_pending") == 1).then_some(());
+        poll_until(TIMEOUT, || "a pending message".into(), is_held);
+        assert_eq!(test.delivered(), [""; 0]);
+        test.finish(&[&messages[1]]);
+    }
 }
 
 #[test]
