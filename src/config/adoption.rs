@@ -50,9 +50,10 @@ impl Adoption {
         }
     }
 
-    /// Whether `topic` is in scope: it matches `topics` and not `skipped`.
+    /// Whether `topic` is in scope: it matches `topics` and not `skipped`. Only `skipped` respects
+    /// case, so that a wrong case in either list lets no delay through.
     pub fn concerns(&self, topic: &[u8]) -> bool {
-        self.topics.matches(topic) && !self.skipped.matches(topic)
+        self.topics.matches_any_case(topic) && !self.skipped.matches(topic)
     }
 
     /// The flag name and value of each setting, in command-line syntax.

@@ -102,6 +102,8 @@ mod tests {
             ("pay-1=5s,pay-*=off", "pay-2", None),
             ("pay-*=off,pay-1=5s", "pay-1", None),
             ("pay-1=5s", "other", None),
+            ("pay-*=off,1m", "Pay-1", None),
+            ("pay=off,Pay=5s,1m", "Pay", Some(5 * S)),
             ("INST%*=2s,off", "INST%pay", Some(2 * S)),
         ] {
             let parsed: FailoverAfter = text.parse().unwrap();

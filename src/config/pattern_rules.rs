@@ -1,5 +1,6 @@
 //! Flags with a value for each topic or group: `PATTERN=VALUE` entries, and one bare value for all
-//! other names. The first matching pattern applies, and `off` means no value.
+//! other names. The first matching pattern applies, and `off` means no value. A pattern ignores
+//! case, unless the list also has it in another case.
 
 use std::fmt;
 use std::str::FromStr;
@@ -32,7 +33,15 @@ impl<V> PatternRules<V> {
 
     /// The value of the first matching pattern. Ignores the bare value.
     pub(super) fn first_match(&self, name: &[u8]) -> Option<&Option<V>> {
-        self.rules.iter().find(|(pattern, _)| pattern.matches(name)).map(|(_, value)| value)
+        self.rules.get(self.position_of(name)?).map(|(_, value)| value)
+    }
+
+    fn position_of(&self, name: &[u8]) -> Option<usize> {
+        let patterns = || self.rules.iter().map(|(pattern, _)| pattern);
+        patterns().position(|pattern| {
+            pattern.matches_any_case(name)
+                && (pattern.matches(name) || !patterns().any(|it| it.differs_only_in_case(pattern)))
+        })
     }
 
     /// Every value other than `off`.
@@ -46,10 +55,9 @@ impl<V> PatternRules<V> {
 
     /// The patterns that are not the first match of any of these names.
     pub(crate) fn unused_patterns(&self, names: &[&str]) -> Vec<&Pattern> {
-        let patterns = || self.rules.iter().map(|(pattern, _)| pattern).enumerate();
-        let first_match = |name: &&str| patterns().position(|(_, it)| it.matches(name.as_bytes()));
-        let used: Vec<_> = names.iter().filter_map(first_match).collect();
-        patterns().filter(|(at, _)| !used.contains(at)).map(|(_, pattern)| pattern).collect()
+        let used: Vec<_> = names.iter().filter_map(|it| self.position_of(it.as_bytes())).collect();
+        let patterns = self.rules.iter().map(|(pattern, _)| pattern).enumerate();
+        patterns.filter(|(at, _)| !used.contains(at)).map(|(_, pattern)| pattern).collect()
     }
 }
 

@@ -17,6 +17,7 @@ const MAX_TOPIC_LEN: usize = 255;
 pub struct Pattern {
     text: String,
     glob: WildMatch,
+    any_case: WildMatch,
 }
 
 impl Pattern {
@@ -29,12 +30,22 @@ impl Pattern {
                  characters % | - _, with * for any text and ? for one character, as in orders-*"
             )));
         }
-        Ok(Self { text: text.to_owned(), glob: WildMatch::new(text) })
+        let (glob, any_case) = (WildMatch::new(text), WildMatch::new_case_insensitive(text));
+        Ok(Self { text: text.to_owned(), glob, any_case })
     }
 
     /// Whether the entire topic name matches.
     pub fn matches(&self, topic: &[u8]) -> bool {
         self.glob.matches(&String::from_utf8_lossy(topic))
+    }
+
+    /// Like [`Self::matches`], but ignores case.
+    pub(crate) fn matches_any_case(&self, topic: &[u8]) -> bool {
+        self.matches(topic) || self.any_case.matches(&String::from_utf8_lossy(topic))
+    }
+
+    pub(super) fn differs_only_in_case(&self, other: &Self) -> bool {
+        self.text != other.text && self.text.eq_ignore_ascii_case(&other.text)
     }
 }
 
@@ -54,6 +65,11 @@ impl TopicPatterns {
     /// Whether any pattern matches.
     pub fn matches(&self, topic: &[u8]) -> bool {
         self.0.iter().any(|pattern| pattern.matches(topic))
+    }
+
+    /// For a list that would break a promise if it missed a topic.
+    pub(crate) fn matches_any_case(&self, topic: &[u8]) -> bool {
+        self.0.iter().any(|pattern| pattern.matches_any_case(topic))
     }
 }
 

@@ -23,7 +23,7 @@ pub fn is_ordered(send: &Command, patterns: &TopicPatterns, configured: &HashSet
     };
     let properties = send.properties();
     properties.find(SHARDING_KEYS) != [None; 2]
-        || patterns.matches(send.topic())
+        || patterns.matches_any_case(send.topic())
         || configured.contains(send.topic())
 }
 

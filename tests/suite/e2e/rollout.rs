@@ -80,11 +80,17 @@ async fn relays_sends_to_excluded_topics() {
     })
     .await;
     let mut client = proxy.client().await;
-    for (topic, is_held) in [("Orders", true), ("Orders-old", false), ("Mail", false)] {
+    for (topic, is_held) in [
+        ("Orders", true),
+        ("orders", true),
+        ("Orders-old", false),
+        ("Orders-OLD", true),
+        ("Mail", false),
+    ] {
         let response = client.call(send_v2(topic, 0, "DELAY\u{1}3\u{2}", "x"), 1).await;
         assert_eq!(is_from_proxy(&response), is_held, "{topic}");
     }
-    until("one pending message", || proxy.metrics.store_pending.get() == 1).await;
+    until("three pending messages", || proxy.metrics.store_pending.get() == 3).await;
     drop(client);
     proxy.stop().await;
 }

@@ -100,7 +100,7 @@ fn check_topics(report: &CheckReport, settings: &Settings) {
         }
     }
     for topic in entries(adoption.skipped.to_string()).into_iter().filter(is_name) {
-        if !adoption.topics.matches(topic.as_bytes()) {
+        if !adoption.topics.matches_any_case(topic.as_bytes()) {
             report.warn(
                 "--skip-topics",
                 format!("{topic} has no effect: it is not in --hold-topics"),

@@ -16,12 +16,14 @@ pub(crate) struct RolloutArgs {
     #[arg(long, value_name = "MODE", default_value = DEFAULT_MODE, value_parser = one_of(MODES))]
     mode: Mode,
 
-    /// Topics whose delayed messages are held (* matches any text, ? one character). Other topics
-    /// are relayed unchanged, so a 4.x broker ignores their delays, except for delay levels.
+    /// Topics whose delayed messages are held (* matches any text, ? one character; case is
+    /// ignored). Other topics are relayed unchanged, so a 4.x broker ignores their delays, except for
+    /// delay levels.
     #[arg(long, value_name = "PATTERN,...", default_value = DEFAULT_HOLD_TOPICS)]
     hold_topics: TopicPatterns,
 
-    /// Topic patterns to relay unchanged even if they match --hold-topics [default: none].
+    /// Topic patterns to relay unchanged even if they match --hold-topics. Case matters
+    /// [default: none].
     #[arg(long, value_name = "PATTERN,...", hide_default_value = true, default_value = "")]
     skip_topics: TopicPatterns,
 }
