@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::Args;
 use rand::RngExt;
 
@@ -31,6 +31,8 @@ use crate::remoting::send::SendField;
 use crate::timers::export_format::ExportRecord;
 use crate::util::random::new_rng;
 
+const NOT_A_PROXY: &str = "nothing was sent: --namesrv does not respond as a timer proxy, and a \
+    broker would deliver this message at once; use the proxy's --listen address";
 const DEFAULT_BODY: &str = "test message";
 /// The values of `--mode`. A series is requested with `--repeat`.
 const MODES: [NameMode; 3] = [NameMode::Replace, NameMode::Keep, NameMode::Cancel];
@@ -144,8 +146,12 @@ pub(crate) async fn send(options: &SendArgs) -> anyhow::Result<ExitCode> {
         Some(topic) if is_unknown(&producer, topic).await => Some(topic),
         _ => None,
     };
-    let mut try_send = async |record| {
+    let mut try_send = async |record: ExportRecord| {
+        let needs_proxy = options.from.is_none()
+            && (options.name.is_some() || record.due_ms > Some(clock.wall_ms()));
         let prepared = producer.prepare(record, clock.wall_ms()).await?;
+        // After the route lookup, so that this asks the server that has responded to it.
+        ensure!(!needs_proxy || producer.nameservers.is_proxy().await?, NOT_A_PROXY);
         producer.send(prepared, clock.wall_ms()).await
     };
     let mut send = async |record, location: &str| match try_send(record).await {

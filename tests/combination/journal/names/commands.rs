@@ -131,10 +131,25 @@ fn of_two_lines_with_one_name_the_later_send_is_restored() {
 }
 
 #[test]
-fn a_cancel_that_bypasses_the_proxy_fails_and_audit_finds_it() {
+fn send_refuses_to_bypass_the_proxy_with_a_delay_or_a_name() {
     let test = Test::single(&[]);
     let namesrv = format!("--namesrv={}", test.broker.namesrv());
-    let output = test.by_name("send", &["--mode=cancel", &namesrv], 1);
+    let send = ["send", "--topic", TOPIC, &namesrv];
+    for flags in [&["--delay=1h"][..], &["--name=n", "--mode=cancel"], &["--name=n", "--repeat=1h"]]
+    {
+        let output = test.expect_exit(A, &[&send[..], flags].concat(), 1);
+        assert!(output.contains("nothing was sent") && output.contains("--listen"), "{output}");
+    }
+    assert_eq!(test.delivered().len(), 0);
+    assert!(test.expect_exit(A, &send, 0).contains("sent at once"));
+    assert_eq!(test.delivered().len(), 1);
+}
+
+#[test]
+fn a_cancel_that_the_proxy_relays_fails_and_audit_finds_it() {
+    let test = Test::single(&["--mode=observe"]);
+    let namesrv = format!("--namesrv={}", test.broker.namesrv());
+    let output = test.by_name("send", &["--mode=cancel"], 1);
     assert!(output.contains("delivered as an ordinary message"), "{output}");
     let report = test.expect_exit(A, &["audit", TOPIC, &namesrv], 3);
     assert!(report.contains("1 with a name that no proxy applied, including 1 cancel"), "{report}");
