@@ -97,6 +97,7 @@ run_remaining_groups() {
 }
 
 run_extended() {
+    export_jars 5.5.1-broker
     prepare_everything
     build_tests --lib --test suite --test interop --test combination --test conformance
     start_group extended-interop disk --test interop -- --test-threads 2 "${EXTENDED_INTEROP[@]}"
@@ -116,6 +117,7 @@ cargo_test() {
     if needs_only_rust "$@"; then
         claim_target
     else
+        export_jars 5.5.1-broker
         prepare_everything
     fi
     unclaimed cargo test --locked "$@"

@@ -1,5 +1,9 @@
 //! A stock broker with ACL enabled, and clients with valid, invalid or missing signatures.
 
+mod permissions;
+mod site;
+mod whitelists;
+
 use std::process::Command;
 
 use crate::child_guard::{now_ms, poll_until};

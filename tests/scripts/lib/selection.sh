@@ -55,6 +55,8 @@ readonly EXTENDED_SUITE=(
 readonly EXTENDED_INTEROP=(
     # The same feature with another client, broker or certificate.
     _with_other_clients
+    acl::permissions::
+    acl::whitelists::
     bursts::batching_preserves_messages_from_java_4_3_0
     bursts::batching_preserves_messages_from_java_5_3_3
     bursts::batching_preserves_messages_on_broker
