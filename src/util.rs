@@ -7,6 +7,7 @@ pub(crate) mod csv_rows;
 pub(crate) mod database;
 pub(crate) mod line_reader;
 pub mod log_limit;
+pub(crate) mod permissions;
 pub(crate) mod random;
 pub(crate) mod reload;
 pub(crate) mod rounds;

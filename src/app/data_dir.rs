@@ -1,6 +1,6 @@
 //! Opens the store, with diagnostics for the data directory.
 
-use std::fs::metadata;
+use std::fs::{File, metadata};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -18,7 +18,22 @@ use crate::dispatch::attempt_bound::{AttemptBound, last_write_lead_ms};
 use crate::journal::JournalSetup;
 use crate::metrics::Metrics;
 use crate::store::{DirectoryState, OpenError, Opening, Options, Store};
+use crate::util::permissions::close_to_others;
 use crate::util::shell::ShellCommand;
+
+/// Releases up to 0.6.0 created these with the umask of their caller.
+const SUBDIRECTORIES: [&str; 10] = [
+    "cancelled",
+    "expired",
+    "far",
+    "handoffs",
+    "history",
+    "journal",
+    "keys",
+    "peer-files",
+    "timerlog",
+    "undecided-commits",
+];
 
 impl App {
     /// Fails as a start would if the directory cannot be opened, but changes nothing.
@@ -54,10 +69,20 @@ pub(super) fn open_store(
     let opening = Store::open(options, Arc::clone(clock), metrics, replicator)
         .map_err(|err| explain_open_error(err, &settings.data_dir))?;
     log_location(&settings.data_dir, is_new);
+    close_subdirectories(&settings.data_dir);
     report_damaged_state_files(&settings.data_dir, metrics)?;
     let store = opening.store.clone();
     let attempts = AttemptBound::load(&settings.data_dir, lead_ms, store, Arc::clone(clock))?;
     Ok((opening, Arc::new(attempts)))
+}
+
+/// The directory itself keeps its mode, because it may have other uses.
+fn close_subdirectories(dir: &Path) {
+    for path in SUBDIRECTORIES.map(|name| dir.join(name)).iter().filter(|it| it.is_dir()) {
+        if let Err(err) = File::open(path).and_then(|it| close_to_others(&it)) {
+            tracing::warn!(dir = %path.display(), %err, "cannot make the directory private");
+        }
+    }
 }
 
 /// Reports all damaged state files at startup, even those that are repaired or only read later.

@@ -17,10 +17,12 @@ use crate::cli::commands::{admin, audit, check, generate, inspect, send, transfe
 use crate::clock::SystemClock;
 use crate::config::tls::Identity;
 use crate::config::{LogFormat, Settings};
+use crate::util::permissions;
 use crate::{app, bench, logging};
 
 /// Runs the program with the process's arguments and environment. Installs the global logger.
 pub fn main() -> ExitCode {
+    permissions::create_only_private_files();
     let code = parse_and_run().unwrap_or_else(|error| {
         if let Some(usage) = error.downcast_ref::<clap::Error>() {
             // If the terminal is closed, the error cannot be reported anywhere.

@@ -8,6 +8,7 @@ mod takeover;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Read, Write, stdin, stdout};
+use std::os::fd::AsFd;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -32,6 +33,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::times::{parse_time, stamp};
 use crate::timers::export_format::ExportEntry;
 use crate::util::line_reader::LineReader;
+use crate::util::permissions::close_to_others;
 use crate::util::text::plural;
 
 /// How long to wait for a handoff in doubt to be resolved.
@@ -126,6 +128,11 @@ async fn hand_off(
 async fn export(proxy: &AdminOptions, mut selection: SelectionQuery) -> anyhow::Result<ExitCode> {
     if stdout().is_terminal() {
         bail!("export writes to stdout; redirect it to a file, as in export > timers.jsonl");
+    }
+    // The shell has created the file. Some file systems have no modes, and the export is still due.
+    let output = stdout().as_fd().try_clone_to_owned().map(File::from);
+    if let Err(err) = output.and_then(|file| close_to_others(&file)) {
+        note!("note: other users can read the output, whose mode cannot be changed: {err}");
     }
     let (mut out, mut progress) = (BufWriter::new(stdout().lock()), TransferProgress::new());
     let now_ms = SystemClock::new().wall_ms();

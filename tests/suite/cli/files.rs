@@ -1,10 +1,34 @@
 //! Where the proxy and its package keep messages, and who can read them.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::ENV_PREFIX;
 use super::host::{Host, expect};
+
+fn mode(path: &Path) -> u32 {
+    path.metadata().map_or(0, |it| it.permissions().mode() & 0o777)
+}
+
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+}
+
+/// The files and directories below `dir` that are open to anyone but their owner.
+fn shared_below(dir: &Path) -> Vec<PathBuf> {
+    let mut shared = Vec::new();
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            shared.extend(shared_below(&path));
+        }
+        if mode(&path) & 0o077 != 0 {
+            shared.push(path);
+        }
+    }
+    shared
+}
 
 #[test]
 fn a_purge_removes_the_data_directory_only_if_it_is_empty() {
@@ -52,4 +76,35 @@ fn a_data_directory_with_shell_syntax_is_refused() {
     for dir in ["ann's timers", "timers~1", existing.to_str().unwrap()] {
         serve(dir, 1, "--admin-token-file: missing");
     }
+}
+
+#[test]
+fn the_proxy_and_an_export_leave_only_private_files_under_any_umask() {
+    let host = Host::new();
+    let (data, script) = (host.path("data"), host.path("script"));
+    fs::create_dir(&data).unwrap();
+    let mut proxy = host.start();
+    proxy.stop();
+    // As an earlier release has left them.
+    let directories = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path());
+    directories.filter(|it| it.is_dir()).for_each(|it| set_mode(&it, 0o755));
+    assert!(shared_below(&data).len() >= 3);
+
+    // A child writes it, because a file that a concurrent fork keeps open cannot be executed.
+    let scripts = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    host.write("script", format!("#!/bin/sh\numask 0\nexec '{}' \"$@\"\n", crate::BINARY));
+    proxy.settings.binary = scripts.path().join("proxy");
+    expect(Command::new("install").arg(script).arg(&proxy.settings.binary), 0, "");
+    proxy.start_again();
+    proxy.settle();
+    host.expect("send --topic Orders --delay 1h --keys order-7", 0, "held until");
+    for (before, after) in [(0o666, 0o600), (0o640, 0o640)] {
+        let backup = host.path("backup");
+        let file = fs::File::create(&backup).unwrap();
+        set_mode(&backup, before);
+        expect(host.command("export").stdout(file), 0, "");
+        assert_eq!(mode(&backup), after);
+    }
+    proxy.stop();
+    assert_eq!(shared_below(&data), [] as [PathBuf; 0]);
 }
