@@ -138,6 +138,7 @@ pub(crate) fn read_client_token(file: &Path) -> Result<String, Invalid> {
 
 fn read(file: &Path) -> Result<Vec<Token>, Invalid> {
     let text = read_text(file, MAX_FILE_BYTES)?;
+    reload::warn_if_world_readable(file);
     parse(&text).map_err(|why| Invalid(format!("{}: {why}", file.display())))
 }
 

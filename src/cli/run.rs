@@ -50,6 +50,7 @@ fn parse_and_run() -> anyhow::Result<ExitCode> {
             let settings = invocation.settings(*args)?;
             let signals = app::Signals::listen()?;
             log_effective_config(&settings, sources);
+            permissions::check_secret_files(&settings)?;
             app::run_until(signals, settings, Arc::new(SystemClock::new())).await
         }),
         Command::Inspect(args) => inspect::inspect(&args.dir),

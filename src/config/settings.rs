@@ -1,7 +1,7 @@
 //! The complete configuration of `serve`.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::acl::AclSettings;
@@ -68,6 +68,8 @@ pub struct Settings {
     pub admin: SocketAddr,
     /// The token file for admin API authentication.
     pub admin_token_file: Option<PathBuf>,
+    /// Whether every user may be able to read the files with tokens and keys.
+    pub(crate) accepts_readable_secrets: bool,
     /// The admin addresses (`HOST:PORT`) of the proxies that admin requests are forwarded to.
     pub peers: Vec<String>,
     /// Whether routes name a ready peer instead of this proxy.
@@ -123,6 +125,7 @@ impl Settings {
             adopt_store: false,
             admin: address(DEFAULT_ADMIN)?,
             admin_token_file: None,
+            accepts_readable_secrets: false,
             peers: Vec::new(),
             routes_to_peer: false,
             external: None,
@@ -144,6 +147,18 @@ impl Settings {
     pub(crate) fn own_levels(&self) -> Option<&[i64]> {
         let levels = &self.policy.delay_levels_ms;
         (self.has_own_levels || *levels != Policy::default().delay_levels_ms).then_some(levels)
+    }
+
+    /// The files with tokens and keys, and their flags.
+    pub(crate) fn secret_files(&self) -> Vec<(&'static str, &Path)> {
+        let files = [
+            ("--admin-token-file", self.admin_token_file.as_ref()),
+            ("--secret-key-file", self.acl.own.as_ref().map(|(_, file)| file)),
+            ("--journal-old-secrets", self.journal.old_secrets_file.as_ref()),
+            ("--tls-key", self.tls.own.as_ref().map(|it| &it.key)),
+            ("--upstream-tls-key", self.tls.to_brokers.as_ref().map(|it| &it.key)),
+        ];
+        files.into_iter().filter_map(|(flag, file)| Some((flag, file?.as_path()))).collect()
     }
 
     /// Rejects conflicting settings.
@@ -264,6 +279,7 @@ impl Settings {
             ("adopt-store", self.adopt_store.to_string()),
             ("admin", self.admin.to_string()),
             ("admin-token-file", token_file.unwrap_or_default()),
+            ("accept-readable-secrets", self.accepts_readable_secrets.to_string()),
             ("peers", self.peers.join(",")),
             ("route-to-peer", self.routes_to_peer.to_string()),
             ("max-frame", Bytes(self.max_frame).to_string()),

@@ -1,7 +1,6 @@
 //! A value loaded from files and reloaded when they change: certificates, accounts, tokens.
 
 use std::fmt;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
@@ -11,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::permissions::is_world_readable;
 use super::text_file::{decode_lines, read_limited};
 use crate::config::Invalid;
 
@@ -24,10 +24,10 @@ pub(crate) fn read_text(path: &Path, max_bytes: u64) -> Result<String, Invalid> 
     text.map_err(|err| Invalid(format!("{}: {err}", path.display())))
 }
 
-/// Logs a warning if every user on this machine can read a secret file.
+/// Logs a warning if every user on this machine can read a secret file. A start refuses such a
+/// file, but a reload must not: it may revoke a secret.
 pub(crate) fn warn_if_world_readable(path: &Path) {
-    let mode = path.metadata().map_or(0, |meta| meta.permissions().mode());
-    if mode & 0o004 != 0 {
+    if is_world_readable(path) {
         let remedy = "give it the proxy's group, and run chmod 640";
         tracing::warn!(file = %path.display(), "secret file is world-readable; {remedy}");
     }

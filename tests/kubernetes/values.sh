@@ -15,6 +15,7 @@ test_typed_values() {
     expect '"serviceAccountName": "default"'
     mapfile -t variables < <(jq -r '.spec.template.spec.containers[0].env[] | select(.value) | "\(.name)=\(.value)"' "$OUTPUT" | tr -d '()$')
     echo "operators full $(openssl rand -hex 16)" >"$WORK/tokens"
+    chmod 600 "$WORK/tokens"
     exec {stdout}< <(exec env "${variables[@]}" "$IMAGE_ROOT/usr/bin/$NAME" serve --advertise 10.0.0.1 --peers 127.0.0.1:3 \
         --data-dir "$WORK/typed" --admin-token-file "$WORK/tokens" 2>"$OUTPUT")
     pid=$!

@@ -77,7 +77,7 @@ test_security() {
     shell 'openssl s_client -connect 127.0.0.1:9877 -CAfile proxy.pem -verify_ip 10.0.0.7 -verify_return_error'
 
     start_cluster_with_acl
-    shell "mkdir /etc/rocketmq; cp -r $WORK/acl/conf /etc/rocketmq; echo secret-of-the-proxy >/etc/rocketmq/timer-proxy.secret"
+    shell "mkdir /etc/rocketmq; cp -r $WORK/acl/conf /etc/rocketmq; umask 077; echo secret-of-the-proxy >/etc/rocketmq/timer-proxy.secret"
     serve guide/acl.md 'serve' 9876 9886
     shell "! $NAME send --topic Orders --delay 30m"
     expect accessKey
@@ -88,6 +88,7 @@ test_peers() {
     local token=token-of-the-shop
     take guide/acl.md 'full TOKEN' TOKEN token-of-the-support TOKEN token-of-the-operators TOKEN $token |
         tee "$WORK"/10.0.0.{7,8}/home/tokens >/dev/null
+    chmod 600 "$WORK"/10.0.0.{7,8}/home/tokens
     shell "echo ROCKETMQ_TIMER_PROXY_ADMIN_TOKEN_FILE=\$PWD/tokens >>/etc/default/$NAME"
     HOST=10.0.0.8 start_proxy "$NAME serve --admin 0.0.0.0:9878 --peers 10.0.0.7:9878 --admin-token-file tokens $OTHER_FLAGS"
     serve guide/multiple-proxies.md 'serve' ... "$OTHER_FLAGS"

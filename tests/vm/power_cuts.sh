@@ -61,6 +61,7 @@ test_power_cuts() {
     local cut
     cd "$WORK" || return
     echo "operators full $(openssl rand -hex 16)" >tokens
+    chmod 600 tokens
     share_files proxies "$(command -v "$NAME")" tokens
     touch "${STORES[@]/%/.ledger}"
     truncate -s 8G "${STORES[@]/%/.img}"

@@ -32,6 +32,7 @@ use crate::upstream::UpstreamError;
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
+use crate::util::permissions::check_secret_files;
 use crate::util::text::plural;
 
 /// The number of connections per peer address, to detect a load balancer.
@@ -117,6 +118,7 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     service_unit::check(report, sources);
     unused_settings::check_combinations(report, settings, sources);
 
+    report.require("files", check_secret_files(settings));
     let loaded = report.with_logged_warnings("files", || App::load_credentials(settings));
     let tokens = report.require("tokens", loaded.tokens).flatten();
     let acl = report.require("accounts", loaded.acl).unwrap_or_default();

@@ -290,6 +290,11 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "FILE")]
     admin_token_file: Option<PathBuf>,
 
+    /// Start even if every user can read a file with tokens or a key. The container image sets
+    /// this, because it has no other users.
+    #[arg(long, value_name = "BOOL")]
+    accept_readable_secrets: bool,
+
     /// Admin addresses of the cluster's other proxies, or one DNS name that resolves to all of
     /// them. Lookups, cancels and other admin requests then cover all proxies [default: none].
     #[arg(
@@ -390,6 +395,7 @@ impl ServeArgs {
             adopt_store: self.adopt_store,
             admin: self.admin,
             admin_token_file: self.admin_token_file,
+            accepts_readable_secrets: self.accept_readable_secrets,
             peers: self.peers.unwrap_or_default(),
             routes_to_peer: self.route_to_peer,
             external: None,

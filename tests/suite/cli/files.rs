@@ -108,3 +108,32 @@ fn the_proxy_and_an_export_leave_only_private_files_under_any_umask() {
     proxy.stop();
     assert_eq!(shared_below(&data), [] as [PathBuf; 0]);
 }
+
+#[test]
+fn a_secret_that_every_user_can_read_prevents_a_start() {
+    let host = Host::with_tokens();
+    let tokens = host.path("tokens");
+    set_mode(&tokens, 0o644);
+    host.expect("check", 0, "0 failures");
+    set_mode(&host.path(""), 0o755);
+    host.expect("check", 1, "bad   files: every user can read --admin-token-file");
+    host.expect("check --accept-readable-secrets", 0, "0 failures");
+    host.expect("serve --data-dir=/dev/null/x", 1, "run `chmod 600 ");
+    set_mode(&tokens, 0o640);
+    host.expect("check", 0, "0 failures");
+
+    host.write("key", "secret");
+    set_mode(&host.path("key"), 0o444);
+    for (others, flag) in [
+        ("--access-key=timer-proxy", "--secret-key-file"),
+        (
+            "--journal --name=a --access-key=timer-proxy --secret-key-file=tokens",
+            "--journal-old-secrets",
+        ),
+        ("--tls=required --tls-cert=cert", "--tls-key"),
+        ("--upstream-tls=unverified --upstream-tls-cert=cert", "--upstream-tls-key"),
+    ] {
+        let serve = format!("serve --data-dir=/dev/null/x {others} {flag}=key");
+        host.expect(&serve, 1, &format!("every user can read {flag} key"));
+    }
+}

@@ -1,5 +1,7 @@
 //! A proxy's host: a directory with a settings file, in front of a scripted cluster.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -29,6 +31,8 @@ impl Host {
         let namesrv = runtime.block_on(Routes::single(&broker.address()).serve());
         let upstream = namesrv.address();
         let host = Self { dir: tempfile::tempdir().unwrap(), namesrv, broker, runtime, upstream };
+        // It gets the secrets.
+        std::fs::set_permissions(&host.dir, Permissions::from_mode(0o700)).unwrap();
         host.write("settings", "");
         host.set("NAMESRV", &host.namesrv.address());
         host.set_path("DATA_DIR", "data");

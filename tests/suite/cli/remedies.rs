@@ -106,11 +106,10 @@ fn the_service_user_can_start_after_the_remedies_for_permissions() {
     let secret = host.path("secret");
     fs::set_permissions(host.path(""), Permissions::from_mode(0o755)).unwrap();
     fs::set_permissions(&secret, Permissions::from_mode(0o644)).unwrap();
-    let settings = Settings::new(script, host.namesrv.address(), &host.path("")).flags(&[
-        "--access-key=timer-proxy",
-        "--secret-key-file",
-        secret.to_str().unwrap(),
-    ]);
+    let mut settings = Settings::new(script, host.namesrv.address(), &host.path(""))
+        .flags(&["--access-key=timer-proxy"]);
+    // As a flag, the tests' support would make the file private.
+    settings.env.push(("ROCKETMQ_TIMER_PROXY_SECRET_KEY_FILE", secret.into()));
     let start = || {
         fs::write(&settings.log, "").unwrap();
         ProxyProcess::try_start(settings.clone()).map(|proxy| proxy.log())
@@ -119,14 +118,12 @@ fn the_service_user_can_start_after_the_remedies_for_permissions() {
         let line = log.split('`').find(|it| it.starts_with(command)).expect(&log);
         expect(Command::new("sh").args(["-c", line]), 0, "");
     };
+    let refusal = start().unwrap_err();
+    follow(refusal.clone(), "chgrp");
+    follow(refusal, "chmod 640");
     follow(start().unwrap_err(), "install -d");
     start().unwrap();
     expect(Command::new("chown").args(["-R", "0"]).arg(&settings.data_dir), 0, "");
     follow(start().unwrap_err(), "chown -R");
-
-    let log = start().unwrap();
-    assert!(log.contains("give it the proxy's group, and run chmod 640"), "{log}");
-    std::os::unix::fs::chown(&secret, None, Some(USER)).unwrap();
-    fs::set_permissions(&secret, Permissions::from_mode(0o640)).unwrap();
     assert!(!start().unwrap().contains("world-readable"));
 }

@@ -62,13 +62,12 @@ fn check_shows_each_schedule_and_warns_of_unused_patterns_and_a_missing_journal(
     let output = super::text(&host.command("check --journal --name=a").output().unwrap().stdout);
     assert!(output.contains("retries of pay") && !output.contains(NO_JOURNAL), "{output}");
 
-    let dir = tempfile::tempdir().unwrap();
     let accounts = "accounts: [{accessKey: timer-proxy, secretKey: secret-of-the-proxy, \
                     defaultTopicPerm: PUB, defaultGroupPerm: SUB, groupPerms: [sms-1=PUB|SUB]}]";
-    std::fs::write(dir.path().join("plain_acl.yml"), accounts).unwrap();
-    std::fs::write(dir.path().join("secret"), "secret-of-the-proxy").unwrap();
+    host.write("plain_acl.yml", accounts);
+    host.write("secret", "secret-of-the-proxy");
     let mut check = host.command("check --acl=file --access-key=timer-proxy");
-    check.arg("--acl-dir").arg(dir.path()).arg("--secret-key-file").arg(dir.path().join("secret"));
+    check.args(["--acl-dir=.", "--secret-key-file=secret"]);
     let output = super::text(&check.output().unwrap().stdout);
     assert!(output.contains("--access-key needs PUB|SUB on the group pay\n"), "{output}");
     assert!(output.contains("ok    retries of sms-1: 5s"), "{output}");

@@ -1,6 +1,8 @@
 //! How a proxy is started: its binary, flags, directory and ports.
 
 use std::ffi::OsString;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -14,6 +16,15 @@ const ANY_PORT: &str = "127.0.0.1:0";
 const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
 /// `.cargo/config.toml` sets it.
 const SLOWDOWN_VARIABLE: &str = "ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN";
+
+/// The proxy does not start if every user can read one of their files.
+const SECRET_FLAGS: [&str; 5] = [
+    "--admin-token-file",
+    "--secret-key-file",
+    "--journal-old-secrets",
+    "--tls-key",
+    "--upstream-tls-key",
+];
 
 /// Options for starting a proxy.
 #[derive(Debug, Clone)]
@@ -85,11 +96,22 @@ impl Settings {
         self
     }
 
+    fn value_of(&self, flag: &str) -> Option<&str> {
+        let mut words = self.flags.iter().flat_map(|flag| flag.splitn(2, '='));
+        words.find(|word| *word == flag)?;
+        words.next()
+    }
+
+    fn make_secrets_private(&self) {
+        let files = SECRET_FLAGS.iter().filter_map(|flag| self.value_of(flag));
+        for file in files.filter(|file| Path::new(file).is_file()) {
+            std::fs::set_permissions(file, Permissions::from_mode(0o600)).unwrap();
+        }
+    }
+
     /// The first token in `--admin-token-file` that may read the status.
     pub(super) fn admin_token(&self) -> Option<String> {
-        let mut words = self.flags.iter().flat_map(|flag| flag.splitn(2, '='));
-        words.find(|word| *word == "--admin-token-file")?;
-        let tokens = std::fs::read_to_string(words.next()?).ok()?;
+        let tokens = std::fs::read_to_string(self.value_of("--admin-token-file")?).ok()?;
         tokens.lines().find_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
             [_, "read" | "full", token] => Some(token.to_owned()),
             _ => None,
@@ -152,6 +174,7 @@ impl Settings {
 
     /// Builds the command, removing inherited environment variables that would affect the proxy.
     pub fn command(&self) -> Command {
+        self.make_secrets_private();
         let mut command = Command::new(&self.binary);
         if let Some(limit) = self.open_files {
             command = Command::new("sh");

@@ -120,6 +120,9 @@ impl Deployment {
     }
 
     pub(super) fn start(&mut self, side: Side) {
+        // It has the secrets.
+        let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+        fs::set_permissions(self.dir.path(), private).unwrap();
         let member = |side: &Side| format!("{}={}", NAMES[*side], self.network.proxy(*side));
         let group: Vec<_> = self.members.iter().map(member).collect();
         let command = format!(
