@@ -55,6 +55,7 @@ use crate::session::local_requests::LocalRequests;
 use crate::shutdown::{Stop, Stopping};
 use crate::store::{Notice, OpenError, Opening, Recovery, Store};
 use crate::task::JoinSetExt;
+use crate::upstream::broker_clock::Clocks;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::util::budget::Budget;
 
@@ -132,7 +133,9 @@ type NameServerPorts = Vec<(TcpListener, watch::Sender<ClientRouting>)>;
 /// Dependencies shared by the tasks.
 struct AppContext {
     settings: Settings,
+    /// The same as `clocks.own`.
     clock: Arc<dyn Clock>,
+    clocks: Arc<Clocks>,
     metrics: Metrics,
     store: Store,
     readiness: Readiness,
@@ -151,6 +154,12 @@ impl App {
     /// recovery, unless a used directory has no record of its cluster or the journal is being
     /// turned on; see [`App::ready`].
     pub async fn start(settings: Settings, clock: Arc<dyn Clock>) -> anyhow::Result<Self> {
+        let clocks = Clocks::new(clock, settings.trusts_clock);
+        Self::start_with(settings, clocks).await
+    }
+
+    async fn start_with(settings: Settings, clocks: Arc<Clocks>) -> anyhow::Result<Self> {
+        let clock = Arc::clone(&clocks.own);
         frame::set_max_frame_size(settings.max_frame);
         raise_open_file_limit();
         let credentials = AppCredentials::read(&settings)?;
@@ -181,6 +190,7 @@ impl App {
         )?;
         let mut context = AppContext {
             clock,
+            clocks,
             metrics: metrics.clone(),
             store,
             readiness,

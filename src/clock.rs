@@ -3,6 +3,8 @@
 //! No other module reads a clock. Tests use [`ManualClock`] to skip hours instantly and to simulate
 //! wall clock steps.
 
+pub(crate) mod steady;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

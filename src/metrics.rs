@@ -313,7 +313,8 @@ metric_table! {
         /// is full or shutting down), `refused` (the broker rejects the message, which is retried
         /// slowly and then parked), `code` (unknown response code), `queue` (the queue no longer
         /// exists; another is used), `batch` (the broker rejected a batch; its messages are sent
-        /// individually), `clock` (not sent, because the local clock was set back).
+        /// individually), `clock` (not sent, because the local clock was set back or is ahead of
+        /// the broker's).
         pub dispatch_retries: ByWhy = zeroed(&[&why::RETRIED]),
         /// Due messages not yet confirmed by a broker, including parked ones but not those spilled
         /// to disk. If it stays above 0 for minutes, a broker is down or slow.

@@ -73,6 +73,7 @@ use crate::remoting::route::BrokerId;
 use crate::session::local_requests::LocalRequests;
 use crate::shutdown::Stopping;
 use crate::store::{Hold, HoldCallback, HoldError, LaneKey, Outcome, Store};
+use crate::upstream::broker_clock::Clocks;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster_binding::ClusterBinding;
 use crate::upstream::order::OrderTopics;
@@ -139,6 +140,7 @@ pub struct SessionShared {
 pub(crate) struct SessionParts {
     /// Provides the arrival time of messages.
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) clocks: Arc<Clocks>,
     /// The delay policy.
     pub(crate) policy: Policy,
     /// Topics with an order configuration.

@@ -5,6 +5,7 @@
 
 mod advertise;
 mod brokers;
+mod clock_monitor;
 mod findings;
 mod monitor;
 mod peers;
@@ -12,6 +13,7 @@ mod proxy_stats;
 
 pub(crate) use self::advertise::AdvertiseCheck;
 pub(crate) use self::brokers::{check_broker_flags, check_clock};
+pub(crate) use self::clock_monitor::ClockMonitor;
 pub(crate) use self::findings::{Finding, REQUEST_TIMEOUT, Verdict};
 pub(crate) use self::monitor::SetupMonitor;
 pub(crate) use self::peers::PeerCheck;

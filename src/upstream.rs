@@ -3,6 +3,7 @@
 pub(crate) mod acl_probe;
 pub(crate) mod address_server;
 pub(crate) mod broker_check;
+pub(crate) mod broker_clock;
 pub(crate) mod broker_config;
 pub(crate) mod broker_list;
 pub(crate) mod broker_metadata;

@@ -355,6 +355,14 @@ groups:
           description: >-
             `rocketmq-timer-proxy status` names them, and `check` gives a full report.
           affects: *affects
+      - alert: TimerProxyClock
+        expr: rocketmq_timer_proxy:cause{code=~"clock-jumped|clock-ahead"}
+        for: 2m
+        annotations:
+          summary: "{{ $labels.instance }}: its clock disagrees with a broker's"
+          description: >-
+            Correct the clock that is wrong. `rocketmq-timer-proxy status` shows the difference.
+          affects: *affects
       - alert: TimerProxySettings
         expr: rocketmq_timer_proxy:cause{code="settings"}
         for: 5m

@@ -46,6 +46,7 @@ use crate::peers::Peers;
 use crate::shutdown::Stopping;
 use crate::store::{LookupError, TopicCount};
 use crate::timers::{TimerService, text};
+use crate::upstream::broker_clock::Clocks;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
@@ -78,6 +79,7 @@ pub(crate) struct StatusService {
     pub(crate) request_gate: Arc<RequestGate>,
     /// What the checks of the settings have found.
     pub(crate) setup_conditions: watch::Receiver<Vec<Condition>>,
+    pub(crate) clocks: Arc<Clocks>,
     pub(crate) health_history: Mutex<HealthHistory>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) readiness: Readiness,

@@ -24,7 +24,7 @@ use crate::disk::state_file::LoadError;
 use crate::dispatch::renames::{RenameDetector, RenameParts};
 use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
 use crate::namesrv::endpoints::{Endpoints, join_host_port};
-use crate::setup::SetupMonitor;
+use crate::setup::{ClockMonitor, SetupMonitor};
 use crate::task::JoinSetExt;
 use crate::transfer::{Evacuator, ExpiredMessages, Importer, Reassigner, SavedFiles};
 use crate::upstream::discovery_groups::ProxyId;
@@ -57,6 +57,7 @@ impl App {
             client_problems: Arc::clone(&self.sessions.problems),
             request_gate: Arc::clone(&self.sessions.request_gate),
             setup_conditions: shared.setup_conditions.subscribe(),
+            clocks: Arc::clone(&context.clocks),
             health_history: Default::default(),
             peers: Arc::clone(&peers),
             readiness: context.readiness.clone(),
@@ -201,13 +202,15 @@ impl App {
             condition,
         };
         self.tasks.spawn_long_lived(shared_topics.run().map(Ok));
+        let (clocks, brokers) = (Arc::clone(&context.clocks), Arc::clone(&context.brokers));
+        self.tasks.spawn_long_lived(ClockMonitor { clocks, brokers }.run().map(Ok));
         let monitor = SetupMonitor {
             shared_topic,
             settings: context.settings.clone(),
             listen_port: self.namesrv.port(),
             endpoints,
             brokers: Arc::clone(&context.brokers),
-            clock: Arc::clone(&context.clock),
+            clocks: Arc::clone(&context.clocks),
             tokens: context.credentials.tokens.clone(),
             verifier: Arc::clone(&context.services.peers.verifier),
             conditions: context.services.setup_conditions.clone(),

@@ -15,13 +15,15 @@ use crate::dispatch::dispatcher;
 use crate::dispatch::startup_gate::StartupGate;
 use crate::session::SessionShared;
 use crate::shutdown::Stopping;
+use crate::upstream::broker_clock::Clocks;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
 use crate::util::budget::Budget;
 
-/// The services of a proxy that has the default settings, and its own table of delay levels.
+/// The services of a proxy that has the default settings, its own table of delay levels, and a
+/// clock that it trusts.
 pub struct Fixture(AppContext);
 
 impl Fixture {
@@ -56,6 +58,7 @@ impl Fixture {
         )?;
         Ok(Self(AppContext {
             settings,
+            clocks: Clocks::new(Arc::clone(&clock), true),
             clock,
             metrics,
             store,
@@ -71,11 +74,12 @@ impl Fixture {
         }))
     }
 
-    /// They allow delivery attempts up to the wall time of the fixture's clock.
-    pub fn dispatch_services(&self) -> anyhow::Result<dispatcher::Services> {
+    /// They deliver by `clock`, and allow attempts up to the wall time of the fixture's clock.
+    pub fn dispatch_services(&self, clock: Arc<dyn Clock>) -> anyhow::Result<dispatcher::Services> {
         let mut tasks = JoinSet::new();
         let requests = self.0.session_parts(&mut tasks)?.requests;
-        Ok(self.0.dispatch_services(&requests, StartupGate::default(), &mut tasks))
+        let services = self.0.dispatch_services(&requests, StartupGate::default(), &mut tasks);
+        Ok(dispatcher::Services { clocks: Clocks::new(clock, true), ..services })
     }
 
     /// No broker's configuration is read, so these sessions relay, but hold nothing.

@@ -138,6 +138,7 @@ impl AppContext {
         tasks.spawn_long_lived(order_refresh.map(Ok));
         let requests = Arc::new(self.local_requests(ordered.clone()));
         Ok(SessionParts {
+            clocks: Arc::clone(&self.clocks),
             clock: Arc::clone(&self.clock),
             policy: self.settings.policy.clone(),
             ordered,
@@ -179,6 +180,7 @@ impl AppContext {
         let (quotas, flag) = (Arc::clone(overrides), self.settings.max_pending.clone());
         let parts = LocalRequestParts {
             store: store.clone(),
+            clocks: Arc::clone(&self.clocks),
             clock: Arc::clone(&self.clock),
             policy: self.settings.policy.clone(),
             retry_delays: self.settings.retry_delays.clone(),
@@ -232,6 +234,7 @@ impl AppContext {
         });
         dispatcher::Services {
             checks: SendChecks { expirer: expiry.clone(), series },
+            clocks: Arc::clone(&self.clocks),
             parked_lanes,
             without_acl: self.brokers.without_acl(),
             new_topics: self.brokers.new_topics.clone(),

@@ -21,9 +21,13 @@ use crate::net::tls::ClientAcceptor;
 use crate::task::spawn_boxed;
 
 /// Runs the proxy with its clock set ahead.
-pub(crate) async fn run_proxy(settings: Settings, clock_offset: Duration) -> anyhow::Result<()> {
+pub(crate) async fn run_proxy(
+    mut settings: Settings,
+    clock_offset: Duration,
+) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     let offset_ms = millis(clock_offset);
+    settings.trusts_clock |= offset_ms != 0;
     app::run(settings, Arc::new(Shifted { offset_ms, inner: SystemClock::new() })).await
 }
 

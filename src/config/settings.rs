@@ -90,6 +90,8 @@ pub struct Settings {
     pub(crate) expire_after: TopicDurations,
     pub(crate) retry_delays: RetryDelays,
     pub(crate) max_pending: MaxPending,
+    /// Whether the machine's clock is followed without a comparison with the brokers'.
+    pub trusts_clock: bool,
     pub(crate) log_format: LogFormat,
     /// Whether the level table was given, even if it equals the default.
     pub(crate) has_own_levels: bool,
@@ -138,6 +140,7 @@ impl Settings {
             expire_after: TopicDurations::off(),
             retry_delays: RetryDelays::all(None),
             max_pending: MaxPending::all(None),
+            trusts_clock: false,
             log_format: LogFormat::Text,
             has_own_levels: false,
         })
@@ -286,6 +289,7 @@ impl Settings {
             ("expire-after", self.expire_after.to_string()),
             ("retry-delays", self.retry_delays.to_string()),
             ("max-pending", self.max_pending.to_string()),
+            ("trust-clock", self.trusts_clock.to_string()),
             ("log-format", name_in(&LOG_FORMATS, self.log_format)),
         ];
         flags.extend(ExternalListener::flags(self.external.as_ref()));

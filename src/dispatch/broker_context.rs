@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::send_checks::SendChecks;
-use crate::clock::Clock;
 use crate::metrics::ByWhy;
 use crate::shutdown::Stopping;
+use crate::upstream::broker_clock::BrokerClock;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
 
@@ -14,7 +14,7 @@ pub(super) struct BrokerContext<S> {
     pub(super) source: S,
     pub(super) cluster: Cluster,
     pub(super) pool: Pool,
-    pub(super) clock: Arc<dyn Clock>,
+    pub(super) clock: Arc<BrokerClock>,
     pub(super) retries: ByWhy,
     pub(super) checks: Arc<SendChecks>,
     pub(super) stopping: Stopping,

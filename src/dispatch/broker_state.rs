@@ -10,6 +10,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::admin_handle;
 use super::flow_control::FlowControl;
 use super::send_attempt::SendJob;
+use crate::clock::Clock;
 use crate::store::{LaneId, LaneKey};
 
 /// Minimum interval between failure warnings for a flapping broker.
@@ -22,6 +23,8 @@ pub(super) struct DispatchBroker {
     pub(super) name: String,
     /// The master's address when the cluster last changed.
     pub(super) master: Option<String>,
+    /// The time by which its messages are due.
+    pub(super) clock: Arc<dyn Clock>,
     jobs: UnboundedSender<Vec<SendJob>>,
     /// Number of jobs owned by the broker's worker.
     pub(super) in_flight: usize,
@@ -52,10 +55,15 @@ struct Outage {
 }
 
 impl DispatchBroker {
-    pub(super) fn new(name: String, jobs: UnboundedSender<Vec<SendJob>>) -> Self {
+    pub(super) fn new(
+        name: String,
+        clock: Arc<dyn Clock>,
+        jobs: UnboundedSender<Vec<SendJob>>,
+    ) -> Self {
         Self {
             name,
             master: None,
+            clock,
             jobs,
             in_flight: 0,
             ready: VecDeque::new(),
@@ -143,12 +151,13 @@ impl DispatchBroker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock::ManualClock;
 
     #[test]
     fn recovery_of_unreachable_broker_is_reported_once() {
         const S: Duration = Duration::from_secs(1);
         let (jobs, _) = tokio::sync::mpsc::unbounded_channel();
-        let mut broker = DispatchBroker::new("a".to_owned(), jobs);
+        let mut broker = DispatchBroker::new("a".to_owned(), Arc::new(ManualClock::new(0)), jobs);
         assert!(!broker.on_response(S));
         broker.on_failure(false, "busy", S);
         assert!(!broker.on_response(2 * S));
@@ -162,7 +171,7 @@ mod tests {
     #[test]
     fn flapping_broker_warnings_are_rate_limited() {
         let (jobs, _) = tokio::sync::mpsc::unbounded_channel();
-        let mut broker = DispatchBroker::new("a".to_owned(), jobs);
+        let mut broker = DispatchBroker::new("a".to_owned(), Arc::new(ManualClock::new(0)), jobs);
         let mut lines = Vec::new();
         for second in 0..25 {
             broker.on_failure(true, "reset", Duration::from_secs(second));

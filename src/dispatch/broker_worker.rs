@@ -29,6 +29,7 @@ use super::send_attempt::{SendJob, SendOutcome, prepare_send};
 use super::send_checks::CheckResults;
 use super::send_wave::{RequestResult, SendWave};
 use super::source::Source;
+use crate::clock::Clock;
 use crate::remoting::command::Command;
 use crate::shutdown::Stage;
 use crate::store::{Due, Held, ReadError};
@@ -202,6 +203,7 @@ impl<S: Source> BrokerWorker<S> {
             let master = MasterWatch::lookup(cluster, broker)?;
             let client = master.prepare(pool.client(&master.address)).await?;
             let config = master.identify(&client).await?;
+            master.prepare(clock.read_once(&client, &config)).await?;
             let held = source.read(dues).await;
             if client.release().is_none()
                 && held.iter().flat_map(|it| &it.1).any(depends_on_version)
@@ -288,7 +290,7 @@ impl<S: Source> BrokerWorker<S> {
 
     /// Sends the next request of a wave.
     fn send_next(&self, wave: SendWave) -> impl Future<Output = RequestResult> + use<S> {
-        wave.send_next(Arc::clone(&self.context.clock), self.context.retries.clone())
+        wave.send_next(self.context.clock.clone(), self.context.retries.clone())
     }
 
     /// Reports the finished jobs. Returns the rest of their wave, in parts that run concurrently.

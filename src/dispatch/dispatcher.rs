@@ -52,6 +52,7 @@ use crate::overrides::Overrides;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::{Due, LaneId, Lsn, Notice, OrderGate, Withdrawal};
 use crate::task::{JoinSetExt, spawn_long_lived};
+use crate::upstream::broker_clock::Clocks;
 use crate::upstream::broker_metadata::BrokersWithoutAcl;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
@@ -102,6 +103,7 @@ pub struct Parts<S> {
 /// The saved state and the other components that deliveries depend on.
 pub struct Services {
     pub(crate) checks: SendChecks,
+    pub(crate) clocks: Arc<Clocks>,
     pub(crate) parked_lanes: ParkedLanes,
     /// Signed messages for these brokers can be batched.
     pub(crate) without_acl: BrokersWithoutAcl,
@@ -146,6 +148,7 @@ pub struct Dispatcher<S> {
     new_topics: NewTopics,
     parked_lanes: ParkedLanes,
     checks: Arc<SendChecks>,
+    clocks: Arc<Clocks>,
     suspects: PoisonSuspects,
     /// The messages that a broker may have stored without confirming them. They are never spilled,
     /// so `--near-memory` limits their number.
@@ -194,6 +197,7 @@ impl<S: Source> Dispatcher<S> {
             new_topics: services.new_topics,
             parked_lanes: services.parked_lanes,
             checks: Arc::new(services.checks),
+            clocks: services.clocks,
             suspects: PoisonSuspects::default(),
             unconfirmed: HashSet::new(),
             in_flight: HashMap::new(),
@@ -333,12 +337,13 @@ impl<S: Source> Dispatcher<S> {
         self.brokers.add(|index| {
             let (jobs, incoming) = mpsc::unbounded_channel();
             let sends_batches = self.parts.pace.batches_after.is_some();
+            let clock = self.clocks.of(name);
             let context = Arc::new(BrokerContext {
                 broker: name.to_owned(),
                 source: self.parts.source.clone(),
                 cluster: self.parts.cluster.clone(),
                 pool: self.parts.pool.clone(),
-                clock: Arc::clone(&self.parts.clock),
+                clock: Arc::clone(&clock),
                 retries: self.parts.metrics.dispatch_retries.clone(),
                 checks: Arc::clone(&self.checks),
                 stopping: self.parts.stopping.clone(),
@@ -352,7 +357,7 @@ impl<S: Source> Dispatcher<S> {
                 events: self.events_tx.clone(),
             };
             self.tasks.spawn_boxed(worker.run(incoming));
-            let mut broker = DispatchBroker::new(name.to_owned(), jobs);
+            let mut broker = DispatchBroker::new(name.to_owned(), clock, jobs);
             broker.master = self.parts.cluster.master(name);
             broker
         })
@@ -384,8 +389,7 @@ impl<S: Source> Dispatcher<S> {
             return;
         }
         let broker = &mut self.brokers[index];
-        let clock = &self.parts.clock;
-        let (now, wall) = (clock.monotonic(), clock.wall_ms());
+        let (now, wall) = (self.parts.clock.monotonic(), broker.clock.wall_ms());
         let before = broker.in_flight;
         while broker.in_flight < BROKER_WINDOW
             && (broker.ready.is_empty() || broker.flow.has_capacity())

@@ -124,7 +124,7 @@ pub(super) enum SendOutcome {
     Disconnected { error: String },
     /// The broker could not be reached; nothing was sent.
     Unreachable { why: &'static str, error: String },
-    /// The wall clock was set back and the message is no longer due; nothing was sent.
+    /// The wall clock was set back, or is ahead of the broker's; nothing was sent.
     Early,
     /// The stored record cannot be read or decoded; nothing was sent.
     Unreadable { error: String },

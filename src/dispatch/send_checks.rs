@@ -59,6 +59,11 @@ impl CheckResults {
         let mut expired = Vec::new();
         for ((due, held), permit) in read.iter().zip(permits) {
             let Ok(held) = held else { continue };
+            // A paused series would advance without the check that precedes a send.
+            if held.hold.is_series() && due.due_ms > now_ms {
+                results.deadlines.insert(due.lsn, Err(SendOutcome::Early));
+                continue;
+            }
             let deadline_ms = expirer.deadline_ms(&held.hold);
             let has_expired = deadline_ms.is_some_and(|it| it < now_ms && has_lease(permit));
             let mut result = deadline_ms.map(Ok);

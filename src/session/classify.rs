@@ -128,6 +128,8 @@ impl RequestContext {
         let known_policy = self.admission.policy(&self.shared.parts.policy);
         let policy = known_policy.as_deref().unwrap_or(&self.shared.parts.policy);
         let decision = decide(send, arrival, self.port.broker.id == 0, policy);
+        let decision =
+            self.hold_by_other_clock(send, &decision, arrival, policy).unwrap_or(decision);
         if known_policy.is_err()
             && scope == HoldScope::Held
             && !matches!(decision, Decision::Relay { .. })
@@ -177,6 +179,26 @@ impl RequestContext {
         }
         Ok(unheld_names
             .map_or(RequestClass::Relay, |it| RequestClass::Admit(Intent::CheckNames(it))))
+    }
+
+    /// Replaces the decision for a send that is already due, but only by the proxy's clock.
+    fn hold_by_other_clock(
+        &self,
+        send: &Command,
+        decision: &Decision,
+        arrival: EpochMs,
+        policy: &Policy,
+    ) -> Option<Decision> {
+        match *decision {
+            Decision::Relay { why: Some(why::PAST) } => {}
+            Decision::Hold { due_ms, .. } if due_ms <= arrival => {}
+            _ => return None,
+        }
+        let born_ms = || Send::of(&send.header)?.born_ms();
+        let clocks = &self.shared.parts.clocks;
+        let earlier_ms = clocks.earlier_time_ms(&self.port.broker.name, arrival, born_ms)?;
+        let other = decide(send, earlier_ms, true, policy);
+        matches!(other, Decision::Hold { due_ms, .. } if due_ms > earlier_ms).then_some(other)
     }
 
     /// Returns the messages of a named send to a topic that is not held, if one of the names may be

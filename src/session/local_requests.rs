@@ -48,6 +48,7 @@ use crate::remoting::route::BrokerId;
 use crate::shutdown::Stopping;
 use crate::store::Store;
 use crate::timers::{CancelRounds, TimerService};
+use crate::upstream::broker_clock::Clocks;
 use crate::upstream::broker_names::BrokerNames;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::cluster_binding::ClusterBinding;
@@ -125,6 +126,7 @@ type QuotaSource = Box<dyn Fn(&[u8]) -> Option<u64> + Send + Sync>;
 pub(crate) struct LocalRequestParts {
     pub(crate) store: Store,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) clocks: Arc<Clocks>,
     pub(crate) policy: Policy,
     pub(crate) retry_delays: RetryDelays,
     pub(crate) quota_of: QuotaSource,

@@ -1,14 +1,25 @@
 //! Compares the proxy's flags and clock with the brokers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::findings::{Finding, Verdict};
 use crate::clock::EpochMs;
+use crate::clock::steady::MAX_SKEW_MS;
 use crate::config::Settings;
 use crate::remoting::route::BrokerId;
+use crate::upstream::broker_clock::broker_time;
+use crate::upstream::broker_metadata::BrokerRegistry;
 
-/// More skew causes a warning, because it makes messages early or late by the same amount.
-const MAX_CLOCK_SKEW_MS: i64 = 5_000;
+/// The address of each master that this proxy's clients may use.
+pub(super) fn masters_in_use(brokers: &BrokerRegistry) -> BTreeMap<String, String> {
+    let mut masters = brokers.cluster.masters();
+    // The name servers may also list other teams' clusters.
+    let health = brokers.health(None);
+    if health.values().any(|master| master.has_clients) {
+        masters.retain(|name, _| health.get(name).is_some_and(|master| master.has_clients));
+    }
+    masters
+}
 
 /// Finds the flags that have no effect with these brokers.
 pub(crate) fn check_broker_flags(
@@ -37,7 +48,7 @@ pub(crate) fn check_broker_flags(
 pub(crate) fn check_clock(subject: &str, runtime_info: &[u8], now_ms: EpochMs) -> Finding {
     match broker_time(runtime_info).map(|broker_ms| now_ms.saturating_sub(broker_ms)) {
         None => Finding::new(Verdict::Passed, subject, "reachable"),
-        Some(ahead_ms) if ahead_ms.saturating_abs() < MAX_CLOCK_SKEW_MS => {
+        Some(ahead_ms) if ahead_ms.saturating_abs() <= MAX_SKEW_MS => {
             Finding::new(Verdict::Passed, subject, "reachable, clocks in sync")
         }
         Some(ahead_ms) => {
@@ -46,32 +57,6 @@ pub(crate) fn check_clock(subject: &str, runtime_info: &[u8], now_ms: EpochMs) -
                 "the local clock differs from the broker's by {seconds:+} s; synchronize both with NTP"
             );
             Finding::new(Verdict::Warning, subject, problem)
-        }
-    }
-}
-
-/// Derives the broker's current time from its boot time and uptime.
-fn broker_time(body: &[u8]) -> Option<EpochMs> {
-    let info: serde_json::Value = serde_json::from_slice(body).ok()?;
-    let table = &info["table"];
-    let boot_ms: EpochMs = table["bootTimestamp"].as_str()?.parse().ok()?;
-    let runtime = table["runtime"].as_str()?;
-    let numbers = runtime.split(|c: char| !c.is_ascii_digit());
-    let mut numbers = numbers.filter_map(|text| text.parse::<u32>().ok().map(i64::from));
-    let [days, hours, minutes, seconds] = std::array::from_fn(|_| numbers.next());
-    boot_ms.checked_add(1_000 * (((days? * 24 + hours?) * 60 + minutes?) * 60 + seconds?))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn derives_broker_time_from_runtime_info() {
-        let body = br#"{"table":{"bootTimestamp":"1800000000000","runtime":"[ 1 days, 2 hours, 3 minutes, 4 seconds ]"}}"#;
-        assert_eq!(broker_time(body), Some(1_800_000_000_000 + 93_784_000));
-        for body in ["", "{}", r#"{"table":{"bootTimestamp":"1","runtime":"[ 1 days ]"}}"#] {
-            assert_eq!(broker_time(body.as_bytes()), None, "{body}");
         }
     }
 }

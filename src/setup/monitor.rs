@@ -10,18 +10,19 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::advertise::AdvertiseCheck;
-use super::brokers::{check_broker_flags, check_clock};
+use super::brokers::{check_broker_flags, check_clock, masters_in_use};
 use super::findings::{Finding, REQUEST_TIMEOUT};
 use super::peers::PeerCheck;
 use crate::acl::Grant;
 use crate::admin::tokens::Tokens;
 use crate::api::status::Condition;
-use crate::clock::{Clock, since_boot};
+use crate::clock::since_boot;
 use crate::config::Settings;
 use crate::namesrv::endpoints::Endpoints;
 use crate::peers::PeerVerifier;
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
+use crate::upstream::broker_clock::Clocks;
 use crate::upstream::broker_metadata::{BrokerRegistry, MasterHealth, UsedClusters};
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -34,7 +35,7 @@ pub(crate) struct SetupMonitor {
     pub(crate) listen_port: u16,
     pub(crate) endpoints: Endpoints,
     pub(crate) brokers: Arc<BrokerRegistry>,
-    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) clocks: Arc<Clocks>,
     pub(crate) tokens: Option<Arc<Tokens>>,
     pub(crate) verifier: Arc<PeerVerifier>,
     pub(crate) shared_topic: watch::Receiver<Option<Condition>>,
@@ -107,15 +108,17 @@ impl SetupMonitor {
 
     /// Asks only the masters whose current configuration the proxy has been able to read.
     async fn check_clocks(&self) -> Vec<Finding> {
-        let mut masters = self.brokers.cluster.masters();
-        // The name servers may also list other teams' clusters.
-        let health = self.brokers.health(None);
-        if health.values().any(|master| master.has_clients) {
-            masters.retain(|name, _| health.get(name).is_some_and(|master| master.has_clients));
+        if self.settings.trusts_clock {
+            return Vec::new();
         }
+        let mut masters = masters_in_use(&self.brokers);
         masters.retain(|name, _| {
             self.brokers.current_config(name).is_some_and(|config| config.name.is_some())
         });
+        // These have a condition of their own.
+        for broker in self.clocks.brokers_behind() {
+            masters.remove(&broker.name);
+        }
         let checks = masters.iter().map(|(name, address)| self.check_clock(name, address));
         join_all(checks).await.into_iter().flatten().collect()
     }
@@ -125,6 +128,6 @@ impl SetupMonitor {
         let request = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
         let request = client.sign(request, Some(Grant::for_broker_config()));
         let response = client.call(request, REQUEST_TIMEOUT).await.ok()?;
-        Some(check_clock(&format!("broker {name}"), &response.body, self.clock.wall_ms()))
+        Some(check_clock(&format!("broker {name}"), &response.body, self.clocks.own.wall_ms()))
     }
 }

@@ -102,6 +102,7 @@ async fn requests_stay_within_their_allocations() {
     settings.broker_ports = BrokerPorts::Any;
     settings.data_dir = dir.path().join("data");
     settings.min_free = 0;
+    settings.trusts_clock = true;
     let runtime = tokio::runtime::Runtime::new().unwrap();
     // Small segments, so that the messages soon are only in a slot file, as most are in production.
     let format = r#"{"format":2,"store":"000000000000002a","segment_bytes":131072}"#;

@@ -16,6 +16,7 @@ mod cancel_lists;
 mod cancel_outcomes;
 mod cancel_rounds;
 mod chained;
+mod clock_steps;
 pub(crate) mod cluster_binding;
 mod completed_messages;
 mod consumption;

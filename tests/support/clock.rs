@@ -82,15 +82,24 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// The clock starts at this time of day.
+    /// The clock starts at this time of day. The proxy follows it, although the brokers do not.
     pub fn install(settings: &mut Settings, time_of_day_ms: i64) -> (Self, Timeline) {
+        settings.env.push(("ROCKETMQ_TIMER_PROXY_TRUST_CLOCK", "true".into()));
+        Self::install_with_offset(settings, FIRST_DAY_MS + time_of_day_ms - now_ms())
+    }
+
+    /// The clock starts at the real time, and the proxy compares it with the brokers' clocks.
+    pub fn install_checked(settings: &mut Settings) -> (Self, Timeline) {
+        Self::install_with_offset(settings, 0)
+    }
+
+    fn install_with_offset(settings: &mut Settings, offset_ms: i64) -> (Self, Timeline) {
         static LIBRARY: LazyLock<PathBuf> = LazyLock::new(compile_library);
         let path = settings.data_dir.with_file_name("clock");
         let file = File::create(&path).unwrap();
         file.set_len(FILE_BYTES).unwrap();
         settings.env.push(("LD_PRELOAD", LIBRARY.clone().into()));
         settings.env.push(("TEST_CLOCK_FILE", path.into()));
-        let offset_ms = FIRST_DAY_MS + time_of_day_ms - now_ms();
         let mut clock = Self { file, index: 0 };
         clock.publish(offset_ms);
         let current = Period { offset_ms, ..Period::default() };

@@ -25,7 +25,7 @@ on-store-failure: exit
 {{- else if has $flag (list "journal-rate" "max-frame" "min-free" "near-memory" "scrub-rate") }}
 {{- /* A Kubernetes quantity, such as 256Mi, lacks the B. */}}
 {{- regexReplaceAll `^([0-9]+([KMGT]i?)?)$` (include "timer-proxy.mode" $value) "${1}B" }}
-{{- else if has $flag (list "accept-async-replication" "accept-readable-secrets" "adopt-store" "journal" "route-to-peer" "wait-for-peers") }}
+{{- else if has $flag (list "accept-async-replication" "accept-readable-secrets" "adopt-store" "journal" "route-to-peer" "trust-clock" "wait-for-peers") }}
 {{- $value }}
 {{- else }}
 {{- include "timer-proxy.mode" $value }}

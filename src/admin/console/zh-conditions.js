@@ -35,6 +35,16 @@ export const zhConditions = {
     title: "定时代理的配置与其集群、网络或对等定时代理不匹配",
     remedy: "请更正所指出的配置。运行 `check` 可查看完整报告。",
   },
+  "clock-jumped": {
+    title: "本机时钟发生跳变，定时代理正在等待 Broker 确认",
+    remedy:
+      "在此之前，它沿用跳变前的时间继续计时。请校正有误的时钟。如果有误的是 Broker 的时钟，也可以加上 --trust-clock 重启定时代理。",
+  },
+  "clock-ahead": {
+    title: "发往 Broker {broker} 的消息要等到按它的时钟到期后才投递",
+    remedy:
+      "请校正有误的时钟。如果有误的是该 Broker 的时钟，也可以加上 --trust-clock 重启定时代理。",
+  },
   "store-failed": {
     title: "磁盘写入失败，延时消息的发送被拒绝",
     remedy: "请修复或更换磁盘，然后重启定时代理。",

@@ -1,10 +1,10 @@
 //! Decides which condition follows from which, so that one fault is reported and alerted once.
 
 use crate::api::status::ConditionCode::{
-    AccountRejected, AddressServer, BrokerFailing, BrokerUnreachable, CommitsOpen, Damage,
-    DiskFull, DiskLow, DiskSlow, JournalCompactionPaused, JournalEntriesExpired, JournalLag,
-    JournalLoadPaused, JournalLoss, JournalNotRecovered, JournalSetAside, JournalSlaveDown,
-    JournalStandbyBlocked, JournalStarting, JournalTakenOver, JournalUnavailable,
+    AccountRejected, AddressServer, BrokerFailing, BrokerUnreachable, ClockAhead, CommitsOpen,
+    Damage, DiskFull, DiskLow, DiskSlow, JournalCompactionPaused, JournalEntriesExpired,
+    JournalLag, JournalLoadPaused, JournalLoss, JournalNotRecovered, JournalSetAside,
+    JournalSlaveDown, JournalStandbyBlocked, JournalStarting, JournalTakenOver, JournalUnavailable,
     JournalUnprotected, KeyIndexFailed, MemoryFull, MessagesLate, MessagesParked, MessagesRejected,
     NoBroker, NoNameServer, OverridesNotWritable, PeerSettings, PeerUnreachable, QuotaExceeded,
     SendsRejected, SlotsSetAside, Starting, StoreFailed, TopicNotWritable, TopicQuota,
@@ -50,6 +50,7 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
         MessagesParked => &[MessagesRejected, AccountRejected],
         MessagesLate => &[
             WrongCluster,
+            ClockAhead,
             BrokerUnreachable,
             BrokerFailing,
             JournalUnavailable,

@@ -108,6 +108,7 @@ impl StatusService {
         all.extend(topics.iter().filter_map(quota_condition));
         all.extend(paused_series_conditions(&self.overrides.snapshot(), self.timers.now_ms()));
         all.extend(self.setup_conditions.borrow().iter().cloned());
+        all.extend(self.clocks.conditions());
         all.extend(self.peers.conditions());
         all.extend(self.journal.iter().flat_map(|journal| journal.conditions()));
         let mut masters = self.broker_registry.health(self.settings.own_levels());

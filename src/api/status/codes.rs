@@ -117,6 +117,18 @@ condition_codes! {
         title: "The proxy's settings do not fit its cluster, network or peers",
         remedy: "Correct the named setting. `check` gives a full report.",
     }
+    ClockJumped = "clock-jumped" {
+        severity: Ticket,
+        title: "The machine's clock has jumped, and the proxy waits for the brokers to confirm it",
+        remedy: "Until then it continues from the time before the jump. Correct the clock that is \
+             wrong. If that is the brokers', you can instead restart the proxy with --trust-clock.",
+    }
+    ClockAhead = "clock-ahead" {
+        severity: Ticket,
+        title: "Messages for broker {broker} wait until they are due by its clock",
+        remedy: "Correct the clock that is wrong. If that is the broker's, you can instead restart \
+             the proxy with --trust-clock.",
+    }
     StoreFailed = "store-failed" {
         severity: Page,
         title: "Delayed sends are rejected because a disk write has failed",

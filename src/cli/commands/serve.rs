@@ -330,6 +330,11 @@ pub(crate) struct ServeArgs {
     )]
     admin: SocketAddr,
 
+    /// Follow this machine's clock even if it jumps or is ahead of the brokers' clocks. Messages
+    /// arrive early if it is wrong. Use it only while a broker's clock cannot be corrected.
+    #[arg(long, value_name = "BOOL")]
+    trust_clock: bool,
+
     /// Format of the log on stderr: "text", or "json" for one object per line.
     #[arg(
         long,
@@ -408,6 +413,7 @@ impl ServeArgs {
             expire_after: self.expire_after,
             retry_delays: self.retry_delays,
             max_pending: self.max_pending,
+            trusts_clock: self.trust_clock,
             log_format: self.log_format,
             has_own_levels,
         };

@@ -104,7 +104,7 @@ impl<S: Source> Dispatcher<S> {
                 self.redrive_at.get_or_insert(now + REDRIVE_AFTER);
                 self.with_lane(id, |state| state.lane.unreadable(job.attempt));
             }
-            SendOutcome::Expired(held) => self.on_expired(job, &held),
+            SendOutcome::Expired(held) => self.on_expired(broker, job, &held),
             SendOutcome::Postponed(delay) => self.postpone(job.attempt, now + delay),
             SendOutcome::Denied { remark } => {
                 let cause = Parked::Refused(response::SYSTEM_ERROR);
@@ -180,7 +180,7 @@ impl<S: Source> Dispatcher<S> {
         now: Duration,
     ) {
         self.parts.metrics.series.delivered.inc_by(job.occurrence.is_some().into());
-        let has_advanced = self.advance_series(&mut job);
+        let has_advanced = self.advance_series(broker, &mut job);
         let SendJob { attempt, mut identity, stored_at, .. } = job;
         let due = attempt.due;
         self.suspects.clear(due.lsn);

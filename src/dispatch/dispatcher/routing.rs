@@ -370,7 +370,7 @@ impl<S: Source> Dispatcher<S> {
         while woken < WAKEUPS_PER_RESPONSE
             && let Some((id, ())) = self.brokers[index].backing_off.pop_lru()
         {
-            let wall = self.parts.clock.wall_ms();
+            let wall = self.brokers[index].clock.wall_ms();
             if let Some(state) = self.lanes.get_mut(&id)
                 && state.broker == index
                 && state.queue().is_ok()

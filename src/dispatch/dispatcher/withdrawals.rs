@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Dispatcher;
 use crate::api::series::RunOutcome;
+use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::lane::Attempt;
 use crate::dispatch::send_attempt::SendJob;
 use crate::dispatch::source::Source;
@@ -71,25 +72,25 @@ impl<S: Source> Dispatcher<S> {
     }
 
     /// Returns false unless the job is a series with a further occurrence.
-    pub(super) fn advance_series(&self, job: &mut SendJob) -> bool {
+    pub(super) fn advance_series(&self, broker: BrokerIndex, job: &mut SendJob) -> bool {
         job.occurrence.take().is_some_and(|occurrence| {
             self.checks.series.advance(
                 *occurrence,
                 job.attempt.due,
-                self.parts.clock.wall_ms(),
+                self.brokers[broker].clock.wall_ms(),
                 &mut job.permit,
             )
         })
     }
 
-    pub(super) fn on_expired(&mut self, mut job: SendJob, held: &Held) {
+    pub(super) fn on_expired(&mut self, broker: BrokerIndex, mut job: SendJob, held: &Held) {
         let due = job.attempt.due;
         self.suspects.clear(due.lsn);
         self.parts.metrics.dispatch_overdue.dec();
         let maybe_sent = self.unconfirmed.remove(&due.lsn);
         let outcome = job.occurrence.as_ref().and_then(|it| it.outcome);
         self.parts.metrics.series.expired.inc_by((outcome == Some(RunOutcome::Expired)).into());
-        if !self.advance_series(&mut job) {
+        if !self.advance_series(broker, &mut job) {
             self.checks.expirer.complete(due, held, maybe_sent);
         }
         if let Some(state) = self.lanes.get_mut(&due.lane) {

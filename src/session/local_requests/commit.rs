@@ -379,8 +379,12 @@ impl HoldAttempt<'_> {
         let is_due_at_broker = message.is_none();
         // A peer may be retrying the same commit, and would not notice if the broker executed it.
         let is_shared = may_be_repeated && self.parts.peers.is_enabled();
+        let clocks = &self.parts.clocks;
         let message = match message {
             None if is_shared => committed_message(half, half.born_ms, &policy),
+            None => clocks
+                .earlier_time_ms(&admission.broker.name, now_ms, || Some(half.born_ms))
+                .and_then(|earlier_ms| committed_message(half, earlier_ms, &policy)),
             message => message,
         };
         let Some(message) = message else { return Ok(None) };

@@ -7,9 +7,34 @@ use super::deployment::Deployment;
 use super::prometheus::Files;
 use super::{A, B, TOPICS};
 use crate::certificates::TestCa;
+use crate::clock::Clock;
 use crate::fault::{Exchange, FaultRelay};
 use crate::ports::ReservedPorts;
 use crate::scenario::{HOUR, Kind};
+
+#[test]
+#[ignore = "run by tests/run.sh alerts"]
+fn clock_jumps() {
+    let mut test = Deployment::new();
+    let (mut clock, mut timeline) = Clock::install_checked(&mut test.settings[A]);
+    let mut test = test.single();
+    clock.step(&mut timeline, HOUR);
+    test.expect("TimerProxyClock ticket clock-jumped");
+    clock.step(&mut timeline, -HOUR);
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/run.sh alerts"]
+fn clock_of_the_broker_is_behind() {
+    let mut test = Deployment::new().single();
+    // Less than the lateness that pages.
+    test.broker.configure(|it| it.clock_offset_ms = -30_000);
+    test.hold(A, TOPICS[0], Kind::Single, 1);
+    test.expect("TimerProxyClock ticket clock-ahead");
+    test.broker.configure(|it| it.clock_offset_ms = 0);
+    test.expect_recovery();
+}
 
 #[test]
 #[ignore = "run by tests/run.sh alerts"]

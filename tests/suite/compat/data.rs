@@ -222,6 +222,7 @@ impl Replay {
         settings.broker_ports = BrokerPorts::Any;
         settings.data_dir = data;
         settings.min_free = 0;
+        settings.trusts_clock = true;
         if setup == Setup::ProxyAccount {
             settings.acl.own = Some((Account::ShopProxy.key(), write_acl_files(dir.path())));
             settings.acl.rules = Some(dir.path().to_owned());

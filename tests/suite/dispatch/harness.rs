@@ -136,7 +136,7 @@ impl Harness {
             cluster.clone(),
             pool.clone(),
         );
-        let services = fixture.unwrap().dispatch_services().unwrap();
+        let services = fixture.unwrap().dispatch_services(Arc::clone(&clock)).unwrap();
         let parts = Parts {
             source: store.clone(),
             due: incoming,

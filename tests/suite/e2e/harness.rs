@@ -266,6 +266,8 @@ fn settings(namesrv: &[String], data_dir: PathBuf) -> Settings {
     settings.min_free = 0;
     settings.history = Duration::from_secs(60);
     settings.scrub_rate = 0;
+    // The tests step only the proxy's clock.
+    settings.trusts_clock = true;
     settings
 }
 

@@ -34,6 +34,8 @@ pub struct BrokerOptions {
     /// By request 17, or by a send.
     pub creates_topics: bool,
     pub disk_usage: f64,
+    /// How far the time in its runtime information is ahead of the real time.
+    pub clock_offset_ms: i64,
     /// What the routes list: 6 to read and write, or 4 to read only.
     pub permission: u8,
     pub write_queues: i32,
@@ -58,6 +60,7 @@ const DEFAULT_OPTIONS: BrokerOptions = BrokerOptions {
     role: "SYNC_MASTER",
     creates_topics: true,
     disk_usage: 0.3,
+    clock_offset_ms: 0,
     permission: 6,
     write_queues: QUEUES,
     stored_code: OK,
@@ -169,14 +172,21 @@ impl Broker {
                 )
             }
             request::RUNTIME_INFO => Packet::new(OK, &[]).with_body(format!(
-                r#"{{"table":{{"commitLogDiskRatio":"{}","bootTimestamp":"{}",
+                r#"{{"table":{{"commitLogDiskRatio":"{}","bootTimestamp":"{}","runtime":"{}",
                 "commitLogMinOffset":"0","commitLogMaxOffset":"{}"}}}}"#,
                 self.options.disk_usage,
                 self.started_ms,
+                self.uptime(),
                 self.next_log_offset()
             )),
             code => Packet::error(UNSUPPORTED, format!("request type {code} not supported")),
         })
+    }
+
+    fn uptime(&self) -> String {
+        let total = (now_ms() + self.options.clock_offset_ms - self.started_ms) / 1_000;
+        let (days, hours, minutes) = (total / 86_400, total / 3_600 % 24, total / 60 % 60);
+        format!("[ {days} days, {hours} hours, {minutes} minutes, {} seconds ]", total % 60)
     }
 
     fn send(&mut self, request: &Packet) -> Packet {
