@@ -6,6 +6,7 @@
 //!
 //! A name's state is its pending records and its floor. `docs/design/names.md` explains the protocol.
 
+mod endings;
 mod floors;
 mod local;
 mod open_halves;
@@ -60,8 +61,8 @@ pub(crate) struct NameService {
     write_rounds: RoundQueue,
     /// For withdrawals that may wait for the result of a delivery.
     due_rounds: RoundQueue,
-    /// A separate queue for commits, because the search of a `keep` waits for them. Half messages
-    /// and imports use it too.
+    /// A separate queue for commits, because the search of a `keep` waits for them. Half messages,
+    /// imports and searches for endings use it too.
     commit_rounds: RoundQueue,
 }
 
@@ -157,6 +158,7 @@ impl NameService {
             awaits_commits: false,
             ignores_evacuated: true,
             wants_floor: is_file,
+            wants_ending: false,
         });
         let mut replaced = Vec::with_capacity(messages.len());
         for page in messages.chunks(ROUND_STEPS) {

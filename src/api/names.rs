@@ -48,6 +48,10 @@ impl NameStep {
     pub(crate) fn wants_floor(&self) -> bool {
         matches!(self.action, NameAction::Find(search) if search.wants_floor)
     }
+
+    pub(crate) fn wants_ending(&self) -> bool {
+        matches!(self.action, NameAction::Find(search) if search.wants_ending)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -68,6 +72,9 @@ pub(crate) struct NameSearch {
     /// Makes the highest stamp of the result include the stored floors.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) wants_floor: bool,
+    /// Makes the result say how the name's last message has completed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) wants_ending: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -137,6 +144,25 @@ pub(crate) struct Survivor {
     pub(crate) stamp: Stamp,
     /// False while its journal has not replicated it.
     pub(crate) is_protected: bool,
+}
+
+/// What has become of a completed message. If two proxies differ, the later variant is true.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Fate {
+    Unknown,
+    Cancelled,
+    /// A broker may have stored it, or may still do so.
+    MayArrive,
+    Delivered,
+}
+
+/// How a named message has completed. The greatest one is that of the name's last message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct NameEnding {
+    pub(crate) stamp_time: u64,
+    pub(crate) fate: Fate,
 }
 
 /// A message that a withdrawal has completed.
@@ -216,6 +242,12 @@ pub(crate) struct NameResult {
     /// Set if a broker may have one of the withdrawn messages.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) late: Option<String>,
+    /// That of the last message that a withdrawal has found, or that a search was asked for.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) ending: Option<NameEnding>,
+    /// A later message may have completed without `ending` showing it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) may_miss_ending: bool,
     /// Set if a message may have been missed, or may still be delivered.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) undecided: Option<String>,
@@ -258,6 +290,8 @@ impl NameResult {
         self.is_due |= other.is_due;
         self.has_open_commit |= other.has_open_commit;
         self.late = self.late.take().or(other.late);
+        self.ending = self.ending.max(other.ending);
+        self.may_miss_ending |= other.may_miss_ending;
         self.undecided = self.undecided.take().or(other.undecided);
         self.is_transferring |= other.is_transferring;
         self.has_moved |= other.has_moved;
@@ -275,6 +309,7 @@ impl NameResult {
             pending: self.pending.max(second.pending),
             highest: self.highest.max(second.highest),
             late: self.late.or(second.late),
+            ending: self.ending.max(second.ending),
             occurrence: second.occurrence.or(self.occurrence),
             ..second
         }
@@ -315,16 +350,28 @@ pub(crate) struct NameResults {
     /// Always true. Release 0.6.0 pauses no series without it.
     #[serde(default)]
     supports_pauses: bool,
+    /// False if the results include those of release 0.6.0, which has no endings.
+    #[serde(default)]
+    reports_endings: bool,
 }
 
 impl NameResults {
     pub(crate) fn new(results: Vec<NameResult>) -> Self {
-        Self { results, supports_series: true, supports_pauses: true }
+        Self { results, supports_series: true, supports_pauses: true, reports_endings: true }
+    }
+
+    /// Call it after the last merge.
+    pub(crate) fn into_results(mut self) -> Vec<NameResult> {
+        for result in &mut self.results {
+            result.may_miss_ending |= !self.reports_endings;
+        }
+        self.results
     }
 }
 
 impl Merge for NameResults {
     fn merge(&mut self, other: Self) {
+        self.reports_endings &= other.reports_endings;
         let mut others = other.results.into_iter();
         for own in &mut self.results {
             own.include(

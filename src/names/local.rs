@@ -6,6 +6,7 @@ use futures_util::future::{join, join_all};
 use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
+use super::endings::ending_of;
 use super::floors::Floor;
 use super::report::withdrawn_among;
 use super::series::series_result;
@@ -80,6 +81,7 @@ impl NameService {
         // Read the floors after the search, because a message's floor is written before it is
         // removed.
         self.find_floors(steps, &mut results).await;
+        self.find_endings(steps, &mut results).await;
         NameResults::new(results)
     }
 
@@ -277,6 +279,7 @@ impl NameService {
         let mut result = NameResult {
             undecided: stored.err().map(|err| err.to_string()),
             withdrawn: withdrawn_among(described, &timers),
+            ending: timers.iter().filter_map(ending_of).max(),
             ..self.empty_result()
         };
         if let Some(id) = migrated_id(&targets[0], &timers) {
@@ -294,7 +297,7 @@ impl NameService {
             }
             match &timer.state {
                 TimerState::Cancelled => completed.extend(timer.record.as_ref().map(|it| it.lsn)),
-                TimerState::Delivered => result.late = Some(format!("{} has been delivered", id())),
+                TimerState::Delivered => {}
                 TimerState::MaybeDelivered | TimerState::Ended => result.late = Some(explain()),
                 TimerState::Transferred(to) if Transferred::is_cluster(to) => {
                     result.late = Some(explain());

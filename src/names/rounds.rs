@@ -46,7 +46,7 @@ impl NameService {
     ) -> Vec<NameResult> {
         if steps.is_empty() {
             return Vec::new();
-        } else if self.is_alone() && !steps.iter().any(NameStep::wants_floor) {
+        } else if self.is_alone() && !steps.iter().any(|it| it.wants_floor() || it.wants_ending()) {
             return Box::pin(self.run_here(&steps)).await.results;
         }
         let count = steps.len();
@@ -105,7 +105,7 @@ impl NameService {
         let responses = peers.gather(&request, local).await;
         let mut missing = Merged::complete(());
         let mut results = match responses.merge() {
-            Ok(merged) => missing.add_missing(merged).results,
+            Ok(merged) => missing.add_missing(merged).into_results(),
             Err(problem) => return vec![NameResult::undecided(problem); steps.steps.len()],
         };
         self.table.raise_latest_half(results.iter().map(|it| it.latest_half).max().unwrap_or(0));

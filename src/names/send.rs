@@ -1,14 +1,16 @@
 //! Handles a send that contains named messages.
 
+mod withdrawal;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
-use super::local::{Matches, replacement_of};
+use super::local::Matches;
 use super::report::{add_withdrawal, digests_of, log_ended_series, report_of_search};
 use super::series::{Registration, inherit_occurrence};
 use super::table::{NameGuard, Progress, Stamper, hash_of};
@@ -22,7 +24,6 @@ use crate::clock::{EpochMs, since_boot};
 use crate::intercept::name_report::{NameReport, Replaceable};
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{Hold, Lsn, Outcome, TimerId};
-use crate::timers::CHANGE_TIMEOUT;
 use crate::util::slowdown::RequestTimeout;
 
 /// A send that takes longer is rejected: its producer may have given up and sent a newer message.
@@ -626,72 +627,5 @@ impl NameService {
             (Outcome::Unreplicated { id, .. }, Some(it)) => !it.has_record(broker, Lsn(id.0)),
             _ => false,
         })
-    }
-
-    /// Withdraws only the messages in the send's journal queue. Their tombstones follow the
-    /// unjournaled holds there, so a takeover cannot leave a name without a message.
-    async fn withdraw_from_own_queue(
-        &self,
-        send: &NamedSend,
-        steps: [Vec<NameStep>; 2],
-        applied: &mut Applied,
-    ) {
-        let withdraw = async |NameStep { of, action }: &NameStep| match action {
-            NameAction::Withdraw(it) => self.withdraw_here(of, it, Some(&send.broker)).await.late,
-            NameAction::Find(_) => None,
-        };
-        let [cancels, replaces] = &steps;
-        let both = async {
-            let late = join_all(cancels.iter().map(withdraw)).await;
-            applied.late = late.into_iter().flatten().next();
-            join_all(replaces.iter().map(withdraw)).await;
-        };
-        let _is_undecided_anyway = timeout_at(send.started + RESPONSE_TIMEOUT.get(), both).await;
-    }
-
-    async fn withdraw(
-        &self,
-        send: &NamedSend,
-        steps: [Vec<NameStep>; 2],
-        found: &[NameResult],
-        mut records: Option<Matches>,
-        applied: &mut Applied,
-    ) -> NameResult {
-        let mut withdrawn = NameResult::default();
-        let [cancels, _] = &steps;
-        let rounds = self.rounds_for(found, !cancels.is_empty());
-        for steps in steps.into_iter().filter(|steps| !steps.is_empty()) {
-            let run = async {
-                if let [NameStep { of, action: NameAction::Withdraw(it) }] = &steps[..]
-                    && let Some((name, records)) = send.names.first().zip(records.take())
-                {
-                    self.begin_withdrawal(name, it);
-                    // The earlier search is valid only if no other request has used the name.
-                    if name.is_only_user() {
-                        let (by, deadline) =
-                            (replacement_of(it), Instant::now() + CHANGE_TIMEOUT.get());
-                        let result =
-                            self.withdraw_records(of, records, it, by, &it.actor, deadline).await;
-                        return vec![result.into_final()];
-                    }
-                }
-                Box::pin(self.run_everywhere(rounds, steps.clone())).await
-            };
-            let results = timeout_at(send.started + RESPONSE_TIMEOUT.get(), run).await;
-            let timed_out = |_| vec![NameResult::undecided(TIMED_OUT); steps.len()];
-            for (step, mut result) in steps.iter().zip(results.unwrap_or_else(timed_out)) {
-                if matches!(&step.action, NameAction::Withdraw(it) if it.cause.is_cancel()) {
-                    applied.late = applied.late.take().or(result.late.take());
-                }
-                let replaces =
-                    matches!(&step.action, NameAction::Withdraw(it) if !it.cause.is_cancel());
-                if replaces && result.migrated.is_some() {
-                    result.undecided = Some(MIGRATED.to_owned());
-                }
-                applied.undecided = applied.undecided.take().or(result.undecided.take());
-                withdrawn.include(result);
-            }
-        }
-        withdrawn
     }
 }

@@ -31,6 +31,7 @@ const FIND_HIGHEST: NameAction = NameAction::Find(NameSearch {
     awaits_commits: false,
     ignores_evacuated: true,
     wants_floor: true,
+    wants_ending: false,
 });
 
 /// What a commit has done with its named message.

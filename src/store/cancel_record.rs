@@ -8,8 +8,10 @@
 //! 48 u64 hash of the unique key, or zero; 0.2.0 (format 4) also wrote that of a name
 //! ```
 //!
-//! A floor has cause 7, and the time of its stamp at offset 48.
+//! A floor has cause 7, and the time of its stamp at offset 48. Bits 2 to 4 of its flags are the
+//! fate of its message, and offset 16 may have the epoch second of the completion.
 
+mod ending;
 mod migration_marker;
 mod unrecorded;
 
@@ -26,6 +28,7 @@ use super::marks::{Mark, kind};
 use super::message::{Hold, Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
 use crate::api::messages::EndedAs;
+use crate::api::names::Fate;
 use crate::clock::EpochMs;
 
 pub(super) const CANCEL_RECORD_LEN: usize = 56;
@@ -41,6 +44,7 @@ const ANY_LANE: u32 = 0;
 
 const FLOOR_FLAG: u8 = 1;
 const TRANSIENT_FLAG: u8 = 2;
+const FATE_SHIFT: u8 = 2;
 
 const NO_KEY: MessageKey = MessageKey { id: TimerId(0), hash: 0 };
 /// The key of a marker that says that transaction records may have been lost.
@@ -72,8 +76,8 @@ pub(crate) enum CancelCause {
     /// record's hashes identify a [`super::KeyRequest`] instead of a message. It is ignored.
     KeyRequest,
     /// The floor of the name that the key identifies. A commit or import must not hold a message
-    /// with that name and a stamp before `time`.
-    Floor { time: u64 },
+    /// with that name and a stamp before `time`. Only the floor of a message has a fate.
+    Floor { time: u64, fate: Option<Fate>, ended_s: u32 },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -235,7 +239,8 @@ impl CancelRecord {
         until_ms: EpochMs,
         broker: &str,
     ) -> Self {
-        let record = Self::without_key(until_ms, CancelCause::Floor { time });
+        let cause = CancelCause::Floor { time, fate: None, ended_s: 0 };
+        let record = Self::without_key(until_ms, cause);
         Self { key: Self::name_key(topic, name), lane_hash: lane_hash(broker), ..record }
     }
 
@@ -250,7 +255,7 @@ impl CancelRecord {
 
     pub(crate) fn floor_time(&self) -> Option<u64> {
         match self.cause {
-            CancelCause::Floor { time } => Some(time),
+            CancelCause::Floor { time, .. } => Some(time),
             _ => None,
         }
     }
@@ -375,7 +380,7 @@ impl CancelRecord {
     /// The form in which an evacuation passes the record to another store.
     pub(crate) fn export(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(CANCEL_RECORD_LEN);
-        Self { place: NO_PLACE, ..*self }.encode(&mut out);
+        Self { place: NO_PLACE, ..self.without_completion_time() }.encode(&mut out);
         out
     }
 
@@ -388,7 +393,8 @@ impl CancelRecord {
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64s([self.key.id.0, self.key.hash]);
-        out.put_i64(self.place.0);
+        let (fate_code, ended_s) = self.fate_code_and_time();
+        out.put_i64(if ended_s == 0 { self.place.0 } else { ended_s.into() });
         out.put_u64s([self.place.1.0]);
         out.put_i64(self.latest_due_ms);
         out.put_u32s([self.lane_hash]);
@@ -409,7 +415,8 @@ impl CancelRecord {
             Some(EndedAs::Expired) => 2,
         };
         let flags = (FLOOR_FLAG * u8::from(self.floor_time().is_some()))
-            | (TRANSIENT_FLAG * u8::from(self.is_transient));
+            | (TRANSIENT_FLAG * u8::from(self.is_transient))
+            | (fate_code << FATE_SHIFT);
         out.extend([cause, self.origins, ended_as, flags]);
         out.put_u64s([self
             .floor_time()
@@ -425,11 +432,15 @@ impl CancelRecord {
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let is_floor = bytes.get(47)? & FLOOR_FLAG != 0;
+        let place = (i64_at(bytes, 16)?, Lsn(u64_at(bytes, 24)?));
         let cause = match *bytes.get(44)? {
             4 => CancelCause::Replaced,
             5 => CancelCause::Unknown,
             6 => CancelCause::Forgotten,
-            7 if is_floor => CancelCause::Floor { time: u64_at(bytes, 48)? },
+            7 if is_floor => {
+                let ended_s = u32::try_from(place.0).unwrap_or(0);
+                CancelCause::floor(u64_at(bytes, 48)?, *bytes.get(47)? >> FATE_SHIFT, ended_s)
+            }
             7 => CancelCause::Transaction,
             8 => CancelCause::Unrecorded,
             9 => CancelCause::Unconfirmed { maybe_sent: false },
@@ -440,7 +451,7 @@ impl CancelRecord {
         };
         Some(Self {
             key: MessageKey { id: TimerId(u64_at(bytes, 0)?), hash: u64_at(bytes, 8)? },
-            place: (i64_at(bytes, 16)?, Lsn(u64_at(bytes, 24)?)),
+            place: if is_floor { NO_PLACE } else { place },
             latest_due_ms: i64_at(bytes, 32)?,
             lane_hash: u32_at(bytes, 40)?,
             origins: *bytes.get(45)?,

@@ -15,6 +15,7 @@ use super::message_key::MessageKey;
 use super::query::key_index::MIN_INDEXED_BYTES;
 use super::query::{Finder, Found, LookupError, lookup_io_error};
 use super::queues::to_writer::QueuedCancel;
+use crate::api::names::NameEnding;
 use crate::clock::EpochMs;
 
 /// How far a producer's clock may be ahead, or the proxy's may have been set back.
@@ -115,6 +116,25 @@ impl Store {
         Ok(names.iter().map(|name| highest(key_of(name)).unwrap_or(0)).collect())
     }
 
+    /// For each topic and name, how its last message has completed. Also returns whether a floor
+    /// that would tell may be missing.
+    pub(crate) async fn find_endings(
+        &self,
+        names: &[(&str, &str)],
+    ) -> Result<(Vec<Option<NameEnding>>, bool), LookupError> {
+        // As for `find_floors`.
+        let can_sync = matches!(self.rejection(), None | Some(HoldError::Full { .. }));
+        if can_sync {
+            self.sync().await?;
+        }
+        let key_of = |(topic, name): &(&str, &str)| CancelRecord::name_key(topic.as_bytes(), name);
+        let matches = self.find_cancels(names.iter().map(key_of).collect()).await?;
+        let now_ms = self.shared.history.now_ms();
+        let last = |key| matches.of(key).iter().filter_map(|it| it.ending(now_ms)).max();
+        let has_lost_floors = matches.horizon.own_ms.max(matches.horizon.imported_ms) > now_ms;
+        Ok((names.iter().map(|name| last(key_of(name))).collect(), has_lost_floors || !can_sync))
+    }
+
     /// Finds how these records were withdrawn, by their position.
     pub(crate) async fn find_cancelled(
         &self,
@@ -204,7 +224,7 @@ impl Store {
         // A higher floor may be kept for a shorter time.
         records.dedup_by(|next, kept| {
             (next.key, next.migrated_id()) == (kept.key, kept.migrated_id())
-                && next.floor_time() <= kept.floor_time()
+                && kept.supersedes(next)
         });
         let lost_until_ms = horizon.own_ms.max(horizon.imported_ms);
         records.extend((lost_until_ms > from_ms).then(|| CancelRecord::forgotten(lost_until_ms)));

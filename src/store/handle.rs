@@ -38,6 +38,7 @@ use super::recovery::Recovery;
 use super::replication::Replicator;
 use super::topic_counts::DueHistogram;
 use super::withdrawn::WithdrawnSet;
+use crate::api::names::Fate;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::task::spawn_blocking;
@@ -348,15 +349,16 @@ impl Store {
         self.delivered(identity);
         let Inner { replicator, queue, history, delivery_waiters, .. } = &*self.shared;
         let floor = identity.floor.as_deref();
+        let floor = floor.map(|it| it.with_fate(Fate::Delivered, history.now_ms()));
         if let Some(floor) = floor {
-            queue.add_cancel_record(*floor);
+            queue.add_cancel_record(floor);
         }
         let journaled = replicator.as_ref().and_then(|it| Some((it, self.lane(due.lane)?)));
         let Some((replicator, lane)) = journaled else { return self.complete(due) };
         let (completion, queue) =
             (identity.completion(Completion::Delivered, history.now_ms()), Arc::clone(queue));
         let then = Box::new(move |_| queue.complete(due));
-        replicator.on_completion(&lane, completion, floor.copied().as_slice(), then);
+        replicator.on_completion(&lane, completion, floor.as_slice(), then);
         delivery_waiters.notify(due.lsn);
     }
 

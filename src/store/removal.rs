@@ -152,6 +152,7 @@ impl Removal {
             return self.settle(Some(due), Completion::Transferred, &Replicated::Done, done);
         };
         let tombstone = self.history_record(Completion::Transferred);
+        self.set_fate(&tombstone.1);
         let extra_cancels = self.extra_cancels();
         let then =
             move |replicated| self.settle(Some(due), Completion::Transferred, &replicated, done);
@@ -188,6 +189,7 @@ impl Removal {
             self.set_ended_as(EndedAs::Replaced);
             (_, record) = self.history_record(record.completion());
         }
+        self.set_fate(&record);
         let (reminder, guard) = self.reminder.take().unzip();
         let is_transient =
             self.is_covered && reminder.is_none() && record.completion() == Completion::Cancelled;
@@ -208,6 +210,12 @@ impl Removal {
             done(outcome);
         };
         write(&self.queue, records, due, Box::new(on_durable));
+    }
+
+    fn set_fate(&mut self, record: &HistoryRecord) {
+        if let Some(floor) = self.identity.floor.as_deref_mut() {
+            *floor = floor.with_fate(record.fate(), record.ending.at_ms);
+        }
     }
 
     fn set_reminder(&mut self, reminder: CancelRecord, broker: String) {
@@ -263,6 +271,7 @@ impl WaitingCancel {
             return self.finish(Replicated::Done);
         };
         let mut tombstone = self.removal.history_record(self.completion);
+        self.removal.set_fate(&tombstone.1);
         if self.removal.is_covered && self.completion == Completion::Cancelled {
             tombstone.1.shorten();
         }

@@ -114,8 +114,14 @@ pub(crate) fn put_tombstone(out: &mut Vec<u8>, key: MessageKey, record: &History
 
 pub(crate) fn put_cancel(out: &mut Vec<u8>, cancel: &CancelRecord) {
     let accepted_ms = cancel.floor_time().unwrap_or(0).cast_signed();
-    let details =
-        HistoryDetails { due_ms: cancel.latest_due_ms, accepted_ms, ..HistoryDetails::default() };
+    let (fate_code, ended_s) = cancel.fate_code_and_time();
+    let details = HistoryDetails {
+        due_ms: cancel.latest_due_ms,
+        accepted_ms,
+        queue: fate_code.into(),
+        rejections: ended_s,
+        ..HistoryDetails::default()
+    };
     let completion = cancel.as_cancel().unwrap_or(Completion::MaybeDelivered);
     let ending = Completed { id: cancel.key.foreign_id(), at_ms: 0, completion };
     let keys = cancel.unique_key_hash.iter().map(|hash| hash.get()).collect();

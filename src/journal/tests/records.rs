@@ -123,11 +123,13 @@ fn values_out_of_range_are_rejected() {
 
 #[test]
 fn a_cancel_record_keeps_its_cause_and_is_no_tombstone() {
+    use crate::api::names::Fate;
     use crate::store::CancelRecord;
     let transaction = MessageKey { id: TimerId(0), hash: 7 };
     for cancel in [
         CancelRecord::from_journal(key(1), 100, "a", Completion::Cancelled),
         CancelRecord::floor(b"orders", "name", 7, 100, "a"),
+        CancelRecord::floor(b"orders", "name", 7, 100, "a").with_fate(Fate::MayArrive, 5_000),
         CancelRecord::from_journal(key(1), 100, "a", Completion::MaybeDelivered),
         CancelRecord::from_journal(transaction, 100, "a", Completion::Cancelled),
         CancelRecord::forgotten(100),

@@ -18,7 +18,7 @@ impl CancelRecord {
         until_ms: EpochMs,
         broker: &str,
     ) -> Self {
-        let record = Self::without_key(until_ms, CancelCause::Floor { time: id.0 | MARKER_BIT });
+        let record = Self::without_key(until_ms, CancelCause::floor(id.0 | MARKER_BIT, 0, 0));
         Self { key: Self::migration_key(selector_hash), lane_hash: lane_hash(broker), ..record }
     }
 

@@ -10,6 +10,7 @@ mod heartbeats;
 mod modes;
 mod network;
 mod order;
+mod outcomes;
 mod peers;
 mod saved_expired;
 mod saved_files;

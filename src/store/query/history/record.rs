@@ -25,6 +25,7 @@ use super::labels::EncodedLabels;
 use super::varint::{put_signed, put_varint, take_signed, take_string, take_varint};
 use crate::api::actor::Actor;
 use crate::api::messages::EndedAs;
+use crate::api::names::Fate;
 use crate::clock::EpochMs;
 use crate::store::cancel_record::{CancelCause, CancelRecord};
 use crate::store::completion::Completion;
@@ -83,6 +84,18 @@ impl HistoryRecord {
         self.details.as_ref()?.labels.ended_as()
     }
 
+    /// What a cancel by name reports about the message.
+    pub(crate) fn fate(&self) -> Fate {
+        // Without an actor, it has expired or was set aside, and an operator may still send it.
+        let has_actor = self.details.as_ref().is_some_and(|it| it.changed_by.ended.is_known());
+        match self.completion() {
+            Completion::Delivered => Fate::Delivered,
+            Completion::MaybeDelivered => Fate::MayArrive,
+            Completion::Cancelled if has_actor && self.ended_as().is_none() => Fate::Cancelled,
+            Completion::Cancelled | Completion::Transferred => Fate::Unknown,
+        }
+    }
+
     /// The latest due time that the message has had. `None` for version 1 records.
     pub(crate) fn latest_due_ms(&self) -> Option<EpochMs> {
         match self.keys[..] {
@@ -112,9 +125,12 @@ impl HistoryRecord {
         let mut record = record.with_unique_key_hash(key_hash);
         record.ended_as = ended_as;
         // A floor is encoded as a transaction, with the time of its stamp as the acceptance time.
-        let time = self.details.as_ref()?.accepted_ms.cast_unsigned();
+        // Its fate is the queue, and the time of the completion is the number of rejections.
+        let details = self.details.as_ref()?;
+        let time = details.accepted_ms.cast_unsigned();
         if record.is_transaction() && time != 0 {
-            record.cause = CancelCause::Floor { time };
+            let fate_code = u8::try_from(details.queue).unwrap_or(0);
+            record.cause = CancelCause::floor(time, fate_code, details.rejections);
         }
         Some(record)
     }

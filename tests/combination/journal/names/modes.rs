@@ -9,7 +9,7 @@ use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, HOUR, Kind};
 use crate::wire::Record;
 use crate::wire::request::ALL_SENDS;
-use crate::wire::response::{BUSY, ILLEGAL, OK};
+use crate::wire::response::{BUSY, ILLEGAL, NOT_CANCELLED, OK};
 
 #[test]
 fn a_replace_leaves_only_the_newest_message_of_its_name_and_topic() {
@@ -109,7 +109,7 @@ fn a_cancel_is_undecided_during_a_delivery_attempt() {
 
     test.broker.close_stalled_connections();
     test.await_nothing_pending();
-    assert_eq!(test.sender.send(A, Kind::Single, &cancel).code, OK, "as after a delivery");
+    assert_response(&test.send(A, &cancel[0]), NOT_CANCELLED, "may still arrive");
 }
 
 #[test]

@@ -174,11 +174,11 @@ fn a_cancel_is_too_late_if_a_lost_proxy_may_have_sent_the_message() {
     test.accept(A, &named(NAME, "replace", 0));
     // Its successor cannot rule out that it has sent the message.
     test.group.lose(A);
-    // Only the attempt that withdraws the message learns that, so it must not be undecided.
     test.group.await_owner(B, A);
     let cancel = [named(NAME, "cancel", 0)];
-    assert_eq!(test.sender.send(B, Kind::Single, &cancel).code, NOT_CANCELLED);
-    assert_eq!(test.sender.send(B, Kind::Single, &cancel).code, OK, "as after a delivery");
+    for _attempt in 0..2 {
+        assert_eq!(test.sender.send(B, Kind::Single, &cancel).code, NOT_CANCELLED);
+    }
 }
 
 #[test]

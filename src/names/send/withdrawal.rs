@@ -1,0 +1,107 @@
+//! The last step of a named send: withdraws the older messages, and finds out what has become of
+//! those that it cancels.
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Applied, MIGRATED, NamedSend, RESPONSE_TIMEOUT, TIMED_OUT};
+use crate::api::names::{Fate, NameAction, NameResult, NameStep, TopicAndName, WithdrawalCause};
+use crate::names::NameService;
+use crate::names::local::{Matches, replacement_of};
+use crate::timers::CHANGE_TIMEOUT;
+
+const MAY_ARRIVE: &str = "the message with this name was withdrawn after a delivery attempt that \
+    may have succeeded, so it may still arrive";
+
+impl NameService {
+    /// Withdraws only the messages in the send's journal queue. Their tombstones follow the
+    /// unjournaled holds there, so a takeover cannot leave a name without a message.
+    pub(super) async fn withdraw_from_own_queue(
+        &self,
+        send: &NamedSend,
+        steps: [Vec<NameStep>; 2],
+        applied: &mut Applied,
+    ) {
+        let withdraw = async |NameStep { of, action }: &NameStep| match action {
+            NameAction::Withdraw(it) => self.withdraw_here(of, it, Some(&send.broker)).await.late,
+            NameAction::Find(_) => None,
+        };
+        let [cancels, replaces] = &steps;
+        let both = async {
+            let late = join_all(cancels.iter().map(withdraw)).await;
+            applied.late = late.into_iter().flatten().next();
+            join_all(replaces.iter().map(withdraw)).await;
+        };
+        let _is_undecided_anyway = timeout_at(send.started + RESPONSE_TIMEOUT.get(), both).await;
+    }
+
+    pub(super) async fn withdraw(
+        &self,
+        send: &NamedSend,
+        steps: [Vec<NameStep>; 2],
+        found: &[NameResult],
+        mut records: Option<Matches>,
+        applied: &mut Applied,
+    ) -> NameResult {
+        let mut withdrawn = NameResult::default();
+        let mut missed = Vec::new();
+        let [cancels, _] = &steps;
+        let rounds = self.rounds_for(found, !cancels.is_empty());
+        for steps in steps.into_iter().filter(|steps| !steps.is_empty()) {
+            let run = async {
+                if let [NameStep { of, action: NameAction::Withdraw(it) }] = &steps[..]
+                    && let Some((name, records)) = send.names.first().zip(records.take())
+                {
+                    self.begin_withdrawal(name, it);
+                    // The earlier search is valid only if no other request has used the name.
+                    if name.is_only_user() {
+                        let (by, deadline) =
+                            (replacement_of(it), Instant::now() + CHANGE_TIMEOUT.get());
+                        let result =
+                            self.withdraw_records(of, records, it, by, &it.actor, deadline).await;
+                        return vec![result.into_final()];
+                    }
+                }
+                Box::pin(self.run_everywhere(rounds, steps.clone())).await
+            };
+            let results = timeout_at(send.started + RESPONSE_TIMEOUT.get(), run).await;
+            let timed_out = |_| vec![NameResult::undecided(TIMED_OUT); steps.len()];
+            for (step, mut result) in steps.iter().zip(results.unwrap_or_else(timed_out)) {
+                let NameAction::Withdraw(withdrawal) = &step.action else { continue };
+                if withdrawal.cause.is_cancel() {
+                    applied.late = applied.late.take().or(result.late.take());
+                } else if result.migrated.is_some() {
+                    result.undecided = Some(MIGRATED.to_owned());
+                }
+                if withdrawal.cause == WithdrawalCause::Cancel && result.ending.is_none() {
+                    missed.push(step.of.clone());
+                }
+                applied.undecided = applied.undecided.take().or(result.undecided.take());
+                withdrawn.include(result);
+            }
+        }
+        if !missed.is_empty() && applied.late.is_none() && applied.undecided.is_none() {
+            Box::pin(self.check_endings(send, missed, applied)).await;
+        }
+        withdrawn
+    }
+
+    /// For the names whose cancel has found no message. An earlier attempt of that cancel may have
+    /// withdrawn one that a broker can still store.
+    async fn check_endings(
+        &self,
+        send: &NamedSend,
+        names: Vec<TopicAndName>,
+        applied: &mut Applied,
+    ) {
+        let find = self.find_endings_everywhere(names);
+        let results = timeout_at(send.started + RESPONSE_TIMEOUT.get(), find).await;
+        for result in results.unwrap_or_else(|_| vec![NameResult::undecided(TIMED_OUT)]) {
+            let fate = result.ending.map(|it| it.fate);
+            if fate == Some(Fate::MayArrive) {
+                applied.late = Some(MAY_ARRIVE.to_owned());
+            }
+            applied.undecided = applied.undecided.take().or(result.undecided);
+        }
+    }
+}
