@@ -4,6 +4,7 @@
 //! for the network.
 
 pub(crate) mod batch;
+pub(crate) mod cancel_outcome;
 pub(crate) mod client_problems;
 pub mod decide;
 pub mod delay;

@@ -21,6 +21,7 @@ use crate::api::names::{
     TopicAndName, WithdrawalCause,
 };
 use crate::clock::{EpochMs, since_boot};
+use crate::intercept::cancel_outcome::CancelOutcome;
 use crate::intercept::name_report::{NameReport, Replaceable};
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{Hold, Lsn, Outcome, TimerId};
@@ -68,6 +69,8 @@ pub(crate) struct Applied {
     pub(crate) kept: usize,
     /// Set if a cancel may have come too late to stop a delivery.
     pub(crate) late: Option<String>,
+    /// Set if the request has a cancel by name. It is valid unless that is late or undecided.
+    pub(crate) cancel_outcome: Option<CancelOutcome>,
     /// Set if an older message may still be delivered.
     pub(crate) undecided: Option<String>,
     /// Set if the request has said what it may replace.
@@ -359,6 +362,7 @@ impl Submission<'_> {
             submitted: self.stored.len(),
             kept: self.plan.kept,
             late: None,
+            cancel_outcome: None,
             undecided: None,
             report: None,
         }

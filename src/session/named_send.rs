@@ -161,5 +161,8 @@ fn response_to(pending: PendingResponse, applied: &Applied) -> Option<Command> {
     } else if *submitted == 0 && *kept > 0 {
         header.remark.get_or_insert(KEPT_REMARK.into());
     }
+    if let Some(outcome) = applied.cancel_outcome.filter(|_| header.code == SUCCESS) {
+        outcome.add_to(header);
+    }
     Some(response)
 }

@@ -6,12 +6,24 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Applied, MIGRATED, NamedSend, RESPONSE_TIMEOUT, TIMED_OUT};
 use crate::api::names::{Fate, NameAction, NameResult, NameStep, TopicAndName, WithdrawalCause};
+use crate::intercept::cancel_outcome::CancelOutcome;
 use crate::names::NameService;
 use crate::names::local::{Matches, replacement_of};
 use crate::timers::CHANGE_TIMEOUT;
 
 const MAY_ARRIVE: &str = "the message with this name was withdrawn after a delivery attempt that \
     may have succeeded, so it may still arrive";
+
+impl Applied {
+    fn add_fate(&mut self, fate: Fate) {
+        let outcome = match fate {
+            Fate::Cancelled => CancelOutcome::Cancelled,
+            Fate::Delivered => CancelOutcome::Delivered,
+            Fate::MayArrive | Fate::Unknown => CancelOutcome::Unknown,
+        };
+        self.cancel_outcome = self.cancel_outcome.max(Some(outcome));
+    }
+}
 
 impl NameService {
     /// Withdraws only the messages in the send's journal queue. Their tombstones follow the
@@ -73,8 +85,12 @@ impl NameService {
                 } else if result.migrated.is_some() {
                     result.undecided = Some(MIGRATED.to_owned());
                 }
-                if withdrawal.cause == WithdrawalCause::Cancel && result.ending.is_none() {
-                    missed.push(step.of.clone());
+                match (withdrawal.cause, result.ending) {
+                    (WithdrawalCause::Cancel, Some(ending)) => applied.add_fate(ending.fate),
+                    (WithdrawalCause::Cancel, None) => missed.push(step.of.clone()),
+                    // A repetition would cancel the message of the first attempt instead.
+                    (WithdrawalCause::CancelBeforeReplace, _) => applied.add_fate(Fate::Unknown),
+                    (WithdrawalCause::Replace, _) => {}
                 }
                 applied.undecided = applied.undecided.take().or(result.undecided.take());
                 withdrawn.include(result);
@@ -101,6 +117,7 @@ impl NameService {
             if fate == Some(Fate::MayArrive) {
                 applied.late = Some(MAY_ARRIVE.to_owned());
             }
+            applied.add_fate(fate.filter(|_| !result.may_miss_ending).unwrap_or(Fate::Unknown));
             applied.undecided = applied.undecided.take().or(result.undecided);
         }
     }

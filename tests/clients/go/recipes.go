@@ -25,21 +25,40 @@ func orderPlaced(producer rocketmq.Producer, topic, orderID string, placedAt tim
 	return err
 }
 
-func orderPaid(producer rocketmq.Producer, topic, orderID string) (bool, error) {
+func orderPaid(producer rocketmq.Producer, topic, orderID string) (outcome, error) {
 	message := primitive.NewMessage(topic, []byte("cancel"))
 	message.WithProperty("SCHEDULE_NAME", "payment-timeout:"+orderID)
 	message.WithProperty("SCHEDULE_MODE", "cancel")
 	return send(producer, message)
 }
 
-// send returns false, nil if a cancel was too late. It retries for 45 s, which outlasts a takeover.
-func send(producer rocketmq.Producer, message *primitive.Message) (bool, error) {
+// outcome is what has become of the message that a cancel names. Any other request gives unknown.
+type outcome string
+
+const (
+	cancelled outcome = "CANCELLED"
+	delivered outcome = "DELIVERED"
+	unknown   outcome = "UNKNOWN"
+)
+
+func outcomeOf(queueOffset int64) outcome {
+	switch queueOffset {
+	case -101:
+		return cancelled
+	case -102:
+		return delivered
+	}
+	return unknown
+}
+
+// send retries for 45 s, which outlasts a takeover.
+func send(producer rocketmq.Producer, message *primitive.Message) (outcome, error) {
 	deadlineMs := time.Now().UnixMilli() + 45_000
 	mode := message.GetProperty("SCHEDULE_MODE")
 	needsDueTime := mode != "cancel" && mode != "repeat"
 	dueMs, err := strconv.ParseInt(message.GetProperty("__STARTDELIVERTIME"), 10, 64)
 	if err != nil && needsDueTime {
-		return false, fmt.Errorf("set __STARTDELIVERTIME: %w", err)
+		return unknown, fmt.Errorf("set __STARTDELIVERTIME: %w", err)
 	}
 	topic := message.Topic
 	defer func() { message.Topic = topic }()
@@ -50,7 +69,7 @@ func send(producer rocketmq.Producer, message *primitive.Message) (bool, error) 
 		result, err := producer.SendSync(context.Background(), message)
 		switch {
 		case err == nil && result.Status == primitive.SendOK:
-			return true, nil
+			return outcomeOf(result.QueueOffset), nil
 		case err == nil:
 			err = fmt.Errorf("unconfirmed: status %d", result.Status)
 			// The message is held. Once it is due, every further attempt would arrive too.
@@ -58,13 +77,13 @@ func send(producer rocketmq.Producer, message *primitive.Message) (bool, error) 
 				deadlineMs = dueMs - 5_000
 			}
 		case strings.HasPrefix(err.Error(), "CODE: 604,"):
-			return false, nil
+			return unknown, nil
 		case strings.HasPrefix(err.Error(), "CODE: 13,"), strings.HasPrefix(err.Error(), "CODE: 16,"):
-			return false, err
+			return unknown, err
 		}
 		leftMs := deadlineMs - time.Now().UnixMilli()
 		if leftMs <= 0 {
-			return false, err
+			return unknown, err
 		}
 		waitMs := backoffMs/2 + rand.Int63n(backoffMs/2)
 		if waitMs > leftMs {
@@ -136,8 +155,8 @@ func callRecipe(sender rocketmq.Producer, topic string, words []string) (string,
 		}
 		return "returned", orderPlaced(sender, topic, words[1], time.UnixMilli(placedMs))
 	case "orderPaid":
-		inTime, err := orderPaid(sender, topic, words[1])
-		return fmt.Sprintf("returned %t", inTime), err
+		result, err := orderPaid(sender, topic, words[1])
+		return "returned " + string(result), err
 	case "startPolling":
 		return "returned", startPolling(sender, topic, words[1])
 	case "stopPolling":

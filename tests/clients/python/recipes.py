@@ -19,12 +19,13 @@ def order_placed(order_id: str, placed_at_ms: int) -> None:
     send(f"close {order_id}", properties)
 
 
-def order_paid(order_id: str) -> None:
-    send("cancel", {"SCHEDULE_NAME": f"payment-timeout:{order_id}", "SCHEDULE_MODE": "cancel"})
+def order_paid(order_id: str) -> str:
+    name = f"payment-timeout:{order_id}"
+    return send("cancel", {"SCHEDULE_NAME": name, "SCHEDULE_MODE": "cancel"})
 
 
-def send(body: str, properties: dict[str, str]) -> None:
-    """Retries for 60 s, which outlasts a takeover."""
+def send(body: str, properties: dict[str, str]) -> str:
+    """Returns the outcome of a cancel. Retries for 60 s, which outlasts a takeover."""
     deadline = time.time() + 60
     if properties.get("SCHEDULE_MODE") not in ("cancel", "repeat"):
         if "__STARTDELIVERTIME" not in properties:
@@ -39,10 +40,10 @@ def send(body: str, properties: dict[str, str]) -> None:
             message.set_property(name, value)
         try:
             # One attempt, to a random queue. send_sync would make up to five.
-            status = producer.send_orderly(message, random.getrandbits(31), retry_times=0).status
-            if status == SendStatus.OK:
-                return
-            raise RocketMQException(f"unconfirmed: {status.name}")
+            result = producer.send_orderly(message, random.getrandbits(31), retry_times=0)
+            if result.status == SendStatus.OK:
+                return {-101: "CANCELLED", -102: "DELIVERED"}.get(result.offset, "UNKNOWN")
+            raise RocketMQException(f"unconfirmed: {result.status.name}")
         except RocketMQException:
             left = deadline - time.time()
             if left <= 0:
@@ -74,8 +75,8 @@ METHODS = {
 
 def call(method: str, subject: str, *times_ms: str) -> None:
     try:
-        METHODS[method](subject, *map(int, times_ms))
-        reply = "returned"
+        value = METHODS[method](subject, *map(int, times_ms))
+        reply = "returned" if value is None else f"returned {value}"
     except Exception as error:  # noqa: BLE001 - the test waits for a reply
         reply = f"threw {error!r}"
     # One write per line, because calls run concurrently.

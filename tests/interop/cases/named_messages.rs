@@ -105,7 +105,7 @@ fn a_repeated_cancel_from_go_keeps_its_topic() {
     recipes.begin("orderPaid paid");
     await_condition("several attempts", || proxy.metric("names_unconfirmed_total") >= 4);
     peer.restart();
-    assert_eq!(recipes.reply(), "returned true");
+    assert_eq!(recipes.reply(), "returned CANCELLED");
     await_condition("the cancel", || peer.metric("store_pending") == 0);
 }
 
@@ -128,6 +128,7 @@ fn check_recipes(client: RecipeClient) {
     if matches!(client, RecipeClient::Java(_)) {
         check_deliveries(&harness, &proxy, &mut recipes, &topic);
     }
+    check_outcomes(&proxy, &mut recipes);
     // Python cannot see code 604.
     if client != RecipeClient::Python {
         check_late_cancel(&mut proxy, &mut recipes, &topic);
@@ -154,9 +155,7 @@ fn check_deliveries(harness: &Harness, proxy: &ProxyProcess, recipes: &mut Recip
 
     recipes.must_send("orderPlaced", "paid", due_ms - PAYMENT_TIMEOUT_MS);
     recipes.must_send("orderPlaced", "unpaid", due_ms - PAYMENT_TIMEOUT_MS);
-    for _ in 0..2 {
-        assert_eq!(recipes.call("orderPaid paid"), "returned true");
-    }
+    assert_eq!(recipes.call("orderPaid paid"), "returned CANCELLED");
     for earlier_ms in [200, 100, 0] {
         recipes.must_send("heartbeat", "silent", due_ms - SILENCE_MS - earlier_ms);
     }
@@ -189,9 +188,18 @@ fn check_deliveries(harness: &Harness, proxy: &ProxyProcess, recipes: &mut Recip
     assert_eq!(expired.len(), 1, "{expired:?}");
     assert_eq!(expired[0]["properties"]["SCHEDULE_NAME"], json!("reminder:expired"));
     assert_eq!(expired[0]["dueMs"], json!(expired_due_ms));
+}
 
-    // The name is free after the delivery.
-    assert_eq!(recipes.call("orderPaid unpaid"), "returned true");
+fn check_outcomes(proxy: &ProxyProcess, recipes: &mut Recipes) {
+    recipes.must_send("orderPlaced", "early", now_ms());
+    let pending = proxy.metric("store_pending");
+    recipes.must_send("orderPlaced", "late", now_ms() - PAYMENT_TIMEOUT_MS);
+    await_condition("the delivery", || proxy.metric("store_pending") == pending);
+    for _attempt in 0..2 {
+        assert_eq!(recipes.call("orderPaid early"), "returned CANCELLED");
+        assert_eq!(recipes.call("orderPaid late"), "returned DELIVERED");
+        assert_eq!(recipes.call("orderPaid never-placed"), "returned UNKNOWN");
+    }
 }
 
 /// Code 604: after a crash, a broker may have any message that was due.
@@ -203,7 +211,7 @@ fn check_late_cancel(proxy: &mut ProxyProcess, recipes: &mut Recipes, topic: &st
     }
     recipes.must_send("orderPlaced", "last", now_ms() - PAYMENT_TIMEOUT_MS);
     proxy.restart();
-    assert_eq!(recipes.call("orderPaid last"), "returned false");
+    assert_eq!(recipes.call("orderPaid last"), "returned UNKNOWN");
 }
 
 /// Code 10: every further attempt would arrive too, also one that starts just before the due time.
@@ -233,7 +241,7 @@ fn check_retries(proxy: &ProxyProcess, peer: &mut ProxyProcess, recipes: &mut Re
     for (command, requests, expected) in [
         (heartbeat.as_str(), 1, "returned"),
         // The client itself makes three attempts after code 2.
-        ("orderPaid undecided", 3, "returned true"),
+        ("orderPaid undecided", 3, "returned UNKNOWN"),
     ] {
         let unconfirmed = || proxy.metric("names_unconfirmed_total");
         let enough = unconfirmed() + ATTEMPTS_DURING_OUTAGE * requests;

@@ -6,12 +6,13 @@ use super::SendOutcome;
 use crate::api::names::TopicAndName;
 use crate::cli::text::Text;
 use crate::clock::EpochMs;
+use crate::intercept::cancel_outcome::CancelOutcome;
 use crate::intercept::name_report::{NameReport, Replaceable, ReportedMessage};
 use crate::intercept::schedule::{KEPT_REMARK, NameMode};
 use crate::remoting::command::Command;
 use crate::util::shell::ShellCommand;
 
-const CANCELLED: &str = "cancelled: no message of this name is pending any more";
+const NOT_PENDING: &str = "no message of this name is pending any more";
 const UNREPORTED: &str = "this proxy is too old to say what it has replaced; check with `find`";
 
 /// The report of a send that the proxy has not applied, because of what is pending.
@@ -55,10 +56,11 @@ pub(super) fn describe_applied(
             Some(NameReport { of, had_message: false, .. }) => {
                 format!("nothing to cancel: no message of this name is pending in {}", of.topic)
             }
-            _ if effects.is_empty() => CANCELLED.to_owned(),
+            _ if effects.is_empty() => NOT_PENDING.to_owned(),
             _ => effects,
         };
-        return (SendOutcome::Sent, line);
+        let outcome = CancelOutcome::of(&response.header).describe();
+        return (SendOutcome::Sent, format!("{line}; outcome: {outcome}"));
     }
     let state = if mode == NameMode::Repeat { "repeats from" } else { "held until" };
     let due = Text::time(report.and_then(|it| it.due_ms).unwrap_or(due_ms));

@@ -26,11 +26,6 @@ impl RecipeClient {
         std::env::var_os(PYTHON_VAR).map(|_| Self::Python)
     }
 
-    /// The reply to a confirmed cancel.
-    pub(super) fn cancelled(self) -> &'static str {
-        if self == Self::Python { "returned" } else { "returned true" }
-    }
-
     fn command(self, home: &Path) -> Command {
         match self {
             Self::Java(version) => java(home, &class_path(version), "recipes.JavaRecipes"),

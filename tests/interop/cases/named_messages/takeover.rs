@@ -53,7 +53,7 @@ fn helpers_outlast_a_takeover() {
         let mut replies = [runner.reply(), runner.reply()];
         replies.sort();
         let client = runner.client;
-        assert_eq!(replies, ["returned", client.cancelled()], "runner {number}, {client:?}");
+        assert_eq!(replies, ["returned", "returned CANCELLED"], "runner {number}, {client:?}");
     }
     assert!(standby.metric("names_unconfirmed_total") > unconfirmed);
     assert_eq!(standby.metric("journal_owned"), 2);

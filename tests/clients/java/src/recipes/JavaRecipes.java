@@ -34,7 +34,7 @@ public final class JavaRecipes {
         sender.send(message);
     }
 
-    boolean orderPaid(String orderId) throws Exception {
+    NamedSender.Outcome orderPaid(String orderId) throws Exception {
         Message message = new Message(topic, "cancel".getBytes(UTF_8));
         message.putUserProperty("SCHEDULE_NAME", "payment-timeout:" + orderId);
         message.putUserProperty("SCHEDULE_MODE", "cancel");

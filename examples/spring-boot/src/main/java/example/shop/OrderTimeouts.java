@@ -29,8 +29,8 @@ public class OrderTimeouts implements RocketMQListener<String> {
         sender.send(message);
     }
 
-    /** Returns false if the timeout may already be on its way. */
-    public boolean orderPaid(String orderId) throws Exception {
+    /** Unless this returns CANCELLED, the timeout may have closed the order, or may still arrive. */
+    public NamedSender.Outcome orderPaid(String orderId) throws Exception {
         Message message = new Message("OrderTimeouts", orderId.getBytes(UTF_8));
         message.putUserProperty("SCHEDULE_NAME", "payment-timeout:" + orderId);
         message.putUserProperty("SCHEDULE_MODE", "cancel");

@@ -81,7 +81,7 @@ class ShopTest {
         timeouts.orderPlaced(orderId, Instant.now());
         assertTrue(proxy.pending("OrderTimeouts").toString().contains(orderId));
 
-        assertTrue(timeouts.orderPaid(orderId));
+        assertEquals(NamedSender.Outcome.CANCELLED, timeouts.orderPaid(orderId));
         assertFalse(proxy.pending("OrderTimeouts").toString().contains(orderId));
     }
 
