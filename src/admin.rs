@@ -54,7 +54,7 @@ fn routes() -> Vec<(&'static str, &'static str, MethodRouter<Arc<AdminServices>>
         ("/live", "liveness: 200, or 503 if the timing wheel is stuck", get(live)),
         ("/ready", "readiness: 200, or 503 with the unmet conditions", get(ready)),
         ("/metrics", "all metrics in OpenMetrics text format", get(metrics)),
-        (path::STATS, "counters, lateness and the effective configuration as JSON", get(stats)),
+        (path::STATS, "counters and lateness as JSON; with a token, also the flags", get(stats)),
     ]
 }
 
@@ -154,8 +154,8 @@ fn liveness(stuck: Duration) -> Response {
     (health_status(live), Json(body)).into_response()
 }
 
-async fn ready(State(api): Api) -> Response {
-    let body = api.status.ready();
+async fn ready(State(api): Api, headers: HeaderMap) -> Response {
+    let body = api.status.ready(api.auth.access.shows_settings(&headers));
     (health_status(body.ready), Json(body)).into_response()
 }
 
@@ -168,8 +168,9 @@ async fn metrics(State(api): Api) -> Response {
     }
 }
 
-async fn stats(State(api): Api) -> Response {
-    match Stats::read(&api.status.metrics, &api.status.settings) {
+async fn stats(State(api): Api, headers: HeaderMap) -> Response {
+    let settings = api.auth.access.shows_settings(&headers).then_some(&api.status.settings);
+    match Stats::read(&api.status.metrics, settings) {
         Ok(stats) => Json(stats).into_response(),
         Err(err) => encoding_error(err),
     }

@@ -100,6 +100,11 @@ impl AccessPolicy {
         Self { loopback: admin.ip().is_loopback(), tokens }
     }
 
+    /// For a route that needs no token: whether the caller may also see the settings.
+    pub(super) fn shows_settings(&self, headers: &HeaderMap) -> bool {
+        self.check(RoutePolicy::DEFAULT, &Method::GET, headers).is_ok()
+    }
+
     /// Returns the principal's name and permission if the request is allowed.
     fn check(
         &self,

@@ -38,8 +38,10 @@ pub(super) struct Stats {
     /// Messages parked because their broker keeps rejecting them.
     parked: u64,
     lateness: Lateness,
-    /// The effective configuration, by flag.
-    config: BTreeMap<&'static str, String>,
+    /// The effective configuration, by flag. It is missing rather than empty for a caller that may
+    /// not see it, because a peer of release 0.6.0 would report the flags as unset.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    config: Option<BTreeMap<&'static str, String>>,
 }
 
 /// A histogram of the time between a message's due time and its delivery.
@@ -65,7 +67,7 @@ pub(super) struct Bucket {
 
 impl Stats {
     /// Takes a snapshot of the metrics.
-    pub(super) fn read(metrics: &Metrics, settings: &Settings) -> Result<Self, fmt::Error> {
+    pub(super) fn read(metrics: &Metrics, settings: Option<&Settings>) -> Result<Self, fmt::Error> {
         Ok(Self {
             version: env!("CARGO_PKG_VERSION"),
             pending: non_negative(&metrics.store_pending),
@@ -79,7 +81,7 @@ impl Stats {
             dropped: by_reason(&metrics.intercept_dropped)?,
             parked: non_negative(&metrics.dispatch_parked),
             lateness: Lateness::of(lateness_buckets(metrics)?),
-            config: settings.flags().into_iter().collect(),
+            config: settings.map(|it| it.flags().into_iter().collect()),
         })
     }
 }
@@ -176,7 +178,7 @@ mod tests {
         metrics.dispatch_parked.set(6);
         metrics.intercept_refused.get_or_create(&crate::metrics::Why { why: "other" }).inc_by(7);
         metrics.dispatch_lateness_seconds.observe(0.5);
-        let stats = Stats::read(&metrics, &Settings::new("10.0.0.1:9876").unwrap()).unwrap();
+        let stats = Stats::read(&metrics, None).unwrap();
         let Stats { pending, overdue, in_flight, accepted, delivered, parked, .. } = stats;
         assert_eq!([pending, overdue, in_flight, accepted, delivered, parked], [1, 2, 0, 4, 5, 6]);
         assert_eq!(stats.refused["other"], 7);

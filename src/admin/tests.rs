@@ -37,7 +37,7 @@ fn stats_reflect_metrics() {
     metrics.dispatch_lateness_seconds.observe(0.0015);
     metrics.dispatch_lateness_seconds.observe(1e9);
 
-    let stats = json!(Stats::read(&metrics, &settings).unwrap());
+    let stats = json!(Stats::read(&metrics, Some(&settings)).unwrap());
     for (field, value) in [
         ("pending", json!(7)),
         ("overdue", json!(3)),

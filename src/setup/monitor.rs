@@ -99,6 +99,7 @@ impl SetupMonitor {
         let check = PeerCheck {
             settings: &self.settings,
             tokens: self.tokens.as_deref(),
+            own_token: self.tokens.as_deref().and_then(Tokens::peer_token),
             verifier: &self.verifier,
             // `Peers` finds a load balancer itself.
             samples: 0,

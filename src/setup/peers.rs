@@ -25,6 +25,8 @@ const SAME_TOKENS: &str = "give all proxies the same --admin-token-file";
 pub(crate) struct PeerCheck<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) tokens: Option<&'a Tokens>,
+    /// The token of this proxy's own requests.
+    pub(crate) own_token: Option<String>,
     /// Has the process that runs with these settings, if there is one.
     pub(crate) verifier: &'a Arc<PeerVerifier>,
     /// How many connections are opened to each address, to find a load balancer.
@@ -126,7 +128,7 @@ impl PeerCheck<'_> {
             add(Failed, &problem);
             return Responder::Unknown;
         }
-        let stats = match ProxyStats::fetch(client).await {
+        let stats = match ProxyStats::fetch(client, self.own_token.as_deref()).await {
             Ok(stats) => stats,
             Err(err) => {
                 let (verdict, problem) = describe_failure(&err);
@@ -142,6 +144,9 @@ impl PeerCheck<'_> {
             return Responder::Own;
         }
         self.check_tokens(add, client).await;
+        if stats.config.is_empty() {
+            return Responder::Unknown;
+        }
         Responder::Peer(self.check_flags(add, &stats))
     }
 
@@ -196,8 +201,7 @@ impl PeerCheck<'_> {
     /// A request is forwarded with its caller's token, so the peer must know every token.
     async fn check_tokens(&self, add: &mut impl FnMut(Verdict, &str), client: &AdminClient) {
         let pool = ConnectionPool::default();
-        let own_token = self.tokens.and_then(Tokens::peer_token);
-        let problem = match permission_at(&pool, client, own_token.as_deref()).await {
+        let problem = match permission_at(&pool, client, self.own_token.as_deref()).await {
             Ok(Ok(Permission::Full)) => None,
             Ok(Ok(Permission::Read)) => Some("this proxy's token is read-only there".to_owned()),
             Ok(Ok(Permission::Application(_))) => {

@@ -8,10 +8,12 @@ use super::findings::REQUEST_TIMEOUT;
 use crate::api::client::{AdminClient, Request};
 use crate::api::{header, path};
 
-/// A part of `/api/v1/stats`, which needs no token.
+/// A part of `/api/v1/stats`.
 #[derive(Deserialize)]
 pub(crate) struct ProxyStats {
     pub(crate) pending: u64,
+    /// Empty unless the proxy has accepted the token.
+    #[serde(default)]
     pub(crate) config: BTreeMap<String, String>,
     #[serde(skip)]
     pub(crate) store: Option<String>,
@@ -20,8 +22,8 @@ pub(crate) struct ProxyStats {
 }
 
 impl ProxyStats {
-    pub(crate) async fn fetch(client: &AdminClient) -> anyhow::Result<Self> {
-        let request = Request::get(path::STATS).max_response_bytes(1 << 20);
+    pub(crate) async fn fetch(client: &AdminClient, token: Option<&str>) -> anyhow::Result<Self> {
+        let request = Request::get(path::STATS).token(token).max_response_bytes(1 << 20);
         let response = client.send(&request, REQUEST_TIMEOUT).await?;
         let store = response.header(header::STORE);
         Ok(Self { store, process: response.header(header::PROCESS), ..response.json()? })

@@ -8,6 +8,7 @@ mod remedies;
 mod retries_and_quotas;
 mod settings;
 mod setup_mistakes;
+mod tokens;
 
 use std::process::{Command, Output, Stdio};
 

@@ -129,8 +129,13 @@ impl StatusService {
     }
 
     /// Ignores the due messages, so that it never waits for the dispatcher.
-    pub(in crate::admin) fn ready(&self) -> Ready {
-        self.ready_with(&self.conditions(&Overview::default(), &[], &[]))
+    /// The details of the warnings can quote settings.
+    pub(in crate::admin) fn ready(&self, has_details: bool) -> Ready {
+        let mut conditions = self.conditions(&Overview::default(), &[], &[]);
+        if !has_details {
+            conditions.iter_mut().for_each(|it| it.detail.clear());
+        }
+        self.ready_with(&conditions)
     }
 
     pub(super) fn ready_with(&self, conditions: &[Condition]) -> Ready {

@@ -147,6 +147,7 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     let peers = PeerCheck {
         settings,
         tokens: tokens.as_ref(),
+        own_token: tokens.as_ref().and_then(|it| it.peer_token()),
         verifier: &PeerVerifier::new(network, own_process.unwrap_or_default(), None),
         samples: PEER_SAMPLES,
     };

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::CheckReport;
+use crate::admin::tokens::read_client_token;
 use crate::api::client::{AdminClient, Request};
 use crate::api::path;
 use crate::api::status::{Condition, ConditionCode, Status};
@@ -29,11 +30,14 @@ impl RunningProxy {
         const SUBJECT: &str = "running proxy";
         let admin = admin_client(settings);
         let stats = match &admin {
-            Some(admin) => ProxyStats::fetch(admin).await.ok(),
+            Some(admin) => fetch_stats(admin, settings, store_id).await,
             None => None,
         };
-        let stats = stats.filter(|it| it.store == Some(format!("{store_id:x}")));
         match stats.as_ref().map(|stats| changed_flags(settings, stats)) {
+            Some(_) if stats.as_ref().is_some_and(|it| it.config.is_empty()) => report.warn(
+                SUBJECT,
+                "it rejects the token of these settings, so its own are not compared with them",
+            ),
             Some(changed) if changed.is_empty() => report.pass(SUBJECT, "it has these settings"),
             Some(changed) => {
                 report.warn(SUBJECT, format!("no effect until a restart: {}", changed.join(", ")))
@@ -72,6 +76,23 @@ impl RunningProxy {
             return None;
         }
         Some(is_used)
+    }
+}
+
+/// Sends the token only to the proxy that has this store.
+async fn fetch_stats(
+    admin: &AdminClient,
+    settings: &Settings,
+    store_id: u64,
+) -> Option<ProxyStats> {
+    let stats = ProxyStats::fetch(admin, None).await.ok()?;
+    if stats.store != Some(format!("{store_id:x}")) {
+        return None;
+    }
+    let token = settings.admin_token_file.as_deref().and_then(|it| read_client_token(it).ok());
+    match token {
+        Some(token) => ProxyStats::fetch(admin, Some(&token)).await.ok(),
+        None => Some(stats),
     }
 }
 
