@@ -37,6 +37,7 @@ use self::shutdown::FinalSteps;
 pub(crate) use self::signals::Signals;
 use crate::admin::readiness::{Latch, Readiness};
 use crate::admin::status::StatusService;
+use crate::api::status::Condition;
 use crate::clock::Clock;
 use crate::config::{OnStoreFailure, Settings};
 use crate::dispatch::dispatcher::{self, Dispatcher, Failover};
@@ -224,9 +225,10 @@ impl App {
         let descriptors = DescriptorMonitor::start(Arc::clone(&context), Arc::clone(&app.sessions));
         app.tasks.spawn_long_lived(descriptors.await.run());
         app.tasks.spawn_long_lived(Arc::clone(&app.requests).save_commits());
+        let shared_topic = app.spawn_shared_topic_monitor();
         let (gate, status) = app.spawn_admin(admin, evacuator)?;
         app.spawn_reloaders();
-        app.spawn_network(namesrv, due, gate, status).await?;
+        app.spawn_network(namesrv, due, gate, status, shared_topic).await?;
         context.readiness.set(Latch::Ports);
         Ok(app)
     }
@@ -297,6 +299,7 @@ impl App {
         due: mpsc::UnboundedReceiver<Notice>,
         gate: StartupGate,
         status: Arc<StatusService>,
+        shared_topic: watch::Receiver<Option<Condition>>,
     ) -> anyhow::Result<()> {
         let context = Arc::clone(&self.context);
         let (settings, cluster) = (&context.settings, &context.brokers.cluster);
@@ -327,7 +330,7 @@ impl App {
         self.tasks.spawn_long_lived(Arc::clone(consumers).resolve_hosts().map(Ok));
         endpoints.settled().await;
         self.spawn_dispatch(due, gate);
-        self.spawn_setup_monitor(endpoints.clone());
+        self.spawn_setup_monitor(endpoints.clone(), shared_topic);
         let (mut ports, senders): (Vec<_>, _) =
             namesrv.into_iter().map(|(listener, it)| ((listener, it.subscribe()), it)).unzip();
         if status.peers.is_enabled() {

@@ -160,6 +160,9 @@ impl NameService {
             wants_floor: is_file,
             wants_ending: false,
         });
+        for (of, _) in messages {
+            self.timers.claims.record_named_message(of.topic.as_bytes());
+        }
         let mut replaced = Vec::with_capacity(messages.len());
         for page in messages.chunks(ROUND_STEPS) {
             // The search can miss both messages of a concurrent replace. The table entry records

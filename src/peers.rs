@@ -4,6 +4,7 @@
 //! which process and which data directory responded.
 
 mod addresses;
+pub(crate) mod claims;
 mod fan_out;
 mod handover;
 mod introduction;

@@ -16,7 +16,6 @@ mod previews;
 mod range_cancel;
 mod recall;
 mod recent_changes;
-mod recent_topics;
 mod resolve;
 mod rounds;
 mod search;
@@ -47,7 +46,6 @@ use self::previews::Previews;
 pub(crate) use self::range_cancel::{RangeCancel, write_backup};
 pub(crate) use self::recall::RecallRequest;
 use self::recent_changes::RecentChanges;
-use self::recent_topics::RecentTopics;
 pub(crate) use self::resolve::Operation;
 pub(crate) use self::rounds::{CancelRounds, RoundOutcome};
 pub(crate) use self::search::{PreviewPin, Progress, SearchMatches};
@@ -64,6 +62,7 @@ use crate::api::problem::Preview;
 use crate::clock::{Clock, EpochMs, millis};
 use crate::config::failover::TopicDurations;
 use crate::dispatch::attempt_bound::AttemptBound;
+use crate::peers::claims::TopicClaims;
 use crate::remoting::send::RETRY_PREFIX;
 use crate::remoting::stored;
 use crate::store::{HistoryQuery, HistoryRecord, Hold, LookupError, Lsn, Store, TimerId};
@@ -149,7 +148,7 @@ pub(crate) struct TimerService {
     pub(crate) settings: TimerSettings,
     pub(crate) commits: Arc<PendingCommits>,
     pub(crate) recent_changes: RecentChanges,
-    pub(crate) recent_topics: RecentTopics,
+    pub(crate) claims: Arc<TopicClaims>,
     /// The transfer service writes this field and the next.
     pub(crate) in_doubt: ArcSwapOption<InDoubtHandoff>,
     /// No message has been transferred to or from this proxy after this time.
@@ -165,7 +164,7 @@ impl TimerService {
             store,
             commits: Arc::new(PendingCommits::new(settings.journal_lease)),
             recent_changes: RecentChanges::default(),
-            recent_topics: RecentTopics::default(),
+            claims: Arc::default(),
             settings,
             in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),

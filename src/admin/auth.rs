@@ -31,6 +31,7 @@ use crate::api::header;
 use crate::api::problem::Problem;
 use crate::net::fence::FenceToken;
 use crate::peers::SHORT_TIMEOUT;
+use crate::peers::claims::with_origin;
 use crate::util::background::run_compute_heavy;
 use crate::util::slowdown::RequestTimeout;
 
@@ -173,9 +174,11 @@ pub(super) async fn authorize(
     let is_application = matches!(permission, Permission::Application(_));
     parts.extensions.insert(permission);
     parts.extensions.insert(route);
+    let is_from_proxy = parts.headers.contains_key(header::PROCESS);
+    let run_next = move |request| with_origin(is_from_proxy, next.run(request));
     let audited = match limits.audited_bytes {
         Some(bytes) if is_change(&parts.method) => bytes,
-        _ => return next.run(Request::from_parts(parts, body)).await,
+        _ => return run_next(Request::from_parts(parts, body)).await,
     };
     let max_bytes = limits.max_bytes;
     let forwarded = parts.headers.contains_key(header::PEER);
@@ -194,7 +197,7 @@ pub(super) async fn authorize(
         let fence =
             if route.is_fenced { parts.extensions.get::<FenceToken>().cloned() } else { None };
         let is_large = body.len() >= LARGE_BODY_BYTES;
-        let run = next.run(Request::from_parts(parts, Body::from(body)));
+        let run = run_next(Request::from_parts(parts, Body::from(body)));
         let run = async { if is_large { run_compute_heavy(run).await } else { run.await } };
         let response = match fence {
             Some(fence) => fence.guard(run).await,

@@ -7,7 +7,8 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use super::shared_topics::SharedTopicMonitor;
+use super::services::SharedServices;
+use super::shared_topics::{SharedTopicMonitor, group_test};
 use super::{App, FIRST_REFRESH_TIMEOUT};
 use crate::admin;
 use crate::admin::audit_log::AuditLogger;
@@ -18,7 +19,7 @@ use crate::admin::status::{StatusService, WorkSource};
 use crate::admin::topic_sampler::TopicSampler;
 use crate::api::changes::Transferred;
 use crate::api::peers::Introduction;
-use crate::api::status::{Unfinished, Work};
+use crate::api::status::{Condition, Unfinished, Work};
 use crate::config::adoption::Mode;
 use crate::disk::state_file::LoadError;
 use crate::dispatch::renames::{RenameDetector, RenameParts};
@@ -185,23 +186,33 @@ impl App {
         files
     }
 
-    pub(super) fn spawn_setup_monitor(&mut self, endpoints: Endpoints) {
+    /// Call it before any request is served. Returns what the monitor reports.
+    pub(super) fn spawn_shared_topic_monitor(&mut self) -> watch::Receiver<Option<Condition>> {
         let context = &self.context;
+        let SharedServices { timers, peers, overrides, .. } = &context.services;
         let journal = &context.settings.journal;
-        let (condition, shared_topic) = watch::channel(None);
-        let shared_topics = SharedTopicMonitor {
-            id: ProxyId {
-                store: context.store.store_id(),
-                address: join_host_port(&context.settings.advertise, self.namesrv.port()),
-                name: if journal.is_enabled { journal.name.clone() } else { String::new() },
-            },
-            brokers: Arc::clone(&context.brokers),
-            peers: Arc::clone(&context.services.peers),
-            timers: Arc::clone(&context.services.timers),
-            overrides: Arc::clone(&context.services.overrides),
-            condition,
+        let id = ProxyId {
+            store: context.store.store_id(),
+            address: join_host_port(&context.settings.advertise, self.namesrv.port()),
+            name: if journal.is_enabled { journal.name.clone() } else { String::new() },
+            process: peers.process.parse().ok(),
         };
-        self.tasks.spawn_long_lived(shared_topics.run().map(Ok));
+        let is_in_group = group_test(&id, Arc::clone(peers), Arc::clone(overrides));
+        let jobs = timers.claims.enable(is_in_group, peers.is_enabled());
+        let (condition, shared_topic) = watch::channel(None);
+        let (brokers, timers) = (Arc::clone(&context.brokers), Arc::clone(timers));
+        let standby_for = journal.standby_for.clone();
+        let monitor = SharedTopicMonitor { id, standby_for, brokers, timers, condition };
+        self.tasks.spawn_long_lived(monitor.run(jobs).map(Ok));
+        shared_topic
+    }
+
+    pub(super) fn spawn_setup_monitor(
+        &mut self,
+        endpoints: Endpoints,
+        shared_topic: watch::Receiver<Option<Condition>>,
+    ) {
+        let context = &self.context;
         let (clocks, brokers) = (Arc::clone(&context.clocks), Arc::clone(&context.brokers));
         self.tasks.spawn_long_lived(ClockMonitor { clocks, brokers }.run().map(Ok));
         let monitor = SetupMonitor {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::services::SharedServices;
 use super::{App, AppContext};
@@ -54,6 +54,7 @@ impl App {
             journal.stop().await;
         }
         let has_sent_cancels = open_commits == 0 && self.send_cancels_if_empty(deadline).await;
+        self.announce_stop().await;
         let pending = readiness.has(Latch::Recovered).then(|| store.pending());
         tracing::info!(pending, "stopped; pending messages remain on disk");
         store.close().await;
@@ -63,6 +64,16 @@ impl App {
         let may_leave = is_intact && store.is_known_empty() && has_sent_cancels && !has_saved_files;
         if may_leave && services.peers.is_enabled() {
             services.peers.leave().await;
+        }
+    }
+
+    /// Tells the proxies that are not peers which topics still have messages here.
+    async fn announce_stop(&self) {
+        let AppContext { store, readiness, services, .. } = &*self.context;
+        if readiness.has(Latch::Recovered) {
+            // Queued completions still count as pending.
+            drop(timeout(MIN_LEAVE_TIME, store.sync()).await);
+            services.timers.claims.release_unused().await;
         }
     }
 

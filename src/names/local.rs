@@ -71,6 +71,7 @@ impl NameService {
         let run = async |NameStep { of, action }: &NameStep| match action {
             NameAction::Find(search) => self.find_here(of, *search).await.0,
             NameAction::Withdraw(withdrawal) => {
+                self.timers.claims.share_named_claim(of.topic.as_bytes());
                 let mut result = self.withdraw_here(of, withdrawal, None).await;
                 // A concurrent request may have withdrawn the series that had these runs.
                 result.history.include(self.recent_runs.get(hash_of(of)));

@@ -378,7 +378,6 @@ impl NameService {
         names: BTreeSet<&str>,
         actor: Actor,
     ) -> NamedSend {
-        self.timers.recent_topics.record(topic.as_bytes(), since_boot());
         let names =
             names.into_iter().map(|it| TopicAndName { topic: topic.into(), name: it.into() });
         let progress = Arc::default();

@@ -135,6 +135,7 @@ impl NameService {
         } else if !is_prompt && let Some(cause) = found.undecided {
             bail!(cause);
         }
+        self.timers.claims.record_named_message(name.of.topic.as_bytes());
         hold.set_name(&name.of.name, stamp);
         hold.inherit_latest_due(found.latest_due_ms);
         let held = NamedCommit::Held { latest_due_ms: hold.latest_due_ms() };

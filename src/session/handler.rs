@@ -26,6 +26,7 @@ use crate::intercept::decide::is_half;
 use crate::intercept::half_message::rewrite_half;
 use crate::intercept::schedule::{NameMode, Naming, Schedule};
 use crate::metrics::why;
+use crate::peers::claims::Usage;
 use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
 use crate::remoting::send::Send as SendView;
@@ -169,6 +170,11 @@ impl RequestContext {
             }
         }
         let mut result = self.admit(&request, &intent).await;
+        if matches!(result, Ok(Some(_)))
+            && let Err(rejection) = self.claim_topic(&request, &intent).await
+        {
+            result = Err(rejection);
+        }
         if let (Ok(Some(_)), Intent::Hold(messages)) = (&result, &mut intent)
             && let Some(time) = send_time.filter(|time| self.may_be_overtaken(&request, *time))
             && let Err(rejection) = self.check_late(&request, messages, time)
@@ -255,6 +261,34 @@ impl RequestContext {
             Ok(admitted) if is_hold => self.await_journal(request).await.map(|()| Some(admitted)),
             result => result.map(Some),
         }
+    }
+
+    /// Rejects a named send while a proxy that is not a peer has messages of its topic.
+    async fn claim_topic(&self, request: &Command, intent: &Intent) -> Result<(), Rejection> {
+        let usage = match intent {
+            Intent::Hold(it) | Intent::HoldForOrder(it) | Intent::CheckNames(it) => {
+                match (it.named.is_some(), it.only_cancels()) {
+                    (true, true) => Usage::NamedChange,
+                    (true, false) => Usage::NamedHold,
+                    (false, true) => return Ok(()),
+                    (false, false) => Usage::Hold,
+                }
+            }
+            Intent::Prepare { named: Some(_), .. } => Usage::NamedTransaction,
+            Intent::Prepare { named: None, .. } => Usage::Hold,
+            Intent::AwaitLevels { .. } | Intent::Read | Intent::Cancel => return Ok(()),
+        };
+        let claims = &self.shared.parts.requests.timers().claims;
+        let Err(shared) = claims.claim(topic_of(request), usage).await else { return Ok(()) };
+        if !request.is_oneway() {
+            let remark = format!("{shared}{NOTHING_STORED}");
+            return Err(Rejection::new(SYSTEM_BUSY, why::UNAVAILABLE, remark));
+        }
+        // Rejecting a one-way send would lose it, and nothing is confirmed to its producer.
+        if usage != Usage::NamedChange {
+            claims.share_named_claim(topic_of(request));
+        }
+        Ok(())
     }
 
     /// Waits briefly for a lease. Without one, the send is held with code 11, except in the two

@@ -10,7 +10,7 @@ use futures_util::future::{OptionFuture, join3};
 use tokio::time::Instant;
 
 use super::TimerService;
-use super::completeness::SendStage;
+use super::completeness::{SendStage, topics_for_claims};
 use super::resolve::Operation;
 use super::target::{SearchScope, Target};
 use super::timer::{Timer, TimerState};
@@ -33,11 +33,7 @@ const REPLACED_SERIES: &str =
 impl TimerService {
     /// Covers the sends that are not stored yet. Those in the network are rejected on arrival.
     pub(super) async fn begin_change(&self, targets: &mut [Target], max_wait: Duration) {
-        let now = since_boot();
-        self.recent_changes.record(targets.iter().filter_map(|it| it.key_hash), now);
-        for topic in targets.iter().filter_map(|it| it.topic.as_ref()) {
-            self.recent_topics.record(topic, now);
-        }
+        self.recent_changes.record(targets.iter().filter_map(|it| it.key_hash), since_boot());
         self.check_before_lookup(targets, SendStage::Received, max_wait).await;
     }
 
@@ -55,7 +51,11 @@ impl TimerService {
             let change = |request| KeyChange { request, new_due_ms: operation.new_due_ms() };
             requests.flatten().map(change).collect()
         }));
-        let check = self.check_after_lookup(targets);
+        let topics = topics_for_claims(targets, selected);
+        let check = async {
+            self.check_after_lookup(targets).await;
+            self.check_not_shared(targets, &topics).await;
+        };
         join3(check, self.apply(selected, operation, deadline), recorded).await;
     }
 

@@ -1,9 +1,11 @@
 //! Decides whether a change may be confirmed: no matching message can have been missed, and no
 //! cancelled one can return. Every route uses these checks, and has none of its own.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::target::{SearchScope, Target};
@@ -13,6 +15,7 @@ use super::{MAX_BULK_RECORDS, TimerService};
 use crate::clock::EpochMs;
 use crate::overrides::Overrides;
 use crate::peers::Peers;
+use crate::peers::claims::{SharedTopic, Usage};
 use crate::store::{LaneKey, LookupError, LookupHashes, UnreplicatedCancels};
 use crate::util::slowdown::RequestTimeout;
 
@@ -86,6 +89,31 @@ impl TimerService {
         }
     }
 
+    /// For a change: a proxy that is not a peer may have matches, or copies of them. `topics` stand
+    /// in for the targets that have none.
+    pub(super) async fn check_not_shared(&self, targets: &mut [Target], topics: &BTreeSet<Bytes>) {
+        let claims = Vec::from_iter(topics.iter().map(|it| self.claims.claim(it, Usage::Change)));
+        let of_matches = join_all(claims).await.into_iter().find_map(Result::err);
+        // The targets of a bulk request have one topic, and only the first may wait for it.
+        let mut last: Option<((&Bytes, Usage), Option<SharedTopic>)> = None;
+        for target in targets {
+            if target.cause.is_some() {
+                continue;
+            }
+            let Some(topic) = target.topic.as_ref().filter(|it| !it.is_empty()) else {
+                target.cause = of_matches.clone().map(Undecided::SharedTopic);
+                continue;
+            };
+            let usage = if target.is_name { Usage::NamedChange } else { Usage::Change };
+            let shared = match last.take() {
+                Some((request, shared)) if request == (topic, usage) => shared,
+                _ => self.claims.claim(topic, usage).await.err(),
+            };
+            target.cause = shared.clone().map(Undecided::SharedTopic);
+            last = Some(((topic, usage), shared));
+        }
+    }
+
     /// Marks the cancels that only a master broker has. They are final in this store, so only
     /// their reported outcome changes.
     pub(super) fn check_after_change(&self, timers: &mut [Timer]) {
@@ -152,6 +180,18 @@ impl TimerService {
             target.cause = target.hashes().find_map(|hash| by_hash.get(&hash)).cloned();
         }
     }
+}
+
+/// The topics of the selected messages, if a target does not name its own.
+pub(super) fn topics_for_claims(targets: &[Target], selected: &[Timer]) -> BTreeSet<Bytes> {
+    if targets.iter().all(|it| it.topic.is_some()) {
+        return BTreeSet::new();
+    }
+    let topic_of = |timer: &Timer| match &timer.record {
+        Some(record) => Some(record.held.hold.lane.topic.clone()),
+        None => timer.details().map(|it| it.topic.clone()),
+    };
+    selected.iter().filter_map(topic_of).filter(|it| !it.is_empty()).collect()
 }
 
 /// For a name: an evacuation may have moved its message out of the group.

@@ -21,7 +21,6 @@ use crate::api::changes::{CancelRangeQuery, Changed};
 use crate::api::journal::JournalScope;
 use crate::api::messages::MatchedBy;
 use crate::api::problem::Preview;
-use crate::clock::since_boot;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
 use crate::store::{BulkQuery, Filter, Held, LookupError, LossKind, PURGED_RETENTION};
@@ -43,7 +42,6 @@ pub(crate) struct RangeCancel<'a> {
 impl RangeCancel<'_> {
     /// `filter` is the query's range as of now.
     pub(crate) async fn run(&self, filter: &Filter) -> Result<Changed, TimerError> {
-        self.service.recent_topics.record(self.query.topic.as_bytes(), since_boot());
         let mut targets = [Target::due_times(self.query.topic.as_bytes(), filter.due_ms.clone())];
         let sets = self.service.previews.confirmed_by(self.query, &self.scope);
         if !sets.is_empty() {
@@ -64,6 +62,7 @@ impl RangeCancel<'_> {
         let mut seen = BTreeSet::new();
         timers.retain(|it| seen.insert(it.local_id));
         if timers.is_empty() {
+            self.service.check_not_shared(&mut targets, &BTreeSet::new()).await;
             self.service.check_after_lookup(&mut targets).await;
             // An unreplicated cancel can be of any topic, and must not fail a peer's preview.
             if !matches!(targets[0].cause, Some(Undecided::Unreplicated(_))) {

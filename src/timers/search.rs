@@ -19,7 +19,7 @@ use crate::api::changes::{Changed, MessageResult, Results};
 use crate::api::journal::JournalScope;
 use crate::api::messages::MatchedBy;
 use crate::api::selection::SeriesFilter;
-use crate::clock::{EpochMs, since_boot};
+use crate::clock::EpochMs;
 use crate::store::{
     ExportId, Found, Hold, LookupError, Loss, LossKind, Lsn, Place, RecordTest, Search,
     SearchPosition, SearchStep,
@@ -202,7 +202,6 @@ impl TimerService {
             return Err(TimerError::OutdatedPreview);
         }
         let topic = selection.filter.topic.clone().unwrap_or_default();
-        self.recent_topics.record(&topic, since_boot());
         let label = format!("{:016x}-{}", pin.export, progress.matched);
         let (mut timers, mut losses) = (Vec::new(), Vec::new());
         if let Stage::Records(position) = progress.stage {

@@ -11,7 +11,7 @@ use crate::api::changes::{MessageResult, Outcome, Recall, Results};
 use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
 use crate::remoting::message_id;
-use crate::store::{HistoryQuery, KeyRequest, Migrated, TimerId, key_hash, unique_key_hash};
+use crate::store::{HistoryQuery, KeyRequest, Mark, Migrated, TimerId, key_hash, unique_key_hash};
 
 /// The messages that a result must account for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -48,6 +48,8 @@ pub(crate) struct Target {
     pub(super) id: Option<TimerId>,
     pub(super) topic: Option<Bytes>,
     pub(super) key_hash: Option<u64>,
+    /// Whether the key is the mark of a name.
+    pub(super) is_name: bool,
     /// Set if message keys match as well as unique keys.
     pub(super) topic_key_hash: Option<u64>,
     /// What a replaced proxy must apply when it returns.
@@ -69,7 +71,8 @@ impl Target {
     /// Like [`Self::key`], but does not copy the topic.
     pub(super) fn key_with_shared_topic(topic: Option<Bytes>, key: &[u8]) -> Self {
         let topic_key_hash = topic.as_deref().map(|topic| key_hash(topic, key));
-        Self { topic_key_hash, ..Self::unique_key(topic, Some(unique_key_hash(key))) }
+        let is_name = Mark::name_in(key).is_some();
+        Self { topic_key_hash, is_name, ..Self::unique_key(topic, Some(unique_key_hash(key))) }
     }
 
     pub(super) fn unique_key(topic: Option<Bytes>, key_hash: Option<u64>) -> Self {
@@ -85,7 +88,8 @@ impl Target {
     pub(super) fn due_times(topic: &[u8], due_ms: Range<EpochMs>) -> Self {
         // The empty key represents its topic.
         let topic_key_hash = Some(key_hash(topic, b""));
-        Self { topic_key_hash, search_scope: SearchScope::Topic(due_ms), ..Self::default() }
+        let topic = Some(Bytes::copy_from_slice(topic));
+        Self { topic, topic_key_hash, search_scope: SearchScope::Topic(due_ms), ..Self::default() }
     }
 
     pub(super) fn hashes(&self) -> impl Iterator<Item = u64> + use<> {

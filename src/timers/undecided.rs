@@ -1,6 +1,7 @@
 //! The causes of an undecided outcome.
 
 use crate::overrides::explain_name_target;
+use crate::peers::claims::SharedTopic;
 use crate::store::LookupError;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -24,6 +25,8 @@ pub(crate) enum Undecided {
     /// Contains the address of the evacuation's target.
     #[error("{}", explain_name_target(.0))]
     Evacuated(String),
+    #[error(transparent)]
+    SharedTopic(SharedTopic),
     #[error("a delivery is in flight, or the disk is busy")]
     TimedOut,
     /// The store or the journal cannot take the change.

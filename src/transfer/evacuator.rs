@@ -28,7 +28,6 @@ use super::lines::encoding_failure;
 use super::target::{EvacuationTarget, TargetClient};
 use crate::api::messages::cursor;
 use crate::api::transfer::{Evacuated, HandoffResolved, ImportOutcome, Owner, Refused};
-use crate::clock::since_boot;
 use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::startup_gate::StartupGuard;
 use crate::metrics::Metrics;
@@ -214,7 +213,6 @@ impl Evacuator {
         // An empty import checks the token and the target's state before anything is withdrawn.
         target.import(Vec::new(), None).await.map_err(|err| rejected(err.into()))?;
         target.copy_overrides(&self.overrides.current()).await.map_err(rejected)?;
-        self.timers.recent_topics.record_evacuation(since_boot());
         if after.is_none() {
             self.losses = LossReport::default();
         }
@@ -223,6 +221,10 @@ impl Evacuator {
         let next = self.hand_off(page, to, &target).await?;
         self.unreported.warning = target.warning(&self.peers, &self.overrides.snapshot());
         if next.is_none() {
+            // A target that is not a peer confirms no change until this proxy has left its topics.
+            // Queued completions still count as pending.
+            drop(self.timers.store.sync().await);
+            self.timers.claims.release_unused().await;
             // Copy the cancel records last, because cancels can arrive until the last page is
             // withdrawn.
             let copied = cancel_records::send(&self.timers, &target).await;

@@ -1,12 +1,13 @@
 //! Discovery groups: the producer groups through which the proxies of a cluster see each other.
 //!
-//! A heartbeat adds a connection to groups until it closes. Any client can join any group, so a
-//! list of members is only fit for reports.
+//! A heartbeat adds a connection to groups until it leaves them or closes. Any client can join any
+//! group, so a list of members may stop a request, but never permits or directs one.
 
 mod member;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +21,7 @@ use super::client::Client;
 use crate::acl::Grant;
 use crate::api::status::{Condition, ConditionCode};
 use crate::config::journal::parse_name;
-use crate::remoting::code::request::{GET_PRODUCER_CONNECTION_LIST, HEART_BEAT};
+use crate::remoting::code::request::{GET_PRODUCER_CONNECTION_LIST, HEART_BEAT, UNREGISTER_CLIENT};
 use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 
@@ -32,24 +33,27 @@ const MAX_ADDRESS_BYTES: usize = 260;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum DiscoveryGroup {
+    /// A member's note is the revision of its summary.
     All,
-    /// The proxies that watch who uses their topics, because they see a proxy that is not a peer.
-    /// Nobody joins the groups of topics while this one is empty.
+    /// The proxies that see a proxy that is not a peer, and want to know its topics.
     TopicWatchers,
     /// The proxies that use the topic with this hash.
     Topic(u64),
+    /// The proxy with this store id. Its note is the summary of its topics.
+    Of(u64),
+}
+
+pub(crate) fn topic_hash(topic: &[u8]) -> u64 {
+    xxh3_64(topic)
 }
 
 impl DiscoveryGroup {
-    pub(crate) fn of_topic(topic: &[u8]) -> Self {
-        Self::Topic(xxh3_64(topic))
-    }
-
     fn name(self) -> String {
         match self {
             Self::All => "RTP_PROXIES".to_owned(),
             Self::TopicWatchers => "RTP_PROXIES_TOPIC_WATCHERS".to_owned(),
             Self::Topic(hash) => format!("RTP_PROXIES_{hash:016x}"),
+            Self::Of(store) => format!("RTP_PROXIES_OF_{store:x}"),
         }
     }
 }
@@ -63,15 +67,30 @@ pub(crate) struct ProxyId {
     pub(crate) address: String,
     /// Empty if it has no journal.
     pub(crate) name: String,
+    /// The id of its process. Release 0.6.0 has none.
+    pub(crate) process: Option<u64>,
 }
 
 impl ProxyId {
-    fn client_id(&self) -> String {
-        format!("{:x}@{}@{}", self.store, self.address, self.name)
+    fn client_id(&self, note: &str) -> String {
+        let Self { store, address, name, process } = self;
+        format!("{store:x}@{address}@{name}@{:x}@{note}", process.unwrap_or_default())
     }
+}
 
+/// One connection in a group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Member {
+    pub(crate) id: ProxyId,
+    /// What the proxy tells the readers of this group.
+    pub(crate) note: String,
+    /// Where the broker sees it connect from.
+    pub(crate) source: Option<IpAddr>,
+}
+
+impl Member {
     /// Later releases may append fields.
-    fn parse(client_id: &str) -> Option<Self> {
+    fn parse(client_id: &str, source: &str) -> Option<Self> {
         let mut fields = client_id.split('@');
         let store = u64::from_str_radix(fields.next()?, 16).ok()?;
         let address = fields.next()?.to_owned();
@@ -83,7 +102,19 @@ impl ProxyId {
         if address.len() > MAX_ADDRESS_BYTES || !address.bytes().all(is_allowed) {
             return None;
         }
-        Some(Self { store, address, name })
+        let process = fields.next().and_then(|it| u64::from_str_radix(it, 16).ok());
+        let note = fields.next().unwrap_or_default().to_owned();
+        let source = source.parse::<SocketAddr>().ok().map(|it| it.ip());
+        Some(Self { id: ProxyId { store, address, name, process }, note, source })
+    }
+
+    /// Names the proxy for an operator. The sidecars of all hosts have the same address.
+    pub(crate) fn label(&self) -> String {
+        let is_local = self.id.address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback());
+        match self.source.filter(|it| is_local && !it.is_loopback()) {
+            Some(host) => format!("{} on {host}", self.id),
+            None => self.id.to_string(),
+        }
     }
 }
 
@@ -107,13 +138,22 @@ pub(crate) enum GroupError {
 /// Adds the connection to `groups`. A broker removes it from a group after 2 minutes without this.
 async fn join(
     client: &Client,
-    id: &ProxyId,
+    client_id: &str,
     groups: &BTreeSet<DiscoveryGroup>,
 ) -> Result<(), GroupError> {
     let producers = Vec::from_iter(groups.iter().map(|it| json!({"groupName": it.name()})));
-    let body =
-        json!({"clientID": id.client_id(), "producerDataSet": producers, "consumerDataSet": []});
-    let response = send(client, Command::request(HEART_BEAT, &[], body.to_string().into())).await?;
+    let body = json!({"clientID": client_id, "producerDataSet": producers, "consumerDataSet": []});
+    execute(client, Command::request(HEART_BEAT, &[], body.to_string().into())).await
+}
+
+async fn leave(client: &Client, client_id: &str, group: DiscoveryGroup) -> Result<(), GroupError> {
+    let name = group.name();
+    let fields = [("clientID", client_id), ("producerGroup", name.as_str())];
+    execute(client, Command::request(UNREGISTER_CLIENT, &fields, Bytes::new())).await
+}
+
+async fn execute(client: &Client, request: Command) -> Result<(), GroupError> {
+    let response = send(client, request).await?;
     if response.header.code != SUCCESS {
         return Err(GroupError::Rejected(response.remark()));
     }
@@ -123,7 +163,7 @@ async fn join(
 pub(crate) async fn members(
     client: &Client,
     group: DiscoveryGroup,
-) -> Result<BTreeSet<ProxyId>, GroupError> {
+) -> Result<Vec<Member>, GroupError> {
     let name = group.name();
     let fields = [("producerGroup", name.as_str())];
     let request = Command::request(GET_PRODUCER_CONNECTION_LIST, &fields, Bytes::new());
@@ -133,7 +173,7 @@ pub(crate) async fn members(
     }
     // An empty group has no response code of its own.
     if response.remark().contains(&format!("[{name}] not exist")) {
-        return Ok(BTreeSet::new());
+        return Ok(Vec::new());
     }
     Err(GroupError::Rejected(response.remark()))
 }
@@ -156,7 +196,7 @@ async fn send(client: &Client, request: Command) -> Result<Command, GroupError> 
     Ok(response)
 }
 
-fn parse_members(body: &[u8]) -> BTreeSet<ProxyId> {
+fn parse_members(body: &[u8]) -> Vec<Member> {
     #[derive(Default, Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct ConnectionList {
@@ -166,10 +206,11 @@ fn parse_members(body: &[u8]) -> BTreeSet<ProxyId> {
     #[serde(rename_all = "camelCase")]
     struct Connection {
         client_id: Option<String>,
+        client_addr: Option<String>,
     }
     let list: ConnectionList = serde_json::from_slice(body).unwrap_or_default();
-    let ids = list.connection_set.into_iter().filter_map(|it| ProxyId::parse(&it.client_id?));
-    ids.take(MAX_MEMBERS).collect()
+    let parse = |it: Connection| Member::parse(&it.client_id?, &it.client_addr.unwrap_or_default());
+    list.connection_set.into_iter().filter_map(parse).take(MAX_MEMBERS).collect()
 }
 
 #[cfg(test)]
@@ -178,15 +219,20 @@ mod tests {
 
     #[test]
     fn only_well_formed_client_ids_are_members() {
-        let proxy = ProxyId { store: 0xab, address: "[::1]:9877".into(), name: "a".into() };
+        let (address, name) = ("[::1]:9877".into(), "a".into());
+        let proxy = ProxyId { store: 0xab, address, name, process: Some(0xc) };
         let long = format!("1@{}@", "x".repeat(MAX_ADDRESS_BYTES + 1));
-        let later = proxy.client_id() + "@more";
+        let later = proxy.client_id("7") + "@more";
         let ids =
             [&*later, &long, "10.0.0.1@4711", "1@<b>@", "1@a\nb@", "1@host@$(x)", "1@host", ""];
-        let mut connections = ids.map(|id| json!({"clientId": id, "version": 407})).to_vec();
+        let mut connections =
+            ids.map(|id| json!({"clientId": id, "clientAddr": "10.0.0.7:4711"})).to_vec();
         connections.push(json!({}));
         let body = json!({"connectionSet": connections}).to_string();
-        assert_eq!(parse_members(body.as_bytes()), BTreeSet::from([proxy]));
-        assert_eq!(parse_members(b"{"), BTreeSet::new());
+        let member = Member { id: proxy, note: "7".into(), source: Some([10, 0, 0, 7].into()) };
+        assert_eq!(member.label(), "[::1]:9877 (store ab) on 10.0.0.7");
+        assert_eq!(parse_members(body.as_bytes()), [member]);
+        assert_eq!(parse_members(b"{"), []);
+        assert_eq!(Member::parse("ab@host:9877@", "").unwrap().id.process, None);
     }
 }

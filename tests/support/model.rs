@@ -19,7 +19,7 @@ use self::broker::Broker;
 pub use self::broker::{BrokerOptions, COMMITTED, HALF_TOPIC};
 pub use self::config::{Config, QUEUES, Release};
 pub use self::consumer_groups::ConsumerGroup;
-use self::discovery_groups::DiscoveryGroups;
+use self::discovery_groups::{DiscoveryGroups, is_for_discovery};
 use self::namesrv::OtherRole;
 use crate::accounts::Account;
 use crate::child_guard::now_ms;
@@ -530,6 +530,9 @@ impl State {
                     self.producer = Some(socket.clone());
                 }
                 Packet::new(response::OK, &[])
+            }
+            _ if request.code == request::UNREGISTER && is_for_discovery(request) => {
+                self.discovery_groups.unregister(socket, request)
             }
             _ if request.code == request::PRODUCER_LIST => self.discovery_groups.list(request),
             _ => self.broker.handle(request)?,

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 pub const GET_BROKER_CONFIG: i32 = 26;
 const GET_BROKER_RUNTIME_INFO: i32 = 28;
 const HEART_BEAT: i32 = 34;
+const UNREGISTER_CLIENT: i32 = 35;
 const GET_PRODUCER_CONNECTION_LIST: i32 = 204;
 const GET_KVLIST_BY_NAMESPACE: i32 = 219;
 
@@ -47,6 +48,18 @@ impl ReceivedRequest {
     pub fn ext(&self, key: &str) -> String {
         let value = self.request.header.ext.get(key);
         value.map_or_else(String::new, |v| String::from_utf8_lossy(v).into_owned())
+    }
+
+    /// Whether a proxy is looking for other proxies.
+    pub fn is_for_discovery(&self) -> bool {
+        const GROUP: &str = "RTP_PROXIES";
+        match self.code() {
+            HEART_BEAT => String::from_utf8_lossy(&self.request.body).contains(GROUP),
+            UNREGISTER_CLIENT | GET_PRODUCER_CONNECTION_LIST => {
+                self.ext("producerGroup").starts_with(GROUP)
+            }
+            _ => false,
+        }
     }
 
     /// The message bodies in a single or batch send. Empty for other requests.
@@ -165,13 +178,9 @@ impl PeerLog {
 
     /// Clients use these codes too, so the content or the connection decides.
     fn is_own(&self, received: &ReceivedRequest) -> bool {
-        const DISCOVERY_GROUP: &str = "RTP_PROXIES";
         match received.code() {
             GET_BROKER_CONFIG => true,
-            HEART_BEAT => String::from_utf8_lossy(&received.request.body).contains(DISCOVERY_GROUP),
-            GET_PRODUCER_CONNECTION_LIST => {
-                received.ext("producerGroup").starts_with(DISCOVERY_GROUP)
-            }
+            _ if received.is_for_discovery() => true,
             GET_KVLIST_BY_NAMESPACE => received.ext("namespace") == "ORDER_TOPIC_CONFIG",
             // Keepalives and configuration requests have this field.
             _ if received.ext("unused") == "0" => true,
@@ -481,7 +490,8 @@ fn receive(frame: Frame, connection: usize, idle: Duration, shared: &Arc<Shared>
     let at_ms = shared.clock.wall_ms();
     let received = ReceivedRequest { connection, idle, at_ms, request: command, frame };
     let script = Arc::clone(&shared.script.lock().unwrap());
-    let act = script(&received);
+    // No script is about these requests. Their response shows no other proxy.
+    let act = if received.is_for_discovery() { ack_sends(&received) } else { script(&received) };
     shared.log.send_modify(|log| log.add(received.clone()));
     perform(act, &received, shared);
 }

@@ -24,6 +24,7 @@ pub mod request {
     pub const MIN_OFFSET: i32 = 31;
     pub const VIEW: i32 = 33;
     pub const HEARTBEAT: i32 = 34;
+    pub const UNREGISTER: i32 = 35;
     pub const SEND_BACK: i32 = 36;
     pub const END_TRANSACTION: i32 = 37;
     pub const CONSUMER_LIST: i32 = 38;

@@ -440,10 +440,10 @@ groups:
       - alert: TimerProxySharedTopic
         expr: max by (job, cluster, code, severity) (rocketmq_timer_proxy:cause{code="shared-topic"})
         annotations:
-          summary: "cancels and named sends miss the messages of a proxy that is not a peer"
+          summary: "cancels and named sends fail, because a proxy that is not a peer has their topic"
           description: >-
             `rocketmq-timer-proxy status` names the proxy and the topics. Put all proxies of a topic
-            into one group, or give each group its own topics.
+            into one group, or evacuate all but one.
 
       - alert: TimerProxyPeerSettings
         expr: max by (job, cluster, code, severity) (rocketmq_timer_proxy:cause{code="peer-settings"})

@@ -200,9 +200,9 @@ export const zhConditions = {
       "请启动它，并检查它的 --admin 地址和令牌。如果它已永久下线，请把它从 --peers 或 --group 中去掉，并使用 `peers --remove`。",
   },
   "shared-topic": {
-    title: "取消和命名发送会遗漏某个非对等定时代理上的消息",
+    title: "取消和命名发送失败，因为某个非对等定时代理持有其主题的消息",
     remedy:
-      "请把使用同一主题的所有定时代理放入同一个 --group 或 --peers 列表，或让每个组使用各自的主题。然后重新执行最近的取消。主题分开后，此状况会在 20 分钟内结束。",
+      "请把使用同一主题的所有定时代理放入同一个 --group 或 --peers 列表，或只保留一个，并对其余的执行 evacuate。如果另一个定时代理已永久停止，请用它的存储 ID 运行 `peers --remove`。",
   },
   "discovery-rejected": {
     title: "此定时代理无法查找非对等定时代理",

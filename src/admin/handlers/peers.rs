@@ -59,7 +59,8 @@ pub(crate) async fn remove(State(api): Api, call: ApiCall) -> Reply<PeerRemoved>
     let overrides = &api.status.overrides;
     // The peer may be known only from the journal roster.
     let is_listed = overrides.snapshot().roster.contains_key(&address);
-    let is_removed = is_listed || !removed.is_empty();
+    let had_claims = is_by_operator && api.timers.claims.forget(&address);
+    let is_removed = is_listed || had_claims || !removed.is_empty();
     let mut names: Vec<_> = removed.into_iter().filter_map(|member| member.journal).collect();
     if is_listed {
         names.push(address.clone());

@@ -7,7 +7,7 @@ use crate::api::status::ConditionCode::{
     JournalSlaveDown, JournalStandbyBlocked, JournalStarting, JournalTakenOver, JournalUnavailable,
     JournalUnprotected, KeyIndexFailed, MemoryFull, MessagesLate, MessagesParked, MessagesRejected,
     NoBroker, NoNameServer, OverridesNotWritable, PeerSettings, PeerUnreachable, QuotaExceeded,
-    SendsRejected, SlotsSetAside, Starting, StoreFailed, TopicNotWritable, TopicQuota,
+    SendsRejected, SharedTopic, SlotsSetAside, Starting, StoreFailed, TopicNotWritable, TopicQuota,
     WrongCluster,
 };
 use crate::api::status::{Condition, ConditionCode, Severity};
@@ -24,6 +24,7 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
         SlotsSetAside => &[Damage],
         PeerUnreachable => &[PeerSettings],
         SendsRejected => &[
+            SharedTopic,
             WrongCluster,
             Starting,
             AccountRejected,

@@ -335,10 +335,9 @@ condition_codes! {
     }
     SharedTopic = "shared-topic" {
         severity: Page,
-        title: "Cancels and named sends miss the messages of a proxy that is not a peer",
-        remedy: "Put all proxies of a topic into one --group or --peers list, or give each group \
-             its own topics. Then repeat the recent cancels. With separate topics, this ends \
-             within 20 minutes.",
+        title: "Cancels and named sends fail, because a proxy that is not a peer has their topic",
+        remedy: "Put all proxies of a topic into one --group or --peers list, or evacuate all but \
+             one. If the other proxy has stopped for good, use `peers --remove` with its store id.",
     }
     // No alert, because it is harmless if all proxies are peers.
     DiscoveryRejected = "discovery-rejected" {

@@ -86,9 +86,7 @@ fn proxies_share_a_topic_without_peers() {
     test.start(B);
     test.monitor();
     test.hold(A, TOPICS[0], Kind::Single, HOUR);
-    for at in [A, B] {
-        test.command(at, &["cancel", "--topic", TOPICS[0], "order-4711"]);
-    }
+    test.command(B, &["cancel", "--topic", TOPICS[0], "order-4711"]);
     test.expect("TimerProxySharedTopic page shared-topic");
     for (at, other) in [(A, B), (B, A)] {
         test.flag(at, format!("--peers={}", test.settings[other].admin));

@@ -241,8 +241,10 @@ fn assert_delivery(group: &Group, cluster: &Cluster, messages: &[PendingMessage]
         if now < *due_ms {
             let path = format!("timers/{id}");
             let response = group.api(*side, "PATCH", &path, r#"{"due": "1ms"}"#);
-            let is_decided = response.status == 200 && !response.body.contains("undecided");
-            assert!(is_decided, "{case}: {response:?}");
+            // It takes effect, but is not confirmed while the other proxy has messages of the topic.
+            let is_shared = response.body.contains("which is not a peer");
+            let is_applied = is_shared || !response.body.contains("undecided");
+            assert!(response.status == 200 && is_applied, "{case}: {response:?}");
         }
     }
     for side in [A, B] {

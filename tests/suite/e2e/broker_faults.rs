@@ -333,7 +333,7 @@ async fn upstream_fault_closes_only_its_own_connection() {
             }
         }
         drop(clients);
-        broker.until("only the proxy's own connection to remain", |log| log.open == 1).await;
+        broker.until("only the proxy's own connections to remain", |log| log.open == 2).await;
         let upstreams: HashSet<_> = pulls.iter().map(|seen| seen.connection).collect();
         assert_eq!(upstreams.len(), (round + 1) * CLIENTS, "one upstream connection per client");
         until("the sessions to close", || proxy.metrics.session_open.get() == 0).await;

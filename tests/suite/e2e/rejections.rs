@@ -422,6 +422,8 @@ async fn rejects_invalid_batches_and_half_messages_with_a_reason() {
         assert_eq!(response.serialize, encoding, "the response must use the request's encoding");
         fixture.assert_outcome(oneway(send), SendOutcome::Dropped, expected).await;
     }
+    // A topic's first request waits for its claim, and a half message then gets another opaque.
+    fixture.assert_outcome(send_v2("Orders", 0, &future, "x"), SendOutcome::Held, "claim").await;
     // Without a future due time, they are relayed.
     for send in [
         as_batch(&[("KEYS\u{1}a", "one"), (&past, "two")]),

@@ -1,32 +1,48 @@
 //! Discovery groups: the producer groups through which proxies see each other.
 
+use std::collections::HashMap;
+
 use serde_json::{Value, json};
 
 use crate::wire::{Packet, Socket, response};
 
-/// The heartbeats of the open connections.
+const PREFIX: &str = "RTP_PROXIES";
+
+/// The connections in each group, with the client id that each has joined with.
 #[derive(Default)]
-pub(super) struct DiscoveryGroups(Vec<(Socket, Value)>);
+pub(super) struct DiscoveryGroups(HashMap<String, Vec<(Socket, Value)>>);
 
 impl DiscoveryGroups {
     /// Returns false for the heartbeat of a client.
     pub(super) fn join(&mut self, socket: &Socket, heartbeat: &Packet) -> bool {
-        let body = serde_json::from_slice(&heartbeat.body).unwrap_or_default();
-        if !has_group(&body, "RTP_PROXIES") {
-            return false;
+        let body: Value = serde_json::from_slice(&heartbeat.body).unwrap_or_default();
+        let producers = body["producerDataSet"].as_array().into_iter().flatten();
+        let groups = producers.filter_map(|it| it["groupName"].as_str());
+        let groups = Vec::from_iter(groups.filter(|it| it.starts_with(PREFIX)));
+        for group in &groups {
+            let members = self.0.entry((*group).to_owned()).or_default();
+            if members.iter().all(|(member, _)| member != socket) {
+                members.push((socket.clone(), body["clientID"].clone()));
+            }
         }
-        self.0.push((socket.clone(), body));
-        true
+        !groups.is_empty()
+    }
+
+    pub(super) fn unregister(&mut self, socket: &Socket, request: &Packet) -> Packet {
+        if let Some(members) = self.0.get_mut(request.get("producerGroup")) {
+            members.retain(|(member, _)| member != socket);
+        }
+        Packet::new(response::OK, &[])
     }
 
     pub(super) fn leave(&mut self, socket: &Socket) {
-        self.0.retain(|(member, _)| member != socket);
+        self.0.values_mut().for_each(|members| members.retain(|(member, _)| member != socket));
     }
 
     pub(super) fn list(&self, request: &Packet) -> Packet {
         let group = request.get("producerGroup");
-        let members = self.0.iter().filter(|(_, it)| has_group(it, group));
-        let members = Vec::from_iter(members.map(|(_, it)| json!({"clientId": it["clientID"]})));
+        let members = self.0.get(group).into_iter().flatten();
+        let members = Vec::from_iter(members.map(|(_, id)| json!({"clientId": id})));
         if members.is_empty() {
             let remark = format!("the producer group[{group}] not exist");
             return Packet { remark, ..Packet::new(1, &[]) };
@@ -35,7 +51,6 @@ impl DiscoveryGroups {
     }
 }
 
-fn has_group(heartbeat: &Value, group: &str) -> bool {
-    let producers = heartbeat["producerDataSet"].as_array();
-    producers.is_some_and(|all| all.iter().any(|it| it["groupName"] == group))
+pub(super) fn is_for_discovery(request: &Packet) -> bool {
+    request.get("producerGroup").starts_with(PREFIX)
 }

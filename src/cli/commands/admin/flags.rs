@@ -350,7 +350,8 @@ pub(crate) enum AdminSubcommand {
     /// List the peer proxies and whether they are reachable.
     Peers {
         /// Remove a permanently lost peer, by address, store id or name, so that cancels no longer
-        /// wait for it. Also remove it from --peers.
+        /// wait for it. Also remove it from --peers. With the store id of a stopped proxy that is
+        /// not a peer, forget which topics it had messages of.
         #[arg(long, value_name = "ADDRESS")]
         remove: Option<String>,
     },

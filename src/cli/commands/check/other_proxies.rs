@@ -1,4 +1,4 @@
-//! Looks for proxies whose messages this proxy's cancels would miss.
+//! Looks for proxies that are not peers, and whose messages would stop this proxy's cancels.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ pub(super) async fn check(
     for (name, address) in cluster.masters() {
         let Ok(client) = cluster.connection(&address, signed).await else { continue };
         match members(&client, DiscoveryGroup::All).await {
-            Ok(found) => others.extend(found),
+            Ok(found) => others.extend(found.into_iter().map(|it| it.id)),
             Err(GroupError::Rejected(_)) => rejecting.push(name),
             Err(_) => {}
         }
@@ -45,8 +45,8 @@ pub(super) async fn check(
     others.retain(|it| running.is_none_or(|own| own.store_id != it.store));
     let names = Vec::from_iter(others.iter().take(MAX_NAMED).map(ToString::to_string));
     if !names.is_empty() {
-        let risk = "cancels and named sends will miss their messages; if they have the same \
-            topics, list all proxies in --group or --peers";
+        let risk = "cancels and named sends fail for a topic that they have messages of; if \
+            they have the same topics, list all proxies in --group or --peers";
         report.warn(SUBJECT, format!("{} on this cluster: {risk}", names.join(", ")));
     }
 }

@@ -75,10 +75,11 @@ fn a_takeover_does_not_load_what_the_standby_has_cancelled() {
     let [cancelled, _] = [(); 2].map(|()| test.hold());
     let export = test.export();
     assert!(test.import(B, "", export.lines().next().unwrap())[0].starts_with("held"));
-    assert_eq!(test.producer.cancel(B, By::Id, cancelled), "never");
+    assert_eq!(test.producer.cancel(B, By::Id, cancelled), "undecided");
     test.group.lose(A);
     test.group.await_owner(B, A);
     assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 1);
+    assert_eq!(test.producer.cancel(B, By::Id, cancelled), "never");
 
     // The journal has learned of it too.
     test.group.stop(B);

@@ -262,5 +262,9 @@ fn an_evacuation_to_a_proxy_that_is_not_a_peer_outlasts_the_loss_of_its_source()
     test.group.await_recovery();
     expect_rejection(&mut test, A);
     test.expect_exit(B, &["peers", "--remove", &target], 0);
+    assert_response(&test.send(A, &cancel), BUSY, "has messages of topic");
+    let path = format!("timers?topic={TOPIC}&name={NAME}");
+    assert_eq!(others.api(A, "DELETE", &path, "").json()["complete"], true);
+    others.stop(A);
     test.accept(A, &cancel);
 }
