@@ -9,6 +9,7 @@ pub(crate) mod auth;
 mod console;
 mod consumption;
 pub(crate) mod gate;
+pub(crate) mod generated_token;
 pub(crate) mod handlers;
 mod listener;
 pub(crate) mod readiness;
@@ -138,7 +139,8 @@ async fn identify(State(api): Api, request: Request, next: Next) -> Response {
         (header::EXACT_HEADERS, "1"),
         (header::CANCEL_ROUNDS, "1"),
     ];
-    (identity, brokers, scope, features, response).into_response()
+    let token = api.auth.access.generated_token_id().map(|id| [(header::TOKEN_ID, id.to_owned())]);
+    (identity, brokers, scope, features, token, response).into_response()
 }
 
 async fn live(State(api): Api) -> Response {

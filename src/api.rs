@@ -108,6 +108,8 @@ pub(crate) mod header {
     pub(crate) const STORE: &str = "x-timer-proxy-store";
     /// In the response to `/live`: hashes of the broker addresses that the name servers list.
     pub(crate) const BROKERS: &str = "x-timer-proxy-brokers";
+    /// Names the generated token that the responding proxy requires.
+    pub(crate) const TOKEN_ID: &str = "x-timer-proxy-token-id";
     /// Sent by the console. A page of another site cannot add a header without a CORS preflight.
     pub(crate) const CONSOLE: &str = "x-timer-proxy-console";
     /// Sent by the command line.

@@ -17,6 +17,7 @@ mod services;
 mod shared_topics;
 mod shutdown;
 mod signals;
+mod token_requirement;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -226,6 +227,7 @@ impl App {
         app.tasks.spawn_long_lived(descriptors.await.run());
         app.tasks.spawn_long_lived(Arc::clone(&app.requests).save_commits());
         let shared_topic = app.spawn_shared_topic_monitor();
+        app.start_generated_token()?;
         let (gate, status) = app.spawn_admin(admin, evacuator)?;
         app.spawn_reloaders();
         app.spawn_network(namesrv, due, gate, status, shared_topic).await?;

@@ -1,8 +1,9 @@
 //! Authentication and authorization of admin API requests.
 //!
-//! With a token file, every request needs a token. Without one, the API is available only on a
-//! loopback address, where every client has full access. `Host` and `Origin` are checked there, to
-//! keep out web pages in a local browser (DNS rebinding and cross-site request forgery).
+//! With a token file, every request needs one of its tokens. Without one, it needs the generated
+//! token, unless the address is on loopback and the brokers are as open. `Host` and `Origin` are
+//! checked then, to keep out web pages in a local browser (DNS rebinding and cross-site request
+//! forgery).
 //!
 //! A proxy forwards an application token as `TOKEN topics=A,B`. A peer that would search fewer
 //! topics, or that knows no application tokens, rejects that, so the result is incomplete instead
@@ -24,6 +25,7 @@ use tokio::time::timeout;
 
 use super::audit_log::{AuditKind, AuditLogger};
 use super::gate::{self, AdminGate};
+use super::generated_token::GeneratedToken;
 use super::listener::ClientAddress;
 use super::tokens::{Permission, Tokens, parse_topics};
 use crate::api::access::AuditEntry;
@@ -36,6 +38,8 @@ use crate::util::background::run_compute_heavy;
 use crate::util::slowdown::RequestTimeout;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The principal of every caller if there is no token file.
+const LOCAL: &str = "loopback";
 const TOPICS_SUFFIX: &str = " topics=";
 /// A body of this size can name thousands of messages.
 const LARGE_BODY_BYTES: usize = 64 * 1024;
@@ -94,11 +98,21 @@ impl BodyLimits {
 pub(crate) struct AccessPolicy {
     loopback: bool,
     tokens: Option<Arc<Tokens>>,
+    generated: Arc<GeneratedToken>,
 }
 
 impl AccessPolicy {
-    pub(crate) fn new(admin: SocketAddr, tokens: Option<Arc<Tokens>>) -> Self {
-        Self { loopback: admin.ip().is_loopback(), tokens }
+    pub(crate) fn new(
+        admin: SocketAddr,
+        tokens: Option<Arc<Tokens>>,
+        generated: Arc<GeneratedToken>,
+    ) -> Self {
+        Self { loopback: admin.ip().is_loopback(), tokens, generated }
+    }
+
+    /// `None` unless callers need the generated token.
+    pub(super) fn generated_token_id(&self) -> Option<&str> {
+        self.generated.id()
     }
 
     /// For a route that needs no token: whether the caller may also see the settings.
@@ -119,12 +133,17 @@ impl AccessPolicy {
                 check_permission(&principal, &permission, route, method)?;
                 Ok((principal, permission))
             }
-            None if self.loopback => check_host_and_origin(headers, method)
-                .map(|()| ("loopback".into(), Permission::Full)),
+            None if self.loopback && self.generated.id().is_none() => {
+                check_host_and_origin(headers, method).map(|()| (LOCAL.into(), Permission::Full))
+            }
+            None if bearer_token(headers).is_some_and(|it| self.generated.matches(it)) => {
+                Ok((LOCAL.into(), Permission::Full))
+            }
             None => {
-                let why = "the admin API requires authentication unless --admin is a loopback address; \
-                     start the proxy with --admin-token-file";
-                Err(Problem::forbidden(why))
+                let why = "a token is required: the proxy has no --admin-token-file, so use the one \
+                           in the file admin-token of its data directory, with --token-file or as \
+                           Authorization: Bearer TOKEN";
+                Err(Problem::new(StatusCode::UNAUTHORIZED, why))
             }
         }
     }
@@ -142,7 +161,7 @@ pub(crate) struct AuthState {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Principal(pub(super) Arc<str>);
 
-/// A request extension: the caller is not authenticated, and its [`Principal`] names no token.
+/// A request extension: all callers have full access, and their [`Principal`] names no token.
 #[derive(Clone, Copy)]
 pub(super) struct NoTokenFile;
 
@@ -335,9 +354,14 @@ mod tests {
         }
     }
 
+    fn policy(admin: &str, tokens: Option<Tokens>) -> AccessPolicy {
+        let generated = Arc::new(GeneratedToken::new("unused".as_ref()));
+        AccessPolicy::new(admin.parse().unwrap(), tokens.map(Arc::new), generated)
+    }
+
     #[test]
     fn loopback_rejects_foreign_host_and_origin() {
-        let access = AccessPolicy::new("127.0.0.1:9878".parse().unwrap(), None);
+        let access = policy("127.0.0.1:9878", None);
         for host in ["127.0.0.1:9878", "localhost:1234", "LOCALHOST", "[::1]:9878", "127.9.9.9"] {
             assert_eq!(status(&access, &Method::GET, &[(HOST, host)]), 200, "{host}");
             let same_origin = format!("http://{host}");
@@ -368,14 +392,11 @@ mod tests {
 
     #[test]
     fn non_loopback_access_depends_on_token_permission() {
-        let admin = "10.0.0.7:9878".parse().unwrap();
-        assert_eq!(
-            status(&AccessPolicy::new(admin, None), &Method::GET, &[(HOST, "localhost")]),
-            403
-        );
+        let admin = "10.0.0.7:9878";
+        assert_eq!(status(&policy(admin, None), &Method::GET, &[(HOST, "localhost")]), 401);
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "a read 6f1c0a0e5d7b4f0f\nb full 9b2d4e8c7a615f30\n").unwrap();
-        let access = AccessPolicy::new(admin, Some(Arc::new(Tokens::read(file.path()).unwrap())));
+        let access = policy(admin, Some(Tokens::read(file.path()).unwrap()));
         for (token, reads, changes) in [
             ("Bearer 6f1c0a0e5d7b4f0f", 200, 403),
             ("Bearer 9b2d4e8c7a615f30", 200, 200),

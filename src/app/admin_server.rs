@@ -76,7 +76,8 @@ impl App {
         if peers.is_enabled() {
             self.spawn_peer_synchronization(guard.clone());
         }
-        let access = AccessPolicy::new(self.admin, context.credentials.tokens.clone());
+        let generated = Arc::clone(&context.credentials.generated_token);
+        let access = AccessPolicy::new(self.admin, context.credentials.tokens.clone(), generated);
         let audit = AuditLogger::in_dir(&settings.data_dir, Arc::clone(&context.clock));
         let saved_files = self.start_saved_files();
         let expired = self.expired_messages(&importer);
@@ -223,6 +224,7 @@ impl App {
             brokers: Arc::clone(&context.brokers),
             clocks: Arc::clone(&context.clocks),
             tokens: context.credentials.tokens.clone(),
+            own_token: context.credentials.peer_token_source(&context.settings),
             verifier: Arc::clone(&context.services.peers.verifier),
             conditions: context.services.setup_conditions.clone(),
         };

@@ -7,10 +7,12 @@ use futures_util::FutureExt;
 
 use super::{App, AppContext};
 use crate::acl::Acl;
+use crate::admin::generated_token::GeneratedToken;
 use crate::admin::tokens::Tokens;
 use crate::config::{Invalid, Settings};
 use crate::net::handshake::Handshake;
 use crate::net::tls::{ClientAcceptor, Tls};
+use crate::peers::TokenSource;
 use crate::task::JoinSetExt;
 
 use crate::upstream::config_poller::PollSettings;
@@ -20,6 +22,8 @@ use crate::upstream::connect_options::ConnectOptions;
 #[derive(Clone)]
 pub(super) struct AppCredentials {
     pub(super) tokens: Option<Arc<Tokens>>,
+    /// Used only without `tokens`.
+    pub(super) generated_token: Arc<GeneratedToken>,
     pub(super) tls: Tls,
     pub(super) acl: Acl,
 }
@@ -34,7 +38,18 @@ pub(crate) struct LoadedCredentials {
 impl AppCredentials {
     pub(super) fn read(settings: &Settings) -> anyhow::Result<Self> {
         let LoadedCredentials { tokens, tls, acl } = App::load_credentials(settings);
-        Ok(Self { tokens: tokens?.map(Arc::new), tls: tls?, acl: acl? })
+        let generated_token = Arc::new(GeneratedToken::new(&settings.data_dir));
+        Ok(Self { tokens: tokens?.map(Arc::new), generated_token, tls: tls?, acl: acl? })
+    }
+
+    /// The token of the proxy's own requests to its peers. No other host has the generated one.
+    pub(super) fn peer_token_source(&self, settings: &Settings) -> TokenSource {
+        let generated = Arc::clone(&self.generated_token);
+        match self.tokens.clone() {
+            Some(tokens) => Box::new(move || tokens.peer_token()),
+            None if settings.has_only_local_peers() => Box::new(move || generated.secret()),
+            None => Box::new(|| None),
+        }
     }
 
     /// Has no account, because name servers do not check ACL.

@@ -76,8 +76,7 @@ impl SharedServices {
             journal_lease: settings.journal.is_enabled.then_some(settings.journal.lease),
         };
         let timers = Arc::new(TimerService::new(store.clone(), Arc::clone(clock), timer_settings));
-        let tokens = credentials.tokens.clone();
-        let token = Box::new(move || tokens.as_ref()?.peer_token());
+        let token = credentials.peer_token_source(settings);
         let network = PeerNetwork {
             tls: credentials.tls.peers.clone(),
             brokers: Arc::clone(brokers.cluster.known_brokers()),

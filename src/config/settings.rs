@@ -152,6 +152,22 @@ impl Settings {
         (self.has_own_levels || *levels != Policy::default().delay_levels_ms).then_some(levels)
     }
 
+    /// Whether the flags show that the brokers or the proxy admit only some clients.
+    pub(crate) fn tls_or_acl_restricts(&self) -> bool {
+        self.tls.to_brokers.is_some() || self.checks_clients()
+    }
+
+    fn checks_clients(&self) -> bool {
+        self.tls.client_ca.is_some() || self.acl.rules.is_some() || self.acl.probes
+    }
+
+    /// Whether there are peers, and all have a loopback address.
+    pub(crate) fn has_only_local_peers(&self) -> bool {
+        let is_local =
+            |peer: &String| peer.rsplit_once(':').is_some_and(|(host, _)| is_loopback_host(host));
+        !self.peers.is_empty() && self.peers.iter().all(is_local)
+    }
+
     /// The files with tokens and keys, and their flags.
     pub(crate) fn secret_files(&self) -> Vec<(&'static str, &Path)> {
         let files = [
@@ -188,9 +204,7 @@ impl Settings {
 
     /// Brokers see the proxy's certificate for every client, so the proxy must check the clients.
     fn check_lent_certificate(&self) -> Result<(), Invalid> {
-        let checks_clients =
-            self.tls.client_ca.is_some() || self.acl.rules.is_some() || self.acl.probes;
-        if self.tls.to_brokers.is_none() || checks_clients || self.has_only_local_clients() {
+        if self.tls.to_brokers.is_none() || self.checks_clients() || self.has_only_local_clients() {
             return Ok(());
         }
         let why = "--upstream-tls-cert would let any client on another machine use the brokers with \

@@ -19,7 +19,7 @@ use crate::api::status::Condition;
 use crate::clock::since_boot;
 use crate::config::Settings;
 use crate::namesrv::endpoints::Endpoints;
-use crate::peers::PeerVerifier;
+use crate::peers::{PeerVerifier, TokenSource};
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
 use crate::upstream::broker_clock::Clocks;
@@ -37,6 +37,7 @@ pub(crate) struct SetupMonitor {
     pub(crate) brokers: Arc<BrokerRegistry>,
     pub(crate) clocks: Arc<Clocks>,
     pub(crate) tokens: Option<Arc<Tokens>>,
+    pub(crate) own_token: TokenSource,
     pub(crate) verifier: Arc<PeerVerifier>,
     pub(crate) shared_topic: watch::Receiver<Option<Condition>>,
     pub(crate) conditions: watch::Sender<Vec<Condition>>,
@@ -99,7 +100,7 @@ impl SetupMonitor {
         let check = PeerCheck {
             settings: &self.settings,
             tokens: self.tokens.as_deref(),
-            own_token: self.tokens.as_deref().and_then(Tokens::peer_token),
+            own_token: (self.own_token)(),
             verifier: &self.verifier,
             // `Peers` finds a load balancer itself.
             samples: 0,

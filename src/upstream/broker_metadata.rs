@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 
 use super::acl_probe::KeyVerdicts;
-use super::broker_config::{BrokerConfig, DelayLevels};
+use super::broker_config::{BrokerAclMode, BrokerConfig, DelayLevels};
 use super::cluster::Cluster;
 use super::config_cache::ConfigCache;
 use super::levels_in_effect::LevelsInEffect;
@@ -82,6 +82,8 @@ pub(crate) struct MasterHealth {
     pub(crate) cluster: String,
     pub(crate) reachability: Reachability,
     pub(crate) has_clients: bool,
+    /// False while it is unknown.
+    pub(crate) has_acl: bool,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -207,6 +209,7 @@ impl BrokerRegistry {
                 cluster,
                 reachability: metadata.reachability.lock().clone(),
                 has_clients: metadata.has_clients.load(Ordering::Relaxed),
+                has_acl: config.acl != BrokerAclMode::Disabled,
                 warnings,
             };
             masters.insert(name, health);

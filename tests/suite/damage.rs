@@ -185,8 +185,10 @@ fn every_documented_kind_of_file_is_swept() {
     let design = std::fs::read_to_string(design).unwrap();
     let (_, rest) = design.split_once("## Files\n\n").unwrap();
     let list = rest.lines().map_while(|line| line.strip_prefix("    "));
-    let names: Vec<_> =
+    let mut names: Vec<_> =
         list.flat_map(|line| line.split("  ").next().unwrap().split(", ")).collect();
+    // It exists only with ACL or certificates, so `cli::tokens` damages it.
+    names.retain(|it| *it != "admin-token");
     assert!(names.len() > 30, "{names:?}");
     let swept =
         KINDS.iter().map(|(kind, _)| *kind).filter(|it| !faults::OPTIONAL_KINDS.contains(it));

@@ -135,7 +135,21 @@ impl Request {
         }
     }
 
+    /// Adds the generated token if the proxy asks for it, as a command does.
     async fn exchange(&self, address: &str) -> Result<Response> {
+        let response = self.exchange_once(address).await?;
+        let lacks_token = response.status == 401
+            && response.header("x-timer-proxy-token-id").is_some()
+            && find_header(&self.headers, "authorization").is_none();
+        if !lacks_token {
+            return Ok(response);
+        }
+        let file = format!("{}/.rocketmq-timer-proxy-token", std::env::var("HOME")?);
+        let token = std::fs::read_to_string(&file).context(file)?;
+        self.clone().token(token.trim()).exchange_once(address).await
+    }
+
+    async fn exchange_once(&self, address: &str) -> Result<Response> {
         let mut request = hyper::Request::builder().method(&*self.method).uri(&self.path);
         if find_header(&self.headers, "host").is_none() {
             request = request.header("host", address);

@@ -124,7 +124,7 @@ function signIn(wasRejected) {
     title: t("Sign in"),
     content: [
       wasRejected && notice("bad", t("The proxy does not accept this token.")),
-      dim(t("Enter a token from the proxy's --admin-token-file.")),
+      dim(t("Enter a token from the proxy's --admin-token-file, or else from admin-token in its data directory.")),
       field(t("Token"), token),
     ],
     submitLabel: t("Sign in"),

@@ -28,7 +28,8 @@ export const zh = {
   "Sign out": "退出",
   Token: "令牌",
   "The proxy does not accept this token.": "定时代理不接受此令牌。",
-  "Enter a token from the proxy's --admin-token-file.": "请输入定时代理的 --admin-token-file 中的令牌。",
+  "Enter a token from the proxy's --admin-token-file, or else from admin-token in its data directory.":
+    "请输入定时代理的 --admin-token-file 中的令牌；如果没有该文件，请输入数据目录下 admin-token 中的令牌。",
   "The proxy did not respond.": "定时代理没有响应。",
   Back: "返回",
   Close: "关闭",

@@ -10,7 +10,7 @@ use crate::api::{header, path};
 use crate::peers::Peers;
 
 /// Whether the request may name another actor than its sender. Without a token file, every caller
-/// is local and has full access, so nothing can tell a peer from the others.
+/// has full access, so nothing can tell a peer from the others.
 pub(super) fn is_from_verified_peer(request: &Parts, peers: &Peers) -> bool {
     if !request.headers.contains_key(header::PEER) {
         return false;

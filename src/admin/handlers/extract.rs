@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::actor::{actor_of, is_from_verified_peer};
 use super::{AdminServices, Reply};
-use crate::admin::auth::{Principal, RoutePolicy, token_for_peers};
+use crate::admin::auth::{NoTokenFile, Principal, RoutePolicy, token_for_peers};
 use crate::admin::tokens::Permission;
 use crate::api::actor::Actor;
 use crate::api::client::Request;
@@ -63,7 +63,10 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
             Some(version) if version == header::PEER_VERSION => true,
             Some(_) => return Err(outdated_caller()),
         };
-        let token = token_for_peers(parts);
+        // A peer may require the generated token before this proxy does.
+        let own_token =
+            || parts.extensions.get::<NoTokenFile>().and_then(|_| api.peers.own_token());
+        let token = token_for_peers(parts).or_else(own_token);
         let scope = match parts.extensions.get() {
             Some(Permission::Read | Permission::Full) => TopicScope::All,
             Some(Permission::Application(topics)) => TopicScope::Only(Arc::clone(topics)),

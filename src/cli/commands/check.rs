@@ -144,15 +144,18 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     let own_process = running.as_ref().and_then(|proxy| proxy.stats.as_ref()?.process.clone());
     let network = PeerNetwork { tls: tls.peers.clone(), brokers: Arc::default() };
     network.brokers.on_poll(Some(&cluster.brokers));
+    let token = running_proxy::own_token(settings);
     let peers = PeerCheck {
         settings,
         tokens: tokens.as_ref(),
-        own_token: tokens.as_ref().and_then(|it| it.peer_token()),
+        own_token: match &tokens {
+            Some(tokens) => tokens.peer_token(),
+            None => token.clone().filter(|_| settings.has_only_local_peers()),
+        },
         verifier: &PeerVerifier::new(network, own_process.unwrap_or_default(), None),
         samples: PEER_SAMPLES,
     };
     report.add(&peers.run().await);
-    let token = tokens.as_ref().and_then(|it| it.peer_token());
     other_proxies::check(checker, &cluster, running.as_ref(), token.as_deref()).await;
     machine::check_ports(report, settings, cluster.brokers.len(), running.as_ref()).await;
     machine::check_advertised_address(report, settings, cluster.brokers.keys()).await;

@@ -285,8 +285,9 @@ pub(crate) struct ServeArgs {
 
     /// Token file for admin API authentication, reloaded when it changes. Each line is `NAME read
     /// TOKEN`, `NAME full TOKEN` or `NAME app TOKEN TOPIC,TOPIC`, with a token of at least 16
-    /// characters. Without it, held messages are accessible to all local users if --admin is a
-    /// loopback address, and to nobody otherwise.
+    /// characters. Without it, the proxy generates a token, in the file admin-token of --data-dir.
+    /// No token is needed if --admin is a loopback address, and neither ACL nor client certificates
+    /// are in use.
     #[arg(long, value_name = "FILE")]
     admin_token_file: Option<PathBuf>,
 

@@ -19,6 +19,11 @@ fn a_delivery_continues_as_long_as_fewer_messages_remain() {
     ] {
         let mut steps = steps.into_iter();
         proxy.set_hook(move |exchange| {
+            // A command asks this first if its user has a generated token.
+            if exchange.request.path == "/live" {
+                let live = Response { status: 200, headers: Vec::new(), body: String::new() };
+                return exchange.respond(live);
+            }
             let Some(left) = steps.next() else { return };
             let step = json!({
                 "queued": 2, "skipped": 0, "discarded": 0, "remaining": left, "more": left > 0,

@@ -8,9 +8,10 @@ use std::time::Duration;
 use anyhow::Context;
 use hyper::StatusCode;
 
+use crate::admin::generated_token::{id_of, readable_tokens};
 use crate::admin::tokens::read_client_token;
 use crate::api::client::{AdminClient, Request, Response};
-use crate::api::header;
+use crate::api::{header, path};
 use crate::config::Invalid;
 use crate::net::dns;
 use crate::net::tls::UpstreamConnector;
@@ -26,6 +27,8 @@ pub(crate) struct AdminOptions {
     pub(crate) token_file: Option<PathBuf>,
     /// From the host's settings. It may be unreadable, because not every request needs a token.
     pub(crate) host_token_file: Option<PathBuf>,
+    /// From the host's settings, for its generated token.
+    pub(crate) host_data_dir: Option<PathBuf>,
     pub(crate) admin_ca: Option<PathBuf>,
     /// The proxy's own certificate. Without it or a CA, the connection is not encrypted.
     pub(crate) pinned_cert: Option<PathBuf>,
@@ -46,12 +49,26 @@ impl AdminOptions {
             (None, None) => None,
         };
         let request = request.header(header::CLI, Some("1"));
-        let result = self.exchange(request.token(token.as_deref())).await;
+        let exchange = async {
+            let token = if token.is_some() { token } else { self.generated_token().await? };
+            self.exchange(request.token(token.as_deref())).await
+        };
+        let result = exchange.await;
         let is_accepted = result.as_ref().is_ok_and(|it| it.0.status() != StatusCode::UNAUTHORIZED);
         if !is_accepted && let Some(hint) = hint {
             note!("note: {hint}");
         }
         result
+    }
+
+    /// The generated token that the proxy requires, if this user can read it.
+    async fn generated_token(&self) -> anyhow::Result<Option<String>> {
+        let tokens = readable_tokens(self.host_data_dir.as_deref());
+        if tokens.is_empty() || !self.is_on_this_machine() {
+            return Ok(None);
+        }
+        let id = self.exchange(Request::get(path::LIVE)).await?.header(header::TOKEN_ID);
+        Ok(id.and_then(|id| tokens.into_iter().find(|it| id_of(it) == id)))
     }
 
     async fn exchange(&self, request: Request) -> anyhow::Result<Response> {

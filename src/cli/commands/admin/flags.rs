@@ -29,7 +29,8 @@ struct ConnectionArgs {
     admin: String,
 
     /// File with only your admin token, or a proxy's token file, whose first "full" token is used
-    /// [default: the --admin-token-file of the settings, for their own admin address].
+    /// [default: the --admin-token-file of the settings, for their own admin address, or
+    /// the token that a proxy on this machine has generated].
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 

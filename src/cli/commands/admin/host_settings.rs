@@ -16,6 +16,7 @@ impl AdminOptions {
     /// A mistake in the settings is an error only if the user has named their file.
     pub(crate) fn with_host_settings(mut self, sources: &Sources) -> Result<Self, Invalid> {
         self.unused_settings = sources.unusable_file.clone();
+        self.host_data_dir = sources.host_values().remove("data-dir").map(PathBuf::from);
         match self.apply(sources) {
             Err(cause) if sources.is_given("settings") => return Err(cause),
             Err(cause) => {
@@ -58,7 +59,7 @@ impl AdminOptions {
         Ok(())
     }
 
-    fn is_on_this_machine(&self) -> bool {
+    pub(super) fn is_on_this_machine(&self) -> bool {
         address(&self.admin).is_ok_and(|admin| is_local(connect_address(admin).ip()))
     }
 

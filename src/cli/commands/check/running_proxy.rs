@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::CheckReport;
+use crate::admin::generated_token::readable_tokens;
 use crate::admin::tokens::read_client_token;
 use crate::api::client::{AdminClient, Request};
 use crate::api::path;
@@ -79,6 +80,14 @@ impl RunningProxy {
     }
 }
 
+/// The strongest token that a proxy with these settings accepts.
+pub(super) fn own_token(settings: &Settings) -> Option<String> {
+    match &settings.admin_token_file {
+        Some(file) => read_client_token(file).ok(),
+        None => readable_tokens(Some(&settings.data_dir)).into_iter().next(),
+    }
+}
+
 /// Sends the token only to the proxy that has this store.
 async fn fetch_stats(
     admin: &AdminClient,
@@ -89,8 +98,7 @@ async fn fetch_stats(
     if stats.store != Some(format!("{store_id:x}")) {
         return None;
     }
-    let token = settings.admin_token_file.as_deref().and_then(|it| read_client_token(it).ok());
-    match token {
+    match own_token(settings) {
         Some(token) => ProxyStats::fetch(admin, Some(&token)).await.ok(),
         None => Some(stats),
     }

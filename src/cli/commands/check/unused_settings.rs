@@ -74,13 +74,11 @@ fn check_without_tokens(report: &CheckReport, settings: &Settings, sources: &Sou
             "applies only to admin commands; the proxy reads --admin-token-file",
         );
     }
-    if settings.admin.ip().is_loopback() {
-        return;
-    }
-    let cause = "it is not a loopback address, so without --admin-token-file it rejects";
-    match settings.peers.is_empty() {
-        true => report.warn("--admin", format!("{cause} commands and the console")),
-        false => report.fail("--admin", format!("{cause} the peers")),
+    let has_remote_peers = !settings.peers.is_empty() && !settings.has_only_local_peers();
+    if has_remote_peers && !settings.admin.ip().is_loopback() {
+        let cause =
+            "it is not a loopback address, so without --admin-token-file it rejects the peers";
+        report.fail("--admin", cause);
     }
 }
 
