@@ -62,6 +62,12 @@ pub(crate) struct Token {
     pub(crate) secret: String,
 }
 
+impl Token {
+    fn is_example(&self) -> bool {
+        EXAMPLE_PREFIXES.iter().any(|it| without_quotes(&self.secret).starts_with(it))
+    }
+}
+
 impl Tokens {
     pub(crate) fn read(file: &Path) -> Result<Self, Invalid> {
         let (paths, file) = (vec![file.to_owned()], file.to_owned());
@@ -84,6 +90,11 @@ impl Tokens {
             }
         }
         found
+    }
+
+    /// Whether a token is one that the deployment examples have published.
+    pub(crate) fn has_example(&self) -> bool {
+        self.entries.load().iter().any(Token::is_example)
     }
 
     pub(crate) fn all(&self) -> Arc<Vec<Token>> {
@@ -159,7 +170,7 @@ fn parse(text: &str) -> Result<Vec<Token>, Invalid> {
                  invisible or non-ASCII characters"
             );
         }
-        if EXAMPLE_PREFIXES.iter().any(|it| without_quotes(&token.secret).starts_with(it)) {
+        if token.is_example() {
             tracing::warn!(
                 "--admin-token-file: line {number}: anybody can know this example token; replace \
                  it with the output of `openssl rand -hex 16`"

@@ -69,11 +69,20 @@ impl AppContext {
     }
 }
 
+fn read_tokens(settings: &Settings) -> anyhow::Result<Option<Tokens>> {
+    let tokens = settings.admin_token_file.as_deref().map(Tokens::read).transpose()?;
+    anyhow::ensure!(
+        !(settings.tls_or_acl_restricts() && tokens.as_ref().is_some_and(Tokens::has_example)),
+        "it has an example token, with which anybody could bypass ACL or client certificates; \
+         replace it with the output of `openssl rand -hex 16`"
+    );
+    Ok(tokens)
+}
+
 impl App {
     pub(crate) fn load_credentials(settings: &Settings) -> LoadedCredentials {
-        let tokens = settings.admin_token_file.as_deref().map(Tokens::read).transpose();
         LoadedCredentials {
-            tokens: tokens.context("--admin-token-file"),
+            tokens: read_tokens(settings).context("--admin-token-file"),
             tls: Tls::read(&settings.tls),
             acl: Acl::read(&settings.acl),
         }

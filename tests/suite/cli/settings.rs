@@ -150,12 +150,13 @@ fn commands_accept_only_the_certificate_of_the_settings() {
 }
 
 #[test]
-fn an_example_token_gets_a_warning() {
+fn an_example_token_gets_a_warning_and_is_refused_under_acl() {
     let host = Host::with_tokens();
     assert!(!host.start().log().contains("example token"));
     host.write("tokens", "operators full change-me-to-something-long");
     assert!(host.start_unsettled().log().contains("line 1: anybody can know this example token"));
     host.expect("check", 0, "example token");
+    host.expect("serve --acl=probe --data-dir=/dev/null/x", 1, "anybody could bypass ACL");
 }
 
 #[test]
