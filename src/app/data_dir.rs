@@ -6,12 +6,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, anyhow};
-use rustix::process::geteuid;
+use anyhow::{Context, anyhow, ensure};
+use rustix::process::{geteuid, getpid};
 
 use super::App;
 use crate::clock::Clock;
 use crate::config::Settings;
+use crate::config::adoption::Mode;
 use crate::disk::filesystem_type::FilesystemType;
 use crate::disk::state_file::survey::{DamagedStateFile, find_damaged};
 use crate::dispatch::attempt_bound::{AttemptBound, last_write_lead_ms};
@@ -64,6 +65,10 @@ pub(super) fn open_store(
     options.history = settings.history;
     options.scrub_rate = settings.scrub_rate;
     let is_new = !settings.data_dir.join("FORMAT").exists();
+    // An existing directory must open, so that its messages can be moved.
+    if is_new {
+        require_volume(settings)?;
+    }
     let lead_ms = last_write_lead_ms(&settings.data_dir);
     let replicator = journal.map(JournalSetup::replicator);
     let opening = Store::open(options, Arc::clone(clock), metrics, replicator)
@@ -74,6 +79,26 @@ pub(super) fn open_store(
     let store = opening.store.clone();
     let attempts = AttemptBound::load(&settings.data_dir, lead_ms, store, Arc::clone(clock))?;
     Ok((opening, Arc::new(attempts)))
+}
+
+/// Rejects a directory that ends with its container. A container's main process has the id 1.
+fn require_volume(settings: &Settings) -> anyhow::Result<()> {
+    let needs_disk = !settings.journal.is_enabled && settings.adoption.mode != Mode::Observe;
+    if !needs_disk || !getpid().is_init() {
+        return Ok(());
+    }
+    let dir = &settings.data_dir;
+    let existing = dir.ancestors().find(|it| it.exists()).unwrap_or(Path::new("."));
+    ensure!(
+        !matches!(
+            FilesystemType::of(existing),
+            Ok(FilesystemType::Memory | FilesystemType::Overlay)
+        ),
+        "--data-dir {} is not on a volume, so its messages would be lost with the container; mount \
+         a volume there, or set --journal",
+        dir.display()
+    );
+    Ok(())
 }
 
 /// The directory itself keeps its mode, because it may have other uses.

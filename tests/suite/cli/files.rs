@@ -137,3 +137,23 @@ fn a_secret_that_every_user_can_read_prevents_a_start() {
         host.expect(&serve, 1, &format!("every user can read {flag} key"));
     }
 }
+
+/// Needs root, for a process with the id 1.
+#[test]
+fn a_container_creates_a_data_directory_only_on_a_volume() {
+    let host = Host::new();
+    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+    let data = memory.path().join("data");
+    host.set("DATA_DIR", data.to_str().unwrap());
+    // It ends a start after the directory has been opened.
+    fs::create_dir_all(data.join("steering.json")).unwrap();
+    let serve = |flags: &[&str], said| {
+        let mut command = Command::new("unshare");
+        command.args(["--pid", "--fork", crate::BINARY, "serve", "--settings"]);
+        expect(command.arg(host.path("settings")).args(flags), 1, said);
+    };
+    serve(&[], "is not on a volume");
+    assert!(!data.join("FORMAT").exists());
+    serve(&["--journal", "--name=a"], "cannot load the overrides");
+    serve(&[], "cannot load the overrides");
+}
