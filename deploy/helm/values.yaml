@@ -68,7 +68,7 @@ external:
   firstNodePort: 30000
   # Of each Service. $(POD_NAME) and $(POD_INDEX) are replaced.
   annotations: {}
-  # The networks that a LoadBalancer admits. By default, it admits everyone.
+  # The networks that a LoadBalancer admits. Required without ACL or client certificates; 0.0.0.0/0 is everyone.
   sourceRanges: []
   # The addresses or networks of balancers that send the PROXY protocol. They must not include any pod.
   proxyProtocolFrom: []

@@ -85,6 +85,7 @@ test_invalid_values() {
 		external.enabled=true,external.host=\$(NODE_NAME) its only variables
 		external.enabled=true,external.type=LoadBalancer needs external.host
 		external.enabled=true,external.type=LoadBalancer,external.host=mq each pod has its own balancer
+		external.enabled=true,external.type=LoadBalancer,external.host=mq,replicas=1 set external.sourceRanges
 		external.enabled=true,external.sourceRanges={192.0.2.0/24} does not restrict node ports
 		external.enabled=true,replicas=11 at most 10 replicas
 		external.enabled=true,external.brokerPorts=128,replicas=4 at most 3 replicas

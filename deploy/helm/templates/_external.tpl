@@ -47,6 +47,8 @@ proxy-protocol-from: {{ join "," . | quote }}
 {{- fail "external.type=LoadBalancer needs external.host, the name of a pod's balancer, such as $(POD_NAME).mq.example.com" }}
 {{- else if and (gt (int .Values.replicas) 1) (eq $literal $external.host) }}
 {{- fail "each pod has its own balancer, so external.host must contain $(POD_NAME) or $(POD_INDEX)" }}
+{{- else if not (or $external.sourceRanges .Values.acl.rulesSecret (hasKey .Values.settings "tls-client-ca")) }}
+{{- fail "a balancer may be public, and would let anyone use and administer the brokers; set external.sourceRanges, or acl.rulesSecret if the brokers have ACL" }}
 {{- end }}
 {{- else if gt (int .Values.replicas) 10 }}
 {{- fail "external.type=NodePort allows at most 10 replicas; use LoadBalancer" }}
