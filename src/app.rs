@@ -247,7 +247,9 @@ impl App {
             took = ?report.took,
             "timerlog recovered"
         );
-        let AppContext { store, readiness, brokers, .. } = &*self.context;
+        let AppContext { store, readiness, brokers, services, .. } = &*self.context;
+        // Every change waits for the index of expired/. After an error, each of them reports it.
+        drop(services.timers.saved.may_have_messages().await);
         readiness.set(Latch::Recovered);
         let counted = store.clone();
         self.tasks.spawn_long_lived(async move {

@@ -18,6 +18,7 @@ mod recall;
 mod recent_changes;
 mod resolve;
 mod rounds;
+mod saved_cancels;
 mod search;
 mod select;
 mod selection;
@@ -40,7 +41,9 @@ pub(crate) use self::change::UNSTORED_TIMEOUT;
 pub(crate) use self::completeness::{SendStage, check_not_evacuated};
 pub(crate) use self::copies::CopyStage;
 pub(crate) use self::describe::{add_contents, text};
-pub(crate) use self::expiry::{ExpiryService, FileSummary, SavedLines};
+pub(crate) use self::expiry::{
+    ExpiryService, FileSummary, SavedLine, SavedMessages, SavedSelector,
+};
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
 use self::previews::Previews;
 pub(crate) use self::range_cancel::{RangeCancel, write_backup};
@@ -147,6 +150,7 @@ pub(crate) struct TimerService {
     pub(crate) store: Store,
     pub(crate) settings: TimerSettings,
     pub(crate) commits: Arc<PendingCommits>,
+    pub(crate) saved: Arc<SavedMessages>,
     pub(crate) recent_changes: RecentChanges,
     pub(crate) claims: Arc<TopicClaims>,
     /// The transfer service writes this field and the next.
@@ -160,8 +164,12 @@ pub(crate) struct TimerService {
 impl TimerService {
     pub(crate) fn new(store: Store, clock: Arc<dyn Clock>, settings: TimerSettings) -> Self {
         store.set_tag_reader(stored::tag);
+        let (disk, dir) = (store.disk().clone(), settings.expired_dir.clone());
+        let saved =
+            SavedMessages::new(disk, dir, Arc::clone(&clock), settings.journal_lease.is_some());
         Self {
             store,
+            saved: Arc::new(saved),
             commits: Arc::new(PendingCommits::new(settings.journal_lease)),
             recent_changes: RecentChanges::default(),
             claims: Arc::default(),

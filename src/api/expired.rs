@@ -82,7 +82,7 @@ impl Merge for ExpiredTopics {
 pub(crate) struct ExpiredHandled {
     /// These are pending again, and do not expire.
     pub(crate) queued: u64,
-    /// These were queued before, or are not due yet and have been replaced.
+    /// These were queued before, or a later request has cancelled or replaced their name.
     pub(crate) skipped: u64,
     pub(crate) discarded: u64,
     /// These are still saved.

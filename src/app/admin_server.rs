@@ -182,7 +182,9 @@ impl App {
         let context = &self.context;
         let peers = &context.services.peers;
         let data_dir = &context.settings.data_dir;
-        let files = Arc::new(SavedFiles::open(data_dir, context.store.clone(), Arc::clone(peers)));
+        let expired = Arc::clone(&context.services.timers.saved);
+        let files =
+            Arc::new(SavedFiles::open(data_dir, context.store.clone(), expired, Arc::clone(peers)));
         self.final_steps.saved_files = Some(Arc::clone(&files));
         files
     }

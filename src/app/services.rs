@@ -253,6 +253,7 @@ impl AppContext {
         let Some(setup) = setup else { return JournalSetup::record_disabled(&self.settings) };
         self.check_first_start(&setup).await?;
         let parts = JournalParts {
+            expired: Some(Arc::clone(&self.services.timers.saved)),
             overrides: Arc::clone(&self.services.overrides),
             peers: Arc::clone(&self.services.peers),
             cluster: self.brokers.cluster.clone(),

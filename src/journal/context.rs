@@ -22,6 +22,7 @@ use crate::peers::Peers;
 use crate::remoting::stored;
 use crate::shutdown::Stopping;
 use crate::store::{Changed, Completion, Found, Held, Identity};
+use crate::timers::SavedMessages;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 use crate::util::slowdown;
@@ -34,6 +35,8 @@ const MAX_FREEZE: Duration = Duration::from_millis(1_500);
 pub(crate) struct JournalParts {
     pub(crate) overrides: Arc<OverrideStore>,
     pub(crate) peers: Arc<Peers>,
+    /// `None` in the simulation.
+    pub(crate) expired: Option<Arc<SavedMessages>>,
     pub(crate) cluster: Cluster,
     pub(crate) nameservers: NameServers,
     pub(crate) clock: Arc<dyn Clock>,

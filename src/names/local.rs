@@ -262,6 +262,7 @@ impl NameService {
         deadline: Instant,
     ) -> NameResult {
         targets[0].search_scope = SearchScope::Key;
+        targets[0].stamps_below = Some(by.stamp);
         let is_replace = withdrawal.cause.has_replacement();
         let mut described = Vec::new();
         if withdrawal.wants_report {

@@ -57,6 +57,7 @@ impl TimerService {
             self.check_not_shared(targets, &topics).await;
         };
         join3(check, self.apply(selected, operation, deadline), recorded).await;
+        self.cancel_saved_matches(targets, operation, deadline).await;
     }
 
     /// The results of a change. They are undecided if the target may have further messages.

@@ -12,7 +12,7 @@ use super::target::{SearchScope, Target};
 use super::timer::{Timer, TimerState};
 use super::undecided::Undecided;
 use super::{MAX_BULK_RECORDS, TimerService};
-use crate::clock::EpochMs;
+use crate::clock::{EpochMs, since_boot};
 use crate::overrides::Overrides;
 use crate::peers::Peers;
 use crate::peers::claims::{SharedTopic, Usage};
@@ -40,6 +40,8 @@ impl TimerService {
         first: SendStage,
         max_wait: Duration,
     ) {
+        let searched_at = since_boot();
+        targets.iter_mut().for_each(|it| it.searched_at = searched_at);
         let wanted = || LookupHashes {
             ids: targets.iter().filter_map(|it| it.id).collect(),
             hashes: targets.iter().filter_map(|it| it.key_hash).collect(),

@@ -2,23 +2,31 @@
 
 mod contents;
 mod files;
+mod index;
+mod saved;
+mod selector;
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-pub(crate) use self::contents::{FileSummary, SavedLines};
+pub(crate) use self::contents::{FileSummary, SavedLine};
 use self::contents::{SummaryCache, select_lines};
 use self::files::ExpiredFiles;
+use self::index::IndexedFiles;
+use self::saved::RestoreGuard;
+pub(crate) use self::saved::SavedMessages;
+pub(crate) use self::selector::SavedSelector;
+pub(super) use self::selector::{SavedKey, SavedMessage};
 use super::{TimerService, export_format};
 use crate::clock::EpochMs;
+use crate::disk::access;
 use crate::dispatch::send_checks::Expirer;
 use crate::metrics::schedule::ExpiryMetrics;
 use crate::store::{Due, Held, Hold, HoldError, NEVER_EXPIRES};
@@ -29,8 +37,7 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct ExpiryService {
     timers: Arc<TimerService>,
-    files: Arc<Mutex<ExpiredFiles>>,
-    /// Locked before `files`.
+    /// Locked before the files.
     summaries: Arc<Mutex<SummaryCache>>,
     metrics: ExpiryMetrics,
     log: LogLimiter,
@@ -38,17 +45,17 @@ pub(crate) struct ExpiryService {
 
 impl ExpiryService {
     pub(crate) fn new(timers: Arc<TimerService>, metrics: ExpiryMetrics) -> Self {
-        let files =
-            ExpiredFiles::new(timers.store.disk().clone(), timers.settings.expired_dir.clone());
-        let files = Arc::new(Mutex::new(files));
         let summaries = Arc::new(Mutex::new(SummaryCache::default()));
-        Self { timers, files, summaries, metrics, log: LogLimiter::default() }
+        Self { timers, summaries, metrics, log: LogLimiter::default() }
     }
 
-    /// Updates the gauges periodically, because an operator may delete files. Never returns.
+    /// Updates the index and the gauges periodically, because an operator may change files. Never
+    /// returns.
     pub(crate) async fn run_gauge_updates(self: Arc<Self>) {
         loop {
-            // After an error, the gauges keep their values.
+            let saved = Arc::clone(&self.timers.saved);
+            // After an error, the gauges keep their values, and the next change refreshes again.
+            drop(spawn_blocking(move || saved.refresh()).await);
             drop(self.summarize().await);
             sleep(COUNT_INTERVAL).await;
         }
@@ -68,13 +75,13 @@ impl ExpiryService {
         &self,
         list: fn(&mut ExpiredFiles) -> io::Result<Vec<PathBuf>>,
     ) -> io::Result<Vec<FileSummary>> {
-        let files = Arc::clone(&self.files);
+        let saved = Arc::clone(&self.timers.saved);
         let summaries = Arc::clone(&self.summaries);
         let metrics = self.metrics.clone();
         let summarize = move || -> io::Result<Vec<FileSummary>> {
             // Held throughout, so that an earlier count cannot overwrite a later one.
             let mut summaries = summaries.lock();
-            let paths = list(&mut files.lock())?;
+            let paths = saved.with_files(|it| list(&mut it.files))?;
             let all = summaries.summarize(paths);
             let messages: u64 = all.iter().map(|it| it.contents.count(None)).sum();
             metrics.unsent_messages.set(messages.try_into().unwrap_or(i64::MAX));
@@ -89,38 +96,36 @@ impl ExpiryService {
         &self,
         file: &FileSummary,
         topic: Option<&str>,
-    ) -> io::Result<SavedLines> {
+    ) -> io::Result<Vec<SavedLine>> {
         let path = file.path.clone();
         let topic = topic.map(str::to_owned);
-        spawn_blocking(move || select_lines(&path, topic.as_deref())).await?
+        // A cancel may have removed the last line, and with it the file.
+        let read = move || access::if_exists(select_lines(&path, topic.as_deref()));
+        Ok(spawn_blocking(read).await??.unwrap_or_default())
     }
 
-    /// Durably replaces the lines of a closed file. Without any, it deletes the file.
-    pub(crate) async fn rewrite(&self, file: &FileSummary, lines: Vec<Bytes>) -> io::Result<()> {
+    /// See [`SavedMessages::begin_restore`].
+    pub(crate) async fn begin_restore(
+        &self,
+        file: &FileSummary,
+        lines: Vec<SavedLine>,
+    ) -> io::Result<(Vec<SavedLine>, RestoreGuard)> {
+        let (saved, path) = (Arc::clone(&self.timers.saved), file.path.clone());
+        spawn_blocking(move || saved.begin_restore(&path, lines)).await?
+    }
+
+    /// Durably removes lines from a closed file. Without any left, it deletes the file.
+    pub(crate) async fn remove(&self, file: &FileSummary, lines: Vec<SavedLine>) -> io::Result<()> {
         let path = file.path.clone();
-        let disk = self.timers.store.disk().clone();
-        let dir = self.timers.settings.expired_dir.clone();
-        let rewrite = move || -> io::Result<()> {
-            if lines.is_empty() {
-                disk.unlink(&path)?;
-                return disk.sync_dir(&dir);
-            }
-            let mut text = Vec::new();
-            for line in &lines {
-                text.extend_from_slice(line);
-                text.push(b'\n');
-            }
-            disk.replace(&path, &text)
-        };
-        spawn_blocking(rewrite).await?
+        self.with_files(move |files| files.remove_lines(&path, &lines)).await
     }
 
     async fn with_files<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut ExpiredFiles) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&mut IndexedFiles) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let files = Arc::clone(&self.files);
-        spawn_blocking(move || work(&mut files.lock())).await?
+        let saved = Arc::clone(&self.timers.saved);
+        spawn_blocking(move || saved.with_files(work)).await?
     }
 
     async fn write(&self, messages: Vec<Held>) -> io::Result<()> {
@@ -132,7 +137,7 @@ impl ExpiryService {
         }
         let account = self.timers.settings.account.clone();
         let now_ms = self.timers.now_ms();
-        let write = move |files: &mut ExpiredFiles| {
+        let write = move |files: &mut IndexedFiles| {
             let mut lines = Vec::new();
             for mut held in messages {
                 held.hold.set_original_id(None);
@@ -141,7 +146,7 @@ impl ExpiryService {
                 export_format::write_backup(&held, account.as_deref(), &mut lines)
                     .map_err(io::Error::other)?;
             }
-            files.append(&lines, now_ms)
+            files.append(lines.into(), now_ms)
         };
         self.with_files(write).await
     }

@@ -115,6 +115,19 @@ pub(crate) fn read(
     account: Option<&ProxyAccount>,
     now_ms: EpochMs,
 ) -> anyhow::Result<ImportedMessage> {
+    read_with_signer(line, now_ms, |send, seal| signer_of(send, seal, account))
+}
+
+/// Reads a line to identify its message, which must not be held.
+pub(super) fn read_unverified(line: &[u8]) -> anyhow::Result<ImportedMessage> {
+    read_with_signer(line, EpochMs::MAX, |_, _| Ok(Signer::Sender))
+}
+
+fn read_with_signer(
+    line: &[u8],
+    now_ms: EpochMs,
+    choose_signer: impl FnOnce(&mut Command, Option<&str>) -> anyhow::Result<Signer>,
+) -> anyhow::Result<ImportedMessage> {
     let entry = ExportEntry::parse(line, now_ms)?;
     let is_backup = matches!(entry, ExportEntry::Backup(_));
     let (ExportEntry::Export(record) | ExportEntry::Backup(record)) = entry else {
@@ -128,7 +141,7 @@ pub(crate) fn read(
     };
     let id =
         message_id::decode(&source.id).context("id: not a message id issued by a timer proxy")?;
-    let signer = signer_of(&mut send, source.seal.as_deref(), account)?;
+    let signer = choose_signer(&mut send, source.seal.as_deref())?;
     let accepted_ms = source.accepted_ms;
     let mut hold = hold::signed_record(
         &send,

@@ -146,6 +146,8 @@ impl TimerService {
         }
         let deadline = Instant::now() + BULK_TIMEOUT.get();
         self.execute_change(Operation::Cancel(actor), &mut targets, &mut held, deadline).await;
+        // A message may have expired since its preview.
+        self.cancel_saved_timers(&mut others, Operation::Cancel(actor), deadline).await;
         let results =
             self.results_of(Operation::Cancel(actor), &targets[0], others.iter().chain(&held));
         let changed = Changed::new(MatchedBy::Filter, results);

@@ -52,6 +52,10 @@ impl Operation<'_> {
         }
     }
 
+    pub(super) fn is_withdrawal(self) -> bool {
+        matches!(self, Self::Cancel(_) | Self::Replace(..))
+    }
+
     /// Unknown for a lookup.
     pub(super) fn actor(self) -> Actor {
         match self {
@@ -142,6 +146,7 @@ impl TimerService {
             }
             sleep(RETRY_INTERVAL).await;
         }
+        self.cancel_saved_timers(timers, operation, deadline).await;
         self.check_after_change(timers);
     }
 

@@ -1,6 +1,8 @@
 //! One id or key of a request, and what is known about the messages that it may have missed.
 
+use std::collections::HashSet;
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -9,9 +11,12 @@ use super::topic_scope::TopicScope;
 use super::undecided::Undecided;
 use crate::api::changes::{MessageResult, Outcome, Recall, Results};
 use crate::api::messages::EndedAs;
+use crate::api::names::Stamp;
 use crate::clock::EpochMs;
 use crate::remoting::message_id;
 use crate::store::{HistoryQuery, KeyRequest, Mark, Migrated, TimerId, key_hash, unique_key_hash};
+
+const SAVED_REMOVED: &str = "it had expired, and is now removed from expired/";
 
 /// The messages that a result must account for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -56,7 +61,15 @@ pub(crate) struct Target {
     pub(crate) request: Option<KeyRequest>,
     pub(super) scope: TopicScope,
     pub(crate) search_scope: SearchScope,
-    /// Only [`super::completeness`] sets it.
+    /// False if the request chooses among the messages with its unique key.
+    pub(super) covers_all_matches: bool,
+    /// Set for the withdrawal of a name.
+    pub(crate) stamps_below: Option<Stamp>,
+    /// When the search began, on the [`crate::clock::since_boot`] clock.
+    pub(super) searched_at: Duration,
+    /// The expired messages that the change has removed from their files.
+    pub(super) cancelled_saved: Vec<TimerId>,
+    /// Only [`super::completeness`] and [`super::saved_cancels`] set it.
     pub(super) cause: Option<Undecided>,
     /// The matches that a stock broker has yet to deliver. Set with `cause`.
     pub(crate) migrated: Vec<Migrated>,
@@ -72,7 +85,8 @@ impl Target {
     pub(super) fn key_with_shared_topic(topic: Option<Bytes>, key: &[u8]) -> Self {
         let topic_key_hash = topic.as_deref().map(|topic| key_hash(topic, key));
         let is_name = Mark::name_in(key).is_some();
-        Self { topic_key_hash, is_name, ..Self::unique_key(topic, Some(unique_key_hash(key))) }
+        let target = Self::unique_key(topic, Some(unique_key_hash(key)));
+        Self { topic_key_hash, is_name, covers_all_matches: true, ..target }
     }
 
     pub(super) fn unique_key(topic: Option<Bytes>, key_hash: Option<u64>) -> Self {
@@ -115,8 +129,18 @@ impl Target {
         self.cause.clone().map_or(Ok(()), Err)
     }
 
-    /// Adds the migrated messages that the results lack, and makes the results undecided if a
-    /// message may have been missed.
+    fn report_saved(&self, messages: &mut Vec<MessageResult>) {
+        let mut reported: HashSet<_> = messages.iter().map(|it| it.id.clone()).collect();
+        for id in self.cancelled_saved.iter().map(|it| message_id::short(it.0)) {
+            if reported.insert(id.clone()) {
+                let (outcome, why) = (Outcome::Cancelled, Some(SAVED_REMOVED.to_owned()));
+                messages.push(MessageResult { id, outcome, why, ..MessageResult::default() });
+            }
+        }
+    }
+
+    /// Adds the migrated and saved messages that the results lack, and makes the results undecided
+    /// if a message may have been missed.
     pub(super) fn report(&self, Results { messages, .. }: &mut Results) {
         for id in self.migrated.iter().map(|it| message_id::short(it.id.0)) {
             if messages.iter().all(|it| it.id != id) {
@@ -124,6 +148,9 @@ impl Target {
                     (Outcome::MaybeDelivered, TimerState::migrated().explanation());
                 messages.push(MessageResult { id, outcome, why, ..MessageResult::default() });
             }
+        }
+        if !self.cancelled_saved.is_empty() {
+            self.report_saved(messages);
         }
         let Some(cause) = &self.cause else { return };
         let why = format!("further messages may match: {cause}");

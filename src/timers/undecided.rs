@@ -27,6 +27,8 @@ pub(crate) enum Undecided {
     Evacuated(String),
     #[error(transparent)]
     SharedTopic(SharedTopic),
+    #[error("a matching expired message is being queued for delivery")]
+    Restoring,
     #[error("a delivery is in flight, or the disk is busy")]
     TimedOut,
     /// The store or the journal cannot take the change.

@@ -23,7 +23,7 @@ use crate::api::transfer::ImportOutcome;
 use crate::peers::Peers;
 use crate::store::{Held, TimerId};
 use crate::timers::export_format::{self, ImportedMessage};
-use crate::timers::{ExpiryService, FileSummary, SavedLines, TimerService};
+use crate::timers::{ExpiryService, FileSummary, SavedLine, TimerService};
 use crate::util::background::run_in_background;
 
 const PAGE_LINES: usize = 2_000;
@@ -110,8 +110,8 @@ impl ExpiredMessages {
 
     /// Fails for a file that cannot be read, because the preview has not counted its messages.
     async fn discard_file(&self, file: &FileSummary, topic: Option<&str>) -> io::Result<()> {
-        let kept = self.expiry.read(file, topic).await?.others;
-        self.expiry.rewrite(file, kept).await
+        let lines = self.expiry.read(file, topic).await?;
+        self.expiry.remove(file, lines).await
     }
 
     async fn deliver_file(
@@ -121,25 +121,28 @@ impl ExpiredMessages {
         deadline: Instant,
         handled: &mut ExpiredHandled,
     ) -> io::Result<()> {
-        let SavedLines { selected, others } = self.expiry.read(file, topic).await?;
-        let mut left = Vec::new();
+        let selected = self.expiry.read(file, topic).await?;
+        let mut done = Vec::new();
+        let mut remaining = 0;
         for page in selected.chunks(PAGE_LINES) {
             if Instant::now() >= deadline {
                 handled.more = true;
-                left.extend_from_slice(page);
+                remaining += page.len();
                 continue;
             }
-            match self.import(page.to_vec()).await {
-                Ok(outcomes) => left.extend(count_outcomes(page, outcomes, handled)),
-                Err(err) => {
-                    handled.add_reason(err.to_string());
-                    left.extend_from_slice(page);
+            let (page, _restore) = self.expiry.begin_restore(file, page.to_vec()).await?;
+            remaining += page.len();
+            match self.import(page.iter().map(|line| line.text.clone()).collect()).await {
+                Ok(outcomes) => {
+                    let imported = count_outcomes(page, outcomes, handled);
+                    remaining -= imported.len();
+                    done.extend(imported);
                 }
+                Err(err) => handled.add_reason(err.to_string()),
             }
         }
-        let remaining = left.len();
-        if remaining < selected.len() {
-            self.expiry.rewrite(file, [others, left].concat()).await?;
+        if !done.is_empty() {
+            self.expiry.remove(file, done).await?;
         }
         handled.remaining += remaining as u64;
         Ok(())
@@ -166,28 +169,30 @@ impl ExpiredMessages {
     }
 }
 
-/// Returns the lines that must stay in their file.
+/// Returns the lines that may leave their file.
 fn count_outcomes(
-    lines: &[Bytes],
+    lines: Vec<SavedLine>,
     outcomes: Vec<ImportOutcome>,
     handled: &mut ExpiredHandled,
-) -> Vec<Bytes> {
-    let mut left = Vec::new();
-    for (line, outcome) in lines.iter().zip(outcomes) {
+) -> Vec<SavedLine> {
+    let mut done = Vec::new();
+    for (line, outcome) in lines.into_iter().zip(outcomes) {
         match outcome {
-            ImportOutcome::Held(_) => handled.queued += 1,
-            ImportOutcome::Known(_) => handled.skipped += 1,
-            ImportOutcome::Refused(cause) => {
-                handled.add_reason(cause);
-                left.push(line.clone());
+            ImportOutcome::Held(_) => {
+                handled.queued += 1;
+                done.push(line);
             }
+            ImportOutcome::Known(_) => {
+                handled.skipped += 1;
+                done.push(line);
+            }
+            ImportOutcome::Refused(cause) => handled.add_reason(cause),
             ImportOutcome::Undecided => {
                 handled.add_reason("the disk has not confirmed a write; retry".to_owned());
-                left.push(line.clone());
             }
         }
     }
-    left
+    done
 }
 
 fn add_failure(

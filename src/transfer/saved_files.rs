@@ -20,6 +20,7 @@ use crate::disk::access;
 use crate::peers::Peers;
 use crate::store::{HoldError, Store};
 use crate::task::spawn_blocking;
+use crate::timers::SavedMessages;
 
 const KINDS: [SavedKind; 3] =
     [SavedKind::SetAside, SavedKind::UndecidedCommits, SavedKind::Expired];
@@ -32,6 +33,7 @@ const MAX_NAME_BYTES: usize = 220;
 pub(crate) struct SavedFiles {
     data_dir: PathBuf,
     store: Store,
+    expired: Arc<SavedMessages>,
     peers: Arc<Peers>,
     /// Set once this proxy has listed its files to move them. It is locked while a peer's file is
     /// written.
@@ -74,9 +76,19 @@ fn list(root: &Path) -> io::Result<BTreeSet<SavedFile>> {
 
 impl SavedFiles {
     /// May block.
-    pub(crate) fn open(data_dir: &Path, store: Store, peers: Arc<Peers>) -> Self {
-        let files =
-            Self { data_dir: data_dir.to_owned(), store, peers, is_closed: Mutex::default() };
+    pub(crate) fn open(
+        data_dir: &Path,
+        store: Store,
+        expired: Arc<SavedMessages>,
+        peers: Arc<Peers>,
+    ) -> Self {
+        let files = Self {
+            data_dir: data_dir.to_owned(),
+            store,
+            expired,
+            peers,
+            is_closed: Mutex::default(),
+        };
         // A full disk must not keep the proxy from delivering.
         if let Err(err) = files.adopt_peer_copies() {
             tracing::error!(%err, "the files in {COPIES_DIR}/ stay there until the next start");
@@ -104,7 +116,11 @@ impl SavedFiles {
             if *is_closed {
                 return Err(TransferError::Conflict("this proxy is stopping"));
             }
-            self.add(file.kind, stem, &contents).map(drop).map_err(TransferError::FileNotSaved)
+            self.add(file.kind, stem, &contents).map_err(TransferError::FileNotSaved)?;
+            if file.kind == SavedKind::Expired {
+                self.expired.adopt_received().map_err(TransferError::FileNotSaved)?;
+            }
+            Ok(())
         };
         spawn_blocking(write).await.map_err(|_| HoldError::Closed)?
     }

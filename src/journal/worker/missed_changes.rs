@@ -1,8 +1,8 @@
 //! Applies the cancels and reschedules that a standby has confirmed in place of this proxy.
 //!
 //! The standby records each change in the queue. The changes matter only for this proxy's
-//! unjournaled messages, which the standby could not find. Usually there are none, and nothing is
-//! read.
+//! unjournaled and saved expired messages, which the standby could not reach. Usually there are
+//! none, and nothing is read.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -21,6 +21,7 @@ use crate::journal::format::record::Record;
 use crate::journal::queue::Queue;
 use crate::remoting::stored;
 use crate::store::{Completion, Found, Held, Identity, KeyChange, KeyRequest, PageOrder, TimerId};
+use crate::timers::SavedSelector;
 
 const SET_ASIDE_CAUSE: &str =
     "a cancel or reschedule during a takeover may have missed these unjournaled messages";
@@ -90,6 +91,8 @@ impl Progress {
 #[derive(Default)]
 struct Pass {
     actions: BTreeMap<TimerId, Action>,
+    /// The cancels that may match a saved expired message.
+    expired: Vec<SavedSelector>,
     last: Option<LastEntry>,
     /// Entries are missing, or their writer records no changes.
     is_incomplete: bool,
@@ -165,12 +168,16 @@ impl QueueContext {
 impl Link {
     async fn run_pass(&self, progress: &mut Progress) -> anyhow::Result<()> {
         let stored_end = self.ctx.queue.outbox.lock().stored_end();
-        if !progress.messages.is_empty() || progress.unlisted.start < stored_end {
+        let has_expired = match &self.ctx.journal.parts.expired {
+            Some(saved) => saved.may_have_messages().await?,
+            None => false,
+        };
+        if has_expired || !progress.messages.is_empty() || progress.unlisted.start < stored_end {
             let tail = self.read_tail().await?;
             let mut position = tail.last.clone();
             if tail.last.as_ref().is_some_and(|last| !self.ctx.is_writer(&last.header)) {
                 self.ctx.applier().list_unjournaled(progress).await?;
-                if !progress.messages.is_empty() {
+                if has_expired || !progress.messages.is_empty() {
                     let pass = self.read_missed(progress, &tail).await?;
                     if !pass.is_incomplete {
                         position = pass.last.clone().or(position);
@@ -215,6 +222,7 @@ impl Link {
                     if let Record::Change(change) = record {
                         let precedes = |it: &Unjournaled| it.accepted_ms <= covers_until_ms;
                         progress.select(change, precedes, &mut pass.actions);
+                        pass.expired.extend(self.select_expired(change, covers_until_ms));
                     }
                 }
                 if header.is_last_part {
@@ -226,6 +234,13 @@ impl Link {
             }
         }
         Ok(Pass { is_incomplete: true, ..pass })
+    }
+
+    /// `None` unless the change is a cancel that may match a saved expired message.
+    fn select_expired(&self, change: KeyChange, until_ms: EpochMs) -> Option<SavedSelector> {
+        let saved = self.ctx.journal.parts.expired.as_ref()?;
+        let selector = SavedSelector::of_missed(change.request, until_ms);
+        (change.new_due_ms.is_none() && saved.may_match(&selector)).then_some(selector)
     }
 }
 
@@ -277,6 +292,11 @@ impl ChangeApplier<'_> {
     }
 
     async fn apply_pass(&self, progress: &Progress, mut pass: Pass) -> anyhow::Result<()> {
+        if let Some(saved) = &self.context.parts.expired
+            && !pass.expired.is_empty()
+        {
+            saved.cancel_missed(std::mem::take(&mut pass.expired)).await?;
+        }
         if pass.is_incomplete && !progress.is_ordered {
             for message in progress.messages.values().flatten() {
                 let action = pass.actions.entry(message.id).or_insert(Action::SetAside);

@@ -60,13 +60,10 @@ impl Hold {
     }
 
     /// Turns a saved expired message into a new one that is due now and does not expire. It keeps
-    /// its name only if it is not due yet, which means that a wrong clock has expired it.
+    /// its name and stamp, so that later requests for the name cover it.
     pub(crate) fn renew_after_expiry(&mut self, now_ms: EpochMs) {
-        let is_due = self.due_ms <= now_ms;
-        self.remove_marks(|mark| match mark {
-            Mark::Name(_) | Mark::Stamp(_) => is_due,
-            Mark::RetryOf(_) => false,
-            _ => true,
+        self.remove_marks(|mark| {
+            !matches!(mark, Mark::Name(_) | Mark::Stamp(_) | Mark::RetryOf(_))
         });
         self.due_ms = self.due_ms.max(now_ms);
         self.set_expiry_ms(NEVER_EXPIRES);

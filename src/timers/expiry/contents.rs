@@ -30,11 +30,11 @@ pub(super) struct SummaryCache {
     files: HashMap<PathBuf, FileSummary>,
 }
 
-/// The lines of one file, without their line breaks.
-#[derive(Default)]
-pub(crate) struct SavedLines {
-    pub(crate) selected: Vec<Bytes>,
-    pub(crate) others: Vec<Bytes>,
+/// A line that is not blank, without its line break.
+#[derive(Debug, Clone)]
+pub(crate) struct SavedLine {
+    pub(super) offset: u64,
+    pub(crate) text: Bytes,
 }
 
 #[derive(Deserialize)]
@@ -79,7 +79,7 @@ fn summary_of(path: &Path, earlier: Option<FileSummary>) -> io::Result<FileSumma
     let mut topics: BTreeMap<String, ExpiredTopic> = BTreeMap::new();
     let mut unreadable = 0;
     for line in read_lines(path)? {
-        let Some(LineHead { topic, due_ms }) = head_of(&line) else {
+        let Some(LineHead { topic, due_ms }) = head_of(&line.text) else {
             unreadable += 1;
             continue;
         };
@@ -95,14 +95,10 @@ fn summary_of(path: &Path, earlier: Option<FileSummary>) -> io::Result<FileSumma
 }
 
 /// Selects the lines of one topic, or all lines.
-pub(super) fn select_lines(path: &Path, topic: Option<&str>) -> io::Result<SavedLines> {
-    let mut lines = SavedLines::default();
-    for line in read_lines(path)? {
-        if topic.is_none_or(|name| head_of(&line).is_some_and(|head| head.topic == name)) {
-            lines.selected.push(line);
-        } else {
-            lines.others.push(line);
-        }
+pub(super) fn select_lines(path: &Path, topic: Option<&str>) -> io::Result<Vec<SavedLine>> {
+    let mut lines = read_lines(path)?;
+    if let Some(name) = topic {
+        lines.retain(|line| head_of(&line.text).is_some_and(|head| head.topic == name));
     }
     Ok(lines)
 }
@@ -111,15 +107,25 @@ fn head_of(line: &[u8]) -> Option<LineHead> {
     serde_json::from_slice(line).ok()
 }
 
-fn read_lines(path: &Path) -> io::Result<Vec<Bytes>> {
+pub(super) fn read_lines(path: &Path) -> io::Result<Vec<SavedLine>> {
     if path.metadata()?.len() > MAX_FILE_BYTES {
         let limit = MAX_FILE_BYTES >> 20;
         return Err(io::Error::other(format!("it is larger than {limit} MiB; split it")));
     }
     let text = Bytes::from(access::read(path)?);
-    let lines = without_torn_line(&text).split(|byte| *byte == b'\n');
-    let lines = lines.filter(|line| !line.trim_ascii().is_empty());
-    Ok(lines.map(|line| text.slice_ref(line)).collect())
+    Ok(split_lines(&text.slice(..without_torn_line(&text).len()), 0))
+}
+
+/// `text` starts at this offset of its file.
+pub(super) fn split_lines(text: &Bytes, mut offset: u64) -> Vec<SavedLine> {
+    let mut lines = Vec::new();
+    for line in text.split(|byte| *byte == b'\n') {
+        if !line.trim_ascii().is_empty() {
+            lines.push(SavedLine { offset, text: text.slice_ref(line) });
+        }
+        offset += line.len() as u64 + 1;
+    }
+    lines
 }
 
 #[cfg(test)]
@@ -151,9 +157,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1.jsonl");
         std::fs::write(&path, LINES).unwrap();
-        for (topic, counts) in [(Some("b"), [2, 2]), (Some("c"), [0, 4]), (None, [4, 0])] {
-            let SavedLines { selected, others } = select_lines(&path, topic).unwrap();
-            assert_eq!([selected.len(), others.len()], counts, "{topic:?}");
+        for (topic, count) in [(Some("b"), 2), (Some("c"), 0), (None, 4)] {
+            assert_eq!(select_lines(&path, topic).unwrap().len(), count, "{topic:?}");
         }
     }
 }

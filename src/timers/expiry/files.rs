@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::contents::SavedLine;
 use crate::clock::{EpochMs, since_boot};
 use crate::config::times::stamp;
 use crate::disk::{Disk, access};
@@ -58,8 +59,23 @@ impl ExpiredFiles {
         Ok(paths.filter(is_unsent).collect())
     }
 
-    /// Returns when the lines are durable. A file is not used again after an error.
-    pub(super) fn append(&mut self, lines: &[u8], now_ms: EpochMs) -> io::Result<()> {
+    /// Durably replaces the lines of a file. Without any, it deletes the file.
+    pub(super) fn replace(&self, path: &Path, lines: &[SavedLine]) -> io::Result<()> {
+        if lines.is_empty() {
+            self.disk.unlink(path)?;
+            return self.disk.sync_dir(&self.dir);
+        }
+        let mut text = Vec::new();
+        for line in lines {
+            text.extend_from_slice(&line.text);
+            text.push(b'\n');
+        }
+        self.disk.replace(path, &text)
+    }
+
+    /// Returns the file and the offset of the lines, once they are durable. A file is not used
+    /// again after an error.
+    pub(super) fn append(&mut self, lines: &[u8], now_ms: EpochMs) -> io::Result<(PathBuf, u64)> {
         self.repair_once();
         let (file, mut current) = match self.current.take().and_then(CurrentFile::reopen) {
             Some(reopened) => reopened,
@@ -80,9 +96,10 @@ impl ExpiredFiles {
             // `send --from` may have read it to its end already.
             return Err(io::Error::other(format!("{} was moved meanwhile", path.display())));
         }
+        let place = (path.clone(), *len);
         current.len += lines.len() as u64;
         self.current = Some(current);
-        Ok(())
+        Ok(place)
     }
 
     fn create(&self, now_ms: EpochMs) -> io::Result<(File, CurrentFile)> {

@@ -5,6 +5,7 @@ mod actors;
 pub(super) mod audit;
 mod command_table;
 mod commands;
+mod expired_cancels;
 mod expiry;
 mod heartbeats;
 mod modes;

@@ -200,6 +200,7 @@ fn parts(disk: &MemoryDisk, stopping: Stopping) -> JournalParts {
     JournalParts {
         overrides: Arc::new(overrides),
         peers: Arc::new(peers.unwrap()),
+        expired: None,
         cluster: Cluster::fixed(disk.shared.state.lock().addresses()),
         nameservers: NameServers::new(
             &[],

@@ -53,7 +53,7 @@ fn the_property_takes_precedence_over_the_default_of_its_topic() {
 }
 
 #[test]
-fn a_message_expires_during_an_outage_and_its_file_delivers_it_without_a_replace() {
+fn a_message_expires_during_an_outage_and_its_file_delivers_it() {
     let mut test = Test::single(&[]);
     test.apply(A, "replace");
     test.broker.inject(ALL_SENDS, Fault::Reject(BUSY));
@@ -61,14 +61,13 @@ fn a_message_expires_during_an_outage_and_its_file_delivers_it_without_a_replace
     test.accept(A, &late);
     test.await_state(A, &late, "expired");
     test.broker.heal();
-    let next = test.apply(A, "keep");
     let has_condition = || test.group.api(A, "GET", "status", "").body.contains("messages-expired");
     poll_until(TIMEOUT, || "the condition".into(), || has_condition().then_some(()));
 
     let [file] = &test.expired_files(A)[..] else { panic!("one file") };
     assert!(test.expect_exit(A, &["send", "--from", file.to_str().unwrap()], 0).contains("1 sent"));
     poll_until(TIMEOUT, || "no condition".into(), || (!has_condition()).then_some(()));
-    test.finish(&[&late, &next]);
+    test.finish(&[&late]);
 }
 
 #[test]

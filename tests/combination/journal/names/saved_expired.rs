@@ -13,7 +13,7 @@ use crate::scenario::HOUR;
 use crate::wire::Record;
 
 impl Test {
-    fn expire_and_wait(&mut self, at: Side, name: &str) -> Record {
+    pub(super) fn expire_and_wait(&mut self, at: Side, name: &str) -> Record {
         let message = with_expiry(named(name, "replace", -HOUR), 1_000);
         self.accept(at, &message);
         self.await_state(at, &message, "expired");
@@ -33,11 +33,10 @@ impl Test {
 }
 
 #[test]
-fn the_expired_messages_of_a_group_are_delivered_once_and_replace_nothing() {
+fn the_expired_messages_of_a_group_are_delivered_once() {
     let mut test = Test::journal_pair();
     let first = test.expire_and_wait(A, NAME);
     let second = test.expire_and_wait(B, "other");
-    let next = test.apply(B, "replace");
     let listed = test.handle_expired("GET", "expired", 200);
     assert_eq!(listed["topics"][0]["messages"], 2, "{listed}");
     assert!(test.expect_exit(A, &["expired"], 0).contains(TOPIC));
@@ -57,12 +56,11 @@ fn the_expired_messages_of_a_group_are_delivered_once_and_replace_nothing() {
     assert!(repeated["queued"] == 0 && repeated["skipped"] == 2, "{repeated}");
 
     test.expect_exit(A, &["resume", TOPIC], 0);
-    test.await_state(A, &next, "pending");
     poll_until(TIMEOUT, || "two deliveries".into(), || (test.delivered().len() == 2).then_some(()));
     fs::write(&file, &lines).unwrap();
     assert_eq!(test.handle_expired("POST", "expired/deliver", 200)["skipped"], 1);
     assert!(!test.reports_expired());
-    test.finish(&[&first, &second, &next]);
+    test.finish(&[&first, &second]);
 }
 
 #[test]

@@ -9,11 +9,7 @@ use crate::journal::{A, B};
 #[test]
 fn expired_files_survive_a_rolling_update_on_empty_disks() {
     let mut test = Test::timed_pair();
-    let late = [A, B].map(|side| {
-        let message = test.expire(side);
-        test.await_state(side, &message, "expired");
-        message
-    });
+    let late = [(A, "first"), (B, "second")].map(|(side, name)| test.expire_and_wait(side, name));
     for side in [A, B] {
         test.group.stop(side);
         assert_eq!(test.expired_files(side), Vec::<PathBuf>::new());
