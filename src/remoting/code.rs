@@ -45,7 +45,6 @@ pub mod request {
     /// Every client sends it periodically, whatever else it does.
     pub(crate) const HEART_BEAT: i32 = 34;
     pub(crate) const UNREGISTER_CLIENT: i32 = 35;
-    pub(crate) const UNREGISTER_CLIENT: i32 = 35;
     /// A send-back: a consumer asks for a later retry of a message.
     pub(crate) const CONSUMER_SEND_MSG_BACK: i32 = 36;
     /// END_TRANSACTION.

@@ -343,8 +343,9 @@ condition_codes! {
     DiscoveryRejected = "discovery-rejected" {
         severity: Info,
         title: "This proxy cannot look for proxies that are not its peers",
-        remedy: "A broker rejects the search. With ACL, it needs a valid --access-key. Until then, \
-             make sure that all proxies of a topic are in one --group or --peers list.",
+        remedy: "A broker rejects the search. With ACL, it needs a valid --access-key, and with \
+             ACL 2.0 Get on the cluster. Until then, make sure that all proxies \
+             of a topic are in one --group or --peers list.",
     }
     PeerSettings = "peer-settings" {
         severity: Page,
