@@ -25,7 +25,6 @@ use bytes::Bytes;
 pub(crate) use self::probes::PrivateConnection;
 pub(crate) use self::rejection::Rejection;
 use self::signing::SigningFacts;
-pub(crate) use self::signing::UNCHECKED_SENDER;
 pub(crate) use self::whitelist_guard::{Screening, WhitelistGuard};
 use crate::acl::{AccessRight, Acl, Grant, Signer};
 use crate::config::Policy;

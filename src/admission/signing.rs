@@ -6,14 +6,9 @@ use crate::acl::{AuthMethod, Authorized, Denial, Signer};
 use crate::intercept::signature_status::SignatureStatus;
 use crate::remoting::properties::name;
 use crate::upstream::broker_config::{
-    ACCOUNT_REJECTED_WARNING, AccountStatus, BrokerAclMode, BrokerConfig,
+    ACCOUNT_REJECTED_WARNING, AccountStatus, BrokerAclMode, BrokerConfig, UNCHECKED_SENDER,
 };
 use crate::upstream::capabilities::Capability;
-
-/// Why `--acl none` rejects a delayed send to a broker with ACL, and the remedy.
-pub(crate) const UNCHECKED_SENDER: &str = "\
-    ACL is enabled, and the proxy cannot check the sender of a delayed message. Start the proxy \
-    with --acl file, --acl-dir, --access-key and --secret-key-file";
 
 /// Everything that the choice depends on.
 pub(super) struct SigningFacts<'a> {

@@ -22,6 +22,10 @@ pub(crate) const WHITE_LIST_WARNING: &str = "\
      its ACL has the proxy's address on a whitelist, so it does not check the proxy's clients, and \
      those on other hosts are rejected. Start the proxy with --acl file and --acl-dir, or remove \
      the address from globalWhiteRemoteAddresses and from each account's whiteRemoteAddress";
+/// Why `--acl none` rejects a delayed send to a broker with ACL, and the remedy.
+pub(crate) const UNCHECKED_SENDER: &str = "\
+     ACL is enabled, and the proxy cannot check the sender of a delayed message. Start the proxy \
+     with --acl file, --acl-dir, --access-key and --secret-key-file";
 pub(crate) const ACCOUNT_REJECTED_WARNING: &str = "\
      the broker rejected the proxy's account, so messages that the proxy must sign cannot be \
      held; check --access-key and its secret key";

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 
 use super::{CheckReport, Checker, REQUEST_TIMEOUT, ask, connect, retries};
-use crate::admission::UNCHECKED_SENDER;
 use crate::clock::{Clock, SystemClock};
 use crate::config::address_server::AddressServerUrl;
 use crate::config::adoption::Mode;
@@ -17,7 +16,9 @@ use crate::remoting::route::{BrokerId, broker_addresses};
 use crate::setup::check_clock;
 use crate::upstream::UpstreamError;
 use crate::upstream::address_server::{self, OwnAddress};
-use crate::upstream::broker_config::{self, BrokerAclMode, BrokerConfig, DelayLevels};
+use crate::upstream::broker_config::{
+    self, BrokerAclMode, BrokerConfig, DelayLevels, UNCHECKED_SENDER,
+};
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::util::text::plural;
