@@ -143,6 +143,7 @@ fn a_retry_keeps_its_outcome_although_its_line_has_become_invalid() {
         let import = |pair: &Pair, sequence: u32, body: &str| {
             let request = Request::api("POST", "import")
                 .header("x-timer-proxy-store", "abc")
+                .header("x-timer-proxy-cancels", "1")
                 .header("x-timer-proxy-handoff", &sequence.to_string())
                 .body(body);
             pair.nodes[B].relay.forward(&request).unwrap().body
