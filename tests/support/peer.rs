@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -197,7 +198,7 @@ impl PeerLog {
 pub struct ScriptedPeer {
     address: SocketAddr,
     shared: Arc<Shared>,
-    listening: Option<JoinHandle<()>>,
+    listening: Option<(JoinHandle<()>, std::net::TcpStream)>,
     /// Keeps the kernel from assigning the port to another socket while the peer is stopped.
     _reservation: TcpSocket,
 }
@@ -232,6 +233,7 @@ impl ScriptedPeer {
         let reservation = bind(address);
         let address = reservation.local_addr().unwrap();
         let listener = listen(address);
+        let socket = listener.as_fd().try_clone_to_owned().unwrap().into();
         let shared = Arc::new(Shared {
             script: Mutex::new(Arc::new(script)),
             log: watch::Sender::new(PeerLog::default()),
@@ -239,7 +241,7 @@ impl ScriptedPeer {
             clock: SystemClock::new(),
         });
         let listening = tokio::spawn(accept(listener, Arc::clone(&shared)));
-        Self { address, shared, listening: Some(listening), _reservation: reservation }
+        Self { address, shared, listening: Some((listening, socket)), _reservation: reservation }
     }
 
     /// Starts a broker that responds to every request with success.
@@ -351,9 +353,11 @@ impl ScriptedPeer {
 
     /// Closes the port and all connections.
     pub async fn stop(&mut self) {
-        if let Some(listening) = self.listening.take() {
+        if let Some((listening, socket)) = self.listening.take() {
             listening.abort();
             drop(listening.await);
+            // A child that another test is starting may still have a copy of the listener.
+            socket.shutdown(std::net::Shutdown::Both).unwrap();
         }
         self.close_all();
         self.until("the connections to close", |log| log.open == 0).await;
@@ -362,7 +366,7 @@ impl ScriptedPeer {
 
 impl Drop for ScriptedPeer {
     fn drop(&mut self) {
-        if let Some(listening) = self.listening.take() {
+        if let Some((listening, _)) = self.listening.take() {
             listening.abort();
         }
         self.close_all();
