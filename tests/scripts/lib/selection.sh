@@ -27,7 +27,11 @@ readonly HEAVY_COMBINATION=(seeded:: random:: stock:: released:: console:: durin
 readonly EXTENDED_UNIT=(
     # More seeds and crash points for what other tests cover.
     far_crash::no_crash_on_a_disk_that_is_often_full
+    far_crash::no_crash_during_a_
     fault_sweep::
+    blocked_background::slot_compaction
+    long_stop::the_pair_recovers_unaided_in_any_order
+    simulation::a_group_stays_safe_through_each_transition
     handback::a_crash_at_any_time
     the_copies_of_an_interrupted_load_outlast
     simulation::a_change_reaches_a_send
@@ -44,12 +48,14 @@ readonly EXTENDED_UNIT=(
 
 readonly EXTENDED_SUITE=(
     a_request_that_reaches_its_limit
+    bench::all_scenarios
     bench::optional_scenarios
     bench::the_cancel_scenario
     bench::the_names_scenario
     bench::the_overload_scenario_sends_the_other_loads
     damage::no_damaged_file
     damage::remedies::a_remedy_for_a_state_file
+    state_faults::a_handoff_at_its_target
 )
 
 readonly EXTENDED_INTEROP=(
@@ -90,6 +96,11 @@ readonly EXTENDED_COMBINATION=(
     names_keep_their_promises_on_a_pair
     pair::seeded::
     random::store_faults
+    # CI runs the table's other sections, and the upgrades that keep their disks.
+    command_table::overrides_do
+    command_table::reschedules_and_lookups_do
+    command_table::sends_and_transfers_do
+    upgrade::a_pair_with_journals_is_upgraded_on_empty_disks
     # The interop tests have these brokers, and a takeover.
     journal::stock::
     stock::broker_4_9_7
