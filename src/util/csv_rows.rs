@@ -27,6 +27,7 @@ pub(crate) struct RowError {
 pub(crate) struct Rows<'a> {
     rest: &'a str,
     reader: Reader,
+    delimiter: char,
     /// Large enough for any cell.
     buffer: Vec<u8>,
     /// The line on which the reader is.
@@ -38,17 +39,25 @@ impl<'a> Rows<'a> {
     pub(crate) fn new(text: &'a str, delimiter: u8) -> Self {
         let reader =
             ReaderBuilder::new().delimiter(delimiter).terminator(Terminator::Any(b'\n')).build();
-        Self { rest: text, reader, buffer: vec![0; text.len()], line: 1 }
+        Self {
+            rest: text,
+            reader,
+            delimiter: delimiter.into(),
+            buffer: vec![0; text.len()],
+            line: 1,
+        }
     }
 
     fn read_row(&mut self) -> Result<Option<Row>, String> {
-        self.advance(self.rest.len() - self.rest.trim_start_matches([' ', '\n']).len());
+        let delimiter = self.delimiter;
+        let is_blank = |it: char| it.is_whitespace() && it != delimiter;
+        self.advance(self.rest.len() - self.rest.trim_start_matches(is_blank).len());
         if self.rest.is_empty() {
             return Ok(None);
         }
         let mut row = Row { line: self.line, cells: Vec::new() };
         while row.cells.len() < MAX_COLUMNS {
-            self.rest = self.rest.trim_start_matches(' ');
+            self.rest = self.rest.trim_start_matches(|it| is_blank(it) && it != '\n');
             let (result, read, written) =
                 self.reader.read_field(self.rest.as_bytes(), &mut self.buffer);
             let field = str::from_utf8(&self.buffer[..written]).map_err(|err| err.to_string())?;
@@ -104,9 +113,9 @@ mod tests {
 
     #[test]
     fn spaces_outside_quotes_are_ignored() {
-        let cells = ["a ", " b\"", "c ", "d, e", ""].map(str::to_owned).to_vec();
+        let cells = ["a ", " b\"", "c ", "d, e", "f,g", ""].map(str::to_owned).to_vec();
         assert_eq!(
-            read("\n\"a \" , \" b\"\"\" , c , \"d, e\",\"\""),
+            read("\n\"a \" , \" b\"\"\" , c , \"d, e\",\t\u{3000}\"f,g\",\"\""),
             Ok(vec![Row { line: 2, cells }])
         );
     }
