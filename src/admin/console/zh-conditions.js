@@ -211,7 +211,7 @@ export const zhConditions = {
   },
   "peer-settings": {
     title: "取消和命名发送可能无法到达对等定时代理 {peer}",
-    remedy: "请更正 --peers、令牌文件或所指出的配置。运行 `check` 可查看完整报告。",
+    remedy: "请更正所指出的内容：--peers、令牌文件、某项配置或对方的版本。运行 `check` 可查看完整报告。",
   },
   "journal-starting": {
     title: "定时代理尚未恢复其复制日志",

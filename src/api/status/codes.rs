@@ -350,8 +350,8 @@ condition_codes! {
     PeerSettings = "peer-settings" {
         severity: Page,
         title: "Cancels and named sends may not reach peer {peer}",
-        remedy: "Correct --peers, the token files or the named setting. `check` gives a full \
-             report.",
+        remedy: "Correct what is named: --peers, the token files, a setting or the peer's release. \
+             `check` gives a full report.",
     }
     JournalStarting = "journal-starting" {
         severity: Ticket,

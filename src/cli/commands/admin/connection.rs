@@ -10,7 +10,7 @@ use hyper::StatusCode;
 
 use crate::admin::generated_token::{id_of, readable_tokens};
 use crate::admin::tokens::read_client_token;
-use crate::api::client::{AdminClient, Request, Response};
+use crate::api::client::{AdminClient, ClientError, Request, Response, WrongServer};
 use crate::api::{header, path};
 use crate::config::Invalid;
 use crate::net::dns;
@@ -84,7 +84,10 @@ impl AdminOptions {
             let address = dns::choose_address(&name, Duration::ZERO).await?;
             anyhow::Ok(AdminClient::new(address, &name, tls).send(&request, REQUEST_TIMEOUT).await?)
         };
-        response.await.with_context(|| self.no_response())
+        response.await.map_err(|err| match err.downcast_ref().and_then(ClientError::wrong_server) {
+            Some(WrongServer::Outdated { .. }) => err.context(format!("cannot use {}", self.admin)),
+            _ => err.context(self.no_response()),
+        })
     }
 
     pub(super) fn no_response(&self) -> String {
