@@ -6,7 +6,6 @@ mod named;
 pub(super) mod producer;
 pub(super) mod stock_broker;
 mod timer_keys;
-mod timer_probe;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,6 +1,7 @@
 //! Sends a record as a producer does: looks up the route, picks a queue and waits for the response.
 
 pub(crate) mod pipeline;
+mod timer_probe;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use super::stock_broker::{
     Unsupported, UsableTimers, check_plain, check_size, properties_for, timers_of,
 };
 use super::timer_keys::TimerKeys;
-use super::{ProducerArgs, SendOutcome, timer_probe};
+use super::{ProducerArgs, SendOutcome};
 use crate::acl::signature::remove_credentials;
 use crate::acl::{Grant, ProxyAccount, Signer};
 use crate::cli::text::Text;
@@ -43,9 +44,9 @@ const EARLY_TOLERANCE_MS: i64 = 5_000;
 const NOT_HELD_REMEDY: &str =
     "--namesrv must be the --listen of a timer proxy that holds this topic (--mode, --hold-topics)";
 /// For connecting and for a response: brokers wait for their disk and for a slave.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Response codes that mean the message was stored.
-pub(super) const STORED_CODES: [i32; 4] = [
+const STORED_CODES: [i32; 4] = [
     response::SUCCESS,
     response::FLUSH_DISK_TIMEOUT,
     response::SLAVE_NOT_AVAILABLE,

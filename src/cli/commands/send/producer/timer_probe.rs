@@ -7,10 +7,10 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::new_unique_key;
-use super::producer::{REQUEST_TIMEOUT, STORED_CODES};
-use super::stock_broker::Unsupported;
+use super::{REQUEST_TIMEOUT, STORED_CODES};
 use crate::acl::{Grant, is_denial};
+use crate::cli::commands::send::new_unique_key;
+use crate::cli::commands::send::stock_broker::Unsupported;
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::remoting::broker_message::{BrokerMessage, split_first};
 use crate::remoting::code::request::{IMMEDIATE_PULL_FIELDS, PULL_MESSAGE};
