@@ -42,8 +42,7 @@ export const zhConditions = {
   },
   "clock-ahead": {
     title: "发往 Broker {broker} 的消息要等到按它的时钟到期后才投递",
-    remedy:
-      "请校正有误的时钟。如果有误的是该 Broker 的时钟，也可以加上 --trust-clock 重启定时代理。",
+    remedy: "请校正有误的时钟。如果有误的是该 Broker 的时钟，也可以加上 --trust-clock 重启定时代理。",
   },
   "store-failed": {
     title: "磁盘写入失败，延时消息的发送被拒绝",
