@@ -57,6 +57,7 @@ use crate::session::local_requests::LocalRequests;
 use crate::shutdown::{Stop, Stopping};
 use crate::store::{Notice, OpenError, Opening, Recovery, Store};
 use crate::task::JoinSetExt;
+use crate::transfer::Evacuator;
 use crate::upstream::broker_clock::Clocks;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::util::budget::Budget;
@@ -214,7 +215,7 @@ impl App {
             namesrv: listen,
             admin: admin.local_addr()?,
             metrics,
-            context: Arc::clone(&context),
+            context,
             recovered: Some(recovered),
             stop,
             final_steps: FinalSteps::default(),
@@ -223,16 +224,28 @@ impl App {
             drain_tasks: JoinSet::new(),
             tasks,
         };
-        let descriptors = DescriptorMonitor::start(Arc::clone(&context), Arc::clone(&app.sessions));
-        app.tasks.spawn_long_lived(descriptors.await.run());
-        app.tasks.spawn_long_lived(Arc::clone(&app.requests).save_commits());
-        let shared_topic = app.spawn_shared_topic_monitor();
-        app.start_generated_token()?;
-        let (gate, status) = app.spawn_admin(admin, evacuator)?;
-        app.spawn_reloaders();
-        app.spawn_network(namesrv, due, gate, status, shared_topic).await?;
-        context.readiness.set(Latch::Ports);
+        app.spawn_tasks(namesrv, admin, due, evacuator).await?;
         Ok(app)
+    }
+
+    async fn spawn_tasks(
+        &mut self,
+        namesrv: NameServerPorts,
+        admin: TcpListener,
+        due: mpsc::UnboundedReceiver<Notice>,
+        evacuator: Evacuator,
+    ) -> anyhow::Result<()> {
+        let descriptors =
+            DescriptorMonitor::start(Arc::clone(&self.context), Arc::clone(&self.sessions));
+        self.tasks.spawn_long_lived(descriptors.await.run());
+        self.tasks.spawn_long_lived(Arc::clone(&self.requests).save_commits());
+        let shared_topic = self.spawn_shared_topic_monitor();
+        self.start_generated_token()?;
+        let (gate, status) = self.spawn_admin(admin, evacuator)?;
+        self.spawn_reloaders();
+        self.spawn_network(namesrv, due, gate, status, shared_topic).await?;
+        self.context.readiness.set(Latch::Ports);
+        Ok(())
     }
 
     /// Waits until the store has recovered and can accept delayed messages.
