@@ -42,6 +42,7 @@ readonly EXTENDED_UNIT=(
     simulation::a_freeze_needs
     simulation::a_lease_that_outlasts_a_freeze_is_detected
     simulation::a_lookup_that_misses_an_unloaded_message_is_detected
+    simulation::a_repeated_freeze_needs
     simulation::a_takeover_before_the_end_of_the_lease_is_detected
     simulation::ignoring_the_offset_of_an_append_is_detected
 )
@@ -81,6 +82,9 @@ readonly EXTENDED_INTEROP=(
     # They run Maven.
     spring_example::it_works
     # Shorter tests cover these features.
+    client_features::spring_2_2_and_python
+    identity::a_broker_may_respell
+    series::series_outlast_a_takeover
     acl::recall_requires
     acl::send_that_would_fail
     console::
@@ -97,6 +101,7 @@ readonly EXTENDED_COMBINATION=(
     pair::seeded::
     random::store_faults
     # CI runs the table's other sections, and the upgrades that keep their disks.
+    command_table::journal_and_peer_requests_do
     command_table::overrides_do
     command_table::reschedules_and_lookups_do
     command_table::sends_and_transfers_do
@@ -106,6 +111,15 @@ readonly EXTENDED_COMBINATION=(
     stock::broker_4_9_7
     # Directed tests cover the wait for a backfill, and upgrades.
     readiness::an_upgraded_standby
+    # They combine several events, each of which has a shorter test in the same module.
+    availability::a_standby_claims_at_once_during_the_backfill
+    broken_brokers::a_restart_during_an_outage_affects_only
+    broken_brokers::an_outage_during_a_takeover_affects_only
+    evacuation::bulk_cancel_during_an_evacuation
+    expired_queue::a_pair_recovers_unaided_after_a_stop_during
+    lost_broker::a_drop_does_not_hide_the_successor
+    roster::a_retire_sees_that_the_other_owner
+    standbys::two_standbys_cover_a_group
     # Large backlogs.
     during_load::a_paused_load
     during_load::an_evacuation
