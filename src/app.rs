@@ -239,7 +239,7 @@ impl App {
             DescriptorMonitor::start(Arc::clone(&self.context), Arc::clone(&self.sessions));
         self.tasks.spawn_long_lived(descriptors.await.run());
         self.tasks.spawn_long_lived(Arc::clone(&self.requests).save_commits());
-        let shared_topic = self.spawn_shared_topic_monitor();
+        let shared_topic = self.spawn_shared_topic_monitor()?;
         self.start_generated_token()?;
         let (gate, status) = self.spawn_admin(admin, evacuator)?;
         self.spawn_reloaders();

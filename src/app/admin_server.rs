@@ -25,6 +25,7 @@ use crate::disk::state_file::LoadError;
 use crate::dispatch::renames::{RenameDetector, RenameParts};
 use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
 use crate::namesrv::endpoints::{Endpoints, join_host_port};
+use crate::peers::claims::SavedClaims;
 use crate::setup::{ClockMonitor, SetupMonitor};
 use crate::task::JoinSetExt;
 use crate::transfer::{Evacuator, ExpiredMessages, Importer, Reassigner, SavedFiles};
@@ -190,7 +191,9 @@ impl App {
     }
 
     /// Call it before any request is served. Returns what the monitor reports.
-    pub(super) fn spawn_shared_topic_monitor(&mut self) -> watch::Receiver<Option<Condition>> {
+    pub(super) fn spawn_shared_topic_monitor(
+        &mut self,
+    ) -> Result<watch::Receiver<Option<Condition>>, LoadError> {
         let context = &self.context;
         let SharedServices { timers, peers, overrides, .. } = &context.services;
         let journal = &context.settings.journal;
@@ -201,13 +204,15 @@ impl App {
             process: peers.process.parse().ok(),
         };
         let is_in_group = group_test(&id, Arc::clone(peers), Arc::clone(overrides));
+        let disk = context.store.disk().clone();
+        let saved = SavedClaims::load(disk, &context.settings.data_dir, &timers.claims)?;
         let jobs = timers.claims.enable(is_in_group, peers.is_enabled());
         let (condition, shared_topic) = watch::channel(None);
         let (brokers, timers) = (Arc::clone(&context.brokers), Arc::clone(timers));
         let standby_for = journal.standby_for.clone();
-        let monitor = SharedTopicMonitor { id, standby_for, brokers, timers, condition };
+        let monitor = SharedTopicMonitor { id, standby_for, brokers, timers, saved, condition };
         self.tasks.spawn_long_lived(monitor.run(jobs).map(Ok));
-        shared_topic
+        Ok(shared_topic)
     }
 
     pub(super) fn spawn_setup_monitor(

@@ -14,7 +14,7 @@ use crate::clock::since_boot;
 use crate::dispatch::override_store::OverrideStore;
 use crate::peers::Peers;
 use crate::peers::claims::{
-    BrokerWorker, Check, GroupTest, Job, POLL_INTERVAL, Release, WorkerHandle,
+    BrokerWorker, Check, GroupTest, Job, POLL_INTERVAL, Release, SavedClaims, WorkerHandle,
 };
 use crate::timers::{TimerService, text};
 use crate::upstream::broker_metadata::{BrokerRegistry, UsedClusters};
@@ -35,6 +35,7 @@ pub(super) struct SharedTopicMonitor {
     pub(super) standby_for: Vec<String>,
     pub(super) brokers: Arc<BrokerRegistry>,
     pub(super) timers: Arc<TimerService>,
+    pub(super) saved: SavedClaims,
     pub(super) condition: watch::Sender<Option<Condition>>,
 }
 
@@ -54,7 +55,11 @@ pub(super) fn group_test(
 
 impl SharedTopicMonitor {
     /// Never returns.
-    pub(super) async fn run(self, mut jobs: mpsc::Receiver<Job>) {
+    pub(super) async fn run(self, jobs: mpsc::Receiver<Job>) {
+        tokio::join!(self.follow(jobs), self.saved.keep_saved(&self.timers.claims));
+    }
+
+    async fn follow(&self, mut jobs: mpsc::Receiver<Job>) {
         let cluster = &self.brokers.cluster;
         let mut table = cluster.watch();
         while !cluster.has_polled() && cluster.masters().is_empty() {
@@ -100,6 +105,7 @@ impl SharedTopicMonitor {
         if self.timers.claims.update(pending.as_deref(), release) {
             workers.values().for_each(|it| it.submit(Check::default()));
         }
+        self.saved.save_soon();
     }
 
     fn follow_brokers(&self, workers: &mut Workers) {

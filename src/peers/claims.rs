@@ -11,6 +11,7 @@
 
 mod broker_worker;
 mod others;
+mod saved;
 mod summary;
 mod table;
 
@@ -24,6 +25,7 @@ use tokio::task::futures::TaskLocalFuture;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 pub(crate) use self::broker_worker::{BrokerWorker, WorkerHandle};
+pub(crate) use self::saved::SavedClaims;
 pub(crate) use self::table::Release;
 use self::table::Table;
 use crate::upstream::discovery_groups::{ProxyId, topic_hash};

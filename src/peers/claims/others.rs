@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::summary::{Claim, Summary, TopicUse};
@@ -54,6 +55,16 @@ impl Other {
             published => published,
         }
     }
+}
+
+/// What outlasts a restart of this proxy.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedProxy {
+    #[serde(flatten)]
+    id: ProxyId,
+    label: String,
+    /// Has the revision 0, so that any published one replaces it.
+    summary: String,
 }
 
 /// A proxy may turn out to be a peer at any time, so each decision asks again.
@@ -157,6 +168,36 @@ impl Others {
         }
     }
 
+    /// Differs whenever [`Self::to_saved`] does.
+    pub(super) fn version(&self) -> Vec<(Option<u64>, u64)> {
+        let with_summary = self.0.iter().filter_map(|(id, it)| Some((id, it.summary.as_ref()?)));
+        with_summary.map(|(id, summary)| (id.process, summary.revision)).collect()
+    }
+
+    /// Only the claims with messages, because no others count once their proxy has stopped.
+    pub(super) fn to_saved(&self) -> Vec<SavedProxy> {
+        let save = |(id, other): (&ProxyId, &Other)| {
+            let held = other.summary.as_ref()?.topics.iter().filter(|(_, it)| it.has_held);
+            let topics = held.map(|(hash, it)| (*hash, TopicUse { has_changes: false, ..*it }));
+            let summary = Summary { revision: 0, topics: topics.collect() };
+            let (id, label) = (id.clone(), other.label.clone());
+            (!summary.topics.is_empty()).then(|| SavedProxy {
+                id,
+                label,
+                summary: summary.encode(),
+            })
+        };
+        self.0.iter().filter_map(save).collect()
+    }
+
+    /// Their absence counts from `now`, because they may have run until then.
+    pub(super) fn restore(&mut self, saved: Vec<SavedProxy>, now: Instant) {
+        for SavedProxy { id, label, summary } in saved.into_iter().take(MAX_PROXIES) {
+            let (summary, sightings) = (Summary::parse(&summary), HashMap::new());
+            self.0.insert(id, Other { label, seen_at: now, is_absent: true, summary, sightings });
+        }
+    }
+
     pub(super) fn forget(&mut self, store: u64) -> bool {
         self.0.extract_if(.., |id, _| id.store == store).count() > 0
     }
@@ -229,6 +270,24 @@ mod tests {
         assert_eq!(others.rival(0xa, Claim::Unnamed, &|_| true), None, "it is a peer by now");
         assert!(is_claimed_at(&mut others, start + MAX_ABSENCE - POLL_INTERVAL));
         assert!(!is_claimed_at(&mut others, start + MAX_ABSENCE));
+    }
+
+    #[test]
+    fn a_saved_claim_lasts_until_it_expires_or_a_summary_replaces_it() {
+        let start = Instant::now();
+        let text = serde_json::to_string(&with_claim(start).to_saved()).unwrap();
+        let restored = || {
+            let mut others = Others::default();
+            others.restore(serde_json::from_str(&text).unwrap(), start);
+            others
+        };
+        assert!(is_claimed_at(&mut restored(), start + MAX_ABSENCE - POLL_INTERVAL));
+        assert!(!is_claimed_at(&mut restored(), start + MAX_ABSENCE));
+
+        let (mut others, running) = (restored(), member(Some(1), "5"));
+        assert!(others.see(&running, start));
+        others.set_summary(&running.id, Summary::parse("5,a:n").unwrap());
+        assert!(others.to_saved().is_empty());
     }
 
     #[test]

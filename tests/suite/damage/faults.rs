@@ -63,6 +63,7 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("open-commits.json", Essential),
     ("open-commits.reserve", Derived),
     ("order-topics.json", Derived),
+    ("other-proxies.json", Derived),
     ("parked.json", Derived),
     ("peers.json", Essential),
     ("routes.json", Derived),

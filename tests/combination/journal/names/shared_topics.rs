@@ -174,6 +174,25 @@ fn a_claim_outlasts_a_stop_or_a_crash_until_it_is_removed() {
 }
 
 #[test]
+fn a_claim_outlasts_the_restart_of_both_proxies() {
+    let mut test = Test::strangers();
+    test.apply(A, "replace");
+    test.expect_refusal(B, "cancel");
+    let file = test.group.data_dir(B).join("other-proxies.json");
+    poll_until(MINUTE, || "the saved claim".into(), || file.exists().then_some(()));
+    [A, B].into_iter().for_each(|side| test.group.crash(side));
+
+    test.start(B);
+    test.expect_refusal(B, "cancel");
+    test.cancel_in_other_topic(B);
+    test.start(A);
+    test.apply(A, "cancel");
+    let last = [named(NAME, "cancel", 0)];
+    test.confirm_eventually(B, Kind::Single, &last);
+    test.finish(&[]);
+}
+
+#[test]
 fn a_proxy_that_has_only_cancelled_leaves_no_claim_when_it_crashes() {
     let mut test = Test::strangers();
     test.apply(B, "cancel");

@@ -87,6 +87,7 @@ impl Populated {
         copy_dir(&data.join("cancelled"), &data.join("expired"));
         fs::write(data.join("keys.foreign-1"), "not a database").unwrap();
         fs::write(data.join("parked.json"), r#"{"format": 1, "lanes": {}}"#).unwrap();
+        fs::write(data.join("other-proxies.json"), r#"{"format": 1, "proxies": []}"#).unwrap();
         // It is about no position of this log.
         fs::write(data.join("timerlog/accept-damage-1"), "").unwrap();
         // Its range of due times is empty.
