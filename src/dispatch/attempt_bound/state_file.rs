@@ -121,7 +121,7 @@ impl State {
     /// The bounds of all processes so far, oldest first.
     pub(super) fn into_periods(self, now_ms: EpochMs) -> Vec<Period> {
         let Self { earlier: mut periods, reached_ms, running, .. } = self;
-        // A release that does not write the file may have run until now.
+        // This may be a copy of a directory whose proxy has run until now.
         let until_ms = running.map_or(now_ms, |it| it.until_ms()).max(reached_ms).max(now_ms);
         periods.retain(|period| period.until_ms > until_ms);
         periods.push(Period { log_end: None, until_ms });
