@@ -247,10 +247,11 @@ start_all() {
 
 # start_proxy NAME VARIABLE CLUSTER ADMIN_PORT [FLAG...]
 start_proxy() {
-    local line stdout pid
+    local line stdout pid journal=(--journal=false)
+    [[ " ${*:5} " != *' --journal '* ]] || journal=()
     exec {stdout}< <(
         exec "${LAUNCHER[@]}" "$PROXY_BINARY" serve --namesrv "${3%@*}" --listen 127.0.0.1:0 --admin "127.0.0.1:$4" --broker-ports 0 \
-            --data-dir "$SCRATCH/$1/data" "${@:5}" 2>"$SCRATCH/$1/stderr.log" </dev/null
+            --data-dir "$SCRATCH/$1/data" "${journal[@]}" "${@:5}" 2>"$SCRATCH/$1/stderr.log" </dev/null
     )
     pid=$!
     started "$pid"

@@ -22,8 +22,8 @@ use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
 use crate::util::budget::Budget;
 
-/// The services of a proxy that has the default settings, its own table of delay levels, and a
-/// clock that it trusts.
+/// The services of a proxy that has the default settings, but no journal, its own table of delay
+/// levels, and a clock that it trusts.
 pub struct Fixture(AppContext);
 
 impl Fixture {
@@ -36,7 +36,7 @@ impl Fixture {
         cluster: Cluster,
         pool: Pool,
     ) -> anyhow::Result<Self> {
-        let defaults = Settings::new("unused.invalid:9876")?;
+        let defaults = Settings::new("unused.invalid:9876")?.without_journal();
         let namesrv = nameservers.addresses();
         let settings =
             Settings { namesrv, data_dir: dir, min_free: 0, has_own_levels: true, ..defaults };

@@ -20,7 +20,8 @@ impl Proxy {
     async fn start() -> Self {
         let name_server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dir = tempfile::tempdir().unwrap();
-        let mut settings = Settings::new(&name_server.local_addr().unwrap().to_string()).unwrap();
+        let address = name_server.local_addr().unwrap().to_string();
+        let mut settings = Settings::new(&address).unwrap().without_journal();
         settings.listen.set_port(0);
         settings.admin.set_port(0);
         settings.broker_ports = BrokerPorts::Any;

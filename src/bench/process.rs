@@ -103,7 +103,9 @@ impl ProxyProcess {
             if extra_args.contains(&"--admin") { &[] } else { &["--admin", "127.0.0.1:0"] };
         // Free space was already checked, and scrubbing would load files into the page cache.
         let disabled_checks = ["--min-free", "0B", "--scrub-rate", "0B"];
-        let args = [&args[..], &ports, admin, &disabled_checks, extra_args].concat();
+        let journal: &[_] =
+            if extra_args.contains(&"--journal") { &[] } else { &["--journal=false"] };
+        let args = [&args[..], &ports, admin, journal, &disabled_checks, extra_args].concat();
         let (process, ready) = ChildProcess::start(scratch, binary, &args)?;
         let address = |name: &str| {
             let value = ready.split(' ').find_map(|word| word.strip_prefix(name));

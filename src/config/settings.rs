@@ -146,6 +146,12 @@ impl Settings {
         })
     }
 
+    /// The same settings with `--journal=false`.
+    pub fn without_journal(mut self) -> Self {
+        self.journal.is_enabled = false;
+        self
+    }
+
     /// The level table that applies instead of each broker's own. It is empty for `off`.
     pub(crate) fn own_levels(&self) -> Option<&[i64]> {
         let levels = &self.policy.delay_levels_ms;

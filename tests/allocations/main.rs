@@ -96,7 +96,7 @@ async fn requests_stay_within_their_allocations() {
     let cluster = Routes::new(&[("a", 0, &broker.address())]).in_cluster("c").cluster_body();
     let namesrv = ScriptedPeer::name_server("{}", &cluster).await;
     let dir = tempfile::tempdir().unwrap();
-    let mut settings = Settings::new(&namesrv.address()).unwrap();
+    let mut settings = Settings::new(&namesrv.address()).unwrap().without_journal();
     settings.listen.set_port(0);
     settings.admin.set_port(0);
     settings.broker_ports = BrokerPorts::Any;

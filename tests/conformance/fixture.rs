@@ -69,6 +69,7 @@ impl<'a> Fixture<'a> {
             format!("--admin=127.0.0.1:{}", ports.first + 1),
         ];
         let mut arguments = vec!["check", "--broker-ports=0", "--min-free=0B"];
+        arguments.extend((!flags.contains(&"--journal")).then_some("--journal=false"));
         arguments.extend(own_flags.iter().map(String::as_str));
         arguments.extend(flags);
         proxy::run(&arguments)

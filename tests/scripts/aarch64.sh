@@ -12,7 +12,7 @@ done
 
 # serve BINARY: returns once it is ready.
 serve() {
-    "$1" serve --namesrv "127.0.0.1:$PORT" --listen "$LISTEN" --broker-ports 0 --data-dir "$WORK/data" &>>"$WORK/proxy.log" &
+    "$1" serve --namesrv "127.0.0.1:$PORT" --listen "$LISTEN" --broker-ports 0 --journal=false --data-dir "$WORK/data" &>>"$WORK/proxy.log" &
     started "$!"
     await "$1" health
 }

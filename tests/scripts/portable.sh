@@ -27,7 +27,7 @@ tar --extract --strip-components=1 --file "$1" -C "$SCRATCH/root/usr"
 compgen -G "$SCRATCH/root/usr/share/doc/*/libraries/crates/tokio-1.*/LICENSE" >/dev/null || fail "the crates' licenses are missing"
 say "Starting the proxy with nothing but the tarball's files"
 exec {output}< <(exec chroot "$SCRATCH/root" /usr/bin/rocketmq-timer-proxy serve --namesrv 127.0.0.1:1 \
-    --listen 127.0.0.1:0 --admin 127.0.0.1:0 --broker-ports 0 --data-dir /data 2>"$SCRATCH/log")
+    --listen 127.0.0.1:0 --admin 127.0.0.1:0 --broker-ports 0 --journal=false --data-dir /data 2>"$SCRATCH/log")
 proxy=$!
 started "$proxy"
 read -r -t 30 -u "$output" || fail "no ready line: $(cat "$SCRATCH/log")"

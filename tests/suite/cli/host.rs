@@ -40,6 +40,7 @@ impl Host {
         host.set("ADMIN", "127.0.0.1:0");
         host.set("BROKER_PORTS", "0");
         host.set("MIN_FREE", "0B");
+        host.set("JOURNAL", "false");
         host
     }
 

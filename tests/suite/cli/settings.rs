@@ -17,7 +17,7 @@ fn flags_override_the_environment_which_overrides_the_file() {
     command.envs(["GRACE", "LAME_DUCK"].map(|name| (format!("{ENV_PREFIX}{name}"), "2s")));
     let log = expect(&mut command, 1, r#"--lame-duck="2s" --grace="3s""#);
     assert!(log.contains(r#"--history="1s""#), "{log}");
-    assert!(log.contains("line 7 has no effect: --grace overrides it"), "{log}");
+    assert!(log.contains("line 8 has no effect: --grace overrides it"), "{log}");
 }
 
 #[test]

@@ -215,7 +215,7 @@ impl Replay {
             let format = fs::read_to_string(data.join("FORMAT")).unwrap();
             assert_eq!(serde_json::from_str::<Value>(&format).unwrap()["format"], samples.format);
         }
-        let mut settings = Settings::new(&cluster.namesrv_address()).unwrap();
+        let mut settings = Settings::new(&cluster.namesrv_address()).unwrap().without_journal();
         settings.listen = (unused_ip(), 0).into();
         settings.advertise = settings.listen.ip().to_string();
         settings.admin.set_port(0);

@@ -208,7 +208,15 @@ async fn check_audit_and_send_take_the_url() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().to_str().unwrap();
     let ports = ["--listen=127.0.0.1:0", "--admin=127.0.0.1:0", "--broker-ports=0"];
-    let flags = ["check", "--namesrv", &server.url, "--data-dir", data_dir, "--min-free=0B"];
+    let flags = [
+        "check",
+        "--namesrv",
+        &server.url,
+        "--data-dir",
+        data_dir,
+        "--min-free=0B",
+        "--journal=false",
+    ];
     let check = [&flags[..], &ports].concat();
     let (output, _) = run(&check).await;
     let address = namesrv.address();

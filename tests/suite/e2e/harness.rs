@@ -256,7 +256,7 @@ impl Proxy {
 }
 
 fn settings(namesrv: &[String], data_dir: PathBuf) -> Settings {
-    let mut settings = Settings::new(&namesrv.join(";")).unwrap();
+    let mut settings = Settings::new(&namesrv.join(";")).unwrap().without_journal();
     settings.listen.set_port(0);
     settings.admin.set_port(0);
     settings.broker_ports = BrokerPorts::Any;

@@ -51,6 +51,9 @@ pub struct Settings {
     /// Whether the proxy has the timeouts of a release build. By default they are longer, so that a
     /// slow machine does not change a result. Only tests that let them expire need the short ones.
     pub has_short_timeouts: bool,
+    /// Whether the journal is left to the proxy's default. Otherwise it is off, unless the flags
+    /// have `--journal` or `--group`.
+    pub has_default_journal: bool,
     pub resources: Resources,
 }
 
@@ -79,6 +82,7 @@ impl Settings {
             env: Vec::new(),
             open_files: None,
             has_short_timeouts: false,
+            has_default_journal: false,
             resources: Resources::default(),
         }
     }
@@ -100,6 +104,10 @@ impl Settings {
         let mut words = self.flags.iter().flat_map(|flag| flag.splitn(2, '='));
         words.find(|word| *word == flag)?;
         words.next()
+    }
+
+    fn has_flag(&self, flag: &str) -> bool {
+        self.flags.iter().any(|it| it.split('=').next() == Some(flag))
     }
 
     fn make_secrets_private(&self) {
@@ -193,6 +201,9 @@ impl Settings {
         command.args(["serve", "--namesrv", &self.upstream, "--listen", &self.listen]);
         command.args(["--admin", &self.admin, "--broker-ports", &self.broker_ports]);
         command.args(["--min-free", &self.min_free]);
+        if !(self.has_default_journal || self.has_flag("--journal") || self.has_flag("--group")) {
+            command.arg("--journal=false");
+        }
         command.arg("--data-dir").arg(&self.data_dir).args(&self.flags);
         command
     }

@@ -29,7 +29,7 @@ final class TimerProxy {
         process = new ProcessBuilder(BINARY, "serve",
             "--namesrv", System.getProperty("namesrv", "127.0.0.1:9876"),
             "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--broker-ports", "0",
-            "--data-dir", dataDir.toString(), "--retry-delays", retryDelays)
+            "--journal=false", "--data-dir", dataDir.toString(), "--retry-delays", retryDelays)
             .redirectError(LOG)
             .start();
         Runtime.getRuntime().addShutdownHook(new Thread(process::destroyForcibly));
