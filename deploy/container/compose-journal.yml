@@ -5,8 +5,8 @@
 # Clients on this machine use 127.0.0.1:9877;127.0.0.1:9887 as their name server.
 # Clients in this network use proxy-a:9877;proxy-b:9877.
 # The consoles are at http://127.0.0.1:9878/ and http://127.0.0.1:9888/, and their token is in the file example-tokens.
-# To see a takeover:
-#   docker compose exec proxy-a rocketmq-timer-proxy send --topic Orders --delay 1m
+# To see a takeover, send a message to proxy-a, which the routes of proxy-b name:
+#   docker compose exec proxy-b rocketmq-timer-proxy send --topic Orders --delay 1m
 #   docker compose kill proxy-a && docker compose rm --force --volumes proxy-a
 #   docker compose exec proxy-b rocketmq-timer-proxy journal
 x-broker: &broker

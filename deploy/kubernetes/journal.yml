@@ -112,8 +112,6 @@ spec:
               value: "exit"
             - name: ROCKETMQ_TIMER_PROXY_PEERS
               value: "timer-proxy:9878"
-            - name: ROCKETMQ_TIMER_PROXY_ROUTE_TO_PEER
-              value: "true"
             - name: ROCKETMQ_TIMER_PROXY_STANDBY_FOR
               value: "timer-proxy-0,timer-proxy-1"
             - name: ROCKETMQ_TIMER_PROXY_WAIT_FOR_PEERS

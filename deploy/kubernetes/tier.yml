@@ -108,8 +108,6 @@ spec:
               value: "exit"
             - name: ROCKETMQ_TIMER_PROXY_PEERS
               value: "timer-proxy:9878"
-            - name: ROCKETMQ_TIMER_PROXY_ROUTE_TO_PEER
-              value: "true"
           ports:
             - name: namesrv
               containerPort: 9877

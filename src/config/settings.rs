@@ -72,8 +72,9 @@ pub struct Settings {
     pub(crate) accepts_readable_secrets: bool,
     /// The admin addresses (`HOST:PORT`) of the proxies that admin requests are forwarded to.
     pub peers: Vec<String>,
-    /// Whether routes name a ready peer instead of this proxy.
-    pub(crate) routes_to_peer: bool,
+    /// Whether routes name a ready peer instead of this proxy. With `None`, they do if a peer
+    /// advertises another host.
+    pub(crate) routes_to_peer: Option<bool>,
     pub(crate) external: Option<ExternalListener>,
     /// The load balancers whose PROXY protocol headers are trusted.
     pub(crate) proxy_protocol_from: Networks,
@@ -129,7 +130,7 @@ impl Settings {
             admin_token_file: None,
             accepts_readable_secrets: false,
             peers: Vec::new(),
-            routes_to_peer: false,
+            routes_to_peer: None,
             external: None,
             proxy_protocol_from: Networks::default(),
             max_frame: parse_size(DEFAULT_MAX_FRAME)?,
@@ -304,7 +305,7 @@ impl Settings {
             ("admin-token-file", token_file.unwrap_or_default()),
             ("accept-readable-secrets", self.accepts_readable_secrets.to_string()),
             ("peers", self.peers.join(",")),
-            ("route-to-peer", self.routes_to_peer.to_string()),
+            ("route-to-peer", self.routes_to_peer.map(|it| it.to_string()).unwrap_or_default()),
             ("max-frame", Bytes(self.max_frame).to_string()),
             ("expire-after", self.expire_after.to_string()),
             ("retry-delays", self.retry_delays.to_string()),

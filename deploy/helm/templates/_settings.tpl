@@ -5,7 +5,6 @@ listen: 0.0.0.0:9877
 advertise: $(POD_NAME).{{ include "timer-proxy.name" $ }}.$(POD_NAMESPACE).svc
 peers: {{ include "timer-proxy.name" $ }}:9878
 admin-token-file: /etc/rocketmq-timer-proxy/admin/tokens
-route-to-peer: true
 lame-duck: 40s
 on-store-failure: exit
 {{ include "timer-proxy.journalSettings" . }}

@@ -307,9 +307,16 @@ pub(crate) struct ServeArgs {
 
     /// Name ready peers in the routes, so that a client keeps sending when one proxy dies. Java
     /// clients from 4.9.1 on get the proxies in turn, broker by broker. All clients must reach every
-    /// proxy's --advertise.
-    #[arg(long, value_name = "BOOL")]
-    route_to_peer: bool,
+    /// proxy's --advertise [default: true, unless proxies share an --advertise, or only some have a
+    /// loopback address].
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
+    route_to_peer: Option<bool>,
 
     /// Maximum size of a frame from a client or broker, 16MiB to 128MiB. Raise it if they set a
     /// larger com.rocketmq.remoting.frameMaxLength.

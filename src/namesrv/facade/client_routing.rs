@@ -6,6 +6,7 @@ use tokio::sync::watch;
 
 use crate::api::peers::{BrokerPort, PeerState, PeerStates};
 use crate::config::external::ExternalAddress;
+use crate::config::is_loopback_host;
 use crate::namesrv::endpoints::{Endpoints, join_host_port};
 use crate::remoting::header::NameServerUse;
 use crate::remoting::route::{AddressMapper, BrokerId};
@@ -30,7 +31,9 @@ impl ClientRouting {
         Self { external, ..Self::default() }
     }
 
-    pub(crate) fn update(&mut self, own: &PeerState, peers: &PeerStates, routes_to_peer: bool) {
+    /// `setting` is `--route-to-peer`, if it is given.
+    pub(crate) fn update(&mut self, own: &PeerState, peers: &PeerStates, setting: Option<bool>) {
+        let routes_to_peer = setting.unwrap_or_else(|| are_interchangeable(own, &peers.responses));
         self.knows_peers = peers.is_known;
         let for_clients = |state: &PeerState| match self.external {
             Some(_) => state.for_external_clients(),
@@ -64,6 +67,15 @@ impl ClientRouting {
             NameServerUse::UntilSilent | NameServerUse::UntilClosed => &self.addresses,
         }
     }
+}
+
+/// Whether each proxy has a host of its own, which the clients of the others can probably reach. A
+/// shared host is a load balancer, which moves the clients itself, or a single machine.
+fn are_interchangeable(own: &PeerState, peers: &[PeerState]) -> bool {
+    let published = || peers.iter().filter(|it| it.is_published());
+    let is_alike = |it: &PeerState| is_loopback_host(&it.host) == is_loopback_host(&own.host);
+    let hosts = BTreeSet::from_iter(published().chain([own]).map(|it| &it.host));
+    hosts.len() > 1 && hosts.len() > published().count() && published().all(is_alike)
 }
 
 /// Gives the brokers of each cluster to the proxies in turn, in the order of their names. A send
@@ -140,8 +152,28 @@ mod tests {
     /// The peer in a Java client's route, if any, and the proxy in a Go client's.
     fn routes(own: &PeerState, peer: &PeerState) -> [String; 2] {
         let mut routing = ClientRouting::default();
-        routing.update(own, &PeerStates { responses: vec![peer.clone()], ..<_>::default() }, true);
+        routing.update(own, &PeerStates { responses: vec![peer.clone()], ..<_>::default() }, None);
         [routing.addresses, routing.common_addresses].map(|it| it.into_values().collect())
+    }
+
+    #[test]
+    fn routes_name_a_peer_by_default_unless_it_shares_the_host() {
+        for (peer_host, setting, names_peer) in [
+            ("y", None, true),
+            ("x", None, false),
+            ("127.0.0.1", None, false),
+            ("y", Some(false), false),
+            ("x", Some(true), true),
+        ] {
+            let peer = PeerState { store: "peer".into(), ..proxy(peer_host) };
+            let peers = PeerStates { responses: vec![peer], ..<_>::default() };
+            let mut routing = ClientRouting::default();
+            routing.update(&proxy("x"), &peers, setting);
+            for client in [NameServerUse::UntilSilent, NameServerUse::UntilClosed] {
+                let is_named = !routing.addresses_for(client).is_empty();
+                assert_eq!(is_named, names_peer, "{peer_host}, {setting:?}");
+            }
+        }
     }
 
     #[test]
@@ -170,7 +202,7 @@ mod tests {
             let peers = PeerStates { responses, ..<_>::default() };
             let hosts = |routes_to_peer, client| {
                 let mut routing = ClientRouting::default();
-                routing.update(own, &peers, routes_to_peer);
+                routing.update(own, &peers, Some(routes_to_peer));
                 String::from_iter(routing.addresses_for(client).values().map(|it| &it[..1]))
             };
             assert_eq!(hosts(true, NameServerUse::UntilSilent), "xxyyzzxx");

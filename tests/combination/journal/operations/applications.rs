@@ -185,8 +185,8 @@ fn direct_routes_with_a_dead_machine() {
 #[test]
 #[ignore = "./tests/run.sh operations"]
 fn a_pair_that_names_itself_in_routes() {
-    let mut site = Deployment::new("2 without `--route-to-peer`", &[A, B]);
-    site.flags.clear();
+    let mut site = Deployment::new("2 with `--route-to-peer=false`", &[A, B]);
+    site.flags.push("--route-to-peer=false".to_owned());
     site.start_all(&site.hosts(&[A, B]));
     site.event("none", NONE, |_| last(70));
     // The clients have different name servers, so each proxy takes its turn.

@@ -28,7 +28,6 @@ use crate::journal::operations::{BROKER_A, BROKER_B};
 use crate::journal::{NAMES, Side, TOPIC};
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
-const ROUTE_TO_PEER: &str = "--route-to-peer";
 pub(super) const DISK_MIB: usize = 4_096;
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The Netty of 4.7.1 needs it.
@@ -89,7 +88,7 @@ impl Deployment {
             proxies: BTreeMap::new(),
             load_balancer: None,
             members: members.to_vec(),
-            flags: vec![ROUTE_TO_PEER.to_owned()],
+            flags: Vec::new(),
             binary: binary_under_test(crate::BINARY),
             servers,
             network,
@@ -238,7 +237,9 @@ impl Deployment {
         self.members.clone().into_iter().for_each(|side| self.start(side));
         self.members.iter().for_each(|side| self.await_ready(*side));
         assert_eq!(self.await_clean_status(&[]), None);
-        if self.flags.iter().any(|it| it == ROUTE_TO_PEER) {
+        let keeps_clients =
+            |flag: &String| flag == "--route-to-peer=false" || flag.starts_with("--advertise");
+        if !self.flags.iter().any(keeps_clients) {
             self.await_routes_to_peers();
         }
         let list = |port, separator| {
