@@ -30,7 +30,7 @@ pub const DEFAULT_BROKER_PORTS: &str = "20000-20999";
 /// Default of `--delay-levels`: the table of a stock broker.
 pub const DEFAULT_DELAY_LEVELS: &str = "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h";
 /// Default of `--max-delay`.
-pub const DEFAULT_MAX_DELAY: &str = "366d";
+pub const DEFAULT_MAX_DELAY: &str = "3660d";
 /// Default of `--flush`.
 pub const DEFAULT_FLUSH: &str = "sync";
 /// Default of `--bad-delay`.
@@ -141,7 +141,7 @@ impl Default for Policy {
                 .chain(minutes)
                 .chain([H, 2 * H])
                 .collect(),
-            max_delay_ms: 366 * 24 * H,
+            max_delay_ms: 3_660 * 24 * H,
             bad_delay: BadDelay::Refuse,
             ordered_topics: TopicPatterns::default(),
         }

@@ -265,7 +265,7 @@ metric_table! {
         /// become due faster than a broker accepts them.
         pub store_backlog_lanes: Gauge,
         /// Slot files, which store messages that are not due soon. Expect about 700 with delays of
-        /// up to a year.
+        /// up to a year, and 365 more for each further year.
         pub store_slot_files: Gauge,
         /// Checkpoints of the slot files. Alert if there is none for 10 minutes while `store_near`
         /// rises.

@@ -228,7 +228,7 @@ fn flags_use_command_line_syntax() {
     let flags = settings.flags();
     let value = |flag: &str| flags.iter().find(|(name, _)| *name == flag).unwrap().1.clone();
     assert_eq!(value("delay-levels"), "90s 1d 0s 2h");
-    assert_eq!(value("max-delay"), "366d");
+    assert_eq!(value("max-delay"), "3660d");
     assert_eq!(value("near-memory"), "128MiB");
     assert_eq!(value("park-after"), "15m");
     assert_eq!(value("lame-duck"), "0s");

@@ -8,6 +8,7 @@
 use super::batch;
 use super::delay::{Excerpt, Fault, Kind, RequestedDelay, has_level};
 use super::half_message::is_transactional;
+use super::meant_time::is_milliseconds;
 use super::misspellings::has_similar_name;
 use super::mistakes::{corrected_properties, corrected_send, misspelling_remark};
 use super::request_reply::ReplyExpectation;
@@ -237,6 +238,14 @@ impl Decider<'_> {
                 tracing::debug!(value = %Excerpt(value), "relaying a non-numeric DELAY");
                 relay(why::BAD_LEVEL)
             }
+            // The value may be right, so a one-way send is held as written: it must not be early.
+            RequestedDelay::Later { kind: Kind::DelaySec, value, .. }
+                if is_milliseconds(value)
+                    && !self.oneway
+                    && self.policy.bad_delay == BadDelay::Refuse =>
+            {
+                reject(why::UNREADABLE, milliseconds_remark(value))
+            }
             RequestedDelay::Later { kind, due_ms, .. } => {
                 Decision::Hold { due_ms, kind: kind.property() }
             }
@@ -419,6 +428,14 @@ impl Decider<'_> {
             delay => self.decide_single(delay),
         }
     }
+}
+
+fn milliseconds_remark(value: &[u8]) -> String {
+    format!(
+        "TIMER_DELAY_SEC={} is over a year and looks like milliseconds; divide it by 1000, or use \
+         TIMER_DELAY_MS for a delay that long",
+        Excerpt(value)
+    )
 }
 
 fn bad_level_remark(value: &[u8]) -> String {

@@ -21,6 +21,14 @@ pub(super) fn is_epoch_seconds(number: i64, arrival_ms: EpochMs) -> bool {
     SECONDS_WINDOW_MS.contains(&from_now_ms) && number % DAY_MS != 0
 }
 
+/// Whether a delay in seconds is probably milliseconds: over a year as written, and a whole number
+/// of hours otherwise.
+pub(super) fn is_milliseconds(value: &[u8]) -> bool {
+    const HOUR_MS: i64 = 3_600_000;
+    const YEAR_SECONDS: i64 = 366 * 86_400;
+    java_number::parse_long(value).is_ok_and(|it| it > YEAR_SECONDS && it % HOUR_MS == 0)
+}
+
 /// `unit_ms` is the unit of a relative delay, and `None` for an absolute time. Returns `None` if the
 /// value has no recognizable meaning.
 pub(super) fn due_ms(value: &[u8], unit_ms: Option<i64>, arrival_ms: EpochMs) -> Option<EpochMs> {

@@ -246,7 +246,7 @@ fn rejects_invalid_values() {
             );
             let remark = case.remark();
             assert!(remark.starts_with(&format!("{kind}=\"")), "{remark}");
-            assert!(remark.ends_with("the maximum delay is 366d (--max-delay)"), "{remark}");
+            assert!(remark.ends_with("the maximum delay is 3660d (--max-delay)"), "{remark}");
             assert!(remark.len() < 300 && !remark.contains(char::is_control), "{remark}");
             let oneway = SendCase::oneway(&properties).decide();
             match why {
@@ -308,7 +308,7 @@ fn rejects_epoch_seconds_and_names_the_unit() {
 fn bad_delays_are_relayed_if_configured() {
     let policy = Policy { bad_delay: BadDelay::Relay, ..Policy::default() };
     for properties in [
-        "TIMER_DELAY_SEC\x0199999999",
+        "TIMER_DELAY_SEC\x01999999999",
         "TIMER_DELAY_MS\x01x",
         "TIMER_DELAY_SEC\x01-1",
         "TIMER_DELIVER_MS\x011800000005",

@@ -161,7 +161,7 @@ fn huge_delays_do_not_wrap() {
         let number: Option<i128> = (!overflows).then(|| value.parse().unwrap());
         let seconds = due(Kind::DelaySec, value);
         assert_eq!(seconds, Err(Fault::TooLong(number.map(|n| n * 1_000))));
-        if number.is_none_or(|n| n > 31_622_400_000) {
+        if number.is_none_or(|n| n > 316_224_000_000) {
             assert_eq!(due(Kind::DelayMs, value), Err(Fault::TooLong(number)));
             for kind in [Kind::DeliverMs, Kind::StartDeliverTime] {
                 let delay = number.map(|n| n - i128::from(NOW));

@@ -72,7 +72,7 @@ fn selection_is_cancelled_rescheduled_or_delivered_after_a_preview() {
     // The form accepts what the table displays, in the browser's zone.
     page.click("#selection input");
     console.press("#selection", "reschedule");
-    page.type_into("[name=due]", &format!("400d{ENTER}"));
+    page.type_into("[name=due]", &format!("3700d{ENTER}"));
     page.wait_for_text("dialog", "--max-delay");
     let shown = page.run("return new Date(Date.now() + 864e5).toISOString().slice(0, 10)");
     let shown = format!("{} 23:30:00", shown.as_str().unwrap());
@@ -127,7 +127,7 @@ fn detail_shows_contents_and_timeline_as_text() {
 
 #[test]
 fn a_reschedule_in_the_repeated_hour_keeps_its_offset() {
-    let console = Console::start(1, &["--max-delay=800d"]);
+    let console = Console::start(1, &[]);
     let page = &console.page;
     console.hold(0, ORDERS, &keys(1), HOUR);
     // New York has 01:30 twice on the first Sunday of November.

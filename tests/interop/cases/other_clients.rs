@@ -24,7 +24,7 @@ const DELAY_LEVEL: i64 = 2;
 /// For a delay that must have no effect: if it had one, the message would not arrive in this test.
 const IGNORED_MS: i64 = 7_200_000;
 const IGNORED_LEVEL: i64 = 18;
-const EXCESSIVE_MS: i64 = 400 * 86_400_000;
+const EXCESSIVE_MS: i64 = 3_700 * 86_400_000;
 
 #[test]
 fn clients_send_and_consume_through_the_proxy_and_directly() {

@@ -75,13 +75,13 @@ fn rejects_delays_beyond_the_maximum() {
     let topic = harness.topic("TooFar", 1);
     let proxy = harness.proxy();
     let producer = harness.producer(&proxy.namesrv);
-    let days_400_ms: i64 = 400 * 86_400_000;
+    let too_long_ms: i64 = 3_700 * 86_400_000;
 
     let delays = [
-        ("__STARTDELIVERTIME", now_ms() + days_400_ms),
-        ("TIMER_DELAY_SEC", days_400_ms / 1000),
-        ("TIMER_DELAY_MS", days_400_ms),
-        ("TIMER_DELIVER_MS", now_ms() + days_400_ms),
+        ("__STARTDELIVERTIME", now_ms() + too_long_ms),
+        ("TIMER_DELAY_SEC", too_long_ms / 1000),
+        ("TIMER_DELAY_MS", too_long_ms),
+        ("TIMER_DELIVER_MS", now_ms() + too_long_ms),
     ];
     for (kind, value) in delays {
         let sent = producer.send(&Send::new(&topic, "bad").property(kind, value));

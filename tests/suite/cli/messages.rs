@@ -22,7 +22,6 @@ fn tables_are_aligned_and_bounded_for_any_key() {
 #[test]
 fn local_time_has_the_offset_of_each_date() {
     let host = Host::new();
-    host.set("MAX_DELAY", "3660d");
     let _proxy = host.start();
     let held = host.expect("send --topic Orders --delay 800d", 0, "held until ");
     let year = &held["held until ".len()..][..4];

@@ -130,8 +130,25 @@ fn the_later_delay_applies_unless_it_came_with_a_received_message() {
         assert_eq!(delay_of(&SendCase::with(wire(text))), delay_ms, "{text}");
         assert_eq!(delay_of(&batch(&[&wire(text)])), delay_ms, "{text}");
     }
-    let too_long = SendCase::with(wire("DELAY=3;TIMER_DELAY_SEC=99999999"));
+    let too_long = SendCase::with(wire("DELAY=3;TIMER_DELAY_SEC=999999999"));
     assert_eq!(rejection_label(&too_long.decide()), Some("over_max_delay"));
+}
+
+#[test]
+fn years_are_accepted_unless_the_seconds_look_like_milliseconds() {
+    let in_seconds = |seconds: i64| wire(&format!("TIMER_DELAY_SEC={seconds}"));
+    for days in [250, 372, 400, 5 * 365, 3_660] {
+        assert_eq!(delay_of(&SendCase::with(in_seconds(days * 86_400))), days * DAY);
+    }
+    for meant_ms in [18 * HALF_HOUR, DAY, 3 * DAY] {
+        let send = SendCase::with(in_seconds(meant_ms));
+        for remark in [send.remark(), batch(&[&in_seconds(meant_ms)]).remark()] {
+            assert!(remark.contains("divide it by 1000, or use TIMER_DELAY_MS"), "{remark}");
+        }
+        assert_eq!(delay_of(&SendCase { oneway: true, ..send }), 1_000 * meant_ms);
+        let remedy = SendCase::with(wire(&format!("TIMER_DELAY_MS={meant_ms}000")));
+        assert_eq!(delay_of(&remedy), 1_000 * meant_ms);
+    }
 }
 
 #[test]

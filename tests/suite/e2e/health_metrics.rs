@@ -98,7 +98,7 @@ async fn stats_and_metrics_match_the_traffic() {
     assert_eq!(counts(&stats), [6, 2, 2, 10, 4, 0]);
     assert_reasons(&stats);
     assert_lateness(&stats["lateness"]);
-    assert_eq!(stats["config"]["max-delay"], "366d");
+    assert_eq!(stats["config"]["max-delay"], "3660d");
     assert_eq!(stats["config"]["flush"], "sync");
     assert_eq!(stats["version"], env!("CARGO_PKG_VERSION"));
     let (status, text) = proxy.get("/metrics").await;

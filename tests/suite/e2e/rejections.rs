@@ -134,7 +134,7 @@ fn values() -> Vec<(String, [SendOutcome; 3])> {
         "--5",
         " 5000",
         "5000 ",
-        "2031-01-01 00:00:00",
+        "2041-01-01 00:00:00",
         "TIMER_DELAY_SEC",
         "ons-in-house-marker",
         "null",
@@ -203,7 +203,7 @@ async fn one_way_sends_with_invalid_delays_are_corrected_relayed_or_dropped() {
     for (value, outcomes) in values() {
         let excerpt: String = value.chars().take(20).collect();
         let is_huge = value.len() > 18 && value.bytes().all(|b| b.is_ascii_digit());
-        let is_too_late = is_huge || value.starts_with("2031");
+        let is_too_late = is_huge || value.starts_with("2041");
         let has_meaning = outcomes[1] == SendOutcome::Held
             || ["5e3", "5000L", "1,000", "5.0", " 5000", "5000 "].contains(&value.as_str());
         for kind in ["DELAY"].iter().chain(&TIME_PROPERTIES) {
@@ -356,10 +356,10 @@ async fn rejects_delays_over_the_maximum_and_names_the_limit() {
     const DAY: i64 = 86_400_000;
     let mut fixture = SendFixture::new(TestClock::new()).await;
     for (kind, max, unit) in [
-        ("__STARTDELIVERTIME", START + 366 * DAY, 1),
-        ("TIMER_DELIVER_MS", START + 366 * DAY, 1),
-        ("TIMER_DELAY_MS", 366 * DAY, 1),
-        ("TIMER_DELAY_SEC", 366 * DAY, 1_000),
+        ("__STARTDELIVERTIME", START + 3_660 * DAY, 1),
+        ("TIMER_DELIVER_MS", START + 3_660 * DAY, 1),
+        ("TIMER_DELAY_MS", 3_660 * DAY, 1),
+        ("TIMER_DELAY_SEC", 3_660 * DAY, 1_000),
     ] {
         let send = |value: i64| send_v2("Orders", 0, &format!("{kind}\u{1}{value}"), "x");
         fixture.assert_outcome(send(max / unit), SendOutcome::Held, kind).await;
@@ -368,7 +368,7 @@ async fn rejects_delays_over_the_maximum_and_names_the_limit() {
                 fixture.assert_outcome(send(value), SendOutcome::Rejected, kind).await.unwrap();
             let remark = response.header.remark.unwrap();
             let text = std::str::from_utf8(&remark).unwrap();
-            for expected in [kind, "366d", "--max-delay", &value.to_string()] {
+            for expected in [kind, "3660d", "--max-delay", &value.to_string()] {
                 assert!(text.contains(expected), "{text}");
             }
             fixture.assert_outcome(oneway(send(value)), SendOutcome::Dropped, kind).await;

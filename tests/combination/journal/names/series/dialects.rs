@@ -44,7 +44,7 @@ fn a_rule_has_the_times_on_which_quartz_and_spring_agree() {
         .unwrap();
     let lines = String::from_utf8_lossy(&output.stdout);
     assert_eq!(lines.lines().count(), rules.len(), "{output:?}");
-    let mut test = Test::single(&["--max-delay=3000d"]);
+    let mut test = Test::single(&[]);
     for (number, (rule, line)) in rules.iter().zip(lines.lines()).enumerate() {
         let [quartz, spring]: [Option<Vec<i64>>; 2] = serde_json::from_str(line).unwrap();
         let Some(expected) = quartz.as_ref().or(spring.as_ref()) else { continue };
