@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! scope ─► check_access ─► broker config ─► choose signer ─► check_signature
-//!       ─► check_limits ─► check_topic ─► check_queue ─► check_effective_limit ─► Admitted
+//!       ─► check_limits ─► check_topic ─► check_queue ─► check_writes
+//!       ─► check_effective_limit ─► Admitted
 //! ```
 //!
-//! Only `check_topic` and `check_effective_limit` have side effects (they may create the topic and
-//! store a probe), and they run after authorization.
+//! Only `check_topic`, `check_writes` and `check_effective_limit` have side effects (they may create
+//! the topic and store a probe), and they run after authorization.
 //! When every fact is cached, [`Admission::admit`] completes on its first poll. An unknown fact is
 //! awaited briefly; if authorization depends on it, the request is then rejected as retryable.
 //! The decisions of ACL 2.0 are never cached.
@@ -34,7 +35,7 @@ use crate::intercept::signature_status::SignatureStatus;
 use crate::intercept::validate::StoredSize;
 use crate::metrics::why;
 use crate::remoting::code::request::QUERY_MESSAGE;
-use crate::remoting::code::response::{MESSAGE_ILLEGAL, SYSTEM_ERROR};
+use crate::remoting::code::response::{MESSAGE_ILLEGAL, SERVICE_NOT_AVAILABLE, SYSTEM_ERROR};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::route::BrokerId;
@@ -203,6 +204,9 @@ impl Admission {
             };
             // A one-way sender cannot be told, and the topic may exist by the due time.
             routable.await.or_else(|err| if request.is_oneway() { Ok(()) } else { Err(err) })?;
+            if !request.is_oneway() && matches!(config_state, ConfigState::Current(_)) {
+                self.check_writes(first, &config, signer.grant()).await?;
+            }
             if config.size_limit_needs_probe() {
                 self.check_effective_limit((request, first), largest, &config, signer.grant())
                     .await?;
@@ -380,6 +384,19 @@ impl Admission {
             ProbeVerdict::Rejected { code, remark } => {
                 Err(Rejection::new(code, why::TOPIC, remark))
             }
+        }
+    }
+
+    /// The message would wait for a broker whose disk is full, while another master may have room.
+    async fn check_writes(
+        &self,
+        send: &Command,
+        config: &BrokerConfig,
+        grant: Option<Grant>,
+    ) -> Result<(), Rejection> {
+        match self.state.write_refusal(send, config, grant).await {
+            Some(remark) => Err(Rejection::new(SERVICE_NOT_AVAILABLE, why::UNAVAILABLE, remark)),
+            None => Ok(()),
         }
     }
 

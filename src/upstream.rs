@@ -37,6 +37,8 @@ pub(crate) mod signature_probe;
 pub(crate) mod size_probe;
 pub(crate) mod store_settings;
 pub(crate) mod topic_probe;
+mod write_check;
+pub(crate) mod write_status;
 
 use std::time::Duration;
 

@@ -8,6 +8,7 @@ use crate::shutdown::Stopping;
 use crate::upstream::broker_clock::BrokerClock;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
+use crate::upstream::write_status::WriteStatus;
 
 pub(super) struct BrokerContext<S> {
     pub(super) broker: String,
@@ -15,6 +16,7 @@ pub(super) struct BrokerContext<S> {
     pub(super) cluster: Cluster,
     pub(super) pool: Pool,
     pub(super) clock: Arc<BrokerClock>,
+    pub(super) writes: Arc<WriteStatus>,
     pub(super) retries: ByWhy,
     pub(super) checks: Arc<SendChecks>,
     pub(super) stopping: Stopping,

@@ -21,6 +21,7 @@ use super::batching::unsign;
 use super::body_budget::BudgetShare;
 use super::broker_context::BrokerContext;
 use super::broker_table::BrokerIndex;
+use super::classify::{Judgement, UNAVAILABLE};
 use super::event::{DispatchError, DispatchEvent};
 use super::forward::depends_on_version;
 use super::isolated_send::{IsolatedResult, ping};
@@ -300,6 +301,7 @@ impl<S: Source> BrokerWorker<S> {
         if batch_accepted {
             self.batch_support.on_batch_accepted();
         }
+        self.record_write(&outcome);
         let can_continue =
             outcome.lane_can_continue() && self.context.stopping.stage() < Stage::Draining;
         jobs.into_iter().for_each(|job| self.report(job, outcome.clone()));
@@ -313,6 +315,19 @@ impl<S: Source> BrokerWorker<S> {
             return rest.split().collect();
         }
         vec![rest]
+    }
+
+    /// Tells admission whether the broker accepts writes.
+    fn record_write(&self, outcome: &SendOutcome) {
+        let SendOutcome::Judged { judgement, .. } = outcome else { return };
+        match judgement {
+            Judgement::Stored { .. } => self.context.writes.record_stored(),
+            Judgement::RetryLane { why: UNAVAILABLE, words, .. } => {
+                let remark = words.split_once(": ").map_or(words.as_str(), |(_, remark)| remark);
+                self.context.writes.record_refusal(remark.to_owned());
+            }
+            _ => {}
+        }
     }
 
     /// Releases the job's reserved memory and reports its outcome.

@@ -344,6 +344,7 @@ impl<S: Source> Dispatcher<S> {
                 cluster: self.parts.cluster.clone(),
                 pool: self.parts.pool.clone(),
                 clock: Arc::clone(&clock),
+                writes: self.parts.cluster.write_status(name),
                 retries: self.parts.metrics.dispatch_retries.clone(),
                 checks: Arc::clone(&self.checks),
                 stopping: self.parts.stopping.clone(),

@@ -27,6 +27,7 @@ use super::reachability::Reachability;
 use super::recent_routes::RecentRoutes;
 use super::signature_probe::VerifiedSenders;
 use super::topic_probe::{TopicCache, TopicProber};
+use super::write_status::WriteStatus;
 use crate::api::status::{Unfinished, Work};
 use crate::clock::since_boot;
 use crate::config::format_levels;
@@ -64,6 +65,7 @@ pub(crate) struct BrokerMetadata {
     /// One size probe at a time, since its result may apply to the messages that wait.
     pub(super) size_probe_turn: Semaphore,
     pub(super) reachability: Mutex<Reachability>,
+    pub(super) writes: Arc<WriteStatus>,
     /// Whether a client has connected to its port since the start.
     pub(crate) has_clients: AtomicBool,
 }
@@ -171,6 +173,7 @@ impl BrokerRegistry {
                 cluster: cluster.clone(),
                 pool: pool.clone(),
                 reachability: Mutex::default(),
+                writes: cluster.write_status(&broker.name),
                 has_clients: AtomicBool::new(false),
                 largest_probe: Mutex::default(),
                 size_probe_turn: Semaphore::new(1),

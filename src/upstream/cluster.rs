@@ -28,6 +28,7 @@ use super::connect_options::ConnectOptions;
 use super::known_brokers::KnownBrokers;
 use super::name_server_check::NameServerCheck;
 use super::nameservers::NameServers;
+use super::write_status::WriteStatus;
 use crate::disk::Disk;
 use crate::disk::state_file::LoadError;
 use crate::remoting::route::BrokerId;
@@ -121,6 +122,10 @@ impl Cluster {
 
     pub(crate) fn known_brokers(&self) -> &Arc<KnownBrokers> {
         &self.state.known
+    }
+
+    pub(crate) fn write_status(&self, broker: &str) -> Arc<WriteStatus> {
+        self.state.writes.of(broker)
     }
 
     /// Watches whether the latest name server poll succeeded.

@@ -51,6 +51,7 @@ pub mod response {
     pub const NO_SLAVE: i32 = 11;
     pub const SLAVE_TIMEOUT: i32 = 12;
     pub const ILLEGAL: i32 = 13;
+    pub const UNAVAILABLE: i32 = 14;
     pub const FORBIDDEN: i32 = 16;
     pub const NO_TOPIC: i32 = 17;
     pub const END_OF_QUEUE: i32 = 19;

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tokio::time::sleep;
 
-use super::facts::{BrokerFacts, disk_usage, first_line, master_config};
+use super::facts::{BrokerFacts, first_line, master_config};
 use crate::acl::{Grant, is_denial};
 use crate::clock::Clock;
 use crate::config::journal::parse_name;
@@ -29,6 +29,7 @@ use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
+use crate::upstream::write_status::disk_usage;
 use crate::util::shell::ShellCommand;
 
 const TOPIC_PREFIX: &str = "RTP_JOURNAL_";
@@ -293,6 +294,7 @@ impl BrokerQueue for MasterConnection {
                 ("m", "false"),
             ];
             let response = self.call(request::SEND_MESSAGE_V2, &ext, body).await?;
+            self.cluster.write_status(&self.broker).record(&response);
             let code = response.header.code;
             if !(response::FLUSH_DISK_TIMEOUT..=response::FLUSH_SLAVE_TIMEOUT).contains(&code) {
                 self.expect_success(&response)?;

@@ -55,14 +55,6 @@ impl BrokerFacts {
     }
 }
 
-/// The used fraction of a broker's disk, from the response to GET_BROKER_RUNTIME_INFO.
-pub(crate) fn disk_usage(runtime_info: &[u8]) -> Option<f64> {
-    let info: serde_json::Value = serde_json::from_slice(runtime_info).ok()?;
-    let ratio = |name| info["table"][name].as_str()?.parse::<f64>().ok().filter(|it| *it >= 0.0);
-    // DLedger brokers report -1 for the commit log if its directory has another name.
-    ["commitLogDiskRatio", "consumeQueueDiskRatio"].into_iter().filter_map(ratio).reduce(f64::max)
-}
-
 /// Brokers append a link to their FAQ or a stack trace.
 pub(in crate::journal) fn first_line(remark: &str) -> String {
     remark.lines().next().unwrap_or_default().chars().take(200).collect()

@@ -15,6 +15,7 @@ use crate::remoting::route::BrokerId;
 use crate::upstream::cluster_binding::{ClusterBinding, ClusterIdentity};
 use crate::upstream::known_brokers::KnownBrokers;
 use crate::upstream::nameservers::{NameServer, NameServers};
+use crate::upstream::write_status::WriteStatuses;
 
 /// The state that the poller publishes.
 #[derive(Debug, Default)]
@@ -25,6 +26,7 @@ pub(super) struct PublishedState {
     pub(super) blank: AtomicBool,
     pub(super) has_polled: AtomicBool,
     pub(super) known: Arc<KnownBrokers>,
+    pub(super) writes: WriteStatuses,
 }
 
 impl PublishedState {

@@ -9,6 +9,7 @@ mod during_load;
 mod example;
 mod expired_queue;
 mod fence;
+mod full_broker;
 mod handback;
 mod identity;
 mod lifecycle;

@@ -9,7 +9,9 @@ use super::config::{Config, QUEUES, Release};
 use super::consumer_groups::{self, ConsumerGroup};
 use super::queues::Queues;
 use crate::child_guard::now_ms;
-use crate::wire::response::{ERROR, FORBIDDEN, ILLEGAL, NO_TOPIC, NOT_FOUND, OK, UNSUPPORTED};
+use crate::wire::response::{
+    ERROR, FORBIDDEN, ILLEGAL, NO_TOPIC, NOT_FOUND, OK, UNAVAILABLE, UNSUPPORTED,
+};
 use crate::wire::{COMMIT, ONE_WAY, Packet, ROLLBACK, Record, decode_properties, request};
 
 const ALL_TOPICS: i32 = 21;
@@ -33,6 +35,7 @@ pub struct BrokerOptions {
     pub role: &'static str,
     /// By request 17, or by a send.
     pub creates_topics: bool,
+    /// Above 0.9, it refuses all sends.
     pub disk_usage: f64,
     /// How far the time in its runtime information is ahead of the real time.
     pub clock_offset_ms: i64,
@@ -215,6 +218,12 @@ impl Broker {
             .is_some_and(|it| String::from_utf8_lossy(&record.body).contains(it))
         {
             return Packet::error(ERROR, "the body is rejected");
+        }
+        if self.options.disk_usage > 0.9 {
+            return Packet::error(UNAVAILABLE, "service not available now, maybe disk full");
+        } else if record.sys_flag == TRANSACTION_BITS && request.send_field("batch") != "true" {
+            // A send that is marked as rolled back reaches no queue.
+            return Packet::new(self.options.stored_code, &[("queueOffset", "0")]);
         }
         record.set("CLUSTER", self.config.cluster);
         let stored = if request.send_field("batch") == "true" {

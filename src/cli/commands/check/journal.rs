@@ -9,9 +9,7 @@ use crate::acl::{Grant, is_denial};
 use crate::api::journal::Replication;
 use crate::clock::SystemClock;
 use crate::config::units::{Millis, approximate_size};
-use crate::journal::{
-    BrokerFacts, JournalSetup, create_topic_command, disk_usage, master_config, topic_of,
-};
+use crate::journal::{BrokerFacts, JournalSetup, create_topic_command, master_config, topic_of};
 use crate::metrics::Metrics;
 use crate::remoting::code::request::{
     GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO, IMMEDIATE_PULL_FIELDS, PULL_MESSAGE,
@@ -26,6 +24,7 @@ use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::{Pool, PoolSettings};
 use crate::upstream::size_probe::rolled_back_send;
+use crate::upstream::write_status::disk_usage;
 
 /// A million messages of 1 KiB, with their headers.
 const EXAMPLE_BYTES: f64 = 1.5e9;

@@ -1,4 +1,4 @@
-//! Backups of a proxy are restored, and a broker's disk is nearly full or busy.
+//! Backups of a proxy are restored, and a broker's disk is full or busy.
 
 use std::fs;
 use std::io::{self, Read};
@@ -11,13 +11,14 @@ use rand::{Rng, SeedableRng};
 use serde_json::Value;
 
 use super::servers::{RELEASE_4, Servers, administer, update_setting};
-use super::{A, B, BROKER_A, BROKER_B, DISKS, Disk, Site};
+use super::{A, B, BROKER_A, BROKER_B, C, DISKS, Disk, Site};
 use crate::cluster::BrokerIndex;
 use crate::journal::producer::By;
 use crate::journal::{GROUP, Side, copy_dir, journal_topic};
 use crate::producer::send_request;
 use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind, Send};
+use crate::wire::response::{OK, UNAVAILABLE};
 use crate::wire::{Packet, Record, request};
 
 const MIB: usize = 1 << 20;
@@ -115,6 +116,52 @@ fn a_broker_with_a_nearly_full_disk_deletes_entries() {
             },
         );
     }
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn sends_leave_a_master_whose_disk_is_full() {
+    let mut servers = Servers::new(RELEASE_4);
+    let settings = format!(
+        "mappedFileSizeCommitLog={}\nmaxHashSlotNum=10000\nmaxIndexNum=100000\n\
+         cleanResourceInterval=1000",
+        COMMIT_LOG_MIB * MIB
+    );
+    let full = servers.add(BROKER_A, &settings);
+    servers.mount_disk(full, DISK_MIB);
+    let other = servers.add(BROKER_B, "");
+    servers.start_brokers(&[full, other]);
+    let mut site = Site::new(servers);
+    site.start_pair();
+    let cancelled = site.hold(A, BROKER_B, HOUR);
+
+    let store = site.servers.brokers[full].store.clone();
+    let disk = rustix::fs::statvfs(&store).unwrap();
+    let missing = disk.f_bfree * disk.f_frsize - (DISK_MIB * MIB * 7 / 100) as u64;
+    let mut ballast = fs::File::create(store.join("ballast")).unwrap();
+    io::copy(&mut io::repeat(1).take(missing), &mut ballast).unwrap();
+    let is_refused =
+        |at| site.queue(at, at, BROKER_A)["problems"].to_string().contains("with code 14");
+    site.await_that("the refusals", || is_refused(A) && is_refused(B));
+    assert_eq!(site.ledger.cancel(B, By::Id, cancelled), "never");
+    // This proxy has written nothing to the broker.
+    *site.group.flags(C) = vec!["--journal=false".to_owned()];
+    site.group.start(C);
+    let codes = |site: &mut Site, broker: &str| {
+        site.ledger.broker = Some(broker.to_owned());
+        [A, B, C].map(|at| {
+            let index = site.ledger.send(at, Kind::Single, HOUR);
+            site.ledger.messages[index].response.code
+        })
+    };
+    assert_eq!(codes(&mut site, BROKER_A), [UNAVAILABLE; 3]);
+    assert_eq!(codes(&mut site, BROKER_B), [OK; 3]);
+
+    ballast.set_len(0).unwrap();
+    let is_owner = |at| site.queue(at, at, BROKER_A)["role"] == "owner";
+    site.await_that("the journals", || is_owner(A) && is_owner(B));
+    assert_eq!(codes(&mut site, BROKER_A), [OK; 3]);
+    assert!(site.servers.delivered().is_empty(), "no consumer sees a probe");
 }
 
 /// Holds messages of 128 KiB on `broker-a`.
