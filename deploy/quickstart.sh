@@ -25,7 +25,8 @@ usage() {
 		Shows arbitrary-time delayed messages on a stock RocketMQ $VERSION. Installs what is missing (Debian), builds the
 		proxy, starts a stock name server, a stock broker and the proxy on loopback, sends messages with the stock Java clients
 		$VERSION and $NEWER, kills the proxy with -9 while it holds them, starts it again, and checks by the broker's own store
-		time that every message came, and none before its time. Takes about six minutes the first time, then less than one.
+		time that every message came, and none before its time. Then deletes the proxy's data directory while it holds a
+		message, which the same command recovers from the broker. Takes about six minutes the first time, then about one.
 		Everything it started is stopped at the end.
 
 		  --keep         leave name server, broker and proxy running, and say how to use and how to stop them
@@ -49,11 +50,13 @@ main() {
     start_cluster
     start_clients
     control_run
-    start_proxy 127.0.0.1:0 127.0.0.1:0
+    choose_proxy_flags
+    start_proxy
     tell "$VERSION" "through $PROXY_NAMESRV" "ready"
     tell "$NEWER" "producer $PROXY_NAMESRV" "ready"
     send_and_kill
     watch_arrivals
+    recover_from_deleted_directory
     verdict
 }
 
@@ -158,15 +161,24 @@ control_run() {
         "seen at $(clock "$arrived"): a stock $VERSION ignores __STARTDELIVERTIME"
 }
 
-# start_proxy LISTEN ADMIN: sets PROXY_PID, PROXY_NAMESRV, PROXY_ADMIN, READY_MS.
+# Sets PROXY_FLAGS: the defaults, on free ports.
+choose_proxy_flags() {
+    free_ports PROXY_PORTS 18
+    PROXY_FLAGS=(
+        --namesrv "127.0.0.1:$NAMESRV_PORT" --data-dir "$SCRATCH/proxy/data"
+        --listen "127.0.0.1:$((PROXY_PORTS + 16))" --admin "127.0.0.1:$((PROXY_PORTS + 17))"
+        --broker-ports "$PROXY_PORTS-$((PROXY_PORTS + 15))"
+    )
+    # As in a container, whose host name changes.
+    if [[ $("$PROXY_BINARY" check "${PROXY_FLAGS[@]}" 2>&1) == *'--name is required'* ]]; then
+        PROXY_FLAGS+=(--name quickstart)
+    fi
+}
+
+# Sets PROXY_PID, PROXY_NAMESRV, PROXY_ADMIN, READY_MS.
 start_proxy() {
     local line
-    [[ -n ${PROXY_PORTS:-} ]] || free_ports PROXY_PORTS 16
-    exec {PROXY_STDOUT}< <(
-        exec "$PROXY_BINARY" serve --namesrv "127.0.0.1:$NAMESRV_PORT" --listen "$1" --admin "$2" \
-            --broker-ports "$PROXY_PORTS-$((PROXY_PORTS + 15))" --data-dir "$SCRATCH/proxy/data" \
-            2>>"$SCRATCH/proxy/stderr.log" </dev/null
-    )
+    exec {PROXY_STDOUT}< <(exec "$PROXY_BINARY" serve "${PROXY_FLAGS[@]}" 2>>"$SCRATCH/proxy/stderr.log" </dev/null)
     PROXY_PID=$!
     started "$PROXY_PID"
     IFS= read -r -t "$ANSWER_WITHIN_S" -u "$PROXY_STDOUT" line ||
@@ -186,7 +198,7 @@ send_and_kill() {
     tell "$VERSION" "send" "done"
     KILLED_MS=$(now_ms)
     stop_process "$PROXY_PID" KILL
-    start_proxy "$PROXY_NAMESRV" "$PROXY_ADMIN"
+    start_proxy
     tell "$VERSION" "again $PROXY_NAMESRV" "ready"
     for due in "${DUES[@]}"; do
         ((due <= KILLED_MS)) || held=$((held + 1))
@@ -222,6 +234,24 @@ judge() {
     ((late <= WITHIN_MS)) || LATE=$((LATE + 1))
     ((late <= WORST_MS)) || WORST_MS=$late
     printf '    %-22s %-14s %-14s %-14s %8d%s\n' "$1" "$(clock "$2")" "$(clock "$3")" "$(clock "$4")" "$late" "$remark"
+}
+
+# The message is due before the recovery ends, so it arrives as soon as the proxy has it back.
+recover_from_deleted_directory() {
+    local due stored killed_ms
+    tell "$VERSION" "timed recovered 4000" "done"
+    stop_process "$PROXY_PID" KILL
+    killed_ms=$(now_ms)
+    ((killed_ms < DUES[-1])) || fail "this machine took so long that nothing was held any more at the kill: run it again"
+    rm -rf "$SCRATCH/proxy/data"
+    say "Sent one more message, killed the proxy and deleted its data directory. The same command starts again," \
+        "and waits 8 s to be sure that the old proxy is gone"
+    start_proxy
+    tell "$VERSION" "again 127.0.0.1:$NAMESRV_PORT" "ready"
+    expect "$VERSION" $'message\trecovered'
+    IFS=$'\t' read -r _ _ due stored _ <<<"$LINE"
+    ((stored >= due)) || fail "the recovered message came $((due - stored)) ms early"
+    say "Recovered it from the journal on the broker: delivered $((stored - killed_ms)) ms after the loss"
 }
 
 verdict() {

@@ -26,6 +26,7 @@ use crate::cli::commands::audit::AuditArgs;
 use crate::cli::commands::send::SendArgs;
 use crate::cli::commands::transfer::TransferCommand;
 use crate::config::{Invalid, Settings};
+use crate::journal::JournalSetup;
 
 use self::commands::admin::flags::{AdminSubcommand, add_common_flags, common_options};
 use self::commands::bench::{BenchArgs, BenchChild};
@@ -90,6 +91,11 @@ impl Invocation {
         let flags = self.flags.subcommand().map_or(&self.flags, |(_, flags)| flags);
         let has_own_levels = flags.value_source("delay_levels") != Some(ValueSource::DefaultValue);
         serve.into_settings(has_own_levels).map_err(|invalid| self.usage_error(invalid))
+    }
+
+    /// Adds what the machine and the data directory decide.
+    fn complete_settings(&self, serve: ServeArgs) -> Result<Settings, clap::Error> {
+        JournalSetup::complete_settings(self.settings(serve)?).map_err(|it| self.usage_error(it))
     }
 
     fn admin_options(&self) -> Result<AdminOptions, clap::Error> {

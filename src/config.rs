@@ -7,6 +7,7 @@ pub mod acl;
 pub(crate) mod address_server;
 pub mod adoption;
 pub mod broker_map;
+pub(crate) mod default_name;
 pub(crate) mod external;
 pub mod failover;
 pub(crate) mod journal;

@@ -32,6 +32,7 @@ pub(crate) use self::queue::Unavailable;
 pub(crate) use self::service::Journal;
 pub(crate) use self::service::reassignments::Reassignment;
 pub(crate) use self::startup::setup::JournalSetup;
+pub(crate) use self::supervisor::NameInUse;
 
 #[cfg(test)]
 mod tests;

@@ -7,7 +7,7 @@
 # The consoles are at http://127.0.0.1:9878/ and http://127.0.0.1:9888/, and their token is in the file example-tokens.
 # To see a takeover, send a message to proxy-a, which the routes of proxy-b name:
 #   docker compose exec proxy-b rocketmq-timer-proxy send --topic Orders --delay 1m
-#   docker compose kill proxy-a && docker compose rm --force --volumes proxy-a
+#   docker compose kill proxy-a && docker compose rm --force proxy-a
 #   docker compose exec proxy-b rocketmq-timer-proxy journal
 x-broker: &broker
   image: apache/rocketmq:4.9.7
@@ -23,7 +23,7 @@ x-broker: &broker
   depends_on:
     - namesrv
 
-# The data directory is the image's anonymous volume. A new container recovers it from the journal.
+# The data directory ends with its container. A new container recovers it from the journal.
 x-proxy: &proxy
   image: rocketmq-timer-proxy
   pull_policy: never

@@ -38,6 +38,8 @@ services:
         PROFILE: quickstart
     environment:
       ROCKETMQ_TIMER_PROXY_NAMESRV: namesrv:9876
+      # On an empty volume, the proxy recovers the messages of this name from the broker.
+      ROCKETMQ_TIMER_PROXY_NAME: timer-proxy
       ROCKETMQ_TIMER_PROXY_LISTEN: 0.0.0.0:9877
       ROCKETMQ_TIMER_PROXY_ADVERTISE: timer-proxy
       ROCKETMQ_TIMER_PROXY_BROKER_PORTS: 20200-20207
@@ -60,6 +62,6 @@ services:
       - namesrv
 
 volumes:
-  # Outlives the container: what was accepted is in it.
+  # Spares a new container the recovery, and keeps the history and the audit log.
   timers: {}
   broker: {}

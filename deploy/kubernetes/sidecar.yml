@@ -72,8 +72,6 @@ spec:
               value: rocketmq-namesrv:9876
             - name: ROCKETMQ_TIMER_PROXY_ADMIN_TOKEN_FILE
               value: /etc/rocketmq-timer-proxy/tokens
-            - name: ROCKETMQ_TIMER_PROXY_JOURNAL
-              value: "true"
             # It must be unique in the RocketMQ cluster, and has at most 64 characters.
             - name: ROCKETMQ_TIMER_PROXY_NAME
               value: $(POD_NAMESPACE)-$(POD_NAME)

@@ -1,4 +1,4 @@
-# Two proxies with volume claims, and no journal.
+# Two proxies with a journal and volume claims. Their pod names must be unique in the RocketMQ cluster.
 # deploy/render-manifests.sh generates this file from deploy/helm. See docs/guide/kubernetes.md.
 # In your copy, set the image and ROCKETMQ_TIMER_PROXY_NAMESRV. Create the token first:
 #   kubectl create secret generic timer-proxy-tokens --from-literal="tokens=operators full $(openssl rand -hex 16)"
@@ -98,16 +98,24 @@ spec:
               value: "/etc/rocketmq-timer-proxy/admin/tokens"
             - name: ROCKETMQ_TIMER_PROXY_ADVERTISE
               value: "$(POD_NAME).timer-proxy.$(POD_NAMESPACE).svc"
+            - name: ROCKETMQ_TIMER_PROXY_JOURNAL
+              value: "true"
             - name: ROCKETMQ_TIMER_PROXY_LAME_DUCK
               value: "40s"
             - name: ROCKETMQ_TIMER_PROXY_LISTEN
               value: "0.0.0.0:9877"
+            - name: ROCKETMQ_TIMER_PROXY_NAME
+              value: "$(POD_NAME)"
             - name: ROCKETMQ_TIMER_PROXY_NAMESRV
               value: "rocketmq-namesrv:9876"
             - name: ROCKETMQ_TIMER_PROXY_ON_STORE_FAILURE
               value: "exit"
             - name: ROCKETMQ_TIMER_PROXY_PEERS
               value: "timer-proxy:9878"
+            - name: ROCKETMQ_TIMER_PROXY_STANDBY_FOR
+              value: "timer-proxy-0,timer-proxy-1"
+            - name: ROCKETMQ_TIMER_PROXY_WAIT_FOR_PEERS
+              value: "true"
           ports:
             - name: namesrv
               containerPort: 9877
@@ -116,7 +124,7 @@ spec:
           resources:
             requests:
               cpu: 500m
-              memory: 512Mi
+              memory: 1Gi
           readinessProbe:
             httpGet: {path: /ready, port: admin, scheme: HTTP}
             periodSeconds: 5

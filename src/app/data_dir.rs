@@ -73,7 +73,7 @@ pub(super) fn open_store(
     let replicator = journal.map(JournalSetup::replicator);
     let opening = Store::open(options, Arc::clone(clock), metrics, replicator)
         .map_err(|err| explain_open_error(err, &settings.data_dir))?;
-    log_location(&settings.data_dir, is_new);
+    log_location(settings, is_new);
     close_subdirectories(&settings.data_dir);
     report_damaged_state_files(&settings.data_dir, metrics)?;
     let store = opening.store.clone();
@@ -95,7 +95,7 @@ fn require_volume(settings: &Settings) -> anyhow::Result<()> {
             Ok(FilesystemType::Memory | FilesystemType::Overlay)
         ),
         "--data-dir {} is not on a volume, so its messages would be lost with the container; mount \
-         a volume there, or set --journal",
+         a volume there, or remove --journal=false",
         dir.display()
     );
     Ok(())
@@ -121,12 +121,16 @@ fn report_damaged_state_files(dir: &Path, metrics: &Metrics) -> anyhow::Result<(
     Ok(())
 }
 
-/// Logs the absolute path, and warns if the file system is not persistent.
-fn log_location(dir: &Path, is_new: bool) {
+/// Logs the absolute path, and warns if the file system is not persistent and has the only copy.
+fn log_location(settings: &Settings, is_new: bool) {
+    let dir = &settings.data_dir;
     let absolute = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let state = if is_new { "new" } else { "existing" };
     let dir = absolute.display();
     tracing::info!(%dir, state, "data directory");
+    if settings.journal.is_enabled {
+        return;
+    }
     match FilesystemType::of(&absolute) {
         Ok(FilesystemType::Memory) => tracing::warn!(
             "--data-dir {dir} is in memory, so held messages are lost when the machine stops; use \

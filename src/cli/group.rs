@@ -95,7 +95,6 @@ pub(super) fn with_derived(mut values: FlagValues) -> Result<FlagValues, Invalid
         ("admin", SocketAddr::new(ip, own.admin_port).to_string()),
         ("advertise", own.host.clone()),
         ("peers", peers.collect::<Vec<_>>().join(",")),
-        ("journal", "true".to_owned()),
         ("standby-for", if has_journal { followed_names(&members, own) } else { String::new() }),
         ("lame-duck", "40s".to_owned()),
         ("on-store-failure", "exit".to_owned()),

@@ -17,6 +17,7 @@ use crate::cli::commands::{admin, audit, check, generate, inspect, send, transfe
 use crate::clock::SystemClock;
 use crate::config::tls::Identity;
 use crate::config::{LogFormat, Settings};
+use crate::journal::NameInUse;
 use crate::util::permissions;
 use crate::{app, bench, logging};
 
@@ -31,7 +32,8 @@ pub fn main() -> ExitCode {
         }
         let lines = Vec::from_iter(format!("{error:#}").lines().map(escaped));
         logging::report_failure(&lines.join("\n"));
-        ExitCode::FAILURE
+        // A supervisor must not start it again: it would take the journal when its owner restarts.
+        if error.is::<NameInUse>() { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
     });
     logging::flush();
     code
@@ -47,7 +49,7 @@ fn parse_and_run() -> anyhow::Result<ExitCode> {
     }
     match action {
         Command::Serve(args) => run(async {
-            let settings = invocation.settings(*args)?;
+            let settings = invocation.complete_settings(*args)?;
             let signals = app::Signals::listen()?;
             log_effective_config(&settings, sources);
             permissions::check_secret_files(&settings)?;
@@ -60,7 +62,7 @@ fn parse_and_run() -> anyhow::Result<ExitCode> {
         Command::Send(args) => run(send::send(&args)),
         Command::Audit(args) => run(audit::audit(&args)),
         Command::Check(args) => {
-            let settings = invocation.settings(*args)?;
+            let settings = invocation.complete_settings(*args)?;
             check::become_service_user(sources)?;
             run(check::check(&settings, sources))
         }
@@ -68,7 +70,7 @@ fn parse_and_run() -> anyhow::Result<ExitCode> {
         Command::Completions { shell } => generate::completions(command(), shell),
         Command::Man => generate::man(command()),
         Command::BenchChild(BenchChild::Proxy { serve, clock_ahead }) => {
-            run(child::run_proxy(invocation.settings(*serve)?, clock_ahead))
+            run(child::run_proxy(invocation.complete_settings(*serve)?, clock_ahead))
         }
         Command::BenchChild(BenchChild::Copy { to, identity }) => {
             let files = <[_; 2]>::try_from(identity).ok();
@@ -120,6 +122,9 @@ fn log_effective_config(settings: &Settings, sources: &Sources) {
         settings.flags().into_iter().map(|(flag, value)| format!("--{flag}={value:?}")).collect();
     tracing::info!(version = VERSION, flags = %flags.join(" "), "effective configuration");
     for warning in sources.systemd_problems().into_iter().chain(sources.file_warnings()) {
+        tracing::warn!("{warning}");
+    }
+    if let Some(warning) = settings.journal.name_warning() {
         tracing::warn!("{warning}");
     }
     for name in stray_environment() {

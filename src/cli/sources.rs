@@ -38,7 +38,7 @@ pub(super) fn add_flags(command: Command) -> Command {
         .help_heading("High availability")
         .help(
             "All 1 to 16 proxies that stand by for each other; HOST:PORT gives another admin port. \
-             Needs --name and --admin-token-file. Sets --journal, --standby-for, --peers, --listen, \
+             Needs --name and --admin-token-file. Sets --standby-for, --peers, --listen, \
              --advertise, --admin, --lame-duck 40s and --on-store-failure exit, unless they are given",
         );
     let local_time = as_setting(Arg::new("local-time").long("local-time").action(ArgAction::SetTrue))

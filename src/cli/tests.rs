@@ -31,6 +31,19 @@ fn flag_defaults_match_settings_defaults() {
 }
 
 #[test]
+fn the_journal_is_the_default_except_for_a_single_observing_proxy() {
+    for (args, is_enabled) in [
+        (&[][..], true),
+        (&["--journal=false"], false),
+        (&["--mode=observe"], false),
+        (&["--mode=observe", "--journal"], true),
+        (&["--mode=observe", "--standby-for=b"], true),
+    ] {
+        assert_eq!(serve(args).unwrap().journal.is_enabled, is_enabled, "{args:?}");
+    }
+}
+
+#[test]
 fn bench_runs_each_named_scenario_once_and_in_order() {
     let args = "x bench hold disk hold --runs 7".split(' ').map(OsString::from);
     let (Command::Bench(args), _) = parse_command(args).unwrap() else { panic!("expected Bench") };
@@ -58,6 +71,8 @@ fn every_flag_has_its_variable_and_its_effective_value() {
 
 #[test]
 fn every_flag_changes_the_configuration() {
+    // Some of them exclude the journal.
+    let serve = |args: &[&str]| serve(&[args, &["--journal=false"]].concat());
     let default = serve(&[]).unwrap().flags();
     for (flag, value) in [
         ("listen", "127.0.0.1:0"),

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::adoption::Mode;
 use super::units::{Bytes, Millis, parse_duration, parse_size};
 use super::{Flush, Invalid, Settings};
 
@@ -15,11 +14,24 @@ pub(crate) const DEFAULT_MAX_DISK_PERCENT: u8 = 80;
 pub(crate) const MAX_NAME_BYTES: usize = 64;
 const MAX_STANDBY_NAMES: usize = 16;
 
+/// Where a proxy's name comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NameSource {
+    Flag,
+    /// The host name and the listen address.
+    Machine,
+    /// The data directory. An empty one would not get this name.
+    Directory,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JournalSettings {
     pub(crate) is_enabled: bool,
-    /// Empty if not set.
+    /// Whether `--journal` was given, with either value.
+    pub(crate) is_explicit: bool,
+    /// Without `--name`, it is empty until `JournalSetup::complete_settings` has run.
     pub(crate) name: String,
+    pub(crate) name_source: NameSource,
     pub(crate) standby_for: Vec<String>,
     /// The proxies that follow every journal in the roster.
     pub(crate) standbys: Vec<String>,
@@ -37,8 +49,10 @@ pub(crate) struct JournalSettings {
 impl Default for JournalSettings {
     fn default() -> Self {
         Self {
-            is_enabled: false,
+            is_enabled: true,
+            is_explicit: false,
             name: String::new(),
+            name_source: NameSource::Flag,
             standby_for: Vec::new(),
             standbys: Vec::new(),
             waits_for_peers: false,
@@ -74,30 +88,46 @@ impl JournalSettings {
 
     /// Rejects the flags that cannot be combined with these.
     pub(crate) fn check(&self, settings: &Settings) -> Result<(), Invalid> {
-        let problem = if !self.is_enabled {
-            if self.standby_for.is_empty() {
-                return Ok(());
-            }
-            "--standby-for requires --journal"
-        } else if self.name.is_empty() {
-            "--journal requires --name, which must be unique and stay the same across restarts"
-        } else if settings.flush == Flush::Async {
-            "--journal requires --flush sync, because only synced messages are journaled"
+        if !self.is_enabled {
+            return match self.standby_for.is_empty() {
+                true => Ok(()),
+                false => Err(Invalid("--standby-for requires --journal".to_owned())),
+            };
+        }
+        let acl = &settings.acl;
+        let lacks_account = (acl.rules.is_some() || acl.probes) && acl.own.is_none();
+        let choice = if settings.flush == Flush::Async {
+            "the journal requires --flush sync, because only synced messages are journaled. Remove \
+             --flush async"
         } else if settings.failover_after.is_enabled() {
-            "--journal cannot be combined with --failover-after: the right to deliver a message \
-             comes from its own broker. Use `redirect --force` if a broker is lost"
-        } else if settings.adoption.mode == Mode::Observe {
-            "--journal cannot be combined with --mode observe, which holds no messages"
+            "the journal cannot be combined with --failover-after, because the right to deliver a \
+             message comes from its own broker. Remove that flag and use `redirect --force` if a \
+             broker is lost"
         } else if settings.adopt_store {
-            "--journal cannot be combined with --adopt-store: in the same cluster, keep this \
-             directory, and start on an empty --data-dir to recover the journaled messages. \
-             To move, run \
-             `journal --retire NAME` in the old cluster, adopt the directory without --journal, \
-             and then enable it again"
+            "the journal cannot be combined with --adopt-store. In the same cluster, keep this \
+             directory and start on an empty --data-dir to recover the journaled messages. To move, \
+             run `journal --retire NAME` in the old cluster and adopt the directory without a \
+             journal. Remove --adopt-store"
+        } else if lacks_account && !self.is_explicit {
+            "with --acl, the journal requires an account, which signs and encrypts its entries. Set \
+             --access-key and --secret-key-file"
         } else {
             return Ok(());
         };
-        Err(Invalid(problem.to_owned()))
+        Err(Invalid(format!(
+            "{choice}, or set --journal=false, with which the messages depend on one disk"
+        )))
+    }
+
+    /// `Some` if the same command would not recover the messages on an empty disk.
+    pub(crate) fn name_warning(&self) -> Option<String> {
+        let name = &self.name;
+        (self.name_source == NameSource::Directory).then(|| {
+            format!(
+                "--data-dir keeps the name {name}, which an empty directory would not get; set \
+                 --name {name}, so that these settings recover the messages of a lost disk"
+            )
+        })
     }
 
     /// The flag name and value of each setting, in command-line syntax.

@@ -150,6 +150,7 @@ impl Settings {
     /// The same settings with `--journal=false`.
     pub fn without_journal(mut self) -> Self {
         self.journal.is_enabled = false;
+        self.journal.is_explicit = true;
         self
     }
 

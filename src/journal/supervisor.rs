@@ -19,6 +19,7 @@ use super::service::Journal;
 use super::worker::Worker;
 use crate::api::journal::Role;
 use crate::clock::since_boot;
+use crate::config::journal::NameSource;
 use crate::peers::PeerJournal;
 use crate::store::Lsn;
 use crate::task::{JoinSetExt, spawn_blocking};
@@ -31,6 +32,14 @@ const SAMPLED_PER_SECOND: u64 = 50_000;
 const MAX_SAMPLE_SECONDS: u64 = 60;
 /// How long the copies of an earlier process are kept if their queue is not in the roster.
 const UNOPENED_COPIES_TTL: Duration = Duration::from_secs(600);
+
+/// A new directory has found its default name in use, as on a machine with the same host name.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "another running proxy is also named {0}, which is this one's default name; set --name to one \
+     that is unique in the cluster. If this proxy replaces the other, stop that one first"
+)]
+pub(crate) struct NameInUse(String);
 
 pub(super) struct Supervisor {
     journal: Arc<Journal>,
@@ -77,7 +86,7 @@ impl Supervisor {
         Arc::clone(&self.journal)
     }
 
-    /// Returns only if a task panics.
+    /// Returns only if a task panics, or with [`NameInUse`].
     pub(super) async fn run(mut self) -> anyhow::Result<()> {
         let unloaded = self.states.iter().filter(|state| !state.is_loaded);
         let unloaded = unloaded.map(|state| self.journal.queues.get(&state.journal, &state.broker));
@@ -112,6 +121,7 @@ impl Supervisor {
             if now >= next_metrics {
                 next_metrics = now + METRICS_INTERVAL;
                 self.journal.update_metrics();
+                self.check_default_name()?;
             }
             self.start_workers();
             tokio::select! {
@@ -120,6 +130,16 @@ impl Supervisor {
                 () = sleep(TICK) => {}
             }
         }
+    }
+
+    /// If this proxy went on, it would take the journal at the next restart of the other one.
+    fn check_default_name(&self) -> Result<(), NameInUse> {
+        let Journal { context, queues, readiness, .. } = &*self.journal;
+        let name = &context.settings.name;
+        let is_in_use = context.settings.name_source == NameSource::Machine
+            && readiness.is_new()
+            && queues.any_in_journal(name, |queue| queue.state().has_name_conflict);
+        if is_in_use { Err(NameInUse(name.clone())) } else { Ok(()) }
     }
 
     fn start_workers(&mut self) {

@@ -185,7 +185,7 @@ impl Worker {
                 break;
             }
             self.ctx.set_problem(Some(format!(
-                "the topic {topic} does not exist: start a proxy with --journal --name {}, or \
+                "the topic {topic} does not exist: start a proxy with --name {}, or \
                  correct --standby-for",
                 self.ctx.queue.journal
             )));

@@ -106,7 +106,7 @@ impl TargetClient {
     /// The warning, if any, for the operator about the messages now at the target.
     pub(super) fn warning(&self, peers: &Peers, overrides: &Overrides) -> Option<String> {
         let no_journal =
-            "the target runs without --journal, so the messages now depend on its disk";
+            "the target runs without a journal, so the messages now depend on its disk";
         let lacks_journal = peers.has_journal() && !self.has_journal;
         let name_target = overrides.name_targets.get(&self.store);
         let mut warnings = Vec::from_iter(lacks_journal.then(|| no_journal.to_owned()));

@@ -11,7 +11,7 @@ use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::{BROKER_NAME, Cluster, StockOptions, route};
 use crate::driver::{Client, Consumer, Driver, Message, Producer, Sent};
 use crate::process::ProxyProcess;
-use crate::proxy::start_proxy;
+use crate::proxy::{proxy_settings, start_proxy};
 
 /// How long to wait for a message after its due time. Not a performance target. It must exceed the
 /// 30 s heartbeat interval: if a 5.x consumer's first two heartbeats race, it may receive nothing
@@ -59,6 +59,14 @@ impl Deref for HarnessGuard {
     }
 }
 
+/// Waits until the proxy serves routes. The first one waits for the disk, and after 3 s a producer
+/// guesses its queues from `TBW102`.
+fn with_routes(proxy: ProxyProcess) -> ProxyProcess {
+    let first_route = || route(&proxy.namesrv, "TBW102").filter(|it| it.contains(BROKER_NAME));
+    poll_until(RECEIVE_TIMEOUT, || "the proxy's first route".into(), first_route);
+    proxy
+}
+
 impl Harness {
     /// Starts a new harness with the given broker version.
     pub(crate) fn start(broker: &str) -> Harness {
@@ -81,13 +89,19 @@ impl Harness {
         Driver::start(&self.cluster.scratch(), client)
     }
 
-    /// Starts a proxy in front of the cluster, and waits until it serves routes. The first one
-    /// waits for the disk, and after 3 s a producer guesses its queues from `TBW102`.
+    /// Starts a proxy without a journal in front of the cluster.
     pub(crate) fn proxy(&self) -> ProxyProcess {
-        let proxy = start_proxy(&self.cluster.namesrv, &[]);
-        let first_route = || route(&proxy.namesrv, "TBW102").filter(|it| it.contains(BROKER_NAME));
-        poll_until(RECEIVE_TIMEOUT, || "the proxy's first route".into(), first_route);
-        proxy
+        with_routes(start_proxy(&self.cluster.namesrv, &[]))
+    }
+
+    /// Starts a proxy that has a journal, as by default.
+    pub(crate) fn default_proxy(&self) -> ProxyProcess {
+        static NEXT: AtomicU32 = AtomicU32::new(1);
+        // Tests reuse ports, so the default name would recover an earlier test's messages.
+        let name = format!("--name=test-{}", NEXT.fetch_add(1, Ordering::Relaxed));
+        let mut settings = proxy_settings(&self.cluster.namesrv);
+        settings.has_default_journal = true;
+        with_routes(ProxyProcess::start(settings.flags(&[&name, "--journal-wait=2500ms"])))
     }
 
     /// Creates a uniquely named topic and waits for its route.

@@ -5,6 +5,8 @@
 test_installation() {
     run guide/install.md 'apt install'
     take guide/settings.md 'RUST_LOG' >"$WORK/settings"
+    # Later examples replace this proxy's directory, and expect no recovery.
+    echo ROCKETMQ_TIMER_PROXY_JOURNAL=false >>"$WORK/settings"
     shell "cp $WORK/settings /etc/default/$NAME"
     run guide/install.md 'proxy check'
     expect '^ok .*10\.0\.0\.2:9876'

@@ -124,7 +124,7 @@ test_journal() {
     run reference/journal.md 'mqadmin' mqadmin "ROCKETMQ_HOME=$WORK/tools $tool" BROKER_ADDRESS 10.0.0.1:10911
     expect success
 
-    serve guide/high-availability.md 'serve --journal' ... "$OTHER_FLAGS"
+    serve guide/high-availability.md 'serve --name' ... "$OTHER_FLAGS"
     await 'curl 127.0.0.1:9878/ready' '"ready":true'
     send_order
     # The pair recovers that message, although both directories are empty.

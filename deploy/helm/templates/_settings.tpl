@@ -47,6 +47,8 @@ standby-for: {{ join "," $names }}
 wait-for-peers: true
 {{- else if not .Values.persistence.enabled }}
 {{- fail "a new pod would lose its messages; enable journal or persistence" }}
+{{- else }}
+journal: false
 {{- end }}
 {{- end }}
 

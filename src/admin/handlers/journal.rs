@@ -44,7 +44,7 @@ pub(crate) async fn acknowledge_loss(State(api): Api, call: ApiCall) -> CommandR
 }
 
 fn journal(api: &AdminServices) -> Result<&Journal, Problem> {
-    let disabled = || Problem::conflict("this proxy runs without --journal");
+    let disabled = || Problem::conflict("this proxy runs without a journal");
     api.status.journal.as_deref().ok_or_else(disabled)
 }
 

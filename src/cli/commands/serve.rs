@@ -381,6 +381,8 @@ impl ServeArgs {
             }
             None => self.listen.ip().to_string(),
         };
+        let (tls, acl) = (self.tls.into_settings()?, self.acl.into_settings()?);
+        let adoption = self.adoption.into_settings()?;
         let mut settings = Settings {
             namesrv: self.namesrv,
             listen: self.listen,
@@ -414,10 +416,10 @@ impl ServeArgs {
             external: None,
             proxy_protocol_from: self.external.proxy_protocol_from.clone(),
             max_frame: self.max_frame,
-            tls: self.tls.into_settings()?,
-            acl: self.acl.into_settings()?,
-            adoption: self.adoption.into_settings()?,
-            journal: self.journal.into_settings(),
+            tls,
+            acl,
+            journal: self.journal.into_settings(adoption.mode),
+            adoption,
             expire_after: self.expire_after,
             retry_delays: self.retry_delays,
             max_pending: self.max_pending,

@@ -66,7 +66,7 @@ impl Readiness {
     }
 
     /// Whether the directory has never been ready.
-    fn is_new(&self) -> bool {
+    pub(crate) fn is_new(&self) -> bool {
         !self.roster.context.host.has_been_ready && !self.has_started()
     }
 

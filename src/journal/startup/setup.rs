@@ -13,8 +13,9 @@ use super::first_start::{EarlierUse, FirstStart};
 use super::unused_check::ensure_unused;
 use crate::acl::ProxyAccount;
 use crate::clock::Clock;
-use crate::config::Settings;
-use crate::config::journal::JournalSettings;
+use crate::config::default_name::Machine;
+use crate::config::journal::{JournalSettings, NameSource};
+use crate::config::{Invalid, Settings};
 use crate::journal::broker::connection::Masters;
 use crate::journal::context::{JournalContext, JournalParts};
 use crate::journal::format::keys::{Keyring, PLAINTEXT};
@@ -43,7 +44,26 @@ pub(crate) struct JournalSetup {
 }
 
 impl JournalSetup {
-    /// `None` without `--journal`.
+    /// Decides what the flags leave open: the name, and whether observe mode has a journal.
+    pub(crate) fn complete_settings(mut settings: Settings) -> Result<Settings, Invalid> {
+        // `Self::new` reports an error.
+        let states = read_states(&settings.data_dir).unwrap_or_default();
+        let kept = states.into_iter().next().map(|state| state.proxy);
+        // Observe mode still delivers the messages that were held before.
+        settings.journal.is_enabled |= kept.is_some() && !settings.journal.is_explicit;
+        settings.journal.check(&settings)?;
+        if !settings.journal.is_enabled || !settings.journal.name.is_empty() {
+            return Ok(settings);
+        }
+        let default = Machine::current().default_name(&settings);
+        (settings.journal.name, settings.journal.name_source) = match kept {
+            Some(kept) if default.as_ref().ok() != Some(&kept) => (kept, NameSource::Directory),
+            _ => (default?, NameSource::Machine),
+        };
+        Ok(settings)
+    }
+
+    /// `None` without a journal.
     pub(crate) fn new(
         settings: &Settings,
         account: Option<Arc<ProxyAccount>>,
@@ -53,6 +73,7 @@ impl JournalSetup {
         if !settings.is_enabled {
             return Ok(None);
         }
+        ensure!(!settings.name.is_empty(), "the journal has no name; set --name");
         let keys = Keyring::new(account.clone(), settings.old_secrets_file.as_deref())?;
         let queues = Arc::new(Queues::new(settings.name.clone(), settings.wait));
         Ok(Some(Self { settings, account, keys, queues }))
@@ -69,8 +90,9 @@ impl JournalSetup {
         let retire = retire.join(" and ");
         ensure!(
             settings.journal.is_enabled,
-            "the messages in {dir} are journaled, so without --journal a standby could deliver them \
-             too: start with --journal --name {proxy}, and to turn it off run {retire} first"
+            "the messages in {dir} are journaled, so without the journal a standby or an empty \
+             directory could deliver them too: start without --journal=false, and to turn it off \
+             run {retire} first"
         );
         ensure!(
             settings.journal.name == *proxy,

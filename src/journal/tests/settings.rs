@@ -1,6 +1,5 @@
 //! The journal's flags: names, and combinations with other flags.
 
-use crate::config::adoption::Mode;
 use crate::config::journal::{parse_name, parse_names};
 use crate::config::{Flush, Settings};
 
@@ -8,11 +7,11 @@ type Change = fn(&mut Settings);
 
 /// Each setting that rules out a journal, and how the error names it.
 const CONFLICTS: [(Change, &str); 6] = [
-    (|it| it.journal.name.clear(), "requires --name"),
+    (|it| it.acl.probes = true, "requires an account"),
+    (|it| it.acl.rules = Some("conf".into()), "requires an account"),
     (|it| it.flush = Flush::Async, "requires --flush sync"),
     (|it| it.failover_after = "30s".parse().unwrap(), "with --failover-after"),
     (|it| it.failover_after = "orders=30s".parse().unwrap(), "with --failover-after"),
-    (|it| it.adoption.mode = Mode::Observe, "with --mode observe"),
     (|it| it.adopt_store = true, "with --adopt-store"),
 ];
 
@@ -29,7 +28,7 @@ fn conflicting_flags_are_rejected_only_with_a_journal() {
     assert_eq!(check(true, |it| it.failover_after = "off".parse().unwrap()), Ok(()));
     for (change, expected) in CONFLICTS {
         let error = check(true, change).unwrap_err();
-        assert!(error.contains(expected), "{error}");
+        assert!(error.contains(expected) && error.contains("--journal=false"), "{error}");
         assert_eq!(check(false, change), Ok(()), "{expected}");
     }
 }
@@ -43,7 +42,7 @@ fn a_standby_needs_a_journal() {
 
 #[test]
 fn standbys_need_a_journal_and_peers() {
-    let mut journal = Settings::new("127.0.0.1:9876").unwrap().journal;
+    let mut journal = Settings::new("127.0.0.1:9876").unwrap().without_journal().journal;
     let peers = ["peer:9878".to_owned()];
     assert!(journal.check_standbys(&[]).is_ok());
     journal.standbys = vec!["a".to_owned()];

@@ -10,7 +10,7 @@ use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, assert_relay
 fn past_times_and_zero_delays_are_relayed_unchanged() {
     let harness = harness::lock();
     let topic = harness.topic("Past", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
     let now = now_ms();
@@ -48,7 +48,7 @@ fn past_times_and_zero_delays_are_relayed_unchanged() {
 fn empty_value_is_relayed() {
     let harness = harness::lock();
     let topic = harness.topic("Empty", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
     let kinds =
@@ -69,7 +69,7 @@ fn empty_value_is_relayed() {
 fn delays_of_a_few_milliseconds_are_never_early() {
     let harness = harness::lock();
     let topic = harness.topic("Close", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
     super::delay_properties::warm_up(&harness, &proxy.namesrv);
@@ -98,7 +98,7 @@ fn delays_of_a_few_milliseconds_are_never_early() {
 fn level_beyond_the_table_uses_the_last_level() {
     let harness = harness::lock();
     let topic = harness.topic("LastLevel", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
 

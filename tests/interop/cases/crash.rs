@@ -20,7 +20,7 @@ const CLIENT_RECOVERY_TIME: Duration = Duration::from_secs(34);
 fn held_messages_survive_two_kills() {
     let harness = harness::lock();
     let topic = harness.topic("Crash", 4);
-    let mut proxy = harness.proxy();
+    let mut proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let consumer = Consumer::start(&harness.driver, &proxy.namesrv, &topic);
     let producer = harness.producer(&proxy.namesrv);

@@ -27,7 +27,7 @@ pub(super) const KINDS: [(&str, i64); 5] = [
 fn every_delay_property_works_in_every_send_mode() {
     let harness = harness::lock();
     let topic = harness.topic("Kinds", 4);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let consumer = Consumer::start(&harness.driver, &proxy.namesrv, &topic);
     let producer = harness.producer(&proxy.namesrv);
@@ -96,7 +96,7 @@ pub(super) fn check_arrivals(accepted: &[Accepted], consumers: &[&Consumer<'_>])
 fn level_from_the_client_setter_is_held() {
     let harness = harness::lock();
     let topic = harness.topic("Level", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
 
@@ -111,7 +111,7 @@ fn level_from_the_client_setter_is_held() {
 fn the_latest_of_several_delays_applies() {
     let harness = harness::lock();
     let topic = harness.topic("Several", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
 
@@ -145,7 +145,7 @@ fn the_latest_of_several_delays_applies() {
 fn plain_sends_are_relayed_with_the_brokers_response() {
     let harness = harness::lock();
     let topic = harness.topic("Plain", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let consumer = Consumer::start(&harness.driver, &proxy.namesrv, &topic);
     let producer = harness.producer(&proxy.namesrv);
 
@@ -175,7 +175,7 @@ fn plain_sends_are_relayed_with_the_brokers_response() {
 fn held_response_matches_the_brokers_response() {
     let harness = harness::lock();
     let topic = harness.topic("Answer", 4);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let producer = harness.producer(&proxy.namesrv);
 
     let plain = producer.must_send(&Send::new(&topic, "plain"));
@@ -191,7 +191,7 @@ fn held_response_matches_the_brokers_response() {
 fn routes_hide_the_real_broker_address() {
     let harness = harness::lock();
     let topic = harness.topic("Route", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
 
     let body = route(&proxy.namesrv, &topic).expect("a route");
 

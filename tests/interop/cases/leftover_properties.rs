@@ -15,7 +15,7 @@ const LEVELS: u32 = 18;
 fn held_message_is_not_delayed_again_by_the_broker() {
     let harness = harness::lock();
     let topic = harness.topic("Residue", 4);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
     let direct = harness.producer(&harness.cluster.namesrv);
@@ -75,7 +75,7 @@ fn held_message_is_not_delayed_again_by_the_broker() {
 #[test]
 fn a_forwarded_message_gets_its_new_time_and_not_its_old_level() {
     let harness = harness::lock();
-    let (topic, proxy) = (harness.topic("Forwarded", 1), harness.proxy());
+    let (topic, proxy) = (harness.topic("Forwarded", 1), harness.default_proxy());
     let (consumer, producer) = (harness.direct_consumer(&topic), harness.producer(&proxy.namesrv));
     // A broker delays a retry in the same way.
     let delayed = Send::new(&topic, "first").with("delayLevel", 1);

@@ -10,7 +10,7 @@ const LEVEL_1_MS: i64 = 1_000;
 fn resent_message_is_delayed_again() {
     let harness = harness::lock();
     let topic = harness.topic("SentOn", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
     let mut send = Send::new(&topic, "try 1").with("tags", "A").with("delayLevel", 1);

@@ -16,7 +16,7 @@ pub(super) const COMPRESSED_BODY_BYTES: usize = 6000;
 fn ids_tags_keys_flag_and_body_are_preserved() {
     let harness = harness::lock();
     let topic = harness.topic("Identity", 4);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let only_a = Consumer::start_with(
         &harness.driver,

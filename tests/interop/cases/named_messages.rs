@@ -92,8 +92,8 @@ fn recipes_work_with_go() {
 fn a_repeated_cancel_from_go_keeps_its_topic() {
     let harness = harness::lock();
     let topic = harness.topic("shop%Recipes", 1);
-    let mut peer = harness.proxy();
-    let mut proxy = harness.proxy();
+    let mut peer = harness.default_proxy();
+    let mut proxy = harness.default_proxy();
     let mut recipes =
         Recipes::start(RecipeClient::Go, &harness.cluster.scratch(), &peer.namesrv, &topic);
     recipes.must_send("orderPlaced", "paid", now_ms());
@@ -120,7 +120,7 @@ fn recipes_work_with_python() {
 fn check_recipes(client: RecipeClient) {
     let harness = harness::lock();
     let topic = harness.topic("Recipes", 1);
-    let mut proxy = harness.proxy();
+    let mut proxy = harness.default_proxy();
     let mut recipes = Recipes::start(client, &harness.cluster.scratch(), &proxy.namesrv, &topic);
     let reply = recipes.call("sendWithoutDueTime body");
     assert!(reply.starts_with("threw ") && reply.contains("set __STARTDELIVERTIME"), "{reply}");
@@ -134,7 +134,7 @@ fn check_recipes(client: RecipeClient) {
         check_late_cancel(&mut proxy, &mut recipes, &topic);
     }
 
-    let mut peer = harness.proxy();
+    let mut peer = harness.default_proxy();
     peer.kill();
     upgrade(&mut proxy, &["--peers", peer.admin.as_str()]);
     check_due_message_is_sent_once(&proxy, &mut recipes);

@@ -16,7 +16,7 @@ const HEARTBEAT_MS: i64 = 500;
 fn consumer_of_new_topic_joins_before_the_first_message_is_due() {
     let harness = harness::lock();
     let java = harness.driver(Client::JAVA_4_9_7_EAGER);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let topic = format!("New-{}", std::process::id());
     let producer = harness.producer(&proxy.namesrv);
     let options = json!({"heartbeatMs": HEARTBEAT_MS, "await": false});

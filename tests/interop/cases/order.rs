@@ -16,7 +16,7 @@ fn sync_sends_with_level_and_selector_keep_their_order() {
     const SENDS: usize = 300;
     let harness = harness::lock();
     let topic = harness.topic("Selected", 2);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     // Each producer uses its own queue. The broker's behavior is the reference for the proxy.
     let producers = [harness.producer(&proxy.namesrv), harness.producer(&harness.cluster.namesrv)];
@@ -46,7 +46,7 @@ fn sharding_key_keeps_queue_and_order_across_restart() {
     const MESSAGES_PER_KEY: i64 = 20;
     let harness = harness::lock();
     let topic = harness.topic("Keys", 4);
-    let mut proxy = harness.proxy();
+    let mut proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
     for number in 0..MESSAGES_PER_KEY {
@@ -80,7 +80,7 @@ fn sharding_key_keeps_queue_and_order_across_restart() {
 fn sends_with_descending_due_times_are_stored_in_due_order() {
     let harness = harness::lock();
     let topic = harness.topic("Descending", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
     let first_due = now_ms() + 3000;

@@ -20,7 +20,7 @@ fn java_5_3_3_recalls_a_held_message() {
     let harness = harness::lock();
     let java = harness.driver(Client::JAVA_5_3_3);
     let topic = harness.topic("Recall", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let producer = Producer::start(&java, &proxy.namesrv);
 
     let held =
@@ -53,7 +53,7 @@ fn java_5_3_3_recalls_a_held_message() {
 fn timer_del_uniqkey_cancels_a_held_message() {
     let harness = harness::lock();
     let topic = harness.topic("Deleted", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let producer = harness.producer(&proxy.namesrv);
     let due = now_ms() + 3_600_000;
     let held = producer.must_send(&Send::new(&topic, "never").property("TIMER_DELIVER_MS", due));
@@ -74,7 +74,7 @@ fn timer_del_uniqkey_cancels_a_held_message() {
 fn lookup_finds_message_before_and_after_delivery() {
     let harness = harness::lock();
     let topic = harness.topic("Found", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let producer = harness.producer(&proxy.namesrv);
     proxy.pause(&topic);
     let send =

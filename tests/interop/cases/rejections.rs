@@ -18,7 +18,7 @@ const INVALID_VALUES: [&str; 7] =
 fn rejects_non_numeric_values() {
     let harness = harness::lock();
     let topic = harness.topic("Unreadable", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let producer = harness.producer(&proxy.namesrv);
     let digits = "7".repeat(30_000);
 
@@ -39,7 +39,7 @@ fn rejects_non_numeric_values() {
 fn rejects_negative_relative_delays() {
     let harness = harness::lock();
     let topic = harness.topic("Negative", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let producer = harness.producer(&proxy.namesrv);
 
     for kind in ["TIMER_DELAY_SEC", "TIMER_DELAY_MS"] {
@@ -56,7 +56,7 @@ fn rejects_negative_relative_delays() {
 fn rejects_timestamps_in_seconds() {
     let harness = harness::lock();
     let topic = harness.topic("Seconds", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let producer = harness.producer(&proxy.namesrv);
 
     for kind in ["__STARTDELIVERTIME", "TIMER_DELIVER_MS"] {
@@ -73,7 +73,7 @@ fn rejects_timestamps_in_seconds() {
 fn rejects_delays_beyond_the_maximum() {
     let harness = harness::lock();
     let topic = harness.topic("TooFar", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let producer = harness.producer(&proxy.namesrv);
     let too_long_ms: i64 = 3_700 * 86_400_000;
 
@@ -97,7 +97,7 @@ fn rejects_delays_beyond_the_maximum() {
 fn rejects_properties_too_long_for_the_broker() {
     let harness = harness::lock();
     let topic = harness.topic("Properties", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
 
@@ -120,7 +120,7 @@ fn rejects_properties_too_long_for_the_broker() {
 fn invalid_level_is_relayed_for_the_broker_to_reject() {
     let harness = harness::lock();
     let topic = harness.topic("BadLevel", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let producer = harness.producer(&proxy.namesrv);
     let direct = harness.producer(&harness.cluster.namesrv);
     let send = Send::new(&topic, "bad").property("DELAY", "soon");
@@ -137,7 +137,7 @@ fn invalid_level_is_relayed_for_the_broker_to_reject() {
 fn one_way_send_with_invalid_delay_is_relayed() {
     let harness = harness::lock();
     let topic = harness.topic("UnreadableOneWay", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
 

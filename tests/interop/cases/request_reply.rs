@@ -11,7 +11,7 @@ const REQUEST_TIMEOUT_MS: i64 = 120_000;
 fn delayed_request_is_delivered_and_gets_a_reply() {
     let harness = harness::lock();
     let topic = harness.topic("Request", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
     let replier = harness.producer(&harness.cluster.namesrv);
@@ -34,7 +34,7 @@ fn delayed_request_is_delivered_and_gets_a_reply() {
 fn request_delayed_past_its_timeout_is_rejected() {
     let harness = harness::lock();
     let topic = harness.topic("LateRequest", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let producer = harness.producer(&proxy.namesrv);
 
     let send =

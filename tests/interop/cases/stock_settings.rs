@@ -8,7 +8,6 @@ use crate::child_guard::poll_until;
 use crate::cluster::{Cluster, StockOptions};
 use crate::driver::{Producer, Send, Sent};
 use crate::harness::{DueWindow, Harness, RECEIVE_TIMEOUT, find};
-use crate::proxy::start_proxy;
 
 /// The default of `transactionCheckInterval`.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -22,7 +21,7 @@ fn holds_cancels_and_check_backs_work_on_an_unconfigured_broker() {
         StockOptions { settings: String::new(), has_tls: true, ..StockOptions::new("4.9.7") };
     let harness = Harness::new(Cluster::start_with(&options));
     let topic = harness.topic("Stock", 1);
-    let proxy = start_proxy(&harness.cluster.namesrv, &[]);
+    let proxy = harness.default_proxy();
     let consumer = harness.direct_consumer(&topic);
     let options = json!({"transactions": true});
     let producer = Producer::start_with(&harness.driver, &proxy.namesrv, &options);

@@ -43,7 +43,7 @@ fn check_commits(client: Client) {
     let harness = harness::lock();
     let java = harness.driver(client);
     let topic = harness.topic("Transaction", 2);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = producer(&java, &proxy.namesrv);
 
@@ -88,7 +88,7 @@ fn check_commits(client: Client) {
 fn message_reused_in_two_transactions_is_delivered_twice() {
     let harness = harness::lock();
     let topic = harness.topic("TwoTransactions", 1);
-    let proxy = harness.proxy();
+    let proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = producer(&harness.driver, &proxy.namesrv);
 
@@ -109,7 +109,7 @@ fn checked_back_transaction_is_delivered_once() {
     let options = StockOptions::new("4.9.7").with_quick_check_backs();
     let harness = Harness::new(Cluster::start_with(&options));
     let topic = harness.topic("Asked", 1);
-    let mut proxy = harness.proxy();
+    let mut proxy = harness.default_proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = producer(&harness.driver, &proxy.namesrv);
 

@@ -85,9 +85,12 @@ start_proxy() {
 }
 
 # restart_proxy COMMAND: keeps the directory, and waits for the ready line.
+# Only a named proxy has a journal: the hosts share their host name, and the examples need an empty store.
 restart_proxy() {
+    local journal=false
+    [[ $1 != *' --name '* ]] || journal=true
     stop_proxy
-    shell "rm -f serve.log; $1 &>serve.log & echo \$! >serve.pid"
+    shell "rm -f serve.log; ROCKETMQ_TIMER_PROXY_JOURNAL=$journal $1 &>serve.log & echo \$! >serve.pid"
     await 'cat serve.log' '^(ready|error)'
     expect '^ready '
 }

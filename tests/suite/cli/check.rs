@@ -38,7 +38,7 @@ fn reports_settings_without_effect() {
     assert!(!host.expect("check", 0, "0 failures").contains("no effect"));
     for (args, warning) in [
         ("--delay-levels=5s", r#"its messageDelayLevel is "1s 2s""#),
-        ("--journal-lease=5s", "--journal-lease: has no effect without --journal"),
+        ("--journal-lease=5s", "--journal-lease: has no effect without a journal"),
         ("--name=a", "--name: has no effect"),
         ("--adopt-store", "--adopt-store: has no effect"),
         ("--acl=probe", "--acl probe: has no effect"),

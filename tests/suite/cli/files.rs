@@ -147,13 +147,14 @@ fn a_container_creates_a_data_directory_only_on_a_volume() {
     host.set("DATA_DIR", data.to_str().unwrap());
     // It ends a start after the directory has been opened.
     fs::create_dir_all(data.join("steering.json")).unwrap();
-    let serve = |flags: &[&str], said| {
+    let serve = |flags: &[&str], code, said| {
         let mut command = Command::new("unshare");
         command.args(["--pid", "--fork", crate::BINARY, "serve", "--settings"]);
-        expect(command.arg(host.path("settings")).args(flags), 1, said);
+        expect(command.arg(host.path("settings")).args(flags), code, said);
     };
-    serve(&[], "is not on a volume");
+    serve(&[], 1, "is not on a volume");
     assert!(!data.join("FORMAT").exists());
-    serve(&["--journal", "--name=a"], "cannot load the overrides");
-    serve(&[], "cannot load the overrides");
+    serve(&["--journal"], 64, "--name is required");
+    serve(&["--journal", "--name=a"], 1, "cannot load the overrides");
+    serve(&[], 1, "cannot load the overrides");
 }

@@ -36,7 +36,7 @@ fn an_invalid_value_stops_the_start() {
 
 #[test]
 fn check_shows_each_schedule_and_warns_of_unused_patterns_and_a_missing_journal() {
-    const NO_JOURNAL: &str = "warn  --retry-delays: without --journal";
+    const NO_JOURNAL: &str = "warn  --retry-delays: without a journal";
     let host = Host::new();
     let cluster = cluster_body(&[("broker-a", 0, &host.broker.address())], "");
     host.namesrv.script(move |seen| {

@@ -54,6 +54,8 @@ pub struct Settings {
     /// Whether the journal is left to the proxy's default. Otherwise it is off, unless the flags
     /// have `--journal` or `--group`.
     pub has_default_journal: bool,
+    /// Replaces the machine's host name, which may not yield a default name.
+    pub host_name: Option<&'static str>,
     pub resources: Resources,
 }
 
@@ -83,6 +85,7 @@ impl Settings {
             open_files: None,
             has_short_timeouts: false,
             has_default_journal: false,
+            host_name: None,
             resources: Resources::default(),
         }
     }
@@ -188,6 +191,11 @@ impl Settings {
             command = Command::new("sh");
             command.arg("-c").arg(format!(r#"ulimit -n {limit} && exec "$0" "$@""#));
             command.arg(&self.binary);
+        } else if let Some(name) = self.host_name {
+            command = Command::new("unshare");
+            command.args(["--map-root-user", "--uts", "sh", "-c"]);
+            command.arg(format!(r#"hostname {name} && exec "$0" "$@""#)).arg(&self.binary);
+            command.env_remove("KUBERNETES_SERVICE_HOST");
         }
         for (name, _) in std::env::vars_os() {
             let is_kept = name == SLOWDOWN_VARIABLE && !self.has_short_timeouts;

@@ -313,7 +313,7 @@ pub(crate) enum AdminSubcommand {
     /// Show the journals' owners, standbys and lag, or change a journal at this proxy.
     #[command(group = ArgGroup::new("action"))]
     Journal {
-        /// Stop journaling for this name, so that the proxy can start without --journal. Standbys
+        /// Stop journaling for this name, so that the proxy can start with --journal=false. Standbys
         /// drop their copies. Another proxy's journal must be empty.
         #[arg(long, value_name = "NAME", group = "action")]
         retire: Option<String>,

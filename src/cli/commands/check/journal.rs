@@ -1,4 +1,4 @@
-//! The checks for `--journal`: what each broker promises, and what the journal costs it.
+//! The checks of the journal: what each broker promises, and what the journal costs it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,6 +38,10 @@ pub(super) async fn check_journal(checker: &Checker<'_>, masters: &BTreeMap<Stri
     report.require("journal", report.with_logged_warnings("journal", setup));
     if !settings.journal.is_enabled {
         return;
+    }
+    match settings.journal.name_warning() {
+        Some(warning) => report.warn("journal", warning),
+        None => report.pass("journal", format!("this proxy is named {}", settings.journal.name)),
     }
     for (name, address) in masters {
         let subject = format!("journal on broker {name}");

@@ -35,7 +35,7 @@ fn check_groups(report: &CheckReport, settings: &Settings, acl: &Acl, topics: &[
     if settings.adoption.mode == Mode::Observe {
         return report.warn(SUBJECT, "has no effect with --mode observe");
     } else if !settings.journal.is_enabled {
-        report.warn(SUBJECT, "without --journal, held retries depend on this proxy's disk");
+        report.warn(SUBJECT, "without a journal, held retries depend on this proxy's disk");
     }
     let mut groups: Vec<_> = topics.iter().filter_map(|it| it.strip_prefix(RETRY_PREFIX)).collect();
     groups.sort_unstable();

@@ -46,7 +46,7 @@ pub(super) fn check_combinations(report: &CheckReport, settings: &Settings, sour
     if !journal.is_enabled {
         let name = (!sources.is_set("group")).then_some("name");
         for flag in JOURNAL_FLAGS.into_iter().chain(name).filter(|flag| sources.is_set(flag)) {
-            report.warn(&format!("--{flag}"), "has no effect without --journal");
+            report.warn(&format!("--{flag}"), "has no effect without a journal");
         }
     }
     if !journal.standby_for.is_empty() && journal.standby_for.iter().all(|it| *it == journal.name) {

@@ -6,9 +6,10 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 
 use crate::cli::value_parsers::{List, duration_within, size_within};
+use crate::config::adoption::Mode;
 use crate::config::journal::{
     DEFAULT_LEASE, DEFAULT_MAX_DISK_PERCENT, DEFAULT_RATE, DEFAULT_WAIT, JournalSettings,
-    parse_name, parse_names,
+    NameSource, parse_name, parse_names,
 };
 
 // No doc comment: clap would use it as the description of `serve`.
@@ -16,13 +17,22 @@ use crate::config::journal::{
 #[command(next_help_heading = "High availability")]
 pub(crate) struct JournalArgs {
     /// Also write held messages to the topic RTP_JOURNAL_<name> on their broker, so that they
-    /// survive the loss of this machine. Delivery then needs a lease from that broker. To turn it
-    /// off again, run `journal --retire` first.
-    #[arg(long, value_name = "BOOL")]
-    journal: bool,
+    /// survive the loss of this machine. Delivery then needs a lease from that broker. Before you
+    /// turn it off with --journal=false, run `journal --retire` [default: true, but --mode observe
+    /// starts no journal for a proxy outside a group].
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
+    journal: Option<bool>,
 
     /// This proxy's name in the journal: up to 64 letters, digits, - or _. It must be unique in the
     /// cluster. A proxy that starts with an empty --data-dir recovers the messages of its name.
+    /// Required in a container [default: the name that --data-dir has kept, or else the host name
+    /// and the address of --listen, as in shop1-9877].
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     name: Option<String>,
 
@@ -94,10 +104,13 @@ pub(crate) struct JournalArgs {
 }
 
 impl JournalArgs {
-    pub(crate) fn into_settings(self) -> JournalSettings {
+    pub(crate) fn into_settings(self, mode: Mode) -> JournalSettings {
+        let is_in_group = self.standby_for.is_some() || self.standbys.is_some();
         JournalSettings {
-            is_enabled: self.journal,
+            is_enabled: self.journal.unwrap_or(mode != Mode::Observe || is_in_group),
+            is_explicit: self.journal.is_some(),
             name: self.name.unwrap_or_default(),
+            name_source: NameSource::Flag,
             standby_for: self.standby_for.unwrap_or_default(),
             standbys: self.standbys.unwrap_or_default(),
             waits_for_peers: self.wait_for_peers,

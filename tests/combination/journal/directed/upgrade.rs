@@ -40,6 +40,7 @@ const REQUIRED_COVERAGE: [&str; 8] = [
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Storage {
+    /// The last release has only `--peers`. The same flags give this build a journal.
     Disks,
     DisksAndJournals,
     /// Each proxy starts on an empty disk.
@@ -163,6 +164,8 @@ fn start_last_release(storage: Storage) -> Test {
         member.settings.binary = releases::last_binary();
         if storage == Storage::Disks {
             member.settings.flags.retain(|flag| flag.starts_with("--peers"));
+            member.settings.has_default_journal = true;
+            member.settings.host_name = Some("shop1");
         }
     }
     test.group.start_both();
@@ -182,6 +185,10 @@ fn upgrade(storage: Storage, [first, second]: [Side; 2]) {
     upgrade.restart(second);
     upgrade.cancel_series();
     let Upgrade { series, downtimes, old_stops, .. } = upgrade;
+    for side in [A, B] {
+        let queues = test.group.own_queues(side);
+        assert!(queues.iter().any(|it| it["role"] == "owner"), "{queues:?}");
+    }
 
     let Outcome { producer, operations, failures } = load.stop();
     let mut report = test.group.audit(producer, || test.broker.read_topic(TOPIC));
@@ -189,7 +196,7 @@ fn upgrade(storage: Storage, [first, second]: [Side; 2]) {
     check_names_and_series(&arrivals, &series, &mut report);
     arrivals.retain(|it| it.key().starts_with(NAMED_PREFIX));
     report.merge(audit(&operations, &arrivals, "", TRANSIT_MS));
-    // Without journals, nobody can change the messages of a proxy that is down. With them, release
+    // Without standbys, nobody can change the messages of a proxy that is down. With them, release
     // 0.6.0 fails its peer's lookups of due messages between its last delivery and its release.
     let outages = if storage == Storage::Disks { &downtimes } else { &old_stops };
     for failure in failures {

@@ -41,6 +41,30 @@ fn a_pair_is_upgraded_on_empty_disks() {
     upgrade(Disk::Empty);
 }
 
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn a_pair_without_journals_gets_them_at_its_upgrade() {
+    let mut site = Site::new(Servers::with_two_masters(""));
+    let current = site.group.members[A].settings.binary.clone();
+    for member in &mut site.group.members {
+        member.settings.binary = releases::last_binary();
+        // The checks of a site need its names.
+        member.settings.flags.retain(|it| it.starts_with("--peers") || it.starts_with("--name"));
+        member.settings.has_default_journal = true;
+    }
+    site.group.start_both();
+    site.event("rolling upgrade of a pair with only --peers", |site| {
+        for side in [B, A] {
+            site.stop(&[side], Disk::Kept);
+            site.group.members[side].settings.binary = current.clone();
+            site.group.start_unsettled(side);
+            site.await_that("a ready proxy", || site.is_ready(side));
+            site.await_traffic();
+        }
+    });
+    site.event("both disks are lost after that upgrade", |site| site.restart_both(Disk::Empty));
+}
+
 fn upgrade(disk: Disk) {
     let mut site = Site::new(Servers::with_two_masters(""));
     let current = site.group.members[A].settings.binary.clone();

@@ -29,6 +29,7 @@ import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
  * send             the messages of the table that any version can send, prints "sent" for each, then "done"; "message" as
  *                  they come, whoever sent them
  * setter VERSION   one message with a setter that only clients of 5.x have, prints "sent", then "done"
+ * timed HOW MS     one message that is due after that many milliseconds, prints "sent", then "done"
  * again ADDRESS    one more consumer, for when that address was gone for a moment, prints "ready"
  *
  * sent     HOW  DUE
@@ -97,6 +98,10 @@ public final class Quickstart {
                     break;
                 case "send":
                     sendAll();
+                    break;
+                case "timed":
+                    sendTimed(words[1], Long.parseLong(words[2]));
+                    print("done");
                     break;
                 case "setter":
                     sendBySetter("client " + words[1] + " +4,321 ms", 4321);
