@@ -419,6 +419,19 @@ impl Admission {
         Err(Rejection::new(SYSTEM_ERROR, why::TOPIC, remark))
     }
 
+    /// Makes the send of a committed half message name the queue that its producer chose. For a
+    /// static topic, the broker has replaced that with a physical queue.
+    pub(crate) async fn restore_logical_queue(&self, send: &mut Command) {
+        if self.state.config.peek().value().is_some_and(|it| it.kind.predates_5x()) {
+            return;
+        }
+        let physical = Send::of(&send.header).map_or(-1, |send| send.queue_id());
+        let logical = Box::pin(self.state.topics.logical_queue(topic_of(send), physical)).await;
+        if let Some(queue) = logical {
+            send.header.set_field(SendField::QueueId, queue.to_string());
+        }
+    }
+
     /// Returns the policy with the applicable level table. An error matters only for messages with
     /// a delay level; all others can use `configured`. A table is never guessed.
     pub(crate) fn policy<'a>(&self, configured: &'a Policy) -> Result<Cow<'a, Policy>, Rejection> {

@@ -10,7 +10,7 @@ use self::verdict::{GroupFacts, Position};
 use crate::api::consumption::{DeliveryReport, GroupReport, UnknownCause, WhyUnknown};
 use crate::api::messages::Delivered;
 use crate::remoting::send::RETRY_PREFIX;
-use crate::upstream::consumer_queries::{Answer, ConsumerQueries, StoredCopy};
+use crate::upstream::consumer_queries::{Answer, ConsumerQueries, QueueId, StoredCopy};
 
 const MAX_GROUPS: usize = 32;
 const DEAD_LETTER_PREFIX: &str = "%DLQ%";
@@ -42,7 +42,8 @@ pub(super) async fn report(queries: &ConsumerQueries, delivery: &Delivery) -> De
     let mut end_offset = None;
     if let Ok(Position { queue, offset }) = location.position {
         let broker = location.broker.clone();
-        end_offset = queries.end_offset(&broker, &delivery.topic, queue).await.ok();
+        end_offset =
+            queries.end_offset(&broker, &delivery.topic, queue_id(delivery, queue)).await.ok();
         report.delivered = Some(Delivered { broker, queue, offset: Some(offset) });
     }
     let mut groups = match queries.groups(&location.broker, &delivery.topic).await {
@@ -57,6 +58,11 @@ pub(super) async fn report(queries: &ConsumerQueries, delivery: &Delivery) -> De
     }
     report.groups = join_all(lookups).await;
     report
+}
+
+/// Without a recorded position, `queue` is from the broker's index.
+fn queue_id(delivery: &Delivery, queue: i32) -> QueueId {
+    if delivery.position.is_some() { QueueId::Logical(queue) } else { QueueId::Physical(queue) }
 }
 
 async fn locate(queries: &ConsumerQueries, delivery: &Delivery) -> Location {
@@ -145,7 +151,11 @@ async fn report_group(
     let (broker, topic) = (&location.broker, &delivery.topic);
     let membership = queries.membership(broker, &group, topic).await;
     let committed = match &location.position {
-        Ok(position) => queries.committed_offset(broker, &group, topic, position.queue).await,
+        Ok(position) => {
+            queries
+                .committed_offset(broker, &group, topic, queue_id(delivery, position.queue))
+                .await
+        }
         Err(why) => Err(why.clone()),
     };
     let retry_topic = format!("{RETRY_PREFIX}{group}");

@@ -90,6 +90,8 @@ pub fn judge(outcome: &Result<Command, UpstreamError>) -> Judgement {
 /// batching itself.
 pub fn judge_batch(outcome: &Result<Command, UpstreamError>) -> Judgement {
     match judge(outcome) {
+        // This concerns the queue, which all messages of a batch share.
+        moved @ Judgement::RetrySlowly { code: response::NOT_LEADER_FOR_QUEUE, .. } => moved,
         Judgement::RetrySlowly { .. } | Judgement::RetryLane { why: "code", .. } => {
             Judgement::Apart
         }
@@ -204,7 +206,7 @@ mod tests {
             assert_eq!(judge_batch(&reply(code, remark)), Judgement::Apart, "{code} {remark}");
         }
         for (code, remark) in
-            [(0, ""), (10, ""), (2, ""), (14, ""), (1, "request queueId[9] is illegal")]
+            [(0, ""), (10, ""), (2, ""), (14, ""), (501, ""), (1, "request queueId[9] is illegal")]
         {
             let outcome = reply(code, remark);
             assert_eq!(judge_batch(&outcome), judge(&outcome), "{code} {remark}");

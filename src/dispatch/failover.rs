@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::remoting::code::response::{NO_PERMISSION, SYSTEM_ERROR};
-use crate::remoting::route::{BrokerId, QueueData, RouteError, broker_addresses, queues};
+use crate::remoting::route::{
+    BrokerId, QueueData, QueueMapping, RouteError, broker_addresses, queues,
+};
 
 /// A topic's route, as returned by a name server.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -15,6 +17,7 @@ pub struct Route {
     queues: Vec<QueueData>,
     /// Names of brokers whose master has an address.
     masters: BTreeSet<String>,
+    mapping: QueueMapping,
 }
 
 impl Route {
@@ -22,7 +25,13 @@ impl Route {
     pub fn read(body: &[u8]) -> Result<Self, RouteError> {
         let addresses = broker_addresses(body)?.into_keys();
         let masters = addresses.filter(|broker| broker.id == 0).map(|BrokerId { name, .. }| name);
-        Ok(Self { queues: queues(body)?, masters: masters.collect() })
+        let mapping = QueueMapping::read(body)?;
+        Ok(Self { queues: queues(body)?, masters: masters.collect(), mapping })
+    }
+
+    /// Whether the queue ids of sends to this broker are the logical ones of a static topic.
+    pub(super) fn is_static_on(&self, broker: &str) -> bool {
+        self.mapping.applies_to(broker)
     }
 
     /// The topic's number of write queues on this broker.
@@ -126,6 +135,18 @@ pub(super) fn choose_after_move(case: &Case<'_>) -> Choice {
     choose_target(case).unwrap_or(Choice::Home)
 }
 
+/// Chooses the leader of a static topic's logical queue; `None` for any other topic. No other broker
+/// accepts that queue, so such a lane neither fails over nor follows a redirect.
+pub(super) fn choose_leader(case: &Case<'_>) -> Option<Choice> {
+    let route = case.route.filter(|route| route.is_static_on(case.home))?;
+    // A broker that gets the choice may pick a queue that it no longer leads.
+    let queue = case.queue.max(0);
+    Some(match route.mapping.leader(queue).filter(|leader| *leader != case.home) {
+        Some(leader) => Choice::Other { broker: leader.to_owned(), queue: Some(queue) },
+        None => choose(&Case { after: None, ..*case }),
+    })
+}
+
 /// Applies an operator's redirect, unless the target is not writable. The target need not be in the
 /// route: a broker's topics disappear with it, and the target may create them automatically.
 pub(super) fn redirect(case: &Case<'_>, to: &str) -> Option<Choice> {
@@ -165,7 +186,7 @@ mod tests {
             perm: *perm,
         });
         let masters = masters.iter().map(|name| (*name).to_owned());
-        Route { queues: queues.collect(), masters: masters.collect() }
+        Route { queues: queues.collect(), masters: masters.collect(), ..Route::default() }
     }
 
     fn other(broker: &str, queue: i32) -> Choice {

@@ -49,8 +49,10 @@ impl WriteQueues {
 
     pub(super) fn remap(&self, series: &mut Hold) {
         let lane = &mut series.lane;
-        let count =
-            self.routes.get(&lane.topic[..]).and_then(|it| it.1.write_queues(lane.broker_name()));
+        let count = self.routes.get(&lane.topic[..]).and_then(|it| {
+            // A static topic never loses a logical queue.
+            it.1.write_queues(lane.broker_name()).filter(|_| !it.1.is_static_on(lane.broker_name()))
+        });
         if let Some(count) = count.filter(|it| (1..=lane.queue).contains(it))
             && let Ok(mut header) = stored::decode(&series.header)
         {

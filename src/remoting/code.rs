@@ -28,6 +28,8 @@ pub mod request {
         ("subVersion", "0"),
         ("expressionType", "TAG"),
     ];
+    /// Makes a request's queue id and offset those of the broker's store, also in a static topic.
+    pub(crate) const PHYSICAL_QUEUE_FIELD: (&str, &str) = ("lo", "false");
     pub(crate) const QUERY_MESSAGE: i32 = 12;
     pub(crate) const QUERY_CONSUMER_OFFSET: i32 = 14;
     pub(crate) const UPDATE_CONSUMER_OFFSET: i32 = 15;

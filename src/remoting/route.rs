@@ -9,11 +9,14 @@
 //! Used by the name server facade and for broker discovery. An [`AddressMapper`] supplies the
 //! replacement addresses.
 
+mod queue_mapping;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
 
 use bytes::Bytes;
 
+pub(crate) use self::queue_mapping::QueueMapping;
 use super::json::{JsonError, Reader, Text, write_string};
 
 /// Identifies one broker instance. State files use the names of its fields.

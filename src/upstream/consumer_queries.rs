@@ -18,8 +18,8 @@ use super::client::Client;
 use crate::acl::Grant;
 use crate::api::consumption::{UnknownCause, WhyUnknown};
 use crate::remoting::code::request::{
-    GET_CONSUMER_CONNECTION_LIST, GET_MAX_OFFSET, QUERY_CONSUMER_OFFSET, QUERY_MESSAGE,
-    QUERY_TOPIC_CONSUME_BY_WHO,
+    GET_CONSUMER_CONNECTION_LIST, GET_MAX_OFFSET, PHYSICAL_QUEUE_FIELD, QUERY_CONSUMER_OFFSET,
+    QUERY_MESSAGE, QUERY_TOPIC_CONSUME_BY_WHO,
 };
 use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::remoting::command::Command;
@@ -73,21 +73,22 @@ impl ConsumerQueries {
         broker: &str,
         group: &str,
         topic: &str,
-        queue: i32,
+        queue: QueueId,
     ) -> Answer<Option<u64>> {
-        let queue = queue.to_string();
-        let request = new_request(
-            QUERY_CONSUMER_OFFSET,
-            &[("consumerGroup", group), ("topic", topic), ("queueId", queue.as_str())],
-        );
+        let request =
+            queue.request(QUERY_CONSUMER_OFFSET, &[("consumerGroup", group), ("topic", topic)]);
         let response = self.send(broker, request).await?;
         responses::committed_offset(&response).map_err(|why| about(broker, why))
     }
 
     /// The offset that the queue's next message will get.
-    pub(crate) async fn end_offset(&self, broker: &str, topic: &str, queue: i32) -> Answer<u64> {
-        let queue = queue.to_string();
-        let request = new_request(GET_MAX_OFFSET, &[("topic", topic), ("queueId", queue.as_str())]);
+    pub(crate) async fn end_offset(
+        &self,
+        broker: &str,
+        topic: &str,
+        queue: QueueId,
+    ) -> Answer<u64> {
+        let request = queue.request(GET_MAX_OFFSET, &[("topic", topic)]);
         let response = self.send(broker, request).await?;
         responses::offset(&response).map_err(|why| about(broker, why))
     }
@@ -162,6 +163,27 @@ impl ConsumerQueries {
         let address = self.brokers.cluster.master(broker).ok_or_else(|| no_master(broker))?;
         let client = self.brokers.pool.own(&address).await;
         client.map_err(|err| UnknownCause::Unreachable.with(format!("{broker}: {err}")))
+    }
+}
+
+/// The two kinds differ only in a static topic, and so do their offsets.
+#[derive(Clone, Copy)]
+pub(crate) enum QueueId {
+    /// As in the response to a send.
+    Logical(i32),
+    /// As in a stored message.
+    Physical(i32),
+}
+
+impl QueueId {
+    fn request(self, code: i32, fields: &[(&str, &str)]) -> Command {
+        let (Self::Logical(id) | Self::Physical(id)) = self;
+        let id = id.to_string();
+        let mut fields = [fields, &[("queueId", id.as_str())]].concat();
+        if matches!(self, Self::Physical(_)) {
+            fields.push(PHYSICAL_QUEUE_FIELD);
+        }
+        new_request(code, &fields)
     }
 }
 

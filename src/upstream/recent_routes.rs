@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::nameservers::NameServers;
-use crate::remoting::route::{QueueData, find_queue_count, queues_with_counts};
+use crate::remoting::route::{QueueData, QueueMapping, find_queue_count, queues_with_counts};
 
 /// No caller accepts an older route.
 pub(super) const MAX_ROUTE_AGE: Duration = Duration::from_secs(5);
@@ -21,6 +21,7 @@ const MAX_TOPICS: usize = 10_000;
 pub(super) struct TopicRoute {
     pub(super) code: i32,
     queues: Vec<(QueueData, i32)>,
+    pub(super) mapping: QueueMapping,
     pub(super) requested: Instant,
 }
 
@@ -40,12 +41,14 @@ struct State {
 
 impl TopicRoute {
     pub(super) fn new(code: i32, body: &[u8], requested: Instant) -> Self {
-        Self { code, queues: queues_with_counts(body).unwrap_or_default(), requested }
+        let queues = queues_with_counts(body).unwrap_or_default();
+        Self { code, queues, mapping: QueueMapping::read(body).unwrap_or_default(), requested }
     }
 
-    /// The number of queues for which the broker accepts sends.
+    /// The number of queues for which the broker accepts sends. All logical queues of a static
+    /// topic count, because a delivery goes to the leader of its queue.
     pub(super) fn queue_count(&self, broker: &str) -> Option<i32> {
-        find_queue_count(&self.queues, broker)
+        self.mapping.queue_count(broker).or_else(|| find_queue_count(&self.queues, broker))
     }
 
     /// A route without any queues passes too.

@@ -9,6 +9,7 @@
 //! Admission calls this for every held message. Messages of a known topic never wait. The first
 //! ones of a new topic wait at most [`super::probe_cache::FIRST_PROBE_TIMEOUT`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,12 +52,20 @@ pub(crate) type TopicCache = ProbeCache<TopicProber>;
 /// Probes a topic through the name servers and the broker.
 pub(crate) struct TopicProber {
     pub(super) broker: String,
-    /// Each topic's queue count and when it was read, to reject an invalid queue id on arrival.
-    pub(super) queue_counts: DashMap<Bytes, (i32, Instant)>,
+    /// By topic, to reject an invalid queue id on arrival.
+    pub(super) queue_counts: DashMap<Bytes, KnownQueues>,
     pub(super) new_topics: NewTopics,
     pub(super) routes: Arc<RecentRoutes>,
     pub(super) cluster: Cluster,
     pub(super) pool: Pool,
+}
+
+/// A topic's queues on one broker.
+pub(super) struct KnownQueues {
+    count: i32,
+    /// The logical queues of a static topic, by physical queue.
+    logical: BTreeMap<i32, i32>,
+    read_at: Instant,
 }
 
 impl TopicCache {
@@ -86,20 +95,36 @@ impl TopicCache {
 
     /// Whether the cached count excludes `queue`. Confirm with [`Self::count_if_out_of_range`].
     pub(crate) fn may_be_out_of_range(&self, topic: &Bytes, queue: i32) -> bool {
-        self.prober.queue_counts.get(topic).is_some_and(|counted| queue >= counted.0)
+        self.prober.queue_counts.get(topic).is_some_and(|known| queue >= known.count)
     }
 
     /// Returns the topic's current queue count if `queue` is out of range.
     pub(crate) async fn count_if_out_of_range(&self, topic: &Bytes, queue: i32) -> Option<i32> {
         let TopicProber { queue_counts, routes, .. } = &self.prober;
         // The topic may have gained queues.
-        if queue_counts.get(topic).is_none_or(|counted| counted.1.elapsed() >= MAX_COUNT_AGE) {
+        if queue_counts.get(topic).is_none_or(|known| known.read_at.elapsed() >= MAX_COUNT_AGE) {
             let route =
                 timeout(REFRESH_TIMEOUT.get(), routes.get(topic, MAX_COUNT_AGE)).await.ok()??;
             self.prober.update_queue_count(topic, &route);
         }
-        let count = queue_counts.get(topic)?.0;
+        let count = queue_counts.get(topic)?.count;
         (queue >= count).then_some(count)
+    }
+
+    /// The logical queue of a static topic that this broker stores in the queue `physical`.
+    pub(crate) async fn logical_queue(&self, topic: &[u8], physical: i32) -> Option<i32> {
+        let TopicProber { queue_counts, routes, .. } = &self.prober;
+        let topic = Bytes::copy_from_slice(topic);
+        if queue_counts.get(&topic).is_some_and(|known| known.logical.is_empty()) {
+            return None;
+        }
+        // Without a response, the last known mapping applies.
+        let lookup = timeout(REFRESH_TIMEOUT.get(), routes.get(&topic, MAX_COUNT_AGE)).await;
+        if let Some(route) = lookup.ok().flatten().filter(|it| it.code == SUCCESS) {
+            self.prober.update_queue_count(&topic, &route);
+        }
+        let known = queue_counts.get(&topic)?;
+        known.logical.get(&physical).copied()
     }
 }
 
@@ -120,7 +145,11 @@ impl TopicProber {
             self.queue_counts.clear();
         }
         match route.queue_count(&self.broker) {
-            Some(count) => drop(self.queue_counts.insert(topic.clone(), (count, route.requested))),
+            Some(count) => {
+                let logical = route.mapping.logical_queues(&self.broker);
+                let known = KnownQueues { count, logical, read_at: route.requested };
+                self.queue_counts.insert(topic.clone(), known);
+            }
             None => drop(self.queue_counts.remove(topic)),
         }
     }
@@ -134,7 +163,7 @@ impl Prober for TopicProber {
     const STALE_TTL: Duration = Duration::from_secs(5);
 
     fn verified_at(&self, topic: &Bytes) -> Instant {
-        self.queue_counts.get(topic).map_or_else(Instant::now, |counted| counted.1)
+        self.queue_counts.get(topic).map_or_else(Instant::now, |known| known.read_at)
     }
 
     fn can_conclude(&self) -> bool {

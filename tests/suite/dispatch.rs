@@ -17,6 +17,7 @@ mod queues;
 mod round_trip;
 mod single_in_flight;
 mod spilled_lanes;
+mod static_topics;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex};

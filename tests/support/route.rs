@@ -60,6 +60,19 @@ impl Routes {
         format!(r#"{{"brokerDatas":[{data}],"filterServerTable":{{}},"queueDatas":[{queues}]}}"#)
     }
 
+    /// Like [`Self::route_body`], for a static topic. `leaders` has the broker of each logical queue.
+    pub fn static_route_body(&self, leaders: &[&str]) -> String {
+        let total = leaders.len();
+        let mappings = self.join(|Broker { name, .. }| {
+            let led = (0..total).filter(|queue| leaders[*queue] == name.as_str()).enumerate();
+            let ids = Vec::from_iter(led.map(|(physical, queue)| format!("{queue}:{physical}")));
+            let ids = ids.join(",");
+            format!(r#""{name}":{{"currIdMap":{{{ids}}},"epoch":1,"totalQueues":{total}}}"#)
+        });
+        let mappings = format!(r#"{{"topicQueueMappingByBroker":{{{mappings}}},"#);
+        self.route_body().replacen('{', &mappings, 1)
+    }
+
     /// The response to GET_BROKER_CLUSTER_INFO (106).
     pub fn cluster_body(&self) -> String {
         let cluster = self.cluster;

@@ -228,7 +228,8 @@ impl QueueReader<'_> {
         clock: &SystemClock,
     ) -> anyhow::Result<()> {
         let (queue, from) = (queue.to_string(), from_ms.to_string());
-        let queue_fields = [("topic", self.topic), ("queueId", &queue)];
+        let queue_fields =
+            [("topic", self.topic), ("queueId", &queue), request::PHYSICAL_QUEUE_FIELD];
         let by_time = [&queue_fields[..], &[("timestamp", &from)]].concat();
         let mut position = self.offset(request::SEARCH_OFFSET_BY_TIMESTAMP, &by_time).await?;
         let end = self.offset(request::GET_MAX_OFFSET, &queue_fields).await?;

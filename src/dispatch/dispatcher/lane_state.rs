@@ -68,6 +68,8 @@ pub(super) struct LaneRouting {
     pub(super) target: Option<FailoverTarget>,
     /// Whether a redirect chose `target`.
     pub(super) is_redirected: bool,
+    /// The lane has a logical queue of a static topic, so a `target` is no sign of a fault.
+    pub(super) is_static: bool,
     /// The home broker reported that the topic does not exist.
     pub(super) topic_missing: bool,
     /// Since the last route lookup, the home broker rejected a message because it is not writable.

@@ -152,12 +152,16 @@ impl<S: Source> Dispatcher<S> {
             // Normally the worker splits rejected batches itself.
             Judgement::Apart => self.with_lane(id, |state| state.lane.apart(job.attempt, now)),
             Judgement::RetrySlowly { code, words } => {
-                if code == response::TOPIC_NOT_EXIST {
-                    self.on_topic_missing(id, broker);
+                match code {
+                    response::TOPIC_NOT_EXIST => self.on_topic_missing(id, broker),
+                    response::NOT_LEADER_FOR_QUEUE => self.on_queue_moved(id),
+                    _ => {}
                 }
                 let moved = self.lanes.get(&id).is_some_and(|state| state.broker != broker);
-                if moved && code == response::TOPIC_NOT_EXIST {
-                    // The lane's new broker may have the topic.
+                if moved
+                    && matches!(code, response::TOPIC_NOT_EXIST | response::NOT_LEADER_FOR_QUEUE)
+                {
+                    // The lane's new broker may have the topic or the queue.
                     self.count_retry("refused");
                     self.with_lane(id, |state| state.lane.untried(job.attempt, now));
                 } else if self.is_write_rejection(id, broker, code) {
@@ -192,7 +196,8 @@ impl<S: Source> Dispatcher<S> {
             let why = Why { why: code };
             metrics.dispatch_stored_less.get_or_create(&why).inc();
         }
-        if self.lanes.get(&due.lane).is_some_and(|state| state.routing.home != broker) {
+        let routing = self.lanes.get(&due.lane).map(|state| &state.routing);
+        if routing.is_some_and(|it| it.home != broker && !it.is_static) {
             metrics.dispatch_failed_over.inc();
         }
         if self.unconfirmed.remove(&due.lsn) {
@@ -310,6 +315,14 @@ impl<S: Source> Dispatcher<S> {
     fn on_topic_missing(&mut self, id: LaneId, broker: BrokerIndex) {
         if let Some(state) = self.lanes.get(&id) {
             self.routes.on_topic_missing(&state.key.topic, &self.brokers[broker].name);
+        }
+        self.reroute(id);
+    }
+
+    /// Handles a broker's report that it does not lead a static topic's queue. The route says who does.
+    fn on_queue_moved(&mut self, id: LaneId) {
+        if let Some(state) = self.lanes.get(&id) {
+            self.routes.request_refresh(&state.key.topic);
         }
         self.reroute(id);
     }

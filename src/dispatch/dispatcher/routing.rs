@@ -11,11 +11,13 @@ use rand::RngExt;
 use super::lane_state::{FailoverTarget, LaneRouting, LaneState, QueueChoice};
 use super::{DispatchEvent, Dispatcher, route_lookup};
 use crate::dispatch::broker_table::BrokerIndex;
-use crate::dispatch::failover::{Case, Choice, Route, choose, choose_after_move, redirect};
+use crate::dispatch::failover::{
+    Case, Choice, Route, choose, choose_after_move, choose_leader, redirect,
+};
 use crate::dispatch::isolated_send::connect_and_ping;
 use crate::dispatch::lane::{Attempt, Parked};
 use crate::dispatch::source::Source;
-use crate::remoting::code::response::TOPIC_NOT_EXIST;
+use crate::remoting::code::response::{NOT_LEADER_FOR_QUEUE, TOPIC_NOT_EXIST};
 use crate::store::{LaneId, LaneKey};
 use crate::task::JoinSetExt;
 use crate::util::log_limit::LogLimiter;
@@ -61,7 +63,13 @@ impl<S: Source> Dispatcher<S> {
             round: state.routing.failed_targets,
         };
         let redirected = self.gates.overrides.redirects.get(home);
-        let choice = match &state.routing.target {
+        let leader = choose_leader(&case);
+        state.routing.is_static = leader.is_some();
+        if matches!(leader, Some(Choice::Other { .. })) {
+            // The lane does not return when its home broker recovers.
+            state.routing.failing_since = None;
+        }
+        let choice = leader.unwrap_or_else(|| match &state.routing.target {
             Some(FailoverTarget { broker, queue, .. })
                 if topic_moved && state.key.ordered && !self.routes.has_moved(topic, broker) =>
             {
@@ -69,7 +77,7 @@ impl<S: Source> Dispatcher<S> {
             }
             _ if topic_moved => choose_after_move(&case),
             _ => redirected.and_then(|to| redirect(&case, to)).unwrap_or_else(|| choose(&case)),
-        };
+        });
         state.routing.is_redirected =
             matches!(&choice, Choice::Other { broker, .. } if redirected == Some(broker));
         state.routing.fresh_until = fresh_until;
@@ -107,7 +115,7 @@ impl<S: Source> Dispatcher<S> {
             state.lane.hurry(now);
             // The new broker may have the topic. After a permanent switch, retry all rejections.
             let parked = state.lane.requeue_rejected(|cause| match cause {
-                Parked::Refused(TOPIC_NOT_EXIST) => true,
+                Parked::Refused(TOPIC_NOT_EXIST | NOT_LEADER_FOR_QUEUE) => true,
                 cause => permanent && cause != Parked::Unreadable,
             });
             let parked = i64::try_from(parked).unwrap_or(i64::MAX);
@@ -429,6 +437,9 @@ fn warn_if_unwritable(state: &LaneState, log: &LogLimiter, now: Duration) {
 }
 
 fn log_move(state: &LaneState, log: &LogLimiter, now: Duration) {
+    if state.routing.is_static {
+        return;
+    }
     let (kind, to, description) = match &state.routing.target {
         Some(target) => ("failover", target.broker.as_str(), "another broker"),
         None => ("home", state.key.broker_name(), "the original broker"),

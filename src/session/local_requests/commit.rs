@@ -387,7 +387,8 @@ impl HoldAttempt<'_> {
                 .and_then(|earlier_ms| committed_message(half, earlier_ms, &policy)),
             message => message,
         };
-        let Some(message) = message else { return Ok(None) };
+        let Some(mut message) = message else { return Ok(None) };
+        admission.restore_logical_queue(&mut message.send).await;
         // Another proxy that gets a check-back would not find an unjournaled message.
         if let Some(journal) = &self.parts.journal
             && open_since.is_none_or(|since| since.elapsed() < JOURNAL_TIMEOUT)

@@ -298,6 +298,25 @@ async fn rejects_an_unknown_queue_until_it_exists() {
 }
 
 #[tokio::test]
+async fn holds_messages_for_all_logical_queues_of_a_static_topic() {
+    let (clock, broker) = (TestClock::new(), ScriptedPeer::broker().await);
+    let routes = Routes::single(&broker.address());
+    let route = routes.static_route_body(&["broker-b", "broker-a"].repeat(4));
+    let namesrv = ScriptedPeer::name_server(&route, &routes.cluster_body()).await;
+    let mut proxy = Proxy::start(namesrv.address(), clock.clone()).await;
+    proxy.ready().await;
+    let mut client = proxy.client().await;
+    let to = |queue| send_v2("T", queue, "DELAY\u{1}2", "x".to_owned());
+    hold_all(&mut client, [1, 3, 5, 7].map(to).into()).await;
+    assert_eq!(client.call(to(8), 9).await.header.code, 1);
+    clock.advance(5_000);
+    proxy.delivered(4).await;
+    let queues = BTreeSet::from_iter(broker.requests_of(310).iter().map(|seen| seen.ext("e")));
+    assert_eq!(Vec::from_iter(queues), ["1", "3", "5", "7"]);
+    proxy.stop().await;
+}
+
+#[tokio::test]
 async fn deleted_topic_stays_deleted_and_its_messages_are_parked() {
     let (clock, fake) = (TestClock::new(), FakeCluster::start().await);
     let dir = Arc::new(tempfile::tempdir().unwrap());

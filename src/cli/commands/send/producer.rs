@@ -29,7 +29,7 @@ use crate::net::tls::UpstreamConnector;
 use crate::remoting::code::response;
 use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
-use crate::remoting::route::{BrokerId, broker_addresses, queues};
+use crate::remoting::route::{BrokerId, QueueMapping, broker_addresses, queues};
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
 use crate::timers::NOTHING_STORED;
@@ -263,7 +263,13 @@ impl Producer {
             bail!(Unsupported(format!("no route for topic {topic}: {}", route.remark())));
         }
         let (addresses, all) = (broker_addresses(&route.body)?, queues(&route.body)?);
-        let writable = all.iter().filter(|queues| queues.is_writable()).filter_map(|queues| {
+        let mapping = QueueMapping::read(&route.body)?;
+        // A static topic accepts each of its logical queues at one broker.
+        let logical = all.iter().find_map(|it| mapping.queue_count(&it.broker));
+        let logical = logical.and_then(|count| send.queue_id().max(0).checked_rem(count));
+        let leads = |broker: &str| logical.is_none_or(|it| mapping.leader(it) == Some(broker));
+        let writable = all.iter().filter(|it| it.is_writable() && leads(&it.broker));
+        let writable = writable.filter_map(|queues| {
             let is_master = |broker: &BrokerId| broker.id == 0 && broker.name == queues.broker;
             Some((queues, addresses.iter().find(|(broker, _)| is_master(broker))?.1))
         });
@@ -276,12 +282,13 @@ impl Producer {
         let (queues, address) = best.with_context(|| {
             Unsupported(format!("topic {topic} has no writable broker; run `status` for the cause"))
         })?;
-        let has_queue = send.queue_id() < queues.write_queues;
+        let queue = logical.unwrap_or(send.queue_id() % queues.write_queues);
+        let is_kept = queue == send.queue_id() || send.queue_id() < 0;
         Ok(SendDestination {
             broker: queues.broker.clone(),
             address: address.clone(),
-            queue: if has_queue { send.queue_id() } else { send.queue_id() % queues.write_queues },
-            is_substitute: !has_queue || is_other(&queues.broker),
+            queue: if is_kept && logical.is_none() { send.queue_id() } else { queue },
+            is_substitute: !is_kept || logical.is_none() && is_other(&queues.broker),
         })
     }
 }
