@@ -184,6 +184,10 @@ impl StatusService {
         // Ignore a broker that has left the cluster, unless no broker remains.
         closed.retain(|name| masters.is_empty() || masters.contains_key(name));
         let mut status = diagnosis::status(&topics, overview, self.timers.now_ms());
+        if !self.timers.store.can_advance() {
+            // Series wait for the disk, so removing a rate limit would not help.
+            status.causes.retain(|it| it.kind != CauseKind::RateLimited);
+        }
         if !self.cluster.bound().borrow().is_foreign() {
             let overrides = self.overrides.current();
             let clusters = self.cluster.master_clusters();

@@ -111,6 +111,9 @@ pub(crate) struct PeerState {
     /// With `--standbys`: the admin addresses of its reachable peers, by store id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) peers: BTreeMap<String, String>,
+    /// While a peer cannot serve: the hashes of the queues that it could take over, by journal.
+    #[serde(default, rename = "canTakeOver", skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) can_take_over: BTreeMap<String, BTreeSet<u64>>,
 }
 
 impl PeerState {

@@ -60,7 +60,10 @@ pub(super) async fn run(
 
 fn own_state(status: &StatusService, endpoints: &Endpoints) -> PeerState {
     let port = |(BrokerId { cluster, name, id }, port)| BrokerPort { cluster, name, id, port };
+    let is_needed = status.peers.states().responses.iter().any(|it| !it.serving);
+    let journal = status.journal.as_ref().filter(|_| is_needed);
     PeerState {
+        can_take_over: journal.map(|it| it.queues_to_take_over()).unwrap_or_default(),
         store: status.peers.store.clone(),
         serving: status.can_serve(),
         lacks_name_server: status.lacks_name_server(),

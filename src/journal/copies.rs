@@ -73,6 +73,9 @@ pub(super) struct Copies {
     table: Box<dyn Table>,
     messages: AtomicU64,
     tombstones: AtomicU64,
+    /// The number and the total size of the holds that this process has applied.
+    applied_holds: AtomicU64,
+    applied_bytes: AtomicU64,
     /// The highest id so far in each range. A new message exceeds it, and so needs no lookup.
     highest_ids: Mutex<BTreeMap<u64, u64>>,
     /// The copies reflect all entries up to this position.
@@ -86,6 +89,8 @@ impl Copies {
             table,
             messages: AtomicU64::default(),
             tombstones: AtomicU64::default(),
+            applied_holds: AtomicU64::default(),
+            applied_bytes: AtomicU64::default(),
             highest_ids: Mutex::default(),
             position: Mutex::default(),
         }
@@ -122,6 +127,12 @@ impl Copies {
     /// The number of pending messages.
     pub(super) fn len(&self) -> u64 {
         self.messages.load(Ordering::Relaxed)
+    }
+
+    /// The size of the pending messages, estimated from the average so far.
+    pub(super) fn estimated_bytes(&self) -> u64 {
+        let holds = self.applied_holds.load(Ordering::Relaxed).max(1);
+        self.len().saturating_mul(self.applied_bytes.load(Ordering::Relaxed) / holds)
     }
 
     /// Without `update`, a later process cannot reuse the copies. Only one thread may call this at
@@ -162,6 +173,8 @@ impl Copies {
             update_index(&mut batch, key, previous.as_ref(), entry.as_ref());
             if let Some(entry) = &entry {
                 batch.put(&message_key((entry.due_ms, key)), encoded);
+                self.applied_holds.fetch_add(1, Ordering::Relaxed);
+                self.applied_bytes.fetch_add(encoded.len() as u64, Ordering::Relaxed);
             }
             written.insert(key, entry);
             if let Record::Tombstone(_, tombstone) = record

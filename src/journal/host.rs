@@ -68,6 +68,8 @@ pub(super) trait JournalStore: Send + Sync {
     /// Whether the store rejects all writes until a restart.
     fn has_failed(&self) -> bool;
     fn rejection(&self) -> Option<HoldError>;
+    fn can_advance(&self) -> bool;
+    fn has_room_for(&self, bytes: u64) -> bool;
     fn recovered_end(&self) -> Option<Lsn>;
     fn wait_ready(&self, deadline: Instant) -> LookupFuture<'_, ()>;
     fn sync(&self) -> StoreFuture<'_, ()>;

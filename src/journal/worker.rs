@@ -11,6 +11,7 @@
 mod append;
 mod context;
 mod cursor;
+mod full_disk;
 mod link;
 mod missed_changes;
 mod read;
@@ -82,7 +83,9 @@ impl Worker {
     ) -> Self {
         let metrics = journal.parts.metrics.journal.of(&queue.journal, &queue.broker);
         let rng = Mutex::new((journal.host.new_rng)());
-        let ctx = Arc::new(QueueContext { journal, queue, queues, metrics, rng });
+        let full_disk_releases = Mutex::default();
+        let ctx =
+            Arc::new(QueueContext { journal, queue, queues, metrics, full_disk_releases, rng });
         let last = state.as_ref().map(|state| state.last.clone());
         let view = QueueView::at(last.as_ref().map_or(0, |it| it.offset + 1), last, since_boot());
         let missed = MissedChanges::new(&ctx, state.is_some(), log_end);

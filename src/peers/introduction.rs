@@ -82,6 +82,19 @@ impl Peers {
         self.states.load().responses.iter().any(|it| it.serving)
     }
 
+    /// Whether a peer could take this queue over a moment ago.
+    pub(crate) fn has_ready_standby(&self, journal: &str, queue: u64) -> bool {
+        let lists =
+            |it: &PeerState| it.can_take_over.get(journal).is_some_and(|all| all.contains(&queue));
+        self.states.load().responses.iter().any(lists)
+    }
+
+    /// Stands in for a poll of the peers.
+    #[cfg(test)]
+    pub(crate) fn set_states(&self, responses: Vec<PeerState>) {
+        self.states.store(Arc::new(PeerStates { responses, ..PeerStates::default() }));
+    }
+
     /// Whether a peer advertises the same address, so that a load balancer must be in front of both.
     pub(crate) fn shares_address(&self) -> bool {
         let Some(own) = self.own_state.load_full() else { return false };

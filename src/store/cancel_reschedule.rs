@@ -129,6 +129,11 @@ impl Store {
         !self.shared.space.blocks_advances() && self.poisoned().is_none()
     }
 
+    /// Whether the disk accepts holds, and would still do so after this many more bytes.
+    pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
+        self.shared.space.has_room_for(bytes)
+    }
+
     /// Cancels a message that was already looked up. The request is queued when this returns.
     /// [`Changed::TooLate`] also stands for a cancel that [`Store::is_unconfirmed`].
     /// `replacement` is set if a later message with the same name takes its place.

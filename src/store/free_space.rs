@@ -2,7 +2,6 @@
 //! accepted messages to slot files and to record their completion.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -26,8 +25,8 @@ pub(super) struct FreeSpace {
     min_free: u64,
     gauge: Gauge,
     last: Mutex<LastCheck>,
-    /// An advance has failed, and no segment could be allocated since.
-    blocks_advances: AtomicBool,
+    /// Why an advance or a completion has failed, if no segment could be allocated since.
+    exhaustion: Mutex<Option<HoldError>>,
 }
 
 #[derive(Default)]
@@ -40,7 +39,7 @@ struct LastCheck {
 impl FreeSpace {
     /// `min_free` is the threshold in bytes; 0 disables it.
     pub(super) fn new(disk: Disk, dir: PathBuf, min_free: u64, gauge: Gauge) -> Self {
-        Self { disk, dir, min_free, gauge, last: Mutex::default(), blocks_advances: false.into() }
+        Self { disk, dir, min_free, gauge, last: Mutex::default(), exhaustion: Mutex::default() }
     }
 
     /// Checks the free space, unless it was checked recently. `now` is monotonic time.
@@ -63,22 +62,31 @@ impl FreeSpace {
             Err(err) => {
                 tracing::warn!(dir = %self.dir.display(), %err, "cannot determine free disk space");
                 last.low = false;
+                last.free = u64::MAX;
             }
         }
     }
 
     pub(super) fn blocks_advances(&self) -> bool {
-        self.blocks_advances.load(Ordering::Acquire)
+        self.exhaustion.lock().is_some()
     }
 
-    pub(super) fn set_blocks_advances(&self, is_blocked: bool) {
-        self.blocks_advances.store(is_blocked, Ordering::Release);
+    pub(super) fn set_exhaustion(&self, cause: Option<HoldError>) {
+        *self.exhaustion.lock() = cause;
     }
 
-    /// Returns the rejection for a new hold if free space is low.
+    /// Whether holds are accepted, and `bytes` more would stay above the threshold.
+    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+        let last = self.last.lock();
+        let fits = bytes == 0 || last.free >= self.min_free.saturating_add(bytes);
+        fits && !last.low && !self.blocks_advances()
+    }
+
+    /// Returns the rejection for a new hold if free space is low or exhausted.
     pub(super) fn rejection(&self) -> Option<HoldError> {
         let last = self.last.lock();
-        last.low.then_some(HoldError::LowSpace { free: last.free, min_free: self.min_free })
+        let low = HoldError::LowSpace { free: last.free, min_free: self.min_free };
+        last.low.then_some(low).or_else(|| self.exhaustion.lock().clone())
     }
 }
 
@@ -118,6 +126,17 @@ mod tests {
         fake.0.store(min_free + (64 << 20), Ordering::Relaxed);
         space.check(CHECK_INTERVAL);
         assert_eq!(space.rejection(), None);
+    }
+
+    #[test]
+    fn has_room_only_above_the_threshold_and_while_segments_can_be_allocated() {
+        let fake = Arc::new(FakeFreeSpace(AtomicU64::new(2_000)));
+        let space = FreeSpace::new(Disk::new(fake), "/".into(), 1_600, Gauge::default());
+        space.check(Duration::ZERO);
+        assert_eq!([400, 401].map(|bytes| space.has_room_for(bytes)), [true, false]);
+        let full = Some(HoldError::NoSpace("disk full".to_owned()));
+        space.set_exhaustion(full.clone());
+        assert_eq!((space.has_room_for(0), space.rejection()), (false, full));
     }
 
     #[test]

@@ -57,6 +57,8 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
             JournalUnavailable,
             TopicNotWritable,
             MessagesRejected,
+            StoreFailed,
+            DiskFull,
             DiskSlow,
             OverridesNotWritable,
         ],

@@ -71,6 +71,8 @@ impl Copies {
             table,
             messages: checkpoint.messages.into(),
             tombstones: checkpoint.tombstones.into(),
+            applied_holds: 0.into(),
+            applied_bytes: 0.into(),
             highest_ids: Mutex::new(checkpoint.highest_ids),
             position: Mutex::new(OwnerPosition::if_backfilled(&checkpoint.position.last.header)),
         });

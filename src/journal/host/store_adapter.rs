@@ -27,6 +27,14 @@ impl JournalStore for StoreAdapter {
         self.0.rejection()
     }
 
+    fn can_advance(&self) -> bool {
+        self.0.can_advance()
+    }
+
+    fn has_room_for(&self, bytes: u64) -> bool {
+        self.0.has_room_for(bytes)
+    }
+
     fn recovered_end(&self) -> Option<Lsn> {
         self.0.recovered_end()
     }

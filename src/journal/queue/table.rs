@@ -76,6 +76,12 @@ impl Queues {
         queues
     }
 
+    /// About how much the store would grow if it loaded all copies of this journal.
+    pub(in crate::journal) fn copied_bytes(&self, journal: &str) -> u64 {
+        let bytes = |queue: &Arc<Queue>| Some(queue.state().copies.as_ref()?.estimated_bytes());
+        self.of_journal(journal).iter().filter_map(bytes).sum()
+    }
+
     /// Unlike [`Self::of_journal`], it neither copies nor sorts. `condition` must not use the table.
     pub(in crate::journal) fn any_in_journal(
         &self,

@@ -1,11 +1,14 @@
 //! Decides how a send is handled while this proxy has no lease on its queue.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::api::peers::{Encryption, PeerStates};
 use crate::clock::since_boot;
 use crate::journal::Journal;
 use crate::journal::queue::Queue;
 use crate::journal::queue::state::{Mode, QueueState};
 use crate::net::fence::Fence;
+use crate::shutdown::Stage;
 
 /// A send arrived after all of this proxy's leases had expired, or after a takeover of its queue. A
 /// standby may be confirming changes, and the journal would not show whether they came before or
@@ -47,6 +50,24 @@ impl Journal {
         }
         let is_writable = queue.outbox.lock().is_writable();
         if is_cut_off && !is_writable { Err(CutOff) } else { Ok(()) }
+    }
+
+    /// The hashes of the peers' queues that this proxy would claim after a release, and has room
+    /// for, by journal.
+    pub(crate) fn queues_to_take_over(&self) -> BTreeMap<String, BTreeSet<u64>> {
+        let mut all = BTreeMap::<String, BTreeSet<u64>>::new();
+        let store = self.context.store();
+        if self.context.parts.stopping.stage() != Stage::Running || store.rejection().is_some() {
+            return all;
+        }
+        for queue in self.queues.all().iter().filter(|it| !it.is_own()) {
+            let state = queue.state();
+            if state.is_following() && state.has_caught_up() && !state.lacks_copies() {
+                all.entry(queue.journal.clone()).or_default().insert(queue.hash());
+            }
+        }
+        all.retain(|journal, _| store.has_room_for(self.queues.copied_bytes(journal)));
+        all
     }
 
     /// Whether this proxy should leave its clients to a peer that can serve them.

@@ -21,7 +21,15 @@ pub(super) struct QueueContext {
     pub(super) queue: Arc<Queue>,
     pub(super) queues: Arc<Queues>,
     pub(super) metrics: QueueMetrics,
+    pub(super) full_disk_releases: Mutex<FullDiskReleases>,
     pub(super) rng: Mutex<StdRng>,
+}
+
+/// The releases of the queue for lack of space; see `full_disk.rs`.
+#[derive(Default)]
+pub(super) struct FullDiskReleases {
+    pub(super) count: u64,
+    pub(super) next_at: Duration,
 }
 
 impl QueueContext {

@@ -318,15 +318,21 @@ impl Standby {
     }
 
     /// Why this proxy must not request a handback: the owner's store may be the only complete copy,
-    /// and a handback would remove it.
+    /// and a handback would remove it. Or this disk is too full.
     async fn explain_no_handback(
         &self,
         link: &Link,
         view: &QueueView,
     ) -> anyhow::Result<Option<String>> {
         let Some(header) = view.header() else { return Ok(None) };
-        let (min, _) = link.connection.bounds().await?;
         let owner = &header.writer;
+        if !link.ctx.has_room_for_handback() {
+            return Ok(Some(format!(
+                "{owner} keeps the journal until this disk has room for its messages; enlarge the \
+                 volume or delete other data"
+            )));
+        }
+        let (min, _) = link.connection.bounds().await?;
         if self.is_complete() && header.base.offset >= min {
             return Ok(None);
         }

@@ -44,7 +44,8 @@ impl Writer {
             let cancels: Vec<_> = entries.iter().filter_map(|entry| entry.cancel).collect();
             let Some(lsn) = self.log.add_complete(&dues, &cancels) else {
                 self.commit(Vec::new())?;
-                if self.rotate(Timerlog::rotate_for_control)?.is_some() {
+                if let Some(full) = self.rotate(Timerlog::rotate_for_control)? {
+                    self.ctx.space.set_exhaustion(Some(full));
                     return Ok(());
                 }
                 continue;

@@ -20,7 +20,7 @@ impl Writer {
     pub(super) fn reschedule(&mut self, requests: Vec<QueuedReschedule>) -> io::Result<()> {
         if self.ctx.space.blocks_advances() {
             let rejection = reject_if_temporary(self.log.ensure_next_segment())?;
-            self.ctx.space.set_blocks_advances(rejection.is_some());
+            self.ctx.space.set_exhaustion(rejection);
         }
         let mut added = Vec::new();
         for mut request in requests {
@@ -30,7 +30,7 @@ impl Writer {
                 Ok(lsn) => added.push((request, level, lsn)),
                 Err(full) => {
                     if request.is_advance {
-                        self.ctx.space.set_blocks_advances(true);
+                        self.ctx.space.set_exhaustion(Some(full.clone()));
                     }
                     self.restore_schedule(request.due);
                     (request.on_durable)(Err(full));

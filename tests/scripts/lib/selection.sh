@@ -113,6 +113,7 @@ readonly EXTENDED_COMBINATION=(
     readiness::an_upgraded_standby
     # They combine several events, each of which has a shorter test in the same module.
     availability::a_standby_claims_at_once_during_the_backfill
+    takeover::series_go_on_at_the_standby_without_a_reserve
     broken_brokers::a_restart_during_an_outage_affects_only
     broken_brokers::an_outage_during_a_takeover_affects_only
     evacuation::bulk_cancel_during_an_evacuation

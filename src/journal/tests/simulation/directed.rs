@@ -3,6 +3,7 @@
 mod copied_directories;
 mod expired_queue;
 mod first_backfill;
+mod full_disk;
 mod handback;
 mod long_stop;
 mod lost_entries;

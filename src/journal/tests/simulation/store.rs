@@ -237,6 +237,14 @@ impl JournalStore for MemoryStore {
         self.disk.is_full().then_some(HoldError::LowSpace { free: 0, min_free: 1 })
     }
 
+    fn can_advance(&self) -> bool {
+        !self.disk.is_full()
+    }
+
+    fn has_room_for(&self, _: u64) -> bool {
+        !self.disk.is_full()
+    }
+
     fn recovered_end(&self) -> Option<Lsn> {
         Some(self.recovered_end)
     }

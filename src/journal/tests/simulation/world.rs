@@ -17,6 +17,7 @@ use super::older_release::OlderRelease;
 use super::process::{JOURNALS, Process};
 use super::renames::{master_id, new_name_of};
 use crate::api::journal::{Replication, Role};
+use crate::api::peers::PeerState;
 use crate::clock::{Clock, EpochMs, ManualClock, simulate_boot};
 use crate::journal::host::Deferral;
 use crate::journal::queue::Queue;
@@ -274,6 +275,27 @@ impl World {
         self.check_readiness();
         if now.as_millis().is_multiple_of(5 * TICK.as_millis()) {
             self.check_leases();
+        }
+        if now.as_millis().is_multiple_of(50 * TICK.as_millis()) {
+            self.poll_peers();
+        }
+    }
+
+    /// Tells each process which queues the responding ones could take over.
+    fn poll_peers(&self) {
+        let now = self.now();
+        let serving = || {
+            let running = self.machines.iter().filter_map(|it| it.process.as_ref());
+            running.filter(move |it| it.is_serving(now)).enumerate()
+        };
+        let state_of = |process: &Process| PeerState {
+            can_take_over: process.enter(|app| app.journal.queues_to_take_over()),
+            ..PeerState::default()
+        };
+        for (index, process) in serving() {
+            let others = serving().filter(|(other, _)| *other != index);
+            let states = others.map(|(_, it)| state_of(it)).collect();
+            process.app.journal.context.parts.peers.set_states(states);
         }
     }
 

@@ -167,6 +167,7 @@ impl Handback {
         let context = Arc::clone(&link.ctx.journal);
         let store = context.store();
         store.rejection().map_or(Ok(()), Err)?;
+        ensure!(link.ctx.has_room_for_handback(), "the disk has too little room");
         store.check_none_set_aside()?;
         store.wait_ready(Instant::now() + KEY_INDEX_TIMEOUT).await?;
         missed.begin(link, tenure.last_own_entry(view), self.own.coverage.end).await?;

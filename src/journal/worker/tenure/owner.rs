@@ -323,6 +323,14 @@ impl Session {
             let Queue { journal, broker, .. } = &*link.ctx.queue;
             tracing::info!(journal, broker, "handing the journal back");
             EntryKind::Release
+        } else if tenure.may_hand_back()
+            && is_replayable(&link.ctx, header)
+            && !header.lacks_messages_of(&link.ctx.queue.journal)
+            && link.ctx.begin_full_disk_release()
+        {
+            let Queue { journal, broker, .. } = &*link.ctx.queue;
+            tracing::warn!(journal, broker, "the disk is full; releasing the journal to a standby");
+            EntryKind::Release
         } else {
             return;
         };

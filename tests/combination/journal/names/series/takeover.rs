@@ -1,11 +1,18 @@
 //! Series in a journal. These tests run in real time.
 
+use std::fs;
+use std::io::Write;
+
+use test_support::tmpfs::Tmpfs;
+
 use super::{await_condition, due_of, series};
 use crate::child_guard::now_ms;
-use crate::journal::names::sender::named;
+use crate::journal::names::sender::{DUE, named, unnamed};
 use crate::journal::names::{NAME, Test};
 use crate::journal::{A, B, TOPIC};
+use crate::proxy::create_store;
 use crate::scenario::{Fault, Kind, Setup};
+use crate::wire::Record;
 use crate::wire::request::ALL_SENDS;
 use crate::wire::response::{NOT_CANCELLED, OK};
 
@@ -43,6 +50,59 @@ fn an_advance_that_the_journal_has_missed_causes_no_reload() {
     await_condition("one series", || [A, B].map(|at| test.metric(at, "store_pending")) == [1, 0]);
     let log = test.group.process(A).log();
     assert!(!log.contains("removed the messages that it covers"), "{log}");
+}
+
+#[test]
+fn series_go_on_at_the_standby_while_a_disk_is_full() {
+    fill_the_disk_of_a_pair("1MiB");
+}
+
+#[test]
+fn series_go_on_at_the_standby_without_a_reserve() {
+    fill_the_disk_of_a_pair("0B");
+}
+
+fn fill_the_disk_of_a_pair(min_free: &str) {
+    /// Their advances need more than the spare segments.
+    const SERIES: usize = 16;
+    let mut test = Test::with_timed_journals(Setup::default());
+    test.group.members[A].settings.min_free = min_free.to_owned();
+    let dir = test.group.data_dir(A);
+    create_store(&dir, 99);
+    let format = fs::read(dir.join("FORMAT")).unwrap();
+    let _tmpfs = Tmpfs::mount(&dir, 96);
+    fs::write(dir.join("FORMAT"), format).unwrap();
+    test.group.start_pair();
+    let single_id = test.accept(A, &unnamed(240_000)).get("msgId").to_owned();
+    let due_ms = now_ms() + 4_000;
+    for name in (1..SERIES).map(|it| it.to_string()).chain([NAME.to_owned()]) {
+        let mut message = Record { body: vec![b'x'; 60 << 10].into(), ..series(&name, "2s") };
+        message.set(DUE, due_ms);
+        test.accept(A, &message);
+        // It keeps the segment from being reused.
+        test.accept(A, &unnamed(240_000));
+    }
+    let mut filler = fs::File::create(dir.join("filler")).unwrap();
+    // Like another program, it also takes the space that the proxy frees.
+    await_condition("the release", || {
+        while filler.write_all(&[1; 64 << 10]).is_ok() {}
+        test.group.logs().contains("releasing the journal to a standby")
+    });
+    test.group.await_owner(B, A);
+    await_occurrence(&test);
+    let response = test.sender.send(B, Kind::Single, &[named("1", "cancel", 0)]);
+    assert!([OK, NOT_CANCELLED].contains(&response.code), "{response:?}");
+    // Without room for copies it stops reading its queue, so it closes its connections once.
+    await_condition("the fence", || test.group.process(A).log().contains("may have taken over"));
+    let response = test.group.api(A, "DELETE", &format!("timers/{single_id}"), "");
+    assert_eq!(response.status, 200, "{response:?}");
+
+    filler.set_len(0).unwrap();
+    test.group.await_recovery();
+    await_occurrence(&test);
+    await_condition("the handback", || test.metric(B, "store_pending") == 0);
+    assert_eq!(test.list_series(A).len(), SERIES - 1);
+    assert_eq!(test.group.logs().matches("releasing the journal to a standby").count(), 1);
 }
 
 #[test]
