@@ -103,11 +103,14 @@ impl JournalSettings {
             "the journal cannot be combined with --failover-after, because the right to deliver a \
              message comes from its own broker. Remove that flag and use `redirect --force` if a \
              broker is lost"
-        } else if settings.adopt_store {
-            "the journal cannot be combined with --adopt-store. In the same cluster, keep this \
-             directory and start on an empty --data-dir to recover the journaled messages. To move, \
-             run `journal --retire NAME` in the old cluster and adopt the directory without a \
-             journal. Remove --adopt-store"
+        } else if settings.adopt_store
+            && !(settings.peers.is_empty() && self.standby_for.is_empty())
+        {
+            "in a group, the journal cannot be combined with --adopt-store, because a standby could \
+             deliver the messages in the old cluster too. In the same cluster, keep this directory \
+             and start on an empty --data-dir to recover the journaled messages. To move, run \
+             `journal --retire NAME` in the old cluster and adopt the directory without a journal. \
+             Remove --adopt-store"
         } else if lacks_account && !self.is_explicit {
             "with --acl, the journal requires an account, which signs and encrypts its entries. Set \
              --access-key and --secret-key-file"

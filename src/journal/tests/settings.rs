@@ -12,7 +12,7 @@ const CONFLICTS: [(Change, &str); 6] = [
     (|it| it.flush = Flush::Async, "requires --flush sync"),
     (|it| it.failover_after = "30s".parse().unwrap(), "with --failover-after"),
     (|it| it.failover_after = "orders=30s".parse().unwrap(), "with --failover-after"),
-    (|it| it.adopt_store = true, "with --adopt-store"),
+    (|it| (it.adopt_store, it.peers) = (true, vec!["peer:9878".to_owned()]), "with --adopt-store"),
 ];
 
 fn check(is_enabled: bool, change: Change) -> Result<(), String> {

@@ -3,10 +3,13 @@
 use test_support::command::Output;
 
 use super::Test;
+use crate::backend::Backend;
 use crate::journal::producer::By;
-use crate::journal::{A, B, Side};
+use crate::journal::{A, B, Side, TOPIC};
+use crate::model::Model;
 use crate::process::{ProxyProcess, Settings};
 use crate::runner::TIMEOUT;
+use crate::scenario::Setup;
 
 const USAGE_ERROR: Option<i32> = Some(64);
 
@@ -69,6 +72,27 @@ fn the_directory_keeps_its_journal_under_another_host_name_and_in_observe_mode()
     test.start_as(A, &name);
 
     assert!(test.group.logs().contains(&format!("set --name {name}")));
+    test.deliver(A, held);
+    test.finish();
+}
+
+#[test]
+fn an_adopted_directory_journals_its_messages_in_the_new_cluster() {
+    let mut test = Test::with_default_journals();
+    let name = test.default_name(A);
+    test.start_as(A, &name);
+    let held = test.hold();
+    test.group.stop(A);
+
+    test.broker = Model::start(Setup::default());
+    test.broker.create_topic(TOPIC);
+    test.settings(A).upstream = test.broker.namesrv_address();
+    test.settings(A).set_flag("--adopt-store", "true");
+    test.start_as(A, &name);
+    test.group.lose(A);
+    test.settings(A).remove_flag("--adopt-store");
+    test.start_as(A, &name);
+
     test.deliver(A, held);
     test.finish();
 }

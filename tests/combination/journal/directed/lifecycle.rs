@@ -242,9 +242,6 @@ fn a_journaled_directory_with_a_damaged_state_file_is_replaced_by_an_empty_one()
     test.group.start(A);
     test.await_status(A, "start once with --adopt-store");
     test.group.stop(A);
-    test.group.flags(A).push("--adopt-store".into());
-    assert!(startup_error(&test).contains("start on an empty --data-dir"));
-    test.group.flags(A).pop();
     test.replace_machine();
     test.finish();
 }
