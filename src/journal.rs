@@ -24,7 +24,7 @@ mod supervisor;
 mod worker;
 
 pub(crate) use self::broker::connection::{create_topic_command, topic_of};
-pub(crate) use self::broker::facts::{BrokerFacts, master_config};
+pub(crate) use self::broker::facts::{BrokerFacts, lacks_replicas, master_config};
 pub(crate) use self::context::JournalParts;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::format::fuzz;

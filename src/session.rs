@@ -201,8 +201,7 @@ impl SessionShared {
     }
 
     fn count_accepted(&self, outcomes: &[Outcome]) {
-        let is_stored =
-            |it: &&Outcome| matches!(it, Outcome::Held(_) | Outcome::Unreplicated { .. });
+        let is_stored = |it: &&Outcome| matches!(it, Outcome::Held(_) | Outcome::Unjournaled(_));
         let stored = outcomes.iter().filter(is_stored).count();
         self.parts.metrics.intercept_accepted.inc_by(stored as u64);
     }

@@ -110,7 +110,7 @@ pub use self::query::{Found, LookupError};
 pub use self::recovery::Recovery;
 pub(crate) use self::replication::{
     CancelFallback, ChangeConfirmation, HistorySearch, PageCheck, Replicated, ReplicatedCallback,
-    Replicator, StoredRecord, UnreplicatedCancels,
+    Replicator, StoredRecord,
 };
 pub(crate) use self::topic_counts::{DueHistogram, TopicCount, TopicCounter};
 pub(crate) use self::totals::BrokerTotals;

@@ -55,7 +55,7 @@ pub(crate) use self::search::{PreviewPin, Progress, SearchMatches};
 pub(crate) use self::select::{check_count, is_truncated};
 pub(crate) use self::selection::{RecordCriteria, Selection};
 pub(crate) use self::selector::Selector;
-pub(crate) use self::target::{SearchScope, Target};
+pub(crate) use self::target::Target;
 pub(crate) use self::timer::{Timer, TimerState};
 pub(crate) use self::topic_scope::TopicScope;
 pub(crate) use self::transactions::{TransactionLookup, TransactionSearch};

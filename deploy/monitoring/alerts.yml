@@ -317,13 +317,16 @@ groups:
             Check its load, disk and log, or use `redirect` to deliver to another broker.
           affects: *affects
       - alert: TimerProxyJournalNotReplicated
-        expr: max by (job, cluster, broker, code, severity) (rocketmq_timer_proxy:cause{code="journal-not-replicated"})
+        expr: >-
+          max by (job, cluster, broker, code, severity) (
+            rocketmq_timer_proxy:cause{code=~"journal-not-replicated|journal-slave-down"}
+          )
         for: 5m
         annotations:
           summary: "broker {{ $labels.broker }} does not replicate the journal synchronously"
           description: >-
-            Messages survive the loss of a proxy or of this broker, but not of both. Run it as a
-            SYNC_MASTER with a slave, or with DLedger.
+            Messages survive the loss of a proxy or of this broker, but not of both. Restore its
+            slave, or run it as a SYNC_MASTER with a slave or with DLedger.
           affects: *affects
 
       # === One alert for all proxies ===
@@ -469,13 +472,13 @@ groups:
       - alert: TimerProxyJournalUnprotected
         expr: >-
           max by (job, cluster, code, severity) (
-            rocketmq_timer_proxy:cause{code=~"journal-unprotected|journal-slave-down|journal-entries-expired"}
+            rocketmq_timer_proxy:cause{code=~"journal-unprotected|journal-entries-expired"}
           )
         for: 5m
         annotations:
           summary: "messages lack their replica in the journal ({{ $labels.code }})"
           description: >-
-            Keep the data directory until this ends. Check the broker, its slave and its retention,
+            Keep the data directory until this ends. Check the broker and its retention,
             or the peers for saved files. This is expected for a while after --journal is enabled.
           affects: *affects
       - alert: TimerProxyJournalLoss

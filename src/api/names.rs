@@ -142,7 +142,7 @@ impl WithdrawalCause {
 pub(crate) struct Survivor {
     pub(crate) id: u64,
     pub(crate) stamp: Stamp,
-    /// False while its journal has not replicated it.
+    /// False while its journal lacks it.
     pub(crate) is_protected: bool,
 }
 

@@ -27,8 +27,7 @@ use crate::store::{Hold, HoldError, LaneKey, Outcome, TimerId};
 /// Separates the original's unique key from the count in the unique key of a retry.
 pub(crate) const RETRY_KEY_INFIX: &str = "-retry-";
 
-const UNREPLICATED_REMARK: &str =
-    "the message is on the proxy's disk, but its journal has not replicated it yet";
+const UNJOURNALED_REMARK: &str = "the message is on the proxy's disk, but not in its journal yet";
 
 /// An ext field name that makes a stock broker close the connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -196,9 +195,11 @@ impl PendingResponse {
                     ids.push(*id);
                     unconfirmed = Some((response::FLUSH_DISK_TIMEOUT, why.to_string()));
                 }
-                Outcome::Unreplicated { id, code } => {
+                Outcome::Unjournaled(id) => {
                     ids.push(*id);
-                    unconfirmed.get_or_insert_with(|| (*code, UNREPLICATED_REMARK.to_owned()));
+                    unconfirmed.get_or_insert_with(|| {
+                        (response::SLAVE_NOT_AVAILABLE, UNJOURNALED_REMARK.to_owned())
+                    });
                 }
                 Outcome::Refused(why) => {
                     return self.error_response(response_code(why), &why.to_string());

@@ -237,6 +237,8 @@ pub(super) trait BrokerQueue: Send + Sync {
     /// Returns the response code (0, 10, 11 or 12) and the offset. After an error the entry may
     /// still be stored. `wait`: whether the broker waits for its slave.
     fn append(&self, body: Bytes, wait: bool) -> BrokerFuture<'_, (i32, u64)>;
+    /// Stores a message that waits for the slave and that readers ignore. Returns the response code.
+    fn probe_slave(&self) -> BrokerFuture<'_, i32>;
     /// Reads up to `count` messages. An entry becomes readable shortly after its acknowledgment.
     fn pull(&self, offset: u64, count: u64) -> BrokerFuture<'_, Pulled>;
     /// Returns when the queue has a message at `offset`, or the connection fails. A broker may respond

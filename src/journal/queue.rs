@@ -101,6 +101,8 @@ pub(super) struct Diagnostics {
     pub(super) last_invalid_offset: u64,
     /// Why compaction or the backfill is paused.
     pub(super) rewrite_problem: Option<String>,
+    /// The broker's code for the last message that waited for its slave.
+    pub(super) slave_code: i32,
     pub(super) is_compacting: bool,
     pub(super) compacted_ms: Option<EpochMs>,
 }
@@ -153,7 +155,7 @@ impl Queue {
         self.lane_broker == self.broker
     }
 
-    fn may_lose_entries(&self) -> bool {
+    fn is_asynchronous(&self) -> bool {
         self.state().broker.facts.is_none_or(|facts| facts.replication == Replication::None)
     }
 
@@ -189,14 +191,13 @@ impl Queue {
         appended
     }
 
-    /// Waits up to `wait` until the record at `lsn` is replicated.
+    /// Waits up to `wait` until the record at `lsn` is journaled.
     pub(super) async fn confirm(&self, lsn: u64, wait: Duration) -> Result<(), Unavailable> {
         let (sender, receiver) = oneshot::channel();
         let callback = Box::new(move |confirmation| _ = sender.send(confirmation));
         self.outbox.lock().wait_for(lsn, since_boot() + wait, callback);
         match receiver.await.unwrap_or(Confirmation::Missing) {
-            Confirmation::Replicated => Ok(()),
-            Confirmation::Unreplicated(code) => Err(Unavailable(self.explain_code(code))),
+            Confirmation::Journaled => Ok(()),
             Confirmation::Missing => Err(Unavailable(self.unavailable())),
         }
     }
@@ -205,24 +206,6 @@ impl Queue {
     pub(super) async fn confirm_stored(&self, wait: Duration) -> Result<(), Unavailable> {
         let last = self.outbox.lock().stored_end().saturating_sub(1);
         self.confirm(last, wait).await
-    }
-
-    /// Whether the broker has responded to the last entry with code 10, 11 or 12.
-    pub(super) fn is_slave_behind(&self) -> bool {
-        self.outbox.lock().code() != 0
-    }
-
-    /// Why a change does not get code 0 now.
-    pub(super) fn explain_unreplicated(&self) -> String {
-        let code = self.outbox.lock().code();
-        if code == 0 { self.unavailable() } else { self.explain_code(code) }
-    }
-
-    fn explain_code(&self, code: i32) -> String {
-        format!(
-            "{} has not replicated the journal (code {code}): its slave is down or slow",
-            self.broker
-        )
     }
 
     /// Why a request cannot be decided now.

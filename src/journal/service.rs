@@ -28,7 +28,6 @@ use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::dispatch::permit::PermitSource;
 use crate::peers::Extent;
-use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{CancelRecord, Found, HoldCallback, LaneKey, Lsn, Outcome, Replicated};
 use crate::util::slowdown::RequestTimeout;
 
@@ -98,14 +97,12 @@ impl Journal {
         Box::new(move |outcome| {
             let Outcome::Held(id) = outcome else { return callback(outcome) };
             let deadline = since_boot() + context.settings.wait;
-            let respond = move |confirmation| {
-                let code = match confirmation {
-                    Confirmation::Replicated => return callback(Outcome::Held(id)),
-                    Confirmation::Unreplicated(code) => code,
-                    Confirmation::Missing => SLAVE_NOT_AVAILABLE,
-                };
-                context.parts.metrics.journal.unreplicated_holds.inc();
-                callback(Outcome::Unreplicated { id, code });
+            let respond = move |confirmation| match confirmation {
+                Confirmation::Journaled => callback(Outcome::Held(id)),
+                Confirmation::Missing => {
+                    context.parts.metrics.journal.unreplicated_holds.inc();
+                    callback(Outcome::Unjournaled(id));
+                }
             };
             queue.outbox.lock().wait_for(id.0, deadline, Box::new(respond));
         })
@@ -116,10 +113,10 @@ impl Journal {
         self.queues.of_lane(&lane.broker).confirm(lsn.0, self.context.settings.wait).await
     }
 
-    /// Whether the queue has the record, even if the broker has not replicated it.
+    /// Whether the queue has the record.
     pub(crate) fn has_record(&self, broker: &str, lsn: Lsn) -> bool {
         let confirmation = self.queues.of_lane(broker).outbox.lock().confirmation(lsn.0);
-        confirmation.is_some_and(|it| it != Confirmation::Missing)
+        confirmation == Some(Confirmation::Journaled)
     }
 
     /// Like [`Self::confirm`], but a message that has completed needs no copy.
@@ -134,18 +131,7 @@ impl Journal {
     pub(crate) fn check_replicating(&self, broker: &str) -> Result<(), Unavailable> {
         let queue = self.queues.of_lane(broker);
         let expects_replication = queue.outbox.lock().expects_replication();
-        if expects_replication { Ok(()) } else { Err(Unavailable(queue.explain_unreplicated())) }
-    }
-
-    /// Fails unless new messages for this broker are journaled and replicated at the moment.
-    pub(crate) fn check_importable(&self, broker: &str) -> Result<(), Unavailable> {
-        self.check_writable(broker)?;
-        let queue = self.queues.of_lane(broker);
-        if queue.is_slave_behind() {
-            Err(Unavailable(queue.explain_unreplicated()))
-        } else {
-            Ok(())
-        }
+        if expects_replication { Ok(()) } else { Err(Unavailable(queue.unavailable())) }
     }
 
     /// Fails unless new messages for this broker are journaled at the moment.
@@ -163,7 +149,7 @@ impl Journal {
         if is_blocked { Ok(()) } else { self.check_writable(broker) }
     }
 
-    /// Waits until the messages that have been stored for these brokers are replicated.
+    /// Waits until the messages that have been stored for these brokers are journaled.
     pub(crate) async fn flush(
         &self,
         brokers: impl Iterator<Item = &str>,
@@ -171,7 +157,7 @@ impl Journal {
         let flush = async |broker: &str| {
             let queue = self.queues.of_lane(broker);
             if queue.outbox.lock().is_empty() {
-                return self.check_importable(broker);
+                return self.check_writable(broker);
             }
             queue.confirm_stored(IMPORT_TIMEOUT.get()).await
         };
@@ -194,19 +180,14 @@ impl Journal {
             }
             // For records that go to every queue, one unavailable queue must not fail the request.
             let must_wait = own.iter().any(|it| it.as_cancel().is_some() || it.is_transaction())
-                || (!queue.is_slave_behind() && queue.outbox.lock().is_writable());
+                || queue.outbox.lock().is_writable();
             if must_wait {
                 // This limits what waits in the outbox.
                 self.check_not_recovering(broker)?;
             }
             let result = timeout(IMPORT_TIMEOUT.get(), queue.append(encode_cancels(&own))).await;
-            let is_done = matches!(result, Ok(Ok(Replicated::Done | Replicated::Bypassed)))
-                && !queue.is_slave_behind();
-            if must_wait && !is_done {
-                Err(Unavailable(queue.explain_unreplicated()))
-            } else {
-                Ok(())
-            }
+            let is_done = matches!(result, Ok(Ok(Replicated::Done | Replicated::Bypassed)));
+            if must_wait && !is_done { Err(Unavailable(queue.unavailable())) } else { Ok(()) }
         };
 
         join_all(brokers.iter().map(add)).await.into_iter().collect()

@@ -60,7 +60,7 @@ impl Supervisor {
     ) -> Self {
         for state in &states {
             let queue = queues.get(&state.journal, &state.broker);
-            queue.restore_tenure(&state.last.header, state.unreplicated_from_ms);
+            queue.restore_tenure(&state.last.header);
         }
         let context = Arc::new(context);
         let journal = Arc::new(Journal::new(context, queues));

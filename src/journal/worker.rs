@@ -17,6 +17,7 @@ mod missed_changes;
 mod read;
 mod renamed;
 mod roster;
+mod slave_wait;
 mod standby;
 mod tenure;
 

@@ -29,10 +29,10 @@ metric_table! {
         /// At an owner, the age of the oldest change that is not in the queue. At a standby, how
         /// long ago the queue ended at the position that it has reached.
         lag_seconds: Family<QueueLabels, Seconds>,
-        /// Pending messages that the queue lacks, or that the broker has not confirmed with code 0.
+        /// Pending messages that the queue lacks.
         /// Counted every 1 to 60 s.
         unprotected: Family<QueueLabels, Gauge>,
-        /// Delayed sends that were stored but not replicated in time. They get code 10, 11 or 12.
+        /// Delayed sends that were stored but not journaled in time. They get code 11.
         pub(crate) unreplicated_holds: Counter,
         /// Pending messages of which this standby has a copy.
         copies: Family<QueueLabels, Gauge>,

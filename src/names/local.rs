@@ -21,7 +21,7 @@ use crate::clock::since_boot;
 use crate::remoting::message_id;
 use crate::store::{Found, KeyQuery, LookupError, Mark, Replacement, unique_key_hash};
 use crate::timers::{
-    CHANGE_TIMEOUT, MAX_BULK_RECORDS, Operation, SearchScope, SendStage, Target, Timer, TimerState,
+    CHANGE_TIMEOUT, MAX_BULK_RECORDS, Operation, SendStage, Target, Timer, TimerState,
     UNSTORED_TIMEOUT, Undecided, check_not_evacuated,
 };
 
@@ -261,7 +261,6 @@ impl NameService {
         actor: &Actor,
         deadline: Instant,
     ) -> NameResult {
-        targets[0].search_scope = SearchScope::Key;
         targets[0].stamps_below = Some(by.stamp);
         let is_replace = withdrawal.cause.has_replacement();
         let mut described = Vec::new();
@@ -294,9 +293,6 @@ impl NameService {
         for timer in &timers {
             let id = || message_id::short(timer.id.0);
             let explain = || format!("{}: {}", id(), timer.state.explanation().unwrap_or_default());
-            if let Some(cause) = &timer.unreplicated {
-                result.undecided = Some(format!("{}: {cause}", id()));
-            }
             match &timer.state {
                 TimerState::Cancelled => completed.extend(timer.record.as_ref().map(|it| it.lsn)),
                 TimerState::Delivered => {}

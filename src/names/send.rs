@@ -23,7 +23,6 @@ use crate::api::names::{
 use crate::clock::{EpochMs, since_boot};
 use crate::intercept::cancel_outcome::CancelOutcome;
 use crate::intercept::name_report::{NameReport, Replaceable};
-use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{Hold, Lsn, Outcome, TimerId};
 use crate::util::slowdown::RequestTimeout;
 
@@ -323,7 +322,7 @@ impl NamePlan {
         let id = TimerId(survivor.id);
         let outcome = match survivor.is_protected {
             true => Outcome::Held(id),
-            false => Outcome::Unreplicated { id, code: SLAVE_NOT_AVAILABLE },
+            false => Outcome::Unjournaled(id),
         };
         let replaces_below = found.unfinished_replace();
         Self { current: Some(Source::Known(outcome)), replaces_below, ..Self::default() }
@@ -497,7 +496,7 @@ impl NameService {
         let records = if has_one_member { records } else { None };
         let withdrawn = self.withdraw(send, steps, found, records, applied).await;
         if let Some(registration) = submission.registration.take()
-            && let [Outcome::Held(id) | Outcome::Unreplicated { id, .. }] = &submission.stored[..]
+            && let [Outcome::Held(id) | Outcome::Unjournaled(id)] = &submission.stored[..]
             && let Err(err) = Box::pin(registration.finish(*id, &found[0], &withdrawn)).await
         {
             applied.undecided = Some(err.to_string());
@@ -627,7 +626,7 @@ impl NameService {
     /// Whether the journal is enabled and a new message has not reached it.
     fn has_unjournaled_hold(&self, broker: &str, stored: &[Outcome]) -> bool {
         stored.iter().any(|outcome| match (outcome, &self.journal) {
-            (Outcome::Unreplicated { id, .. }, Some(it)) => !it.has_record(broker, Lsn(id.0)),
+            (Outcome::Unjournaled(id), Some(it)) => !it.has_record(broker, Lsn(id.0)),
             _ => false,
         })
     }

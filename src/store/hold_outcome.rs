@@ -16,13 +16,8 @@ pub enum Outcome {
         /// The timeout or sync failure.
         why: HoldError,
     },
-    /// The message is synced, but its journal has not replicated it.
-    Unreplicated {
-        /// The id assigned to the message.
-        id: TimerId,
-        /// The response code that says so: 10, 11 or 12.
-        code: i32,
-    },
+    /// The message is synced, but its journal does not have it yet.
+    Unjournaled(TimerId),
     /// The message was rejected and is definitely not stored.
     Refused(HoldError),
 }

@@ -22,7 +22,7 @@ use super::query::scan::Filter;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback};
 use super::removal::REMINDER_RETENTION_MS;
-use super::replication::{ChangeConfirmation, PageCheck, Replicator, UnreplicatedCancels};
+use super::replication::{ChangeConfirmation, PageCheck, Replicator};
 use super::topic_counts::DueHistogram;
 use crate::clock::EpochMs;
 
@@ -40,16 +40,6 @@ impl Store {
         message: &Held,
     ) -> anyhow::Result<Option<ChangeConfirmation>> {
         self.shared.replicator.as_ref().map(|it| it.begin_change(message)).transpose()
-    }
-
-    /// Whether the history has every completion from this time on.
-    pub(crate) fn has_history_since(&self, from_ms: EpochMs) -> bool {
-        self.shared.history.is_complete_since(from_ms)
-    }
-
-    /// Empty without a journal.
-    pub(crate) fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels> {
-        self.shared.replicator.as_ref().map(|it| it.unreplicated_cancels()).unwrap_or_default()
     }
 
     /// See [`super::Replicator::load_matches`]. Each lookup for a user's request starts with it.

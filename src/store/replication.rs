@@ -50,18 +50,6 @@ pub(crate) enum Replicated {
     OwnerChanged(Arc<str>),
 }
 
-/// The cancels in one journal queue that the master broker has stored but may not have replicated.
-/// A broker failover together with a takeover would undo them.
-#[derive(Debug, Clone)]
-pub(crate) struct UnreplicatedCancels {
-    pub(crate) lane_broker: String,
-    /// The earliest of their completion times.
-    pub(crate) from_ms: EpochMs,
-    /// The broker has a forced redirect, so the cancels may never be replicated.
-    pub(crate) is_forced: bool,
-    pub(crate) cause: String,
-}
-
 /// Writes a completion to the store. Must not block.
 pub(crate) type ReplicatedCallback = Box<dyn FnOnce(Replicated) + Send>;
 
@@ -73,7 +61,7 @@ pub(crate) struct CancelFallback {
     pub(crate) names: Option<Vec<u64>>,
 }
 
-/// Resolves once the changes that were stored before its first poll are replicated.
+/// Resolves once the changes that were stored before its first poll are journaled.
 pub(crate) type ChangeConfirmation = BoxFuture<'static, anyhow::Result<()>>;
 
 /// Called after a listing. It receives the page's last due time if the page is full. It marks the
@@ -116,8 +104,6 @@ pub trait Replicator: Send + Sync {
         &self,
         changes: &dyn Fn() -> Vec<KeyChange>,
     ) -> Option<BoxFuture<'static, ()>>;
-
-    fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels>;
 
     /// Whether another proxy has taken over the lane's messages, so that those here are stale.
     fn is_superseded(&self, lane_broker: &str) -> bool;

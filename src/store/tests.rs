@@ -132,7 +132,7 @@ impl StoreFixture {
     /// Holds a message and waits for the result.
     fn hold(&self, hold: Hold) -> Result<TimerId, HoldError> {
         match self.submit(hold) {
-            Outcome::Held(id) | Outcome::Unreplicated { id, .. } => Ok(id),
+            Outcome::Held(id) | Outcome::Unjournaled(id) => Ok(id),
             Outcome::Unconfirmed { why, .. } | Outcome::Refused(why) => Err(why),
         }
     }

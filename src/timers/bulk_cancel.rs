@@ -82,7 +82,7 @@ impl TimerService {
             }
             let is_id = timers.iter().all(|it| it.has_id(target.id));
             target.search_scope =
-                if is_id { SearchScope::of_send(timers) } else { SearchScope::Key };
+                if is_id { SearchScope::of_send(timers) } else { SearchScope::Pending };
         }
         let all = matches.timers.iter_mut().zip(&matches.lines);
         let by_id = all.filter(|(timer, own)| own.iter().any(|at| timer.has_id(targets[*at].id)));

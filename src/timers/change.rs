@@ -104,7 +104,6 @@ impl TimerService {
     ) {
         let id = message_id::short(timer.id.0);
         let outcome = match &timer.state {
-            TimerState::Cancelled if timer.unreplicated.is_some() => Outcome::Undecided,
             TimerState::Cancelled => Outcome::Cancelled,
             TimerState::Rescheduled => Outcome::Rescheduled,
             TimerState::Delivered => Outcome::Delivered,

@@ -1,25 +1,21 @@
 //! Decides whether a change may be confirmed: no matching message can have been missed, and no
 //! cancelled one can return. Every route uses these checks, and has none of its own.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::time::timeout;
 
+use super::TimerService;
 use super::target::{SearchScope, Target};
-use super::timer::{Timer, TimerState};
+use super::timer::Timer;
 use super::undecided::Undecided;
-use super::{MAX_BULK_RECORDS, TimerService};
 use crate::clock::{EpochMs, since_boot};
 use crate::overrides::Overrides;
 use crate::peers::Peers;
 use crate::peers::claims::{SharedTopic, Usage};
-use crate::store::{LaneKey, LookupError, LookupHashes, UnreplicatedCancels};
-use crate::util::slowdown::RequestTimeout;
-
-const HISTORY_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
+use crate::store::{LookupError, LookupHashes};
 
 /// The stages of a send, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,15 +76,6 @@ impl TimerService {
         if !unmatched.is_empty() {
             Box::pin(self.check_history(unmatched)).await;
         }
-        let is_matched = |it: &&mut Target| {
-            it.cause.is_none()
-                && !matches!(it.search_scope, SearchScope::Pending | SearchScope::History)
-        };
-        let unreplicated = self.store.unreplicated_cancels();
-        if !unreplicated.is_empty() {
-            let matched = targets.iter_mut().filter(is_matched).collect();
-            Box::pin(self.check_replicated(matched, &unreplicated)).await;
-        }
     }
 
     /// For a change: a proxy that is not a peer may have matches, or copies of them. `topics` stand
@@ -116,15 +103,6 @@ impl TimerService {
         }
     }
 
-    /// Marks the cancels that only a master broker has. They are final in this store, so only
-    /// their reported outcome changes.
-    pub(super) fn check_after_change(&self, timers: &mut [Timer]) {
-        let all = self.store.unreplicated_cancels();
-        for timer in timers {
-            timer.unreplicated = find_unreplicated(&all, timer).map(Box::new);
-        }
-    }
-
     fn check_store(&self, target: &Target) -> Result<(), Undecided> {
         self.store.check_none_set_aside(match &target.search_scope {
             SearchScope::Copies(due_ms) | SearchScope::Topic(due_ms) => due_ms,
@@ -144,44 +122,6 @@ impl TimerService {
         };
         targets.into_iter().for_each(|it| it.cause = failure.clone().map(Undecided::Lookup));
     }
-
-    /// Searches the history for earlier cancels that may be among `all`.
-    async fn check_replicated(&self, mut targets: Vec<&mut Target>, all: &[UnreplicatedCancels]) {
-        let lacks_history = |it: &UnreplicatedCancels| {
-            // After a takeover, the history includes the tombstones of the former owners.
-            let from_ms = if it.from_ms == EpochMs::MIN { self.now_ms() } else { it.from_ms };
-            !self.store.has_history_since(from_ms)
-        };
-        for target in &mut targets {
-            let is_unsearchable = |cancels: &&UnreplicatedCancels| match target.search_scope {
-                // The history has no index of due times.
-                SearchScope::Topic(_) => true,
-                SearchScope::Key => lacks_history(cancels),
-                _ => false,
-            };
-            target.cause =
-                all.iter().filter(|it| !it.is_forced).find(is_unsearchable).map(cause_of);
-        }
-        targets.retain(|it| it.cause.is_none());
-        let first = all.iter().min_by_key(|it| it.from_ms);
-        let Some(first) = first.filter(|_| !targets.is_empty()) else { return };
-        let query = Target::history_query(targets.iter().map(|it| &**it)).ended_from(first.from_ms);
-        let max_wait = HISTORY_TIMEOUT.get() + Duration::from_micros(100 * targets.len() as u64);
-        let records =
-            match timeout(max_wait, self.store.search_history(query, MAX_BULK_RECORDS)).await {
-                Ok(Ok(it)) if it.gap.is_none() && it.records.len() < MAX_BULK_RECORDS => it.records,
-                _ => return targets.into_iter().for_each(|it| it.cause = Some(cause_of(first))),
-            };
-        let mut by_hash = HashMap::new();
-        for timer in records.into_iter().map(Timer::from) {
-            let Some(cause) = find_unreplicated(all, &timer) else { continue };
-            let hashes = timer.history.iter().flat_map(|it| &it.keys);
-            by_hash.extend(hashes.map(|hash| (*hash, cause.clone())));
-        }
-        for target in targets {
-            target.cause = target.hashes().find_map(|hash| by_hash.get(&hash)).cloned();
-        }
-    }
 }
 
 /// The topics of the selected messages, if a target does not name its own.
@@ -200,26 +140,4 @@ pub(super) fn topics_for_claims(targets: &[Target], selected: &[Timer]) -> BTree
 pub(crate) fn check_not_evacuated(overrides: &Overrides, peers: &Peers) -> Result<(), Undecided> {
     let outside = overrides.name_targets.iter().find(|(store, _)| !peers.is_store_in_group(store));
     outside.map_or(Ok(()), |(_, address)| Err(Undecided::Evacuated(address.clone())))
-}
-
-fn cause_of(cancels: &UnreplicatedCancels) -> Undecided {
-    Undecided::Unreplicated(cancels.cause.clone())
-}
-
-/// `None` unless the timer's cancel may be among `all`.
-fn find_unreplicated(all: &[UnreplicatedCancels], timer: &Timer) -> Option<Undecided> {
-    let may_include = |cancels: &&UnreplicatedCancels| {
-        let has_same_queue = match (&timer.record, timer.details()) {
-            (Some(record), _) => record.held.hold.lane.broker == cancels.lane_broker,
-            (None, Some(details)) if !details.broker.is_empty() => {
-                let broker = String::from_utf8_lossy(&details.broker);
-                LaneKey::split_broker(&broker).0 == LaneKey::split_broker(&cancels.lane_broker).0
-            }
-            (None, _) => true,
-        };
-        timer.state == TimerState::Cancelled
-            && has_same_queue
-            && timer.history.as_ref().is_none_or(|it| it.ending.at_ms >= cancels.from_ms)
-    };
-    all.iter().find(may_include).map(cause_of)
 }

@@ -149,8 +149,7 @@ impl Timer {
         if self.is_cancelled_series(operation) {
             cause = Some("the whole series has ended".to_owned());
         }
-        let unreplicated = self.unreplicated.as_ref().map(ToString::to_string);
-        let parts = [cause, self.state.explanation(), unreplicated];
+        let parts = [cause, self.state.explanation()];
         parts.into_iter().flatten().reduce(|all, it| format!("{all}; {it}"))
     }
 

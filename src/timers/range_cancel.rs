@@ -13,7 +13,6 @@ use super::previews::PreviewedSet;
 use super::resolve::{Operation, with_deadline};
 use super::target::Target;
 use super::timer::{Timer, TimerState};
-use super::undecided::Undecided;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
 use crate::acl::ProxyAccount;
 use crate::api::actor::Actor;
@@ -64,10 +63,7 @@ impl RangeCancel<'_> {
         if timers.is_empty() {
             self.service.check_not_shared(&mut targets, &BTreeSet::new()).await;
             self.service.check_after_lookup(&mut targets).await;
-            // An unreplicated cancel can be of any topic, and must not fail a peer's preview.
-            if !matches!(targets[0].cause, Some(Undecided::Unreplicated(_))) {
-                targets[0].check()?;
-            }
+            targets[0].check()?;
             let results = self.service.results_of(Operation::Cancel(self.actor), &targets[0], []);
             return Ok(Changed::new(MatchedBy::Filter, results));
         }

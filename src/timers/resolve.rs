@@ -147,7 +147,6 @@ impl TimerService {
             sleep(RETRY_INTERVAL).await;
         }
         self.cancel_saved_timers(timers, operation, deadline).await;
-        self.check_after_change(timers);
     }
 
     /// The state of a message that no operation may touch at the moment.

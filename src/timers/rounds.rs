@@ -283,7 +283,7 @@ impl TimerService {
         actor: &Actor,
         timer: &Timer,
     ) -> Option<SearchScope> {
-        let CancelStep::Recall(recall) = step else { return Some(SearchScope::Key) };
+        let CancelStep::Recall(recall) = step else { return Some(SearchScope::Pending) };
         if !RecallRequest::new(self, recall, actor).is_target(timer) {
             return None;
         }

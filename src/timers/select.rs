@@ -154,7 +154,7 @@ impl TimerService {
             timers.extend(copies.timers);
         }
         target.search_scope = match by {
-            MatchedBy::Key if !timers.is_empty() => SearchScope::Key,
+            MatchedBy::Key if !timers.is_empty() => SearchScope::Pending,
             _ => SearchScope::of_send(&timers),
         };
         self.execute_change(operation, slice::from_mut(&mut target), &mut timers, deadline).await;

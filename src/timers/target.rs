@@ -26,11 +26,9 @@ pub(crate) enum SearchScope {
     Pending,
     /// Also the completed ones. This is needed to report that nothing matches.
     History,
-    /// Every message with the key, including cancelled ones that may return.
-    Key,
-    /// The same for the copies of one send, which are due in this range.
+    /// Only the copies of one send, which are due in this range.
     Copies(Range<EpochMs>),
-    /// The same for a whole topic, within this range of due times.
+    /// A whole topic, within this range of due times.
     Topic(Range<EpochMs>),
 }
 
@@ -42,7 +40,7 @@ impl SearchScope {
             Some(due_ms) if timers.into_iter().any(|it| it.record.is_some()) => {
                 Self::Copies(due_ms)
             }
-            Some(_) => Self::Key,
+            Some(_) => Self::Pending,
             None => Self::History,
         }
     }

@@ -86,8 +86,6 @@ pub(crate) struct Timer {
     pub(crate) history: Option<Box<HistoryRecord>>,
     /// Computed only when needed to recognize copies, because `record` omits the body.
     pub(super) content_hash: Option<u64>,
-    /// Why a [`TimerState::Cancelled`] must not be confirmed yet.
-    pub(crate) unreplicated: Option<Box<Undecided>>,
 }
 
 impl From<Found> for Timer {
@@ -100,7 +98,6 @@ impl From<Found> for Timer {
             record: Some(record),
             history: None,
             content_hash: None,
-            unreplicated: None,
         }
     }
 }
@@ -115,7 +112,6 @@ impl From<HistoryRecord> for Timer {
             record: None,
             history: Some(Box::new(history)),
             content_hash: None,
-            unreplicated: None,
         }
     }
 }
@@ -131,7 +127,6 @@ impl Timer {
             record: None,
             history: None,
             content_hash: None,
-            unreplicated: None,
         }
     }
 

@@ -20,8 +20,6 @@ pub(crate) enum Undecided {
          cancel; {0}"
     )]
     Unconfirmed(String),
-    #[error("this proxy has withdrawn it, but a broker failover can still undo that; {0}")]
-    Unreplicated(String),
     /// Contains the address of the evacuation's target.
     #[error("{}", explain_name_target(.0))]
     Evacuated(String),

@@ -244,7 +244,7 @@ impl Importer {
         let brokers: Vec<_> =
             destinations.masters.keys().filter(|it| named.contains(it)).cloned().collect();
         for broker in &brokers {
-            journal.check_importable(broker).map_err(TransferError::JournalUnavailable)?;
+            journal.check_writable(broker).map_err(TransferError::JournalUnavailable)?;
         }
         Ok(brokers)
     }
@@ -392,9 +392,7 @@ impl Importer {
         for (position, original_id, outcome) in submitted {
             match outcome.await {
                 Some(
-                    Outcome::Held(id)
-                    | Outcome::Unconfirmed { id, .. }
-                    | Outcome::Unreplicated { id, .. },
+                    Outcome::Held(id) | Outcome::Unconfirmed { id, .. } | Outcome::Unjournaled(id),
                 ) => written.push((position, original_id.unwrap_or(id))),
                 Some(Outcome::Refused(cause)) => {
                     results[position].outcome = ImportOutcome::Refused(cause.to_string())

@@ -342,7 +342,7 @@ impl Reassigner {
 /// Fails only if nothing was stored.
 fn record_of(hold: Hold, outcome: Option<Outcome>) -> anyhow::Result<Found> {
     match outcome.context("the store has closed")? {
-        Outcome::Held(id) | Outcome::Unconfirmed { id, .. } | Outcome::Unreplicated { id, .. } => {
+        Outcome::Held(id) | Outcome::Unconfirmed { id, .. } | Outcome::Unjournaled(id) => {
             Ok(Found { lsn: Lsn(id.0), held: Held { id, hold } })
         }
         Outcome::Refused(cause) => Err(cause.into()),

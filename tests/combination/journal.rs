@@ -310,6 +310,14 @@ impl Group {
         self.await_journal(at, of, |it| it["problems"].to_string().contains(text))
     }
 
+    /// Waits until no owner reports a master without its slave.
+    fn await_slaves(&self) {
+        let lacks_slave = |queue: &Value| queue["problems"].to_string().contains("its slave");
+        let has_slaves = |at| !self.own_queues(at).iter().any(lacks_slave);
+        let have_slaves = || self.running().into_iter().all(has_slaves).then_some(());
+        poll_until(TIMEOUT, || "the slaves".into(), have_slaves);
+    }
+
     fn waits_for_journal(&self, at: Side) -> bool {
         // A raised fence closes the connection.
         let ready = || self.members[at].endpoint.readiness();

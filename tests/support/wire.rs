@@ -49,7 +49,6 @@ pub mod response {
     pub const UNSUPPORTED: i32 = 3;
     pub const UNCONFIRMED: i32 = 10;
     pub const NO_SLAVE: i32 = 11;
-    pub const SLAVE_TIMEOUT: i32 = 12;
     pub const ILLEGAL: i32 = 13;
     pub const UNAVAILABLE: i32 = 14;
     pub const FORBIDDEN: i32 = 16;

@@ -392,7 +392,7 @@ condition_codes! {
              fileReservedTime.",
     }
     JournalSlaveDown = "journal-slave-down" {
-        severity: Page,
+        severity: Ticket,
         title: "The slave or the disk of broker {broker} is down or slow",
         remedy: "Restore it. Until then, new messages would not survive the loss of both the \
              master and their proxy.",

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tokio::time::sleep;
 
-use super::facts::{BrokerFacts, first_line, master_config};
+use super::facts::{BrokerFacts, first_line, lacks_replicas, master_config};
 use crate::acl::{Grant, is_denial};
 use crate::clock::Clock;
 use crate::config::journal::parse_name;
@@ -29,6 +29,7 @@ use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
+use crate::upstream::size_probe::rolled_back_send;
 use crate::upstream::write_status::disk_usage;
 use crate::util::shell::ShellCommand;
 
@@ -180,6 +181,15 @@ impl MasterConnection {
         Ok(())
     }
 
+    /// The code of a send that the broker has stored: 0, 10, 11 or 12.
+    fn expect_stored(&self, response: &Command) -> anyhow::Result<i32> {
+        let code = response.header.code;
+        if !(response::FLUSH_DISK_TIMEOUT..=response::FLUSH_SLAVE_TIMEOUT).contains(&code) {
+            self.expect_success(response)?;
+        }
+        Ok(code)
+    }
+
     async fn reported_offset(&self, code: i32) -> anyhow::Result<u64> {
         let ext = [("topic", &*self.topic), ("queueId", "0")];
         let response = self.call(code, &ext, Bytes::new()).await?;
@@ -293,13 +303,25 @@ impl BrokerQueue for MasterConnection {
                 ("k", "false"),
                 ("m", "false"),
             ];
-            let response = self.call(request::SEND_MESSAGE_V2, &ext, body).await?;
-            self.cluster.write_status(&self.broker).record(&response);
-            let code = response.header.code;
-            if !(response::FLUSH_DISK_TIMEOUT..=response::FLUSH_SLAVE_TIMEOUT).contains(&code) {
-                self.expect_success(&response)?;
+            let response = self.call(request::SEND_MESSAGE_V2, &ext, body.clone()).await?;
+            if wait && lacks_replicas(&response) {
+                let (_, offset) = self.append(body, false).await?;
+                return Ok((response::SLAVE_NOT_AVAILABLE, offset));
             }
-            Ok((code, number(&response, "queueOffset")?))
+            Ok((self.expect_stored(&response)?, number(&response, "queueOffset")?))
+        })
+    }
+
+    fn probe_slave(&self) -> BrokerFuture<'_, i32> {
+        Box::pin(async move {
+            // A rolled back message takes no offset, so it misplaces no entry.
+            let mut probe = rolled_back_send(&self.topic, "WAIT\u{1}true", 0);
+            probe.body = Bytes::from_static(PROBE);
+            let response = self.send(probe).await?;
+            if lacks_replicas(&response) {
+                return Ok(response::SLAVE_NOT_AVAILABLE);
+            }
+            self.expect_stored(&response)
         })
     }
 

@@ -49,10 +49,21 @@ impl BrokerFacts {
         }
     }
 
+    /// Whether a failover can lose an entry that has confirmed a request.
+    pub(crate) fn may_lose_entries(&self) -> bool {
+        self.replication != Replication::Dledger
+    }
+
     /// How often every pending message is written again.
     pub(crate) fn compaction_period(&self) -> Duration {
         self.retention / 3
     }
+}
+
+/// In some modes, a 5.x master without its slave rejects a send that would wait for it.
+pub(crate) fn lacks_replicas(response: &Command) -> bool {
+    response.header.code == response::SYSTEM_ERROR
+        && response.remark().contains("in-sync replicas not enough")
 }
 
 /// Brokers append a link to their FAQ or a stack trace.

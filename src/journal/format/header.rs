@@ -167,6 +167,16 @@ impl EntryHeader {
             && owners.all(|owner| earlier.coverage_of(owner).is_none())
     }
 
+    /// Whether the owner of `other` came before this entry's. No entry names an owner that is older
+    /// than a full list, so only then do the timestamps decide.
+    pub(crate) fn succeeds(&self, other: &Self) -> bool {
+        let is_former = |owner: u64| self.former_owners.iter().any(|(id, _)| *id == owner);
+        let is_before_list = self.former_owners.len() == MAX_FORMER_OWNERS
+            && other.former_owners.iter().all(|(id, _)| self.coverage_of(*id).is_none())
+            && other.wall_ms < self.wall_ms;
+        is_former(other.owner) || is_before_list
+    }
+
     /// Whether the queue may lack cancels that a former owner has made.
     pub(crate) fn lacks_former_cancels(&self) -> bool {
         !self.base.has_cancels && !self.former_owners.is_empty()

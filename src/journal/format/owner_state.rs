@@ -15,9 +15,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::header::{EntryHeader, EntryKind};
+use super::header::EntryHeader;
 use crate::api::is_default;
-use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::disk::space_reserve::SpaceReserve;
 use crate::disk::state_file::{self, Policy, StateFile};
@@ -72,9 +71,6 @@ pub(crate) struct OwnerState {
     pub(crate) journaled_before: u64,
     /// The queue differs from the store and must be written again.
     pub(crate) needs_reset: bool,
-    /// The cancels from this completion time on may be only on the master.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) unreplicated_from_ms: Option<EpochMs>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,14 +91,6 @@ impl ProcessRecord {
 }
 
 impl OwnerState {
-    /// Whether a failover may have lost tombstones after the saved position, which a restart could
-    /// not detect. An interrupted load finds them among the cancel records.
-    pub(crate) fn may_have_lost_cancels(&self) -> bool {
-        self.unreplicated_from_ms.is_some()
-            && self.is_loaded
-            && self.last.header.kind != EntryKind::Release
-    }
-
     pub(crate) fn read_all(data_dir: &Path) -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
         for path in state_file::list(&dir_of(data_dir))? {

@@ -95,10 +95,7 @@ impl Journal {
                 None => state.mode != Mode::Local,
             };
             let is_reassigned = self.is_reassigned(queue, &overrides);
-            let has_changes = {
-                let outbox = queue.outbox.lock();
-                !outbox.is_empty() || outbox.awaits_slave()
-            };
+            let has_changes = !queue.outbox.lock().is_empty();
             let has_all_messages = match state.mode {
                 Mode::Journaled | Mode::Forced => {
                     let is_current = is_directory_current && !unloaded.contains(&queue.lane_broker);

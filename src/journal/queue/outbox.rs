@@ -29,10 +29,8 @@ const DELIVERY_LINGER: Duration = Duration::from_millis(10);
 /// How far a record has got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Confirmation {
-    /// As safe as the broker makes any message.
-    Replicated,
-    /// In the queue, but the broker responded with this code: 10, 11 or 12.
-    Unreplicated(i32),
+    /// The master has it.
+    Journaled,
     Missing,
 }
 
@@ -60,8 +58,6 @@ enum ChangeKind {
     Holds { first_lsn: u64, rescheduled_ms: Option<EpochMs> },
     Completion {
         is_delivery: bool,
-        /// The completion time, if the message was cancelled.
-        cancelled_ms: Option<EpochMs>,
         /// Set unless the message came from another store.
         local_id: Option<TimerId>,
         then: ReplicatedCallback,
@@ -95,8 +91,6 @@ pub(crate) struct Acknowledgment {
     pub(crate) coverage: Coverage,
     /// The changes up to this one are in the queue.
     pub(crate) last_number: u64,
-    /// `None` if the broker did not wait for its slave.
-    pub(crate) code: Option<i32>,
     /// When the lease expires; `None` during a release.
     pub(crate) lease: Option<Duration>,
 }
@@ -136,10 +130,6 @@ pub(crate) struct Outbox {
     /// The due time of an ordered message that was loaded before some of its predecessors.
     load_limit_ms: Option<EpochMs>,
     coverage: Coverage,
-    replicated: Coverage,
-    code: i32,
-    /// The cancels from this completion time on may be only on the master.
-    unreplicated_from_ms: Option<EpochMs>,
     /// A request has timed out, so others do not wait until the queue responds again.
     is_stalled: bool,
     waiters: Vec<Waiter>,
@@ -181,10 +171,10 @@ impl Outbox {
     /// The records that survive the loss of this machine, counting those that are about to.
     pub(crate) fn protected(&self) -> Coverage {
         match self.mode {
-            Mode::Journaled if self.is_writable() && self.code == 0 && !self.is_stalled => {
-                Coverage { end: u64::MAX, ..self.replicated }
+            Mode::Journaled if self.is_writable() && !self.is_stalled => {
+                Coverage { end: u64::MAX, ..self.coverage }
             }
-            Mode::Journaled => self.replicated,
+            Mode::Journaled => self.coverage,
             Mode::Removing(_) => Coverage { filled: u64::MAX, ..Coverage::default() },
             Mode::Local | Mode::Forced | Mode::Retired => Coverage::default(),
         }
@@ -253,8 +243,7 @@ impl Outbox {
         let is_delivery = record.completion() == Completion::Delivered;
         let mut encoded = encode_cancels(extra_cancels);
         put_tombstone(&mut encoded, key, &record);
-        let cancelled_ms = record.completion().is_cancel().then_some(record.ending.at_ms);
-        let kind = ChangeKind::Completion { is_delivery, cancelled_ms, local_id, then };
+        let kind = ChangeKind::Completion { is_delivery, local_id, then };
         self.push(encoded, vec![key], kind);
     }
 
@@ -285,8 +274,7 @@ impl Outbox {
         if let Some(replicated) = self.completion_without_queue(None) {
             return then(replicated);
         }
-        let kind =
-            ChangeKind::Completion { is_delivery: false, cancelled_ms: None, local_id: None, then };
+        let kind = ChangeKind::Completion { is_delivery: false, local_id: None, then };
         self.push(encoded, Vec::new(), kind);
     }
 
@@ -339,12 +327,10 @@ impl Outbox {
 
     pub(crate) fn confirmation(&self, lsn: u64) -> Option<Confirmation> {
         match self.mode {
-            Mode::Retired => Some(Confirmation::Replicated),
+            Mode::Retired => Some(Confirmation::Journaled),
             Mode::Forced | Mode::Removing(_) => Some(Confirmation::Missing),
             Mode::Local => None,
-            Mode::Journaled if self.replicated.contains(lsn) => Some(Confirmation::Replicated),
-            Mode::Journaled => (self.code != 0 && self.coverage.contains(lsn))
-                .then_some(Confirmation::Unreplicated(self.code)),
+            Mode::Journaled => self.coverage.contains(lsn).then_some(Confirmation::Journaled),
         }
     }
 
@@ -390,11 +376,9 @@ impl Outbox {
         if mode == self.mode {
             return;
         }
-        self.reset_unreplicated(&mode);
         self.mode = mode;
         self.revoke_lease();
-        self.code = 0;
-        (self.coverage, self.replicated) = Default::default();
+        self.coverage = Coverage::default();
         self.load_limit_ms = None;
         if self.mode != Mode::Journaled {
             std::mem::take(&mut self.cancels).mark_all_delayed();
@@ -542,59 +526,12 @@ impl Outbox {
 
     // === The valid entries of this process ===
 
-    /// The broker's code for the last entry that waited for replication.
-    pub(crate) fn code(&self) -> i32 {
-        self.code
-    }
-
-    /// See [`crate::store::UnreplicatedCancels`].
-    pub(crate) fn unreplicated_from_ms(&self) -> Option<EpochMs> {
-        self.unreplicated_from_ms
-    }
-
-    /// Whether cancels are waiting for code 0. They do not wait during a forced redirect.
-    pub(crate) fn awaits_slave(&self) -> bool {
-        self.unreplicated_from_ms.is_some() && self.mode == Mode::Journaled
-    }
-
-    /// The value of [`Self::unreplicated_from_ms`] if the changes up to `last_number` get `code`.
-    pub(crate) fn unreplicated_after(
-        &self,
-        last_number: u64,
-        code: Option<i32>,
-    ) -> Option<EpochMs> {
-        if code == Some(0) {
-            // A slave receives the entries in order.
-            return None;
-        }
-        let confirmed = self.changes.iter().take_while(|it| it.number <= last_number);
-        let cancels_ms = confirmed.filter_map(|change| match change.kind {
-            ChangeKind::Completion { cancelled_ms, .. } => cancelled_ms,
-            ChangeKind::Holds { .. } => None,
-        });
-        cancels_ms.chain(self.unreplicated_from_ms).min()
-    }
-
-    pub(crate) fn set_unreplicated_from(&mut self, from_ms: Option<EpochMs>) {
-        self.unreplicated_from_ms = from_ms;
-    }
-
-    /// Call it before the mode changes to `next`.
-    fn reset_unreplicated(&mut self, next: &Mode) {
-        match (&self.mode, next) {
-            (Mode::Forced, Mode::Journaled) | (_, Mode::Forced) => {}
-            // The codes that earlier owners got are unknown.
-            (_, Mode::Journaled) => self.unreplicated_from_ms = Some(EpochMs::MIN),
-            _ => self.unreplicated_from_ms = None,
-        }
-    }
-
     /// Whether a new record is likely to get code 0, judging by the latest appends.
     pub(crate) fn expects_replication(&self) -> bool {
         let is_catching_up = self.lease.is_some() && self.coverage.end < self.buffered_from;
         match self.mode {
             Mode::Retired => true,
-            Mode::Local | Mode::Journaled => self.code == 0 && !self.is_stalled && !is_catching_up,
+            Mode::Local | Mode::Journaled => !self.is_stalled && !is_catching_up,
             Mode::Forced | Mode::Removing(_) => false,
         }
     }
@@ -604,11 +541,9 @@ impl Outbox {
         self.due_limit_ms = Some(until_ms);
     }
 
-    /// Removes the changes up to `last_number`, and reports their completions to the store. `code`
-    /// is the response code of their entry; see [`Acknowledgment::code`].
-    pub(crate) fn complete_changes(&mut self, last_number: u64, code: Option<i32>) {
+    /// Removes the changes up to `last_number`, and reports their completions to the store.
+    pub(crate) fn complete_changes(&mut self, last_number: u64) {
         assert!(last_number <= self.last_number, "only changes in the outbox are confirmed");
-        self.unreplicated_from_ms = self.unreplicated_after(last_number, code);
         self.cancels.confirm(last_number, since_boot());
         while let Some(change) = self.changes.pop_front_if(|it| it.number <= last_number) {
             self.buffered_bytes -= change.records.len();
@@ -621,18 +556,11 @@ impl Outbox {
     }
 
     pub(crate) fn confirm(&mut self, ack: &Acknowledgment) {
-        self.complete_changes(ack.last_number, ack.code);
-        if ack.coverage.start != self.replicated.start {
-            self.replicated = Coverage::default();
-        }
+        self.complete_changes(ack.last_number);
         self.coverage = ack.coverage;
         self.ended_leases += u64::from(self.has_lapsed());
         self.lease = ack.lease;
         self.is_stalled = false;
-        self.code = ack.code.unwrap_or(self.code);
-        if ack.code == Some(0) {
-            self.replicated = ack.coverage;
-        }
         self.update_permit();
         self.notify_waiters();
     }

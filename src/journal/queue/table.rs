@@ -18,7 +18,7 @@ use crate::journal::format::record::put_change;
 use crate::store::{
     CancelFallback, CancelRecord, ChangeConfirmation, DueHistogram, Filter, Held, HistoryQuery,
     HistoryRecord, HistorySearch, KeyChange, LaneKey, LookupHashes, MessageKey, PageCheck,
-    ReplicatedCallback, Replicator, StoredRecord, UnreplicatedCancels,
+    ReplicatedCallback, Replicator, StoredRecord,
 };
 
 /// A queue that lags by this fraction of `--journal-wait` is not waited for.
@@ -140,7 +140,7 @@ impl Replicator for Queues {
             queue.outbox.lock().add_stored(run);
             if !queue.is_own()
                 && run.iter().any(|it| it.id.0 != it.lsn.0)
-                && queue.may_lose_entries()
+                && queue.is_asynchronous()
             {
                 // Only a complete store can restore a reschedule that the broker has lost.
                 self.loads.load_all_of(&queue.lane_broker);
@@ -225,19 +225,6 @@ impl Replicator for Queues {
             timeout(wait, queue.append(records.clone()))
         });
         Some(join_all(appends).map(drop).boxed())
-    }
-
-    fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels> {
-        let of_queue = |queue: &Arc<Queue>| {
-            let from_ms = queue.outbox.lock().unreplicated_from_ms()?;
-            Some(UnreplicatedCancels {
-                lane_broker: queue.lane_broker.clone(),
-                from_ms,
-                is_forced: queue.mode() == Mode::Forced,
-                cause: queue.explain_unreplicated(),
-            })
-        };
-        self.all().iter().filter(|it| !it.state().is_superseded).filter_map(of_queue).collect()
     }
 
     fn is_superseded(&self, lane_broker: &str) -> bool {

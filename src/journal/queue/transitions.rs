@@ -16,7 +16,7 @@ use super::state::{
     TenureState,
 };
 use crate::api::journal::Role;
-use crate::clock::{EpochMs, since_boot};
+use crate::clock::since_boot;
 use crate::journal::broker::facts::BrokerFacts;
 use crate::journal::copies::Copies;
 use crate::journal::format::header::{EntryHeader, EntryKind};
@@ -98,20 +98,19 @@ impl Queue {
 
 impl Queue {
     /// Continues the tenure of an earlier process. Call it before the worker starts.
-    pub(crate) fn restore_tenure(&self, last: &EntryHeader, unreplicated_from_ms: Option<EpochMs>) {
+    pub(crate) fn restore_tenure(&self, last: &EntryHeader) {
         self.record_progress(last);
-        self.begin_tenure(unreplicated_from_ms);
+        self.begin_tenure();
     }
 
     /// From now on, the queue's messages are delivered only with a lease.
-    pub(crate) fn begin_tenure(&self, unreplicated_from_ms: Option<EpochMs>) {
+    pub(crate) fn begin_tenure(&self) {
         let mut outbox = self.outbox.lock();
         self.publish_mode(&mut outbox, Mode::Journaled, |state| {
             state.phase = Phase::Tenure(TenureState::default());
             state.is_unused = false;
             state.has_name_conflict = false;
         });
-        outbox.set_unreplicated_from(unreplicated_from_ms);
     }
 
     /// Ends a forced redirect or a removal.

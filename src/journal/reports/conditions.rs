@@ -37,8 +37,6 @@ pub(super) struct QueueReport {
     pub totals: BrokerTotals,
     /// How long the oldest change has been waiting in the outbox.
     pub outbox_lag: Duration,
-    /// The broker's code for the last entry that waited for replication.
-    pub code: i32,
     pub copies_wait: Option<CopiesWait>,
     pub redirect_warning: Option<String>,
     /// See [`crate::journal::context::JournalContext::is_missing`].
@@ -294,11 +292,12 @@ impl QueueReport {
                 compaction completes; raise its fileReservedTime or free disk space";
             all.push(self.condition(JournalEntriesExpired).with_detail(detail));
         }
-        let code = self.code;
+        let code = self.diagnostics.slave_code;
         if code != 0 {
             let detail = format!(
                 "the broker responds with code {code}: its slave is down or slow, or its disk is. \
-                 New messages would not survive the loss of both the master and this proxy"
+                 Requests are confirmed, but would not survive the loss of both the master and \
+                 this proxy"
             );
             let params = ConditionParams::of_broker(&state.name.broker);
             all.push(JournalSlaveDown.about(params).with_detail(detail));

@@ -42,10 +42,7 @@ impl Journal {
         let has_old_copies = queue.old_copies.lock().upgrade().is_some_and(|it| it.len() > 0);
         let state = queue.state();
         let diagnostics = queue.diagnostics.lock().clone();
-        let (outbox_lag, code) = {
-            let outbox = queue.outbox.lock();
-            (outbox.lag(), outbox.code())
-        };
+        let outbox_lag = queue.outbox.lock().lag();
         let settings = &self.context.settings;
         QueueReport {
             roster: self.context.parts.overrides.snapshot(),
@@ -53,7 +50,6 @@ impl Journal {
             diagnostics,
             totals: queue.totals(),
             outbox_lag,
-            code,
             copies_wait: self.readiness.copies_wait(queue, &state),
             redirect_warning: self.redirect_warning(queue),
             is_missing: self.context.is_missing(&state),

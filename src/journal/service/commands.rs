@@ -156,10 +156,6 @@ impl Journal {
             let cause = queue.unavailable();
             bail!("{cause}. For a broker that is gone, run `redirect --force` first");
         }
-        if state.role == Role::Owner && queue.outbox.lock().awaits_slave() {
-            let cause = queue.explain_unreplicated();
-            bail!("a failover could undo the retire and earlier cancels; {cause}");
-        }
         match totals {
             Some(BrokerTotals { messages, .. }) if !queue.is_own() => bail!(
                 "{messages} messages of {journal} are still pending here: evacuate them, or wait \

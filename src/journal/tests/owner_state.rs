@@ -42,7 +42,6 @@ fn state() -> OwnerState {
         has_given_up_copies: false,
         journaled_before: 0,
         needs_reset: false,
-        unreplicated_from_ms: None,
     }
 }
 

@@ -30,6 +30,7 @@ const STARTUP_SEEDS: u64 = 9;
 const GROUP_SEEDS: u64 = 16;
 /// One for each transition.
 const TRANSITION_SEEDS: u64 = 4;
+const SLAVE_SEEDS: u64 = 2;
 const REPEATED_FREEZE_SEEDS: u64 = 3;
 /// The search for a defect ends at the first seed that shows it.
 const MAX_DEFECT_SEEDS: u64 = 60;
@@ -99,6 +100,19 @@ fn a_group_stays_safe_and_available_through_each_event() {
         }
     }
     assert!(failed.is_empty(), "{} of {seeds} seeds failed: {failed:?}", failed.len());
+}
+
+#[test]
+fn a_restart_without_a_slave_fails_no_send() {
+    assert_seeds_pass(SLAVE_SEEDS, |seed| {
+        let code = if seed.is_multiple_of(2) { 11 } else { 12 };
+        group::run(seed, group::Event::RestartDuringSlaveOutage(code), None)
+    });
+}
+
+#[test]
+fn a_slave_that_is_promoted_before_it_has_caught_up_undoes_no_request() {
+    assert_seeds_pass(SLAVE_SEEDS, |seed| group::run(seed, group::Event::EarlyPromotion, None));
 }
 
 #[test]

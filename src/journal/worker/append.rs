@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::context::QueueContext;
 use super::cursor::Cursor;
 use super::link::Link;
+use super::slave_wait::Stored;
 use crate::clock::since_boot;
 use crate::journal::broker::view::{LastEntry, QueueView};
 use crate::journal::format::coverage::Coverage;
@@ -31,16 +32,10 @@ const MAX_RENAMED_COLLISION_PAUSE: Duration = Duration::from_millis(2);
 
 /// A valid entry.
 pub(super) struct Appended {
-    pub(super) code: i32,
+    /// See [`Stored::is_replicated`].
+    pub(super) is_replicated: bool,
     /// When it was sent, on the [`since_boot`] clock.
     pub(super) sent: Duration,
-}
-
-/// A valid claim.
-pub(super) struct ClaimEntry {
-    pub(super) last: LastEntry,
-    /// It got code 0, so the slave has the earlier entries too.
-    pub(super) is_replicated: bool,
 }
 
 impl QueueContext {
@@ -144,12 +139,13 @@ impl Link {
             let body = body.context("cannot encrypt an entry")?;
             let digest = digest(&body);
             self.ctx.metrics.written_bytes.inc_by(body.len() as u64);
-            let (code, offset) = self.connection.append(body, wait).await?;
+            let Stored { offset, is_replicated } =
+                cursor.slave_wait.store(self, (body, expected), wait).await?;
             if offset == expected {
                 // The records need not be assembled: they come from this proxy.
                 let entry = ValidEntry { key_id: key.id, digest, header, records: Bytes::new() };
                 cursor.view.observe(Entry::Valid(Box::new(entry)), since_boot());
-                return Ok(Some(Appended { code, sent }));
+                return Ok(Some(Appended { is_replicated, sent }));
             } else if offset < expected {
                 bail!("the queue has lost entries: it ends at offset {offset}, not {expected}");
             }
@@ -167,15 +163,14 @@ impl Link {
         &self,
         cursor: &mut Cursor,
         mut header: EntryHeader,
-    ) -> anyhow::Result<Option<ClaimEntry>> {
+    ) -> anyhow::Result<Option<LastEntry>> {
         header.part = 0;
         header.is_last_part = true;
         cursor.unfinished_claim = Some(header.owner);
         self.ctx.queue.begin_handover();
         let appended =
             self.append(cursor, (header, &[]), &self.ctx.owners_key(&cursor.view), true).await?;
-        let entry = appended.zip(cursor.view.last.clone());
-        Ok(entry.map(|(appended, last)| ClaimEntry { last, is_replicated: appended.code == 0 }))
+        Ok(appended.and(cursor.view.last.clone()))
     }
 
     fn collision_pause(&self) -> Duration {

@@ -1,5 +1,6 @@
 //! How far a worker has read or written its queue. It outlasts connections and phases.
 
+use super::slave_wait::SlaveWait;
 use crate::journal::broker::view::QueueView;
 use crate::journal::format::entry::Entry;
 
@@ -15,6 +16,7 @@ pub(super) struct Cursor {
     /// The owner id of a claim whose response or ownership file is missing. It had no lease, so
     /// the next claim need not wait.
     pub(super) unfinished_claim: Option<u64>,
+    pub(super) slave_wait: SlaveWait,
 }
 
 impl Cursor {

@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep};
 use super::context::QueueContext;
 use super::cursor::Cursor;
 use super::link::Link;
-use crate::api::journal::Replication;
 use crate::clock::since_boot;
 use crate::journal::broker::view::{LastEntry, QueueView};
 use crate::journal::format::entry::{Entry, Unreadable, ValidEntry, digest, is_framed};
@@ -232,8 +231,7 @@ impl Link {
         let known = view.header()?;
         let last = &tail.last.as_ref()?.header;
         let is_behind = last.lineage == known.lineage && last.changes < known.changes;
-        // A broker that replicates loses only entries that it has not acknowledged with 0.
-        (self.facts().replication == Replication::None && is_behind).then_some(tail.max)
+        (self.facts().may_lose_entries() && is_behind).then_some(tail.max)
     }
 }
 

@@ -24,7 +24,7 @@ use super::cursor::Cursor;
 use super::link::Link;
 use super::missed_changes::MissedChanges;
 use super::read::PrefetchedPage;
-use crate::api::journal::{Replication, Role};
+use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::broker::view::QueueView;
 use crate::journal::format::entry::PROBE;
@@ -367,7 +367,7 @@ impl Standby {
 impl OwnerWatch {
     /// Whether the broker has accepted writes for long enough that the owner's silence counts. A
     /// busy broker may keep the owner from announcing lost entries, so the wait starts with the
-    /// first stored probe. A broker that does not replicate is probed until the takeover timeout
+    /// first stored probe. A broker that may lose entries is probed until the takeover timeout
     /// ends. A rejected probe restarts that timeout.
     async fn could_owner_have_written(
         &mut self,
@@ -384,7 +384,7 @@ impl OwnerWatch {
         let now = since_boot();
         let has_waited = self.probed_at.is_some_and(|at| now >= at + lease);
         let is_waiting = !has_waited || !view.is_abandoned(lease, now);
-        let may_lose_entries = link.facts().replication == Replication::None;
+        let may_lose_entries = link.facts().may_lose_entries();
         let needs_probe = match self.probed_at {
             // The owner has missed a heartbeat.
             None => view.silent_for(now) >= lease * 2 / 5,

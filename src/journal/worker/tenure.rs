@@ -37,8 +37,6 @@ pub(super) struct Tenure {
     is_process_saved: bool,
     /// The saved state covers at least the records before this log position.
     saved_end: u64,
-    /// See [`OwnerState::may_have_lost_cancels`]. Only a state from an earlier process sets it.
-    may_have_lost_cancels: bool,
     /// Another proxy may have a lease although the last entry is this directory's.
     must_wait: bool,
     /// Set if the queue has lost all entries, and they may have included another proxy's claim.
@@ -78,7 +76,6 @@ pub(super) enum TenureStatus {
 impl Tenure {
     fn new(state: OwnerState) -> Self {
         Self {
-            may_have_lost_cancels: state.may_have_lost_cancels(),
             state,
             saving: None,
             is_process_saved: false,

@@ -130,8 +130,8 @@ struct Commit {
     is_delayed: bool,
     /// The half message must be rolled back, because the message is on disk or void.
     needs_rollback: bool,
-    /// Its record, until the journal has replicated it.
-    unreplicated: Option<Box<Found>>,
+    /// Its record, until the journal has it.
+    unjournaled: Option<Box<Found>>,
     /// When the first attempt failed.
     open_since: Option<Instant>,
     /// When the proxy first failed to determine whether the message was cancelled.
@@ -153,7 +153,7 @@ impl Commit {
             key,
             is_delayed: false,
             needs_rollback: false,
-            unreplicated: None,
+            unjournaled: None,
             open_since: None,
             undecided_since_ms: OnceLock::new(),
             identity: None,
@@ -164,7 +164,7 @@ impl Commit {
     }
 
     fn progress(&self) -> Progress {
-        if self.needs_rollback && self.unreplicated.is_none() {
+        if self.needs_rollback && self.unjournaled.is_none() {
             Progress::Held
         } else if self.is_delayed {
             Progress::Delayed
@@ -183,7 +183,7 @@ impl Commit {
 /// proxy, in a journal or in a file), or a later request with its name has made it void.
 #[derive(Default)]
 struct Holding {
-    /// Its record in this store, if the journal may still have to replicate it.
+    /// Its record in this store, if the journal may still lack it.
     record: Option<Box<Found>>,
     named: NamedCommit,
 }
@@ -297,15 +297,15 @@ impl LocalRequests {
             let attempt = HoldAttempt { parts, commits, commit, half: &half, marks };
             let holding = attempt.hold_once().await?;
             commit.needs_rollback = holding.is_some();
-            Holding { record: commit.unreplicated, named: commit.named } =
+            Holding { record: commit.unjournaled, named: commit.named } =
                 holding.unwrap_or_default();
         }
         if commit.needs_rollback {
             // The half message is the only replicated copy until the journal has the record.
-            if let (Some(journal), Some(record)) = (&self.parts.journal, &commit.unreplicated) {
+            if let (Some(journal), Some(record)) = (&self.parts.journal, &commit.unjournaled) {
                 journal.confirm_pending(record).await.map_err(CommitError::retry)?;
             }
-            commit.unreplicated = None;
+            commit.unjournaled = None;
             if let Some(name) = stamped_name(&half) {
                 let actor = actor_of_commit(&commit.request, &commit.admission.client);
                 let finish = self.parts.names.finish_commit(name, commit.named, actor);
@@ -465,7 +465,7 @@ impl HoldAttempt<'_> {
             None => (parts.store.submit_async(hold).await, NamedCommit::Unknown),
         };
         match outcome {
-            Some(Outcome::Held(id) | Outcome::Unreplicated { id, .. }) => {
+            Some(Outcome::Held(id) | Outcome::Unjournaled(id)) => {
                 parts.metrics.intercept_held.get_or_create(&Why { why: kind }).inc();
                 parts.metrics.intercept_accepted.inc();
                 let found = |hold| Box::new(Found { lsn: Lsn(id.0), held: Held { id, hold } });

@@ -143,7 +143,7 @@ impl ClientRequest {
         parts.store.submit(hold, callback);
         match outcome.await.map_err(Rejection::unavailable)? {
             // A broker does not wait for its slave either.
-            Outcome::Held(_) | Outcome::Unreplicated { .. } => {
+            Outcome::Held(_) | Outcome::Unjournaled(_) => {
                 parts.metrics.intercept_held.get_or_create(&Why { why: why::RETRY }).inc();
                 parts.metrics.intercept_accepted.inc();
                 Ok(())

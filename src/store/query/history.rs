@@ -76,7 +76,6 @@ pub struct HistoryQuery {
     filter: Option<HistoryFilter>,
     test: Option<Box<dyn HistoryTest>>,
     due_ms: Option<Range<EpochMs>>,
-    ended_from_ms: Option<EpochMs>,
     /// The records with one of these ids or keys that a takeover has not loaded yet.
     pub(in crate::store) unloaded: Vec<HistoryRecord>,
     /// Leaves out [`History::replaced`].
@@ -169,11 +168,6 @@ impl HistoryQuery {
         Self { due_ms: Some(due_ms), ..self }
     }
 
-    /// Matches only the messages that have completed from this time on.
-    pub(crate) fn ended_from(self, from_ms: EpochMs) -> Self {
-        Self { ended_from_ms: Some(from_ms), ..self }
-    }
-
     fn matches(&self, id: TimerId, keys: &[u8]) -> bool {
         let has = |key: &[u8]| u64_at(key, 0).is_some_and(|key| self.keys.contains(&key));
         self.filter.is_some() || self.ids.contains(&id) || keys.chunks(8).any(has)
@@ -228,8 +222,6 @@ pub(crate) struct History {
     written: Condvar,
     filters: FileFilters,
     tag_reader: OnceLock<TagReader>,
-    /// Records up to this time may have been dropped, or lost in a crash.
-    lossy_until_ms: Mutex<EpochMs>,
     /// A separate, small history of replaced messages, so that frequent replacements do not evict
     /// deliveries. It has its own writer, and queries include it.
     pub(in crate::store) replaced: Option<Arc<Self>>,
@@ -270,7 +262,6 @@ impl History {
             filters: FileFilters::new(data_dir.join(dir), store_id),
             files: HistoryFiles::new(data_dir.join(dir), store_id, damage_count.clone()),
             retention,
-            lossy_until_ms: Mutex::new(clock.wall_ms()),
             clock: Arc::clone(&clock),
             buffer: Mutex::default(),
             wakeup: Condvar::new(),
@@ -320,16 +311,6 @@ impl History {
         self.clock.wall_ms()
     }
 
-    fn record_drop(&self, until_ms: EpochMs) {
-        let mut lossy_until_ms = self.lossy_until_ms.lock();
-        *lossy_until_ms = until_ms.max(*lossy_until_ms);
-    }
-
-    /// Whether the history still has every record from `from_ms` on.
-    pub(crate) fn is_complete_since(&self, from_ms: EpochMs) -> bool {
-        from_ms > self.oldest_ms().max(*self.lossy_until_ms.lock())
-    }
-
     /// The completion time of the oldest record that has not expired.
     fn oldest_ms(&self) -> EpochMs {
         self.now_ms().saturating_sub(millis(self.retention))
@@ -339,7 +320,7 @@ impl History {
         let mut buffer = self.buffer.lock();
         let before = buffer.batch.block.len();
         if !buffer.running || before >= MAX_BUFFERED_BYTES {
-            return self.record_drop(ending.at_ms);
+            return;
         }
         let HistoryBatch { base_ms, block, hashes, .. } = &mut buffer.batch;
         if block.is_empty() {
@@ -410,7 +391,7 @@ impl History {
             (batch.base_ms, block)
         });
         drop(buffer);
-        let oldest_ms = self.oldest_ms().max(query.ended_from_ms.unwrap_or(EpochMs::MIN));
+        let oldest_ms = self.oldest_ms();
         let mut found = BTreeMap::new();
         let add = |found: &mut BTreeMap<(EpochMs, TimerId), _>, record: HistoryRecord| {
             // Earlier records have expired, even if their file still exists.

@@ -322,7 +322,6 @@ fn lookups_include_the_history_of_an_unloaded_queue() {
     assert!(matches!(sole_matches[..], [SoleMatch::Unknown]));
     let find = |query, limit| block_on(store.query_history(query, limit)).unwrap();
     assert_eq!(find(query(), 9), std::slice::from_ref(&record));
-    assert_eq!(find(query().ended_from(NOW + 1), 9), []);
 
     // The load has stored that record and an earlier one.
     let (_, earlier) = identity.completion(Completion::Delivered, NOW - 1);
@@ -370,28 +369,6 @@ fn a_damaged_history_stops_the_routes_that_would_report_an_unknown_message() {
 #[test]
 fn an_unconfirmed_cancel_stops_every_route() {
     assert_eq!(Table::with_cancelled(BLOCKED_BROKER).confirming_routes(|_, _| ()), [[]; 2]);
-}
-
-#[test]
-fn an_unreplicated_cancel_stops_every_route() {
-    let table = Table::with_cancelled("lagging");
-    let (lane_broker, cause) = ("lagging".into(), String::new());
-    let cancels =
-        UnreplicatedCancels { lane_broker, from_ms: NOW + 1_000, is_forced: false, cause };
-    table.journal.unreplicated.lock().push(cancels);
-    assert_eq!(table.confirming_routes(|_, _| ()), [[]; 2]);
-}
-
-#[test]
-fn no_route_confirms_a_cancel_that_only_the_master_has() {
-    // The history is complete from then on, so no earlier cancel is in doubt.
-    let table = Table::with_cancelled("healthy");
-    table.fixture.clock.advance(Duration::from_secs(1));
-    let (lane_broker, from_ms) = ("healthy".into(), table.fixture.clock.wall_ms());
-    let cancels = UnreplicatedCancels { lane_broker, from_ms, is_forced: true, cause: "".into() };
-    table.journal.unreplicated.lock().push(cancels);
-    let [_, with_match] = table.confirming_routes(|_, _| ());
-    assert_eq!(with_match, []);
 }
 
 #[test]

@@ -15,7 +15,6 @@ pub(super) const BLOCKED_BROKER: &str = "broker-a";
 #[derive(Default)]
 pub(super) struct ScriptedJournal {
     pub(super) blocked: Mutex<Vec<(MessageKey, HistoryRecord, ReplicatedCallback)>>,
-    pub(super) unreplicated: Mutex<Vec<UnreplicatedCancels>>,
     pub(super) unreachable: Mutex<HashSet<u64>>,
     pub(super) unloaded_history: Mutex<Vec<HistoryRecord>>,
     /// Each message with the future that stores it.
@@ -63,10 +62,6 @@ impl Replicator for ScriptedJournal {
 
     fn record_changes(&self, _: &dyn Fn() -> Vec<KeyChange>) -> Option<BoxFuture<'static, ()>> {
         None
-    }
-
-    fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels> {
-        self.unreplicated.lock().clone()
     }
 
     fn find_unreachable(

@@ -48,7 +48,7 @@ fn dead_slave() {
     let mut test = Deployment::new().pair();
     test.broker.configure(|it| it.stored_code = NO_SLAVE);
     test.traffic_delay_ms = Some(HOUR);
-    test.expect("TimerProxyJournalUnprotected page journal-slave-down");
+    test.expect("TimerProxyJournalNotReplicated ticket journal-slave-down");
     test.broker.configure(|it| it.stored_code = OK);
     test.expect_recovery();
 }

@@ -22,12 +22,12 @@ mod readiness;
 mod reassignment;
 mod renames;
 mod roster;
+mod slave_outage;
 mod standby_restart;
 mod standbys;
 mod takeover;
 mod unconfirmed_cancels;
 mod unfinished;
-mod unreplicated_changes;
 mod upgrade;
 
 use std::process::Command;

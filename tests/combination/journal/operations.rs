@@ -19,6 +19,7 @@ mod membership;
 mod procedures;
 mod proxies;
 mod servers;
+mod slaves;
 mod topics;
 mod traffic;
 

@@ -12,9 +12,7 @@ use crate::child_guard::poll_until;
 use crate::client::broker_address;
 use crate::cluster::replicated::ReplicaGroup;
 use crate::runner::TIMEOUT;
-use crate::scenario::Kind;
 use crate::stock::{ONE_CLUSTER, read_topic};
-use crate::wire::response::OK;
 
 /// Release 0cd96f6 repeats 45 to 75 in twenty losses.
 const MAX_REPEATED_COMMITS: usize = 10;
@@ -46,16 +44,7 @@ fn lose_machines(name: &str, start: fn(&[&str]) -> ReplicaGroup, losses: usize) 
     group.start_pair();
     assert_eq!(group.journal(A, A)["replication"], name);
     // A slave connects some seconds after it has registered.
-    let mut probe = group.producer();
-    poll_until(
-        TIMEOUT,
-        || "a replicated send".into(),
-        || {
-            let index = probe.send(A, Kind::Single, 1_000);
-            (probe.messages[index].response.code == OK).then_some(())
-        },
-    );
-    drop(probe);
+    group.await_slaves();
     let (interval, max_delay_ms) = (Duration::from_millis(10), 15_000);
     let load = Load { seed: crate::seed::seed(), producers: 4, interval, max_delay_ms };
     let mut slowest = Duration::ZERO;

@@ -76,7 +76,7 @@ fn replication_by_stock_5_x_may_lose_entries_and_that_is_reported() {
 
 #[test]
 #[ignore = "./tests/run.sh conformance changes"]
-fn replication_without_a_slave_fails_check_and_send() {
+fn replication_without_a_slave_is_reported_and_confirms_sends() {
     let java = Java::start();
     let mut fixture = start(&java, "4.9.7:sync", "");
     let healthy = fixture.check(&OWNER);
@@ -84,9 +84,10 @@ fn replication_without_a_slave_fails_check_and_send() {
 
     fixture.stock.brokers[SLAVE].kill();
     let output = fixture.check(&OWNER);
-    assert!(!output.succeeded() && output.text().contains("without a working slave"), "{output:?}");
+    assert!(output.succeeded() && output.text().contains("without a working slave"), "{output:?}");
     let proxy = fixture.proxy(&OWNER);
     let output =
         proxy::run(&["send", "--namesrv", proxy.namesrv(), "--topic", TOPIC, "--delay=1h"]);
-    assert!(!output.succeeded() && output.text().contains("(code 11)"), "{output:?}");
+    assert!(output.succeeded(), "{output:?}");
+    await_condition(&proxy, "journal-slave-down", true);
 }

@@ -9,7 +9,9 @@ use crate::acl::{Grant, is_denial};
 use crate::api::journal::Replication;
 use crate::clock::SystemClock;
 use crate::config::units::{Millis, approximate_size};
-use crate::journal::{BrokerFacts, JournalSetup, create_topic_command, master_config, topic_of};
+use crate::journal::{
+    BrokerFacts, JournalSetup, create_topic_command, lacks_replicas, master_config, topic_of,
+};
 use crate::metrics::Metrics;
 use crate::remoting::code::request::{
     GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO, IMMEDIATE_PULL_FIELDS, PULL_MESSAGE,
@@ -137,22 +139,16 @@ async fn check_slave(checker: &Checker<'_>, subject: &str, client: &Client, conf
         if code == SUCCESS {
             return report.pass(subject, "the broker is a SYNC_MASTER, and its slave responds");
         }
-        // In some modes, a 5.x master rejects the message.
-        if matches!(code, SLAVE_NOT_AVAILABLE | FLUSH_SLAVE_TIMEOUT)
-            || response.remark().contains("in-sync replicas not enough")
-        {
+        if matches!(code, SLAVE_NOT_AVAILABLE | FLUSH_SLAVE_TIMEOUT) || lacks_replicas(&response) {
             let problem = format!(
-                "the broker is a SYNC_MASTER without a working slave (code {code}), so no delayed \
-                 send gets code 0; start the slave, or check its connection to haListenPort"
+                "the broker is a SYNC_MASTER without a working slave (code {code}), so messages \
+                 do not survive the loss of both the master and this proxy; start the slave, or \
+                 check its connection to haListenPort"
             );
-            return report.fail(subject, problem);
+            return report.warn(subject, problem);
         }
     }
-    report.warn(
-        subject,
-        "the broker is a SYNC_MASTER, and its slave is not checked; without one, every delayed \
-         send gets code 11",
-    );
+    report.warn(subject, "the broker is a SYNC_MASTER, and its slave is not checked");
 }
 
 fn report_cost(checker: &Checker<'_>, subject: &str, facts: &BrokerFacts, usage: Option<f64>) {

@@ -330,7 +330,7 @@ fn describe_unconfirmed(response: &Command, id: &str) -> (SendOutcome, String) {
     let cause = match code {
         _ if !remark.is_empty() => &remark,
         response::FLUSH_DISK_TIMEOUT => "it is stored, but a disk has not synced it",
-        _ => "it is stored, but not replicated; check the broker's slave",
+        _ => "it is stored, but not replicated; check `journal`, or a stock broker's slave",
     };
     (SendOutcome::Unconfirmed, format!("unconfirmed  id {id}: {cause} (code {code})"))
 }

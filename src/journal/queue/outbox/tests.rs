@@ -3,7 +3,7 @@
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use super::Confirmation::{self, Missing, Unreplicated};
+use super::Confirmation::{self, Missing};
 use super::{Acknowledgment, Batch, Mode, Outbox};
 use crate::clock::since_boot;
 use crate::journal::format::coverage::Coverage;
@@ -13,7 +13,7 @@ use crate::store::{CancelFallback, Completion, Hold, Lsn, Replicated, StoredReco
 
 const DEADLINE: Duration = Duration::from_secs(10);
 const FOREVER: Option<Duration> = Some(Duration::MAX);
-const REPLICATED: Option<Confirmation> = Some(Confirmation::Replicated);
+const JOURNALED: Option<Confirmation> = Some(Confirmation::Journaled);
 
 fn removing() -> Mode {
     Mode::Removing("b".into())
@@ -22,26 +22,25 @@ fn removing() -> Mode {
 fn journaled() -> Outbox {
     let mut outbox = Outbox::default();
     outbox.set_mode(Mode::Journaled);
-    outbox.set_unreplicated_from(None);
     outbox
 }
 
 /// The outbox of an owner with a lease and an empty log.
 fn owner() -> Outbox {
     let mut outbox = journaled();
-    outbox.confirm(&ack(&Batch::default(), Some(0)));
+    outbox.confirm(&ack(&Batch::default()));
     outbox
 }
 
-fn ack(batch: &Batch, code: Option<i32>) -> Acknowledgment {
+fn ack(batch: &Batch) -> Acknowledgment {
     let coverage = Coverage { end: batch.end, ..Coverage::default() };
-    Acknowledgment { coverage, last_number: batch.last_number, code, lease: FOREVER }
+    Acknowledgment { coverage, last_number: batch.last_number, lease: FOREVER }
 }
 
 /// Confirms all waiting changes.
-fn flush(outbox: &mut Outbox, code: Option<i32>) {
+fn flush(outbox: &mut Outbox) {
     let batch = outbox.batch(outbox.buffered_from(), usize::MAX).unwrap();
-    outbox.confirm(&ack(&batch, code));
+    outbox.confirm(&ack(&batch));
 }
 
 fn store_record(outbox: &mut Outbox, lsn: u64, id: u64, hold: &Hold) {
@@ -88,7 +87,7 @@ fn a_batch_has_the_changes_in_order_until_it_is_confirmed() {
         assert_eq!((batch.keys, batch.end), (vec![key(10), key(10), key(20)], 21));
         assert_eq!(decode(batch.records.into()).unwrap(), expected);
     }
-    flush(&mut outbox, Some(0));
+    flush(&mut outbox);
     assert!(outbox.is_empty());
 }
 
@@ -104,11 +103,11 @@ fn a_batch_never_splits_a_commit_and_covers_only_its_own_records() {
     let batch = outbox.batch(0, 1).unwrap();
     assert_eq!((&batch.keys, batch.end), (&vec![key(10), key(20)], 30));
 
-    outbox.confirm(&ack(&batch, Some(0)));
-    assert_eq!(waiters.each_ref().map(result), [REPLICATED, None]);
+    outbox.confirm(&ack(&batch));
+    assert_eq!(waiters.each_ref().map(result), [JOURNALED, None]);
     assert_eq!(result(&cancel), None);
-    flush(&mut outbox, Some(0));
-    assert_eq!((result(&waiters[1]), result(&cancel)), (REPLICATED, Some(Replicated::Done)));
+    flush(&mut outbox);
+    assert_eq!((result(&waiters[1]), result(&cancel)), (JOURNALED, Some(Replicated::Done)));
 }
 
 #[test]
@@ -117,41 +116,9 @@ fn a_record_stored_during_an_append_waits_for_the_next() {
     store(&mut outbox, 10);
     let in_flight = outbox.batch(0, usize::MAX).unwrap();
     store(&mut outbox, 11);
-    outbox.confirm(&ack(&in_flight, Some(0)));
-    assert_eq!([10, 11].map(|lsn| result(&wait(&mut outbox, lsn))), [REPLICATED, None]);
+    outbox.confirm(&ack(&in_flight));
+    assert_eq!([10, 11].map(|lsn| result(&wait(&mut outbox, lsn))), [JOURNALED, None]);
     assert_eq!(outbox.batch(in_flight.end, usize::MAX).unwrap().keys, [key(11)]);
-}
-
-#[test]
-fn codes_10_to_12_reach_the_producer_until_a_later_entry_is_replicated() {
-    for code in 10..=12 {
-        let mut outbox = owner();
-        store(&mut outbox, 10);
-        flush(&mut outbox, Some(0));
-        store(&mut outbox, 20);
-        let waiter = wait(&mut outbox, 20);
-        flush(&mut outbox, Some(code));
-        assert_eq!(result(&waiter), Some(Unreplicated(code)));
-        assert_eq!(result(&wait(&mut outbox, 10)), REPLICATED);
-        assert_eq!([10, 20].map(|lsn| outbox.protected().contains(lsn)), [true, false]);
-
-        flush(&mut outbox, None);
-        assert_eq!(result(&wait(&mut outbox, 20)), Some(Unreplicated(code)));
-        flush(&mut outbox, Some(0));
-        assert_eq!(result(&wait(&mut outbox, 20)), REPLICATED);
-        assert!(outbox.protected().contains(20));
-    }
-}
-
-#[test]
-fn an_entry_that_did_not_wait_for_the_slave_confirms_no_hold() {
-    let mut outbox = owner();
-    store(&mut outbox, 10);
-    let waiter = wait(&mut outbox, 10);
-    flush(&mut outbox, None);
-    assert_eq!(result(&waiter), None);
-    flush(&mut outbox, Some(0));
-    assert_eq!(result(&waiter), REPLICATED);
 }
 
 #[test]
@@ -168,16 +135,16 @@ fn after_a_timeout_requests_do_not_wait_until_the_queue_responds() {
     assert!(!outbox.protected().contains(10));
     assert_eq!(outbox.batch(0, usize::MAX).unwrap().keys, [key(10), key(20)]);
 
-    flush(&mut outbox, Some(0));
+    flush(&mut outbox);
     store(&mut outbox, 30);
-    assert_eq!([10, 30].map(|lsn| result(&wait(&mut outbox, lsn))), [REPLICATED, None]);
+    assert_eq!([10, 30].map(|lsn| result(&wait(&mut outbox, lsn))), [JOURNALED, None]);
 }
 
 #[test]
 fn a_timeout_during_the_backfill_does_not_affect_new_records() {
     let (mut outbox, coverage) = (journaled(), Coverage::starting_at(100));
     outbox.set_recovered_end(100);
-    outbox.confirm(&Acknowledgment { coverage, last_number: 0, code: Some(0), lease: FOREVER });
+    outbox.confirm(&Acknowledgment { coverage, last_number: 0, lease: FOREVER });
     let old = wait(&mut outbox, 50);
     outbox.expire_waiters(DEADLINE);
     store(&mut outbox, 100);
@@ -185,12 +152,12 @@ fn a_timeout_during_the_backfill_does_not_affect_new_records() {
 }
 
 #[test]
-fn a_reset_forgets_what_was_replicated() {
+fn a_reset_forgets_what_was_journaled() {
     let mut outbox = owner();
     store(&mut outbox, 10);
-    flush(&mut outbox, Some(0));
+    flush(&mut outbox);
     let coverage = Coverage::starting_at(outbox.stored_end());
-    outbox.confirm(&Acknowledgment { coverage, last_number: 0, code: Some(11), lease: FOREVER });
+    outbox.confirm(&Acknowledgment { coverage, last_number: 0, lease: FOREVER });
     assert_eq!(result(&wait(&mut outbox, 10)), None);
 }
 
@@ -208,10 +175,10 @@ fn an_overflow_drops_holds_but_keeps_completions_and_stops_deliveries() {
     assert_eq!((outbox.buffered_from(), outbox.permit.allows(NOW_MS)), (31, false));
     assert!(outbox.batch(30, usize::MAX).is_none());
 
-    outbox.confirm(&ack(&Batch { end: 30, ..Batch::default() }, Some(0)));
+    outbox.confirm(&ack(&Batch { end: 30, ..Batch::default() }));
     assert_eq!((result(&waiter), outbox.is_writable()), (None, false));
-    outbox.confirm(&ack(&Batch { end: 31, ..Batch::default() }, Some(0)));
-    assert_eq!((result(&waiter), outbox.permit.allows(NOW_MS)), (REPLICATED, true));
+    outbox.confirm(&ack(&Batch { end: 31, ..Batch::default() }));
+    assert_eq!((result(&waiter), outbox.permit.allows(NOW_MS)), (JOURNALED, true));
     assert_eq!(outbox.batch(31, usize::MAX).unwrap().keys, [key(1), key(40)]);
     assert_eq!(result(&cancel), None);
 }
@@ -221,7 +188,7 @@ fn the_records_of_an_earlier_process_come_before_any_delivery() {
     let mut outbox = journaled();
     outbox.set_recovered_end(100);
     for (end, is_caught_up) in [(99, false), (100, true)] {
-        outbox.confirm(&ack(&Batch { end, ..Batch::default() }, Some(0)));
+        outbox.confirm(&ack(&Batch { end, ..Batch::default() }));
         assert_eq!(outbox.permit.allows(NOW_MS), is_caught_up);
         assert_eq!(outbox.batch(end, usize::MAX).is_some(), is_caught_up);
     }
@@ -235,10 +202,10 @@ fn the_permit_needs_an_unexpired_lease() {
     for (lease, is_allowed) in
         [(Some(later), true), (Some(since_boot()), false), (FOREVER, true), (None, false)]
     {
-        outbox.confirm(&Acknowledgment { lease, ..ack(&Batch::default(), Some(0)) });
+        outbox.confirm(&Acknowledgment { lease, ..ack(&Batch::default()) });
         assert_eq!((outbox.permit.allows(NOW_MS), outbox.is_writable()), (is_allowed, is_allowed));
     }
-    flush(&mut outbox, Some(0));
+    flush(&mut outbox);
     outbox.revoke_lease();
     assert_eq!((outbox.permit.allows(NOW_MS), outbox.is_writable()), (false, false));
 }
@@ -252,9 +219,9 @@ fn an_unconfirmed_reschedule_stops_deliveries_at_its_due_time() {
     let in_flight = outbox.batch(0, usize::MAX).unwrap();
     store_record(&mut outbox, 20, 2, &Hold { due_ms: 200, ..hold(2) });
     assert_eq!(allowed(&outbox), [true, false, false, false]);
-    outbox.confirm(&ack(&in_flight, Some(0)));
+    outbox.confirm(&ack(&in_flight));
     assert_eq!(allowed(&outbox), [true, true, true, false]);
-    flush(&mut outbox, Some(0));
+    flush(&mut outbox);
     assert_eq!(allowed(&outbox), [true; 4]);
 }
 
@@ -273,7 +240,7 @@ fn a_loaded_message_is_appended_again_only_when_it_is_rescheduled() {
 fn leaving_the_queue_settles_waiting_and_later_requests() {
     for (mode, confirmation, replicated, may_deliver) in [
         (Mode::Local, None, Replicated::Done, true),
-        (Mode::Retired, REPLICATED, Replicated::Done, true),
+        (Mode::Retired, JOURNALED, Replicated::Done, true),
         (Mode::Forced, Some(Missing), Replicated::Bypassed, true),
         (removing(), Some(Missing), Replicated::OwnerChanged("b".into()), false),
     ] {
@@ -299,7 +266,7 @@ fn leaving_the_queue_settles_waiting_and_later_requests() {
 fn a_change_of_mode_ends_the_lease_but_a_repetition_does_not() {
     let mut outbox = owner();
     store(&mut outbox, 10);
-    flush(&mut outbox, Some(0));
+    flush(&mut outbox);
     outbox.set_mode(Mode::Journaled);
     assert!(outbox.permit.allows(NOW_MS));
     outbox.set_mode(removing());
@@ -333,7 +300,7 @@ async fn holds_per_append(senders: u64) -> Vec<usize> {
             store(&mut outbox, lsns.next().unwrap());
         }
         if let Some((batch, sent_ms)) = append.take_if(|(_, sent_ms)| now_ms == *sent_ms + 4) {
-            outbox.confirm(&ack(&batch, Some(0)));
+            outbox.confirm(&ack(&batch));
             outbox.linger_after(&batch, Duration::from_millis(sent_ms));
             sends_at.extend(batch.keys.iter().map(|_| now_ms + 3));
             sizes.push(batch.keys.len());
@@ -388,7 +355,7 @@ fn the_names_of_waiting_cancels_are_reported_only_if_all_are_known() {
 fn a_cancel_goes_to_the_store_first_unless_it_is_confirmed_promptly() {
     let mut outbox = owner();
     let prompt = cancel(&mut outbox, 1);
-    flush(&mut outbox, Some(0));
+    flush(&mut outbox);
     let slow = cancel(&mut outbox, 2);
     outbox.expire_waiters(since_boot() + DEADLINE);
     assert_eq!(result(&slow), Some(None));
@@ -397,7 +364,7 @@ fn a_cancel_goes_to_the_store_first_unless_it_is_confirmed_promptly() {
     assert_eq!(result(&blocked), Some(None));
     assert!(outbox.cancels.has_any_before(Duration::MAX));
 
-    flush(&mut outbox, Some(0));
+    flush(&mut outbox);
     assert!(!outbox.cancels.has_any_before(Duration::MAX));
     for calls in [prompt, slow, blocked] {
         assert_eq!(calls.try_iter().collect::<Vec<_>>(), [Some(Replicated::Done)]);
@@ -446,9 +413,9 @@ fn a_send_that_is_rescheduled_before_its_backfill_waits_for_the_new_record() {
     store_record(&mut outbox, 20, 10, &hold(10));
     store_record(&mut outbox, 30, 10, &hold(10));
     outbox.set_mode(Mode::Journaled);
-    for (filled, expected) in [(30, None), (31, REPLICATED)] {
+    for (filled, expected) in [(30, None), (31, JOURNALED)] {
         let coverage = Coverage { filled, ..Coverage::starting_at(31) };
-        outbox.confirm(&Acknowledgment { coverage, ..ack(&Batch::default(), Some(0)) });
+        outbox.confirm(&Acknowledgment { coverage, ..ack(&Batch::default()) });
         assert_eq!(result(&send), expected);
     }
 }

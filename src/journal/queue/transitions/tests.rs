@@ -6,7 +6,7 @@ use crate::journal::queue::state::tests::{BROKER, OWN, PEER};
 #[test]
 fn a_transition_leaves_an_earlier_state_unchanged() {
     let queue = Queue::new(BROKER, OWN);
-    queue.begin_tenure(None);
+    queue.begin_tenure();
     let earlier = queue.state();
     queue.begin_removal(PEER, TimerId(0));
     let later = queue.state();
@@ -17,7 +17,7 @@ fn a_transition_leaves_an_earlier_state_unchanged() {
 #[test]
 fn a_mode_that_has_come_and_gone_is_counted_but_a_repetition_is_not() {
     let queue = Queue::new(BROKER, OWN);
-    queue.begin_tenure(None);
+    queue.begin_tenure();
     queue.require_lease();
     assert_eq!(queue.state().scope_changes(), 1);
     queue.go_offline(true);

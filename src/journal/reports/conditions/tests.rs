@@ -21,6 +21,7 @@ fn each_state_has_its_conditions() {
     let expired = Phase::Tenure(TenureState { has_expired_base: true, ..TenureState::default() });
     let mut with_loss = Overrides::default();
     with_loss.record_loss(OWN, BROKER, 1);
+    let no_slave = Diagnostics { slave_code: 11, ..Diagnostics::default() };
     let late = MAX_LAG * 2;
     let owner = || report(owned(OWN));
     let standby = || report(following(PEER));
@@ -37,7 +38,7 @@ fn each_state_has_its_conditions() {
         ("not ready", waiting(CopiesWait::Backfill), &[JournalStandbyBlocked]),
         ("paused load", report(paused_load()), &[JournalLoadPaused]),
         ("expired", report(owned(OWN).with(|it| it.phase = expired)), &[JournalEntriesExpired]),
-        ("slave down", QueueReport { code: 11, ..owner() }, &[JournalSlaveDown]),
+        ("slave down", QueueReport { diagnostics: no_slave, ..owner() }, &[JournalSlaveDown]),
         ("owner's lag", QueueReport { outbox_lag: late, ..owner() }, &[JournalLag]),
         ("standby's lag", QueueReport { now: late, ..standby() }, &[JournalLag]),
         ("loss", QueueReport { roster: with_loss.into(), ..owner() }, &[JournalLoss]),

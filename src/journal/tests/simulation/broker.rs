@@ -18,11 +18,14 @@ use crate::journal::format::entry::{ANY_OFFSET, EntryCodec};
 use crate::journal::host::{
     BrokerFuture, BrokerQueue, Connection, Connector, Pulled, QueueAddress,
 };
+use crate::remoting::code::response::{SLAVE_NOT_AVAILABLE, SUCCESS};
 use crate::upstream::UpstreamError;
 use crate::upstream::cluster::Cluster;
 
 /// Small, so that some messages need several parts.
 const PART_BYTES: usize = 1_200;
+/// How long a master waits for a frozen slave or disk.
+const SLAVE_TIMEOUT: Duration = LEASE;
 const REQUEST_TIMEOUT: Duration = LEASE.saturating_mul(2);
 
 #[derive(Default)]
@@ -48,7 +51,7 @@ pub(super) struct Broker {
     /// It rejects this many of the next appends.
     pub(super) busy_appends: u32,
     /// The code of the appends that wait for the slave, and until when it applies.
-    pub(super) unreplicated: (i32, Duration),
+    pub(super) slave_outage: (i32, Duration),
     /// Appends whose senders have given up, with their topics and arrival times.
     late: Vec<(String, Bytes, Duration)>,
     pub(super) written_bytes: usize,
@@ -74,6 +77,18 @@ impl Broker {
         self.restarts += 1;
         self.down_until = self.down_until.max(until);
         self.late.clear();
+    }
+
+    fn code_after_waiting(&self, now: Duration) -> i32 {
+        let (code, until) = self.slave_outage;
+        if now < until { code } else { SUCCESS }
+    }
+
+    /// A slave that has returned copies this many further entries of each queue.
+    pub(super) fn replicate(&mut self, count: u64) {
+        for queue in self.queues.values_mut() {
+            queue.replicated = queue.max().min(queue.replicated + count);
+        }
     }
 
     /// A slave replaces the master.
@@ -258,6 +273,13 @@ async fn travel(latency: Duration) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Only a master that knows that it has no slave responds at once.
+async fn await_slave(code: i32) {
+    if ![SUCCESS, SLAVE_NOT_AVAILABLE].contains(&code) {
+        sleep(SLAVE_TIMEOUT).await;
+    }
+}
+
 impl BrokerQueue for BrokerConnection {
     fn facts(&self) -> BrokerFacts {
         let replication: Replication = self.shared.replication;
@@ -277,16 +299,25 @@ impl BrokerQueue for BrokerConnection {
                     broker.busy_appends = broker.busy_appends.saturating_sub(1);
                     bail!("the broker responds with code 2: busy");
                 }
-                let (code, until) = broker.unreplicated;
-                let code = if wait && now < until { code } else { 0 };
+                let code = if wait { broker.code_after_waiting(now) } else { SUCCESS };
                 Ok((code, self.store(broker, body.clone(), wait && code == 0)))
             };
             let (code, offset) = self.call(Some(&body), store).await?;
+            await_slave(code).await;
             let digest = &mut self.shared.ledger.lock().outcome.digest;
             *digest = xxh3_64_with_seed(&body, *digest);
             let expected = expected_offset(&body);
             let lies = self.shared.defect == Some(Defect::ExpectedOffset);
             Ok((code, expected.filter(|it| lies && *it != ANY_OFFSET).unwrap_or(offset)))
+        })
+    }
+
+    fn probe_slave(&self) -> BrokerFuture<'_, i32> {
+        Box::pin(async move {
+            let now = self.shared.state.lock().now;
+            let code = self.call(None, |broker| Ok(broker.code_after_waiting(now))).await?;
+            await_slave(code).await;
+            Ok(code)
         })
     }
 

@@ -11,6 +11,7 @@ mod readiness;
 mod refills;
 mod roster;
 mod series;
+mod slave_outage;
 mod untrusted_entries;
 
 use std::time::Duration;

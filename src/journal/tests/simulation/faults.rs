@@ -25,7 +25,7 @@ const SPARE: usize = 2;
 /// The data that a run may destroy. Two of these at once can destroy every copy of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Losses {
-    /// Directories are lost, copied and restored. The brokers replicate synchronously.
+    /// Directories are lost, copied and restored. The brokers keep what they have acknowledged.
     Disks,
     /// An asynchronous broker loses entries, while the proxies report a healthy pair.
     Entries,
@@ -137,7 +137,7 @@ impl Run {
     fn start(seed: u64, losses: Losses, defect: Option<Defect>, is_extended: bool) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let replication =
-            if losses == Losses::Disks { Replication::Sync } else { Replication::None };
+            if losses == Losses::Disks { Replication::Dledger } else { Replication::None };
         let limit = LEASE * [0, 3, 60, 60][usize::try_from(seed / 3 % 4).unwrap()];
         let deferral = Deferral { lookahead: LEASE / 2, limit };
         let shared = Shared { deferral, defect, ..Shared::new(rng.random(), replication) };

@@ -49,8 +49,12 @@ pub(super) enum Event {
     /// The same, and its proxy restarts before the link returns.
     RestartWhileCutOff,
     FullDisk,
-    /// The first broker responds with this code.
-    Unreplicated(i32),
+    /// The first broker responds with this code to the messages that wait for its slave.
+    SlaveOutage(i32),
+    /// The same, while one proxy restarts.
+    RestartDuringSlaveOutage(i32),
+    /// The first broker's slave returns from an outage, and is promoted before it has caught up.
+    EarlyPromotion,
     BrokerRestart,
     /// The first broker is down while one proxy after the other restarts.
     RestartsDuringOutage,
@@ -69,9 +73,9 @@ const EVENTS: [Event; 16] = [
     Event::CutOffFromBrokers,
     Event::CutOffFromOneBroker,
     Event::FullDisk,
-    Event::Unreplicated(10),
-    Event::Unreplicated(11),
-    Event::Unreplicated(12),
+    Event::SlaveOutage(10),
+    Event::SlaveOutage(11),
+    Event::SlaveOutage(12),
     Event::BrokerRestart,
     Event::RestartsDuringOutage,
     Event::BrokerFreezeDuringStop,
@@ -83,13 +87,18 @@ impl Event {
     }
 
     fn is_planned(self) -> bool {
-        matches!(self, Self::Restart | Self::RestartOnEmptyDisk)
+        matches!(self, Self::Restart | Self::RestartOnEmptyDisk | Self::RestartDuringSlaveOutage(_))
+    }
+
+    /// Whether every send must get code 0 at its first attempt.
+    fn is_harmless(self) -> bool {
+        self.is_planned() || matches!(self, Self::SlaveOutage(_))
     }
 
     fn is_at_broker(self) -> bool {
         matches!(
             self,
-            Self::Unreplicated(_)
+            Self::EarlyPromotion
                 | Self::BrokerRestart
                 | Self::RestartsDuringOutage
                 | Self::BrokerFreezeDuringStop
@@ -194,6 +203,9 @@ impl Run {
             return self.restart_while_cut_off(machine);
         }
         self.run_for(duration);
+        if self.event == Event::EarlyPromotion {
+            self.promote_slave();
+        }
         if self.event.is_planned() {
             self.await_exit(machine);
         }
@@ -204,6 +216,15 @@ impl Run {
             self.world.start_process(machine);
         }
         self.run_for(LEASE);
+    }
+
+    fn promote_slave(&mut self) {
+        self.until = self.world.now() + LEASE;
+        let mut state = self.world.shared.state.lock();
+        let broker = state.broker(BROKERS[0]);
+        broker.replicate(self.rng.random_range(0..20));
+        broker.restart(self.until);
+        broker.lose_unreplicated();
     }
 
     fn freeze_repeatedly(&mut self, machine: usize) {
@@ -325,8 +346,16 @@ impl Run {
                 shared.state.lock().link_cut_until.insert((machine, BROKERS[0].to_owned()), until);
             }
             Event::FullDisk => shared.state.lock().full_until[machine] = until,
-            Event::Unreplicated(code) => {
-                shared.state.lock().broker(BROKERS[0]).unreplicated = (code, until);
+            Event::SlaveOutage(code) => {
+                shared.state.lock().broker(BROKERS[0]).slave_outage = (code, until);
+            }
+            Event::RestartDuringSlaveOutage(code) => {
+                shared.state.lock().broker(BROKERS[0]).slave_outage = (code, until + 5 * LEASE);
+                self.begin_shutdown(machine);
+            }
+            Event::EarlyPromotion => {
+                let code = self.rng.random_range(11..=12);
+                shared.state.lock().broker(BROKERS[0]).slave_outage = (code, until);
             }
             Event::BrokerRestart | Event::RestartsDuringOutage => {
                 shared.state.lock().broker(BROKERS[0]).restart(until);
@@ -360,7 +389,7 @@ impl Run {
         match response.try_recv() {
             Ok(true) => self.complete(client),
             Err(oneshot::error::TryRecvError::Empty) if now < *deadline => return,
-            _ if self.event.is_planned() && matches!(client.task, Task::Send) => {
+            _ if self.event.is_harmless() && matches!(client.task, Task::Send) => {
                 self.report_unavailable(client);
             }
             _ => client.avoided = Some(*machine),
@@ -377,7 +406,7 @@ impl Run {
             }
             // The simulated lease is shorter than the limit of a handover.
             Event::BrokerFreezeDuringStop if self.world.now() < self.until => since + LEASE / 2,
-            event if event.is_at_broker() || event.is_planned() => since + HANDOVER_LIMIT,
+            event if event.is_at_broker() || event.is_harmless() => since + HANDOVER_LIMIT,
             _ => since + recovery,
         }
     }
@@ -426,7 +455,7 @@ impl Run {
             Task::Send => {
                 self.world.shared.ledger.lock().confirm_send(client.last_message);
                 let below = if client.is_named { client.last_message } else { usize::MAX };
-                Task::Change(Change::new(&client.key, client.broker, below))
+                Task::Change(Change::new(&client.key, below))
             }
             Task::Change(change) => {
                 change.confirm(&mut self.world.shared.ledger.lock());

@@ -11,13 +11,12 @@ use crate::journal::broker::view::LastEntry;
 use crate::journal::copies::Copies;
 use crate::journal::format::coverage::Coverage;
 use crate::journal::format::header::{EntryHeader, EntryKind};
-use crate::journal::worker::append::ClaimEntry;
 use crate::journal::worker::{Cursor, Link, MissedChanges, QueueContext};
 use crate::overrides::Overrides;
 
 /// A standby's valid claim, from which a tenure starts.
 pub(in crate::journal::worker) struct Takeover {
-    pub claim: ClaimEntry,
+    pub claim: LastEntry,
     /// The former owner's last entry.
     pub previous: Option<LastEntry>,
     /// Entries are missing for another reason than their expiry.

@@ -7,8 +7,8 @@ use anyhow::ensure;
 use tokio::time::sleep;
 
 use super::Tenure;
-use crate::api::journal::Replication;
 use crate::clock::since_boot;
+use crate::journal::broker::facts::BrokerFacts;
 use crate::journal::broker::view::{LastEntry, QueueView, takeover_timeout};
 use crate::journal::format::header::{EntryHeader, EntryKind};
 use crate::journal::worker::read::{INDEX_LAG, QueueTail};
@@ -39,13 +39,12 @@ impl Tenure {
         link.append(cursor, (header, &[]), &key, false).await.map(drop)
     }
 
-    /// Whether the last entry may confirm a reschedule that the broker can lose unnoticed. The next
-    /// load would then restore the old due time.
+    /// Whether the last entry may confirm a reschedule that the ownership file does not cover. If
+    /// the broker lost it unnoticed, the next load would restore the old due time.
     pub(super) fn has_unsaved_reschedule(&self, link: &Link, view: &QueueView) -> bool {
         let appended_end = view.header().map_or(0, |header| header.coverage.end);
         let rescheduled_end = link.ctx.queue.outbox.lock().rescheduled_end;
-        link.facts().replication == Replication::None
-            && rescheduled_end.min(appended_end) > self.saved_end
+        rescheduled_end.min(appended_end) > self.saved_end
     }
 
     /// Call it after the last part of an entry, which has the changes up to `last_number`.
@@ -54,10 +53,11 @@ impl Tenure {
         ctx: &QueueContext,
         view: &QueueView,
         last_number: u64,
-        code: Option<i32>,
     ) -> anyhow::Result<()> {
+        // Only a complete store can restore a reschedule that the broker has lost.
+        self.load_all();
         // A restart does not read the tombstones before the saved position.
-        ctx.queue.outbox.lock().complete_changes(last_number, code);
+        ctx.queue.outbox.lock().complete_changes(last_number);
         let saved = self.save(ctx, view).await;
         // An owner that cannot save must not append either, or no standby would take over.
         self.is_process_saved = saved.is_ok();
@@ -104,12 +104,12 @@ impl Tenure {
         view: &QueueView,
         tail: &mut QueueTail,
     ) -> anyhow::Result<Option<LastEntry>> {
-        let replication = link.facts().replication;
+        let facts = link.facts();
         let started = since_boot();
         let mut has_waited = false;
         loop {
             let Some(last) = tail.last.clone() else { return Ok(None) };
-            if !self.lacks_changes(view, &last.header, replication) {
+            if !self.lacks_changes(view, &last.header, facts) {
                 // Another proxy may have claimed the queue without the changes meanwhile.
                 return Ok(Some(last).filter(|it| has_waited && lacks_records(self, &it.header)));
             }
@@ -155,16 +155,10 @@ impl Tenure {
         Some(own)
     }
 
-    fn lacks_changes(
-        &self,
-        view: &QueueView,
-        last: &EntryHeader,
-        replication: Replication,
-    ) -> bool {
+    fn lacks_changes(&self, view: &QueueView, last: &EntryHeader, facts: BrokerFacts) -> bool {
         let state = &self.state;
         let known = view.header().unwrap_or(&state.last.header);
-        // A broker that replicates loses only entries that it has not acknowledged with 0.
-        let is_behind = replication == Replication::None
+        let is_behind = facts.may_lose_entries()
             && known.coverage_of(last.owner).is_some()
             && last.changes < known.changes;
         let needs_refill = last.owner == state.owner() && (last.is_refilling || state.needs_reset);

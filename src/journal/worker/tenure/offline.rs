@@ -35,11 +35,6 @@ impl Tenure {
         ctx.queue.go_offline(is_forced);
         let Queue { journal, broker, commands, .. } = &*ctx.queue;
         let has_left = ctx.journal.parts.overrides.snapshot().has_left_roster(journal, broker);
-        if has_left {
-            // An operator has given the broker up, or a later owner has found nothing unreplicated.
-            self.state.unreplicated_from_ms = None;
-            ctx.queue.outbox.lock().set_unreplicated_from(None);
-        }
         if commands.wants_retire.load(Ordering::Acquire) && (is_forced || has_left) {
             self.end(ctx, view, Mode::Retired).await?;
             self.stop_load().await;

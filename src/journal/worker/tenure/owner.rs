@@ -34,8 +34,6 @@ const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 struct Session {
     rewriter: Rewriter,
     next_heartbeat: Duration,
-    /// The last entry waited so long for a slave that the lease needs one that does not.
-    was_slow: bool,
     /// The kind of the final entry, and when to stop waiting for deliveries.
     release: Option<(EntryKind, Duration)>,
     /// Set once the queue has the retire entry.
@@ -43,8 +41,6 @@ struct Session {
     overrides_version: Option<u64>,
     /// When the position was saved, and [`EntryHeader::changes`] at that time.
     saved: (Duration, u64),
-    /// State other than the position has changed since the last save.
-    is_state_changed: bool,
 }
 
 /// Whether a release must wait beyond its deadline. Later cancels do not delay it further.
@@ -114,10 +110,7 @@ impl Session {
             drop(timeout((due - now).min(limit), link.ctx.queue.wakeup.notified()).await);
             return Ok(true);
         }
-        let mut batch = Batch::default();
-        if !self.was_slow {
-            batch = self.collect(link, &mut header);
-        }
+        let batch = self.collect(link, &mut header);
         self.append_all(link, cursor, tenure, header, &batch).await
     }
 
@@ -144,7 +137,6 @@ impl Session {
         view: &QueueView,
         tenure: &Tenure,
         header: &EntryHeader,
-        batch: &Batch,
     ) {
         assert!(tenure.is_process_saved, "a restart must recognize this process's entries");
         assert_eq!(header.owner, tenure.state.owner(), "only the owner appends");
@@ -153,7 +145,6 @@ impl Session {
         assert!(header.kind == EntryKind::Data || !may_deliver, "the lease ends before a release");
         let keeps_base = view.header().is_some_and(|last| last.base == header.base);
         assert!(keeps_base || tenure.state.is_loaded, "only a complete store moves the base");
-        assert!(batch.records.is_empty() || !self.was_slow, "records wait for the slave");
     }
 
     /// Appends the records in as many parts as they need. Only the last part changes the state.
@@ -165,14 +156,12 @@ impl Session {
         last_header: EntryHeader,
         batch: &Batch,
     ) -> anyhow::Result<bool> {
-        self.assert_may_append(&link.ctx, &cursor.view, tenure, &last_header, batch);
+        self.assert_may_append(&link.ctx, &cursor.view, tenure, &last_header);
         let key = link.ctx.journal.keys.current();
         let lease = link.ctx.journal.settings.lease;
         let part_bytes = link.facts().part_bytes;
         let count = batch.records.len().div_ceil(part_bytes).max(1);
         let parts = batch.records.chunks(part_bytes).chain([&[][..]]).take(count);
-        let wait = !self.was_slow;
-        let previous_entry = cursor.view.last.clone();
         let previous = cursor.view.header().cloned().unwrap_or_default();
         for (index, records) in parts.enumerate() {
             let is_last_part = index + 1 == count;
@@ -180,22 +169,16 @@ impl Session {
             let kind = last_header.kind;
             let part = index as u32;
             let header = EntryHeader { kind, part, is_last_part, ..state.clone() };
-            let Some(appended) = link.append(cursor, (header, records), &key, wait).await? else {
+            let Some(appended) = link.append(cursor, (header, records), &key, true).await? else {
                 return Ok(false);
             };
             let last_number = if is_last_part { batch.last_number } else { 0 };
-            let code = wait.then_some(appended.code);
-            let unreplicated_ms =
-                link.ctx.queue.outbox.lock().unreplicated_after(last_number, code);
-            if let Some(from_ms) = unreplicated_ms {
-                tenure.save_unreplicated(&link.ctx, from_ms, previous_entry.as_ref()).await?;
-            }
-            if tenure.has_unsaved_reschedule(link, &cursor.view) {
+            if !appended.is_replicated && tenure.has_unsaved_reschedule(link, &cursor.view) {
                 if !is_last_part {
                     // A restart in the middle of an entry would miss its tombstones.
                     continue;
                 }
-                tenure.save_before_confirming(&link.ctx, &cursor.view, last_number, code).await?;
+                tenure.save_before_confirming(&link.ctx, &cursor.view, last_number).await?;
             }
             let until_ms =
                 cursor.view.header().map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
@@ -205,7 +188,6 @@ impl Session {
             outbox.confirm(&Acknowledgment {
                 coverage: state.coverage,
                 last_number,
-                code,
                 lease: self.release.is_none().then_some(appended.sent + lease),
             });
             outbox.linger_after(batch, appended.sent);
@@ -216,7 +198,6 @@ impl Session {
             }
             link.ctx.extend_fence_after_append(appended.sent);
             self.next_heartbeat = appended.sent + heartbeat_interval(lease);
-            self.was_slow = wait && since_boot() >= self.next_heartbeat;
         }
         self.after_append(&link.ctx, cursor, tenure, &previous);
         Ok(true)
@@ -252,13 +233,8 @@ impl Session {
         let now = since_boot();
         let changes = header.changes;
         let interval = if changes == self.saved.1 { IDLE_SAVE_INTERVAL } else { SAVE_INTERVAL };
-        let unreplicated_ms = ctx.queue.outbox.lock().unreplicated_from_ms();
-        let saved_ms = std::mem::replace(&mut tenure.state.unreplicated_from_ms, unreplicated_ms);
-        self.is_state_changed |= unreplicated_ms != saved_ms;
-        let is_due = self.is_state_changed || now >= self.saved.0 + interval;
-        if is_due && tenure.save_in_background(ctx, &cursor.view) {
+        if now >= self.saved.0 + interval && tenure.save_in_background(ctx, &cursor.view) {
             self.saved = (now, changes);
-            self.is_state_changed = false;
         }
         if ctx.queue.state().problem.is_some() {
             ctx.set_problem(None);
@@ -393,7 +369,7 @@ pub(super) async fn own(
     tenure: &mut Tenure,
 ) -> anyhow::Result<TenureStatus> {
     let was_retired = cursor.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
-    tenure.state.needs_reset |= was_retired | std::mem::take(&mut tenure.may_have_lost_cancels);
+    tenure.state.needs_reset |= was_retired;
     link.ctx.queue.stored.lock().checked_until_ms = None;
     tenure.register_process(&link.ctx, &cursor.view).await?;
     link.record_move(tenure.state.owner()).await?;

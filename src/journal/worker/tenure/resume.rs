@@ -12,7 +12,6 @@ use super::follow::follow_or_give_up;
 use super::owner::own;
 use super::rewrite::RewriteProgress;
 use super::{Tenure, TenureStatus};
-use crate::api::journal::Replication;
 use crate::clock::since_boot;
 use crate::journal::broker::view::{LastEntry, QueueView};
 use crate::journal::format::entry::Entry;
@@ -202,7 +201,7 @@ impl Tenure {
             let is_own = self.is_own_entry(header);
             is_older = header.lineage == known.lineage
                 && header.sequence < known.sequence
-                && (is_own || known.former_owners.iter().any(|(id, _)| *id == header.owner));
+                && (is_own || known.succeeds(header));
             if is_own && header.changes == known.changes {
                 // Only heartbeats differ.
                 cursor.view = QueueView::at(last.offset + 1, Some(last.clone()), since_boot());
@@ -245,9 +244,6 @@ impl Tenure {
         cursor: &mut Cursor,
         entries: Vec<Entry>,
     ) -> anyhow::Result<NextStep> {
-        let position = cursor.view.last.clone().filter(|it| it.header.is_last_part);
-        // Only the last entry matters: a process saves unreplicated cancels before its next append.
-        let mut last_entry_cancel_ms = None;
         let mut tombstones = Tombstones::new();
         let mut result = Ok(NextStep::Resume);
         for entry in entries {
@@ -277,25 +273,13 @@ impl Tenure {
             if observed.follows_gap {
                 self.state.needs_reset = true;
             }
-            last_entry_cancel_ms = None;
             for (record, _) in observed.decode().into_iter().flatten() {
-                if is_earlier_process && matches!(record, Record::Cancel(_)) {
-                    // Its time is unknown.
-                    last_entry_cancel_ms = Some(0);
-                }
                 let Record::Tombstone(key, record) = record else { continue };
                 self.journaled_completions.insert(record.ending.id);
                 if is_earlier_process {
-                    let cancel_ms = record.completion().is_cancel().then_some(record.ending.at_ms);
-                    last_entry_cancel_ms = cancel_ms.into_iter().chain(last_entry_cancel_ms).min();
                     tombstones.insert(record.ending.id, (key, record));
                 }
             }
-        }
-        if let Some(first_ms) = last_entry_cancel_ms
-            && link.facts().replication != Replication::None
-        {
-            self.assume_unreplicated(&link.ctx, first_ms, position.as_ref()).await;
         }
         if complete_all(link, tombstones).await.is_err() {
             // The store may have messages that the queue has completed.
@@ -315,7 +299,6 @@ impl Tenure {
             && link.location.is_none()
             && state.is_loaded
             && !state.needs_reset
-            && !self.may_have_lost_cancels
             && self.successor.is_none()
             && self.diverged_at.is_none()
             && view.unreadable.is_none()

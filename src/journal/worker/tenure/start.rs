@@ -4,11 +4,10 @@ use std::sync::atomic::Ordering;
 
 use super::load::{LoadSource, start_load};
 use super::{NextStandby, Tenure};
-use crate::clock::{EpochMs, since_boot};
-use crate::journal::broker::view::QueueView;
+use crate::clock::since_boot;
+use crate::journal::broker::view::{LastEntry, QueueView};
 use crate::journal::format::header::{EntryHeader, EntryKind};
 use crate::journal::format::owner_state::OwnerState;
-use crate::journal::worker::append::ClaimEntry;
 use crate::journal::worker::standby::{Standby, Takeover};
 use crate::journal::worker::{Cursor, Link, QueueContext};
 
@@ -60,14 +59,12 @@ impl Tenure {
     pub(super) async fn begin(
         ctx: &QueueContext,
         cursor: &mut Cursor,
-        ClaimEntry { last, is_replicated }: ClaimEntry,
+        last: LastEntry,
         needs_reset: bool,
     ) -> anyhow::Result<Self> {
         ctx.queues.claims.fetch_add(1, Ordering::AcqRel);
         // Requests need this state before the tenure appends its next entry.
         ctx.queue.record_progress(&last.header);
-        let is_first_entry = last.header.sequence == 0;
-        let unreplicated_from_ms = (!is_replicated && !is_first_entry).then_some(EpochMs::MIN);
         let mut tenure = Self::new(OwnerState {
             proxy: ctx.journal.settings.name.clone(),
             journal: ctx.queue.journal.clone(),
@@ -78,7 +75,6 @@ impl Tenure {
             is_loaded: false,
             has_given_up_copies: false,
             needs_reset,
-            unreplicated_from_ms,
         });
         tenure.save(ctx, &cursor.view).await?;
         tenure.is_process_saved = true;
@@ -86,7 +82,7 @@ impl Tenure {
         cursor.is_verified = true;
         cursor.asked_owner = None;
         cursor.unfinished_claim = None;
-        ctx.queue.begin_tenure(unreplicated_from_ms);
+        ctx.queue.begin_tenure();
         ctx.queue.commands.skips_unreadable.store(false, Ordering::Release);
         ctx.queue.diagnostics.lock().skew_ms = None;
         ctx.queues.wake_incomplete();

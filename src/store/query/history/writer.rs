@@ -71,11 +71,7 @@ impl HistoryWriter {
                 self.expire_while_idle(&mut active);
                 continue;
             }
-            let written = self.write(&batch, &mut active);
-            if written.is_err() {
-                self.history.record_drop(self.history.now_ms());
-            }
-            match written {
+            match self.write(&batch, &mut active) {
                 Ok(()) => failing = false,
                 // The next batch overwrites any partial write.
                 Err(err) if !std::mem::replace(&mut failing, true) => {
@@ -222,7 +218,6 @@ impl HistoryWriter {
             // The clock may have been set back, so any file may be the first to expire.
             let end_ms = self.end_ms(number);
             if bytes > max_bytes || end_ms < self.history.oldest_ms() {
-                self.history.record_drop(end_ms);
                 self.remove(number)?;
                 bytes -= len;
             }

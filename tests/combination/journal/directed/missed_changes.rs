@@ -12,7 +12,7 @@ use crate::wire::Packet;
 use crate::wire::request::SEND;
 use crate::wire::response::{BUSY, OK};
 
-const UNREPLICATED: i32 = 11;
+const UNJOURNALED: i32 = 11;
 
 impl Test {
     /// Its lease outlasts the sends of [`Self::crash_with_unjournaled`].
@@ -48,7 +48,7 @@ impl Test {
         scope(|scope| {
             for (mut client, request) in clients.into_iter().zip(requests) {
                 scope.spawn(move || {
-                    assert_eq!(client.call(request, TIMEOUT).unwrap().code, UNREPLICATED);
+                    assert_eq!(client.call(request, TIMEOUT).unwrap().code, UNJOURNALED);
                 });
             }
         });
@@ -115,7 +115,7 @@ fn a_proxy_without_its_queue_delivers_its_new_messages() {
     let mut test = Test::timed_pair();
     test.return_without_handback();
     let unjournaled = test.producer.send(A, Kind::Single, 3_000);
-    assert_eq!(test.producer.messages[unjournaled].response.code, UNREPLICATED);
+    assert_eq!(test.producer.messages[unjournaled].response.code, UNJOURNALED);
     poll_until(
         TIMEOUT,
         || "a delivery".into(),

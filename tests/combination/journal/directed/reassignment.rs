@@ -70,16 +70,16 @@ fn an_interrupted_reassignment_neither_repeats_nor_restores_a_message() {
         let mut test = Test::timed();
         let other = test.start_with_two_brokers();
         let [cancelled, kept] = [(); 2].map(|()| test.hold());
-        other.configure(|it| it.stored_code = 11);
+        other.inject(&[SEND], Fault::DropRequest);
         test.force_redirect("broker-a", "broker-b");
         test.await_status(A, "cannot reassign");
-        // The replacement's tombstone is not replicated.
-        test.cancel_unreplicated(A, cancelled);
+        // The replacement's tombstone is not journaled.
+        assert_eq!(test.producer.cancel(A, By::Id, cancelled), "undecided");
         match loses_disk {
             true => test.group.lose(A),
             false => test.group.crash(A),
         }
-        other.configure(|it| it.stored_code = 0);
+        other.heal();
         test.start_owner();
         test.await_counts(0, 1);
         assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");

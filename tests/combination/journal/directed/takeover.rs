@@ -12,7 +12,7 @@ use crate::model::Model;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Decision, Fault, HOUR, Kind, Setup};
 use crate::wire::request::{END_TRANSACTION, SEND};
-use crate::wire::response::{BUSY, NO_SLAVE, OK, SLAVE_TIMEOUT};
+use crate::wire::response::{BUSY, NO_SLAVE, OK};
 
 #[test]
 fn empty_disk_recovers_messages_history_and_pauses() {
@@ -126,20 +126,18 @@ fn commit_at_a_proxy_that_is_still_recovering_is_held_once() {
 }
 
 #[test]
-fn unreplicated_entries_keep_their_code_and_the_half_message() {
+fn a_client_that_resends_under_a_new_key_is_rejected_instead_of_held_unjournaled() {
     let mut test = Test::timed_single();
-    let half = test.producer.send(A, Kind::Half, HOUR);
-    test.broker.configure(|it| it.stored_code = SLAVE_TIMEOUT);
-    test.send(A, SLAVE_TIMEOUT);
-    test.producer.end(Some(A), half, Decision::Commit);
-    test.group.await_journal(A, A, |it| it["unprotected"] == 2);
-    test.group.await_problem(A, A, "its slave is down or slow");
-    assert_eq!(test.broker.open_halves().len(), 1);
-
-    test.broker.configure(|it| it.stored_code = OK);
-    test.group.await_journal(A, A, |it| it["unprotected"] == 0);
-    let is_closed = || test.broker.open_halves().is_empty().then_some(());
-    poll_until(TIMEOUT, || "the rollback".into(), is_closed);
+    test.producer.language = Some("CPP");
+    test.hold();
+    test.broker.inject(&[SEND], Fault::Reject(BUSY));
+    // Only the first one cannot know that the journal will not take it.
+    test.send(A, NO_SLAVE);
+    test.send(A, BUSY);
+    assert_eq!(test.pending(A), 2);
+    test.broker.heal();
+    test.group.await_recovery();
+    test.hold();
     test.finish();
 }
 

@@ -196,17 +196,13 @@ fn a_topic_that_is_not_held_is_relayed_unless_its_name_is_still_pending() {
 }
 
 #[test]
-fn a_cancel_is_not_confirmed_until_the_slave_has_it() {
+fn each_mode_is_confirmed_without_a_slave() {
     let mut test = Test::timed_pair();
     test.apply(A, "replace");
     test.broker.configure(|it| it.stored_code = 11);
-    // The second one finds no pending message.
-    for _attempt in 0..2 {
-        let response = test.send(A, &named(NAME, "cancel", 0));
-        assert!(response.code != OK && response.remark.contains("its slave"), "{response:?}");
+    for mode in ["replace", "keep", "cancel"] {
+        assert_eq!(test.send(A, &named(NAME, mode, HOUR)).code, OK, "{mode}");
     }
-    assert_eq!(test.send(A, &named("another", "cancel", 0)).code, OK);
     test.broker.configure(|it| it.stored_code = OK);
-    assert_eq!(test.confirm_eventually(A, Kind::Single, &[named(NAME, "cancel", 0)]).code, OK);
     test.finish(&[]);
 }

@@ -51,7 +51,7 @@ pub(in crate::journal) struct NamedSender {
     clients: BTreeMap<Side, Client>,
     pub(in crate::journal) transactions: Transactions,
     pub(super) credentials: Sender,
-    pub(super) broker: Option<&'static str>,
+    pub(in crate::journal) broker: Option<&'static str>,
 }
 
 impl NamedSender {

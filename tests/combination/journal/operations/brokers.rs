@@ -13,9 +13,9 @@ use crate::journal::producer::{By, Promise};
 use crate::scenario::HOUR;
 use crate::wire::request::MAX_OFFSET;
 
-const SYNC_MASTER: &str = "brokerId=0\nbrokerRole=SYNC_MASTER\n";
+pub(super) const SYNC_MASTER: &str = "brokerId=0\nbrokerRole=SYNC_MASTER\n";
 const ASYNC_MASTER: &str = "brokerId=0\nbrokerRole=ASYNC_MASTER\n";
-const SLAVE: &str = "brokerId=1\nbrokerRole=SLAVE\n";
+pub(super) const SLAVE: &str = "brokerId=1\nbrokerRole=SLAVE\n";
 
 #[test]
 #[ignore = "./tests/run.sh operations"]
@@ -37,7 +37,7 @@ fn the_servers_are_restarted() {
             assert_eq!(site.ledger.cancel(B, By::Id, index), "never");
         }
         site.stop_traffic();
-        site.promise_unreplicated(first);
+        site.promise_unconfirmed(first);
         site.start_traffic();
     });
     site.event("a proxy starts on an empty disk while a broker is down", |site| {
@@ -191,6 +191,7 @@ fn a_slave_replaces_its_lost_master() {
     let mut site = Site::with_lease(servers, DEFAULT_LEASE);
     site.expected_conditions.clear();
     site.start_pair();
+    site.group.await_slaves();
     site.event("a master is lost, and its slave is promoted", |site| {
         let start_ms = now_ms();
         site.servers.brokers[master].kill();
@@ -202,7 +203,7 @@ fn a_slave_replaces_its_lost_master() {
 }
 
 /// Starts two stopped replicas in each other's roles, and waits until the proxies write again.
-fn promote(site: &mut Site, master: BrokerIndex, slave: BrokerIndex) {
+pub(super) fn promote(site: &mut Site, master: BrokerIndex, slave: BrokerIndex) {
     site.servers.brokers[slave].settings = site.servers.brokers[master].settings.clone();
     site.servers.start_brokers(&[slave]);
     // A new slave copies the promoted one.
@@ -210,6 +211,7 @@ fn promote(site: &mut Site, master: BrokerIndex, slave: BrokerIndex) {
     site.servers.brokers[master].settings = SLAVE.into();
     site.servers.start_brokers(&[master]);
     site.await_standbys();
+    site.group.await_slaves();
     site.hold_everywhere();
 }
 
@@ -298,7 +300,7 @@ fn lose_async_master(site: &mut Site, master: BrokerIndex, slave: BrokerIndex, l
 }
 
 /// Waits until the slave has the next heartbeat of a journal, and so all that was stored before it.
-fn await_slave(site: &Site, master: BrokerIndex, slave: BrokerIndex) {
+pub(super) fn await_slave(site: &Site, master: BrokerIndex, slave: BrokerIndex) {
     let end = offset(site, master, MAX_OFFSET, A);
     site.await_that("the slave", || offset(site, slave, MAX_OFFSET, A) > end);
 }
@@ -318,7 +320,7 @@ fn dledger_brokers_and_their_proxies_are_restarted() {
 }
 
 fn restart_replicated(servers: Servers, [replication, of_b]: [&str; 2], replicas: &[BrokerIndex]) {
-    // A master waits 5 s for a slave, so a short lease would cause takeovers.
+    // A change of leader takes seconds, so a short lease would cause takeovers.
     let mut site = Site::with_lease(servers, DEFAULT_LEASE);
     site.expected_conditions.retain(|_| of_b == "none");
     site.start_pair();
@@ -338,8 +340,8 @@ fn restart_replicated(servers: Servers, [replication, of_b]: [&str; 2], replicas
     site.event(&format!("rolling restart of a broker's replicas, {replication}"), |site| {
         for node in replicas.iter().rev() {
             site.restart_broker(*node, |_| {});
-            // Code 0 shows that the broker replicates again.
             site.hold_everywhere();
+            site.group.await_slaves();
         }
         site.restart_both(Disk::Empty);
     });

@@ -13,7 +13,7 @@ use crate::journal::{NAMES, Side};
 use crate::report::{Report, Violation};
 use crate::runner::TIMEOUT;
 use crate::scenario::Kind;
-use crate::wire::response::{NO_SLAVE, OK, SLAVE_TIMEOUT, UNCONFIRMED};
+use crate::wire::response::{NO_SLAVE, OK, UNCONFIRMED};
 
 pub(super) const NOTHING_LOST: &str = "no accepted message was lost";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -122,14 +122,14 @@ impl Site {
         Ok(())
     }
 
-    /// While no disk is lost, a send that got code 10, 11 or 12 is delivered too. Call it after
+    /// While no disk is lost, a send that got code 10 or 11 is delivered too. Call it after
     /// the traffic has stopped, with the index of the event's first message.
-    pub(super) fn promise_unreplicated(&mut self, first: usize) {
+    pub(super) fn promise_unconfirmed(&mut self, first: usize) {
         let changed = self.ledger.report.trace.iter().map(|(_, line)| line);
         let changed = changed.filter_map(|line| line.split_once(" of ")?.1.split(' ').next());
         let changed: BTreeSet<_> = changed.collect();
         for message in &mut self.ledger.messages[first..] {
-            let is_stored = [UNCONFIRMED, NO_SLAVE, SLAVE_TIMEOUT].contains(&message.response.code);
+            let is_stored = [UNCONFIRMED, NO_SLAVE].contains(&message.response.code);
             if is_stored && !changed.contains(message.record.key()) {
                 message.promise.require_arrival();
             }

@@ -14,8 +14,8 @@ const TICKS_PER_CANCEL: u32 = 20;
 
 #[derive(Default)]
 pub(super) struct Operator {
-    /// The index and the broker of each message that is left to cancel.
-    pub(super) messages: Vec<(usize, &'static str)>,
+    /// The index of each message that is left to cancel.
+    pub(super) messages: Vec<usize>,
     attempts: Vec<(Change, oneshot::Receiver<bool>)>,
 }
 
@@ -34,11 +34,11 @@ impl Operator {
         let mut machines = Vec::from_iter(0..world.shared.names.len());
         machines.retain(|machine| world.machines[*machine].process.is_some());
         let Some(&machine) = machines.choose(rng) else { return };
-        let (index, broker) = self.messages.swap_remove(rng.random_range(0..self.messages.len()));
+        let index = self.messages.swap_remove(rng.random_range(0..self.messages.len()));
         let mut ledger = world.shared.ledger.lock();
         // Even an unconfirmed cancel may be recorded, and take effect in a replay.
         ledger.begin_cancel(index);
-        let change = Change::new(&ledger.messages[index].key, broker, usize::MAX);
+        let change = Change::new(&ledger.messages[index].key, usize::MAX);
         self.attempts.push((change.clone(), network.change(machine, change)));
     }
 }

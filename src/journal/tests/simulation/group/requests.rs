@@ -37,7 +37,6 @@ pub(super) struct SendRequest {
 #[derive(Clone)]
 pub(super) struct Change {
     key: String,
-    broker: &'static str,
     /// It leaves the messages from this index on.
     below: usize,
     /// The index of the first message that was sent after it was confirmed.
@@ -45,8 +44,8 @@ pub(super) struct Change {
 }
 
 impl Change {
-    pub(super) fn new(key: &str, broker: &'static str, below: usize) -> Self {
-        Self { key: key.to_owned(), broker, below, first_later: Arc::new(usize::MAX.into()) }
+    pub(super) fn new(key: &str, below: usize) -> Self {
+        Self { key: key.to_owned(), below, first_later: Arc::new(usize::MAX.into()) }
     }
 
     pub(super) fn confirm(&self, ledger: &mut Ledger) {
@@ -179,9 +178,7 @@ impl Proxy {
         if let Some(recorded) = recorded {
             recorded.await;
         }
-        let unreplicated = journal.queues.unreplicated_cancels();
-        let is_replicated = !unreplicated.iter().any(|it| it.lane_broker.contains(change.broker));
-        (snapshot.finish(), is_withdrawn && is_replicated)
+        (snapshot.finish(), is_withdrawn)
     }
 
     /// Returns whether every match has completed in time.

@@ -182,7 +182,7 @@ impl Scenario {
                 let body = vec![b'x'; EARLIER_BODY_BYTES].into();
                 let hold = Hold { due_ms, accepted_ms, lane, keys: key.into(), body, ..template };
                 world.machines[SUBJECT].directory.lock().add_message(hold);
-                operator.messages.push((index, broker));
+                operator.messages.push(index);
             }
         }
     }
