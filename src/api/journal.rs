@@ -68,7 +68,7 @@ impl Replication {
     pub(crate) const NONE_WARNING: &str = "the broker does not replicate synchronously: messages \
         survive the loss of a proxy or of the broker, but not of both. It needs DLedger with \
         several members, or a SYNC_MASTER with a slave and, on 5.x, inSyncReplicas=2. To accept \
-        it as it is, set --accept-async-replication";
+        it as it is, remove --accept-async-replication=false";
 }
 
 /// One proxy's view of one journal on one broker.

@@ -56,7 +56,7 @@ impl Default for JournalSettings {
             standby_for: Vec::new(),
             standbys: Vec::new(),
             waits_for_peers: false,
-            accepts_async_replication: false,
+            accepts_async_replication: true,
             wait: parse_duration(DEFAULT_WAIT).unwrap_or_default(),
             lease: parse_duration(DEFAULT_LEASE).unwrap_or_default(),
             rate: parse_size(DEFAULT_RATE).unwrap_or_default(),

@@ -247,7 +247,7 @@ export const zhConditions = {
   "journal-not-replicated": {
     title: "Broker {broker} 未对复制日志做同步复制",
     remedy:
-      "请以带从节点的 SYNC_MASTER 或 DLedger 方式运行它。在 5.x 上，SYNC_MASTER 仅在 inSyncReplicas=2 时等待从节点。如要保持该 Broker 不变，请设置 --accept-async-replication。",
+      "请以带从节点的 SYNC_MASTER 或 DLedger 方式运行它。在 5.x 上，SYNC_MASTER 仅在 inSyncReplicas=2 时等待从节点。如要保持该 Broker 不变，请去掉 --accept-async-replication=false。",
   },
   "journal-unprotected": {
     title: "Broker {broker} 上的复制日志 {journal} 缺少部分消息，它们只存在于一块磁盘上",

@@ -401,8 +401,8 @@ condition_codes! {
         severity: Ticket,
         title: "Broker {broker} does not replicate the journal synchronously",
         remedy: "Run it as a SYNC_MASTER with a slave, or with DLedger. On 5.x, a SYNC_MASTER \
-             waits for its slave only with inSyncReplicas=2. To keep the broker as it is, set \
-             --accept-async-replication.",
+             waits for its slave only with inSyncReplicas=2. To keep the broker as it is, remove \
+             --accept-async-replication=false.",
     }
     JournalUnprotected = "journal-unprotected" {
         severity: Page,

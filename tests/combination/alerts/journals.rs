@@ -56,8 +56,9 @@ fn dead_slave() {
 #[test]
 #[ignore = "run by tests/run.sh alerts"]
 fn asynchronous_broker() {
-    let test = Deployment::new();
+    let mut test = Deployment::new();
     test.broker.configure(|it| it.role = "ASYNC_MASTER");
+    test.flag(A, "--accept-async-replication=false");
     let mut test = test.pair();
     test.expect("TimerProxyJournalNotReplicated ticket journal-not-replicated");
     test.broker.configure(|it| it.role = "SYNC_MASTER");

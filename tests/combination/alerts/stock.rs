@@ -21,15 +21,13 @@ fn start_cluster(test: &mut Deployment, broker_ip: &str) -> Cluster {
 #[test]
 #[ignore = "run by tests/run.sh alerts"]
 fn dead_broker_of_a_pair() {
-    const NO_SLAVE: &str = "TimerProxyJournalNotReplicated ticket journal-not-replicated";
     let mut test = Deployment::new();
     let cluster = start_cluster(&mut test, "127.0.0.1");
     let mut test = test.pair();
-    test.expect(NO_SLAVE);
     test.with_due_messages(|| cluster.brokers[0].signal("KILL"));
     test.expect_alerts(&[UNREACHABLE]);
     test.expect_explained_lateness();
-    test.expect_status(&["page broker-unreachable", "ticket journal-not-replicated"]);
+    test.expect_status(&["page broker-unreachable"]);
 }
 
 #[test]

@@ -90,7 +90,7 @@ impl Site {
             group,
             servers,
             cancel_by: &[By::Id, By::UniqueKey, By::RecallHandle],
-            expected_conditions: vec!["journal-not-replicated"],
+            expected_conditions: Vec::new(),
         };
         site.set_members(&[A, B]);
         site

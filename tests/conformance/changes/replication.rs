@@ -13,7 +13,13 @@ use crate::stock::{JOURNAL_NAME, JOURNAL_TOPIC, MASTER, Plan, SLAVE};
 
 const UPDATE_BROKER_CONFIG: u16 = 25;
 const STOCK_REPLICAS: &str = "totalReplicas=1\ninSyncReplicas=1\n";
-const OWNER: [&str; 4] = ["--journal", "--name", JOURNAL_NAME, "--journal-wait=2500ms"];
+const OWNER: [&str; 5] = [
+    "--journal",
+    "--name",
+    JOURNAL_NAME,
+    "--journal-wait=2500ms",
+    "--accept-async-replication=false",
+];
 
 fn start<'a>(java: &'a Java, combination: &str, settings: &str) -> Fixture<'a> {
     Fixture::start(java, Plan { combination: Combination::named(combination), settings, ..PLAN })

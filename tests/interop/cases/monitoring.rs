@@ -33,7 +33,7 @@ fn alerts_and_dashboard_use_only_exported_metrics() {
     }
     let harness = harness::lock();
     // The metrics of journal queues have no series without a journal.
-    let flags = ["--journal", "--name", "monitored"];
+    let flags = ["--journal", "--name", "monitored", "--accept-async-replication=false"];
     let proxy = start_proxy(&harness.cluster.namesrv, &flags);
     let is_owner = || (proxy.metric("journal_owned") > 0).then_some(());
     poll_until(METRICS_TIMEOUT, || "an owned journal".to_owned(), is_owner);

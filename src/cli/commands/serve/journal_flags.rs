@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, value_parser};
+use clap::{ArgAction, Args, value_parser};
 
 use crate::cli::value_parsers::{List, duration_within, size_within};
 use crate::config::adoption::Mode;
@@ -52,9 +52,18 @@ pub(crate) struct JournalArgs {
     #[arg(long, value_name = "BOOL")]
     wait_for_peers: bool,
 
-    /// Do not report brokers that lack synchronous replication, such as an ASYNC_MASTER. Messages
-    /// then survive the loss of a proxy or of a master, but not of both at once.
-    #[arg(long, value_name = "BOOL")]
+    /// Accept brokers that lack synchronous replication, such as an ASYNC_MASTER. Messages then
+    /// survive the loss of a proxy or of a master, but not of both at once. With =false, `status`
+    /// and `check` report such brokers.
+    #[arg(
+        long,
+        value_name = "BOOL",
+        action = ArgAction::Set,
+        num_args = 0..=1,
+        require_equals = true,
+        default_value = "true",
+        default_missing_value = "true"
+    )]
     accept_async_replication: bool,
 
     /// How long a delayed send waits for the journal, 10ms to 2500ms. It then gets code 11: the

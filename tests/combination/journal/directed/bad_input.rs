@@ -21,6 +21,7 @@ fn entry_prefix(version: u16, offset: u64) -> Vec<u8> {
 fn missing_topic_and_asynchronous_broker_are_reported() {
     let mut test = Test::timed();
     test.broker.configure(|it| (it.creates_topics, it.role) = (false, "ASYNC_MASTER"));
+    test.group.set_flag(A, "--accept-async-replication", "false");
     test.group.start(A);
     let state = test.group.await_problem(A, A, "mqadmin updateTopic");
     assert!(state["problems"].to_string().contains("only on this disk"), "{state}");

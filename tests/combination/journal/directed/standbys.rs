@@ -27,7 +27,6 @@ fn start_four() -> Test {
         test.group.set_flag(side, "--peers", &peers);
         test.group.set_flag(side, "--standbys", "a,b");
         test.group.set_flag(side, "--journal-wait", "2s");
-        test.group.set_flag(side, "--accept-async-replication", "true");
     }
     test.group.start_both();
     start_others(&mut test);
@@ -105,7 +104,6 @@ fn a_group_of_one_does_not_miss_its_second_standby() {
     let own = test.group.members[A].endpoint.admin.clone();
     test.group.set_flag(A, "--peers", &own);
     test.group.set_flag(A, "--standbys", "a,b");
-    test.group.set_flag(A, "--accept-async-replication", "true");
     test.group.start_unsettled(A);
     await_clean_status(&test);
     test.group.await_owner(A, A);

@@ -189,7 +189,6 @@ fn a_slave_replaces_its_lost_master() {
     servers.start_brokers(nodes.as_flattened());
     let [master, slave] = nodes[0];
     let mut site = Site::with_lease(servers, DEFAULT_LEASE);
-    site.expected_conditions.clear();
     site.start_pair();
     site.group.await_slaves();
     site.event("a master is lost, and its slave is promoted", |site| {
@@ -224,11 +223,6 @@ fn a_pair_on_asynchronous_masters_survives_each_single_fault() {
     let other = servers.add(BROKER_B, ASYNC_MASTER);
     servers.start_brokers(&[master, slave, other]);
     let mut site = Site::with_lease(servers, DEFAULT_LEASE);
-    // Each event must end with a clean status.
-    site.expected_conditions.clear();
-    for side in [A, B] {
-        site.group.set_flag(side, "--accept-async-replication", "true");
-    }
     site.start_pair();
     assert_eq!(site.queue(A, A, BROKER_A)["replication"], "none");
     for disk in [Disk::Kept, Disk::Empty] {
@@ -322,9 +316,7 @@ fn dledger_brokers_and_their_proxies_are_restarted() {
 fn restart_replicated(servers: Servers, [replication, of_b]: [&str; 2], replicas: &[BrokerIndex]) {
     // A change of leader takes seconds, so a short lease would cause takeovers.
     let mut site = Site::with_lease(servers, DEFAULT_LEASE);
-    site.expected_conditions.retain(|_| of_b == "none");
     site.start_pair();
-    // An expected condition names no broker, so each one is checked here.
     let assert_replication = |site: &Site| {
         for side in [A, B] {
             assert_eq!(site.queue(side, side, BROKER_A)["replication"], replication);

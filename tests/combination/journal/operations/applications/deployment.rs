@@ -45,8 +45,8 @@ const PLANNED_WAIT_S: i64 = 25;
 const PULL_TIMEOUT_S: i64 = 35;
 /// The Python client fails a send while another thread connects, also without a proxy.
 const PYTHON_CONNECT_FAILURES: usize = 2;
-/// They say nothing about the event: the brokers have no slave, and a failed send is remembered.
-const HARMLESS_CONDITIONS: [&str; 2] = ["journal-not-replicated", "sends-rejected"];
+/// It says nothing about the event: a failed send is remembered.
+const HARMLESS_CONDITIONS: [&str; 1] = ["sends-rejected"];
 
 /// The fields drop in this order.
 pub(super) struct Deployment {
