@@ -6,3 +6,4 @@ pub(super) mod queue_readiness;
 pub(super) mod readiness;
 mod relevance;
 pub(super) mod roster;
+mod served_clusters;

@@ -103,6 +103,8 @@ pub(super) struct Diagnostics {
     pub(super) rewrite_problem: Option<String>,
     /// The broker's code for the last message that waited for its slave.
     pub(super) slave_code: i32,
+    /// A send has found the queue without a lease.
+    pub(super) has_delayed_a_send: bool,
     pub(super) is_compacting: bool,
     pub(super) compacted_ms: Option<EpochMs>,
 }

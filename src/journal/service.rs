@@ -142,6 +142,12 @@ impl Journal {
         if is_writable { Ok(()) } else { Err(Unavailable(queue.unavailable())) }
     }
 
+    /// Like [`Self::check_writable`], but first waits for a queue that is new.
+    pub(crate) async fn prepare_import(&self, broker: &str) -> Result<(), Unavailable> {
+        self.queues.of_lane(broker).await_first_claim(IMPORT_TIMEOUT.get()).await;
+        self.check_writable(broker)
+    }
+
     /// Like [`Self::check_writable`], but accepts a queue that this proxy has been unable to claim.
     pub(crate) fn check_not_recovering(&self, broker: &str) -> Result<(), Unavailable> {
         let state = self.queues.of_lane(broker).state();
@@ -171,17 +177,21 @@ impl Journal {
         brokers: &[String],
         cancels: &[CancelRecord],
     ) -> Result<(), Unavailable> {
+        let served = self.roster.served_masters();
         let add = async |broker: &String| {
-            let queue = self.queues.of_lane(broker);
             let own: Vec<_> =
                 cancels.iter().copied().filter(CancelRecord::has_broker(broker)).collect();
-            if own.is_empty() {
+            let is_unserved =
+                !served.contains(broker) && own.iter().all(CancelRecord::is_for_any_broker);
+            if own.is_empty() || is_unserved {
                 return Ok(());
             }
+            let queue = self.queues.of_lane(broker);
             // For records that go to every queue, one unavailable queue must not fail the request.
             let must_wait = own.iter().any(|it| it.as_cancel().is_some() || it.is_transaction())
                 || queue.outbox.lock().is_writable();
             if must_wait {
+                queue.await_first_claim(IMPORT_TIMEOUT.get()).await;
                 // This limits what waits in the outbox.
                 self.check_not_recovering(broker)?;
             }

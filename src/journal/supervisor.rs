@@ -95,6 +95,7 @@ impl Supervisor {
         let journal = self.journal();
         self.tasks.spawn_long_lived(sample(self.journal(), unloaded));
         self.tasks.spawn_long_lived(roster.clone().maintain());
+        self.tasks.spawn_long_lived(roster.clone().search_clusters());
         self.tasks.spawn_long_lived(Arc::clone(readiness).survey_peers());
         self.tasks.spawn_long_lived(Arc::clone(readiness).join_group());
         self.tasks.spawn_long_lived(watch_absent_queues(roster.clone(), Arc::clone(readiness)));

@@ -144,7 +144,14 @@ impl Session {
     /// Tracks a client frame that is relayed unchanged.
     pub(super) fn track_relayed(&self, peek: Option<HeaderPeek>, header: &[u8]) {
         if let Some(peek) = peek {
-            let is_half = request::SENDS.contains(&peek.code) && scan::may_be_half(header);
+            let is_send = request::SENDS.contains(&peek.code);
+            let has_traffic = &self.context.admission.state.has_traffic;
+            if (is_send || peek.code == request::PULL_MESSAGE)
+                && !has_traffic.load(Ordering::Relaxed)
+            {
+                has_traffic.store(true, Ordering::Relaxed);
+            }
+            let is_half = is_send && scan::may_be_half(header);
             let key = if is_half { scan::unique_key(header) } else { None };
             let key = key.map(|key| self.shared.parts.requests.relayed_halves.hash(key));
             self.track_request(peek, key);

@@ -253,6 +253,11 @@ impl RequestContext {
         if result.is_ok() && (is_hold || matches!(action, AdmissionAction::Prepare)) {
             result = self.check_quota(request, intent).await.and(result);
         }
+        if let (Ok(_), Intent::Prepare { .. }) = (&result, intent)
+            && let Some(journal) = &self.shared.parts.journal
+        {
+            journal.serve_cluster_of(&self.port.broker.name);
+        }
         match result {
             Err(_) if matches!(intent, Intent::HoldForOrder(_)) => {
                 self.count_relayed(why::PAST);

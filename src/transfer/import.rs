@@ -172,7 +172,7 @@ impl Importer {
             // Duplicates in slots that are set aside cannot be found either.
             self.timers.store.check_none_set_aside(&Filter::default().due_ms)?;
             let destinations = self.redirect(&mut lines);
-            let brokers = self.journaled_brokers(&lines, &destinations)?;
+            let brokers = self.journaled_brokers(&lines, &destinations).await?;
             if !lines.is_empty()
                 && let Some(journal) = &self.journal
             {
@@ -234,7 +234,7 @@ impl Importer {
     }
 
     /// The brokers of these messages. Fails unless their journals are writable.
-    fn journaled_brokers(
+    async fn journaled_brokers(
         &self,
         lines: &[ImportLine],
         destinations: &Destinations,
@@ -244,7 +244,7 @@ impl Importer {
         let brokers: Vec<_> =
             destinations.masters.keys().filter(|it| named.contains(it)).cloned().collect();
         for broker in &brokers {
-            journal.check_writable(broker).map_err(TransferError::JournalUnavailable)?;
+            journal.prepare_import(broker).await.map_err(TransferError::JournalUnavailable)?;
         }
         Ok(brokers)
     }

@@ -68,6 +68,8 @@ pub(crate) struct BrokerMetadata {
     pub(super) writes: Arc<WriteStatus>,
     /// Whether a client has connected to its port since the start.
     pub(crate) has_clients: AtomicBool,
+    /// Whether a send or a pull has been relayed to it since the start.
+    pub(crate) has_traffic: AtomicBool,
 }
 
 /// The largest size probe that a broker has stored.
@@ -84,6 +86,7 @@ pub(crate) struct MasterHealth {
     pub(crate) cluster: String,
     pub(crate) reachability: Reachability,
     pub(crate) has_clients: bool,
+    pub(crate) has_traffic: bool,
     /// False while it is unknown.
     pub(crate) has_acl: bool,
     pub(crate) warnings: Vec<String>,
@@ -175,6 +178,7 @@ impl BrokerRegistry {
                 reachability: Mutex::default(),
                 writes: cluster.write_status(&broker.name),
                 has_clients: AtomicBool::new(false),
+                has_traffic: AtomicBool::new(false),
                 largest_probe: Mutex::default(),
                 size_probe_turn: Semaphore::new(1),
             })
@@ -212,6 +216,7 @@ impl BrokerRegistry {
                 cluster,
                 reachability: metadata.reachability.lock().clone(),
                 has_clients: metadata.has_clients.load(Ordering::Relaxed),
+                has_traffic: metadata.has_traffic.load(Ordering::Relaxed),
                 has_acl: config.acl != BrokerAclMode::Disabled,
                 warnings,
             };

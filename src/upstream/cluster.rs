@@ -159,6 +159,13 @@ impl Cluster {
         self.masters_by_name(|broker, _| broker.cluster.clone())
     }
 
+    /// Whether the name servers list more than one cluster, or have done so.
+    pub(crate) fn has_several_clusters(&self) -> bool {
+        let (table, binding) = (self.state.table.borrow(), self.state.binding.borrow());
+        let mut clusters = table.keys().map(|broker| &broker.cluster).chain(binding.clusters());
+        clusters.next().is_some_and(|first| clusters.any(|it| it != first))
+    }
+
     /// After a change of clusters, the table has the masters of both for a while. Of two with one
     /// name, the bound cluster's counts.
     fn masters_by_name(

@@ -95,6 +95,10 @@ impl ClusterBinding {
         }
     }
 
+    pub(super) fn clusters(&self) -> &BTreeSet<String> {
+        &self.ours.clusters
+    }
+
     /// Whether `found` is a bound cluster.
     pub(super) fn matches(&self, found: &ClusterIdentity) -> bool {
         self.ours.matches(found)

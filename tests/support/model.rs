@@ -64,6 +64,8 @@ struct State {
     other_broker: Option<SocketAddr>,
     /// Whether routes leave `broker-b` out.
     other_role: OtherRole,
+    /// The model whose topics are added to the routes, as those of `broker-b`.
+    routed_cluster: Option<Arc<Mutex<State>>>,
     broker: Broker,
     /// The number of replacements so far.
     generation: usize,
@@ -112,6 +114,7 @@ impl Model {
             is_registered: true,
             other_broker: None,
             other_role: OtherRole::Master,
+            routed_cluster: None,
             broker: Broker::new(config.clone(), address.port(), &[]),
             config,
             generation: 0,
@@ -191,6 +194,12 @@ impl Model {
     pub fn add_other_cluster(&self, other: &Self) {
         self.add_broker(other);
         self.state().other_role = OtherRole::OtherCluster;
+    }
+
+    /// Like [`Self::add_other_cluster`], and routes name that broker for the topics that it has.
+    pub fn share_name_server(&self, other: &Self) {
+        self.add_other_cluster(other);
+        self.state().routed_cluster = Some(Arc::clone(&other.state));
     }
 
     /// Makes the name server list no broker.
@@ -501,11 +510,21 @@ fn respond(socket: &Socket, request: &Packet, response: Option<Packet>) {
 }
 
 impl State {
+    fn with_routed_cluster(&self, request: &Packet, response: Packet) -> Packet {
+        let other = self.routed_cluster.as_ref().filter(|_| request.code == request::ROUTE);
+        match other.map(|it| it.lock().unwrap()) {
+            Some(other) if other.broker.topics.contains(request.get("topic")) => {
+                namesrv::add_other_cluster(response, other.address)
+            }
+            _ => response,
+        }
+    }
+
     fn process(&mut self, role: Role, socket: &Socket, request: &Packet) -> Option<Packet> {
         match role {
             Role::NameServer if !self.is_registered => return namesrv::handle_blank(request),
             Role::NameServer => {
-                return namesrv::handle(
+                let response = namesrv::handle(
                     request,
                     (self.name, &self.advertised),
                     self.other_broker,
@@ -514,6 +533,7 @@ impl State {
                     &self.config,
                     &self.broker.options,
                 );
+                return response.map(|it| self.with_routed_cluster(request, it));
             }
             Role::Broker { generation } if generation != self.generation => return None,
             Role::Broker { .. } => {}

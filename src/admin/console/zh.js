@@ -209,8 +209,8 @@ export const zh = {
   "Not replicated": "未同步复制",
   Lag: "滞后",
   Copies: "副本",
-  "No journal. Without --journal, each held message is on one disk only.":
-    "没有复制日志。未启用 --journal 时，每条待投递消息只存在于一块磁盘上。",
+  "No journal. It is turned off, or no cluster has had a delayed message yet.":
+    "没有复制日志：它已关闭，或者还没有集群收到过延时消息。",
   Time: "时间",
   Request: "请求",
   Response: "响应",

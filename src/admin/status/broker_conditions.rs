@@ -14,8 +14,14 @@ use crate::upstream::broker_metadata::{MasterHealth, UsedClusters};
 type Masters = BTreeMap<String, MasterHealth>;
 
 /// Appends the broker conditions to `all`, which must already have the other conditions. `causes`
-/// supplies the `redirect` hint for a broker without a master.
-pub(super) fn add(all: &mut Vec<Condition>, masters: &Masters, causes: &[Cause]) {
+/// supplies the `redirect` hint for a broker without a master. `journaled` has the masters of the
+/// clusters that the journal serves.
+pub(super) fn add(
+    all: &mut Vec<Condition>,
+    masters: &Masters,
+    journaled: &BTreeSet<String>,
+    causes: &[Cause],
+) {
     let unreachable = |broker: &str| BrokerUnreachable.about(ConditionParams::of_broker(broker));
     let needs_broker = |it: &&Condition| {
         matches!(
@@ -42,7 +48,7 @@ pub(super) fn add(all: &mut Vec<Condition>, masters: &Masters, causes: &[Cause])
             all.push(BrokerSettings.about(ConditionParams::of_broker(broker)).with_detail(warning));
         }
     }
-    demote_unused_clusters(all, masters);
+    demote_unused_clusters(all, masters, journaled);
 }
 
 /// The brokers that were unreachable when the name servers last listed a master.
@@ -71,14 +77,20 @@ pub(super) fn are_all_unreachable(masters: &Masters) -> bool {
     masters.values().all(|master| master.reachability.problem(since_boot()).is_some())
 }
 
-/// Once a client has connected, lowers the broker conditions of each cluster without clients or
-/// affected messages to `Info`.
-fn demote_unused_clusters(all: &mut [Condition], masters: &Masters) {
+/// Once the clusters in use are known, lowers the broker conditions of the others to `Info`, unless
+/// messages are affected.
+fn demote_unused_clusters(all: &mut [Condition], masters: &Masters, journaled: &BTreeSet<String>) {
     let cluster_of = |it: &Condition| Some(&masters.get(it.params.broker.as_ref()?)?.cluster);
     let used = UsedClusters::of(masters);
     let affected: BTreeSet<_> =
         all.iter().filter(|it| it.count > 0).filter_map(cluster_of).collect();
-    let is_unused = |cluster: &String| !used.may_include(cluster) && !affected.contains(cluster);
+    // A producer sends heartbeats to every broker with the default topic, so a connection says little.
+    let busy = masters.iter().filter(|(name, it)| it.has_traffic || journaled.contains(*name));
+    let busy: BTreeSet<_> = busy.map(|(_, it)| &it.cluster).collect();
+    let is_unused = |cluster: &String| {
+        let is_idle = !journaled.is_empty() && !busy.contains(cluster);
+        (is_idle || !used.may_include(cluster)) && !affected.contains(cluster)
+    };
     for condition in all {
         let is_about_broker = matches!(condition.code, BrokerUnreachable | BrokerSettings);
         if is_about_broker && cluster_of(condition).is_some_and(is_unused) {

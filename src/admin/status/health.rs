@@ -115,7 +115,8 @@ impl StatusService {
         // A removed broker stays in the broker table for a while.
         let overrides = self.overrides.snapshot();
         masters.retain(|name, _| !overrides.is_permanent(name));
-        broker_conditions::add(&mut all, &masters, causes);
+        let journaled = self.journal.as_ref().map(|it| it.served_masters()).unwrap_or_default();
+        broker_conditions::add(&mut all, &masters, &journaled, causes);
         self.health_history.lock().last_outages.carry_over(&mut all, &masters);
         self.health_history.lock().demote_transient(&mut all, since_boot());
         consolidate(&mut all);

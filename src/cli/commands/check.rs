@@ -137,7 +137,7 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     let checker = &Checker { report, settings, signed, unsigned };
     let cluster = cluster::check_cluster(checker).await;
     report.add(&check_broker_flags(settings, &cluster.brokers.keys().cloned().collect()));
-    journal::check_journal(checker, &cluster.masters()).await;
+    journal::check_journal(checker, &cluster).await;
     retries::check_patterns(checker, &acl, &cluster.name_servers).await;
 
     let running = data_dir::check(checker, &cluster.name_servers).await;

@@ -1,6 +1,6 @@
-//! Asks the name servers whether a broker that cannot be read has ever had a journal's topic.
+//! Asks the name servers which brokers have a journal's topic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -47,22 +47,37 @@ pub(crate) async fn look_up_topic(
     }
 }
 
+/// The brokers that any name server lists for the topic. `None` if none responds.
+pub(crate) async fn brokers_with_topic(
+    nameservers: &NameServers,
+    topic: &str,
+) -> Option<BTreeSet<String>> {
+    let routes = routes_of(nameservers, topic).await;
+    if routes.is_empty() { None } else { Some(routes.into_values().flatten().collect()) }
+}
+
 /// Whether the topic's route has this broker, for each name server that responds.
 async fn is_in_routes(
     nameservers: &NameServers,
     broker: &str,
     topic: &str,
 ) -> BTreeMap<String, bool> {
+    let routes = routes_of(nameservers, topic).await.into_iter();
+    routes.map(|(server, brokers)| (server, brokers.contains(broker))).collect()
+}
+
+/// The brokers in the topic's route, for each name server that responds.
+async fn routes_of(nameservers: &NameServers, topic: &str) -> BTreeMap<String, BTreeSet<String>> {
     let request = Command::request(GET_ROUTEINFO_BY_TOPIC, &[("topic", topic)], Bytes::new());
     let mut by_server = BTreeMap::new();
     for (server, response) in nameservers.ask_all(&Request::Command(request)).await {
         let Ok(response) = response.map(|it| it.into_command()) else { continue };
-        let is_listed = match (response.header.code, broker_addresses(&response.body)) {
-            (SUCCESS, Ok(all)) => all.keys().any(|it| it.name == broker),
-            (TOPIC_NOT_EXIST, _) => false,
+        let brokers = match (response.header.code, broker_addresses(&response.body)) {
+            (SUCCESS, Ok(all)) => all.into_keys().map(|it| it.name).collect(),
+            (TOPIC_NOT_EXIST, _) => BTreeSet::new(),
             _ => continue,
         };
-        by_server.insert(server, is_listed);
+        by_server.insert(server, brokers);
     }
     by_server
 }

@@ -44,15 +44,16 @@ impl Readiness {
         if self.has_started() {
             return false;
         }
-        // Check this before the queues, because the survey may add queues.
-        let awaits_peers = self.awaits_survey() || self.awaits_group();
+        // Check this before the queues, because the survey and the search may add queues.
+        let awaits_others =
+            self.awaits_survey() || self.awaits_group() || self.roster.awaits_search();
         let masters = self.roster.context.parts.cluster.masters();
         let roster = self.roster.context.parts.overrides.snapshot();
         let is_awaited = |queue: &Queue| queue.is_own() && is_recovering(&queue.state(), &roster);
         let awaits_copies = |queue: &Queue| self.copies_wait(queue, &queue.state()).is_some();
         let has_master = |queue: &Queue| masters.contains_key(&queue.broker);
         // Check the former queues last, because loading a queue restores the redirects.
-        let is_starting = awaits_peers
+        let is_starting = awaits_others
             || relevant_queues()
                 .iter()
                 .any(|it| (has_master(it) && is_awaited(it)) || awaits_copies(it))
@@ -134,8 +135,11 @@ impl Readiness {
             && saved_by.iter().flat_map(|it| &it.holders).all(|name| is_reached(name))
     }
 
+    /// The standbys look for the first queue of a member that has none.
     fn is_listed(&self, own: &Overrides) -> bool {
-        own.listed_queues().any(|it| it.journal == self.roster.context.settings.name)
+        let name = &self.roster.context.settings.name;
+        own.listed_queues().any(|it| it.journal == name.as_str())
+            || (own.is_member(name) && self.roster.awaits_first_message())
     }
 
     /// Polls the peers until this proxy is ready for the first time.

@@ -11,31 +11,26 @@ use crate::overrides::{Listing, Overrides};
 
 /// What is known about the brokers at one moment.
 struct Brokers {
-    /// The cluster of each master.
     masters: BTreeMap<String, String>,
-    /// The clusters in which this proxy has read or claimed a queue.
-    used_clusters: BTreeSet<String>,
     overrides: Arc<Overrides>,
 }
 
 impl Journal {
-    /// All queues, except for empty ones whose broker is gone or in a cluster that this proxy
-    /// cannot use.
+    /// All queues, except for empty ones whose broker is gone.
     pub(in crate::journal) fn relevant_queues(&self) -> Vec<Arc<Queue>> {
         // Reading a queue may have added others to the roster.
         self.roster.open_queues();
         let mut queues = self.queues.all();
-        let masters = self.context.parts.cluster.master_clusters();
-        let is_used = |queue: &&Arc<Queue>| {
-            let state = queue.state();
-            state.mode != Mode::Local || state.history.has_been_read
-        };
-        let used = queues.iter().filter(is_used).filter_map(|queue| masters.get(&queue.broker));
-        let used_clusters = used.cloned().collect();
+        let masters = self.context.parts.cluster.masters();
         let overrides = self.context.parts.overrides.snapshot();
-        let brokers = Brokers { masters, used_clusters, overrides };
+        let brokers = Brokers { masters, overrides };
         queues.retain(|queue| self.is_relevant(queue, &brokers));
         queues
+    }
+
+    /// Whether nothing is known of this proxy's journal. `queues` must include the relevant ones.
+    pub(in crate::journal) fn is_unread(&self, queues: &[Arc<Queue>]) -> bool {
+        !queues.iter().any(|queue| queue.is_own()) && !self.roster.awaits_first_message()
     }
 
     fn is_relevant(&self, queue: &Queue, brokers: &Brokers) -> bool {
@@ -61,10 +56,7 @@ impl Journal {
             {
                 false
             }
-            (Some(cluster), _) => {
-                let used = &brokers.used_clusters;
-                used.is_empty() || used.contains(cluster) || !state.is_absent(&brokers.overrides)
-            }
+            (Some(_), _) => true,
             // A peer on a new directory waits until the copies are set aside.
             (None, Some(Listing::Dropped)) => has_copies,
             (None, Some(Listing::Ended)) => false,

@@ -76,7 +76,7 @@ impl Roster {
 
     /// Creates the queues that the flags and the roster call for.
     pub(crate) fn open_queues(&self) {
-        self.context.parts.cluster.masters().keys().for_each(|it| self.open_configured(it));
+        self.served_masters().iter().for_each(|it| self.open_configured(it));
         let overrides = self.context.parts.overrides.snapshot();
         let followed = self.followed_names(&overrides);
         for listed in valid_queues(&overrides).filter(|it| followed.contains(it.journal)) {

@@ -41,6 +41,8 @@ pub(in crate::journal) struct Queues {
     pub(in crate::journal) claims: AtomicU64,
     /// Whether the store's messages have been counted since the start.
     pub(in crate::journal) is_counted: AtomicBool,
+    /// Whether the name servers have said which clusters have the followed journals.
+    pub(in crate::journal) has_searched: AtomicBool,
 }
 
 impl Queues {
@@ -55,6 +57,7 @@ impl Queues {
         queue.outbox.lock().skip_to(log_end);
     }
 
+    /// Creates the queue if needed, which makes its cluster a served one.
     pub(in crate::journal) fn of_lane(&self, lane_broker: &str) -> Arc<Queue> {
         if let Some(queue) = self.by_lane.get(lane_broker) {
             return Arc::clone(&queue);

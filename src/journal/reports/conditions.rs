@@ -43,6 +43,7 @@ pub(super) struct QueueReport {
     pub is_missing: bool,
     /// The named proxy is in `--standbys`.
     pub is_of_standby: bool,
+    pub has_several_clusters: bool,
     pub is_load_deferred: bool,
     pub has_old_copies: bool,
     pub has_set_aside_files: bool,
@@ -91,7 +92,7 @@ impl QueueReport {
         if self.is_of_future_standby() {
             return Vec::new();
         }
-        let mut all = Vec::from_iter(self.blockage());
+        let mut all = Vec::from_iter(self.blockage().filter(|_| !self.may_be_needless()));
         if state.role.is_owner() {
             all.extend(self.owner_problems());
         }
@@ -212,6 +213,20 @@ impl QueueReport {
             && !self.state.name.is_own
             && self.state.is_unreadable_and_unlisted(&self.roster)
             && self.state.is_unused_or_absent(&self.roster)
+    }
+
+    /// Whether the queue is known to be empty, has lost its broker, and no send has needed it since.
+    /// Releases up to 0.6.0 have created queues on every cluster, even on those of other teams.
+    fn may_be_needless(&self) -> bool {
+        let state = &*self.state;
+        let has_all_messages = match state.mode {
+            Mode::Journaled => !state.is_unrecovered(&self.roster),
+            Mode::Local => state.has_caught_up() && !state.lacks_copies() && !state.is_unused,
+            Mode::Forced | Mode::Removing(_) | Mode::Retired => false,
+        };
+        let is_empty = has_all_messages && self.totals.messages == 0 && state.copy_count() == 0;
+        let is_down = state.is_unreadable() && !state.has_obstacle() && !state.has_name_conflict;
+        self.has_several_clusters && is_empty && is_down && !self.diagnostics.has_delayed_a_send
     }
 
     fn condition(&self, code: ConditionCode) -> Condition {

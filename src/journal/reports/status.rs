@@ -22,7 +22,7 @@ impl Journal {
             |it: &&Arc<Queue>| !it.is_vacated(&overrides) || overrides.is_forced(&it.broker);
         let listed = queues.iter().filter(is_listed);
         let mut rows: Vec<_> = listed.map(|queue| self.row(queue)).collect();
-        if !queues.iter().any(|queue| queue.is_own()) {
+        if self.is_unread(&queues) {
             let name = &self.context.settings.name;
             rows.push(JournalQueue {
                 journal: name.clone(),
@@ -54,6 +54,7 @@ impl Journal {
             redirect_warning: self.redirect_warning(queue),
             is_missing: self.context.is_missing(&state),
             is_of_standby: settings.standbys.contains(&queue.journal),
+            has_several_clusters: self.context.parts.cluster.has_several_clusters(),
             is_load_deferred: self.queues.loads.is_deferred(&queue.lane_broker),
             has_old_copies,
             has_set_aside_files: self.has_set_aside_files.load(Ordering::Acquire),

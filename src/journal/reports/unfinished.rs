@@ -19,7 +19,10 @@ impl Journal {
         let version = self.context.parts.overrides.version();
         self.roster.add_former_queues();
         let queues = self.relevant_queues();
-        if !queues.iter().any(|queue| queue.is_own()) {
+        let has_masters = !self.context.parts.cluster.masters().is_empty();
+        if has_masters && self.roster.awaits_search() {
+            all.push(Unfinished::new(Work::Read));
+        } else if self.is_unread(&queues) {
             all.push(Unfinished::new(Work::Read).blocked_by(Some(NOT_READ.to_owned())));
         }
         let mut owned = Vec::new();

@@ -1,6 +1,7 @@
 //! Decides how a send is handled while this proxy has no lease on its queue.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::api::peers::{Encryption, PeerStates};
 use crate::clock::since_boot;
@@ -9,13 +10,40 @@ use crate::journal::queue::Queue;
 use crate::journal::queue::state::{Mode, QueueState};
 use crate::net::fence::Fence;
 use crate::shutdown::Stage;
+use crate::util::slowdown::RequestTimeout;
+
+/// How long a send waits for a new queue's topic and claim, in addition to `--journal-wait`.
+const FIRST_CLAIM_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_200);
 
 /// A send arrived after all of this proxy's leases had expired, or after a takeover of its queue. A
 /// standby may be confirming changes, and the journal would not show whether they came before or
 /// after the send.
 pub(crate) struct CutOff;
 
+impl Queue {
+    /// Waits while the worker creates the queue, as it does for the first message of a cluster.
+    pub(super) async fn await_first_claim(&self, limit: Duration) {
+        let is_claiming = |state: &QueueState| {
+            let is_new = state.mode == Mode::Local || state.handover_since.is_some();
+            is_new
+                && state.last_entry.owner.is_none()
+                && state.problem.is_none()
+                && self.outbox.lock().expects_lease()
+        };
+        self.wait_while(since_boot() + limit, is_claiming).await;
+    }
+}
+
 impl Journal {
+    /// Makes the broker's cluster a served one, ahead of a message for it.
+    pub(crate) fn serve_cluster_of(&self, broker: &str) {
+        self.queues.of_lane(broker);
+    }
+
+    pub(crate) fn served_masters(&self) -> BTreeSet<String> {
+        self.roster.served_masters()
+    }
+
     pub(crate) fn fence(&self) -> &Fence {
         &self.context.fence
     }
@@ -36,6 +64,10 @@ impl Journal {
         let queue = self.queues.of_lane(broker);
         if queue.outbox.lock().is_writable() {
             return Ok(());
+        }
+        queue.diagnostics.lock().has_delayed_a_send = true;
+        if self.context.parts.cluster.has_several_clusters() {
+            Box::pin(queue.await_first_claim(FIRST_CLAIM_TIMEOUT.get())).await;
         }
         let is_cut_off = self.is_cut_off() || self.is_cut_off_from(broker);
         if !is_cut_off {

@@ -76,7 +76,7 @@ impl Journal {
         let mut checks: Vec<(String, MissCheck)> = Vec::new();
         let queues = self.relevant_queues();
         let is_directory_current = Self::is_directory_current(&queues);
-        if !queues.iter().any(|queue| queue.is_own()) {
+        if self.is_unread(&queues) {
             scope.unread.insert(scope.name.clone());
         }
         let roster = self.context.parts.overrides.snapshot();

@@ -8,12 +8,12 @@ use futures_util::future::join_all;
 
 use crate::journal::broker::connection::{Masters, topic_of};
 use crate::journal::broker::tail::Tail;
-use crate::journal::broker::topic_routes::{TopicRoute, look_up_topic};
+use crate::journal::broker::topic_routes::{TopicRoute, brokers_with_topic, look_up_topic};
 use crate::journal::format::keys::Keyring;
 use crate::upstream::nameservers::NameServers;
 
 /// Fails unless the masters show that the journal is unused or retired. A proxy claims its queue on
-/// every master that it reaches, so one that cannot be read is not waited for, unless none can.
+/// every master of a served cluster, so one that cannot be read is not waited for, unless none can.
 pub(crate) async fn ensure_unused(
     name: &str,
     masters: &Masters,
@@ -49,9 +49,15 @@ async fn find_used_queue(
 ) -> anyhow::Result<Option<(String, Tail)>> {
     let cluster = &masters.cluster;
     cluster.refresh().await;
-    let brokers = cluster.masters();
+    let mut brokers = cluster.master_clusters();
     let is_foreign = cluster.bound().borrow().is_foreign();
     ensure!(!brokers.is_empty() && !is_foreign, "no name server lists a master of its cluster");
+    if cluster.has_several_clusters()
+        && let Some(with_topic) = brokers_with_topic(nameservers, topic).await
+    {
+        let served: Vec<_> = with_topic.iter().filter_map(|it| brokers.get(it)).cloned().collect();
+        brokers.retain(|_, cluster| served.contains(cluster));
+    }
     let checks = brokers.keys().map(|broker| async move {
         match Tail::read(masters, topic, broker, keys).await {
             Ok(Tail::Empty { end: 0 } | Tail::Retired) => Ok(None),

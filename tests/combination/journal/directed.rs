@@ -5,6 +5,7 @@ mod availability;
 mod bad_input;
 mod broken_brokers;
 mod cancel_records;
+mod clusters;
 mod defaults;
 mod during_load;
 mod example;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 
 use super::broker::BrokerOptions;
-use super::config::Config;
+use super::config::{Config, QUEUES};
 use crate::wire::{Packet, request, response};
 
 const OTHER: &str = "broker-b";
@@ -31,6 +31,18 @@ pub(super) fn handle_blank(request: &Packet) -> Option<Packet> {
         request::ROUTE => Some(Packet::error(response::NO_TOPIC, "No topic route info")),
         _ => None,
     }
+}
+
+/// Adds the second broker to the route of a topic that it has, if it is in another cluster.
+pub(super) fn add_other_cluster(route: Packet, address: SocketAddr) -> Packet {
+    let empty = json!({"brokerDatas": [], "filterServerTable": {}, "queueDatas": []});
+    let mut body: Value = serde_json::from_slice(&route.body).unwrap_or(empty);
+    let addresses = json!({"0": address.to_string()});
+    let broker = json!({"brokerAddrs": addresses, "brokerName": OTHER, "cluster": "other"});
+    let queues = json!({"brokerName": OTHER, "perm": 6, "readQueueNums": QUEUES, "topicSysFlag": 0, "writeQueueNums": QUEUES});
+    body["brokerDatas"].as_array_mut().unwrap().push(broker);
+    body["queueDatas"].as_array_mut().unwrap().push(queues);
+    Packet::new(response::OK, &[]).with_body(body.to_string())
 }
 
 const QUERY_DATA_VERSION: i32 = 322;

@@ -1,16 +1,18 @@
 //! The checks of the journal: what each broker promises, and what the journal costs it.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::cluster::ClusterView;
 use super::{Checker, ask, connect};
 use crate::acl::{Grant, is_denial};
 use crate::api::journal::Replication;
 use crate::clock::SystemClock;
 use crate::config::units::{Millis, approximate_size};
 use crate::journal::{
-    BrokerFacts, JournalSetup, create_topic_command, lacks_replicas, master_config, topic_of,
+    BrokerFacts, JournalSetup, brokers_with_topic, create_topic_command, lacks_replicas,
+    master_config, topic_of,
 };
 use crate::metrics::Metrics;
 use crate::remoting::code::request::{
@@ -34,7 +36,7 @@ const DAY_SECS: f64 = 86_400.0;
 /// A broker waits up to 5 s for its slave.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(8);
 
-pub(super) async fn check_journal(checker: &Checker<'_>, masters: &BTreeMap<String, String>) {
+pub(super) async fn check_journal(checker: &Checker<'_>, view: &ClusterView) {
     let Checker { report, settings, signed, .. } = checker;
     let setup = || JournalSetup::new(settings, signed.account.clone());
     report.require("journal", report.with_logged_warnings("journal", setup));
@@ -45,12 +47,34 @@ pub(super) async fn check_journal(checker: &Checker<'_>, masters: &BTreeMap<Stri
         Some(warning) => report.warn("journal", warning),
         None => report.pass("journal", format!("this proxy is named {}", settings.journal.name)),
     }
-    for (name, address) in masters {
-        let subject = format!("journal on broker {name}");
-        if let Err(err) = check_broker(checker, &subject, address).await {
-            report.fail(&subject, format!("{err:#}"));
+    let served = served_clusters(checker, view).await;
+    for (broker, address) in view.brokers.iter().filter(|(broker, _)| broker.id == 0) {
+        let subject = format!("journal on broker {}", broker.name);
+        let is_served = served.contains(&broker.cluster);
+        let condition = format!("the cluster {} gets a delayed message", broker.cluster);
+        if !is_served && !served.is_empty() {
+            report.pass(&subject, format!("not used until {condition}"));
+            continue;
+        }
+        match check_broker(checker, &subject, address).await {
+            Ok(()) => {}
+            Err(err) if is_served => report.fail(&subject, format!("{err:#}")),
+            Err(err) => report.warn(&subject, format!("if {condition}: {err:#}")),
         }
     }
+}
+
+/// The only cluster of the name servers, or else those that have this proxy's journal.
+async fn served_clusters(checker: &Checker<'_>, view: &ClusterView) -> BTreeSet<String> {
+    let all: BTreeSet<_> = view.brokers.keys().map(|it| it.cluster.clone()).collect();
+    if all.len() <= 1 {
+        return all;
+    }
+    let name_servers = checker.name_servers(&view.name_servers);
+    let topic = topic_of(&checker.settings.journal.name);
+    let with_topic = brokers_with_topic(&name_servers, &topic).await.unwrap_or_default();
+    let served = view.brokers.keys().filter(|it| with_topic.contains(&it.name));
+    served.map(|it| it.cluster.clone()).collect()
 }
 
 /// Call it if the data directory has messages.

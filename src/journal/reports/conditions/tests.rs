@@ -11,6 +11,12 @@ fn paused_load() -> QueueState {
     QueueState { role: Role::Loading, load_problem, ..restored(OWN) }
 }
 
+/// The name servers list several clusters.
+fn shared(state: QueueState, has_delayed_a_send: bool) -> QueueReport {
+    let diagnostics = Diagnostics { has_delayed_a_send, ..Diagnostics::default() };
+    QueueReport { has_several_clusters: true, diagnostics, ..report(state) }
+}
+
 fn future_standby() -> QueueReport {
     let absent = unread(PEER).with_outage().with(|it| it.broker.never_had_queue = true);
     QueueReport { is_of_standby: true, ..report(absent) }
@@ -32,6 +38,10 @@ fn each_state_has_its_conditions() {
         ("future standby", future_standby(), &[]),
         ("takeover", report(owned(PEER)), &[JournalTakenOver]),
         ("outage", report(owned(OWN).with_outage()), &[JournalUnavailable]),
+        ("empty outage among clusters", shared(owned(OWN).with_outage(), false), &[]),
+        ("its standby", shared(following(PEER).with_outage(), false), &[]),
+        ("with sends", shared(owned(OWN).with_outage(), true), &[JournalUnavailable]),
+        ("unread", shared(unread(OWN).with_outage(), false), &[JournalUnavailable]),
         ("standby's outage", report(following(PEER).with_outage()), &[JournalStandbyBlocked]),
         ("few copies", report(following(PEER).with_partial_copies()), &[JournalStandbyBlocked]),
         ("reading", waiting(CopiesWait::Reading), &[]),

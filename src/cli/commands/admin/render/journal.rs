@@ -7,7 +7,8 @@ use crate::config::units::{Millis, approximate_size};
 impl Render for Journals {
     fn render(&self, text: &mut Text) {
         if self.journals.is_empty() {
-            return text.line("no journal: it needs --journal and a broker");
+            return text
+                .line("no journal: it is turned off, or no cluster has had a delayed message yet");
         }
         render_queues(&self.journals, text);
         for it in &self.journals {

@@ -1,0 +1,101 @@
+//! Decides on which clusters this proxy has journal queues.
+//!
+//! The name servers may also list other teams' clusters. A cluster is *served* once a proxy of the
+//! group has a message for it, or a journal on it. No other cluster gets a request of the journal.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::roster::Roster;
+use crate::config::journal::parse_name;
+use crate::journal::broker::connection::topic_of;
+use crate::journal::broker::topic_routes::brokers_with_topic;
+
+/// Well below the takeover timeout, so a standby knows a queue before its owner could be replaced.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+const FIRST_SEARCH_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Roster {
+    /// The masters of the served clusters. A cluster that is alone on its name servers is served.
+    pub(crate) fn served_masters(&self) -> BTreeSet<String> {
+        let cluster = &self.context.parts.cluster;
+        let mut masters = cluster.master_clusters();
+        if cluster.has_several_clusters() {
+            let (queues, overrides) = (self.queues.all(), self.context.parts.overrides.snapshot());
+            let listed = overrides.listed_queues().map(|it| it.broker);
+            let brokers = queues.iter().map(|it| it.broker.as_str()).chain(listed);
+            let served: BTreeSet<_> = brokers.filter_map(|it| masters.get(it)).cloned().collect();
+            masters.retain(|_, cluster| served.contains(cluster));
+        }
+        masters.into_keys().collect()
+    }
+
+    /// Whether this new directory does not know yet which clusters have its journal.
+    pub(crate) fn awaits_search(&self) -> bool {
+        !self.context.host.has_been_ready
+            && !self.queues.has_searched.load(Ordering::Acquire)
+            && self.context.parts.cluster.has_several_clusters()
+    }
+
+    /// Whether this proxy is known to have no queue. Its first delayed message creates one.
+    pub(crate) fn awaits_first_message(&self) -> bool {
+        let cluster = &self.context.parts.cluster;
+        cluster.has_several_clusters()
+            && !self.awaits_search()
+            && !self.queues.any_in_journal(&self.context.settings.name, |_| true)
+            && !cluster.masters().is_empty()
+    }
+
+    /// Opens the queues that exist, but that neither the directory nor the roster knows. Never
+    /// returns.
+    pub(crate) async fn search_clusters(self) {
+        let cluster = &self.context.parts.cluster;
+        loop {
+            if cluster.has_several_clusters() && !cluster.masters().is_empty() {
+                let names = self.searched_names();
+                let results = join_all(names.iter().map(|name| self.open_existing(name))).await;
+                if !results.contains(&false) {
+                    self.queues.has_searched.store(true, Ordering::Release);
+                }
+            }
+            let is_first = self.awaits_search() || cluster.masters().is_empty();
+            sleep(if is_first { FIRST_SEARCH_INTERVAL } else { SEARCH_INTERVAL }).await;
+        }
+    }
+
+    fn searched_names(&self) -> BTreeSet<String> {
+        let (settings, parts) = (&self.context.settings, &self.context.parts);
+        let mut names = BTreeSet::new();
+        if self.served_masters().len() < parts.cluster.masters().len() {
+            names.extend(settings.configured_names().chain([&settings.name]).cloned());
+        }
+        if settings.stands_by_for_all() {
+            // Such a proxy can fail before the listing of its first queue has reached a peer.
+            let overrides = parts.overrides.snapshot();
+            let is_unlisted = |name: &&String| {
+                overrides.is_member(name)
+                    && !overrides.has_listings(name)
+                    && parse_name(name).is_ok()
+            };
+            names.extend(overrides.proxies.keys().filter(is_unlisted).cloned());
+        }
+        names
+    }
+
+    /// Returns false if no name server responds.
+    async fn open_existing(&self, journal: &str) -> bool {
+        let parts = &self.context.parts;
+        let Some(brokers) = brokers_with_topic(&parts.nameservers, &topic_of(journal)).await else {
+            return false;
+        };
+        // Also without a master, because a change must not be confirmed until its queue is read.
+        for broker in &brokers {
+            self.queues.get(journal, broker);
+        }
+        true
+    }
+}
