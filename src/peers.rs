@@ -191,6 +191,12 @@ impl Peers {
         self.members.all().contains_key(&format!("{store:x}"))
     }
 
+    /// Whether a known peer has the journal with this name.
+    pub(crate) fn has_peer_named(&self, journal: &str) -> bool {
+        self.is_enabled()
+            && self.members.all().values().any(|it| it.journal.as_deref() == Some(journal))
+    }
+
     pub(crate) fn set_journal(&self, journal: PeerJournal) {
         self.journal.get_or_init(|| journal);
     }

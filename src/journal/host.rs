@@ -117,6 +117,8 @@ pub(super) trait JournalStore: Send + Sync {
         from_ms: EpochMs,
     ) -> LookupFuture<'a, (Vec<CancelRecord>, Option<EpochMs>)>;
     fn cancel_bytes(&self) -> u64;
+    /// A new message counts before its queue is told of it.
+    fn pending(&self) -> u64;
     fn resume_cancels<'a>(
         &'a self,
         lane_broker: &'a str,

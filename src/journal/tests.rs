@@ -91,6 +91,7 @@ pub(super) fn header() -> EntryHeader {
         records_changes: false,
         was_complete_at_claim: false,
         awaits_backfill: false,
+        is_empty: false,
         writer: "proxy-b".to_owned(),
         base: Base {
             offset: 8,

@@ -25,6 +25,8 @@ pub(crate) enum Tail {
     Open {
         end: u64,
         lease: Option<Duration>,
+        /// The writer of that entry had no pending message.
+        is_empty: bool,
     },
 }
 
@@ -49,11 +51,14 @@ impl Tail {
                 Entry::Valid(it) if it.header.kind == EntryKind::Retire => {
                     return Ok(Self::Retired);
                 }
-                Entry::Valid(it) => return Ok(Self::Open { end, lease: Some(it.header.lease()) }),
+                Entry::Valid(it) => {
+                    let (lease, is_empty) = (Some(it.header.lease()), it.header.is_empty);
+                    return Ok(Self::Open { end, lease, is_empty });
+                }
                 Entry::Unreadable(_) => break,
                 Entry::HandbackRequest(_) | Entry::Misplaced | Entry::Invalid => {}
             }
         }
-        Ok(Self::Open { end, lease: None })
+        Ok(Self::Open { end, lease: None, is_empty: false })
     }
 }

@@ -8,9 +8,8 @@
 //! u8 count of former owners, each: u64 owner │ coverage
 //! ```
 //!
-//! Integers in entries are big-endian. Flags: 1 last part, 2 refilling, 8 the base has the
-//! cancels, 16 loaded, 32 records changes, 64 complete at the claim, 128 awaits a backfill. Earlier
-//! releases also set 4, which is ignored.
+//! Integers in entries are big-endian. Flags: 1 last part, 2 refilling, 4 empty, 8 the base has
+//! the cancels, 16 loaded, 32 records changes, 64 complete at the claim, 128 awaits a backfill.
 
 use std::time::Duration;
 
@@ -101,6 +100,9 @@ pub(crate) struct EntryHeader {
     /// | the named proxy | false                   | none: release 0.5.0 leaves the flag set       |
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) awaits_backfill: bool,
+    /// The writer had no pending message at all. Releases up to 0.6.0 do not say that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_empty: bool,
     /// The writer's `--name`.
     pub(crate) writer: String,
     pub(crate) base: Base,
@@ -197,6 +199,7 @@ impl EntryHeader {
         out.put_u8(
             u8::from(self.is_last_part)
                 | u8::from(self.is_refilling) << 1
+                | u8::from(self.is_empty) << 2
                 | u8::from(self.base.has_cancels) << 3
                 | u8::from(self.is_loaded) << 4
                 | u8::from(self.records_changes) << 5
@@ -256,6 +259,8 @@ impl EntryHeader {
             part,
             is_last_part: flags & 1 != 0,
             is_refilling: flags & 2 != 0,
+            // The bit had another meaning in a release that did not record changes.
+            is_empty: flags & 4 != 0 && flags & 32 != 0,
             is_loaded: flags & 16 != 0,
             records_changes: flags & 32 != 0,
             was_complete_at_claim: flags & 64 != 0,

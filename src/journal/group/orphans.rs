@@ -1,7 +1,7 @@
 //! Finds the journals that have no owner, and that this proxy does not follow.
 //!
 //! A standby adopts those in its group's roster. Others are only reported: a topic's name does not
-//! say which group it belongs to.
+//! say which group it belongs to. A journal whose last entry says that it is empty needs no owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,14 +69,23 @@ impl Orphans {
             let mut orphans = BTreeSet::new();
             for (name, tail) in &silent {
                 if *tail == Tail::Retired {
-                    // The next check tries again.
-                    drop(self.roster.unlist(&name.journal, &name.broker, Listing::Ended).await);
-                } else if (*tail != Tail::NoMaster || has_no_master(name)) && !self.adopt(name) {
+                    self.unlist(name).await;
+                } else if (*tail == Tail::NoMaster && !has_no_master(name)) || self.adopt(name) {
+                    continue;
+                } else if !matches!(tail, Tail::Open { is_empty: true, .. }) {
                     orphans.insert(name.clone());
+                } else if !self.roster.context.parts.peers.has_peer_named(&name.journal) {
+                    // Otherwise requests would keep waiting for a proxy that has left.
+                    self.unlist(name).await;
                 }
             }
             *self.of_group.lock() = orphans;
         }
+    }
+
+    /// After an error, the next check tries again.
+    async fn unlist(&self, QueueName { journal, broker }: &QueueName) {
+        drop(self.roster.unlist(journal, broker, Listing::Ended).await);
     }
 
     /// With `--standbys`, most proxies follow no other journal. Each would poll all of them.
@@ -112,7 +121,9 @@ impl Orphans {
             loop {
                 let mut silent = self.silent_queues(&candidates).await;
                 // Skip unreadable entries: they belong to another group, which may have retired.
-                silent.retain(|_, tail| matches!(tail, Tail::Open { lease: Some(_), .. }));
+                silent.retain(|_, tail| {
+                    matches!(tail, Tail::Open { lease: Some(_), is_empty: false, .. })
+                });
                 candidates = silent.into_keys().filter(|it| self.is_outside_roster(it)).collect();
                 self.others.lock().clone_from(&candidates);
                 if candidates.is_empty() || Instant::now() >= next_discovery {

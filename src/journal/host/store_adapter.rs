@@ -134,6 +134,10 @@ impl JournalStore for StoreAdapter {
         self.0.list_cancels(Some(lane_broker), from_ms).boxed()
     }
 
+    fn pending(&self) -> u64 {
+        self.0.pending()
+    }
+
     fn cancel_bytes(&self) -> u64 {
         self.0.cancel_bytes()
     }

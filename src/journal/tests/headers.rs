@@ -25,11 +25,14 @@ fn every_kind_round_trips_and_leaves_the_records() {
 }
 
 #[test]
-fn flag_4_of_earlier_releases_is_ignored() {
-    let header = EntryHeader { is_last_part: true, ..header() };
-    let mut encoded = encode(&header);
+fn flag_4_says_that_the_writer_has_no_messages() {
+    let mut encoded = encode(&header());
     encoded[73] |= 4;
-    assert_eq!(decode_header(&encoded), Some(header));
+    assert_eq!(decode_header(&encoded), Some(header()), "an earlier meaning of the flag");
+    encoded[73] |= 32;
+    let empty = EntryHeader { is_empty: true, records_changes: true, ..header() };
+    assert_eq!(encode(&empty), encoded);
+    assert_eq!(decode_header(&encoded), Some(empty));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Appends entries. One is in flight at a time, and each names the offset that it must get.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -73,6 +74,7 @@ impl QueueContext {
         header.written =
             last.map_or(0, |it| it.written).wrapping_add(MIN_ENTRY_COST.max(records.len() as u64));
         header.records_changes = true;
+        header.is_empty = header.is_loaded && self.is_store_empty();
         header.process = self.journal.process.id;
         header.wall_ms = self.journal.wall_ms();
         header.lease_ms = settings.lease.as_millis() as u32;
@@ -82,6 +84,14 @@ impl QueueContext {
         } else if self.queue.is_own() && header.awaits_backfill {
             header.was_complete_at_claim |= header.coverage.is_backfilled();
         }
+    }
+
+    /// The count is too low during a recovery, and omits the messages that cannot be read.
+    fn is_store_empty(&self) -> bool {
+        let store = self.journal.store();
+        self.queues.is_counted.load(Ordering::Acquire)
+            && store.pending() == 0
+            && store.check_none_set_aside().is_ok()
     }
 
     pub(super) fn may_clear_awaits_backfill(&self, header: &EntryHeader) -> bool {

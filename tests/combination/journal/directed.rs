@@ -8,6 +8,7 @@ mod cancel_records;
 mod clusters;
 mod defaults;
 mod during_load;
+mod empty_journals;
 mod example;
 mod expired_queue;
 mod fence;

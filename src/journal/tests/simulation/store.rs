@@ -245,6 +245,10 @@ impl JournalStore for MemoryStore {
         !self.disk.is_full()
     }
 
+    fn pending(&self) -> u64 {
+        self.read(|it| it.messages.len() as u64)
+    }
+
     fn recovered_end(&self) -> Option<Lsn> {
         Some(self.recovered_end)
     }
