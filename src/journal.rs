@@ -31,6 +31,7 @@ pub(crate) use self::context::JournalParts;
 pub(crate) use self::format::fuzz;
 pub(crate) use self::queue::Unavailable;
 pub(crate) use self::service::Journal;
+pub(crate) use self::service::availability::SendRefusal;
 pub(crate) use self::service::reassignments::Reassignment;
 pub(crate) use self::startup::setup::JournalSetup;
 pub(crate) use self::supervisor::NameInUse;

@@ -1,6 +1,6 @@
 //! [`Journal`]: what sends, commits, imports and deliveries ask of the journal.
 
-mod availability;
+pub(super) mod availability;
 mod commands;
 pub(super) mod reassignments;
 mod scope;
@@ -125,13 +125,6 @@ impl Journal {
             return Ok(());
         };
         if self.context.store().has_completed(record).await { Ok(()) } else { Err(cause) }
-    }
-
-    /// Fails if a new message for this broker is not expected to get code 0.
-    pub(crate) fn check_replicating(&self, broker: &str) -> Result<(), Unavailable> {
-        let queue = self.queues.of_lane(broker);
-        let expects_replication = queue.outbox.lock().expects_replication();
-        if expects_replication { Ok(()) } else { Err(Unavailable(queue.unavailable())) }
     }
 
     /// Fails unless new messages for this broker are journaled at the moment.

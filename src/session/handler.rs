@@ -25,9 +25,10 @@ use crate::clock::EpochMs;
 use crate::intercept::decide::is_half;
 use crate::intercept::half_message::rewrite_half;
 use crate::intercept::schedule::{NameMode, Naming, Schedule};
+use crate::journal::SendRefusal;
 use crate::metrics::why;
 use crate::peers::claims::Usage;
-use crate::remoting::code::response::SYSTEM_BUSY;
+use crate::remoting::code::response::{SERVICE_NOT_AVAILABLE, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::remoting::send::Send as SendView;
 use crate::timers::{NOTHING_STORED, text};
@@ -296,21 +297,19 @@ impl RequestContext {
         Ok(())
     }
 
-    /// Waits briefly for a lease. Without one, the send is held with code 11, except in the two
-    /// cases below, which reject it.
+    /// Rejects a send that is known not to reach the journal in time.
     async fn await_journal(&self, send: &Command) -> Result<(), Rejection> {
         let Some(journal) = &self.shared.parts.journal else { return Ok(()) };
-        let broker = &self.port.broker.name;
-        if journal.await_lease(broker).await.is_err() && journal.is_cut_off_while_peer_serves() {
-            let remark =
-                format!("this proxy cannot write its journal; try another one{NOTHING_STORED}");
-            return Err(Rejection::unavailable(remark));
-        }
-        // This client takes code 11 for a failure, and each retry would be held as a new message.
-        if send.header.is_resent_as_new_message() && !send.is_oneway() {
-            journal.check_replicating(broker).map_err(Rejection::unavailable)?;
-        }
-        Ok(())
+        journal.admit_send(&self.port.broker.name, send).await.map_err(|refusal| match refusal {
+            SendRefusal::PeerServes => Rejection::unavailable(format!(
+                "this proxy cannot write its journal; try another one{NOTHING_STORED}"
+            )),
+            // With this code, the client tries another broker.
+            SendRefusal::Unwritable(cause) => {
+                let remark = format!("{cause}{NOTHING_STORED}");
+                Rejection::new(SERVICE_NOT_AVAILABLE, why::UNAVAILABLE, remark)
+            }
+        })
     }
 
     /// Rejects a half message that could not be held if it were committed now.

@@ -164,7 +164,10 @@ impl<'a> Ledger<'a> {
             let bodies: Vec<_> = (0..dues.len()).map(body).collect();
             let sent = producer.send(&request(&bodies));
             // The client's own errors have codes from 10001.
-            let is_rejected = sent.code.is_some_and(|code| code != BUSY && code < 10_000);
+            let is_final = sent.code.is_some_and(|code| code != BUSY && code < 10_000);
+            // The proxy refuses sends while its journal has lost the master.
+            let is_rejected =
+                is_final && !sent.text.iter().any(|it| it.contains("is not writable"));
             let promise = match (sent.acknowledged, is_rejected) {
                 (true, _) => Promise::Arrives,
                 (false, true) => Promise::Forbidden("rejected"),

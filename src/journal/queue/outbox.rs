@@ -526,14 +526,18 @@ impl Outbox {
 
     // === The valid entries of this process ===
 
-    /// Whether a new record is likely to get code 0, judging by the latest appends.
-    pub(crate) fn expects_replication(&self) -> bool {
-        let is_catching_up = self.lease.is_some() && self.coverage.end < self.buffered_from;
+    /// False if a new record is known not to be journaled in time. Call it after a wait for the lease.
+    pub(crate) fn may_confirm(&self) -> bool {
         match self.mode {
             Mode::Retired => true,
-            Mode::Local | Mode::Journaled => !self.is_stalled && !is_catching_up,
+            Mode::Local | Mode::Journaled => !self.is_stalled,
             Mode::Forced | Mode::Removing(_) => false,
         }
+    }
+
+    /// Whether a new record must wait until earlier ones have been read from the store.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.lease.is_some() && self.coverage.end < self.buffered_from
     }
 
     /// Takes effect with the next confirmation.

@@ -254,7 +254,7 @@ impl QueueReport {
         let cause = &state.problem.as_ref()?.cause;
         let consequence = match state.mode {
             Mode::Local if state.name.is_own => {
-                "New messages are delivered, but are only on this disk"
+                "Delayed sends are refused, and earlier messages are only on this disk"
             }
             Mode::Local => "This proxy cannot take over",
             Mode::Journaled | Mode::Removing(_) => {

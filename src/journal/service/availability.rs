@@ -6,9 +6,10 @@ use std::time::Duration;
 use crate::api::peers::{Encryption, PeerStates};
 use crate::clock::since_boot;
 use crate::journal::Journal;
-use crate::journal::queue::Queue;
 use crate::journal::queue::state::{Mode, QueueState};
+use crate::journal::queue::{Queue, Unavailable};
 use crate::net::fence::Fence;
+use crate::remoting::command::Command;
 use crate::shutdown::Stage;
 use crate::util::slowdown::RequestTimeout;
 
@@ -19,6 +20,14 @@ const FIRST_CLAIM_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_200);
 /// standby may be confirming changes, and the journal would not show whether they came before or
 /// after the send.
 pub(crate) struct CutOff;
+
+/// Why a send must not be stored.
+pub(crate) enum SendRefusal {
+    /// Another proxy can take it.
+    PeerServes,
+    /// The queue on another broker may take it.
+    Unwritable(Unavailable),
+}
 
 impl Queue {
     /// Waits while the worker creates the queue, as it does for the first message of a cluster.
@@ -58,16 +67,41 @@ impl Journal {
         }
     }
 
+    /// Waits briefly for a lease, and fails if the send would not be journaled in time.
+    pub(crate) async fn admit_send(&self, broker: &str, send: &Command) -> Result<(), SendRefusal> {
+        let queue = self.queues.of_lane(broker);
+        let is_healthy = {
+            let outbox = queue.outbox.lock();
+            outbox.is_writable() && outbox.may_confirm()
+        };
+        if is_healthy { Ok(()) } else { Box::pin(self.admit_without_lease(&queue, send)).await }
+    }
+
+    async fn admit_without_lease(&self, queue: &Queue, send: &Command) -> Result<(), SendRefusal> {
+        queue.diagnostics.lock().has_delayed_a_send = true;
+        queue.await_first_claim(FIRST_CLAIM_TIMEOUT.get()).await;
+        if self.await_lease(&queue.broker).await.is_err() && self.is_cut_off_while_peer_serves() {
+            return Err(SendRefusal::PeerServes);
+        }
+        let may_confirm = {
+            let outbox = queue.outbox.lock();
+            // This client takes code 11 for a failure, and each retry would be held as a new message.
+            let risks_duplicate = send.header.is_resent_as_new_message() && outbox.is_catching_up();
+            outbox.may_confirm() && !risks_duplicate
+        };
+        // A refusal would lose a one-way send.
+        if may_confirm || send.is_oneway() {
+            return Ok(());
+        }
+        Err(SendRefusal::Unwritable(Unavailable(queue.unavailable())))
+    }
+
     /// Waits up to `--journal-wait` for a lease, so that a send during a handback gets code 0.
-    /// After one such wait has failed, sends get code 11 at once until the queue is writable.
+    /// After one such wait has failed, nobody waits until the queue is writable.
     pub(crate) async fn await_lease(&self, broker: &str) -> Result<(), CutOff> {
         let queue = self.queues.of_lane(broker);
         if queue.outbox.lock().is_writable() {
             return Ok(());
-        }
-        queue.diagnostics.lock().has_delayed_a_send = true;
-        if self.context.parts.cluster.has_several_clusters() {
-            Box::pin(queue.await_first_claim(FIRST_CLAIM_TIMEOUT.get())).await;
         }
         let is_cut_off = self.is_cut_off() || self.is_cut_off_from(broker);
         if !is_cut_off {

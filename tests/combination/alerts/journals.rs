@@ -30,6 +30,8 @@ fn broker_rejects_appends() {
 #[ignore = "run by tests/run.sh alerts"]
 fn topic_cannot_be_created() {
     let mut test = Deployment::new();
+    test.start(A);
+    test.hold_everywhere(HOUR);
     test.broker.configure(|it| it.creates_topics = false);
     test.configure_pair();
     test.start(A);

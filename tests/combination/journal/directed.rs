@@ -46,8 +46,9 @@ use crate::child_guard::poll_until;
 use crate::http::Response;
 use crate::model::Model;
 use crate::runner::TIMEOUT;
-use crate::scenario::{HOUR, Kind, Setup};
-use crate::wire::response::OK;
+use crate::scenario::{Fault, HOUR, Kind, Setup};
+use crate::wire::request::SEND;
+use crate::wire::response::{BUSY, NO_SLAVE, OK};
 
 const JOURNAL_A: &str = "RTP_JOURNAL_a";
 
@@ -141,6 +142,16 @@ impl Test {
     #[track_caller]
     fn hold(&mut self) -> Index {
         self.send(A, OK)
+    }
+
+    /// The broker stalls during a send at `a`, which cannot foresee that. It then rejects all sends.
+    #[track_caller]
+    fn hold_unjournaled(&mut self) -> Index {
+        self.broker.inject(&[SEND], Fault::DropRequest);
+        let index = self.send(A, NO_SLAVE);
+        self.broker.inject(&[SEND], Fault::Reject(BUSY));
+        self.broker.close_stalled_connections();
+        index
     }
 
     #[track_caller]

@@ -35,7 +35,7 @@ use crate::child_guard::poll_until;
 use crate::model::Model;
 use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind, Setup};
-use crate::wire::response::{BUSY, OK};
+use crate::wire::response::{BUSY, OK, UNAVAILABLE};
 use crate::wire::{Packet, Record};
 
 const NAME: &str = "order-4711";
@@ -124,7 +124,8 @@ impl Test {
     /// For a test with an active fault. Repeats a send while it is unconfirmed, as the guide says.
     #[track_caller]
     fn confirm_eventually(&mut self, at: Side, kind: Kind, messages: &[Record]) -> Packet {
-        let is_final = |response: &Packet| !matches!(response.code, ..0 | BUSY | 10..=12);
+        let is_final =
+            |response: &Packet| !matches!(response.code, ..0 | BUSY | 10..=12 | UNAVAILABLE);
         let send = || Some(self.sender.send(at, kind, messages)).filter(is_final);
         poll_until(TIMEOUT, || "a final response".into(), send)
     }

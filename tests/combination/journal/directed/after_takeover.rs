@@ -5,9 +5,6 @@ use crate::child_guard::poll_until;
 use crate::journal::producer::By;
 use crate::journal::{A, B, TOPIC};
 use crate::runner::TIMEOUT;
-use crate::scenario::Fault;
-use crate::wire::request::SEND;
-use crate::wire::response::BUSY;
 
 #[test]
 fn overrides_are_complete_once_the_silent_peer_is_taken_over() {
@@ -76,8 +73,7 @@ fn a_cancel_by_id_does_not_find_a_message_that_the_journal_lacks() {
     let mut test = Test::with_default_lease().into_pair();
     let journaled = test.hold();
     assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 1);
-    test.broker.inject(&[SEND], Fault::Reject(BUSY));
-    let unjournaled = test.send(A, 11);
+    let unjournaled = test.hold_unjournaled();
     test.group.crash(A);
     test.broker.heal();
     test.group.await_owner(B, A);

@@ -19,8 +19,7 @@ use crate::journal::{A, B, Member, Side, TOPIC, Timeouts};
 use crate::ports::ReservedPorts;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Setup};
-use crate::wire::request::SEND;
-use crate::wire::response::{BUSY, NO_SLAVE, OK};
+use crate::wire::response::OK;
 use crate::wire::{Packet, request, text};
 
 const C: Side = 2;
@@ -58,8 +57,7 @@ fn a_standby_claims_at_once_during_the_backfill_after_a_handback() {
     test.group.start_pair();
     let held = test.hold();
     test.producer.body = Some(vec![7; 1_500_000]);
-    test.broker.inject(&[SEND], Fault::Reject(BUSY));
-    test.send(A, NO_SLAVE);
+    test.hold_unjournaled();
     test.group.crash(A);
     test.broker.heal();
     test.group.await_owner(B, A);

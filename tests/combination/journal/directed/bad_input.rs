@@ -10,7 +10,7 @@ use crate::journal::producer::{By, Promise};
 use crate::journal::{A, B, SHORT_LEASE, Side, Timeouts, copy_dir};
 use crate::runner::TIMEOUT;
 use crate::scenario::Setup;
-use crate::wire::response::NO_SLAVE;
+use crate::wire::response::UNAVAILABLE;
 
 /// The start of an entry that claims to belong at `offset`.
 fn entry_prefix(version: u16, offset: u64) -> Vec<u8> {
@@ -20,6 +20,12 @@ fn entry_prefix(version: u16, offset: u64) -> Vec<u8> {
 #[test]
 fn missing_topic_and_asynchronous_broker_are_reported() {
     let mut test = Test::timed();
+    test.group.set_flag(A, "--journal", "false");
+    test.group.start(A);
+    let [delivered, backfilled] = [(); 2].map(|()| test.hold());
+    test.group.stop(A);
+    test.producer.disconnect();
+    test.group.set_flag(A, "--journal", "true");
     test.broker.configure(|it| (it.creates_topics, it.role) = (false, "ASYNC_MASTER"));
     test.group.set_flag(A, "--accept-async-replication", "false");
     test.group.start(A);
@@ -27,7 +33,7 @@ fn missing_topic_and_asynchronous_broker_are_reported() {
     assert!(state["problems"].to_string().contains("only on this disk"), "{state}");
     assert_eq!(state["replication"], "none");
     assert!(test.group.api(A, "GET", "status", "").body.contains("does not replicate"));
-    let [delivered, backfilled] = [(); 2].map(|()| test.send(A, NO_SLAVE));
+    test.send(A, UNAVAILABLE);
     test.deliver(A, delivered);
     test.group.await_journal(A, A, |it| it["unprotected"] == 1);
 

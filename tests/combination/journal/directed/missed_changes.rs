@@ -8,9 +8,9 @@ use crate::journal::producer::Index;
 use crate::journal::{A, B, TOPIC};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, HOUR, Kind};
-use crate::wire::Packet;
 use crate::wire::request::SEND;
-use crate::wire::response::{BUSY, OK};
+use crate::wire::response::{OK, UNAVAILABLE};
+use crate::wire::{ONE_WAY, Packet};
 
 const UNJOURNALED: i32 = 11;
 
@@ -44,7 +44,7 @@ impl Test {
     fn crash_with_unjournaled(&mut self, requests: Vec<Packet>) {
         assert_eq!(self.group.api(B, "GET", "status", "").status, 200);
         let clients: Vec<_> = requests.iter().map(|_| self.connect_to_a()).collect();
-        self.broker.inject(&[SEND], Fault::Reject(BUSY));
+        self.broker.inject(&[SEND], Fault::DropRequest);
         scope(|scope| {
             for (mut client, request) in clients.into_iter().zip(requests) {
                 scope.spawn(move || {
@@ -111,14 +111,12 @@ fn a_change_that_finds_nothing_is_recorded_and_survives_the_loss_of_its_disk() {
 }
 
 #[test]
-fn a_proxy_without_its_queue_delivers_its_new_messages() {
+fn a_proxy_without_its_queue_takes_only_one_way_sends_and_delivers_them() {
     let mut test = Test::timed_pair();
     test.return_without_handback();
-    let unjournaled = test.producer.send(A, Kind::Single, 3_000);
-    assert_eq!(test.producer.messages[unjournaled].response.code, UNJOURNALED);
-    poll_until(
-        TIMEOUT,
-        || "a delivery".into(),
-        || (test.deliveries(unjournaled) > 0).then_some(()),
-    );
+    let refused = test.producer.send(A, Kind::Single, 3_000);
+    assert_eq!(test.producer.messages[refused].response.code, UNAVAILABLE);
+    let one_way = test.first_attempt(refused, |record| record.born_ms = now_ms());
+    test.producer.connect(A).unwrap().write(&Packet { flag: ONE_WAY, ..one_way });
+    poll_until(TIMEOUT, || "a delivery".into(), || (test.deliveries(refused) > 0).then_some(()));
 }

@@ -12,7 +12,7 @@ use crate::model::Model;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Decision, Fault, HOUR, Kind, Setup};
 use crate::wire::request::{END_TRANSACTION, SEND};
-use crate::wire::response::{BUSY, NO_SLAVE, OK};
+use crate::wire::response::{BUSY, OK, UNAVAILABLE};
 
 #[test]
 fn empty_disk_recovers_messages_history_and_pauses() {
@@ -126,14 +126,14 @@ fn commit_at_a_proxy_that_is_still_recovering_is_held_once() {
 }
 
 #[test]
-fn a_client_that_resends_under_a_new_key_is_rejected_instead_of_held_unjournaled() {
+fn only_the_first_send_of_an_outage_is_stored_without_the_journal() {
     let mut test = Test::timed_single();
-    test.producer.language = Some("CPP");
     test.hold();
-    test.broker.inject(&[SEND], Fault::Reject(BUSY));
-    // Only the first one cannot know that the journal will not take it.
-    test.send(A, NO_SLAVE);
-    test.send(A, BUSY);
+    test.hold_unjournaled();
+    for language in [None, Some("CPP")] {
+        test.producer.language = language;
+        test.send(A, UNAVAILABLE);
+    }
     assert_eq!(test.pending(A), 2);
     test.broker.heal();
     test.group.await_recovery();
@@ -145,8 +145,7 @@ fn a_client_that_resends_under_a_new_key_is_rejected_instead_of_held_unjournaled
 fn unwritable_journal_decides_no_cancel_and_catches_up() {
     let mut test = Test::timed_single();
     let first = test.hold();
-    test.broker.inject(&[SEND], Fault::Reject(BUSY));
-    let unprotected = test.send(A, NO_SLAVE);
+    let unprotected = test.hold_unjournaled();
     assert_eq!(test.producer.cancel(A, By::Id, first), "undecided");
     test.group.await_problem(A, A, "are not delivered");
     test.group.await_journal(A, A, |it| it["unprotected"] == 1);

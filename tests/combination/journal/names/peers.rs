@@ -12,7 +12,7 @@ use crate::producer::send_request;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, HOUR, Kind, Send, Setup};
 use crate::wire::request::ALL_SENDS;
-use crate::wire::response::{BUSY, NOT_CANCELLED, OK, UNCONFIRMED};
+use crate::wire::response::{BUSY, NOT_CANCELLED, OK, UNAVAILABLE, UNCONFIRMED};
 
 fn peers() -> Test {
     let mut test = Test::new(Setup::default());
@@ -108,8 +108,8 @@ fn a_retried_replace_that_the_journal_has_missed_survives_a_takeover() {
     let old = test.apply(A, "replace");
     test.broker.inject(ALL_SENDS, Fault::DropRequest);
     let newest = named(NAME, "replace", HOUR);
-    let is_held = |_: &u8| matches!(test.send(A, &newest).code, 10..=12);
-    assert_eq!((0..2).filter(is_held).count(), 2);
+    assert!(matches!(test.send(A, &newest).code, 10..=12));
+    assert_eq!(test.send(A, &newest).code, UNAVAILABLE);
     test.group.crash(A);
     test.broker.heal();
     test.group.await_owner(B, A);

@@ -20,7 +20,7 @@ use crate::random::run_seeds;
 use crate::report::{Case, Report};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Decision, HOUR, Kind, Setup};
-use crate::wire::response::{BUSY, NOT_CANCELLED, OK};
+use crate::wire::response::{BUSY, NOT_CANCELLED, OK, UNAVAILABLE};
 use crate::wire::{Packet, Record};
 
 const SENDERS: u64 = 4;
@@ -164,7 +164,7 @@ impl Workload {
             has_timed_out |= response.code == TIMED_OUT;
             let code = response.code;
             assert!(
-                matches!(code, TIMED_OUT..=OK | BUSY | 10..=12 | NOT_CANCELLED),
+                matches!(code, TIMED_OUT..=OK | BUSY | 10..=12 | UNAVAILABLE | NOT_CANCELLED),
                 "{response:?}"
             );
             if ![OK, NOT_CANCELLED].contains(&code) && attempt < MAX_ATTEMPTS {
