@@ -46,11 +46,12 @@ impl GeneratedToken {
         if let Some(secret) = self.secret.get() {
             return Ok(secret);
         }
-        let own = read(&self.file).map_or_else(generate, Ok)?;
-        let secret = share_with_user(&own).unwrap_or_else(|err| {
+        // Generating one is slow, because the library first gathers entropy.
+        let own = || read(&self.file).map_or_else(generate, Ok);
+        let secret = share_with_user(own).or_else(|err| {
             tracing::info!(%err, "the admin token is not kept in the home directory");
-            own
-        });
+            own()
+        })?;
         Ok(self.secret.get_or_init(|| secret))
     }
 
@@ -120,7 +121,7 @@ fn home() -> Option<PathBuf> {
 }
 
 /// Returns the user's token, which becomes `own` if there is none.
-fn share_with_user(own: &str) -> io::Result<String> {
+fn share_with_user(own: impl Fn() -> io::Result<String>) -> io::Result<String> {
     let home = home().ok_or_else(|| io::Error::other("HOME is no directory of this user"))?;
     let path = home.join(HOME_FILE);
     let mut file = File::options().append(true).create(true).mode(0o600).open(&path)?;
@@ -133,7 +134,8 @@ fn share_with_user(own: &str) -> io::Result<String> {
     if let Some(token) = read(&path) {
         return Ok(token);
     }
+    let own = own()?;
     file.set_len(0)?;
     file.write_all(format!("{own}\n").as_bytes())?;
-    Ok(own.to_owned())
+    Ok(own)
 }
