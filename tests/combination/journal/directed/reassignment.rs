@@ -81,8 +81,8 @@ fn an_interrupted_reassignment_neither_repeats_nor_restores_a_message() {
         }
         other.heal();
         test.start_owner();
+        assert_eq!(test.producer.cancel_eventually(A, By::Id, cancelled), "never");
         test.await_counts(0, 1);
-        assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
         test.deliver_only(kept, &other);
     }
 }

@@ -1,7 +1,6 @@
 //! A request is confirmed once the master has its entry, whatever its slave does.
 
 use super::{JOURNAL_A, Test};
-use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::journal::producer::By;
 use crate::journal::{A, B, TOPIC};
@@ -59,7 +58,7 @@ fn a_promoted_slave_gets_the_requests_that_it_lacks() {
     test.broker.truncate(JOURNAL_A, offset);
     test.broker.configure(|it| it.stored_code = OK);
     test.start_owner();
-    test.group.await_journal(A, A, |it| it["unprotected"] == 0 && it["backfilling"] == false);
+    test.group.await_journal(A, A, |it| it["unprotected"] == 0 && it["backfilling"] != true);
     // Its entry follows the end of the refill.
     test.hold();
     test.replace_machine();

@@ -12,7 +12,7 @@ use crate::model::Model;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Decision, Fault, HOUR, Kind, Setup};
 use crate::wire::request::{END_TRANSACTION, SEND};
-use crate::wire::response::{BUSY, OK, UNAVAILABLE};
+use crate::wire::response::{BUSY, UNAVAILABLE};
 
 #[test]
 fn empty_disk_recovers_messages_history_and_pauses() {
