@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use rand::RngExt;
 
+use super::broker::view::{heartbeat_interval, lone_heartbeat_interval};
 use super::format::keys::Keyring;
 use super::format::owner_state::ProcessRecord;
 use super::host::{Host, JournalStore, StoreFuture};
@@ -129,6 +130,16 @@ impl JournalContext {
             "{cause}; they are set aside"
         );
         files.set_aside(&name, messages).await.context("cannot write to journal/set-aside")
+    }
+
+    /// How long an idle owner waits between two entries.
+    pub(super) fn heartbeat_interval(&self) -> Duration {
+        let JournalSettings { lease, standby_for, .. } = &self.settings;
+        if self.host.has_peers || !standby_for.is_empty() {
+            heartbeat_interval(*lease)
+        } else {
+            lone_heartbeat_interval(*lease)
+        }
     }
 
     pub(super) fn is_configured(&self, name: &str) -> bool {

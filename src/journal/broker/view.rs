@@ -27,6 +27,14 @@ pub(crate) fn heartbeat_interval(lease: Duration) -> Duration {
     lease / 5
 }
 
+/// For an owner that no standby watches. A late heartbeat then causes no takeover, so it is enough
+/// to renew the lease shortly before its end.
+pub(crate) fn lone_heartbeat_interval(lease: Duration) -> Duration {
+    const MARGIN: Duration = Duration::from_secs(2);
+    const LIMIT: Duration = Duration::from_secs(3);
+    lease.saturating_sub(MARGIN).min(LIMIT).max(heartbeat_interval(lease))
+}
+
 /// A valid entry without its records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

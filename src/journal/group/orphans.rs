@@ -23,6 +23,9 @@ use crate::util::shell::ShellCommand;
 const SILENT_LEASES: u32 = 2;
 /// A broker's list of topics can have megabytes.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
+const MAX_DISCOVERY_INTERVAL: Duration = Duration::from_hours(1);
+/// Each proxy checks the journals of all others, so the load would grow with their square.
+const INTERVAL_PER_JOURNAL: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of queues that one check inspects.
 const MAX_QUEUES: usize = 1_024;
@@ -42,6 +45,11 @@ pub(crate) struct Orphans {
     of_group: Mutex<BTreeSet<QueueName>>,
     /// The silent queues that are not in the roster.
     others: Mutex<BTreeSet<QueueName>>,
+}
+
+fn discovery_interval(queues: &BTreeSet<QueueName>) -> Duration {
+    let journals: BTreeSet<_> = queues.iter().map(|it| &it.journal).collect();
+    (INTERVAL_PER_JOURNAL * journals.len() as u32).clamp(DISCOVERY_INTERVAL, MAX_DISCOVERY_INTERVAL)
 }
 
 impl Orphans {
@@ -116,8 +124,9 @@ impl Orphans {
             while is_starting() || !self.roster.queues.all().iter().any(|it| it.role().is_owner()) {
                 sleep(POLL_INTERVAL).await;
             }
-            let next_discovery = Instant::now() + DISCOVERY_INTERVAL;
+            let started = Instant::now();
             let mut candidates = self.queues_outside_roster().await;
+            let next_discovery = started + discovery_interval(&candidates);
             loop {
                 let mut silent = self.silent_queues(&candidates).await;
                 // Skip unreadable entries: they belong to another group, which may have retired.
@@ -224,6 +233,21 @@ impl Orphans {
             unrecovered: is_of_group,
             problems: vec![problem],
             ..JournalQueue::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_discovery_slows_down_with_the_number_of_journals() {
+        for (journals, minutes) in [(0, 5), (5, 5), (49, 49), (500, 60)] {
+            let name =
+                |at: u32| QueueName { journal: (at / 2).to_string(), broker: (at % 2).to_string() };
+            let queues = (0..2 * journals).map(name).collect();
+            assert_eq!(discovery_interval(&queues), Duration::from_mins(minutes));
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::journal::broker::view::{LastEntry, Observed, QueueView};
+use crate::journal::broker::view::{LastEntry, Observed, QueueView, lone_heartbeat_interval};
 use crate::journal::format::entry::Unreadable;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -109,4 +109,13 @@ fn the_takeover_timeout_follows_the_longer_lease() {
     assert_abandoned_from(&view, 10 * SECOND, 216 * SECOND);
     view.restart_timeout(300 * SECOND);
     assert_abandoned_from(&view, SECOND, 308 * SECOND);
+}
+
+#[test]
+fn an_owner_without_a_standby_renews_its_lease_later_but_in_time() {
+    for (lease_ms, interval_ms) in [(2_000, 400), (4_000, 2_000), (5_000, 3_000), (60_000, 12_000)]
+    {
+        let interval = lone_heartbeat_interval(Duration::from_millis(lease_ms));
+        assert_eq!(interval.as_millis(), interval_ms);
+    }
 }

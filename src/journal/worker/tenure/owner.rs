@@ -12,7 +12,7 @@ use super::rewrite::{RewriteProgress, Rewriter};
 use super::{Tenure, TenureStatus};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
-use crate::journal::broker::view::{QueueView, heartbeat_interval};
+use crate::journal::broker::view::QueueView;
 use crate::journal::format::header::{Base, EntryHeader, EntryKind};
 use crate::journal::format::record::put_overrides;
 use crate::journal::queue::Queue;
@@ -197,7 +197,7 @@ impl Session {
                 link.ctx.queue.wake_waiters();
             }
             link.ctx.extend_fence_after_append(appended.sent);
-            self.next_heartbeat = appended.sent + heartbeat_interval(lease);
+            self.next_heartbeat = appended.sent + link.ctx.journal.heartbeat_interval();
         }
         self.after_append(&link.ctx, cursor, tenure, &previous);
         Ok(true)
