@@ -104,6 +104,7 @@ impl Supervisor {
             .spawn_long_lived(Arc::clone(orphans).watch_topics(move || journal.is_starting()));
         self.tasks.spawn_long_lived(watch_files(self.journal()));
         self.tasks.spawn_long_lived(delete_unused_copies(self.journal()));
+        let mut brokers = self.journal.context.parts.cluster.watch();
         let mut next_metrics = Duration::ZERO;
         loop {
             let context = &self.journal.context;
@@ -119,12 +120,18 @@ impl Supervisor {
                 }
                 self.journal.update_superseded(queue);
             }
-            if now >= next_metrics {
+            let is_periodic = now >= next_metrics;
+            if is_periodic {
                 next_metrics = now + METRICS_INTERVAL;
                 self.journal.update_metrics();
                 self.check_default_name()?;
             }
-            self.start_workers();
+            let has_news = brokers.borrow_and_update().has_changed()
+                || queues.len() != self.started.len()
+                || self.overrides_version != Some(context.parts.overrides.version());
+            if is_periodic || has_news {
+                self.start_workers();
+            }
             tokio::select! {
                 biased;
                 Some(ended) = self.tasks.join_next() => ended?,
