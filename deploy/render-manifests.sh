@@ -48,5 +48,5 @@ copy_into_chart alerts.yml
 copy_into_chart grafana.json
 render journal.yml 'Two proxies with a journal, and no volume claims. Their pod names must be unique in the RocketMQ cluster.' \
     persistence.enabled=false,journal.namespaced=false
-render tier.yml 'Two proxies with a journal and volume claims. Their pod names must be unique in the RocketMQ cluster.' \
-    journal.namespaced=false,persistence.size=100Gi
+render tier.yml 'Two proxies with a journal and volume claims.' \
+    persistence.size=100Gi

@@ -1,4 +1,4 @@
-# Two proxies with a journal and volume claims. Their pod names must be unique in the RocketMQ cluster.
+# Two proxies with a journal and volume claims.
 # deploy/render-manifests.sh generates this file from deploy/helm. See docs/guide/kubernetes.md.
 # In your copy, set the image and ROCKETMQ_TIMER_PROXY_NAMESRV. Create the token first:
 #   kubectl create secret generic timer-proxy-tokens --from-literal="tokens=operators full $(openssl rand -hex 16)"
@@ -105,7 +105,7 @@ spec:
             - name: ROCKETMQ_TIMER_PROXY_LISTEN
               value: "0.0.0.0:9877"
             - name: ROCKETMQ_TIMER_PROXY_NAME
-              value: "$(POD_NAME)"
+              value: "default-$(POD_NAME)"
             - name: ROCKETMQ_TIMER_PROXY_NAMESRV
               value: "rocketmq-namesrv:9876"
             - name: ROCKETMQ_TIMER_PROXY_ON_STORE_FAILURE
@@ -113,7 +113,7 @@ spec:
             - name: ROCKETMQ_TIMER_PROXY_PEERS
               value: "timer-proxy:9878"
             - name: ROCKETMQ_TIMER_PROXY_STANDBY_FOR
-              value: "timer-proxy-0,timer-proxy-1"
+              value: "default-timer-proxy-0,default-timer-proxy-1"
             - name: ROCKETMQ_TIMER_PROXY_WAIT_FOR_PEERS
               value: "true"
           ports:

@@ -12,6 +12,10 @@ use super::{Invalid, Settings, is_loopback_host};
 
 /// Docker and Podman name a container's host after this many digits of its id.
 const CONTAINER_ID_DIGITS: usize = 12;
+/// Our image and Podman set the first. The name of a pod or a task changes, or is unique only in its
+/// namespace.
+const CONTAINER_VARIABLES: [&str; 3] =
+    ["container", "KUBERNETES_SERVICE_HOST", "ECS_CONTAINER_METADATA_URI_V4"];
 /// A separator and eight hexadecimal digits.
 const HASH_BYTES: usize = 9;
 
@@ -28,9 +32,8 @@ impl Machine {
         let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         Self {
             host_name: host_name.trim().to_ascii_lowercase(),
-            // The name of a pod changes, or is unique only in its namespace.
             is_container: std::process::id() == 1
-                || std::env::var_os("KUBERNETES_SERVICE_HOST").is_some(),
+                || CONTAINER_VARIABLES.iter().any(|it| std::env::var_os(it).is_some()),
         }
     }
 

@@ -111,7 +111,7 @@ impl JournalSettings {
              and start on an empty --data-dir to recover the journaled messages. To move, run \
              `journal --retire NAME` in the old cluster and adopt the directory without a journal. \
              Remove --adopt-store"
-        } else if lacks_account && !self.is_explicit {
+        } else if lacks_account && !self.is_explicit && self.standby_for.is_empty() {
             "with --acl, the journal requires an account, which signs and encrypts its entries. Set \
              --access-key and --secret-key-file"
         } else {
