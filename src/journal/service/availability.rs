@@ -79,7 +79,6 @@ impl Journal {
 
     async fn admit_without_lease(&self, queue: &Queue, send: &Command) -> Result<(), SendRefusal> {
         queue.diagnostics.lock().has_delayed_a_send = true;
-        queue.await_first_claim(FIRST_CLAIM_TIMEOUT.get()).await;
         if self.await_lease(&queue.broker).await.is_err() && self.is_cut_off_while_peer_serves() {
             return Err(SendRefusal::PeerServes);
         }
@@ -100,6 +99,7 @@ impl Journal {
     /// After one such wait has failed, nobody waits until the queue is writable.
     pub(crate) async fn await_lease(&self, broker: &str) -> Result<(), CutOff> {
         let queue = self.queues.of_lane(broker);
+        queue.await_first_claim(FIRST_CLAIM_TIMEOUT.get()).await;
         if queue.outbox.lock().is_writable() {
             return Ok(());
         }
