@@ -304,6 +304,7 @@ impl BrokerQueue for MasterConnection {
                 ("m", "false"),
             ];
             let response = self.call(request::SEND_MESSAGE_V2, &ext, body.clone()).await?;
+            self.cluster.write_status(&self.broker).record(&response);
             if wait && lacks_replicas(&response) {
                 let (_, offset) = self.append(body, false).await?;
                 return Ok((response::SLAVE_NOT_AVAILABLE, offset));
