@@ -23,6 +23,9 @@ render() {
         helm template timer-proxy "$ROOT/deploy/helm" \
             --set "namesrv=rocketmq-namesrv:9876,tokens.existingSecret=timer-proxy-tokens,$3" | sed '/^# Source:/d; /^$/d'
     )
+    # A manifest can be applied to any namespace, which then keeps its journals apart from others.
+    # shellcheck disable=SC2016 # Kubernetes expands the variable
+    text=$(sed -E 's/([",])default-(timer-proxy-[0-9]|\$\(POD_NAME\))/\1$(POD_NAMESPACE)-\2/g' <<<"$text")
     if [[ $MODE == --check ]]; then
         diff "$file" - <<<"$text" || fail "$1 differs from the chart: run deploy/render-manifests.sh"
     else

@@ -105,7 +105,7 @@ spec:
             - name: ROCKETMQ_TIMER_PROXY_LISTEN
               value: "0.0.0.0:9877"
             - name: ROCKETMQ_TIMER_PROXY_NAME
-              value: "default-$(POD_NAME)"
+              value: "$(POD_NAMESPACE)-$(POD_NAME)"
             - name: ROCKETMQ_TIMER_PROXY_NAMESRV
               value: "rocketmq-namesrv:9876"
             - name: ROCKETMQ_TIMER_PROXY_ON_STORE_FAILURE
@@ -113,7 +113,7 @@ spec:
             - name: ROCKETMQ_TIMER_PROXY_PEERS
               value: "timer-proxy:9878"
             - name: ROCKETMQ_TIMER_PROXY_STANDBY_FOR
-              value: "default-timer-proxy-0,default-timer-proxy-1"
+              value: "$(POD_NAMESPACE)-timer-proxy-0,$(POD_NAMESPACE)-timer-proxy-1"
             - name: ROCKETMQ_TIMER_PROXY_WAIT_FOR_PEERS
               value: "true"
           ports:
