@@ -29,7 +29,14 @@ readonly EXTENDED_UNIT=(
     far_crash::no_crash_on_a_disk_that_is_often_full
     far_crash::no_crash_during_a_
     fault_sweep::
+    backlog::a_dead_broker_does_not_use_up_memory
+    blocked_background::history
+    blocked_background::indexer
+    blocked_background::listing_cancels
     blocked_background::slot_compaction
+    blocked_background::split
+    handback::a_crash_after_a_reschedule_restores_no_message_of_the_same_entry
+    simulation::random_faults_during_startup
     long_stop::the_pair_recovers_unaided_in_any_order
     simulation::a_group_stays_safe_through_each_transition
     handback::a_crash_at_any_time
@@ -41,6 +48,7 @@ readonly EXTENDED_UNIT=(
     simulation::a_cancelled_message_that_returns_is_detected
     simulation::a_freeze_needs
     simulation::a_lease_that_outlasts_a_freeze_is_detected
+    simulation::a_lost_message_is_detected
     simulation::a_lookup_that_misses_an_unloaded_message_is_detected
     simulation::a_repeated_freeze_needs
     simulation::a_takeover_before_the_end_of_the_lease_is_detected
@@ -56,7 +64,15 @@ readonly EXTENDED_SUITE=(
     bench::the_overload_scenario_sends_the_other_loads
     damage::no_damaged_file
     damage::remedies::a_remedy_for_a_state_file
-    state_faults::a_handoff_at_its_target
+    # CI sweeps the faults of the other state files.
+    state_faults::a_handoff_at_its_
+    state_faults::a_journal_that_is_resumed
+    state_faults::a_new_peer
+    # Large numbers of messages.
+    a_cancel_of_several_steps_saves_every_message
+    a_recall_works_however_many_completed_messages
+    only_pending_messages_of_a_much_used_key_count
+    page_size::a_resumed_handoff
 )
 
 readonly EXTENDED_INTEROP=(
@@ -64,6 +80,7 @@ readonly EXTENDED_INTEROP=(
     _with_other_clients
     acl::permissions::
     acl::whitelists::
+    batches::auto_batching_client
     bursts::batching_preserves_messages_from_java_4_3_0
     bursts::batching_preserves_messages_from_java_5_3_3
     bursts::batching_preserves_messages_on_broker
@@ -90,6 +107,7 @@ readonly EXTENDED_INTEROP=(
     console::
     mqadmin::messages::
     named_messages::takeover::
+    order::sync_sends_with_level_and_selector
     retry_delays::takeover::
     several_proxies::rolling_restart
 )
@@ -119,17 +137,24 @@ readonly EXTENDED_COMBINATION=(
     evacuation::bulk_cancel_during_an_evacuation
     expired_queue::a_pair_recovers_unaided_after_a_stop_during
     lost_broker::a_drop_does_not_hide_the_successor
+    lost_broker::a_former_owner_does_not_deliver
+    peers::an_evacuation_to_a_proxy_that_is_not_a_peer_outlasts
+    roster::a_journal_with_two_owners_is_retired_at_each
     roster::a_retire_sees_that_the_other_owner
     standbys::two_standbys_cover_a_group
+    # It compares the rules with two Java libraries; unit tests have each rule.
+    dialects::a_rule_has_the_times_on_which
     # Large backlogs.
     during_load::a_paused_load
     during_load::an_evacuation
+    during_load::counts_lists_and_exports
     fills_the_body
     import_does_not_restore_cancelled_messages_after_compaction
     handback::a_forced_redirect
     # Details of the console.
     console::conditions::dead_broker
     console::conditions::full_disk
+    console::display::charts_have_axes
     console::display::every_column
     console::display::keys_are
     console::display::language
@@ -137,5 +162,7 @@ readonly EXTENDED_COMBINATION=(
     console::messages::peer_that_is_down
     console::overrides::overrides_name
     console::overrides::parked_messages
+    console::remedies::a_paused_series
+    console::remedies::a_quota_is_changed
     console::reverse_proxy::console_works_under_a_path_without_tokens
 )
