@@ -13,6 +13,7 @@
 mod broker;
 mod context;
 mod copies;
+mod default_check;
 mod format;
 mod group;
 mod host;
@@ -27,6 +28,7 @@ pub(crate) use self::broker::connection::{create_topic_command, topic_of};
 pub(crate) use self::broker::facts::{BrokerFacts, lacks_replicas, master_config};
 pub(crate) use self::broker::topic_routes::brokers_with_topic;
 pub(crate) use self::context::JournalParts;
+pub(crate) use self::default_check::ChoiceRequired;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::format::fuzz;
 pub(crate) use self::queue::Unavailable;
@@ -34,7 +36,6 @@ pub(crate) use self::service::Journal;
 pub(crate) use self::service::availability::SendRefusal;
 pub(crate) use self::service::reassignments::Reassignment;
 pub(crate) use self::startup::setup::JournalSetup;
-pub(crate) use self::supervisor::NameInUse;
 
 #[cfg(test)]
 mod tests;

@@ -17,7 +17,7 @@ use crate::cli::commands::{admin, audit, check, generate, inspect, send, transfe
 use crate::clock::SystemClock;
 use crate::config::tls::Identity;
 use crate::config::{LogFormat, Settings};
-use crate::journal::NameInUse;
+use crate::journal::ChoiceRequired;
 use crate::util::permissions;
 use crate::{app, bench, logging};
 
@@ -33,7 +33,7 @@ pub fn main() -> ExitCode {
         let lines = Vec::from_iter(format!("{error:#}").lines().map(escaped));
         logging::report_failure(&lines.join("\n"));
         // A supervisor must not start it again: it would take the journal when its owner restarts.
-        if error.is::<NameInUse>() { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
+        if error.is::<ChoiceRequired>() { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
     });
     logging::flush();
     code

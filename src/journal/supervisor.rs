@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::context::JournalContext;
+use super::default_check::DefaultCheck;
 use super::format::coverage::Coverage;
 use super::format::owner_state::OwnerState;
 use super::group::absence::watch_absent_queues;
@@ -19,7 +20,6 @@ use super::service::Journal;
 use super::worker::Worker;
 use crate::api::journal::Role;
 use crate::clock::since_boot;
-use crate::config::journal::NameSource;
 use crate::peers::PeerJournal;
 use crate::store::Lsn;
 use crate::task::{JoinSetExt, spawn_blocking};
@@ -33,18 +33,12 @@ const MAX_SAMPLE_SECONDS: u64 = 60;
 /// How long the copies of an earlier process are kept if their queue is not in the roster.
 const UNOPENED_COPIES_TTL: Duration = Duration::from_secs(600);
 
-/// A new directory has found its default name in use, as on a machine with the same host name.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "another running proxy is also named {0}, which is this one's default name; set --name to one \
-     that is unique in the cluster. If this proxy replaces the other, stop that one first"
-)]
-pub(crate) struct NameInUse(String);
-
 pub(super) struct Supervisor {
     journal: Arc<Journal>,
     /// The saved states of the queues that have no worker yet.
     states: Vec<OwnerState>,
+    /// `None` if the directory has had a queue.
+    default_check: Option<DefaultCheck>,
     started: HashSet<String>,
     /// The version of the overrides for which the queues of former broker names were last created.
     overrides_version: Option<u64>,
@@ -75,6 +69,7 @@ impl Supervisor {
         });
         Self {
             journal,
+            default_check: states.is_empty().then(DefaultCheck::new),
             states,
             started: HashSet::new(),
             overrides_version: None,
@@ -86,7 +81,7 @@ impl Supervisor {
         Arc::clone(&self.journal)
     }
 
-    /// Returns only if a task panics, or with [`NameInUse`].
+    /// Returns only if a task panics, or if the start needs a choice.
     pub(super) async fn run(mut self) -> anyhow::Result<()> {
         let unloaded = self.states.iter().filter(|state| !state.is_loaded);
         let unloaded = unloaded.map(|state| self.journal.queues.get(&state.journal, &state.broker));
@@ -124,7 +119,9 @@ impl Supervisor {
             if is_periodic {
                 next_metrics = now + METRICS_INTERVAL;
                 self.journal.update_metrics();
-                self.check_default_name()?;
+                if let Some(check) = &self.default_check {
+                    check.run(&context.settings, &self.journal.queues)?;
+                }
             }
             let has_news = brokers.borrow_and_update().has_changed()
                 || queues.len() != self.started.len()
@@ -138,16 +135,6 @@ impl Supervisor {
                 () = sleep(TICK) => {}
             }
         }
-    }
-
-    /// If this proxy went on, it would take the journal at the next restart of the other one.
-    fn check_default_name(&self) -> Result<(), NameInUse> {
-        let Journal { context, queues, readiness, .. } = &*self.journal;
-        let name = &context.settings.name;
-        let is_in_use = context.settings.name_source == NameSource::Machine
-            && readiness.is_new()
-            && queues.any_in_journal(name, |queue| queue.state().has_name_conflict);
-        if is_in_use { Err(NameInUse(name.clone())) } else { Ok(()) }
     }
 
     fn start_workers(&mut self) {

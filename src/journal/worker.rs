@@ -34,6 +34,7 @@ pub(super) use self::missed_changes::ChangeApplier;
 use self::missed_changes::MissedChanges;
 use self::standby::Standby;
 use self::tenure::{Tenure, TenureStatus};
+use super::broker::facts::Denied;
 use super::broker::view::QueueView;
 use super::context::JournalContext;
 use super::format::owner_state::OwnerState;
@@ -108,8 +109,13 @@ impl Worker {
             let is_outage = self.cursor.is_verified || err.is::<UpstreamError>();
             ctx.queue.set_outage(is_outage);
             let err = self.work_offline().await.err().unwrap_or(err);
-            let kind =
-                if err.is::<Obstacle>() { ProblemKind::Obstacle } else { ProblemKind::Fault };
+            let kind = if err.is::<Obstacle>() {
+                ProblemKind::Obstacle
+            } else if err.is::<Denied>() {
+                ProblemKind::Denial
+            } else {
+                ProblemKind::Fault
+            };
             ctx.report_problem(Some(Problem { cause: format!("{err:#}"), kind }));
             ctx.journal.parts.cluster.request_refresh();
             if std::mem::take(&mut self.cursor.has_caught_up) {

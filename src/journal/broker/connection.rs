@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tokio::time::sleep;
 
-use super::facts::{BrokerFacts, first_line, lacks_replicas, master_config};
+use super::facts::{BrokerFacts, Denied, first_line, lacks_replicas, master_config};
 use crate::acl::{Grant, is_denial};
 use crate::clock::Clock;
 use crate::config::journal::parse_name;
@@ -24,6 +24,7 @@ use crate::remoting::broker_message::{BrokerMessage, split_first};
 use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
 use crate::timers::export_format::TEMPLATE_TOPIC;
+use crate::upstream::UpstreamError;
 use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::client::Client;
@@ -171,12 +172,13 @@ impl MasterConnection {
         let code = response.header.code;
         let remark = response.remark();
         let cause = first_line(&remark);
-        ensure!(
-            !is_denial(code, &remark),
-            "the broker denies access: {cause}. --access-key needs PUB and SUB (ACL 2.0: and Get) on {}, \
-             and SUB on the group TOOLS_CONSUMER",
-            self.topic
-        );
+        if is_denial(code, &remark) {
+            bail!(Denied(format!(
+                "the broker denies access: {cause}. --access-key needs PUB and SUB (ACL 2.0: and \
+                 Get) on {}, and SUB on the group TOOLS_CONSUMER",
+                self.topic
+            )));
+        }
         ensure!(code == response::SUCCESS, "the broker responds with code {code}: {cause}");
         Ok(())
     }
@@ -383,7 +385,13 @@ impl BrokerQueue for MasterConnection {
             self.append(Bytes::from_static(PROBE), false).await.map(drop).map_err(|err| {
                 let Self { address, topic, .. } = self;
                 let command = create_topic_command(address, topic);
-                anyhow!("cannot create the topic ({err:#}); run `{command}`")
+                let cause = format!("cannot create the topic ({err:#}); run `{command}`");
+                let is_denied = is_denial(response.header.code, &response.remark());
+                if is_denied && !err.is::<UpstreamError>() {
+                    anyhow!(Denied(cause))
+                } else {
+                    anyhow!(cause)
+                }
             })
         })
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 
+use crate::acl::is_denial;
 use crate::api::journal::Replication;
 use crate::journal::format::entry::OVERHEAD_BYTES;
 use crate::remoting::code::response;
@@ -11,6 +12,8 @@ use crate::remoting::command::Command;
 use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
 
 const MAX_ENTRY_BYTES: usize = 1 << 20;
+const NEEDS_ACCOUNT: &str = "the broker has ACL enabled, so the journal needs an account to sign \
+    and encrypt its entries: set --access-key and --secret-key-file";
 
 /// The settings of a master that matter to a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,16 +25,23 @@ pub(crate) struct BrokerFacts {
     pub(in crate::journal) part_bytes: usize,
 }
 
+/// The broker's ACL does not permit the journal. The text has the remedy.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(in crate::journal) struct Denied(pub(in crate::journal) String);
+
 /// Reads the response to GET_BROKER_CONFIG. Fails if the broker cannot have a journal.
 pub(crate) fn master_config(response: &Command, has_account: bool) -> anyhow::Result<BrokerConfig> {
     let config = BrokerConfig::from_response(response);
     ensure!(
         has_account || config.as_ref().is_none_or(|it| it.acl == BrokerAclMode::Disabled),
-        "the broker has ACL enabled, so the journal needs an account to sign and encrypt its \
-         entries: set --access-key and --secret-key-file"
+        Denied(NEEDS_ACCOUNT.to_owned())
     );
     let (Some(config), response::SUCCESS) = (config, response.header.code) else {
-        bail!("cannot read the broker's configuration: {}", first_line(&response.remark()));
+        let remark = response.remark();
+        let cause = format!("cannot read the broker's configuration: {}", first_line(&remark));
+        ensure!(!is_denial(response.header.code, &remark), Denied(cause));
+        bail!(cause);
     };
     ensure!(!config.store.is_some_and(|it| it.is_slave), "the broker is not a master");
     Ok(config)

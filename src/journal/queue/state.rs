@@ -248,6 +248,8 @@ pub(crate) struct Problem {
 pub(crate) enum ProblemKind {
     /// It ends when the broker, the disk or a peer recovers.
     Fault,
+    /// The broker's ACL does not permit the journal.
+    Denial,
     /// To go on could lose or repeat messages: entries are missing or unreadable, or the roster
     /// lists a later owner. An operator can overrule it with a forced takeover.
     Obstacle,

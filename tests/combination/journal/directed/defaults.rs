@@ -6,10 +6,12 @@ use super::Test;
 use crate::backend::Backend;
 use crate::journal::producer::By;
 use crate::journal::{A, B, Side, TOPIC};
-use crate::model::Model;
+use crate::model::{Fault, Model};
 use crate::process::{ProxyProcess, Settings};
 use crate::runner::TIMEOUT;
 use crate::scenario::Setup;
+use crate::wire::request::PULL;
+use crate::wire::response::FORBIDDEN;
 
 const USAGE_ERROR: Option<i32> = Some(64);
 
@@ -113,6 +115,29 @@ fn a_new_proxy_stops_if_its_default_name_is_in_use() {
     test.settings(B).set_flag("--name", "b");
     test.start_as(B, "b");
     test.group.stop(B);
+    test.finish();
+}
+
+#[test]
+fn a_first_start_that_the_broker_denies_names_the_choice() {
+    let mut test = Test::with_default_journals();
+    test.settings(A).set_flag("--journal", "false");
+    test.group.start(A);
+    let held = test.hold();
+    test.group.stop(A);
+
+    test.broker.inject(&[PULL], Fault::Reject(FORBIDDEN));
+    test.settings(A).remove_flag("--journal");
+    let mut denied = ProxyProcess::start_unsettled(test.settings(A).clone());
+    assert_eq!(denied.exit_within(TIMEOUT).code(), USAGE_ERROR);
+    let log = denied.log();
+    assert!(log.contains("needs PUB and SUB") && log.contains("set --journal=false"), "{log}");
+
+    test.broker.heal();
+    test.settings(A).set_flag("--journal", "false");
+    test.group.start(A);
+    test.producer.disconnect();
+    test.deliver(A, held);
     test.finish();
 }
 
