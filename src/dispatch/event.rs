@@ -19,7 +19,6 @@ pub enum DispatchError {
 
 /// A result from one of the dispatcher's tasks.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "nearly all events use the large variant")]
 pub(super) enum DispatchEvent {
     /// A delivery attempt finished.
     AttemptDone { broker: BrokerIndex, job: SendJob, outcome: SendOutcome },

@@ -120,7 +120,8 @@ const journalColumns = (journals) => [
 
 /** @param {Journal[]} journals */
 function renderJournals(journals) {
-  if (journals.length === 0) return [dim(t("No journal. It is turned off, or no cluster has had a delayed message yet."))];
+  if (journals.length === 0)
+    return [dim(t("No journal. It is turned off, or no cluster has had a delayed message yet."))];
   return [table(journalColumns(journals), journals)];
 }
 
