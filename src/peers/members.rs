@@ -48,6 +48,9 @@ struct State {
     /// Processes that have left. Their last responses must not add them again.
     #[serde(skip)]
     stopped_processes: VecDeque<String>,
+    /// The stores and journal names of the last peers that were removed.
+    #[serde(skip)]
+    former_journals: VecDeque<(String, String)>,
 }
 
 pub(crate) struct PeerMembers {
@@ -89,9 +92,15 @@ impl PeerMembers {
         !state.peers.contains_key(store) && state.removed_stores.iter().any(|it| it == store)
     }
 
-    pub(super) fn insert(&self, store: &str, process: &String, member: Member) {
+    pub(super) fn insert(&self, store: &str, process: &String, mut member: Member) {
         let mut state = self.state.lock();
         let known = state.peers.get(store);
+        // A stopping peer can introduce itself after it was forgotten. It no longer responds with
+        // its name, without which it would never be forgotten again.
+        if known.is_none() && member.journal.is_none() {
+            let former = state.former_journals.iter().rfind(|(former, _)| former == store);
+            member.journal = former.map(|(_, journal)| journal.clone());
+        }
         let fits = known.is_some() || state.peers.len() < MAX_MEMBERS;
         if known != Some(&member) && fits && !state.stopped_processes.contains(process) {
             state.peers.insert(store.to_owned(), member);
@@ -113,6 +122,7 @@ impl PeerMembers {
         };
         let mut removed = Vec::new();
         for (store, member) in state.peers.extract_if(.., is_named) {
+            state.former_journals.extend(member.journal.clone().map(|it| (store.clone(), it)));
             removed.push(member);
             state.removed_stores.push_back(store);
         }
@@ -120,6 +130,7 @@ impl PeerMembers {
         for list in [&mut state.removed_stores, &mut state.stopped_processes] {
             list.drain(..list.len().saturating_sub(MAX_MEMBERS));
         }
+        state.former_journals.drain(..state.former_journals.len().saturating_sub(MAX_MEMBERS));
         removed
     }
 
@@ -131,5 +142,26 @@ impl PeerMembers {
             self.file.save(snapshot).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forgotten_peer_that_introduces_itself_keeps_its_journal_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let members = PeerMembers::read(&Disk::default(), dir.path()).unwrap();
+        let (address, process) = ("127.0.0.1:9878".parse().unwrap(), "7".to_owned());
+        let member = |journal| Member { address, name: "host:9878".to_owned(), journal };
+        members.insert("store", &process, member(Some("c".to_owned())));
+        members.remove("store", None);
+
+        members.insert("store", &process, member(None));
+        members.insert("other", &process, member(None));
+
+        let journal_of = |store: &str| members.all()[store].journal.clone();
+        assert_eq!([journal_of("store"), journal_of("other")], [Some("c".to_owned()), None]);
     }
 }
