@@ -198,7 +198,10 @@ fn the_proxy_requires_what_the_broker_requires() {
     let stock = &fixture.stock;
     create_accounts(&stock.broker());
     let accounts = accounts_for_proxy(stock.accounts.as_ref().unwrap());
-    let proxies = [Some(&*accounts), None].map(|it| Proxy::start(&stock.namesrv, it, &[]));
+    let proxies = [
+        Proxy::start(&stock.namesrv, Some(&accounts), &[]),
+        Proxy::start(&stock.namesrv, None, &["--acl=probe"]),
+    ];
     let [with_account, without] = proxies.each_ref().map(broker_port);
 
     // The wrong secret follows a correct request of that user.
