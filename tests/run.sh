@@ -22,7 +22,7 @@ Times are for two cores, once everything is built. An asterisk means that the su
 For each change (CI runs the first three):
   (none)*       7 min  Unit tests, the journal's simulation, the suite against mock brokers, crash tests,
                        and the main paths on a stock 4.9.7 cluster with the Java client.
-  --rest       10 min  Features and faults in combination, pairs and journals, other clients and brokers,
+  --rest       12 min  Features and faults in combination, pairs and journals, other clients and brokers,
                        the console, the packages, the rolling upgrade from the last release (which it builds once),
                        the bench command, and the main paths with the timeouts of a release build.
   lint          2 min  Format, clippy, shellcheck, ESLint, ruff, and the manual's links.
@@ -32,11 +32,11 @@ For each change (CI runs the first three):
                        For --lib, suite, crash and allocations, it installs only the compilers.
 
 Every night:
-  extended*    12 min  The long tests that CI leaves out: more seeds, clients and brokers, a DLedger failover,
+  extended*    30 min  The long tests that CI leaves out: more seeds, clients and brokers, a DLedger failover,
                        and each kind of damage to each file.
 
 Before a release:
-  --all*       40 min  All of the above.
+  --all*       50 min  All of the above.
   interop      12 min  Every client can send with a delay to every line of 4.x, and survives a failover.
   clients       4 min  Each feature with each client line. Rewrites the table in docs/reference/compatibility.md.
   conformance  30 min  The same cases pass on every broker release in every mode. Has its own --help.
