@@ -312,6 +312,8 @@ impl Peers {
     /// `None` if the peer does not respond.
     async fn send(&self, peer: &Candidate, request: &Request, limit: Duration) -> Option<Response> {
         let address = peer.client.address;
+        // Until then, an outdated proxy of another cluster cannot be told from a peer.
+        let knows_cluster = self.verifier.knows_own_cluster();
         match self.send_while_alive(peer, request, limit).await {
             Ok(response) => {
                 if self.suspects.remove(&address).is_some() {
@@ -321,7 +323,7 @@ impl Peers {
             }
             Err(err) => {
                 // A refused peer is still needed when it stops, or is too slow to name its release.
-                if let Some(store) = err.outdated_store() {
+                if let Some(store) = err.outdated_store().filter(|_| knows_cluster) {
                     let member = Member { address, name: peer.client.name.clone(), journal: None };
                     self.members.insert_if_unknown(store, member);
                 }

@@ -59,6 +59,10 @@ impl PeerVerifier {
         Vec::from_iter(self.own_hashes().into_iter().take(MAX_HASHES)).join(",")
     }
 
+    pub(super) fn knows_own_cluster(&self) -> bool {
+        !self.network.brokers.last_listed().is_empty()
+    }
+
     pub(super) fn add_unverified(&self, store: &str, process: &str) {
         let mut unverified = self.unverified.lock();
         if unverified.len() < MAX_REMEMBERED {
