@@ -200,12 +200,12 @@ fn an_undecided_cancel_does_not_remove_what_a_standby_has_kept() {
 #[test]
 fn an_import_skips_a_message_whose_name_has_a_later_one() {
     let mut test = Test::single(&[]);
-    test.start(B);
     test.apply(A, "replace");
     let other = named("other", "replace", HOUR);
     test.accept(A, &other);
     let exported = test.group.members[A].endpoint.export(TOPIC);
     test.group.lose(A);
+    test.start(B);
     let newest = test.apply(B, "replace");
     assert_eq!(test.group.members[B].endpoint.import(&exported), ["known", "held"]);
     assert_response(&test.accept(B, &named("other", "keep", HOUR)), OK, "kept");
