@@ -36,6 +36,7 @@ readonly EXTENDED_UNIT=(
     blocked_background::slot_compaction
     blocked_background::split
     handback::a_crash_after_a_reschedule_restores_no_message_of_the_same_entry
+    simulation::a_slave_that_is_promoted_before
     simulation::random_faults_during_startup
     long_stop::the_pair_recovers_unaided_in_any_order
     simulation::a_group_stays_safe_through_each_transition
@@ -63,6 +64,7 @@ readonly EXTENDED_SUITE=(
     bench::the_names_scenario
     bench::the_overload_scenario_sends_the_other_loads
     damage::no_damaged_file
+    damage::no_damaged_journal_state
     damage::remedies::a_remedy_for_a_state_file
     # CI sweeps the faults of the other state files.
     state_faults::a_handoff_at_its_
@@ -100,6 +102,7 @@ readonly EXTENDED_INTEROP=(
     spring_example::it_works
     # Shorter tests cover these features.
     client_features::spring_2_2_and_python
+    consumption::find_shows_each_group
     identity::a_broker_may_respell
     series::series_outlast_a_takeover
     acl::recall_requires
