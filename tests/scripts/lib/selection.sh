@@ -18,8 +18,9 @@ readonly REAL_TIMEOUTS=(
     transactions::commit_keeps_the_due_time_with_java_4_9_7
 )
 
-# The tests of the suite that the default run leaves to --rest.
-readonly SLOW_SUITE=(bench::)
+# The tests of the suite that the default run leaves to --rest, which runs them one at a time.
+# The second must fill the gate before the gate sets its first requests aside.
+readonly SLOW_SUITE=(bench:: the_requests_for_a_name_keep_their_order_at_the_gate)
 
 # The combination tests that load the machine or start a JVM or a browser. The others mostly wait.
 readonly HEAVY_COMBINATION=(seeded:: random:: stock:: released:: console:: during_load:: journal::scale::)

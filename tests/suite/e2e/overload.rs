@@ -41,10 +41,14 @@ async fn the_requests_for_a_name_keep_their_order_at_the_gate() {
             requests.extend([hold("first"), cancel, hold("second")]);
         }
     }
-    relay.set(Fault::Stall).await;
-    for (opaque, request) in (0..).zip(&requests) {
-        client.send(request.clone(), opaque).await;
+    // In one write, because the gate sets a stalled request aside, and then has room again.
+    let mut wire = Vec::new();
+    for (opaque, request) in (0..).zip(&mut requests) {
+        request.header.opaque = opaque;
+        wire.extend_from_slice(&request.encode());
     }
+    relay.set(Fault::Stall).await;
+    client.send_bytes(&wire).await;
     let relayed = client.call(send_v2("Orders", 0, "", "x"), -1).await;
     assert_eq!(relayed.header.code, 0);
     relay.set(Fault::Pass).await;
