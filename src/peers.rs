@@ -22,7 +22,7 @@ mod sync;
 mod sync_schedule;
 mod verifier;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -30,6 +30,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use dashmap::DashMap;
+use futures_util::future::{BoxFuture, join_all};
 use hyper::Method;
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -73,9 +74,13 @@ const SUSPECT_PING_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(400);
 /// The current token for requests that the proxy makes on its own.
 pub(crate) type TokenSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
+/// Finds out whether the journal with this name has never had an entry.
+type UnusedCheck = Box<dyn Fn(String) -> BoxFuture<'static, bool> + Send + Sync>;
+
 /// What requests to the peers need to know about this proxy's journal.
 pub(crate) struct PeerJournal {
     pub(crate) scope: ScopeSource,
+    pub(crate) is_unused: UnusedCheck,
     /// Whether this proxy has `--standby-for` or `--standbys`.
     pub(crate) is_in_group: bool,
     /// Whether it has `--standbys`.
@@ -195,6 +200,20 @@ impl Peers {
     pub(crate) fn has_peer_named(&self, journal: &str) -> bool {
         self.is_enabled()
             && self.members.all().values().any(|it| it.journal.as_deref() == Some(journal))
+    }
+
+    /// The journals of the unreachable peers that have no message with code 0 at the moment.
+    async fn unused_journals(&self) -> BTreeSet<String> {
+        let Some(journal) = self.journal.get() else { return BTreeSet::new() };
+        if self.suspects.is_empty() {
+            return BTreeSet::new();
+        }
+        let silent = self.members.all().into_values().filter(|it| self.is_suspect(it.address));
+        let checks = silent
+            .filter_map(|it| it.journal)
+            .map(|name| async move { (journal.is_unused)(name.clone()).await.then_some(name) });
+        let checks: Vec<_> = checks.collect();
+        join_all(checks).await.into_iter().flatten().collect()
     }
 
     pub(crate) fn set_journal(&self, journal: PeerJournal) {

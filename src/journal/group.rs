@@ -7,3 +7,4 @@ pub(super) mod readiness;
 mod relevance;
 pub(super) mod roster;
 mod served_clusters;
+mod unused_journals;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -59,11 +60,21 @@ impl Supervisor {
         let context = Arc::new(context);
         let journal = Arc::new(Journal::new(context, queues));
         let scope_of = Arc::downgrade(&journal);
+        let weak = Arc::downgrade(&journal);
+        let is_unused = move |name: String| {
+            let journal = weak.upgrade();
+            async move {
+                let Some(journal) = journal else { return false };
+                journal.roster.is_unused(&name).await
+            }
+            .boxed()
+        };
         let peers = &journal.context.parts.peers;
         let settings = &journal.context.settings;
         let has_standbys = !settings.standbys.is_empty();
         peers.set_journal(PeerJournal {
             scope: Box::new(move |extent| Some(scope_of.upgrade()?.scope(extent))),
+            is_unused: Box::new(is_unused),
             is_in_group: has_standbys || !settings.standby_for.is_empty(),
             has_standbys,
         });

@@ -49,6 +49,8 @@ pub(crate) struct FanOut {
     extent: Option<Extent>,
     /// The journal scopes of this proxy and of the peers that responded in the last exchange.
     scopes: Vec<JournalScope>,
+    /// The journals of unreachable peers that were unused when the last exchange began.
+    unused: BTreeSet<String>,
 }
 
 impl FanOut {
@@ -62,6 +64,7 @@ impl FanOut {
             unanswered: BTreeSet::new(),
             extent: None,
             scopes: Vec::new(),
+            unused: BTreeSet::new(),
         }
     }
 
@@ -125,7 +128,8 @@ impl FanOut {
         own_scope: Option<&ScopeSnapshot>,
         remote: Vec<(String, Response)>,
     ) -> Responses<T> {
-        self.scopes.extend(own_scope.map(ScopeSnapshot::finish));
+        let own_scope = own_scope.map(|it| self.with_unused(it.finish()));
+        self.scopes.extend(own_scope);
         let mut all = Responses::new(self.missing_responses(), self.has_peers());
         all.silent.clone_from(&self.unanswered);
         all.unsearched = self.unsearched();
@@ -134,6 +138,12 @@ impl FanOut {
         }
         all.errors.extend(self.outdated_peers());
         all
+    }
+
+    /// Like a removed proxy, one with an unused journal has no messages.
+    fn with_unused(&self, mut own: JournalScope) -> JournalScope {
+        own.removed.extend(self.unused.iter().cloned());
+        own
     }
 
     /// These peers are silent, but known to run. So they make a result incomplete even if no journal
@@ -302,7 +312,9 @@ impl FanOut {
         let Some(peers) = self.peers.clone() else { return Vec::new() };
         let (mut candidates, resolution) = peers.candidates().await;
         if let Some(own) = own_scope {
-            self.unanswered.extend(self.peers_to_skip(&peers, &own.scope, &candidates));
+            self.unused = peers.unused_journals().await;
+            let own = self.with_unused(own.scope.clone());
+            self.unanswered.extend(self.peers_to_skip(&peers, &own, &candidates));
         }
         candidates.retain(|peer| !self.unanswered.contains(&peer.client.address.to_string()));
         self.unanswered.extend(resolution.unresolved.keys().cloned());

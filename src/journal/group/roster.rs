@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -99,7 +100,9 @@ impl Roster {
             sleep(POLL_INTERVAL).await;
             let known = overrides.snapshot();
             has_joined &= known.is_member(&self.context.settings.name);
-            let joins = !has_joined && self.context.parts.stopping.stage() == Stage::Running;
+            let joins = !has_joined
+                && self.context.parts.stopping.stage() == Stage::Running
+                && !self.must_list_before_joining(&known);
             if !joins && self.unlisted_queues(&known).is_empty() {
                 continue;
             }
@@ -136,7 +139,10 @@ impl Roster {
         let known = parts.overrides.snapshot();
         let is_member = known.is_member(&self.context.settings.name);
         let is_stopping = parts.stopping.stage() > Stage::Running;
-        (is_member || is_stopping) && self.unlisted_queues(&known).is_empty()
+        // The count of the store is brief, and a queue reports its own failure to be claimed.
+        let is_counted = self.queues.is_counted.load(Ordering::Acquire);
+        let awaits_claim = is_counted && self.must_list_before_joining(&known);
+        (is_member || is_stopping || awaits_claim) && self.unlisted_queues(&known).is_empty()
     }
 
     fn unlisted_queues(&self, overrides: &Overrides) -> Vec<Arc<Queue>> {

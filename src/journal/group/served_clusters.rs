@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::roster::Roster;
-use crate::config::journal::parse_name;
+use super::unused_journals::is_unlisted_member;
 use crate::journal::broker::connection::topic_of;
 use crate::journal::broker::topic_routes::brokers_with_topic;
 
@@ -76,11 +76,7 @@ impl Roster {
         if settings.stands_by_for_all() {
             // Such a proxy can fail before the listing of its first queue has reached a peer.
             let overrides = parts.overrides.snapshot();
-            let is_unlisted = |name: &&String| {
-                overrides.is_member(name)
-                    && !overrides.has_listings(name)
-                    && parse_name(name).is_ok()
-            };
+            let is_unlisted = |name: &&String| is_unlisted_member(&overrides, name);
             names.extend(overrides.proxies.keys().filter(is_unlisted).cloned());
         }
         names

@@ -74,10 +74,14 @@ impl Journal {
         // Read the loads before the queues, because a load may add queues.
         let mut searchable = self.queues.loads.searchable(extent);
         let mut checks: Vec<(String, MissCheck)> = Vec::new();
+        let has_started = self.readiness.has_started();
         let queues = self.relevant_queues();
         let is_directory_current = Self::is_directory_current(&queues);
         if self.is_unread(&queues) {
             scope.unread.insert(scope.name.clone());
+        } else if has_started && !queues.iter().any(|queue| queue.is_own()) {
+            // The journal has no queue yet. The peers can forget an earlier directory of this name.
+            scope.owned.insert(scope.name.clone());
         }
         let roster = self.context.parts.overrides.snapshot();
         self.add_holders(&queues, &roster, &mut scope);

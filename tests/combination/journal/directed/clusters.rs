@@ -5,11 +5,12 @@ use serde_json::Value;
 use super::Test;
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
+use crate::journal::names::sender::{NamedSender, named};
 use crate::journal::producer::By;
 use crate::journal::{A, B, TOPIC};
 use crate::model::Model;
 use crate::runner::TIMEOUT;
-use crate::scenario::{Fault, Setup};
+use crate::scenario::{Fault, HOUR, Kind, Setup};
 use crate::wire::request::{CONFIG, PULL, SEND};
 use crate::wire::response::OK;
 
@@ -21,6 +22,15 @@ impl Test {
         self.broker.share_name_server(&other);
         self.producer.broker = Some("broker-a".into());
         other
+    }
+
+    /// Returns once `b` has saved that `a` is a member.
+    fn start_pair_without_queues(&mut self) {
+        self.group.start_pair();
+        let overrides = || self.group.api(B, "GET", "overrides", "").json();
+        let is_member = || (overrides()["proxies"]["a"]["membership"] == "member").then_some(());
+        poll_until(TIMEOUT, || overrides().to_string(), is_member);
+        self.group.await_recovery();
     }
 }
 
@@ -95,6 +105,74 @@ fn a_standby_finds_a_queue_that_no_roster_has_told_it_of() {
     test.hold();
     test.group.lose(A);
     test.await_messages(B, "broker-a", 1);
+}
+
+#[test]
+fn no_request_waits_for_a_member_that_has_crashed_before_the_first_message() {
+    let mut test = Test::new(Setup::default());
+    let other = test.add_second_cluster();
+    test.start_pair_without_queues();
+    test.group.crash(A);
+    test.await_not_found(B);
+    assert!(journal_topics(&test.broker).is_empty());
+
+    let mut sender = NamedSender::new(&test.group);
+    sender.broker = Some("broker-a");
+    for mode in ["replace", "cancel"] {
+        let response = sender.send(B, Kind::Single, &[named("order-4711", mode, HOUR)]);
+        assert_eq!(response.code, OK, "{mode}: {response:?}");
+    }
+    test.expect_not_found(B);
+
+    test.group.start(A);
+    let held = test.hold();
+    test.group.await_recovery();
+    assert_eq!(test.producer.cancel(B, By::Key, held), "never");
+    assert!(journal_topics(&other).is_empty());
+}
+
+#[test]
+fn a_member_is_needed_from_its_first_message_on() {
+    let mut test = Test::new(Setup::default());
+    let _other = test.add_second_cluster();
+    test.start_pair_without_queues();
+    // `b` is stopped, so no roster tells it of the queue.
+    test.group.crash(B);
+    let held = test.hold();
+    test.group.crash(A);
+    test.group.start_unsettled(B);
+    for _ in 0..2 {
+        assert_eq!(test.producer.cancel(B, By::Key, held), "undecided");
+    }
+}
+
+#[test]
+fn a_member_without_a_queue_replaces_its_lost_directory() {
+    let mut test = Test::new(Setup::default());
+    let _other = test.add_second_cluster();
+    test.start_pair_without_queues();
+    test.group.lose(A);
+    test.group.start(A);
+    test.await_not_found(B);
+}
+
+#[test]
+fn a_second_cluster_gets_its_first_message_while_a_member_is_down() {
+    let mut test = Test::timed();
+    let _other = test.add_second_cluster();
+    test.group.start_pair();
+    let first = test.hold();
+    test.await_queue(B, "broker-a", |it| it["copies"] == 1);
+    test.group.crash(A);
+    test.await_not_found(B);
+    test.producer.broker = Some("broker-b".into());
+    test.producer.disconnect();
+    let second = test.send(B, OK);
+    test.group.settle();
+    test.expect_not_found(B);
+    for held in [first, second] {
+        assert_eq!(test.producer.cancel(B, By::Key, held), "never");
+    }
 }
 
 #[test]
