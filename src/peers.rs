@@ -202,6 +202,13 @@ impl Peers {
             && self.members.all().values().any(|it| it.journal.as_deref() == Some(journal))
     }
 
+    /// Whether the peer that has the journal with this name has responded to the last request.
+    pub(crate) fn has_responsive_peer_named(&self, journal: &str) -> bool {
+        let is_responsive =
+            |it: &Member| it.journal.as_deref() == Some(journal) && !self.is_suspect(it.address);
+        self.is_enabled() && self.members.all().values().any(is_responsive)
+    }
+
     /// The journals of the unreachable peers that have no message with code 0 at the moment.
     async fn unused_journals(&self) -> BTreeSet<String> {
         let Some(journal) = self.journal.get() else { return BTreeSet::new() };

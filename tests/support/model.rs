@@ -238,7 +238,8 @@ impl Model {
     }
 
     pub fn remove_other_broker(&self) {
-        self.state().other_broker = None;
+        let mut state = self.state();
+        (state.other_broker, state.routed_cluster) = (None, None);
     }
 
     /// Restarts the broker under a new name. Its store keeps the topic with its former name.

@@ -3,7 +3,7 @@
 //! The name servers may also list other teams' clusters. A cluster is *served* once a proxy of the
 //! group has a message for it, or a journal on it. No other cluster gets a request of the journal.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,12 +12,17 @@ use tokio::time::sleep;
 
 use super::roster::Roster;
 use super::unused_journals::is_unlisted_member;
+use crate::clock::since_boot;
 use crate::journal::broker::connection::topic_of;
 use crate::journal::broker::topic_routes::brokers_with_topic;
 
-/// Well below the takeover timeout, so a standby knows a queue before its owner could be replaced.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
-const FIRST_SEARCH_INTERVAL: Duration = Duration::from_millis(100);
+/// For a journal whose proxy cannot report a new queue. Well below the takeover timeout, so a
+/// standby knows the queue before its owner could be replaced.
+const SILENT_SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+/// For the other journals. It covers a name server that lacked a broker in an earlier search.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Roster {
     /// The masters of the served clusters. A cluster that is alone on its name servers is served.
@@ -54,17 +59,41 @@ impl Roster {
     /// returns.
     pub(crate) async fn search_clusters(self) {
         let cluster = &self.context.parts.cluster;
+        let mut masters = BTreeMap::new();
+        let mut searched_at = BTreeMap::new();
         loop {
-            if cluster.has_several_clusters() && !cluster.masters().is_empty() {
-                let names = self.searched_names();
-                let results = join_all(names.iter().map(|name| self.open_existing(name))).await;
-                if !results.contains(&false) {
-                    self.queues.has_searched.store(true, Ordering::Release);
-                }
+            let latest = cluster.masters();
+            if latest != masters {
+                // A broker that has just registered may have any journal.
+                searched_at.clear();
+                masters = latest;
             }
-            let is_first = self.awaits_search() || cluster.masters().is_empty();
-            sleep(if is_first { FIRST_SEARCH_INTERVAL } else { SEARCH_INTERVAL }).await;
+            if cluster.has_several_clusters() && !masters.is_empty() {
+                self.search_due_names(&mut searched_at).await;
+            }
+            let is_first = self.awaits_search() || masters.is_empty();
+            sleep(if is_first { FIRST_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
+    }
+
+    /// `searched_at` has the start of each journal's last successful search.
+    async fn search_due_names(&self, searched_at: &mut BTreeMap<String, Duration>) {
+        let now = since_boot();
+        let mut names = self.searched_names();
+        searched_at.retain(|name, at| names.contains(name) && now < *at + self.interval_of(name));
+        names.retain(|name| !searched_at.contains_key(name));
+        let results = join_all(names.iter().map(|name| self.open_existing(name))).await;
+        if !results.contains(&false) {
+            searched_at.extend(names.into_iter().map(|name| (name, now)));
+            self.queues.has_searched.store(true, Ordering::Release);
+        }
+    }
+
+    /// A peer that responds reports its new queues in the roster.
+    fn interval_of(&self, journal: &str) -> Duration {
+        let is_reported = journal == self.context.settings.name
+            || self.context.parts.peers.has_responsive_peer_named(journal);
+        if is_reported { SEARCH_INTERVAL } else { SILENT_SEARCH_INTERVAL }
     }
 
     fn searched_names(&self) -> BTreeSet<String> {

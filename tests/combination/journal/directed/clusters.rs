@@ -97,6 +97,21 @@ fn an_empty_disk_finds_its_cluster_and_does_not_wait_for_a_frozen_one() {
 }
 
 #[test]
+fn an_empty_disk_recovers_from_a_cluster_that_registers_after_its_start() {
+    let mut test = Test::timed();
+    let other = test.add_second_cluster();
+    test.producer.broker = Some("broker-b".into());
+    test.group.start(A);
+    let held = test.hold();
+    test.group.lose(A);
+    test.broker.remove_other_broker();
+    test.group.start(A);
+    test.broker.share_name_server(&other);
+    test.await_messages(A, "broker-b", 1);
+    assert_eq!(test.state(A, held), "pending");
+}
+
+#[test]
 fn a_standby_finds_a_queue_that_no_roster_has_told_it_of() {
     let mut test = Test::timed();
     let _other = test.add_second_cluster();
