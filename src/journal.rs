@@ -26,7 +26,7 @@ mod worker;
 
 pub(crate) use self::broker::connection::{create_topic_command, topic_of};
 pub(crate) use self::broker::facts::{BrokerFacts, lacks_replicas, master_config};
-pub(crate) use self::broker::topic_routes::brokers_with_topic;
+pub(crate) use self::broker::topic_routes::{brokers_with_topic, served_brokers};
 pub(crate) use self::context::JournalParts;
 pub(crate) use self::default_check::ChoiceRequired;
 #[cfg(any(test, fuzzing))]

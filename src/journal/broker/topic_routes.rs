@@ -56,6 +56,17 @@ pub(crate) async fn brokers_with_topic(
     if routes.is_empty() { None } else { Some(routes.into_values().flatten().collect()) }
 }
 
+/// The brokers that share a cluster with one in `with_queue`. `clusters` has each broker's cluster.
+pub(crate) fn served_brokers(
+    clusters: &BTreeMap<String, String>,
+    with_queue: impl IntoIterator<Item = impl AsRef<str>>,
+) -> BTreeSet<String> {
+    let served: BTreeSet<_> =
+        with_queue.into_iter().filter_map(|broker| clusters.get(broker.as_ref())).collect();
+    let brokers = clusters.iter().filter(|(_, cluster)| served.contains(cluster));
+    brokers.map(|(broker, _)| broker.clone()).collect()
+}
+
 /// Whether the topic's route has this broker, for each name server that responds.
 async fn is_in_routes(
     nameservers: &NameServers,

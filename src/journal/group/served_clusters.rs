@@ -14,7 +14,7 @@ use super::roster::Roster;
 use super::unused_journals::is_unlisted_member;
 use crate::clock::since_boot;
 use crate::journal::broker::connection::topic_of;
-use crate::journal::broker::topic_routes::brokers_with_topic;
+use crate::journal::broker::topic_routes::{brokers_with_topic, served_brokers};
 
 /// For a journal whose proxy cannot report a new queue. Well below the takeover timeout, so a
 /// standby knows the queue before its owner could be replaced.
@@ -28,15 +28,13 @@ impl Roster {
     /// The masters of the served clusters. A cluster that is alone on its name servers is served.
     pub(crate) fn served_masters(&self) -> BTreeSet<String> {
         let cluster = &self.context.parts.cluster;
-        let mut masters = cluster.master_clusters();
-        if cluster.has_several_clusters() {
-            let (queues, overrides) = (self.queues.all(), self.context.parts.overrides.snapshot());
-            let listed = overrides.listed_queues().map(|it| it.broker);
-            let brokers = queues.iter().map(|it| it.broker.as_str()).chain(listed);
-            let served: BTreeSet<_> = brokers.filter_map(|it| masters.get(it)).cloned().collect();
-            masters.retain(|_, cluster| served.contains(cluster));
+        let masters = cluster.master_clusters();
+        if !cluster.has_several_clusters() {
+            return masters.into_keys().collect();
         }
-        masters.into_keys().collect()
+        let (queues, overrides) = (self.queues.all(), self.context.parts.overrides.snapshot());
+        let listed = overrides.listed_queues().map(|it| it.broker);
+        served_brokers(&masters, queues.iter().map(|it| it.broker.as_str()).chain(listed))
     }
 
     /// Whether this new directory does not know yet which clusters have its journal.

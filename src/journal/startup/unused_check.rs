@@ -8,7 +8,9 @@ use futures_util::future::join_all;
 
 use crate::journal::broker::connection::{Masters, topic_of};
 use crate::journal::broker::tail::Tail;
-use crate::journal::broker::topic_routes::{TopicRoute, brokers_with_topic, look_up_topic};
+use crate::journal::broker::topic_routes::{
+    TopicRoute, brokers_with_topic, look_up_topic, served_brokers,
+};
 use crate::journal::format::keys::Keyring;
 use crate::upstream::nameservers::NameServers;
 
@@ -55,8 +57,8 @@ async fn find_used_queue(
     if cluster.has_several_clusters()
         && let Some(with_topic) = brokers_with_topic(nameservers, topic).await
     {
-        let served: Vec<_> = with_topic.iter().filter_map(|it| brokers.get(it)).cloned().collect();
-        brokers.retain(|_, cluster| served.contains(cluster));
+        let served = served_brokers(&brokers, with_topic);
+        brokers.retain(|broker, _| served.contains(broker));
     }
     let checks = brokers.keys().map(|broker| async move {
         match Tail::read(masters, topic, broker, keys).await {

@@ -1,6 +1,6 @@
 //! The checks of the journal: what each broker promises, and what the journal costs it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::clock::SystemClock;
 use crate::config::units::{Millis, approximate_size};
 use crate::journal::{
     BrokerFacts, JournalSetup, brokers_with_topic, create_topic_command, lacks_replicas,
-    master_config, topic_of,
+    master_config, served_brokers, topic_of,
 };
 use crate::metrics::Metrics;
 use crate::remoting::code::request::{
@@ -47,10 +47,10 @@ pub(super) async fn check_journal(checker: &Checker<'_>, view: &ClusterView) {
         Some(warning) => report.warn("journal", warning),
         None => report.pass("journal", format!("this proxy is named {}", settings.journal.name)),
     }
-    let served = served_clusters(checker, view).await;
+    let served = brokers_in_use(checker, view).await;
     for (broker, address) in view.brokers.iter().filter(|(broker, _)| broker.id == 0) {
         let subject = format!("journal on broker {}", broker.name);
-        let is_served = served.contains(&broker.cluster);
+        let is_served = served.contains(&broker.name);
         let condition = format!("the cluster {} gets a delayed message", broker.cluster);
         if !is_served && !served.is_empty() {
             report.pass(&subject, format!("not used until {condition}"));
@@ -64,17 +64,17 @@ pub(super) async fn check_journal(checker: &Checker<'_>, view: &ClusterView) {
     }
 }
 
-/// The only cluster of the name servers, or else those that have this proxy's journal.
-async fn served_clusters(checker: &Checker<'_>, view: &ClusterView) -> BTreeSet<String> {
-    let all: BTreeSet<_> = view.brokers.keys().map(|it| it.cluster.clone()).collect();
-    if all.len() <= 1 {
-        return all;
+/// The brokers of the name servers' only cluster, or else of those that have this proxy's journal.
+async fn brokers_in_use(checker: &Checker<'_>, view: &ClusterView) -> BTreeSet<String> {
+    let clusters: BTreeMap<_, _> =
+        view.brokers.keys().map(|it| (it.name.clone(), it.cluster.clone())).collect();
+    if view.brokers.keys().map(|it| &it.cluster).collect::<BTreeSet<_>>().len() <= 1 {
+        return clusters.into_keys().collect();
     }
     let name_servers = checker.name_servers(&view.name_servers);
     let topic = topic_of(&checker.settings.journal.name);
     let with_topic = brokers_with_topic(&name_servers, &topic).await.unwrap_or_default();
-    let served = view.brokers.keys().filter(|it| with_topic.contains(&it.name));
-    served.map(|it| it.cluster.clone()).collect()
+    served_brokers(&clusters, with_topic)
 }
 
 /// Call it if the data directory has messages.
