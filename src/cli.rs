@@ -89,8 +89,8 @@ impl Invocation {
     fn settings(&self, serve: ServeArgs) -> Result<Settings, clap::Error> {
         // `bench-child proxy` has its flags one level deeper.
         let flags = self.flags.subcommand().map_or(&self.flags, |(_, flags)| flags);
-        let has_own_levels = flags.value_source("delay_levels") != Some(ValueSource::DefaultValue);
-        serve.into_settings(has_own_levels).map_err(|invalid| self.usage_error(invalid))
+        let is_given = |id: &str| flags.value_source(id) != Some(ValueSource::DefaultValue);
+        serve.into_settings(is_given).map_err(|invalid| self.usage_error(invalid))
     }
 
     /// Adds what the machine and the data directory decide.

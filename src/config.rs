@@ -123,6 +123,8 @@ pub struct Policy {
     pub delay_levels_ms: Vec<i64>,
     /// The maximum delay in milliseconds.
     pub max_delay_ms: i64,
+    /// Whether `--max-delay` was given. No delay within it is then taken for a mistaken unit.
+    pub has_own_max_delay: bool,
     /// How to handle invalid or too long delays (P1, P3 and P12 in docs/reference/semantics.md).
     pub bad_delay: BadDelay,
     /// Topics with strict ordering (P8), in addition to topics with an order configuration and
@@ -143,6 +145,7 @@ impl Default for Policy {
                 .chain([H, 2 * H])
                 .collect(),
             max_delay_ms: 3_660 * 24 * H,
+            has_own_max_delay: false,
             bad_delay: BadDelay::Refuse,
             ordered_topics: TopicPatterns::default(),
         }

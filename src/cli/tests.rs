@@ -122,6 +122,7 @@ fn parses_max_delay_across_32_bit_limits() {
     ] {
         let settings = serve(&["--max-delay", text]).unwrap();
         assert_eq!(settings.policy.max_delay_ms, ms, "{text}");
+        assert!(settings.policy.has_own_max_delay, "{text}");
     }
     for text in ["0", "0s", "999ms", "-1", "-1s", "36500d", "3660d1ms", "later", "5", ""] {
         let message = usage_error(&[&format!("--max-delay={text}")]);

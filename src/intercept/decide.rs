@@ -8,7 +8,7 @@
 use super::batch;
 use super::delay::{Excerpt, Fault, Kind, RequestedDelay, has_level};
 use super::half_message::is_transactional;
-use super::meant_time::is_milliseconds;
+use super::meant_time::probable_milliseconds;
 use super::misspellings::has_similar_name;
 use super::mistakes::{corrected_properties, corrected_send, misspelling_remark};
 use super::request_reply::ReplyExpectation;
@@ -240,11 +240,12 @@ impl Decider<'_> {
             }
             // The value may be right, so a one-way send is held as written: it must not be early.
             RequestedDelay::Later { kind: Kind::DelaySec, value, .. }
-                if is_milliseconds(value)
+                if let Some(number) = probable_milliseconds(value)
+                    && !self.policy.has_own_max_delay
                     && !self.oneway
                     && self.policy.bad_delay == BadDelay::Refuse =>
             {
-                reject(why::UNREADABLE, milliseconds_remark(value))
+                reject(why::UNREADABLE, milliseconds_remark(number))
             }
             RequestedDelay::Later { kind, due_ms, .. } => {
                 Decision::Hold { due_ms, kind: kind.property() }
@@ -430,11 +431,12 @@ impl Decider<'_> {
     }
 }
 
-fn milliseconds_remark(value: &[u8]) -> String {
+fn milliseconds_remark(number: i64) -> String {
+    let (short, long) = (Millis(number.into()), Millis(i128::from(number) * 1_000));
     format!(
-        "TIMER_DELAY_SEC={} is over a year and looks like milliseconds; divide it by 1000, or use \
-         TIMER_DELAY_MS for a delay that long",
-        Excerpt(value)
+        "TIMER_DELAY_SEC={number} is over a year and looks like milliseconds; replace it with \
+         TIMER_DELAY_MS={number} for {short}, or TIMER_DELAY_MS={number}000 for {long}. With an \
+         explicit --max-delay of at least {long}, the proxy accepts it as seconds"
     )
 }
 

@@ -21,12 +21,13 @@ pub(super) fn is_epoch_seconds(number: i64, arrival_ms: EpochMs) -> bool {
     SECONDS_WINDOW_MS.contains(&from_now_ms) && number % DAY_MS != 0
 }
 
-/// Whether a delay in seconds is probably milliseconds: over a year as written, and a whole number
-/// of hours otherwise.
-pub(super) fn is_milliseconds(value: &[u8]) -> bool {
+/// The number of a delay in seconds, if it is probably milliseconds: over a year as written, and a
+/// whole number of hours otherwise. A multiple of 125 days is that too, and no rule can tell the two
+/// apart.
+pub(super) fn probable_milliseconds(value: &[u8]) -> Option<i64> {
     const HOUR_MS: i64 = 3_600_000;
     const YEAR_SECONDS: i64 = 366 * 86_400;
-    java_number::parse_long(value).is_ok_and(|it| it > YEAR_SECONDS && it % HOUR_MS == 0)
+    java_number::parse_long(value).ok().filter(|it| *it > YEAR_SECONDS && it % HOUR_MS == 0)
 }
 
 /// `unit_ms` is the unit of a relative delay, and `None` for an absolute time. Returns `None` if the

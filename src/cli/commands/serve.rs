@@ -369,7 +369,11 @@ pub(crate) struct ServeArgs {
 }
 
 impl ServeArgs {
-    pub(crate) fn into_settings(self, has_own_levels: bool) -> Result<Settings, Invalid> {
+    /// `is_given` tells by a flag's id whether the operator has set it.
+    pub(crate) fn into_settings(
+        self,
+        is_given: impl Fn(&str) -> bool,
+    ) -> Result<Settings, Invalid> {
         let advertise = match self.advertise {
             Some(host) => host,
             None if self.listen.ip().is_unspecified() => {
@@ -393,6 +397,7 @@ impl ServeArgs {
             policy: Policy {
                 delay_levels_ms: self.delay_levels,
                 max_delay_ms: millis(self.max_delay),
+                has_own_max_delay: is_given("max_delay"),
                 bad_delay: self.bad_delay,
                 ordered_topics: self.ordered_topics,
             },
@@ -425,7 +430,7 @@ impl ServeArgs {
             max_pending: self.max_pending,
             trusts_clock: self.trust_clock,
             log_format: self.log_format,
-            has_own_levels,
+            has_own_levels: is_given("delay_levels"),
         };
         settings.retry_delays.check(settings.policy.max_delay_ms)?;
         settings.external = self.external.into_listener(&settings)?;

@@ -143,12 +143,27 @@ fn years_are_accepted_unless_the_seconds_look_like_milliseconds() {
     for meant_ms in [18 * HALF_HOUR, DAY, 3 * DAY] {
         let send = SendCase::with(in_seconds(meant_ms));
         for remark in [send.remark(), batch(&[&in_seconds(meant_ms)]).remark()] {
-            assert!(remark.contains("divide it by 1000, or use TIMER_DELAY_MS"), "{remark}");
+            assert!(remark.contains(&format!("TIMER_DELAY_MS={meant_ms} for ")), "{remark}");
+            assert!(remark.contains(&format!("TIMER_DELAY_MS={meant_ms}000 for ")), "{remark}");
         }
         assert_eq!(delay_of(&SendCase { oneway: true, ..send }), 1_000 * meant_ms);
         let remedy = SendCase::with(wire(&format!("TIMER_DELAY_MS={meant_ms}000")));
         assert_eq!(delay_of(&remedy), 1_000 * meant_ms);
     }
+}
+
+#[test]
+fn an_explicit_maximum_accepts_all_seconds_within_it() {
+    let policy = Policy { max_delay_ms: 1_000 * DAY, has_own_max_delay: true, ..Policy::default() };
+    let in_days = |days: i64| SendCase::with(wire(&format!("TIMER_DELAY_SEC={}", days * 86_400)));
+    let decide = |days| SendCase { policy: policy.clone(), ..in_days(days) }.decide();
+    for days in [375, 500, 1_000] {
+        let held = Decision::Hold { due_ms: NOW + days * DAY, kind: "TIMER_DELAY_SEC" };
+        assert_eq!(decide(days), held);
+        let remark = in_days(days).remark();
+        assert!(remark.contains(&format!("--max-delay of at least {days}d,")), "{remark}");
+    }
+    assert_eq!(rejection_label(&decide(2_000)), Some("over_max_delay"));
 }
 
 #[test]
