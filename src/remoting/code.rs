@@ -133,4 +133,9 @@ pub mod response {
     pub(crate) const LMQ_QUOTA_EXCEEDED: i32 = 2017;
     /// Returned by a 5.x broker when a message cannot be recalled.
     pub(crate) const ILLEGAL_OPERATION: i32 = 604;
+
+    /// Whether the response to a send means that the message is stored.
+    pub(crate) fn is_stored(code: i32) -> bool {
+        matches!(code, SUCCESS | FLUSH_DISK_TIMEOUT | SLAVE_NOT_AVAILABLE | FLUSH_SLAVE_TIMEOUT)
+    }
 }

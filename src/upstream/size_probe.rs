@@ -14,8 +14,7 @@ use super::capabilities::Capability;
 use crate::acl::{Grant, is_denial};
 use crate::remoting::code::request::SEND_MESSAGE_V2;
 use crate::remoting::code::response::{
-    FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT, SERVICE_NOT_AVAILABLE, SUCCESS, SYSTEM_BUSY,
-    SYSTEM_ERROR,
+    SERVICE_NOT_AVAILABLE, SYSTEM_BUSY, SYSTEM_ERROR, is_stored,
 };
 use crate::remoting::command::Command;
 use crate::remoting::send::{ROLLED_BACK, is_too_large};
@@ -123,7 +122,7 @@ pub(crate) fn rolled_back_send(topic: &str, properties: &str, body_bytes: usize)
 
 fn classify(code: i32, remark: &str) -> SizeVerdict {
     match code {
-        SUCCESS | FLUSH_DISK_TIMEOUT..=FLUSH_SLAVE_TIMEOUT => SizeVerdict::Fits,
+        _ if is_stored(code) => SizeVerdict::Fits,
         _ if is_too_large(code, remark) => SizeVerdict::TooLarge,
         SYSTEM_BUSY | SERVICE_NOT_AVAILABLE => SizeVerdict::NoResponse,
         // Older brokers report most transient errors with this code.

@@ -11,9 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::remoting::code::response::{
-    FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT, SERVICE_NOT_AVAILABLE, SUCCESS,
-};
+use crate::remoting::code::response::{SERVICE_NOT_AVAILABLE, is_stored};
 use crate::remoting::command::Command;
 use crate::util::single_flight::SingleFlight;
 
@@ -60,7 +58,7 @@ impl WriteStatus {
     /// Call it with the response to a send.
     pub(crate) fn record(&self, response: &Command) {
         match response.header.code {
-            SUCCESS | FLUSH_DISK_TIMEOUT..=FLUSH_SLAVE_TIMEOUT => self.record_stored(),
+            code if is_stored(code) => self.record_stored(),
             SERVICE_NOT_AVAILABLE => self.record_refusal(response.remark()),
             _ => {}
         }

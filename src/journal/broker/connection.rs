@@ -183,10 +183,10 @@ impl MasterConnection {
         Ok(())
     }
 
-    /// The code of a send that the broker has stored: 0, 10, 11 or 12.
+    /// The code of a send that the broker has stored.
     fn expect_stored(&self, response: &Command) -> anyhow::Result<i32> {
         let code = response.header.code;
-        if !(response::FLUSH_DISK_TIMEOUT..=response::FLUSH_SLAVE_TIMEOUT).contains(&code) {
+        if !response::is_stored(code) {
             self.expect_success(response)?;
         }
         Ok(code)

@@ -45,13 +45,6 @@ const NOT_HELD_REMEDY: &str =
     "--namesrv must be the --listen of a timer proxy that holds this topic (--mode, --hold-topics)";
 /// For connecting and for a response: brokers wait for their disk and for a slave.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Response codes that mean the message was stored.
-const STORED_CODES: [i32; 4] = [
-    response::SUCCESS,
-    response::FLUSH_DISK_TIMEOUT,
-    response::SLAVE_NOT_AVAILABLE,
-    response::FLUSH_SLAVE_TIMEOUT,
-];
 
 pub(crate) struct Producer {
     pub(crate) nameservers: NameServers,
@@ -209,7 +202,7 @@ impl Producer {
         if let Some(report) = blocked_report(&response) {
             return describe_blocked(&report);
         }
-        if !STORED_CODES.contains(&response.header.code) {
+        if !response::is_stored(response.header.code) {
             let (code, remark) = (response.header.code, response.remark());
             bail!(Unsupported(format!("rejected with code {code}: {remark}")));
         }

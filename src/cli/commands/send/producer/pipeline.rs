@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{PreparedSend, Producer, REQUEST_TIMEOUT, STORED_CODES};
+use super::{PreparedSend, Producer, REQUEST_TIMEOUT};
 use crate::acl::Grant;
 use crate::remoting::code::response;
 use crate::upstream::UpstreamError;
@@ -105,7 +105,7 @@ async fn await_result(request: InFlight) -> SendResult {
         return SendResult::Stored;
     }
     let cause = format!("code {code}: {}", reply.remark());
-    if STORED_CODES.contains(&code) || is_maybe_stored(&outcome) {
+    if response::is_stored(code) || is_maybe_stored(&outcome) {
         SendResult::Unknown(format!("unconfirmed with {cause}"))
     } else if code == response::SYSTEM_BUSY {
         SendResult::Busy(format!("rejected with {cause}"))

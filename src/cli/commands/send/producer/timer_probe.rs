@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::{REQUEST_TIMEOUT, STORED_CODES};
+use super::REQUEST_TIMEOUT;
 use crate::acl::{Grant, is_denial};
 use crate::cli::commands::send::new_unique_key;
 use crate::cli::commands::send::stock_broker::Unsupported;
@@ -76,7 +76,7 @@ async fn send(
         record.set_properties([(name::UNIQ_KEY, key), (name::TIMER_DELIVER_MS, &*deliver)])?;
         let response = request(client, record.send).await?;
         let code = response.header.code;
-        if STORED_CODES.contains(&code) {
+        if response::is_stored(code) {
             return Ok(due_ms);
         } else if code != response::SYSTEM_BUSY || busy_responses == MAX_BUSY_RESPONSES {
             bail!(rejection(&response));
