@@ -21,7 +21,6 @@ use super::batching::unsign;
 use super::body_budget::BudgetShare;
 use super::broker_context::BrokerContext;
 use super::broker_table::BrokerIndex;
-use super::classify::{Judgement, UNAVAILABLE};
 use super::event::{DispatchError, DispatchEvent};
 use super::forward::depends_on_version;
 use super::isolated_send::{IsolatedResult, ping};
@@ -291,7 +290,8 @@ impl<S: Source> BrokerWorker<S> {
 
     /// Sends the next request of a wave.
     fn send_next(&self, wave: SendWave) -> impl Future<Output = RequestResult> + use<S> {
-        wave.send_next(self.context.clock.clone(), self.context.retries.clone())
+        let context = &self.context;
+        wave.send_next(context.clock.clone(), context.retries.clone(), context.writes.clone())
     }
 
     /// Reports the finished jobs. Returns the rest of their wave, in parts that run concurrently.
@@ -301,7 +301,6 @@ impl<S: Source> BrokerWorker<S> {
         if batch_accepted {
             self.batch_support.on_batch_accepted();
         }
-        self.record_write(&outcome);
         let can_continue =
             outcome.lane_can_continue() && self.context.stopping.stage() < Stage::Draining;
         jobs.into_iter().for_each(|job| self.report(job, outcome.clone()));
@@ -315,19 +314,6 @@ impl<S: Source> BrokerWorker<S> {
             return rest.split().collect();
         }
         vec![rest]
-    }
-
-    /// Tells admission whether the broker accepts writes.
-    fn record_write(&self, outcome: &SendOutcome) {
-        let SendOutcome::Judged { judgement, .. } = outcome else { return };
-        match judgement {
-            Judgement::Stored { .. } => self.context.writes.record_stored(),
-            Judgement::RetryLane { why: UNAVAILABLE, words, .. } => {
-                let remark = words.split_once(": ").map_or(words.as_str(), |(_, remark)| remark);
-                self.context.writes.record_refusal(remark.to_owned());
-            }
-            _ => {}
-        }
     }
 
     /// Releases the job's reserved memory and reports its outcome.

@@ -9,9 +9,6 @@ use crate::upstream::UpstreamError;
 pub(super) use crate::upstream::failed_send::is_maybe_stored;
 use crate::upstream::failed_send::{IN_SYNC, PC_SYNCHRONIZED};
 
-/// The reason of [`Judgement::RetryLane`] for code 14.
-pub(super) const UNAVAILABLE: &str = "unavailable";
-
 /// What to do with a message after a delivery attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Judgement {
@@ -69,7 +66,7 @@ pub fn judge(outcome: &Result<Command, UpstreamError>) -> Judgement {
         response::SLAVE_NOT_AVAILABLE => Judgement::Stored { lesser: Some("11") },
         response::FLUSH_SLAVE_TIMEOUT => Judgement::Stored { lesser: Some("12") },
         response::SYSTEM_BUSY => retry("busy", true),
-        response::SERVICE_NOT_AVAILABLE => retry(UNAVAILABLE, false),
+        response::SERVICE_NOT_AVAILABLE => retry("unavailable", false),
         response::SYSTEM_ERROR if is_transient_remark(&remark()) => retry("busy", true),
         _ if is_illegal_queue(code, &remark()) => Judgement::OtherQueue,
         response::SYSTEM_ERROR

@@ -58,7 +58,8 @@ impl<S: Source> BrokerContext<S> {
                 Err(outcome) => break (outcome, None),
             };
             let wave = SendWave::new(vec![(job, send)], client.clone(), target.clone());
-            let sending = wave.send_next(self.clock.clone(), self.retries.clone());
+            let sending =
+                wave.send_next(self.clock.clone(), self.retries.clone(), self.writes.clone());
             let result = master.send(&client, sending).await;
             let (mut jobs, outcome) = (result.jobs, result.outcome);
             job = jobs

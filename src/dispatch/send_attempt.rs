@@ -21,6 +21,7 @@ use crate::remoting::stored;
 use crate::store::{Held, Identity, ReadError};
 use crate::upstream::UpstreamError;
 use crate::upstream::client::{Client, Request, Silence, UpstreamResponse};
+use crate::upstream::write_status::WriteStatus;
 
 /// How long a broker may be silent while a response is outstanding. Stock brokers wait up to 5 s
 /// for the disk and 3 s for a slave, and then report the message as stored.
@@ -187,6 +188,7 @@ pub(super) async fn deliver(
     request: Command,
     judge: Classifier,
     clock: &dyn Clock,
+    writes: &WriteStatus,
 ) -> SendOutcome {
     let wall_ms = clock.wall_ms();
     if jobs.iter().any(|job| job.attempt.due.due_ms > wall_ms) {
@@ -204,6 +206,9 @@ pub(super) async fn deliver(
     let outcome = send_and_wait(client, request).await;
     let written = outcome.as_ref().map_or(enqueued, |response| response.written);
     let outcome = outcome.map(UpstreamResponse::into_command);
+    if let Ok(response) = &outcome {
+        writes.record(response);
+    }
     if is_maybe_stored(&outcome) {
         jobs.iter_mut().for_each(|job| job.maybe_stored = true);
     }

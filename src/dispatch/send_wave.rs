@@ -24,6 +24,7 @@ use crate::metrics::{ByWhy, Why};
 use crate::remoting::command::Command;
 use crate::upstream::broker_stores::may_have_new_store;
 use crate::upstream::client::Client;
+use crate::upstream::write_status::WriteStatus;
 
 /// A message below this size is never too large for a single-message batch.
 const SAFE_BATCH_BYTES: usize = 64 << 10;
@@ -141,6 +142,7 @@ impl SendWave {
         mut self,
         clock: Arc<dyn Clock>,
         retries: ByWhy,
+        writes: Arc<WriteStatus>,
     ) -> RequestResult {
         let mut jobs = Vec::new();
         let mut outcome = SendOutcome::NotStarted;
@@ -148,9 +150,9 @@ impl SendWave {
         let mut batch_accepted = false;
         self.combine_if_slow(clock.wall_ms());
         while let Some(mut group) = self.groups.pop_front() {
-            outcome = self.send(&mut group, &*clock).await;
+            outcome = self.send(&mut group, &*clock, &writes).await;
             if outcome.is_denied() && group.use_fallback() {
-                outcome = self.send(&mut group, &*clock).await;
+                outcome = self.send(&mut group, &*clock, &writes).await;
             }
             if outcome.is_topic_missing()
                 && let [job] = &mut group.jobs[..]
@@ -159,7 +161,7 @@ impl SendWave {
             {
                 // The topic was lost with the broker's store, not deleted.
                 job.may_create_topic = true;
-                outcome = self.send(&mut group, &*clock).await;
+                outcome = self.send(&mut group, &*clock, &writes).await;
             }
             if let SendOutcome::Judged { judgement: Judgement::Apart, .. } = outcome {
                 self.combine = None;
@@ -187,7 +189,12 @@ impl SendWave {
         RequestResult { jobs, outcome, rest: self, batch_rejected_by, batch_accepted }
     }
 
-    async fn send(&self, group: &mut SendGroup, clock: &dyn Clock) -> SendOutcome {
+    async fn send(
+        &self,
+        group: &mut SendGroup,
+        clock: &dyn Clock,
+        writes: &WriteStatus,
+    ) -> SendOutcome {
         let judge: Classifier = match (group.is_batch(), group.jobs.len()) {
             (false, _) => judge,
             (true, 1) => judge_batch_of_one,
@@ -200,7 +207,9 @@ impl SendWave {
             forbid_topic_creation(&mut request.header);
         }
         match request.map(|request| self.client.sign(request, group.grant())) {
-            Some(request) => deliver(&self.client, &mut group.jobs, request, judge, clock).await,
+            Some(request) => {
+                deliver(&self.client, &mut group.jobs, request, judge, clock, writes).await
+            }
             None => SendOutcome::Judged {
                 judgement: Judgement::Apart,
                 sent_at: Duration::ZERO,

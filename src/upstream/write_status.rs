@@ -64,11 +64,11 @@ impl WriteStatus {
         }
     }
 
-    pub(crate) fn record_stored(&self) {
+    fn record_stored(&self) {
         *self.state.lock() = State { refusal: None, checked_at: Some(Instant::now()) };
     }
 
-    pub(crate) fn record_refusal(&self, remark: String) {
+    fn record_refusal(&self, remark: String) {
         self.state.lock().refusal = Some((remark, Instant::now()));
     }
 
