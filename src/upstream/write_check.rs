@@ -43,8 +43,8 @@ impl BrokerMetadata {
         if next == Check::NotNeeded {
             return None;
         }
-        let probe = probe_request(send)?;
-        let start = || Arc::clone(self).check_writes(probe, grant).boxed();
+        let send = Send::of(&send.header)?;
+        let start = || Arc::clone(self).check_writes(probe_request(&send), grant).boxed();
         let check = self.writes.check.join_or_start((), start);
         if next == Check::InBackground {
             spawn_boxed(check);
@@ -81,9 +81,8 @@ impl BrokerMetadata {
 }
 
 /// A probe for the topic and the queue of `send`.
-fn probe_request(send: &Command) -> Option<Command> {
-    let send = Send::of(&send.header)?;
+fn probe_request(send: &Send<'_>) -> Command {
     let mut probe = rolled_back_send(&String::from_utf8_lossy(send.topic()), "WAIT\u{1}false", 1);
     probe.header.set_field(SendField::QueueId, Bytes::from(send.queue_id().to_string()));
-    Some(probe)
+    probe
 }

@@ -40,6 +40,22 @@ fn listing_time(queue: &Queue, overrides: &Overrides, now_ms: EpochMs) -> EpochM
     if is_first && !has_lease { last_entry_ms.unwrap_or(now_ms) } else { now_ms }
 }
 
+/// Everything that decides which queues to open, apart from the flags.
+pub(in crate::journal) struct RosterInputs {
+    masters: BTreeSet<String>,
+    overrides: Arc<Overrides>,
+    /// No queue leaves the table, so the count shows any change.
+    queue_count: usize,
+}
+
+impl PartialEq for RosterInputs {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.overrides, &other.overrides)
+            && self.queue_count == other.queue_count
+            && self.masters == other.masters
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct Roster {
     pub(crate) context: Arc<JournalContext>,
@@ -75,12 +91,24 @@ impl Roster {
         }
     }
 
-    /// Creates the queues that the flags and the roster call for.
+    /// Creates the queues that the flags and the roster call for. Each change of a message calls
+    /// it, so it returns early if nothing is new.
     pub(crate) fn open_queues(&self) {
-        self.served_masters().iter().for_each(|it| self.open_configured(it));
-        let overrides = self.context.parts.overrides.snapshot();
-        let followed = self.followed_names(&overrides);
-        for listed in valid_queues(&overrides).filter(|it| followed.contains(it.journal)) {
+        let inputs = RosterInputs {
+            queue_count: self.queues.by_lane.len(),
+            overrides: self.context.parts.overrides.snapshot(),
+            masters: self.served_masters(),
+        };
+        if self.queues.opened_for.lock().as_ref() != Some(&inputs) {
+            inputs.masters.iter().for_each(|it| self.open_configured(it));
+            self.open_listed(&inputs.overrides);
+            *self.queues.opened_for.lock() = Some(inputs);
+        }
+    }
+
+    fn open_listed(&self, overrides: &Overrides) {
+        let followed = self.followed_names(overrides);
+        for listed in valid_queues(overrides).filter(|it| followed.contains(it.journal)) {
             self.queues.get(listed.journal, listed.broker);
         }
         for name in &followed {

@@ -41,6 +41,12 @@ impl Queue {
         };
         self.wait_while(since_boot() + limit, is_claiming).await;
     }
+
+    /// Whether a peer owns this queue, and this proxy cannot reach its broker.
+    fn is_cut_off(&self) -> bool {
+        let state = self.state();
+        state.is_superseded && state.problem.is_some()
+    }
 }
 
 impl Journal {
@@ -79,7 +85,7 @@ impl Journal {
 
     async fn admit_without_lease(&self, queue: &Queue, send: &Command) -> Result<(), SendRefusal> {
         queue.diagnostics.lock().has_delayed_a_send = true;
-        if self.await_lease(&queue.broker).await.is_err() && self.is_cut_off_while_peer_serves() {
+        if self.await_lease_on(queue).await.is_err() && self.is_cut_off_while_peer_serves() {
             return Err(SendRefusal::PeerServes);
         }
         let may_confirm = {
@@ -98,12 +104,19 @@ impl Journal {
     /// Waits up to `--journal-wait` for a lease, so that a send during a handback gets code 0.
     /// After one such wait has failed, nobody waits until the queue is writable.
     pub(crate) async fn await_lease(&self, broker: &str) -> Result<(), CutOff> {
-        let queue = self.queues.of_lane(broker);
-        queue.await_first_claim(FIRST_CLAIM_TIMEOUT.get()).await;
-        if queue.outbox.lock().is_writable() {
+        self.await_lease_on(&self.queues.of_lane(broker)).await
+    }
+
+    async fn await_lease_on(&self, queue: &Queue) -> Result<(), CutOff> {
+        let is_writable = || queue.outbox.lock().is_writable();
+        if is_writable() {
             return Ok(());
         }
-        let is_cut_off = self.is_cut_off() || self.is_cut_off_from(broker);
+        queue.await_first_claim(FIRST_CLAIM_TIMEOUT.get()).await;
+        if is_writable() {
+            return Ok(());
+        }
+        let is_cut_off = self.is_cut_off() || queue.is_cut_off();
         if !is_cut_off {
             let (end, lease) = (queue.outbox.lock().stored_end(), self.context.settings.lease);
             queue.skipped_changes.lock().on_send_without_lease(end, lease);
@@ -114,8 +127,7 @@ impl Journal {
             queue.outbox.lock().give_up_on_lease();
             queue.wake_waiters();
         }
-        let is_writable = queue.outbox.lock().is_writable();
-        if is_cut_off && !is_writable { Err(CutOff) } else { Ok(()) }
+        if is_cut_off && !is_writable() { Err(CutOff) } else { Ok(()) }
     }
 
     /// The hashes of the peers' queues that this proxy would claim after a release, and has room
@@ -144,13 +156,7 @@ impl Journal {
     /// Whether this proxy has lost all its leases, or cannot reach a broker that a peer can.
     pub(crate) fn is_cut_off_from_any(&self) -> bool {
         let queues = self.queues.of_journal(&self.context.settings.name);
-        self.is_cut_off() || queues.iter().any(|queue| self.is_cut_off_from(&queue.broker))
-    }
-
-    /// Whether a peer owns this proxy's queue on a broker that this proxy cannot reach.
-    fn is_cut_off_from(&self, broker: &str) -> bool {
-        let state = self.queues.of_lane(broker).state();
-        state.is_superseded && state.problem.is_some()
+        self.is_cut_off() || queues.iter().any(|queue| queue.is_cut_off())
     }
 
     /// The broker of each queue that a peer has taken over, and its stale messages in this store.
