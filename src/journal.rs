@@ -13,7 +13,7 @@
 mod broker;
 mod context;
 mod copies;
-mod default_check;
+mod first_start_check;
 mod format;
 mod group;
 mod host;
@@ -28,7 +28,7 @@ pub(crate) use self::broker::connection::{create_topic_command, topic_of};
 pub(crate) use self::broker::facts::{BrokerFacts, lacks_replicas, master_config};
 pub(crate) use self::broker::topic_routes::{brokers_with_topic, served_brokers};
 pub(crate) use self::context::JournalParts;
-pub(crate) use self::default_check::ChoiceRequired;
+pub(crate) use self::first_start_check::ChoiceRequired;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::format::fuzz;
 pub(crate) use self::queue::Unavailable;

@@ -67,6 +67,11 @@ impl Default for JournalSettings {
 }
 
 impl JournalSettings {
+    /// Whether a flag decides if there is a journal, rather than the default.
+    pub(crate) fn is_chosen(&self) -> bool {
+        self.is_explicit || !self.standby_for.is_empty()
+    }
+
     /// Whether `--standbys` lists this proxy.
     pub(crate) fn stands_by_for_all(&self) -> bool {
         self.standbys.contains(&self.name)
@@ -111,7 +116,7 @@ impl JournalSettings {
              and start on an empty --data-dir to recover the journaled messages. To move, run \
              `journal --retire NAME` in the old cluster and adopt the directory without a journal. \
              Remove --adopt-store"
-        } else if lacks_account && !self.is_explicit && self.standby_for.is_empty() {
+        } else if lacks_account && !self.is_chosen() {
             "with --acl, the journal requires an account, which signs and encrypts its entries. Set \
              --access-key and --secret-key-file"
         } else {

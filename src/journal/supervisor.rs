@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::context::JournalContext;
-use super::default_check::DefaultCheck;
+use super::first_start_check::FirstStartCheck;
 use super::format::coverage::Coverage;
 use super::format::owner_state::OwnerState;
 use super::group::absence::watch_absent_queues;
@@ -39,7 +39,7 @@ pub(super) struct Supervisor {
     /// The saved states of the queues that have no worker yet.
     states: Vec<OwnerState>,
     /// `None` if the directory has had a queue.
-    default_check: Option<DefaultCheck>,
+    first_start_check: Option<FirstStartCheck>,
     started: HashSet<String>,
     /// The version of the overrides for which the queues of former broker names were last created.
     overrides_version: Option<u64>,
@@ -80,7 +80,7 @@ impl Supervisor {
         });
         Self {
             journal,
-            default_check: states.is_empty().then(DefaultCheck::new),
+            first_start_check: states.is_empty().then(FirstStartCheck::new),
             states,
             started: HashSet::new(),
             overrides_version: None,
@@ -130,7 +130,7 @@ impl Supervisor {
             if is_periodic {
                 next_metrics = now + METRICS_INTERVAL;
                 self.journal.update_metrics();
-                if let Some(check) = &self.default_check {
+                if let Some(check) = &self.first_start_check {
                     check.run(&context.settings, &self.journal.queues)?;
                 }
             }

@@ -27,11 +27,11 @@ pub(crate) enum ChoiceRequired {
 }
 
 /// For a directory without ownership files.
-pub(super) struct DefaultCheck {
+pub(super) struct FirstStartCheck {
     started_at: Duration,
 }
 
-impl DefaultCheck {
+impl FirstStartCheck {
     pub(super) fn new() -> Self {
         Self { started_at: since_boot() }
     }
@@ -45,7 +45,6 @@ impl DefaultCheck {
         if own.iter().any(|queue| queue.state().history.has_been_owned) {
             return Ok(());
         }
-        let is_default = !settings.is_explicit && settings.standby_for.is_empty();
         for queue in own {
             let state = queue.state();
             if settings.name_source == NameSource::Machine && state.has_name_conflict {
@@ -53,7 +52,7 @@ impl DefaultCheck {
             }
             if let Some(problem) =
                 state.problem.as_ref().filter(|it| it.kind == ProblemKind::Denial)
-                && is_default
+                && !settings.is_chosen()
                 && since_boot() < self.started_at + START_TIME
             {
                 let (broker, cause) = (queue.broker.clone(), problem.cause.clone());
