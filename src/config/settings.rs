@@ -72,8 +72,8 @@ pub struct Settings {
     pub(crate) accepts_readable_secrets: bool,
     /// The admin addresses (`HOST:PORT`) of the proxies that admin requests are forwarded to.
     pub peers: Vec<String>,
-    /// Whether routes name a ready peer instead of this proxy. With `None`, they do if a peer
-    /// advertises another host.
+    /// Whether routes name a ready peer instead of this proxy. With `None`, they do if each proxy
+    /// advertises a host of its own, and all or none of those are loopback.
     pub(crate) routes_to_peer: Option<bool>,
     pub(crate) external: Option<ExternalListener>,
     /// The load balancers whose PROXY protocol headers are trusted.

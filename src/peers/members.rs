@@ -39,18 +39,24 @@ impl Member {
     }
 }
 
+/// The file has only its store id.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(transparent)]
+struct FormerMember {
+    store: String,
+    #[serde(skip)]
+    journal: Option<String>,
+}
+
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct State {
     peers: BTreeMap<String, Member>,
-    /// The stores of the last peers that left or were removed.
-    #[serde(default, rename = "former")]
-    removed_stores: VecDeque<String>,
+    /// The last peers that left or were removed.
+    #[serde(default)]
+    former: VecDeque<FormerMember>,
     /// Processes that have left. Their last responses must not add them again.
     #[serde(skip)]
     stopped_processes: VecDeque<String>,
-    /// The stores and journal names of the last peers that were removed.
-    #[serde(skip)]
-    former_journals: VecDeque<(String, String)>,
 }
 
 pub(crate) struct PeerMembers {
@@ -84,12 +90,12 @@ impl PeerMembers {
     /// Whether any peer is known, or has left or was removed.
     pub(super) fn has_ever_had_peers(&self) -> bool {
         let state = self.state.lock();
-        !state.peers.is_empty() || !state.removed_stores.is_empty()
+        !state.peers.is_empty() || !state.former.is_empty()
     }
 
     pub(super) fn has_left(&self, store: &str) -> bool {
         let state = self.state.lock();
-        !state.peers.contains_key(store) && state.removed_stores.iter().any(|it| it == store)
+        !state.peers.contains_key(store) && state.former.iter().any(|it| it.store == store)
     }
 
     pub(super) fn insert(&self, store: &str, process: &String, mut member: Member) {
@@ -98,8 +104,8 @@ impl PeerMembers {
         // A stopping peer can introduce itself after it was forgotten. It no longer responds with
         // its name, without which it would never be forgotten again.
         if known.is_none() && member.journal.is_none() {
-            let former = state.former_journals.iter().rfind(|(former, _)| former == store);
-            member.journal = former.map(|(_, journal)| journal.clone());
+            let mut former = state.former.iter().rev().filter(|it| it.store == store);
+            member.journal = former.find_map(|it| it.journal.clone());
         }
         let fits = known.is_some() || state.peers.len() < MAX_MEMBERS;
         if known != Some(&member) && fits && !state.stopped_processes.contains(process) {
@@ -122,15 +128,12 @@ impl PeerMembers {
         };
         let mut removed = Vec::new();
         for (store, member) in state.peers.extract_if(.., is_named) {
-            state.former_journals.extend(member.journal.clone().map(|it| (store.clone(), it)));
+            state.former.push_back(FormerMember { store, journal: member.journal.clone() });
             removed.push(member);
-            state.removed_stores.push_back(store);
         }
         state.stopped_processes.extend(leaving_process);
-        for list in [&mut state.removed_stores, &mut state.stopped_processes] {
-            list.drain(..list.len().saturating_sub(MAX_MEMBERS));
-        }
-        state.former_journals.drain(..state.former_journals.len().saturating_sub(MAX_MEMBERS));
+        state.stopped_processes.drain(..state.stopped_processes.len().saturating_sub(MAX_MEMBERS));
+        state.former.drain(..state.former.len().saturating_sub(MAX_MEMBERS));
         removed
     }
 
@@ -163,5 +166,13 @@ mod tests {
 
         let journal_of = |store: &str| members.all()[store].journal.clone();
         assert_eq!([journal_of("store"), journal_of("other")], [Some("c".to_owned()), None]);
+    }
+
+    #[test]
+    fn the_file_lists_former_peers_by_store_id() {
+        let text = r#"{"peers":{},"former":["store"]}"#;
+        let mut state: State = serde_json::from_str(text).unwrap();
+        state.former[0].journal = Some("c".to_owned());
+        assert_eq!(serde_json::to_string(&state).unwrap(), text);
     }
 }

@@ -18,8 +18,6 @@ struct Contents {
 
 pub(crate) struct SavedClaims {
     file: StateFile<Contents>,
-    /// No file is created until another proxy has messages.
-    has_file: bool,
     may_have_changed: Notify,
 }
 
@@ -31,11 +29,10 @@ impl SavedClaims {
         claims: &TopicClaims,
     ) -> Result<Self, LoadError> {
         let path = data_dir.join("other-proxies.json");
-        let has_file = path.exists();
         let file = StateFile::<Contents>::new(disk, path, Policy::Cache);
         let proxies = file.load()?.map(|it| it.proxies).unwrap_or_default();
         claims.table.lock().others.restore(proxies, tokio::time::Instant::now());
-        Ok(Self { file, has_file, may_have_changed: Notify::new() })
+        Ok(Self { file, may_have_changed: Notify::new() })
     }
 
     pub(crate) fn save_soon(&self) {
@@ -44,7 +41,9 @@ impl SavedClaims {
 
     /// Never returns.
     pub(crate) async fn keep_saved(&self, claims: &TopicClaims) {
-        let (mut has_file, mut saved_version, mut is_failing) = (self.has_file, None, false);
+        // No file is created until another proxy has messages.
+        let mut has_file = self.file.path().exists();
+        let (mut saved_version, mut is_failing) = (None, false);
         loop {
             self.may_have_changed.notified().await;
             let version = Some(claims.table.lock().others.version());
