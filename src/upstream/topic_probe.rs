@@ -63,7 +63,7 @@ pub(crate) struct TopicProber {
 /// A topic's queues on one broker.
 pub(super) struct KnownQueues {
     count: i32,
-    /// The logical queues of a static topic, by physical queue.
+    /// The logical queues of a static topic, by physical queue, also those that have moved away.
     logical: BTreeMap<i32, i32>,
     read_at: Instant,
 }
@@ -146,7 +146,9 @@ impl TopicProber {
         }
         match route.queue_count(&self.broker) {
             Some(count) => {
-                let logical = route.mapping.logical_queues(&self.broker);
+                let earlier = self.queue_counts.get(topic).map(|known| known.logical.clone());
+                let logical =
+                    route.mapping.logical_queues_since(&self.broker, earlier.unwrap_or_default());
                 let known = KnownQueues { count, logical, read_at: route.requested };
                 self.queue_counts.insert(topic.clone(), known);
             }

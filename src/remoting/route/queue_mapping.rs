@@ -64,6 +64,19 @@ impl QueueMapping {
     pub(crate) fn logical_queues(&self, broker: &str) -> BTreeMap<i32, i32> {
         self.by_broker.get(broker).map(|it| it.logical_queues.clone()).unwrap_or_default()
     }
+
+    /// Like [`Self::logical_queues`], but keeps the queues in `earlier` that have moved away. Half
+    /// messages from before the move still name their physical queues.
+    pub(crate) fn logical_queues_since(
+        &self,
+        broker: &str,
+        mut earlier: BTreeMap<i32, i32>,
+    ) -> BTreeMap<i32, i32> {
+        let count = self.queue_count(broker).unwrap_or(0);
+        earlier.retain(|_, logical| *logical < count);
+        earlier.extend(self.logical_queues(broker));
+        earlier
+    }
 }
 
 fn read_entry(reader: &mut Reader<'_>) -> Result<BrokerMapping, RouteError> {
@@ -104,6 +117,15 @@ mod tests {
         assert_eq!(mapping.logical_queues("b"), BTreeMap::from([(0, 1), (1, 2), (2, 3)]));
         let counts = ["a", "b", "removed", "plain"].map(|broker| mapping.queue_count(broker));
         assert_eq!(counts, [Some(4), Some(4), Some(4), None]);
+    }
+
+    #[test]
+    fn a_queue_that_has_moved_away_keeps_its_logical_id() {
+        let mapping = QueueMapping::read(BODY.as_bytes()).unwrap();
+        let earlier = || BTreeMap::from([(1, 1), (2, 3)]);
+        let known = mapping.logical_queues_since("a", earlier());
+        assert_eq!(known, BTreeMap::from([(0, 0), (1, 2), (2, 3)]));
+        assert_eq!(QueueMapping::default().logical_queues_since("a", earlier()), BTreeMap::new());
     }
 
     #[test]
