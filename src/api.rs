@@ -5,7 +5,6 @@
 
 pub(crate) mod access;
 pub(crate) mod activity;
-pub(crate) mod actor;
 pub(crate) mod cancel_list;
 pub(crate) mod cancel_steps;
 pub(crate) mod changes;
@@ -98,7 +97,7 @@ pub(crate) mod header {
     pub(crate) const PEER_VERSION: &str = "2";
     /// Shows that a forwarded request comes from a proxy of the group, so its actors are trusted.
     pub(crate) const PEER_PROOF: &str = "x-timer-proxy-peer-proof";
-    /// The [`super::actor::Actor`] of a forwarded change.
+    /// The [`crate::domain::actor::Actor`] of a forwarded change.
     pub(crate) const ACTOR: &str = "x-timer-proxy-actor";
     /// The id of the responding process, or of the one that has forwarded a request.
     pub(crate) const PROCESS: &str = "x-timer-proxy-process";

@@ -46,6 +46,7 @@
 //! Shared code:
 //!
 //! - [`remoting`]: the RocketMQ wire protocol, without I/O.
+//! - `domain`: the values that many layers share, such as actors, stamps and the runs of a series.
 //! - `acl`: signatures, accounts and broker ACL rules.
 //! - `net`: accepting connections, TCP and TLS streams, and connection resets.
 //! - [`config`], [`clock`], [`disk`], `logging`, [`metrics`], [`shutdown`], `task` and [`util`]:
@@ -80,6 +81,7 @@ pub mod clock;
 pub mod config;
 pub mod disk;
 pub mod dispatch;
+mod domain;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod intercept;

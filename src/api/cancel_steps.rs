@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Merge;
-use super::actor::Actor;
 use super::changes::{Recall, Results};
+use crate::domain::actor::Actor;
 
 pub(crate) const MAX_CANCEL_STEPS: usize = 64;
 

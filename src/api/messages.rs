@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, HashSet};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::actor::DescribedActor;
 use super::series::{DescribedRun, SeriesPause};
 use super::{Merge, is_default};
+use crate::domain::actor::DescribedActor;
+use crate::domain::ending::EndedAs;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -113,16 +114,6 @@ impl MessageState {
     pub(crate) fn is_held(self) -> bool {
         !matches!(self, Self::Delivered | Self::Cancelled | Self::Transferred | Self::Ended)
     }
-}
-
-/// Why a message is in the state `cancelled`, if the cause was not a cancel request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum EndedAs {
-    /// A later message with the same name replaced it.
-    Replaced,
-    /// It was too late, and is saved in `expired/`.
-    Expired,
 }
 
 /// The rule and the state of a series.

@@ -5,20 +5,11 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::actor::Actor;
-use super::series::RunHistory;
 use super::{Merge, is_default};
-
-/// Orders the sends of one name. A send withdraws the messages with lower stamps.
-#[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
-)]
-pub(crate) struct Stamp {
-    /// Microseconds since 1970, increased if necessary to exceed all known stamps of the name.
-    pub(crate) time: u64,
-    /// The store id of the proxy that has issued it.
-    pub(crate) store: u64,
-}
+use crate::domain::actor::Actor;
+use crate::domain::ending::NameEnding;
+use crate::domain::runs::RunHistory;
+use crate::domain::stamp::Stamp;
 
 /// The maximum number of steps per request. It fits the largest batch plus concurrent sends.
 pub(crate) const MAX_STEPS: usize = 8_192;
@@ -144,25 +135,6 @@ pub(crate) struct Survivor {
     pub(crate) stamp: Stamp,
     /// False while its journal lacks it.
     pub(crate) is_protected: bool,
-}
-
-/// What has become of a completed message. If two proxies differ, the later variant is true.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum Fate {
-    Unknown,
-    Cancelled,
-    /// A broker may have stored it, or may still do so.
-    MayArrive,
-    Delivered,
-}
-
-/// How a named message has completed. The greatest one is that of the name's last message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct NameEnding {
-    pub(crate) stamp_time: u64,
-    pub(crate) fate: Fate,
 }
 
 /// A message that a withdrawal has completed.

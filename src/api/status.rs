@@ -4,7 +4,6 @@ mod codes;
 mod conditions;
 mod overrides;
 mod summary;
-mod unfinished;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
@@ -15,9 +14,9 @@ use utoipa::{IntoParams, ToSchema};
 pub(crate) use self::codes::{ConditionCode, Severity};
 pub(crate) use self::conditions::{Condition, ConditionParams, consolidate};
 pub(crate) use self::overrides::{ActiveOverride, OverrideKind};
-pub(crate) use self::unfinished::{Unfinished, Work};
 use super::journal::JournalQueue;
 use super::{Merge, combine, is_default};
+use crate::domain::unfinished::Unfinished;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

@@ -268,7 +268,7 @@ pub(super) fn topic_seen_ms(held: &Held) -> EpochMs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::names::Stamp;
+    use crate::domain::stamp::Stamp;
     use crate::store::{LaneKey, Mark, TimerId};
 
     fn held(code: i32, ext: &[(&str, &str)]) -> Held {

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::api::names::Stamp;
-use crate::api::series::RunHistory;
 use crate::clock::since_boot;
+use crate::domain::runs::RunHistory;
+use crate::domain::stamp::Stamp;
 use crate::intercept::schedule::name_hash;
 use crate::store::Hold;
 use crate::util::slowdown::RequestTimeout;

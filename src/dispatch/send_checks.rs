@@ -10,8 +10,8 @@ use futures_util::future::BoxFuture;
 use super::permit::DeliveryPermit;
 use super::send_attempt::{DISK_RETRY_DELAY, Occurrence, SendJob, SendOutcome};
 use super::series::SeriesAdvancer;
-use crate::api::series::RunOutcome;
 use crate::clock::{Clock, EpochMs};
+use crate::domain::runs::RunOutcome;
 use crate::store::{Due, Held, Hold, Lsn, ReadError};
 
 /// Decides when messages expire, and saves and completes the expired ones.

@@ -7,9 +7,10 @@
 
 use super::delay::{Kind, RequestedDelay};
 use super::schedule::Schedule;
-use crate::api::names::{Stamp, TopicAndName};
+use crate::api::names::TopicAndName;
 use crate::clock::EpochMs;
 use crate::config::Policy;
+use crate::domain::stamp::Stamp;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};

@@ -1,9 +1,8 @@
 //! Finds out how the last message of a name has completed, for a cancel that finds none pending.
 
 use super::NameService;
-use crate::api::names::{
-    Fate, NameAction, NameEnding, NameResult, NameSearch, NameStep, TopicAndName,
-};
+use crate::api::names::{NameAction, NameResult, NameSearch, NameStep, TopicAndName};
+use crate::domain::ending::{Fate, NameEnding};
 use crate::store::{HistoryQuery, LookupError, Mark};
 use crate::timers::{Timer, TimerState};
 

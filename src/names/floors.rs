@@ -5,8 +5,9 @@ use futures_util::future::{OptionFuture, join};
 use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
-use crate::api::names::{NameResult, NameStep, Stamp, TopicAndName};
+use crate::api::names::{NameResult, NameStep, TopicAndName};
 use crate::clock::EpochMs;
+use crate::domain::stamp::Stamp;
 use crate::store::{CancelRecord, LookupError};
 
 pub(super) struct Floor<'a> {

@@ -11,13 +11,13 @@ use super::floors::Floor;
 use super::report::withdrawn_among;
 use super::series::series_result;
 use super::table::{NameGuard, hash_of};
-use crate::api::actor::Actor;
 use crate::api::changes::Transferred;
 use crate::api::names::{
     NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Survivor,
     TopicAndName,
 };
 use crate::clock::since_boot;
+use crate::domain::actor::Actor;
 use crate::remoting::message_id;
 use crate::store::{Found, KeyQuery, LookupError, Mark, Replacement, unique_key_hash};
 use crate::timers::{

@@ -7,7 +7,8 @@ use lru::LruCache;
 use parking_lot::Mutex;
 
 use super::table::hash_of;
-use crate::api::names::{Stamp, TopicAndName};
+use crate::api::names::TopicAndName;
+use crate::domain::stamp::Stamp;
 
 /// About 7 MiB.
 const MAX_NAMES: NonZeroUsize = NonZeroUsize::new(100_000).unwrap();

@@ -15,12 +15,13 @@ use super::report::{add_withdrawal, digests_of, log_ended_series, report_of_sear
 use super::series::{Registration, inherit_occurrence};
 use super::table::{NameGuard, Progress, Stamper, hash_of};
 use super::transactions::floor_until_ms;
-use crate::api::actor::Actor;
 use crate::api::names::{
-    NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, SeriesDigests, Stamp,
-    TopicAndName, WithdrawalCause,
+    NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, SeriesDigests, TopicAndName,
+    WithdrawalCause,
 };
 use crate::clock::{EpochMs, since_boot};
+use crate::domain::actor::Actor;
+use crate::domain::stamp::Stamp;
 use crate::intercept::cancel_outcome::CancelOutcome;
 use crate::intercept::name_report::{NameReport, Replaceable};
 use crate::store::{Hold, Lsn, Outcome, TimerId};

@@ -7,15 +7,15 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::NameService;
-use crate::api::actor::{Actor, Means};
 use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, PendingOccurrence, TopicAndName,
     WithdrawalCause,
 };
-use crate::api::series::{MAX_CLOCK_DIFFERENCE_MS, Run};
 use crate::api::status::ConditionCode;
 use crate::clock::EpochMs;
 use crate::dispatch::recent_runs::{HeldBack, name_of};
+use crate::domain::actor::{Actor, Means};
+use crate::domain::runs::{MAX_CLOCK_DIFFERENCE_MS, Run};
 use crate::intercept::client_problems::ClientProblems;
 use crate::intercept::recurrence::Recurrence;
 use crate::store::{ChangeError, Hold, TimerId};

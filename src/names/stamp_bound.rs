@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 use anyhow::anyhow;
 
 use super::NameService;
-use crate::api::names::Stamp;
 use crate::clock::EpochMs;
+use crate::domain::stamp::Stamp;
 
 /// How far the bound is ahead of the saved stamp. Stamps within it need no write.
 const LEAD_US: u64 = 10_000_000;

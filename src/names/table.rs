@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 
-use crate::api::actor::Actor;
-use crate::api::names::{NameResult, Stamp, TopicAndName};
+use crate::api::names::{NameResult, TopicAndName};
 use crate::clock::EpochMs;
+use crate::domain::actor::Actor;
+use crate::domain::stamp::Stamp;
 use crate::intercept::schedule::name_hash;
 use crate::store::Replacement;
 

@@ -11,13 +11,13 @@ use super::NameService;
 use super::floors::Floor;
 use super::report::log_ended_series;
 use super::stamp_bound::is_in_future;
-use crate::api::actor::Actor;
 use crate::api::changes::{Outcome as ChangeOutcome, Results};
 use crate::api::names::{
-    NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
-    WithdrawalCause,
+    NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, TopicAndName, WithdrawalCause,
 };
 use crate::clock::EpochMs;
+use crate::domain::actor::Actor;
+use crate::domain::stamp::Stamp;
 use crate::store::{CHECK_BACK_WINDOWS_MS, Hold, HoldError, LookupError, Outcome};
 use crate::timers::{CHANGE_TIMEOUT, check_not_evacuated};
 

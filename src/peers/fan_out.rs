@@ -15,13 +15,13 @@ use super::owners::Owners;
 use super::responses::Responses;
 use super::scope::{Extent, ScopeSnapshot};
 use super::{Candidate, Peers};
-use crate::api::actor::Actor;
 use crate::api::changes::{HasResults, Results};
 use crate::api::client::{Request, Response, WrongServer};
 use crate::api::journal::JournalScope;
 use crate::api::problem::Problem;
 use crate::api::{Merge, Merged, header};
 use crate::clock::since_boot;
+use crate::domain::actor::Actor;
 
 /// Calls `read` with the owners according to `own` and the peers' last responses.
 fn with_last_owners<T>(peers: &Peers, own: &JournalScope, read: impl FnOnce(Owners<'_>) -> T) -> T {

@@ -16,11 +16,12 @@ use super::resolution::Resolution;
 use super::{FanOut, Peers};
 use crate::api::client::Request;
 use crate::api::peers::Introduction;
-use crate::api::status::{Condition, ConditionCode, ConditionParams, Unfinished, Work};
+use crate::api::status::{Condition, ConditionCode, ConditionParams};
 use crate::api::{Merged, path};
 use crate::clock::since_boot;
 use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::startup_gate::StartupGuard;
+use crate::domain::unfinished::{Unfinished, Work};
 use crate::net::dns;
 use crate::overrides::Overrides;
 

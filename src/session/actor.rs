@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use parking_lot::Mutex;
 
 use crate::acl::signature::ACCESS_KEY;
-use crate::api::actor::{Actor, MAX_FIELD_BYTES, Means};
+use crate::domain::actor::{Actor, MAX_FIELD_BYTES, Means};
 use crate::remoting::command::Command;
 
 /// The latest actor of one connection. Its next request usually has the same, and then allocates

@@ -3,9 +3,9 @@
 use super::context::RequestContext;
 use super::hold::ValidatedMessages;
 use crate::admission::{HoldScope, Rejection, topic_of};
-use crate::api::names::Stamp;
 use crate::clock::EpochMs;
 use crate::config::Policy;
+use crate::domain::stamp::Stamp;
 use crate::intercept::decide::{
     Decision, always_relay_reason, decide, hold_behind_backlog, is_half, uses_level,
 };

@@ -16,8 +16,8 @@ use super::response_queue::{Reservation, ResponseContent, ResponsePermit, Respon
 use super::sequencer::Sequencer;
 use super::throttle::Throttle;
 use crate::admission::{Admission, Rejection, topic_of};
-use crate::api::actor::{Actor, Means};
 use crate::api::status::ConditionCode;
+use crate::domain::actor::{Actor, Means};
 use crate::intercept::hold::PendingResponse;
 use crate::metrics::Why;
 use crate::net::fence::FenceToken;

@@ -27,9 +27,8 @@ use super::key_hash::unique_key_hash;
 use super::marks::{Mark, kind};
 use super::message::{Hold, Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
-use crate::api::messages::EndedAs;
-use crate::api::names::Fate;
 use crate::clock::EpochMs;
+use crate::domain::ending::{EndedAs, Fate};
 
 pub(super) const CANCEL_RECORD_LEN: usize = 56;
 

@@ -21,10 +21,10 @@ use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule, W
 use super::removal::Removal;
 use super::replication::Replicated;
 use super::withdrawn::WithdrawnGuard;
-use crate::api::actor::Actor;
-use crate::api::messages::EndedAs;
-use crate::api::series::RunHistory;
 use crate::clock::EpochMs;
+use crate::domain::actor::Actor;
+use crate::domain::ending::EndedAs;
+use crate::domain::runs::RunHistory;
 
 /// The outcome of a cancel or reschedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,8 +15,8 @@ use super::message_key::MessageKey;
 use super::query::key_index::MIN_INDEXED_BYTES;
 use super::query::{Finder, Found, LookupError, lookup_io_error};
 use super::queues::to_writer::QueuedCancel;
-use crate::api::names::NameEnding;
 use crate::clock::EpochMs;
+use crate::domain::ending::NameEnding;
 
 /// How far a producer's clock may be ahead, or the proxy's may have been set back.
 const CLOCK_MARGIN_MS: i64 = 3_600_000;

@@ -38,9 +38,9 @@ use super::recovery::Recovery;
 use super::replication::Replicator;
 use super::topic_counts::DueHistogram;
 use super::withdrawn::WithdrawnSet;
-use crate::api::names::Fate;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
+use crate::domain::ending::Fate;
 use crate::task::spawn_blocking;
 
 /// Limits the memory and scan size of a listing that encounters many unreadable records.

@@ -37,8 +37,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) use self::rescheduling::Rescheduling;
 pub(crate) use self::schedule::{NEVER_EXPIRES, Replacement};
 use super::message::{Held, Hold, TimerId};
-use crate::api::names::Stamp;
 use crate::clock::EpochMs;
+use crate::domain::stamp::Stamp;
 
 /// Stores created by the first 0.1.0 release all count from 0, and stay below this (64 TiB of log).
 /// Later ones start at a random position below 2^61.

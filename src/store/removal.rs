@@ -19,8 +19,8 @@ use super::query::history::{History, HistoryRecord, Identity, TagReader};
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedCancel};
 use super::replication::{CancelFallback, Replicated, Replicator};
 use super::withdrawn::{UnconfirmedGuard, WithdrawnSet};
-use crate::api::actor::Actor;
-use crate::api::messages::EndedAs;
+use crate::domain::actor::Actor;
+use crate::domain::ending::EndedAs;
 
 const DAY_MS: i64 = 86_400_000;
 /// How long after its due time an unconfirmed cancel is still resumed by a restart.

@@ -45,10 +45,10 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::lock_and_format::Format;
 use super::log::{record, segment, segment_index};
 use super::*;
-use crate::api::actor::Actor;
 use crate::clock::{Clock, EpochMs, ManualClock};
 use crate::config::Flush;
 use crate::disk::{Disk, Fault};
+use crate::domain::actor::Actor;
 use crate::metrics::Metrics;
 
 /// An arbitrary start time.

@@ -2,7 +2,7 @@
 
 use super::error::HoldError;
 use super::handle::Store;
-use crate::api::status::{Unfinished, Work};
+use crate::domain::unfinished::{Unfinished, Work};
 
 const KEY_INDEX_FAILED: &str = "it has failed, and is retried; the log has the error";
 

@@ -13,8 +13,8 @@ use super::target::{SearchScope, Target};
 use super::timer::Timer;
 use super::topic_scope::TopicScope;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
-use crate::api::actor::Actor;
 use crate::api::changes::{BulkResults, LineResult};
+use crate::domain::actor::Actor;
 use crate::store::{BulkQuery, Found, KeyQuery, LookupError, LookupHashes, Mark};
 
 const CONCURRENT_SEARCHES: usize = 128;

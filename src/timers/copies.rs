@@ -19,11 +19,11 @@ use super::timer::{Timer, TimerState};
 use super::{
     BULK_TIMEOUT, CHANGE_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService,
 };
-use crate::api::actor::Actor;
 use crate::api::changes::{BulkResults, LineResult, MessageResult, Outcome, Results};
 use crate::api::copies::{ChangeCopies, SendIdentity};
 use crate::clock::EpochMs;
 use crate::config::Policy;
+use crate::domain::actor::Actor;
 use crate::intercept::delay::{Kind, RequestedDelay};
 use crate::intercept::recurrence::Recurrence;
 use crate::remoting::properties::{Properties, name};

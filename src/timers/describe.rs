@@ -5,13 +5,15 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::resolve::Operation;
 use super::timer::{Timer, TimerState};
-use crate::api::actor::DescribedActor;
-use crate::api::messages::{Delivered, EndedAs, Message, MessageState, Series};
+use crate::api::messages::{Delivered, Message, MessageState, Series};
 use crate::api::names::TopicAndName;
-use crate::api::series::{DescribedRun, Run};
+use crate::api::series::DescribedRun;
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::dispatch::forward::occurrence_key;
+use crate::domain::actor::DescribedActor;
+use crate::domain::ending::EndedAs;
+use crate::domain::runs::Run;
 use crate::intercept::recurrence::Recurrence;
 use crate::remoting::properties::name;
 use crate::remoting::send::{Send, SendField, is_retry_topic};

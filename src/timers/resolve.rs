@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::timer::{Timer, TimerState};
 use super::undecided::Undecided;
 use super::{BULK_TIMEOUT, CHANGE_TIMEOUT, MAX_BULK_RECORDS, TimerService};
-use crate::api::actor::Actor;
 use crate::clock::EpochMs;
+use crate::domain::actor::Actor;
 use crate::store::{
     BulkQuery, CancelCause, ChangeError, Changed, Completion, Found, HistoryQuery, LookupError,
     MessageKey, Replacement, TimerId,

@@ -19,7 +19,6 @@ use super::resolve::Operation;
 use super::target::{SearchScope, Target};
 use super::timer::Timer;
 use super::{CHANGE_TIMEOUT, TimerService};
-use crate::api::actor::Actor;
 use crate::api::cancel_steps::{
     CancelStep, CancelSteps, ForwardedStep, MAX_CANCEL_STEPS, StepResults,
 };
@@ -28,6 +27,7 @@ use crate::api::client::Request;
 use crate::api::copies::SendIdentity;
 use crate::api::path;
 use crate::clock::EpochMs;
+use crate::domain::actor::Actor;
 use crate::net::fence::FenceToken;
 use crate::peers::{Extent, FanOut, LOCAL, Peers, SHORT_TIMEOUT, ScopeSnapshot};
 use crate::store::{Found, KeyQuery, SoleMatch};

@@ -10,7 +10,7 @@ use super::resolve::Operation;
 use super::target::Target;
 use super::timer::{Timer, TimerState};
 use super::undecided::Undecided;
-use crate::api::names::{Fate, NameEnding};
+use crate::domain::ending::{Fate, NameEnding};
 use crate::store::{CancelRecord, LookupError};
 
 impl Target {

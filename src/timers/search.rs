@@ -14,12 +14,12 @@ use super::selection::Selection;
 use super::target::Target;
 use super::timer::Timer;
 use super::{MAX_MESSAGES, TimerError, TimerService};
-use crate::api::actor::Actor;
 use crate::api::changes::{Changed, MessageResult, Results};
 use crate::api::journal::JournalScope;
 use crate::api::messages::MatchedBy;
 use crate::api::selection::SeriesFilter;
 use crate::clock::EpochMs;
+use crate::domain::actor::Actor;
 use crate::store::{
     ExportId, Found, Hold, LookupError, Loss, LossKind, Lsn, Place, RecordTest, Search,
     SearchPosition, SearchStep,

@@ -10,9 +10,9 @@ use super::timer::{Timer, TimerState};
 use super::topic_scope::TopicScope;
 use super::undecided::Undecided;
 use crate::api::changes::{MessageResult, Outcome, Recall, Results};
-use crate::api::messages::EndedAs;
-use crate::api::names::Stamp;
 use crate::clock::EpochMs;
+use crate::domain::ending::EndedAs;
+use crate::domain::stamp::Stamp;
 use crate::remoting::message_id;
 use crate::store::{HistoryQuery, KeyRequest, Mark, Migrated, TimerId, key_hash, unique_key_hash};
 

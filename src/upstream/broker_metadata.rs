@@ -28,11 +28,11 @@ use super::recent_routes::RecentRoutes;
 use super::signature_probe::VerifiedSenders;
 use super::topic_probe::{TopicCache, TopicProber};
 use super::write_status::WriteStatus;
-use crate::api::status::{Unfinished, Work};
 use crate::clock::since_boot;
 use crate::config::format_levels;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
+use crate::domain::unfinished::{Unfinished, Work};
 use crate::remoting::route::BrokerId;
 
 /// The cluster and name of each broker that was last seen with ACL disabled.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::api::messages::Message;
-use crate::api::series::RunOutcome;
 use crate::dispatch::forward::occurrence_key_of;
+use crate::domain::runs::RunOutcome;
 use crate::intercept::hold::RETRY_KEY_INFIX;
 use crate::remoting::send::is_retry_topic;
 
@@ -78,7 +78,8 @@ fn unique_keys(message: &Message, topic: &str) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::api::messages::{Delivered, Series};
-    use crate::api::series::{DescribedRun, Run};
+    use crate::api::series::DescribedRun;
+    use crate::domain::runs::Run;
 
     fn delivered(topic: &str, unique_key: &str) -> Message {
         Message {

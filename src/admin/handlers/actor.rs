@@ -5,8 +5,8 @@ use axum::http::request::Parts;
 
 use crate::admin::auth::{NoTokenFile, Principal};
 use crate::admin::listener::ClientAddress;
-use crate::api::actor::{Actor, Means, SelectedBy};
 use crate::api::{header, path};
+use crate::domain::actor::{Actor, Means, SelectedBy};
 use crate::peers::Peers;
 
 /// Whether the request may name another actor than its sender. Without a token file, every caller

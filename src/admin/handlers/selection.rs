@@ -11,7 +11,6 @@ use super::range_cancel::finish_with_copies;
 use super::selection_cursor::GroupCursor;
 use super::selection_parser::parse_selection;
 use super::{AdminServices, Api, Reply};
-use crate::api::actor::Actor;
 use crate::api::journal::JournalScope;
 use crate::api::problem::Problem;
 use crate::api::selection::{
@@ -19,6 +18,7 @@ use crate::api::selection::{
     SelectionQuery, SeriesFilter, WithSelection,
 };
 use crate::api::{Merge, Merged};
+use crate::domain::actor::Actor;
 use crate::peers::{Extent, Responses};
 use crate::store::{LossReport, Place};
 use crate::timers::{MAX_MESSAGES, PreviewPin, Progress, SearchMatches, Selection, TimerError};

@@ -15,11 +15,11 @@ use crate::api::activity::Activity;
 use crate::api::problem::Problem;
 use crate::api::status::{
     Brokers, Config, Forecast, ForecastQuery, Late, LateQuery, Observations, Status, Topic, Topics,
-    Unfinished, Work,
 };
 use crate::clock::EpochMs;
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::parse_duration;
+use crate::domain::unfinished::{Unfinished, Work};
 use crate::peers::{LOCAL, Responses};
 
 const DEFAULT_LATENESS: &str = "1m";

@@ -4,10 +4,11 @@ use std::collections::HashMap;
 
 use super::StatusService;
 use super::diagnosis::{causes, waiting_reason};
-use crate::api::messages::{EndedAs, Message, MessageState, Messages, StateFilter, cursor};
+use crate::api::messages::{Message, MessageState, Messages, StateFilter, cursor};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::dispatch::lane::Parked;
+use crate::domain::ending::EndedAs;
 use crate::intercept::recurrence::Recurrence;
 use crate::overrides::Pause;
 use crate::store::{

@@ -5,7 +5,7 @@
 
 use super::StatusService;
 use crate::admin::readiness::Latch;
-use crate::api::status::{Unfinished, Work};
+use crate::domain::unfinished::{Unfinished, Work};
 
 /// The unfinished work of a component that this module cannot depend on.
 pub(crate) type WorkSource = Box<dyn Fn() -> Option<Unfinished> + Send + Sync>;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use super::Dispatcher;
-use crate::api::series::RunOutcome;
 use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::lane::Attempt;
 use crate::dispatch::send_attempt::SendJob;
 use crate::dispatch::source::Source;
+use crate::domain::runs::RunOutcome;
 use crate::store::{Due, Held, Lsn, SpillRequest, Withdrawal, Withdrawn};
 
 impl<S: Source> Dispatcher<S> {

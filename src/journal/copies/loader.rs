@@ -21,8 +21,8 @@ use super::running_loads::{
 use super::{
     CANCEL_TTL_MS, Copies, CopyPlace, MAX_PAGE_MESSAGES, MESSAGES, TOMBSTONES, cancels_from,
 };
-use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
+use crate::domain::ending::EndedAs;
 use crate::journal::context::JournalContext;
 use crate::journal::format::record::Record;
 use crate::journal::queue::Queue;

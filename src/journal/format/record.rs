@@ -30,13 +30,12 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::last_holds::LastHolds;
-use crate::api::actor::Actor;
+use crate::domain::actor::Actor;
 use crate::overrides::Overrides;
 use crate::store::{
     CancelRecord, ChangedBy, Completed, Completion, EncodedLabels, HistoryDetails, HistoryRecord,
-    Hold, LaneKey, MessageKey, Rescheduling, TimerId,
+    Hold, KeyChange, KeyRequest, LaneKey, MessageKey, Rescheduling, TimerId,
 };
-use crate::store::{KeyChange, KeyRequest};
 
 const HOLD: u8 = 1;
 const TOMBSTONE: u8 = 2;

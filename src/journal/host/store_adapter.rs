@@ -7,8 +7,8 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{CancelFilter, JournalStore, LookupFuture, MessageFilter, StoreFuture};
-use crate::api::actor::{Actor, Means};
 use crate::clock::EpochMs;
+use crate::domain::actor::{Actor, Means};
 use crate::store::{
     BrokerTotals, BulkQuery, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError,
     LookupError, Lsn, MessageKey, MessagePage, Outcome, Scan, Store, TimerId,

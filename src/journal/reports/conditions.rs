@@ -11,9 +11,10 @@ use crate::api::status::ConditionCode::{
     JournalRedirected, JournalSlaveDown, JournalStandbyBlocked, JournalTakenOver,
     JournalUnavailable, JournalUnprotected,
 };
-use crate::api::status::{Condition, ConditionCode, ConditionParams, Severity, Work};
+use crate::api::status::{Condition, ConditionCode, ConditionParams, Severity};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
+use crate::domain::unfinished::Work;
 use crate::journal::broker::connection::topic_of;
 use crate::journal::group::queue_readiness::CopiesWait;
 use crate::journal::queue::Diagnostics;

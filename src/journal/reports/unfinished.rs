@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::status::NOT_READ;
-use crate::api::status::{Unfinished, Work};
 use crate::clock::since_boot;
+use crate::domain::unfinished::{Unfinished, Work};
 use crate::journal::queue::Queue;
 use crate::journal::queue::state::QueueState;
 use crate::journal::service::Journal;

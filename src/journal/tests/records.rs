@@ -1,7 +1,7 @@
 //! The encoding of holds, tombstones and overrides.
 
 use super::*;
-use crate::api::actor::{Actor, Means};
+use crate::domain::actor::{Actor, Means};
 use crate::overrides::{Override, Overrides};
 use crate::store::{ChangedBy, Rescheduling};
 
@@ -123,7 +123,7 @@ fn values_out_of_range_are_rejected() {
 
 #[test]
 fn a_cancel_record_keeps_its_cause_and_is_no_tombstone() {
-    use crate::api::names::Fate;
+    use crate::domain::ending::Fate;
     use crate::store::CancelRecord;
     let transaction = MessageKey { id: TimerId(0), hash: 7 };
     for cancel in [

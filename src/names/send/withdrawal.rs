@@ -5,7 +5,8 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Applied, MIGRATED, NamedSend, RESPONSE_TIMEOUT, TIMED_OUT};
-use crate::api::names::{Fate, NameAction, NameResult, NameStep, TopicAndName, WithdrawalCause};
+use crate::api::names::{NameAction, NameResult, NameStep, TopicAndName, WithdrawalCause};
+use crate::domain::ending::Fate;
 use crate::intercept::cancel_outcome::CancelOutcome;
 use crate::names::NameService;
 use crate::names::local::{Matches, replacement_of};

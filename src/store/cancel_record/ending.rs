@@ -2,8 +2,8 @@
 //! that finds nothing pending reports this.
 
 use super::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord};
-use crate::api::names::{Fate, NameEnding};
 use crate::clock::EpochMs;
+use crate::domain::ending::{Fate, NameEnding};
 
 /// How long after its completion a floor is certain to be that of the name's last message. The
 /// floor of any later message is kept at least that long.

@@ -5,8 +5,8 @@
 //! ```
 
 use super::Mark;
-use crate::api::actor::Actor;
 use crate::clock::EpochMs;
+use crate::domain::actor::Actor;
 use crate::store::message::Hold;
 
 /// When a message was last rescheduled, and by whom.
@@ -53,7 +53,7 @@ impl Hold {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::actor::Means;
+    use crate::domain::actor::Means;
     use crate::store::key_hash::split_keys;
     use crate::store::tests::hold;
 

@@ -6,7 +6,7 @@
 //! ```
 
 use super::Mark;
-use crate::api::series::{MAX_RUNS, Run, RunHistory, RunOutcome};
+use crate::domain::runs::{MAX_RUNS, Run, RunHistory, RunOutcome};
 use crate::store::message::Hold;
 
 impl Hold {

@@ -1,8 +1,8 @@
 //! The marks of named, recurring and expiring messages.
 
 use super::{Mark, kind};
-use crate::api::names::Stamp;
 use crate::clock::EpochMs;
+use crate::domain::stamp::Stamp;
 use crate::store::message::Hold;
 
 /// The expiry of a message that has been restored after it had expired.

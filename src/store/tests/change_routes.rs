@@ -16,12 +16,11 @@ use crate::api::cancel_steps::{CancelStep, ForwardedStep};
 use crate::api::changes::{self, CancelRangeQuery, Recall, Results};
 use crate::api::copies::{ChangeCopies, SendIdentity};
 use crate::api::journal::JournalScope;
-use crate::api::names::{
-    NameAction, NameStep, NameWithdrawal, Stamp, TopicAndName, WithdrawalCause,
-};
+use crate::api::names::{NameAction, NameStep, NameWithdrawal, TopicAndName, WithdrawalCause};
 use crate::disk::DiskOp;
 use crate::dispatch::attempt_bound::AttemptBound;
 use crate::dispatch::override_store::OverrideStore;
+use crate::domain::stamp::Stamp;
 use crate::names::NameService;
 use crate::peers::{PeerNetwork, Peers};
 use crate::remoting::command::Command;

@@ -5,7 +5,7 @@ use std::fs;
 use super::cancel_records::{deliver_all, far_files, roll_the_log};
 use super::far::{DAY, wait_until};
 use super::*;
-use crate::api::names::Stamp;
+use crate::domain::stamp::Stamp;
 
 const NAMES: usize = 100;
 

@@ -8,8 +8,8 @@ use super::far::{DAY, HOUR, MINUTE, wait_until};
 use super::keys::retry_until_ready;
 use super::withdraw::cancel;
 use super::*;
-use crate::api::names::Stamp;
 use crate::api::selection::SeriesFilter;
+use crate::domain::stamp::Stamp;
 use crate::timers::RecordCriteria;
 
 type Edit = fn(&mut Hold);

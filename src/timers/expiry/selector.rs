@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::api::names::Stamp;
 use crate::clock::{EpochMs, since_boot};
+use crate::domain::stamp::Stamp;
 use crate::remoting::stored;
 use crate::store::{Hold, KeyRequest, Mark, Origin, TimerId, split_keys, unique_key_hash};
 use crate::timers::export_format::{self, ImportedMessage};

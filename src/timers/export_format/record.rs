@@ -10,8 +10,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::header::{self, as_text};
 use super::json::{Line, TextMap};
-use crate::api::names::Stamp;
 use crate::clock::EpochMs;
+use crate::domain::stamp::Stamp;
 use crate::intercept::schedule::LONGEST_DELAY_MS;
 use crate::intercept::validate;
 use crate::remoting::code::request::SEND_MESSAGE;

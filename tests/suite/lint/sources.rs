@@ -9,12 +9,13 @@ const FILE_LINES: usize = 700;
 /// Modules and what they may import. Each row may name only modules of the rows above it.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("task", &[]),
+    ("domain", &[]),
     ("clock disk metrics shutdown", &["task"]),
     ("config", &["clock"]),
     ("logging", &["config", "metrics"]),
     ("util", &["clock", "config", "disk"]),
     ("net", &["clock", "config", "metrics", "task", "util"]),
-    ("api", &["config", "net", "task", "util"]),
+    ("api", &["config", "domain", "net", "task", "util"]),
     ("overload", &[]),
     ("remoting", &[]),
     ("acl", &["config", "remoting", "task", "util"]),
@@ -121,10 +122,11 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 ];
 
 /// Other modules may import these without listing them. These list all their own imports.
-const SHARED: &str = "acl api clock config disk logging metrics net shutdown sync task util";
+const SHARED: &str = "acl api clock config disk domain logging metrics net shutdown sync task util";
 
 /// Exceptions to `SHARED`. The protocol codec must not read a clock; callers pass the time in.
-const EXCEPT: &[(&str, &str)] = &[("remoting", "clock")];
+/// The store must not depend on the HTTP contract.
+const EXCEPT: &[(&str, &str)] = &[("remoting", "clock"), ("store", "api")];
 
 pub(crate) struct Source {
     /// Path below `src`, with slashes.

@@ -11,8 +11,8 @@ use crate::api::consumption::{
 };
 use crate::api::messages::{Message, Messages};
 use crate::api::path;
-use crate::api::series::RunOutcome;
 use crate::cli::text::{Text, escaped};
+use crate::domain::runs::RunOutcome;
 use crate::remoting::send::is_retry_topic;
 
 const LABEL: &str = "consumers";

@@ -15,12 +15,13 @@ use crate::api::changes::{Changed, Outcome};
 use crate::api::messages::{MatchedBy, Message, Messages, Series};
 use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
 use crate::api::peers::{PeerList, PeerRemoved};
-use crate::api::series::{DescribedRun, Run, RunOutcome, SeriesPause, SeriesPauseSet, first_names};
+use crate::api::series::{DescribedRun, SeriesPause, SeriesPauseSet, first_names};
 use crate::api::status::{Brokers, Forecast, Live, Observations, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus};
 use crate::cli::text::{Text, truncated};
 use crate::config::times::rfc3339;
 use crate::config::units::Millis;
+use crate::domain::runs::{Run, RunOutcome};
 use crate::timers::MAX_MESSAGES;
 
 /// Limits the width of keys and tags in a list. A single message and `--json` show them in full.

@@ -11,9 +11,9 @@ use std::path::Path;
 use anyhow::{Context, anyhow, bail, ensure};
 
 use super::SendOutcome;
-use crate::api::names::Stamp;
 use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
 use crate::clock::EpochMs;
+use crate::domain::stamp::Stamp;
 use crate::intercept::recurrence::Recurrence;
 use crate::timers::export_format::{ExportEntry, ExportRecord};
 use crate::util::line_reader::LineReader;

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::saved_commit::{Progress, SavedCommit};
 use super::{Commit, TransactionKey, is_check_back};
-use crate::api::status::{Unfinished, Work};
+use crate::domain::unfinished::{Unfinished, Work};
 use crate::remoting::command::Command;
 use crate::session::local_requests::ext_number;
 use crate::timers::PendingCommit;

@@ -12,7 +12,7 @@ use super::pending_retries::OpenCommit;
 use super::saved_commit::SavedCommit;
 use super::{Commit, CommitError, Commits, is_check_back};
 use crate::admission::Admission;
-use crate::api::status::Unfinished;
+use crate::domain::unfinished::Unfinished;
 use crate::remoting::route::BrokerId;
 use crate::session::local_requests::{LocalRequests, RESPONSE_TIMEOUT};
 use crate::shutdown::Stage;

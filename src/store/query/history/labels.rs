@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use crate::api::messages::EndedAs;
+use crate::domain::ending::EndedAs;
 use crate::store::marks::producer_keys;
 use crate::store::message::Hold;
 

@@ -23,10 +23,9 @@ use super::actor_table::{ActorEntry, ActorTable, ActorTableReader};
 use super::bloom::hash_id;
 use super::labels::EncodedLabels;
 use super::varint::{put_signed, put_varint, take_signed, take_string, take_varint};
-use crate::api::actor::Actor;
-use crate::api::messages::EndedAs;
-use crate::api::names::Fate;
 use crate::clock::EpochMs;
+use crate::domain::actor::Actor;
+use crate::domain::ending::{EndedAs, Fate};
 use crate::store::cancel_record::{CancelCause, CancelRecord};
 use crate::store::completion::Completion;
 use crate::store::encoding::{PutFields, u32_at, u32_of, u64_at};
@@ -366,7 +365,7 @@ pub(super) fn read(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::actor::Means;
+    use crate::domain::actor::Means;
     use crate::store::query::history::version_1::read_v1;
 
     fn sample_records() -> Vec<HistoryRecord> {

@@ -1,7 +1,8 @@
 //! Formats the response of `status`.
 
 use super::{Render, Text, journal, json_name, nonzero, overrides};
-use crate::api::status::{Condition, ConditionCode, Status, Unfinished};
+use crate::api::status::{Condition, ConditionCode, Status};
+use crate::domain::unfinished::Unfinished;
 
 const MAX_EFFECTS: usize = 10;
 
