@@ -12,6 +12,7 @@
 //! fate of its message, and offset 16 may have the epoch second of the completion.
 
 mod ending;
+pub(super) mod migration_end;
 mod migration_marker;
 mod unrecorded;
 
@@ -23,10 +24,10 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use self::unrecorded::UNRECORDED_UNTIL_MS;
 use super::completion::Completion;
 use super::encoding::{PutFields, i64_at, u32_at, u64_at};
-use super::key_hash::unique_key_hash;
+use super::keys::hash::unique_key_hash;
+use super::keys::message_key::{KeyFields, MessageKey};
 use super::marks::{Mark, kind};
 use super::message::{Hold, Lsn, Place, TimerId};
-use super::message_key::{KeyFields, MessageKey};
 use crate::clock::EpochMs;
 use crate::domain::ending::{EndedAs, Fate};
 

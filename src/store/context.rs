@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::counts::PendingCounts;
-use super::data_dir::DataDir;
-use super::free_space::FreeSpace;
+use super::directory::data_dir::DataDir;
+use super::directory::free_space::FreeSpace;
 use super::log::segments::Segments;
 use super::near::lane_ids::LaneIds;
 use super::near::relocated::Relocations;

@@ -1,11 +1,13 @@
 //! Counts pending messages and enforces the `--near-memory` budget.
 
+pub(super) mod by_topic;
+
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use prometheus_client::metrics::gauge::Gauge;
 
+use self::by_topic::TopicCounter;
 use super::error::HoldError;
-use super::topic_counts::TopicCounter;
 use crate::metrics::Metrics;
 
 /// Pending messages in memory, which count against the budget, and those only in slot files.

@@ -9,21 +9,21 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::BulkQuery;
+use super::cancel::change::Changed;
+use super::cancel::removal::REMINDER_RETENTION_MS;
+use super::cancel::search::ALL_TIMES;
 use super::cancel_record::{CancelCause, CancelRecord, CancelSearch};
-use super::cancel_reschedule::Changed;
-use super::cancels::ALL_TIMES;
+use super::counts::by_topic::DueHistogram;
 use super::error::HoldError;
 use super::handle::Store;
-use super::lookup_hashes::LookupHashes;
+use super::keys::lookup_hashes::LookupHashes;
+use super::keys::message_key::MessageKey;
 use super::message::{Held, LaneKey, Lsn, Place, TimerId};
-use super::message_key::MessageKey;
 use super::query::history::{HistoryQuery, HistoryRecord, Identity};
 use super::query::scan::Filter;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback};
-use super::removal::REMINDER_RETENTION_MS;
 use super::replication::{ChangeConfirmation, PageCheck, Replicator};
-use super::topic_counts::DueHistogram;
 use crate::clock::EpochMs;
 
 /// The search for reminders skips the cancel files up to this long after the queue's last entry.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::lock_and_format;
+use super::directory::lock_and_format;
 use crate::config::Flush;
 use crate::disk::{Fault, NoFault};
 use crate::util::slowdown::RequestTimeout;

@@ -33,13 +33,13 @@ use self::log_key_index::{ActiveKeyIndex, SealedIndexCache};
 use self::page::LookupJob;
 use super::error::HoldError;
 use super::far::FarOwnership;
-use super::key_hash::{key_hash, split_keys, unique_key_hash};
-use super::lookup_hashes::LookupHashes;
+use super::keys::hash::{key_hash, split_keys, unique_key_hash};
+use super::keys::lookup_hashes::LookupHashes;
 use super::marks::Mark;
 use super::message::{Held, Lsn, TimerId};
 use super::queues::to_writer::CommitQueue;
 use super::reader::RecordFiles;
-use super::withdrawn::WithdrawnSet;
+use super::tracking::withdrawn::WithdrawnSet;
 use crate::util::rounds::Rounds;
 
 const MAX_CONCURRENT_LOOKUPS: usize = 8;

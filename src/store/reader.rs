@@ -14,7 +14,7 @@ use prometheus_client::metrics::counter::Counter;
 use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::sync::oneshot;
 
-use super::data_dir::DataDir;
+use super::directory::data_dir::DataDir;
 use super::error::ReadError;
 use super::log::record::{ALIGN, RecordCodec};
 use super::log::segment::{Segment, SegmentSeq, log_path};

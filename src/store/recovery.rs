@@ -3,6 +3,10 @@
 //! Sealed segments are read through their indexes, and the open segment is scanned. Runs before any
 //! store thread writes.
 
+pub(super) mod hidden_cancels;
+pub(super) mod lost_completions;
+pub(super) mod progress_files;
+
 use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::path::Path;
@@ -12,24 +16,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::hidden_cancels::HiddenCancels;
+use self::progress_files::SavedProgress;
 use super::corruption::ACTION_SKIPPED;
-use super::data_dir::DataDir;
+use super::directory::data_dir::DataDir;
 use super::error::OpenError;
 use super::far::{self, Checkpoint};
-use super::hidden_cancels::HiddenCancels;
 use super::level::{Level, UncopiedMessage};
 use super::log::completions::{CompletionTracker, SegmentMessages};
-use super::log::missing_segments;
 use super::log::scan::{SegmentScan, contents_of, scan};
 use super::log::segment::{self, Segment, SegmentSeq, log_path};
 use super::log::segment_index::{SegmentContents, SegmentEntry};
 use super::log::segments::Segments;
-use super::log::start_marker;
 use super::log::timerlog::{RecoveredLog, SegmentUsage};
+use super::log::{missing_segments, start_marker};
 use super::loss::Loss;
 use super::message::{Due, Home, Lsn, Place};
 use super::near::lane_ids::LaneIds;
-use super::progress_files::SavedProgress;
 use crate::clock::Clock;
 use crate::disk::access;
 

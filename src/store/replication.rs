@@ -12,12 +12,12 @@ use futures_util::future::BoxFuture;
 
 use super::KeyChange;
 use super::cancel_record::CancelRecord;
-use super::lookup_hashes::LookupHashes;
+use super::counts::by_topic::DueHistogram;
+use super::keys::lookup_hashes::LookupHashes;
+use super::keys::message_key::MessageKey;
 use super::message::{Held, Hold, LaneKey, Lsn, TimerId};
-use super::message_key::MessageKey;
 use super::query::history::{HistoryQuery, HistoryRecord};
 use super::query::scan::Filter;
-use super::topic_counts::DueHistogram;
 use crate::clock::EpochMs;
 
 /// See [`Replicator::find_history`].

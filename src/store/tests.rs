@@ -42,7 +42,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::lock_and_format::Format;
+use super::directory::lock_and_format::{self, Format};
 use super::log::{record, segment, segment_index};
 use super::*;
 use crate::clock::{Clock, EpochMs, ManualClock};

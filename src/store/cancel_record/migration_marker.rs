@@ -5,8 +5,8 @@
 
 use super::{CancelCause, CancelRecord, NO_KEY, lane_hash};
 use crate::clock::EpochMs;
+use crate::store::keys::message_key::MessageKey;
 use crate::store::message::TimerId;
-use crate::store::message_key::MessageKey;
 
 /// No time of a clock has this bit.
 const MARKER_BIT: u64 = 1 << 63;

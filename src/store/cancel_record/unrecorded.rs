@@ -2,9 +2,9 @@
 
 use super::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord, NO_KEY};
 use crate::clock::EpochMs;
+use crate::store::keys::message_key::MessageKey;
 use crate::store::marks::Origin;
 use crate::store::message::TimerId;
-use crate::store::message_key::MessageKey;
 
 /// When [`CancelCause::Unrecorded`] records expire: in 2100. A fixed time keeps them in one file.
 /// It is part of the journal's format, whose tombstones have no field for the cause.

@@ -17,19 +17,19 @@ pub use self::report::{Damaged, InspectReport, SegmentReport, SlotReport};
 use crate::disk::Disk;
 use crate::disk::access::if_exists;
 use crate::disk::state_file::survey::{Consequence, find_damaged};
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
+use crate::store::directory::lock_and_format;
 use crate::store::error::OpenError;
 use crate::store::far::{self, Checkpoint, SlotFinding, SlotVerifier};
-use crate::store::hidden_cancels::HiddenCancels;
-use crate::store::lock_and_format;
 use crate::store::log::completions::{CompletionTracker, SegmentMessages};
 use crate::store::log::missing_segments;
 use crate::store::log::scan::{SegmentScan, scan};
 use crate::store::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
 use crate::store::log::segment_index::SegmentContents;
 use crate::store::message::{Lsn, Pending};
-use crate::store::progress_files::{OUTDATED_FAR, ProgressFiles, SavedProgress};
 use crate::store::query::history;
+use crate::store::recovery::hidden_cancels::HiddenCancels;
+use crate::store::recovery::progress_files::{OUTDATED_FAR, ProgressFiles, SavedProgress};
 
 /// Size of each read. A read error skips the whole block.
 const READ_BLOCK_BYTES: usize = 64 << 10;

@@ -17,10 +17,10 @@ use std::ops::Range;
 use crate::clock::EpochMs;
 use crate::disk::{SYNC_INTERVAL_BYTES, access};
 use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelCause, CancelRecord};
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
+use crate::store::directory::lock_and_format::Format;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at, verify_crc};
 use crate::store::level::{Level, Slot};
-use crate::store::lock_and_format::Format;
 use crate::store::message::Lsn;
 
 const KIND: FileKind = FileKind { magic: b"RMQTCNCL", version: 1, header_len: HEADER_LEN };

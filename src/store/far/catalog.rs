@@ -19,7 +19,7 @@ use super::slot_index::SlotIndex;
 use crate::clock::EpochMs;
 use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelRecord};
 use crate::store::corruption::{ACTION_SKIPPED, Corruption};
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
 use crate::store::level::Slot;
 use crate::store::message::{Lsn, Place};
 

@@ -27,10 +27,10 @@ use std::path::{Path, PathBuf};
 
 use super::cancel_files::{CancelFile, CancelFiles, CancelHorizon};
 use crate::disk::access;
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
+use crate::store::directory::lock_and_format::Format;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u32_of, u64_at, verify_crc};
 use crate::store::level::{Level, Slot};
-use crate::store::lock_and_format::Format;
 use crate::store::message::{Lsn, Place};
 
 const KIND: FileKind = FileKind { magic: b"RMQTCKPT", version: 2, header_len: 96 };

@@ -12,9 +12,9 @@ use fixedbitset::FixedBitSet;
 
 use super::checkpoint::FileState;
 use super::completion_file;
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
+use crate::store::directory::lock_and_format::Format;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u64_at, verify_crc};
-use crate::store::lock_and_format::Format;
 
 const KIND: FileKind = FileKind { magic: b"RMQTDONE", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 40;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use super::checkpoint::FileState;
 use crate::disk::access;
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
 use crate::store::encoding::u32_at;
 
 /// The position of the generation in both headers.

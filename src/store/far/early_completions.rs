@@ -19,9 +19,9 @@ use parking_lot::RwLock;
 use super::checkpoint::FileState;
 use super::completion_file;
 use crate::clock::EpochMs;
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
+use crate::store::directory::lock_and_format::Format;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u64_at, verify_crc};
-use crate::store::lock_and_format::Format;
 use crate::store::message::{Lsn, Place};
 
 const KIND: FileKind = FileKind { magic: b"RMQTENDS", version: 1, header_len: HEADER_LEN };

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crate::clock::EpochMs;
 use crate::disk::access;
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
 use crate::store::level::Slot;
 use crate::store::loss::{Loss, LossKind};
 

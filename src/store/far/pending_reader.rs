@@ -13,7 +13,7 @@ use super::index_entry::SlotEntry;
 use super::slot_file::{BlockHeader, SlotFile};
 use super::slot_index::{CHUNK_ENTRIES, SlotIndex};
 use crate::disk::failure::is_temporary;
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
 use crate::store::loss::{Loss, LossKind};
 use crate::store::message::{LaneKey, Lsn, Place};
 

@@ -18,7 +18,7 @@ use super::slot_index::{CHUNK_ENTRIES, SlotIndex};
 use crate::disk::access::if_exists;
 use crate::store::context::StoreContext;
 use crate::store::corruption::Corruption;
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
 use crate::store::level::Slot;
 use crate::store::message::{Home, Lsn, Place};
 

@@ -29,10 +29,10 @@ use super::slot_block::{BLOCK_FIXED_LEN, block_header_len, decode_block_header};
 pub(super) use super::slot_block::{BlockBuilder, BlockHeader};
 use crate::disk::{access, prefetch};
 use crate::store::corruption::Corruption;
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
+use crate::store::directory::lock_and_format::Format;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u64_at};
 use crate::store::level::Slot;
-use crate::store::lock_and_format::Format;
 use crate::store::log::record::{ALIGN, Record, RecordCodec};
 use crate::store::message::{Held, Lsn};
 

@@ -22,9 +22,9 @@ use super::index_entry::{ENTRY_LEN, LaneTable, SlotEntry};
 use super::slot_file::SlotFile;
 use crate::disk::{Disk, access, temporary};
 use crate::store::corruption::Corruption;
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
+use crate::store::directory::lock_and_format::Format;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at};
-use crate::store::lock_and_format::Format;
 use crate::store::log::record::{ALIGN, RecordCodec};
 use crate::store::message::Place;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::checkpoint::{Checkpoint, unreferenced_files};
 use super::index_entry::SlotEntry;
 use super::slot_file::{self, SlotFile};
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
 use crate::store::level::{Level, Slot};
 use crate::store::message::Lsn;
 

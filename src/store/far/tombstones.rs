@@ -14,7 +14,7 @@ use std::{fs, io};
 use crate::clock::EpochMs;
 use crate::disk::{Disk, access};
 use crate::store::encoding::verify_crc;
-use crate::store::key_hash::key_hash;
+use crate::store::keys::hash::key_hash;
 use crate::store::message::TimerId;
 
 /// Identifies a removed message.

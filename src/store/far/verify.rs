@@ -16,7 +16,7 @@ use super::pending_reader::{pending_in_block, pending_in_chunk};
 use super::slot_file::{self, SlotFile};
 use super::slot_index::SlotIndex;
 use crate::store::corruption::Corruption;
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
 use crate::store::message::{LaneKey, Lsn};
 
 /// A result reported by [`SlotVerifier`].

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use super::segment::SegmentSeq;
 use super::segment_index::{SegmentContents, SegmentEntry};
 use crate::clock::EpochMs;
-use crate::store::lock_and_format::Format;
+use crate::store::directory::lock_and_format::Format;
 use crate::store::message::Lsn;
 
 /// Tracks completions whose message has not been visited yet.

@@ -7,8 +7,8 @@ use super::scan::scan;
 use super::segment::{HEADER_LEN, SegmentSeq};
 use super::segment_index::SegmentContents;
 use crate::store::cancel_record::CancelRecord;
+use crate::store::directory::lock_and_format::Format;
 use crate::store::level::Level;
-use crate::store::lock_and_format::Format;
 use crate::store::message::{Hold, Lsn, TimerId};
 
 const SEQ: SegmentSeq = SegmentSeq(0);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::segment::{SegmentSeq, log_path};
 use super::start_marker;
 use crate::disk::access;
-use crate::store::lock_and_format::Format;
+use crate::store::directory::lock_and_format::Format;
 
 /// Returns the gaps, which may overlap. `seqs` are the segments that exist, sorted, and `is_used`
 /// tells whether one of them has a record.

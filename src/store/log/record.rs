@@ -27,10 +27,10 @@ use crate::clock::EpochMs;
 use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelRecord};
 use crate::store::encoding::{i64_at, u16_at, u32_at, u32_of, u64_at};
 use crate::store::error::HoldError;
-use crate::store::key_hash::key_hashes;
+use crate::store::keys::hash::key_hashes;
+use crate::store::keys::message_key::KeyFields;
 use crate::store::level::Level;
 use crate::store::message::{Held, Hold, LaneKey, Lsn, Place, TimerId};
-use crate::store::message_key::KeyFields;
 
 /// Size of the common record header.
 pub(crate) const HEADER_LEN: usize = 24;

@@ -18,9 +18,9 @@ use super::record::{
 use super::segment::{END_MARKER_LEN, HEADER_LEN, Segment, SegmentSeq};
 use super::segment_index::SegmentContents;
 use crate::store::corruption::Corruption;
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
+use crate::store::directory::lock_and_format::Format;
 use crate::store::encoding::{u32_at, u32_of, u64_at};
-use crate::store::lock_and_format::Format;
 use crate::store::loss::Loss;
 use crate::store::message::{LaneId, LaneKey, Lsn};
 

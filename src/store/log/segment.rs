@@ -24,10 +24,10 @@ use parking_lot::Mutex;
 
 use crate::clock::EpochMs;
 use crate::disk::{access, temporary};
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
+use crate::store::directory::lock_and_format::Format;
+pub(crate) use crate::store::directory::lock_and_format::SegmentSeq;
 use crate::store::encoding::{FileKind, PutFields, u64_at, verify_crc};
-use crate::store::lock_and_format::Format;
-pub(crate) use crate::store::lock_and_format::SegmentSeq;
 use crate::store::message::{Lsn, TimerId};
 
 /// Number of zero bytes written after the last record. No record starts with them.

@@ -15,7 +15,7 @@ use super::start_marker;
 use crate::clock::Clock;
 use crate::disk::failure::{Failure, with_context};
 use crate::disk::temporary;
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
 use crate::store::thread::spawn;
 
 /// Reclaimed segments kept for reuse. A checkpoint releases several at once, and new segments are
@@ -248,7 +248,7 @@ mod tests {
     use super::*;
     use crate::clock::SystemClock;
     use crate::disk::{Disk, DiskOp, Fault};
-    use crate::store::lock_and_format::Format;
+    use crate::store::directory::lock_and_format::Format;
 
     #[test]
     fn a_new_segment_is_filled_unless_it_is_urgent() {

@@ -27,11 +27,11 @@ use super::lane_encoding::{decode_lane, encode_lane};
 use super::record::ReplacedRecord;
 use super::segment::{SegmentSeq, index_path};
 use crate::clock::EpochMs;
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
+use crate::store::directory::lock_and_format::Format;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u32_of, u64_at, verify_crc};
-use crate::store::key_hash::key_hashes;
+use crate::store::keys::hash::key_hashes;
 use crate::store::level::{Level, TEN_MINUTES};
-use crate::store::lock_and_format::Format;
 use crate::store::message::{Hold, LaneId, LaneKey, Lsn};
 use crate::util::background::yield_cpu;
 
@@ -327,7 +327,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::store::key_hash::key_hash;
+    use crate::store::keys::hash::key_hash;
     use crate::store::log::segments::Segments;
 
     const FORMAT: Format = Format::for_test(5, 8192);

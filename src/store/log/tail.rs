@@ -8,8 +8,8 @@ use super::segment::Segment;
 use super::segment_index::SegmentContents;
 use crate::clock::EpochMs;
 use crate::store::cancel_record::CancelRecord;
+use crate::store::directory::lock_and_format::Format;
 use crate::store::level::Level;
-use crate::store::lock_and_format::Format;
 use crate::store::message::Lsn;
 
 /// Recovery data collected from the timerlog after a given position.

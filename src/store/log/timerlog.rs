@@ -14,8 +14,8 @@ use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::disk::failure::Failure;
 use crate::store::cancel_record::CancelRecord;
+use crate::store::directory::lock_and_format::Format;
 use crate::store::level::Level;
-use crate::store::lock_and_format::Format;
 use crate::store::message::{Due, Hold, Lsn, TimerId};
 
 /// Number of preallocated segments. The last one is reserved for control records, so that

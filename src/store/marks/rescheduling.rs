@@ -54,7 +54,7 @@ impl Hold {
 mod tests {
     use super::*;
     use crate::domain::actor::Means;
-    use crate::store::key_hash::split_keys;
+    use crate::store::keys::hash::split_keys;
     use crate::store::tests::hold;
 
     #[test]

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::page::{Attempt, PageRequest};
 use super::{Finder, Found, KeyQuery, LookupError, OnCorrupt, insert_latest};
 use crate::clock::EpochMs;
-use crate::store::key_hash::{key_hash, split_keys, unique_key_hash};
-use crate::store::lookup_hashes::LookupHashes;
+use crate::store::keys::hash::{key_hash, split_keys, unique_key_hash};
+use crate::store::keys::lookup_hashes::LookupHashes;
 use crate::store::message::{Held, Lsn, TimerId};
 
 /// A lookup of at most this many ids and keys runs in a batch with others.

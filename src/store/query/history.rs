@@ -51,7 +51,7 @@ use crate::disk::failure::is_temporary;
 use crate::domain::ending::EndedAs;
 use crate::store::completion::Completion;
 use crate::store::encoding::u64_at;
-use crate::store::key_hash::{key_hash, unique_key_hash};
+use crate::store::keys::hash::{key_hash, unique_key_hash};
 use crate::store::message::{Held, TimerId};
 
 /// The directories of the main history and [`History::replaced`], relative to the data directory.

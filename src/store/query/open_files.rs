@@ -9,7 +9,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
 use crate::store::far::SlotFile;
 
 const MIN_FILES: u64 = 64;

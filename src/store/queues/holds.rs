@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::store::counts::PendingCounts;
 use crate::store::error::HoldError;
 use crate::store::hold_outcome::{HoldCallback, Outcome};
-use crate::store::key_hash::{split_keys, unique_key_hash};
+use crate::store::keys::hash::{split_keys, unique_key_hash};
 use crate::store::message::{Hold, TimerId};
 
 /// Target size of a write. Larger batches would only add latency for their first messages.

@@ -20,7 +20,6 @@ use crate::clock::{Clock, since_boot};
 use crate::store::cancel_record::CancelRecord;
 use crate::store::counts::PendingCounts;
 use crate::store::error::HoldError;
-use crate::store::export_tracker::ExportTracker;
 use crate::store::hold_outcome::Outcome;
 use crate::store::level::Boundaries;
 use crate::store::log::segment::SegmentSeq;
@@ -29,8 +28,9 @@ use crate::store::log::timerlog::{Backlogged, CompactionRange};
 use crate::store::message::{Due, Hold, Lsn, TimerId};
 use crate::store::near::order_gate::Withdrawal;
 use crate::store::options::HOLD_TIMEOUT;
-use crate::store::reschedule_watchers::RescheduleWatchers;
-use crate::store::series_index::SeriesIndex;
+use crate::store::tracking::export_tracker::ExportTracker;
+use crate::store::tracking::reschedule_watchers::RescheduleWatchers;
+use crate::store::tracking::series_index::SeriesIndex;
 
 /// How long a completion may wait to share a write with other records.
 const MAX_COMPLETION_DELAY: Duration = Duration::from_millis(5);

@@ -259,7 +259,7 @@ fn scrub_ignores_stale_data_in_recycled_segments() {
     let dir = inspect::closed_store();
     let log_dir = lock_and_format::dir_of(dir.path());
     let format = lock_and_format::read(dir.path()).unwrap();
-    let data_dir = data_dir::DataDir::new(dir.path(), format, Disk::default());
+    let data_dir = directory::data_dir::DataDir::new(dir.path(), format, Disk::default());
     let mut records = 0;
     for seq in segment::list(&log_dir).unwrap() {
         let Some(index) = segment_index::SegmentContents::read(&data_dir, seq) else {

@@ -7,13 +7,13 @@ use super::{Writer, reject_if_temporary};
 use crate::store::cancel_record::CancelRecord;
 use crate::store::encoding::u32_of;
 use crate::store::error::HoldError;
-use crate::store::export_tracker::Rescheduled;
 use crate::store::level::{Level, UncopiedMessage};
 use crate::store::log::record::{ReplacedRecord, reschedule_len};
 use crate::store::log::timerlog::Timerlog;
 use crate::store::message::{Due, Home, Lsn};
 use crate::store::queues::to_writer::QueuedReschedule;
 use crate::store::replication::StoredRecord;
+use crate::store::tracking::export_tracker::Rescheduled;
 
 impl Writer {
     /// Reschedules withdrawn messages, and replies to each request once it is durable.

@@ -12,9 +12,9 @@ use crate::domain::actor::Actor;
 use crate::domain::ending::EndedAs;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::completion::Completion;
-use crate::store::key_hash::{key_hash, key_hashes, split_keys};
+use crate::store::keys::hash::{key_hash, key_hashes, split_keys};
+use crate::store::keys::message_key::MessageKey;
 use crate::store::message::{Held, TimerId};
-use crate::store::message_key::MessageKey;
 
 /// Stands for any topic in key hashes. No real topic is empty.
 const ANY_TOPIC: &[u8] = b"";

@@ -29,9 +29,9 @@ use crate::domain::ending::{EndedAs, Fate};
 use crate::store::cancel_record::{CancelCause, CancelRecord};
 use crate::store::completion::Completion;
 use crate::store::encoding::{PutFields, u32_at, u32_of, u64_at};
+use crate::store::keys::message_key::MessageKey;
 use crate::store::marks::Rescheduling;
 use crate::store::message::TimerId;
-use crate::store::message_key::MessageKey;
 
 /// The keys of an imported message end with this value and its original id.
 pub(super) const ORIGINAL_ID: u64 = u64::MAX;

@@ -20,7 +20,7 @@ use rocksdb::{ColumnFamilyDescriptor, Options, ReadOptions};
 use super::KeyDatabase;
 use crate::disk::failure::database_error;
 use crate::store::cancel_record::{CancelRecord, CancelSearch};
-use crate::store::data_dir::DataDir;
+use crate::store::directory::data_dir::DataDir;
 use crate::store::encoding::{PutFields, u32_at, u64_at};
 use crate::store::far::{CancelBlocks, CancelFile};
 

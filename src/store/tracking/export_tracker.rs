@@ -13,9 +13,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::RngExt;
 
-use super::loss::LossReport;
-use super::message::{Lsn, Place, TimerId};
 use crate::clock::{Clock, EpochMs};
+use crate::store::loss::LossReport;
+use crate::store::message::{Lsn, Place, TimerId};
 use crate::util::random::new_rng;
 
 const MAX_EXPORTS: usize = 64;
@@ -60,7 +60,7 @@ pub(crate) struct ExportTracker {
 }
 
 impl ExportTracker {
-    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+    pub(in crate::store) fn new(clock: Arc<dyn Clock>) -> Self {
         let first_id = new_rng().random::<u64>() >> 1;
         let state = State {
             ids: first_id..first_id,
@@ -72,7 +72,7 @@ impl ExportTracker {
 
     /// Starts tracking the records before the position that `start` returns. `start` runs under the
     /// lock, so that no later reschedule is missed.
-    pub(super) fn begin(
+    pub(in crate::store) fn begin(
         &self,
         due_ms: Range<EpochMs>,
         after: Option<Place>,
@@ -97,12 +97,12 @@ impl ExportTracker {
         (id, start)
     }
 
-    pub(super) fn has_issued(&self, id: ExportId) -> bool {
+    pub(in crate::store) fn has_issued(&self, id: ExportId) -> bool {
         self.state.lock().ids.contains(&id.0)
     }
 
     /// Moves the export's cursor. Returns `false` if the export is unknown or already past `after`.
-    pub(super) fn advance(&self, id: ExportId, after: Place) -> bool {
+    pub(in crate::store) fn advance(&self, id: ExportId, after: Place) -> bool {
         let exports = &mut self.state.lock().exports;
         let is_usable = |it: &Export| it.id == id && it.after <= Some(after);
         let Some(position) = exports.iter().position(is_usable) else { return false };
@@ -159,7 +159,7 @@ impl ExportTracker {
     }
 
     /// The writer calls it before any scan can see that the record at `old` has completed.
-    pub(super) fn record_reschedule(&self, old: Place, new: Lsn, message: Rescheduled) {
+    pub(in crate::store) fn record_reschedule(&self, old: Place, new: Lsn, message: Rescheduled) {
         let exports = &mut self.state.lock().exports;
         if exports.is_empty() {
             return;
@@ -180,11 +180,11 @@ impl ExportTracker {
 
     /// Records that a failed sync left rescheduled messages at neither their old nor their new
     /// place.
-    pub(super) fn record_interrupted_reschedules(&self) {
+    pub(in crate::store) fn record_interrupted_reschedules(&self) {
         self.state.lock().has_interrupted_reschedules = true;
     }
 
-    pub(super) fn has_interrupted_reschedules(&self) -> bool {
+    pub(in crate::store) fn has_interrupted_reschedules(&self) -> bool {
         self.state.lock().has_interrupted_reschedules
     }
 }

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dashmap::{DashMap, DashSet};
 
-use super::message::{Lsn, TimerId};
+use crate::store::message::{Lsn, TimerId};
 
 #[derive(Default)]
-pub(super) struct WithdrawnSet {
+pub(in crate::store) struct WithdrawnSet {
     /// The number of guards of each message, and the latest record that they have withdrawn.
     guards: DashMap<TimerId, (u32, Lsn)>,
     /// Pending messages with an unconfirmed delivery attempt that could not be recorded, because
@@ -27,7 +27,7 @@ pub(super) struct WithdrawnSet {
 }
 
 /// Keeps a message among the unconfirmed cancels until it is dropped.
-pub(super) struct UnconfirmedGuard {
+pub(in crate::store) struct UnconfirmedGuard {
     set: Arc<WithdrawnSet>,
     id: TimerId,
     broker: String,
@@ -35,26 +35,26 @@ pub(super) struct UnconfirmedGuard {
 }
 
 /// Keeps a message in the set until it is dropped.
-pub(super) struct WithdrawnGuard(Arc<WithdrawnSet>, TimerId);
+pub(in crate::store) struct WithdrawnGuard(Arc<WithdrawnSet>, TimerId);
 
 impl WithdrawnSet {
-    pub(super) fn insert(self: &Arc<Self>, id: TimerId, lsn: Lsn) -> WithdrawnGuard {
+    pub(in crate::store) fn insert(self: &Arc<Self>, id: TimerId, lsn: Lsn) -> WithdrawnGuard {
         self.guards.entry(id).and_modify(|it| *it = (it.0 + 1, it.1.max(lsn))).or_insert((1, lsn));
         WithdrawnGuard(Arc::clone(self), id)
     }
 
-    pub(super) fn contains(&self, id: TimerId) -> bool {
+    pub(in crate::store) fn contains(&self, id: TimerId) -> bool {
         // Check `guards` first, because a cancel becomes unconfirmed before that guard is dropped.
         self.guards.contains_key(&id) || self.is_unconfirmed(id)
     }
 
     /// The latest record of each message in the set. `None` if that of some message is unknown.
-    pub(super) fn records(&self) -> Option<Vec<Lsn>> {
+    pub(in crate::store) fn records(&self) -> Option<Vec<Lsn>> {
         let records = self.guards.iter().map(|it| it.1).collect();
         (self.unconfirmed_count() == 0).then_some(records)
     }
 
-    pub(super) fn insert_unconfirmed(
+    pub(in crate::store) fn insert_unconfirmed(
         self: &Arc<Self>,
         id: TimerId,
         broker: String,
@@ -69,29 +69,29 @@ impl WithdrawnSet {
         UnconfirmedGuard { set: Arc::clone(self), id, broker, hashes }
     }
 
-    pub(super) fn is_unconfirmed(&self, id: TimerId) -> bool {
+    pub(in crate::store) fn is_unconfirmed(&self, id: TimerId) -> bool {
         self.unconfirmed_count() > 0 && self.unconfirmed.contains(&id)
     }
 
     /// The lane brokers that have an unconfirmed cancel with this hash.
-    pub(super) fn brokers_with_unconfirmed(&self, hash: u64) -> Vec<String> {
+    pub(in crate::store) fn brokers_with_unconfirmed(&self, hash: u64) -> Vec<String> {
         let matching = self.unconfirmed_hashes.iter().filter(|it| it.contains_key(&hash));
         matching.map(|it| it.key().clone()).collect()
     }
 
-    pub(super) fn unconfirmed_count(&self) -> usize {
+    pub(in crate::store) fn unconfirmed_count(&self) -> usize {
         self.unconfirmed_count.load(Ordering::SeqCst)
     }
 
     /// Whether the message had an unconfirmed attempt when an earlier change of it failed.
-    pub(super) fn take_maybe_sent(&self, id: TimerId) -> bool {
+    pub(in crate::store) fn take_maybe_sent(&self, id: TimerId) -> bool {
         self.maybe_sent.remove(&id).is_some()
     }
 }
 
 impl WithdrawnGuard {
     /// Ends the change. If it failed, keeps `maybe_sent` for the next change.
-    pub(super) fn release(self, is_durable: bool, maybe_sent: bool) {
+    pub(in crate::store) fn release(self, is_durable: bool, maybe_sent: bool) {
         if maybe_sent && !is_durable {
             self.0.maybe_sent.insert(self.1);
         }

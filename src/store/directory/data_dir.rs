@@ -8,44 +8,44 @@ use crate::disk::Disk;
 
 pub(crate) struct DataDir {
     /// The directory of the timerlog.
-    pub(super) log: PathBuf,
+    pub(in crate::store) log: PathBuf,
     /// The directory of the slot files, cancel files and checkpoints.
-    pub(super) far: PathBuf,
-    pub(super) format: Format,
-    pub(super) disk: Disk,
+    pub(in crate::store) far: PathBuf,
+    pub(in crate::store) format: Format,
+    pub(in crate::store) disk: Disk,
 }
 
 impl DataDir {
-    pub(super) fn new(root: &Path, format: Format, disk: Disk) -> Self {
+    pub(in crate::store) fn new(root: &Path, format: Format, disk: Disk) -> Self {
         Self { log: lock_and_format::dir_of(root), far: root.join("far"), format, disk }
     }
 
-    pub(super) fn free_bytes(&self) -> io::Result<u64> {
+    pub(in crate::store) fn free_bytes(&self) -> io::Result<u64> {
         self.disk.free(&self.far)
     }
 
-    pub(super) fn slot_path(&self, number: u32) -> PathBuf {
+    pub(in crate::store) fn slot_path(&self, number: u32) -> PathBuf {
         self.far.join(format!("{number:010}.slot"))
     }
 
-    pub(super) fn slot_index_path(&self, number: u32) -> PathBuf {
+    pub(in crate::store) fn slot_index_path(&self, number: u32) -> PathBuf {
         self.far.join(format!("{number:010}.idx"))
     }
 
-    pub(super) fn completed_set_path(&self, number: u32) -> PathBuf {
+    pub(in crate::store) fn completed_set_path(&self, number: u32) -> PathBuf {
         self.far.join(format!("{number:010}.done"))
     }
 
-    pub(super) fn completion_list_path(&self, number: u32) -> PathBuf {
+    pub(in crate::store) fn completion_list_path(&self, number: u32) -> PathBuf {
         self.far.join(format!("{number:010}.ends"))
     }
 
-    pub(super) fn cancel_file_path(&self, number: u32) -> PathBuf {
+    pub(in crate::store) fn cancel_file_path(&self, number: u32) -> PathBuf {
         self.far.join(format!("{number:010}.cancels"))
     }
 
     /// An operator creates this file to deliver the messages of a slot file that is set aside.
-    pub(super) fn release_marker_path(&self, number: u32) -> PathBuf {
+    pub(in crate::store) fn release_marker_path(&self, number: u32) -> PathBuf {
         self.far.join(format!("{number:010}.release"))
     }
 }
@@ -53,7 +53,7 @@ impl DataDir {
 #[cfg(test)]
 impl DataDir {
     /// Keeps all files directly in `dir`.
-    pub(super) fn for_test(dir: &Path) -> Self {
+    pub(in crate::store) fn for_test(dir: &Path) -> Self {
         Self {
             log: dir.to_owned(),
             far: dir.to_owned(),

@@ -16,18 +16,18 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::cancel_record::CancelRecord;
-use super::far::Checkpoint;
-use super::lock_and_format::{Format, SegmentSeq};
-use super::message::Lsn;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
+use crate::store::cancel_record::CancelRecord;
+use crate::store::directory::lock_and_format::{Format, SegmentSeq};
+use crate::store::far::Checkpoint;
+use crate::store::message::Lsn;
 
 /// The maximum number of cancel records in `shutdown.json`. The newest ones are kept, and
 /// `cancels_from` shows the truncation.
 const MAX_CANCELS: usize = 1 << 20;
 
-pub(super) const OUTDATED_FAR: &str = "the checkpoints are older than far.json says, and the \
+pub(in crate::store) const OUTDATED_FAR: &str = "the checkpoints are older than far.json says, and the \
     timerlog no longer has the changes since. Restore far/ or the whole directory from the latest \
     copy. To start anyway, delete far.json: later far messages are lost, and cancelled ones arrive";
 
@@ -51,18 +51,18 @@ struct FarFile {
 
 /// What the files said at startup.
 #[derive(Default)]
-pub(super) struct SavedProgress {
-    pub(super) log_end: Lsn,
-    pub(super) cancels: Vec<CancelRecord>,
+pub(in crate::store) struct SavedProgress {
+    pub(in crate::store) log_end: Lsn,
+    pub(in crate::store) cancels: Vec<CancelRecord>,
     /// No record between this position and `log_end` is missing from `cancels`.
-    pub(super) cancels_from: Lsn,
+    pub(in crate::store) cancels_from: Lsn,
     generation: u64,
 }
 
 impl SavedProgress {
     /// Whether both checkpoints are from an older copy, and the log cannot update them because its
     /// first segments are deleted. `oldest` is the start of the log.
-    pub(super) fn is_outdated(
+    pub(in crate::store) fn is_outdated(
         &self,
         checkpoint: &Checkpoint,
         oldest: Lsn,
@@ -75,7 +75,7 @@ impl SavedProgress {
 /// The segment of a checkpoint's position, and its compaction position.
 type Progress = (SegmentSeq, Lsn);
 
-pub(super) struct ProgressFiles {
+pub(in crate::store) struct ProgressFiles {
     format: Format,
     shutdown: StateFile<ShutdownFile>,
     far: StateFile<FarFile>,
@@ -92,7 +92,7 @@ struct ProgressState {
 }
 
 impl ProgressFiles {
-    pub(super) fn new(dir: &Path, format: Format, disk: &Disk) -> Self {
+    pub(in crate::store) fn new(dir: &Path, format: Format, disk: &Disk) -> Self {
         Self {
             format,
             shutdown: StateFile::new(disk.clone(), dir.join("shutdown.json"), Policy::Cache),
@@ -102,7 +102,7 @@ impl ProgressFiles {
     }
 
     /// Ignores the files of another store.
-    pub(super) fn load(&self) -> io::Result<SavedProgress> {
+    pub(in crate::store) fn load(&self) -> io::Result<SavedProgress> {
         let store = self.format.store_id;
         let shutdown = self.shutdown.load()?.filter(|it| it.store == store).unwrap_or_default();
         let far = self.far.load()?.filter(|it| it.store == store).unwrap_or_default();
@@ -117,7 +117,7 @@ impl ProgressFiles {
     }
 
     /// A segment is deleted once two checkpoints have passed it, so the second one is recorded.
-    pub(super) fn record_checkpoint(&self, checkpoint: &Checkpoint) {
+    pub(in crate::store) fn record_checkpoint(&self, checkpoint: &Checkpoint) {
         let latest = (self.format.locate(checkpoint.position).0, checkpoint.compacted_before);
         let mut progress = self.progress.lock();
         progress.position = checkpoint.position;
@@ -129,7 +129,7 @@ impl ProgressFiles {
     }
 
     /// The log must be synced up to `log_end`.
-    pub(super) fn record_shutdown(&self, log_end: Lsn, cancels: &[CancelRecord]) {
+    pub(in crate::store) fn record_shutdown(&self, log_end: Lsn, cancels: &[CancelRecord]) {
         let mut bytes = Vec::new();
         for record in &cancels[cancels.len().saturating_sub(MAX_CANCELS)..] {
             record.encode(&mut bytes);

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::far::SlotEntry;
-use super::handle::Store;
-use super::message::{LaneKey, Lsn};
-use super::query::scan::Filter;
-use super::query::{Finder, LookupError};
-use super::queues::to_writer::SnapshotPurpose;
-use super::topic_counts::DueHistogram;
+use crate::store::counts::by_topic::DueHistogram;
+use crate::store::far::SlotEntry;
+use crate::store::handle::Store;
+use crate::store::message::{LaneKey, Lsn};
+use crate::store::query::scan::Filter;
+use crate::store::query::{Finder, LookupError};
+use crate::store::queues::to_writer::SnapshotPurpose;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct BrokerTotals {

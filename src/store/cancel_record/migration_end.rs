@@ -4,25 +4,25 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use tokio::sync::OnceCell;
 
-use super::cancel_record::CancelRecord;
+use super::CancelRecord;
 use crate::clock::EpochMs;
 
 #[derive(Default)]
-pub(super) struct MigrationEnd {
+pub(in crate::store) struct MigrationEnd {
     at_ms: AtomicI64,
     /// Set once it includes the markers of earlier processes.
-    pub(super) is_loaded: OnceCell<()>,
+    pub(in crate::store) is_loaded: OnceCell<()>,
 }
 
 impl MigrationEnd {
     /// Call it before the records are written.
-    pub(super) fn include(&self, records: &[CancelRecord]) {
+    pub(in crate::store) fn include(&self, records: &[CancelRecord]) {
         for marker in records.iter().filter(|it| it.migrated_id().is_some()) {
             self.at_ms.fetch_max(marker.latest_due_ms, Ordering::AcqRel);
         }
     }
 
-    pub(super) fn has_passed(&self, now_ms: EpochMs) -> bool {
+    pub(in crate::store) fn has_passed(&self, now_ms: EpochMs) -> bool {
         self.is_loaded.initialized() && self.at_ms.load(Ordering::Acquire) < now_ms
     }
 }

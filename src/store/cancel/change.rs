@@ -8,23 +8,25 @@ use futures_util::future::{BoxFuture, ready};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::sync::oneshot;
 
-use super::cancel_record::CancelRecord;
-use super::completion::Completion;
-use super::error::HoldError;
-use super::handle::Store;
-use super::log::record::{self, RESCHEDULE_TRAILER_LEN};
-use super::marks::{Replacement, Rescheduling};
-use super::message::{Due, Held, Hold, Lsn, Place, TimerId};
-use super::near::order_gate::{Withdrawal, Withdrawn};
-use super::query::{Found, LookupError};
-use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule, WriterCommand};
 use super::removal::Removal;
-use super::replication::Replicated;
-use super::withdrawn::WithdrawnGuard;
 use crate::clock::EpochMs;
 use crate::domain::actor::Actor;
 use crate::domain::ending::EndedAs;
 use crate::domain::runs::RunHistory;
+use crate::store::cancel_record::CancelRecord;
+use crate::store::completion::Completion;
+use crate::store::error::HoldError;
+use crate::store::handle::Store;
+use crate::store::log::record::{self, RESCHEDULE_TRAILER_LEN};
+use crate::store::marks::{Replacement, Rescheduling};
+use crate::store::message::{Due, Held, Hold, Lsn, Place, TimerId};
+use crate::store::near::order_gate::{Withdrawal, Withdrawn};
+use crate::store::query::{Found, LookupError};
+use crate::store::queues::to_writer::{
+    CommitQueue, DurableCallback, QueuedReschedule, WriterCommand,
+};
+use crate::store::replication::Replicated;
+use crate::store::tracking::withdrawn::WithdrawnGuard;
 
 /// The outcome of a cancel or reschedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -225,7 +227,7 @@ impl Store {
         self.request(|reply| self.shared.queue.sync(Box::new(|done| drop(reply.send(done))))).await
     }
 
-    pub(super) fn withdraw_then(
+    pub(in crate::store) fn withdraw_then(
         &self,
         (id, position): (TimerId, Place),
         topic: Bytes,
@@ -263,7 +265,7 @@ impl Store {
     }
 
     /// Starts a request to the store's threads, and returns its result as a future.
-    pub(super) fn request<T: Send + 'static>(
+    pub(in crate::store) fn request<T: Send + 'static>(
         &self,
         start: impl FnOnce(oneshot::Sender<Result<T, HoldError>>),
     ) -> BoxFuture<'static, Result<T, HoldError>> {
@@ -335,7 +337,7 @@ impl WithdrawnMessage {
         &self.held
     }
 
-    pub(super) fn with_markers(mut self, markers: Vec<CancelRecord>) -> Self {
+    pub(in crate::store) fn with_markers(mut self, markers: Vec<CancelRecord>) -> Self {
         self.removal.set_markers(markers);
         self
     }

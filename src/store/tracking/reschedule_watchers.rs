@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use super::message::{Hold, TimerId};
+use crate::store::message::{Hold, TimerId};
 
 type RescheduledIds = Mutex<BTreeSet<TimerId>>;
 
@@ -22,7 +22,7 @@ pub(crate) struct RescheduleWatchers(Mutex<Vec<Watcher>>);
 
 impl RescheduleWatchers {
     /// Until it is dropped, the set collects the messages whose new record `is_wanted`.
-    pub(super) fn watch(
+    pub(in crate::store) fn watch(
         &self,
         is_wanted: impl Fn(&Hold) -> bool + Send + 'static,
     ) -> Arc<RescheduledIds> {
@@ -34,7 +34,7 @@ impl RescheduleWatchers {
     }
 
     /// The writer calls it once lookups find the new record, and before the old one is reclaimed.
-    pub(super) fn record(&self, id: TimerId, hold: &Hold) {
+    pub(in crate::store) fn record(&self, id: TimerId, hold: &Hold) {
         for watcher in self.0.lock().iter() {
             if let Some(ids) = watcher.ids.upgrade()
                 && (watcher.is_wanted)(hold)

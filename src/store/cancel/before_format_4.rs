@@ -3,15 +3,17 @@
 
 use std::collections::HashSet;
 
-use super::cancel_record::CancelRecord;
-use super::far::tombstones::{Tombstone, find_tombstones};
-use super::handle::Store;
-use super::message::TimerId;
-use super::query::{Finder, LookupError, lookup_io_error};
+use crate::store::cancel_record::CancelRecord;
+use crate::store::far::tombstones::{Tombstone, find_tombstones};
+use crate::store::handle::Store;
+use crate::store::message::TimerId;
+use crate::store::query::{Finder, LookupError, lookup_io_error};
 
 impl Store {
     /// The gap marker for the ids that an earlier release issued in this store, if there are any.
-    pub(super) fn own_unrecorded_marker(&self) -> Result<Option<CancelRecord>, LookupError> {
+    pub(in crate::store) fn own_unrecorded_marker(
+        &self,
+    ) -> Result<Option<CancelRecord>, LookupError> {
         let end = self.shared.finder.key_index.latest()?.cancels.recorded_from;
         let ids = self.shared.finder.files.dir.format.ids_before(end);
         Ok((!ids.is_empty()).then(|| CancelRecord::unrecorded_ids(ids.end)))

@@ -5,18 +5,18 @@ use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-use super::cancel_record::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord, CancelSearch};
-use super::error::HoldError;
-use super::far::CancelHorizon;
-use super::handle::Store;
-use super::marks::Origin;
-use super::message::{Lsn, TimerId};
-use super::message_key::MessageKey;
-use super::query::key_index::MIN_INDEXED_BYTES;
-use super::query::{Finder, Found, LookupError, lookup_io_error};
-use super::queues::to_writer::QueuedCancel;
 use crate::clock::EpochMs;
 use crate::domain::ending::NameEnding;
+use crate::store::cancel_record::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord, CancelSearch};
+use crate::store::error::HoldError;
+use crate::store::far::CancelHorizon;
+use crate::store::handle::Store;
+use crate::store::keys::message_key::MessageKey;
+use crate::store::marks::Origin;
+use crate::store::message::{Lsn, TimerId};
+use crate::store::query::key_index::MIN_INDEXED_BYTES;
+use crate::store::query::{Finder, Found, LookupError, lookup_io_error};
+use crate::store::queues::to_writer::QueuedCancel;
 
 /// How far a producer's clock may be ahead, or the proxy's may have been set back.
 const CLOCK_MARGIN_MS: i64 = 3_600_000;
@@ -27,7 +27,7 @@ const PRODUCER_CLOCK_MARGIN_MS: i64 = 60_000;
 /// A page takes about 72 MiB. Smaller ones would be slower, because each reads its files in full.
 const MAX_PAGE_RECORDS: usize = 1 << 20;
 
-pub(super) const ALL_TIMES: Range<EpochMs> = EpochMs::MIN..EpochMs::MAX;
+pub(in crate::store) const ALL_TIMES: Range<EpochMs> = EpochMs::MIN..EpochMs::MAX;
 
 /// The result of a search by key.
 #[derive(Debug, Default)]
@@ -249,7 +249,7 @@ impl Store {
 
     /// Returns the records that match `select` and have their latest due time in `due_ms`.
     /// `searches` must cover all of them. If it is `None`, the files in the range are read in full.
-    pub(super) async fn scan_cancels(
+    pub(in crate::store) async fn scan_cancels(
         &self,
         searches: Option<Vec<CancelSearch>>,
         due_ms: Range<EpochMs>,

@@ -3,16 +3,16 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::cancel_record::{CancelRecord, CancelSearch};
-use super::cancel_reschedule::WithdrawnMessage;
-use super::cancels::ALL_TIMES;
-use super::handle::Store;
-use super::key_request::KeyRequest;
-use super::marks::{Mark, producer_keys};
-use super::message::{Held, TimerId};
-use super::query::LookupError;
-use super::query::history::TagReader;
+use super::change::WithdrawnMessage;
+use super::search::ALL_TIMES;
 use crate::clock::EpochMs;
+use crate::store::cancel_record::{CancelRecord, CancelSearch};
+use crate::store::handle::Store;
+use crate::store::keys::request::KeyRequest;
+use crate::store::marks::{Mark, producer_keys};
+use crate::store::message::{Held, TimerId};
+use crate::store::query::LookupError;
+use crate::store::query::history::TagReader;
 
 /// A broker's timer delivers a few seconds after the due time.
 const LATENESS_MS: i64 = 10_000;

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::message::Lsn;
+use crate::store::message::Lsn;
 
 type Waiters = HashMap<Lsn, oneshot::Sender<()>>;
 
 /// The messages whose delivery a caller is waiting for.
 #[derive(Default)]
-pub(super) struct DeliveryWaiters {
+pub(in crate::store) struct DeliveryWaiters {
     waiters: Mutex<Waiters>,
     /// The size of `waiters`, so that deliveries take no lock while it is empty.
     count: AtomicUsize,
@@ -27,14 +27,14 @@ pub(crate) struct DeliverySubscription {
 }
 
 impl DeliveryWaiters {
-    pub(super) fn subscribe(self: &Arc<Self>, lsn: Lsn) -> DeliverySubscription {
+    pub(in crate::store) fn subscribe(self: &Arc<Self>, lsn: Lsn) -> DeliverySubscription {
         let (sender, delivered) = oneshot::channel();
         self.update(|waiters| drop(waiters.insert(lsn, sender)));
         DeliverySubscription { registry: Arc::clone(self), lsn, delivered }
     }
 
     /// Ends the subscription to this message, which wakes the subscriber.
-    pub(super) fn notify(&self, lsn: Lsn) {
+    pub(in crate::store) fn notify(&self, lsn: Lsn) {
         if self.count.load(Ordering::Acquire) > 0 {
             self.update(|waiters| drop(waiters.remove(&lsn)));
         }

@@ -8,23 +8,23 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::cancel_record::{CancelCause, CancelRecord};
-use super::completion::Completion;
-use super::error::HoldError;
-use super::handle::Store;
-use super::lookup_hashes::LookupHashes;
-use super::message::{Due, Held, LaneKey, Lsn};
-use super::message_key::{KeyFields, MessageKey};
-use super::query::history::{History, HistoryRecord, Identity, TagReader};
-use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedCancel};
-use super::replication::{CancelFallback, Replicated, Replicator};
-use super::withdrawn::{UnconfirmedGuard, WithdrawnSet};
 use crate::domain::actor::Actor;
 use crate::domain::ending::EndedAs;
+use crate::store::cancel_record::{CancelCause, CancelRecord};
+use crate::store::completion::Completion;
+use crate::store::error::HoldError;
+use crate::store::handle::Store;
+use crate::store::keys::lookup_hashes::LookupHashes;
+use crate::store::keys::message_key::{KeyFields, MessageKey};
+use crate::store::message::{Due, Held, LaneKey, Lsn};
+use crate::store::query::history::{History, HistoryRecord, Identity, TagReader};
+use crate::store::queues::to_writer::{CommitQueue, DurableCallback, QueuedCancel};
+use crate::store::replication::{CancelFallback, Replicated, Replicator};
+use crate::store::tracking::withdrawn::{UnconfirmedGuard, WithdrawnSet};
 
 const DAY_MS: i64 = 86_400_000;
 /// How long after its due time an unconfirmed cancel is still resumed by a restart.
-pub(super) const REMINDER_RETENTION_MS: i64 = 7 * DAY_MS;
+pub(in crate::store) const REMINDER_RETENTION_MS: i64 = 7 * DAY_MS;
 /// How much longer a settled record is kept than its reminder. A cancel file can keep the reminder
 /// up to a day longer than required.
 const SETTLED_MARGIN_MS: i64 = 2 * DAY_MS;
@@ -33,7 +33,7 @@ const SETTLED_MARGIN_MS: i64 = 2 * DAY_MS;
 /// unconfirmed cancel.
 type CancelCallback = Box<dyn FnOnce(Result<(), HoldError>, Option<Replicated>) + Send>;
 
-pub(super) struct Removal {
+pub(in crate::store) struct Removal {
     identity: Identity,
     /// The cancel records; their cause is set at write time. The last one has the message's key.
     cancels: Vec<CancelRecord>,
@@ -81,7 +81,7 @@ impl Store {
     }
 
     /// Prepares the removal of the message whose record is at `lsn`.
-    pub(super) fn removal(&self, held: &Held, lsn: Lsn) -> Removal {
+    pub(in crate::store) fn removal(&self, held: &Held, lsn: Lsn) -> Removal {
         let hold = &held.hold;
         let message = KeyFields::of(held.id, hold);
         let place = (hold.due_ms, lsn);
@@ -95,7 +95,7 @@ impl Store {
         }
     }
 
-    pub(super) fn removal_of(
+    pub(in crate::store) fn removal_of(
         &self,
         identity: Identity,
         cancels: Vec<CancelRecord>,
@@ -121,7 +121,7 @@ impl Store {
 impl Removal {
     /// Marks the message as replaced or expired. Clears the unique key hash, so that the completion
     /// does not apply to retry copies. The replacing message may be such a copy.
-    pub(super) fn set_ended_as(&mut self, ended_as: EndedAs) {
+    pub(in crate::store) fn set_ended_as(&mut self, ended_as: EndedAs) {
         self.identity.set_ended_as(ended_as);
         for record in &mut self.cancels {
             record.unique_key_hash = None;
@@ -129,24 +129,24 @@ impl Removal {
         }
     }
 
-    pub(super) fn set_markers(&mut self, markers: Vec<CancelRecord>) {
+    pub(in crate::store) fn set_markers(&mut self, markers: Vec<CancelRecord>) {
         self.markers = markers;
     }
 
-    pub(super) fn set_ended_by(&mut self, actor: Actor) {
+    pub(in crate::store) fn set_ended_by(&mut self, actor: Actor) {
         self.identity.set_ended_by(actor);
     }
 
     /// Records that a later message's floor covers this message, so it needs no floor of its own. A
     /// confirmed withdrawal then writes a short tombstone, a transient cancel record and an entry
     /// in the history of replaced messages.
-    pub(super) fn set_covered(&mut self) {
+    pub(in crate::store) fn set_covered(&mut self) {
         self.is_covered = true;
         self.identity.floor = None;
     }
 
     /// Completes the message as transferred to `proxy`.
-    pub(super) fn transfer(mut self, due: Due, proxy: &str, done: DurableCallback) {
+    pub(in crate::store) fn transfer(mut self, due: Due, proxy: &str, done: DurableCallback) {
         self.identity.set_new_owner(proxy);
         let Some((replicator, lane)) = self.journal.take() else {
             return self.settle(Some(due), Completion::Transferred, &Replicated::Done, done);
@@ -159,12 +159,12 @@ impl Removal {
         replicator.on_completion(&lane, tombstone, &extra_cancels, Box::new(then));
     }
 
-    pub(super) fn cancel(self, due: Due, completion: Completion, done: CancelCallback) {
+    pub(in crate::store) fn cancel(self, due: Due, completion: Completion, done: CancelCallback) {
         WaitingCancel { removal: self, completion, request: Some((due, done)) }.start();
     }
 
     /// Resumes an unconfirmed cancel. Returns `false` if this process is already handling it.
-    pub(super) fn resume(mut self, reminder: CancelRecord) -> bool {
+    pub(in crate::store) fn resume(mut self, reminder: CancelRecord) -> bool {
         if self.withdrawn.is_unconfirmed(self.identity.id()) {
             return false;
         }
@@ -179,7 +179,7 @@ impl Removal {
     }
 
     /// Completes the message as `record` says, without telling the journal.
-    pub(super) fn complete_locally(
+    pub(in crate::store) fn complete_locally(
         mut self,
         due: Option<Due>,
         mut record: HistoryRecord,

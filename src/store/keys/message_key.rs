@@ -2,9 +2,9 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::marks::{Mark, kind};
-use super::message::{Hold, TimerId};
 use crate::clock::EpochMs;
+use crate::store::marks::{Mark, kind};
+use crate::store::message::{Hold, TimerId};
 
 /// Identifies a message in a journal and in cancel records, whichever proxy owns it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -26,7 +26,7 @@ pub(crate) struct KeyFields<'a> {
 }
 
 impl<'a> KeyFields<'a> {
-    pub(super) fn of(local_id: TimerId, hold: &'a Hold) -> Self {
+    pub(in crate::store) fn of(local_id: TimerId, hold: &'a Hold) -> Self {
         Self {
             local_id,
             accepted_ms: hold.accepted_ms,
@@ -36,7 +36,7 @@ impl<'a> KeyFields<'a> {
         }
     }
 
-    pub(super) fn key(&self) -> MessageKey {
+    pub(in crate::store) fn key(&self) -> MessageKey {
         let journal_id = Mark::id_of_kind(kind::JOURNAL_ID, self.keys);
         let id = journal_id.or_else(|| Mark::id_of_kind(kind::ORIGINAL_ID, self.keys));
         let seed = xxh3_64_with_seed(self.topic, self.accepted_ms.cast_unsigned());

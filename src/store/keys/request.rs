@@ -5,8 +5,8 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::key_hash::unique_key_hash;
-use super::message::TimerId;
+use super::hash::unique_key_hash;
+use crate::store::message::TimerId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyRequest {

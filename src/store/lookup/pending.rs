@@ -6,14 +6,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::timeout;
 
-use super::handle::Store;
-use super::lookup_hashes::LookupHashes;
-use super::message::Lsn;
-use super::query::bulk_lookup::SoleMatch;
-use super::query::key_progress::KeyProgress;
-use super::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
-use super::query::{Finder, Found, KeyQuery, LookupError, insert_latest};
 use crate::clock::EpochMs;
+use crate::store::handle::Store;
+use crate::store::keys::lookup_hashes::LookupHashes;
+use crate::store::message::Lsn;
+use crate::store::query::bulk_lookup::SoleMatch;
+use crate::store::query::key_progress::KeyProgress;
+use crate::store::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
+use crate::store::query::{Finder, Found, KeyQuery, LookupError, insert_latest};
 
 /// The maximum number of completed records to return. Above it, a search returns none of them and
 /// caches its progress.
@@ -56,7 +56,7 @@ struct Search<'a> {
 impl Store {
     /// Waits up to `max_wait` for the holds that match `hashes` to be committed, because lookups
     /// cannot find them earlier. Returns those that may still be missing. Each is an id,
-    /// or the [`super::unique_key_hash`] of any key.
+    /// or the [`crate::store::unique_key_hash`] of any key.
     pub(crate) async fn wait_for_holds(
         &self,
         mut hashes: Vec<u64>,

@@ -7,8 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::error::HoldError;
 use crate::disk::Disk;
+use crate::store::error::HoldError;
 
 /// Minimum interval between checks, which run only on demand. At most a few segments can fill up in
 /// this time.
@@ -19,7 +19,7 @@ const HYSTERESIS_DIVISOR: u64 = 16;
 const MAX_HYSTERESIS_BYTES: u64 = 64 << 20;
 
 /// The last known free space of the data directory's file system.
-pub(super) struct FreeSpace {
+pub(in crate::store) struct FreeSpace {
     disk: Disk,
     dir: PathBuf,
     min_free: u64,
@@ -38,12 +38,12 @@ struct LastCheck {
 
 impl FreeSpace {
     /// `min_free` is the threshold in bytes; 0 disables it.
-    pub(super) fn new(disk: Disk, dir: PathBuf, min_free: u64, gauge: Gauge) -> Self {
+    pub(in crate::store) fn new(disk: Disk, dir: PathBuf, min_free: u64, gauge: Gauge) -> Self {
         Self { disk, dir, min_free, gauge, last: Mutex::default(), exhaustion: Mutex::default() }
     }
 
     /// Checks the free space, unless it was checked recently. `now` is monotonic time.
-    pub(super) fn check(&self, now: Duration) {
+    pub(in crate::store) fn check(&self, now: Duration) {
         let mut last = self.last.lock();
         if last.checked_at.is_some_and(|checked_at| now.saturating_sub(checked_at) < CHECK_INTERVAL)
         {
@@ -67,23 +67,23 @@ impl FreeSpace {
         }
     }
 
-    pub(super) fn blocks_advances(&self) -> bool {
+    pub(in crate::store) fn blocks_advances(&self) -> bool {
         self.exhaustion.lock().is_some()
     }
 
-    pub(super) fn set_exhaustion(&self, cause: Option<HoldError>) {
+    pub(in crate::store) fn set_exhaustion(&self, cause: Option<HoldError>) {
         *self.exhaustion.lock() = cause;
     }
 
     /// Whether holds are accepted, and `bytes` more would stay above the threshold.
-    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+    pub(in crate::store) fn has_room_for(&self, bytes: u64) -> bool {
         let last = self.last.lock();
         let fits = bytes == 0 || last.free >= self.min_free.saturating_add(bytes);
         fits && !last.low && !self.blocks_advances()
     }
 
     /// Returns the rejection for a new hold if free space is low or exhausted.
-    pub(super) fn rejection(&self) -> Option<HoldError> {
+    pub(in crate::store) fn rejection(&self) -> Option<HoldError> {
         let last = self.last.lock();
         let low = HoldError::LowSpace { free: last.free, min_free: self.min_free };
         last.low.then_some(low).or_else(|| self.exhaustion.lock().clone())

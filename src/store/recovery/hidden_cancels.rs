@@ -9,31 +9,31 @@ use std::cmp::Reverse;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use super::data_dir::DataDir;
-use super::error::OpenError;
-use super::far::Checkpoint;
-use super::log::scan::SegmentScan;
-use super::log::segment::{HEADER_LEN, SegmentSeq, log_path};
-use super::log::segment_index::SegmentContents;
-use super::message::Lsn;
 use super::progress_files::SavedProgress;
 use crate::disk::access;
+use crate::store::directory::data_dir::DataDir;
+use crate::store::error::OpenError;
+use crate::store::far::Checkpoint;
+use crate::store::log::scan::SegmentScan;
+use crate::store::log::segment::{HEADER_LEN, SegmentSeq, log_path};
+use crate::store::log::segment_index::SegmentContents;
+use crate::store::message::Lsn;
 
 /// The name prefix of a consent file. A log position in hexadecimal follows it. The file accepts
 /// all damage before that position.
 const CONSENT_PREFIX: &str = "accept-damage-";
 
-pub(super) struct HiddenCancels<'a> {
-    pub(super) dir: &'a DataDir,
+pub(in crate::store) struct HiddenCancels<'a> {
+    pub(in crate::store) dir: &'a DataDir,
     /// The segments that exist, sorted.
-    pub(super) segments: &'a [SegmentSeq],
-    pub(super) checkpoint: &'a Checkpoint,
-    pub(super) saved: &'a SavedProgress,
+    pub(in crate::store) segments: &'a [SegmentSeq],
+    pub(in crate::store) checkpoint: &'a Checkpoint,
+    pub(in crate::store) saved: &'a SavedProgress,
 }
 
 impl HiddenCancels<'_> {
     /// Checks the segments that are missing. `last_used` is the last one that has a record.
-    pub(super) fn check_missing(
+    pub(in crate::store) fn check_missing(
         &self,
         gaps: &[Range<SegmentSeq>],
         last_used: Option<SegmentSeq>,
@@ -68,7 +68,7 @@ impl HiddenCancels<'_> {
     }
 
     /// Checks a segment that has no index. `is_last`: no later one has a record.
-    pub(super) fn check_scan(
+    pub(in crate::store) fn check_scan(
         &self,
         seq: SegmentSeq,
         scanned: &SegmentScan,
@@ -94,12 +94,12 @@ impl HiddenCancels<'_> {
     }
 
     /// Checks a log whose last record ends at `end`.
-    pub(super) fn check_end(&self, end: Lsn) -> Result<(), OpenError> {
+    pub(in crate::store) fn check_end(&self, end: Lsn) -> Result<(), OpenError> {
         if end < self.known_end() { self.check_lost_end(&self.dir.log, end) } else { Ok(()) }
     }
 
     /// How far the log has certainly been written and synced.
-    pub(super) fn known_end(&self) -> Lsn {
+    pub(in crate::store) fn known_end(&self) -> Lsn {
         self.checkpoint.position.max(self.saved.log_end)
     }
 

@@ -4,15 +4,15 @@
 use std::collections::HashSet;
 use std::io;
 
-use super::cancel_record::CancelRecord;
-use super::data_dir::DataDir;
-use super::message::{Due, Place};
-use super::recovery::RecoveredStore;
+use super::RecoveredStore;
 use crate::clock::EpochMs;
+use crate::store::cancel_record::CancelRecord;
+use crate::store::directory::data_dir::DataDir;
+use crate::store::message::{Due, Place};
 
 /// Removes the messages that have a cancel record from `store`. Returns those that were in memory;
 /// the caller must complete them. `at_shutdown` has the cancel records from `shutdown.json`.
-pub(super) fn withdraw(
+pub(in crate::store) fn withdraw(
     store: &mut RecoveredStore,
     at_shutdown: &[CancelRecord],
     dir: &DataDir,
@@ -26,7 +26,7 @@ pub(super) fn withdraw(
         withdrawn.extend(in_memory.get(&record.place).copied());
     };
     let all_times = EpochMs::MIN..EpochMs::MAX;
-    let all = super::far::CancelBlocks::default();
+    let all = crate::store::far::CancelBlocks::default();
     far.checkpoint.cancels.scan(dir, at_shutdown, all_times, &all, &mut collect)?;
 
     let in_log: HashSet<_> = far.tail.cancels.iter().map(|(_, it)| (it.key, it.place)).collect();

@@ -1,7 +1,7 @@
 //! The ids and keys to search for in a journal whose messages are not all loaded into the store.
 
-use super::key_hash::{split_keys, unique_key_hash};
-use super::message::{Held, Hold, TimerId};
+use super::hash::{split_keys, unique_key_hash};
+use crate::store::message::{Held, Hold, TimerId};
 
 /// What a lookup searches for, in any topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-use super::far::completion_file_path;
-use super::handle::Store;
-use super::loss::{Loss, LossKind};
-use super::query::LookupError;
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
+use crate::store::far::completion_file_path;
+use crate::store::handle::Store;
+use crate::store::loss::{Loss, LossKind};
+use crate::store::query::LookupError;
 
 impl Store {
     /// One loss per slot file, with its cause and remedies. Fails until the recovery has ended.

@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::message::{Hold, Lsn, Place, TimerId};
+use crate::store::message::{Hold, Lsn, Place, TimerId};
 
 /// A scan is due once this many entries, and a twentieth of all, may have ended.
 const MIN_ENDED_FOR_SCAN: usize = 1_000;
@@ -19,8 +19,8 @@ pub(crate) type SeriesPosition = (Place, TimerId);
 pub(crate) struct SeriesIndex {
     entries: BTreeMap<SeriesPosition, Entry>,
     started_scans: u64,
-    pub(super) is_complete: bool,
-    pub(super) maybe_ended: usize,
+    pub(in crate::store) is_complete: bool,
+    pub(in crate::store) maybe_ended: usize,
 }
 
 struct Entry {
@@ -32,12 +32,12 @@ struct Entry {
 
 impl SeriesIndex {
     /// The writer calls it once lookups find a new series, which may replace another.
-    pub(super) fn register(&mut self, id: TimerId, hold: &Hold) {
+    pub(in crate::store) fn register(&mut self, id: TimerId, hold: &Hold) {
         self.insert(id, hold);
         self.maybe_ended += 1;
     }
 
-    pub(super) fn insert(&mut self, id: TimerId, hold: &Hold) {
+    pub(in crate::store) fn insert(&mut self, id: TimerId, hold: &Hold) {
         let place = (hold.accepted_ms, Lsn(hold.original_id().unwrap_or(id).0));
         let topic_hash = xxh3_64(&hold.lane.topic);
         let broker_hash = xxh3_64(hold.lane.broker.as_bytes());
@@ -45,7 +45,7 @@ impl SeriesIndex {
             .insert((place, id), Entry { topic_hash, broker_hash, scan: self.started_scans });
     }
 
-    pub(super) fn select(
+    pub(in crate::store) fn select(
         &self,
         topic: Option<&[u8]>,
         lane_broker: Option<&str>,
@@ -59,18 +59,18 @@ impl SeriesIndex {
             .map(|(position, _)| *position)
     }
 
-    pub(super) fn needs_scan(&self) -> bool {
+    pub(in crate::store) fn needs_scan(&self) -> bool {
         !self.is_complete || self.maybe_ended >= MIN_ENDED_FOR_SCAN.max(self.entries.len() / 20)
     }
 
-    pub(super) fn start_scan(&mut self) -> u64 {
+    pub(in crate::store) fn start_scan(&mut self) -> u64 {
         self.maybe_ended = 0;
         self.started_scans += 1;
         self.started_scans
     }
 
     /// Removes the series that have not been inserted since this scan has started.
-    pub(super) fn finish_scan(&mut self, scan: u64) {
+    pub(in crate::store) fn finish_scan(&mut self, scan: u64) {
         self.entries.retain(|_, it| it.scan >= scan);
         self.is_complete = true;
     }

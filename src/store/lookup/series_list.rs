@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::handle::Store;
-use super::message::Lsn;
-use super::query::page::{PAGE_RECORDS, PageRequest};
-use super::query::{KeyQuery, LookupError};
-use super::series_index::SeriesPosition;
+use crate::store::handle::Store;
+use crate::store::message::Lsn;
+use crate::store::query::page::{PAGE_RECORDS, PageRequest};
+use crate::store::query::{KeyQuery, LookupError};
+use crate::store::tracking::series_index::SeriesPosition;
 
 const SCAN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -43,7 +43,7 @@ impl Store {
         }
     }
 
-    pub(super) async fn scan_series(&self) -> Result<(), LookupError> {
+    pub(in crate::store) async fn scan_series(&self) -> Result<(), LookupError> {
         let scan = self.shared.queue.series.lock().start_scan();
         let mut from = Lsn(0);
         loop {

@@ -1,0 +1,6 @@
+//! The hashes and identities by which messages are found.
+
+pub(super) mod hash;
+pub(super) mod lookup_hashes;
+pub(super) mod message_key;
+pub(super) mod request;

@@ -1,0 +1,6 @@
+//! The lookups, lists and totals that combine several of the searches in [`super::query`].
+
+pub(super) mod pending;
+pub(super) mod series_list;
+pub(super) mod set_aside;
+pub(super) mod totals;

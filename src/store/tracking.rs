@@ -1,0 +1,7 @@
+//! Tables in memory that follow messages as they change, for the requests that run meanwhile.
+
+pub(super) mod completion_waiters;
+pub(super) mod export_tracker;
+pub(super) mod reschedule_watchers;
+pub(super) mod series_index;
+pub(super) mod withdrawn;
