@@ -40,14 +40,14 @@ use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::route::BrokerId;
 use crate::remoting::send::{SIGNATURE, Send, SendField, is_send};
-use crate::upstream::broker_config::{
-    BrokerAclMode, BrokerConfig, DelayLevels, UNAVAILABLE_LEVELS_WARNING,
-};
 use crate::upstream::broker_metadata::BrokerMetadata;
 use crate::upstream::capabilities::{BrokerKind, Capability};
-use crate::upstream::config_cache::ConfigState;
-use crate::upstream::probe_cache::ProbeVerdict;
-use crate::upstream::signature_probe::ProbeError;
+use crate::upstream::probe::cache::ProbeVerdict;
+use crate::upstream::probe::signature::ProbeError;
+use crate::upstream::settings::broker_config::{
+    BrokerAclMode, BrokerConfig, DelayLevels, UNAVAILABLE_LEVELS_WARNING,
+};
+use crate::upstream::settings::config_cache::ConfigState;
 use crate::util::text::plural;
 
 /// Whether the proxy holds the messages of a topic.

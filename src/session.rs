@@ -75,7 +75,7 @@ use crate::shutdown::Stopping;
 use crate::store::{Hold, HoldCallback, HoldError, LaneKey, Outcome, Store};
 use crate::upstream::broker_clock::Clocks;
 use crate::upstream::broker_metadata::BrokerRegistry;
-use crate::upstream::cluster_binding::ClusterBinding;
+use crate::upstream::identity::cluster_binding::ClusterBinding;
 use crate::upstream::order::OrderTopics;
 use crate::util::budget::Budget;
 use crate::util::log_limit::{LogLimiter, TopicLogLimiter};

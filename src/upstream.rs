@@ -1,44 +1,23 @@
 //! The proxy's own connections to brokers and name servers. They never join a user's group.
 
-pub(crate) mod acl_probe;
 pub(crate) mod address_server;
-pub(crate) mod broker_check;
 pub(crate) mod broker_clock;
-pub(crate) mod broker_config;
 pub(crate) mod broker_list;
 pub(crate) mod broker_metadata;
-pub(crate) mod broker_names;
-pub(crate) mod broker_stores;
-pub(crate) mod broker_timers;
 pub(crate) mod capabilities;
 pub mod client;
 pub mod cluster;
-pub mod cluster_binding;
-pub(crate) mod config_cache;
-pub(crate) mod config_poller;
 pub mod connect_options;
 pub(crate) mod consumer_queries;
 pub(crate) mod discovery_groups;
 pub(crate) mod failed_send;
-mod fingerprint;
-pub(crate) mod known_brokers;
-mod levels_in_effect;
-mod name_server_check;
+pub mod identity;
 pub mod nameservers;
-pub(crate) mod new_topics;
 pub mod opaque;
 pub mod order;
 pub mod pool;
-pub(crate) mod probe_cache;
-pub(crate) mod reachability;
-mod recent_routes;
-mod registration;
-pub(crate) mod signature_probe;
-pub(crate) mod size_probe;
-pub(crate) mod store_settings;
-pub(crate) mod topic_probe;
-mod write_check;
-pub(crate) mod write_status;
+pub(crate) mod probe;
+pub(crate) mod settings;
 
 use std::time::Duration;
 

@@ -11,9 +11,9 @@ use crate::metrics::why;
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::send::{Send, SendField, is_retry_topic};
-use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::capabilities::{Capability, CommitLog};
-use crate::upstream::size_probe::{ProbedSize, SizeVerdict};
+use crate::upstream::probe::size::{ProbedSize, SizeVerdict};
+use crate::upstream::settings::broker_config::BrokerConfig;
 
 /// The bytes that delivery may add on any broker: `DUE_TIMESTAMP` and two IPv6 hosts.
 const DELIVERY_MARGIN: usize = 52;

@@ -13,10 +13,10 @@ use crate::remoting::code::request::RECALL_MESSAGE;
 use crate::remoting::command::Command;
 use crate::remoting::send::Send;
 use crate::upstream::UpstreamError;
-use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
 use crate::upstream::client::Client;
 use crate::upstream::pool::Pool;
-use crate::upstream::signature_probe::{ProbeError, SignatureProbe, short_send, with_timeout};
+use crate::upstream::probe::signature::{ProbeError, SignatureProbe, short_send, with_timeout};
+use crate::upstream::settings::broker_config::{BrokerAclMode, BrokerConfig};
 
 /// A connection for one client's requests, and its address. The broker closes it when it is idle.
 #[derive(Default)]

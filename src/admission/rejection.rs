@@ -2,8 +2,8 @@
 
 use crate::metrics::why;
 use crate::remoting::code::response::{MESSAGE_ILLEGAL, SYSTEM_BUSY, SYSTEM_ERROR};
-use crate::upstream::broker_config::WHITE_LIST_WARNING;
-use crate::upstream::signature_probe::ProbeError;
+use crate::upstream::probe::signature::ProbeError;
+use crate::upstream::settings::broker_config::WHITE_LIST_WARNING;
 
 /// The error response to a request that has had no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,10 +5,10 @@ use super::Rejection;
 use crate::acl::{AuthMethod, Authorized, Denial, Signer};
 use crate::intercept::signature_status::SignatureStatus;
 use crate::remoting::properties::name;
-use crate::upstream::broker_config::{
+use crate::upstream::capabilities::Capability;
+use crate::upstream::settings::broker_config::{
     ACCOUNT_REJECTED_WARNING, AccountStatus, BrokerAclMode, BrokerConfig, UNCHECKED_SENDER,
 };
-use crate::upstream::capabilities::Capability;
 
 /// Everything that the choice depends on.
 pub(super) struct SigningFacts<'a> {

@@ -15,11 +15,11 @@ use crate::acl::{AccessRight, AclDialect};
 use crate::remoting::command::Command;
 use crate::remoting::frame::SerializeType;
 use crate::remoting::header::{FLAG_RESPONSE, Header};
-use crate::upstream::acl_probe::{KeyVerdict, acl_in_effect};
-use crate::upstream::broker_config::{
+use crate::upstream::capabilities::Capability;
+use crate::upstream::probe::acl::{KeyVerdict, acl_in_effect};
+use crate::upstream::settings::broker_config::{
     BrokerAclMode, BrokerConfig, DelayLevels, WHITE_LIST_WARNING,
 };
-use crate::upstream::capabilities::Capability;
 
 /// How long a new connection waits for its broker's configuration before it asks the broker itself.
 const CONFIG_TIMEOUT: Duration = Duration::from_millis(200);

@@ -15,8 +15,8 @@ use crate::net::tls::{ClientAcceptor, Tls};
 use crate::peers::TokenSource;
 use crate::task::JoinSetExt;
 
-use crate::upstream::config_poller::PollSettings;
 use crate::upstream::connect_options::ConnectOptions;
+use crate::upstream::settings::config_poller::PollSettings;
 
 /// Credentials for inbound and outbound connections. Clones share the same state.
 #[derive(Clone)]

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::capabilities::{BrokerKind, Capability};
+use crate::upstream::settings::broker_config::BrokerConfig;
 
 /// A broker loses a batch that exceeds a commit log file. This is well above the largest batch.
 const MIN_COMMIT_LOG_FILE_BYTES: usize = 4 << 20;

@@ -8,7 +8,7 @@ use crate::shutdown::Stopping;
 use crate::upstream::broker_clock::BrokerClock;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
-use crate::upstream::write_status::WriteStatus;
+use crate::upstream::probe::write_status::WriteStatus;
 
 pub(super) struct BrokerContext<S> {
     pub(super) broker: String,

@@ -33,9 +33,9 @@ use crate::clock::Clock;
 use crate::remoting::command::Command;
 use crate::shutdown::Stage;
 use crate::store::{Due, Held, ReadError};
-use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::broker_metadata::BrokersWithoutAcl;
 use crate::upstream::client::Client;
+use crate::upstream::settings::broker_config::BrokerConfig;
 use crate::util::slowdown::RequestTimeout;
 
 /// Messages per disk read. Kept small because the first message waits for the whole read.

@@ -56,8 +56,8 @@ use crate::upstream::broker_clock::Clocks;
 use crate::upstream::broker_metadata::BrokersWithoutAcl;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
-use crate::upstream::new_topics::NewTopics;
 use crate::upstream::pool::Pool;
+use crate::upstream::probe::new_topics::NewTopics;
 use crate::util::log_limit::LogLimiter;
 use crate::util::random::new_rng;
 

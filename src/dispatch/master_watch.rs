@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::send_attempt::{SILENCE_TIMEOUT, SendOutcome};
 use crate::upstream::UpstreamError;
-use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
+use crate::upstream::settings::broker_config::BrokerConfig;
 
 /// A broker's master at the time of the lookup.
 #[derive(Clone)]

@@ -17,7 +17,7 @@ use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
 use crate::overrides::{Override, Overrides};
 use crate::task::spawn_boxed;
-use crate::upstream::broker_names::BrokerNames;
+use crate::upstream::identity::broker_names::BrokerNames;
 
 /// Maximum number of overrides, including removals that are remembered for peers.
 const MAX_ENTRIES: usize = 10_000;

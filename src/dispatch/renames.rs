@@ -18,13 +18,13 @@ use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::overrides::{Override, Overrides};
 use crate::remoting::code::response::SUCCESS;
-use crate::upstream::broker_stores::{
+use crate::upstream::cluster::Cluster;
+use crate::upstream::identity::broker_stores::{
     BrokerStores, Candidate, LogStart, Master, Masters, ProbeResult, probe_store,
 };
-use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
-use crate::upstream::new_topics::NewTopics;
 use crate::upstream::pool::Pool;
+use crate::upstream::probe::new_topics::NewTopics;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// The probe interval for brokers that have not responded, or whose commit log is empty.

@@ -21,7 +21,7 @@ use crate::remoting::stored;
 use crate::store::{Held, Identity, ReadError};
 use crate::upstream::UpstreamError;
 use crate::upstream::client::{Client, Request, Silence, UpstreamResponse};
-use crate::upstream::write_status::WriteStatus;
+use crate::upstream::probe::write_status::WriteStatus;
 
 /// How long a broker may be silent while a response is outstanding. Stock brokers wait up to 5 s
 /// for the disk and 3 s for a slave, and then report the message as stored.

@@ -22,9 +22,9 @@ use super::send_attempt::{Classifier, SendJob, SendOutcome, deliver};
 use crate::clock::{Clock, EpochMs};
 use crate::metrics::{ByWhy, Why};
 use crate::remoting::command::Command;
-use crate::upstream::broker_stores::may_have_new_store;
 use crate::upstream::client::Client;
-use crate::upstream::write_status::WriteStatus;
+use crate::upstream::identity::broker_stores::may_have_new_store;
+use crate::upstream::probe::write_status::WriteStatus;
 
 /// A message below this size is never too large for a single-message batch.
 const SAFE_BATCH_BYTES: usize = 64 << 10;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::net::tls::UpstreamConnector;
-use crate::upstream::known_brokers::KnownBrokers;
+use crate::upstream::identity::known_brokers::KnownBrokers;
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerNetwork {

@@ -25,7 +25,7 @@ use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
 use crate::remoting::send::is_send;
 use crate::shutdown::Stage;
-use crate::upstream::config_cache::ConfigState;
+use crate::upstream::settings::config_cache::ConfigState;
 
 /// The part of a session that its requests' tasks share.
 pub(super) struct RequestContext {

@@ -33,7 +33,7 @@ use crate::remoting::command::Command;
 use crate::remoting::send::Send as SendView;
 use crate::timers::{NOTHING_STORED, text};
 use crate::upstream::capabilities::Capability;
-use crate::upstream::config_cache::ConfigState;
+use crate::upstream::settings::config_cache::ConfigState;
 
 /// The frame to write to the broker for a request.
 pub(super) enum Forward {

@@ -28,7 +28,7 @@ use crate::store::{
 };
 use crate::timers::{Timer, TimerService, TimerState, text};
 use crate::upstream::nameservers::NameServers;
-use crate::upstream::new_topics::NewTopics;
+use crate::upstream::probe::new_topics::NewTopics;
 
 /// The number of messages withdrawn at a time.
 const BATCH_MESSAGES: usize = 500;

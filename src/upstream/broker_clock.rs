@@ -12,8 +12,8 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use super::UpstreamError;
-use super::broker_config::BrokerConfig;
 use super::client::Client;
+use super::settings::broker_config::BrokerConfig;
 use crate::acl::Grant;
 use crate::api::status::{Condition, ConditionCode, ConditionParams};
 use crate::clock::steady::{MAX_SKEW_MS, SteadyClock};

@@ -22,9 +22,9 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use self::shared_state::{ConnectionState, OutgoingFrame};
 use super::UpstreamError;
-use super::broker_config::{BrokerConfig, unsigned_request};
 use super::connect_options::ConnectOptions;
 use super::opaque::readdressed;
+use super::settings::broker_config::{BrokerConfig, unsigned_request};
 use crate::acl::{Grant, ProxyAccount};
 use crate::clock::EpochMs;
 use crate::metrics::Metrics;

@@ -22,11 +22,12 @@ use super::UpstreamError;
 use super::broker_list::{Addresses, cluster_request, parse_brokers};
 use super::client::{Client, Request, Silence, UpstreamResponse};
 use super::connect_options::ConnectOptions;
-use super::name_server_check::NameServerCheck;
+use super::identity::name_server_check::NameServerCheck;
 use super::pool::{Pool, PoolSettings};
 use crate::metrics::Metrics;
-use crate::remoting::code::request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER;
-use crate::remoting::code::request::{GET_BROKER_CLUSTER_INFO, GET_ROUTEINFO_BY_TOPIC};
+use crate::remoting::code::request::{
+    GET_ALL_TOPIC_LIST_FROM_NAMESERVER, GET_BROKER_CLUSTER_INFO, GET_ROUTEINFO_BY_TOPIC,
+};
 use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
 
@@ -303,7 +304,7 @@ impl NameServers {
     pub(crate) async fn is_proxy(&self) -> Result<bool, UpstreamError> {
         let none = BrokerId { cluster: "0".to_owned(), name: "0".to_owned(), id: 0 };
         let (_, client) = self.connect_any().await?;
-        let query = super::registration::query(&none, "0");
+        let query = super::identity::registration::query(&none, "0");
         let response = client.call(query, self.shared.settings.answer_within).await;
         Ok(response.is_ok_and(|it| it.remark().starts_with("rocketmq-timer-proxy")))
     }

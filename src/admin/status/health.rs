@@ -23,7 +23,7 @@ use crate::overrides::Overrides;
 use crate::remoting::frame::UNEXPECTED_PROXY_HEADER;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::HoldError;
-use crate::upstream::broker_config::ACCOUNT_REJECTED_WARNING;
+use crate::upstream::settings::broker_config::ACCOUNT_REJECTED_WARNING;
 
 /// Limits the size of a status and the number of series. The limit is per code, so that a condition
 /// on many topics cannot crowd out the others.

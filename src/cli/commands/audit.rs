@@ -29,10 +29,10 @@ use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::route::{broker_addresses, queue_count};
 use crate::upstream::address_server;
-use crate::upstream::broker_config::DelayLevels;
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
+use crate::upstream::settings::broker_config::DelayLevels;
 use crate::util::text::plural;
 
 /// The exit code if any message reached its broker early or with its `SCHEDULE_NAME`.

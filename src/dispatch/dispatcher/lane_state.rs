@@ -12,7 +12,7 @@ use crate::dispatch::permit::DeliveryPermit;
 use crate::dispatch::poison_suspects::PoisonSuspects;
 use crate::dispatch::send_attempt::SendJob;
 use crate::store::LaneKey;
-use crate::upstream::new_topics::NewTopics;
+use crate::upstream::probe::new_topics::NewTopics;
 
 pub(super) struct LaneState {
     pub(super) key: Arc<LaneKey>,

@@ -25,13 +25,13 @@ use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
 use crate::timers::export_format::TEMPLATE_TOPIC;
 use crate::upstream::UpstreamError;
-use crate::upstream::broker_config::BrokerConfig;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
-use crate::upstream::size_probe::rolled_back_send;
-use crate::upstream::write_status::disk_usage;
+use crate::upstream::probe::size::rolled_back_send;
+use crate::upstream::probe::write_status::disk_usage;
+use crate::upstream::settings::broker_config::BrokerConfig;
 use crate::util::shell::ShellCommand;
 
 const TOPIC_PREFIX: &str = "RTP_JOURNAL_";

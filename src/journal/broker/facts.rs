@@ -9,7 +9,7 @@ use crate::api::journal::Replication;
 use crate::journal::format::entry::OVERHEAD_BYTES;
 use crate::remoting::code::response;
 use crate::remoting::command::Command;
-use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
+use crate::upstream::settings::broker_config::{BrokerAclMode, BrokerConfig};
 
 const MAX_ENTRY_BYTES: usize = 1 << 20;
 const NEEDS_ACCOUNT: &str = "the broker has ACL enabled, so the journal needs an account to sign \

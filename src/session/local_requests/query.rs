@@ -19,8 +19,8 @@ use crate::remoting::send::{Send, SendField};
 use crate::remoting::stored;
 use crate::store::{Held, LookupError, TimerId};
 use crate::timers::{Timer, TimerState};
-use crate::upstream::broker_config::BrokerAclMode;
-use crate::upstream::config_cache::ConfigState;
+use crate::upstream::settings::broker_config::BrokerAclMode;
+use crate::upstream::settings::config_cache::ConfigState;
 use crate::util::slowdown::RequestTimeout;
 
 /// How long a search of held or delivered messages may delay the broker's response.

@@ -10,8 +10,8 @@ use super::Addresses;
 use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::remoting::route::BrokerId;
-use crate::upstream::cluster_binding::{ClusterBinding, ClusterIdentity};
-use crate::upstream::fingerprint::Fingerprint;
+use crate::upstream::identity::cluster_binding::{ClusterBinding, ClusterIdentity};
+use crate::upstream::identity::fingerprint::Fingerprint;
 
 pub(super) struct ClusterFiles {
     table: StateFile<BrokerTableFile>,

@@ -12,10 +12,10 @@ use super::files::{BrokerTableFile, ClusterFiles};
 use super::merge::{NameServerViews, has_replica};
 use super::{Addresses, Cluster, ClusterSettings, HasMessages, cluster_request, parse_brokers};
 use crate::remoting::route::BrokerId;
-use crate::upstream::cluster_binding::{ClusterBinding, ClusterIdentity};
-use crate::upstream::known_brokers::KnownBrokers;
+use crate::upstream::identity::cluster_binding::{ClusterBinding, ClusterIdentity};
+use crate::upstream::identity::known_brokers::KnownBrokers;
 use crate::upstream::nameservers::{NameServer, NameServers};
-use crate::upstream::write_status::WriteStatuses;
+use crate::upstream::probe::write_status::WriteStatuses;
 
 /// The state that the poller publishes.
 #[derive(Debug, Default)]

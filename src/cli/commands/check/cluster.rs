@@ -16,11 +16,11 @@ use crate::remoting::route::{BrokerId, broker_addresses};
 use crate::setup::check_clock;
 use crate::upstream::UpstreamError;
 use crate::upstream::address_server::{self, OwnAddress};
-use crate::upstream::broker_config::{
-    self, BrokerAclMode, BrokerConfig, DelayLevels, UNCHECKED_SENDER,
-};
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
+use crate::upstream::settings::broker_config::{
+    self, BrokerAclMode, BrokerConfig, DelayLevels, UNCHECKED_SENDER,
+};
 use crate::util::text::plural;
 
 const NO_MASTER: &str = "0 brokers; no master has registered with it, so no message can be sent: \

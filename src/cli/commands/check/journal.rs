@@ -21,14 +21,14 @@ use crate::remoting::code::request::{
 use crate::remoting::code::response::{
     FLUSH_SLAVE_TIMEOUT, SLAVE_NOT_AVAILABLE, SUCCESS, TOPIC_NOT_EXIST,
 };
-use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
 use crate::upstream::capabilities::Capability;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::{Pool, PoolSettings};
-use crate::upstream::size_probe::rolled_back_send;
-use crate::upstream::write_status::disk_usage;
+use crate::upstream::probe::size::rolled_back_send;
+use crate::upstream::probe::write_status::disk_usage;
+use crate::upstream::settings::broker_config::{BrokerAclMode, BrokerConfig};
 
 /// A million messages of 1 KiB, with their headers.
 const EXAMPLE_BYTES: f64 = 1.5e9;

@@ -7,7 +7,7 @@ use crate::config::adoption::Mode;
 use crate::remoting::code::request::SEND_MESSAGE_V2;
 use crate::remoting::command::Command;
 use crate::remoting::send::{RETRY_PREFIX, SendField};
-use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
+use crate::upstream::settings::broker_config::{BrokerAclMode, BrokerConfig};
 
 const SUBJECT: &str = "--retry-delays";
 

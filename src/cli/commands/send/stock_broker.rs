@@ -4,8 +4,8 @@ use crate::clock::EpochMs;
 use crate::config::units::Millis;
 use crate::intercept::validate::MAX_PROPERTIES_BYTES;
 use crate::remoting::properties::{Properties, name};
-use crate::upstream::broker_config::BrokerConfig;
-use crate::upstream::broker_timers::BrokerTimers;
+use crate::upstream::settings::broker_config::BrokerConfig;
+use crate::upstream::settings::broker_timers::BrokerTimers;
 
 const NO_TIMERS: &str = "the broker has no timers: it needs RocketMQ 5.x";
 

@@ -18,8 +18,8 @@ use crate::remoting::code::response;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::timers::export_format::ExportRecord;
-use crate::upstream::broker_timers::BrokerTimers;
 use crate::upstream::client::Client;
+use crate::upstream::settings::broker_timers::BrokerTimers;
 
 /// Every broker creates this topic for itself, and no application consumes it.
 const TOPIC: &str = "BenchmarkTest";

@@ -11,7 +11,6 @@ use dashmap::DashMap;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-use super::client::Client;
 use crate::acl;
 use crate::remoting::code::request::{
     CONSUME_MESSAGE_DIRECTLY, END_TRANSACTION, GET_BROKER_RUNTIME_INFO, RECALL_MESSAGE,
@@ -24,13 +23,14 @@ use crate::remoting::code::response::{
 use crate::remoting::command::Command;
 use crate::remoting::header::ExtFields;
 use crate::remoting::send::{RETRY_PREFIX, SIGNATURE, Send, SendField, is_send};
+use crate::upstream::client::Client;
 use crate::util::slowdown::RequestTimeout;
 
-pub(super) const WRONG_SIGNATURE: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
+pub(in crate::upstream) const WRONG_SIGNATURE: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 /// The prefix of `RecallMessageProcessor`'s errors. One of them has the same code as an ACL denial.
 const RECALL_REMARK_PREFIX: &str = "recall failed";
 /// Clients wait for 3 s, so a pause of the broker that a plain send survives fails no probe.
-pub(super) const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_700);
+pub(in crate::upstream) const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_700);
 /// How long a verified sender is not probed again.
 const CACHE_TTL: Duration = Duration::from_secs(300);
 const MAX_CACHED_SENDERS: usize = 10_000;
@@ -59,7 +59,7 @@ pub(crate) struct VerifiedSenders {
 }
 
 impl VerifiedSenders {
-    pub(super) fn new() -> Self {
+    pub(in crate::upstream) fn new() -> Self {
         Self { verified: DashMap::new(), probes: std::array::from_fn(|_| Semaphore::new(1)) }
     }
 

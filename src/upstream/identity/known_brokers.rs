@@ -7,25 +7,25 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::client::Client;
 use super::fingerprint::Fingerprint;
 use crate::remoting::route::BrokerId;
+use crate::upstream::client::Client;
 
 /// A name server lists a silent broker for 120 s, and checks that every 10 s.
 const MAX_STALE_LISTING: Duration = Duration::from_secs(130);
 const REJECTION_REPORT_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct KnownBroker {
-    pub(super) fingerprint: Fingerprint,
+pub(in crate::upstream) struct KnownBroker {
+    pub(in crate::upstream) fingerprint: Fingerprint,
     /// The latest pooled connection to it.
-    pub(super) connection: Option<Client>,
+    pub(in crate::upstream) connection: Option<Client>,
     /// As of the last poll that succeeded.
     is_unlisted: bool,
     /// Since when a broker with a contradicting fingerprint has been at its address.
     contradicted_since: Option<Instant>,
     /// Whether the name server's registration is not that broker's, and must not be queried again.
-    pub(super) is_disproved: bool,
+    pub(in crate::upstream) is_disproved: bool,
     /// When a new connection was last rejected, and why.
     rejection: Option<(Instant, String)>,
 }
@@ -79,20 +79,20 @@ impl KnownBrokers {
         self.0.lock().last_listed.clone()
     }
 
-    pub(super) fn has_poll_failed(&self) -> bool {
+    pub(in crate::upstream) fn has_poll_failed(&self) -> bool {
         matches!(self.0.lock().listing, Listing::Failed)
     }
 
-    pub(super) fn get(&self, address: &str) -> KnownBroker {
+    pub(in crate::upstream) fn get(&self, address: &str) -> KnownBroker {
         self.0.lock().brokers.get(address).cloned().unwrap_or_default()
     }
 
-    pub(super) fn all(&self) -> BTreeMap<String, KnownBroker> {
+    pub(in crate::upstream) fn all(&self) -> BTreeMap<String, KnownBroker> {
         self.0.lock().brokers.clone()
     }
 
     /// Records the broker on a connection that has been identified.
-    pub(super) fn record(&self, address: &str, fingerprint: &Fingerprint) {
+    pub(in crate::upstream) fn record(&self, address: &str, fingerprint: &Fingerprint) {
         if fingerprint.process.is_some() {
             let mut state = self.0.lock();
             state.lists_own_addresses |= fingerprint.registers_as(address);
@@ -106,18 +106,18 @@ impl KnownBrokers {
     }
 
     /// Why new connections to `address` are rejected. Older ones may still reach our broker.
-    pub(super) fn recent_rejection(&self, address: &str) -> Option<String> {
+    pub(in crate::upstream) fn recent_rejection(&self, address: &str) -> Option<String> {
         let (at, why) = self.0.lock().brokers.get(address)?.rejection.clone()?;
         (at.elapsed() < REJECTION_REPORT_PERIOD).then_some(why)
     }
 
-    pub(super) fn set_connection(&self, address: &str, client: &Client) {
+    pub(in crate::upstream) fn set_connection(&self, address: &str, client: &Client) {
         let mut state = self.0.lock();
         state.brokers.entry(address.to_owned()).or_default().connection = Some(client.clone());
     }
 
     /// Forgets the addresses that are not in `table`, and returns the fingerprints of the others.
-    pub(super) fn retain(
+    pub(in crate::upstream) fn retain(
         &self,
         table: &BTreeMap<BrokerId, String>,
     ) -> BTreeMap<String, Fingerprint> {
@@ -128,7 +128,7 @@ impl KnownBrokers {
     }
 
     /// Whether the current name server denies that there is a broker at `address`.
-    pub(super) fn is_unlisted(&self, address: &str) -> bool {
+    pub(in crate::upstream) fn is_unlisted(&self, address: &str) -> bool {
         let state = self.0.lock();
         match state.listing {
             Listing::NotPolled | Listing::Failed => false,
@@ -138,12 +138,12 @@ impl KnownBrokers {
         }
     }
 
-    pub(super) fn set_disproved(&self, address: &str) {
+    pub(in crate::upstream) fn set_disproved(&self, address: &str) {
         self.0.lock().brokers.entry(address.to_owned()).or_default().is_disproved = true;
     }
 
     /// Why a new process at a listed address is not one of our brokers. `ours` has our name servers.
-    pub(super) fn objection(
+    pub(in crate::upstream) fn objection(
         &self,
         address: &str,
         found: &Fingerprint,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::api::journal::Replication;
 
-pub(super) const DEFAULT_RETENTION_HOURS: u32 = 72;
+pub(in crate::upstream) const DEFAULT_RETENTION_HOURS: u32 = 72;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StoreSettings {
@@ -26,26 +26,26 @@ pub(crate) struct StoreSettings {
 
 /// The body of a response to GET_BROKER_CONFIG: `name=value` lines.
 #[derive(Clone, Copy)]
-pub(super) struct ConfigText<'a>(pub(super) &'a [u8]);
+pub(in crate::upstream) struct ConfigText<'a>(pub(in crate::upstream) &'a [u8]);
 
 impl<'a> ConfigText<'a> {
-    pub(super) fn value(self, name: &str) -> Option<&'a [u8]> {
+    pub(in crate::upstream) fn value(self, name: &str) -> Option<&'a [u8]> {
         let mut lines = self.0.split(|byte| *byte == b'\n');
         let value = lines.find_map(|line| line.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
         value.map(<[u8]>::trim_ascii)
     }
 
-    pub(super) fn is_true(self, name: &str) -> bool {
+    pub(in crate::upstream) fn is_true(self, name: &str) -> bool {
         self.value(name).is_some_and(|value| value.eq_ignore_ascii_case(b"true"))
     }
 
-    pub(super) fn number<T: std::str::FromStr>(self, name: &str) -> Option<T> {
+    pub(in crate::upstream) fn number<T: std::str::FromStr>(self, name: &str) -> Option<T> {
         std::str::from_utf8(self.value(name)?).ok()?.parse().ok()
     }
 }
 
 impl StoreSettings {
-    pub(super) fn parse(config: ConfigText<'_>) -> Self {
+    pub(in crate::upstream) fn parse(config: ConfigText<'_>) -> Self {
         let hours = config.number("fileReservedTime").unwrap_or(DEFAULT_RETENTION_HOURS);
         Self {
             replication: replication(config),

@@ -11,12 +11,12 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::UpstreamError;
-use super::broker_list::list_brokers;
-use super::client::Client;
 use super::cluster_binding::ClusterBinding;
-use super::connect_options::ConnectOptions;
 use super::known_brokers::{KnownBroker, KnownBrokers};
+use crate::upstream::UpstreamError;
+use crate::upstream::broker_list::list_brokers;
+use crate::upstream::client::Client;
+use crate::upstream::connect_options::ConnectOptions;
 use crate::util::single_flight::SingleFlight;
 use crate::util::slowdown::RequestTimeout;
 
@@ -24,7 +24,7 @@ use crate::util::slowdown::RequestTimeout;
 const BROKER_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 
 #[derive(Debug)]
-pub(super) struct NameServerCheck {
+pub(in crate::upstream) struct NameServerCheck {
     known: Arc<KnownBrokers>,
     binding: watch::Receiver<ClusterBinding>,
     broker_options: ConnectOptions,
@@ -33,7 +33,7 @@ pub(super) struct NameServerCheck {
 }
 
 impl NameServerCheck {
-    pub(super) fn new(
+    pub(in crate::upstream) fn new(
         known: Arc<KnownBrokers>,
         binding: watch::Receiver<ClusterBinding>,
         broker_options: ConnectOptions,
@@ -42,7 +42,7 @@ impl NameServerCheck {
     }
 
     /// Sends a request only until the connection has been identified. Concurrent callers share it.
-    pub(super) async fn verify(
+    pub(in crate::upstream) async fn verify(
         self: &Arc<Self>,
         address: &str,
         client: &Client,

@@ -8,16 +8,16 @@ use bytes::Bytes;
 use dashmap::DashMap;
 use tokio::time::Instant;
 
-use super::broker_config::{BrokerAclMode, BrokerConfig, unsigned_request};
-use super::client::Client;
-use super::pool::Pool;
-use super::signature_probe::{PROBE_TIMEOUT, WRONG_SIGNATURE};
+use super::signature::{PROBE_TIMEOUT, WRONG_SIGNATURE};
 use crate::acl::is_denial;
 use crate::acl::signature::ACCESS_KEY;
 use crate::remoting::code::request::{CHECK_CLIENT_CONFIG, HEART_BEAT};
 use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
 use crate::remoting::send::SIGNATURE;
+use crate::upstream::client::Client;
+use crate::upstream::pool::Pool;
+use crate::upstream::settings::broker_config::{BrokerAclMode, BrokerConfig, unsigned_request};
 
 /// A broker reloads its whitelists while it runs, but logs a stack trace for each denied probe.
 const CACHE_TTL: Duration = Duration::from_mins(1);

@@ -11,18 +11,18 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::acl_probe::acl_in_effect;
 use super::broker_config::{
     AccountStatus, BrokerAclMode, BrokerConfig, DelayLevels, unsigned_request,
 };
-use super::broker_metadata::{BrokerMetadata, BrokerRegistry};
-use super::client::Client;
 use super::config_cache::ConfigState;
 use crate::acl::Acl;
 use crate::clock::since_boot;
 use crate::remoting::code::request::{GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO};
 use crate::remoting::route::BrokerId;
 use crate::task::JoinSetExt;
+use crate::upstream::broker_metadata::{BrokerMetadata, BrokerRegistry};
+use crate::upstream::client::Client;
+use crate::upstream::probe::acl::acl_in_effect;
 use crate::util::backoff::Backoff;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);

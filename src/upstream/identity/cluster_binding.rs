@@ -32,11 +32,11 @@ pub struct ClusterBinding {
 
 /// Cluster names and server addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ClusterIdentity {
-    pub(super) clusters: BTreeSet<String>,
+pub(in crate::upstream) struct ClusterIdentity {
+    pub(in crate::upstream) clusters: BTreeSet<String>,
     /// Configured name server addresses and broker addresses. Missing in files of older releases.
     #[serde(default)]
-    pub(super) addresses: BTreeSet<String>,
+    pub(in crate::upstream) addresses: BTreeSet<String>,
 }
 
 impl ClusterBinding {
@@ -46,11 +46,11 @@ impl ClusterBinding {
         Self::from_identity(ClusterIdentity { clusters, addresses: BTreeSet::new() })
     }
 
-    pub(super) fn from_identity(ours: ClusterIdentity) -> Self {
+    pub(in crate::upstream) fn from_identity(ours: ClusterIdentity) -> Self {
         Self { ours, ..Self::default() }
     }
 
-    pub(super) fn lost() -> Self {
+    pub(in crate::upstream) fn lost() -> Self {
         Self { is_lost: true, ..Self::default() }
     }
 
@@ -82,7 +82,7 @@ impl ClusterBinding {
     /// Returns the binding after a name server reported `found`. An empty report, as from a
     /// restarted name server, changes nothing. New clusters listed together with a bound one are
     /// added.
-    pub(super) fn updated(&self, found: ClusterIdentity, adopt: bool) -> Self {
+    pub(in crate::upstream) fn updated(&self, found: ClusterIdentity, adopt: bool) -> Self {
         if found.clusters.is_empty() {
             self.clone()
         } else if self.ours.matches(&found) {
@@ -95,22 +95,22 @@ impl ClusterBinding {
         }
     }
 
-    pub(super) fn clusters(&self) -> &BTreeSet<String> {
+    pub(in crate::upstream) fn clusters(&self) -> &BTreeSet<String> {
         &self.ours.clusters
     }
 
     /// Whether `found` is a bound cluster.
-    pub(super) fn matches(&self, found: &ClusterIdentity) -> bool {
+    pub(in crate::upstream) fn matches(&self, found: &ClusterIdentity) -> bool {
         self.ours.matches(found)
     }
 
     /// Whether this address was last known to belong to a bound cluster.
-    pub(super) fn has_address(&self, address: &str) -> bool {
+    pub(in crate::upstream) fn has_address(&self, address: &str) -> bool {
         self.ours.addresses.contains(address)
     }
 
     /// Logs the transition to `next`.
-    pub(super) fn log_change(&self, next: &Self, has_messages: Option<bool>) {
+    pub(in crate::upstream) fn log_change(&self, next: &Self, has_messages: Option<bool>) {
         let clusters = join_names(&next.ours.clusters);
         if next.is_foreign() {
             if next.foreign.clusters != self.foreign.clusters {
@@ -138,7 +138,7 @@ impl ClusterBinding {
     }
 
     /// The part of the binding that is persisted, if it is bound.
-    pub(super) fn to_saved(&self) -> Option<ClusterIdentity> {
+    pub(in crate::upstream) fn to_saved(&self) -> Option<ClusterIdentity> {
         (!self.ours.clusters.is_empty()).then(|| self.ours.clone())
     }
 }

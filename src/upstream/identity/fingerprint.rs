@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::store_settings::ConfigText;
 use crate::remoting::command::Command;
+use crate::upstream::settings::store_settings::ConfigText;
 
 /// What a broker's configuration says about its identity. Empty if that is not readable.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub(crate) struct Fingerprint {
 
 impl Fingerprint {
     /// `response` has a broker's configuration.
-    pub(super) fn of(response: &Command) -> Self {
+    pub(in crate::upstream) fn of(response: &Command) -> Self {
         let to_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let value = |name| ConfigText(&response.body).value(name).map(to_text);
         let name_servers = value("namesrvAddr").unwrap_or_default();
@@ -33,23 +33,27 @@ impl Fingerprint {
         }
     }
 
-    pub(super) fn is_same_process(&self, other: &Self) -> bool {
+    pub(in crate::upstream) fn is_same_process(&self, other: &Self) -> bool {
         self.process.is_some() && self.process == other.process
     }
 
     /// Whether the name servers list this broker at its own address. A proxy lists other ones.
-    pub(super) fn registers_as(&self, listed: &str) -> bool {
+    pub(in crate::upstream) fn registers_as(&self, listed: &str) -> bool {
         self.address.as_deref() == Some(listed)
     }
 
     /// Why this broker has not registered `listed`.
-    pub(super) fn other_address(&self, listed: &str) -> Option<String> {
+    pub(in crate::upstream) fn other_address(&self, listed: &str) -> Option<String> {
         let address = self.address.as_ref().filter(|it| *it != listed)?;
         Some(format!("it is another broker, which registers as {address}"))
     }
 
     /// Why this broker has not registered where `earlier` did.
-    pub(super) fn other_name_server(&self, earlier: &Self, ours: &[String]) -> Option<String> {
+    pub(in crate::upstream) fn other_name_server(
+        &self,
+        earlier: &Self,
+        ours: &[String],
+    ) -> Option<String> {
         let is_expected = |it: &String| earlier.name_servers.contains(it) || ours.contains(it);
         let first = self.name_servers.first().filter(|_| !earlier.name_servers.is_empty())?;
         (!self.name_servers.iter().any(is_expected))

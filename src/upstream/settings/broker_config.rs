@@ -6,8 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::broker_timers::BrokerTimers;
-use super::capabilities::{BrokerKind, Capability, CommitLog};
-use super::fingerprint::Fingerprint;
 use super::store_settings::{ConfigText, StoreSettings};
 use crate::acl::{self, MissingPermission};
 use crate::config::{format_levels, parse_delay_levels};
@@ -16,6 +14,8 @@ use crate::remoting::code::request::GET_BROKER_CONFIG;
 use crate::remoting::code::response::{NO_PERMISSION, REQUEST_CODE_NOT_SUPPORTED, SUCCESS};
 use crate::remoting::command::Command;
 use crate::remoting::send::Stamp;
+use crate::upstream::capabilities::{BrokerKind, Capability, CommitLog};
+use crate::upstream::identity::fingerprint::Fingerprint;
 
 /// Why a whitelist keeps a proxy without `--acl file` from serving other hosts, and the remedy.
 pub(crate) const WHITE_LIST_WARNING: &str = "\
@@ -196,7 +196,7 @@ impl BrokerConfig {
 
     /// Keeps what was read `earlier` from the same broker process, where that is still in effect.
     /// A broker reports a value that was changed at run time, but may go on using the old one.
-    pub(super) fn keep_values_in_effect(&mut self, earlier: &Self) {
+    pub(in crate::upstream) fn keep_values_in_effect(&mut self, earlier: &Self) {
         if matches!(earlier.levels, DelayLevels::Table(_)) && self.levels != earlier.levels {
             self.has_pending_levels = matches!(self.levels, DelayLevels::Table(_));
             self.levels = earlier.levels.clone();
@@ -243,7 +243,7 @@ impl BrokerConfig {
     }
 
     /// Logs and counts what has changed since `before`.
-    pub(super) fn report_changes(
+    pub(in crate::upstream) fn report_changes(
         &self,
         before: &Self,
         own_levels: Option<&[i64]>,

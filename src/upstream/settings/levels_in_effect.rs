@@ -37,7 +37,7 @@ struct SavedTable {
 
 /// Clones share the tables.
 #[derive(Clone)]
-pub(super) struct LevelsInEffect {
+pub(in crate::upstream) struct LevelsInEffect {
     tables: watch::Sender<LevelsFile>,
     file: StateFile<LevelsFile>,
 }
@@ -45,7 +45,7 @@ pub(super) struct LevelsInEffect {
 impl LevelsInEffect {
     /// Fails if the file is unreadable: using a broker's reported table could deliver messages
     /// early.
-    pub(super) fn load(disk: &Disk, data_dir: &Path) -> Result<Self, LoadError> {
+    pub(in crate::upstream) fn load(disk: &Disk, data_dir: &Path) -> Result<Self, LoadError> {
         let path = data_dir.join("broker-levels.json");
         let file = StateFile::new(disk.clone(), path, Policy::Required);
         let tables = watch::Sender::new(file.load()?.unwrap_or_default());
@@ -53,7 +53,7 @@ impl LevelsInEffect {
     }
 
     /// A configuration with the saved table and its data version, or an empty one.
-    pub(super) fn saved_config(&self, broker: &BrokerId) -> BrokerConfig {
+    pub(in crate::upstream) fn saved_config(&self, broker: &BrokerId) -> BrokerConfig {
         let tables = self.tables.borrow();
         let restore = |saved: &SavedTable| {
             let table = parse_delay_levels(&saved.levels).ok().filter(|it| !it.is_empty())?;
@@ -67,7 +67,7 @@ impl LevelsInEffect {
     }
 
     /// Records the table that the broker uses. `config` must have the values in effect.
-    pub(super) fn record(&self, broker: &BrokerId, config: &BrokerConfig) {
+    pub(in crate::upstream) fn record(&self, broker: &BrokerId, config: &BrokerConfig) {
         let DelayLevels::Table(table) = &config.levels else { return };
         let version = config.data_version.as_ref().filter(|_| config.has_pending_levels);
         let latest = version.map(|version| SavedTable {
@@ -84,7 +84,7 @@ impl LevelsInEffect {
     }
 
     /// Saves every change after this call, for as long as the future is polled. Retries failures.
-    pub(super) fn keep_saved(&self) -> impl Future<Output = ()> + use<> {
+    pub(in crate::upstream) fn keep_saved(&self) -> impl Future<Output = ()> + use<> {
         let mut changes = self.tables.subscribe();
         let file = self.file.clone();
         async move {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::UpstreamError;
+use crate::upstream::UpstreamError;
 
 const SILENCE_LIMIT: Duration = Duration::from_secs(10);
 
@@ -18,24 +18,24 @@ pub(crate) struct Reachability {
 }
 
 impl Reachability {
-    pub(super) fn on_address_change(&mut self) {
+    pub(in crate::upstream) fn on_address_change(&mut self) {
         self.has_connected = false;
         self.connect_error = None;
         self.silent_since = None;
         self.has_failed_read = false;
     }
 
-    pub(super) fn on_connect(&mut self, error: Option<&UpstreamError>) {
+    pub(in crate::upstream) fn on_connect(&mut self, error: Option<&UpstreamError>) {
         self.has_connected |= error.is_none();
         self.has_connected_at_any_address |= error.is_none();
         self.connect_error = error.map(ToString::to_string);
     }
 
-    pub(super) fn on_request(&mut self, now: Duration) {
+    pub(in crate::upstream) fn on_request(&mut self, now: Duration) {
         self.silent_since.get_or_insert(now);
     }
 
-    pub(super) fn on_response(&mut self) {
+    pub(in crate::upstream) fn on_response(&mut self) {
         self.silent_since = None;
     }
 
@@ -48,19 +48,19 @@ impl Reachability {
         }
     }
 
-    pub(super) fn on_config_read(&mut self, is_complete: bool) {
+    pub(in crate::upstream) fn on_config_read(&mut self, is_complete: bool) {
         self.has_failed_read = !is_complete;
     }
 
     /// Why the configuration cannot be read at the moment.
-    pub(super) fn config_problem(&self, now: Duration) -> Option<String> {
+    pub(in crate::upstream) fn config_problem(&self, now: Duration) -> Option<String> {
         match self.problem(now) {
             None if self.has_failed_read => Some("it does not return its configuration".to_owned()),
             problem => problem,
         }
     }
 
-    pub(super) fn has_ever_connected(&self) -> bool {
+    pub(in crate::upstream) fn has_ever_connected(&self) -> bool {
         self.has_connected_at_any_address
     }
 

@@ -9,26 +9,26 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-use super::nameservers::NameServers;
 use crate::remoting::route::{QueueData, QueueMapping, find_queue_count, queues_with_counts};
+use crate::upstream::nameservers::NameServers;
 
 /// No caller accepts an older route.
-pub(super) const MAX_ROUTE_AGE: Duration = Duration::from_secs(5);
+pub(in crate::upstream) const MAX_ROUTE_AGE: Duration = Duration::from_secs(5);
 /// The lookups of further topics are not shared.
 const MAX_TOPICS: usize = 10_000;
 
 /// A name server's response for one topic.
-pub(super) struct TopicRoute {
-    pub(super) code: i32,
+pub(in crate::upstream) struct TopicRoute {
+    pub(in crate::upstream) code: i32,
     queues: Vec<(QueueData, i32)>,
-    pub(super) mapping: QueueMapping,
-    pub(super) requested: Instant,
+    pub(in crate::upstream) mapping: QueueMapping,
+    pub(in crate::upstream) requested: Instant,
 }
 
 /// Filled by the first caller that gets a response.
 type Lookup = Arc<OnceCell<Arc<TopicRoute>>>;
 
-pub(super) struct RecentRoutes {
+pub(in crate::upstream) struct RecentRoutes {
     nameservers: NameServers,
     state: Mutex<State>,
 }
@@ -40,36 +40,40 @@ struct State {
 }
 
 impl TopicRoute {
-    pub(super) fn new(code: i32, body: &[u8], requested: Instant) -> Self {
+    pub(in crate::upstream) fn new(code: i32, body: &[u8], requested: Instant) -> Self {
         let queues = queues_with_counts(body).unwrap_or_default();
         Self { code, queues, mapping: QueueMapping::read(body).unwrap_or_default(), requested }
     }
 
     /// The number of queues for which the broker accepts sends. All logical queues of a static
     /// topic count, because a delivery goes to the leader of its queue.
-    pub(super) fn queue_count(&self, broker: &str) -> Option<i32> {
+    pub(in crate::upstream) fn queue_count(&self, broker: &str) -> Option<i32> {
         self.mapping.queue_count(broker).or_else(|| find_queue_count(&self.queues, broker))
     }
 
     /// A route without any queues passes too.
-    pub(super) fn is_writable_on(&self, broker: &str) -> bool {
+    pub(in crate::upstream) fn is_writable_on(&self, broker: &str) -> bool {
         let mut all = self.queues.iter();
         self.queues.is_empty() || all.any(|(data, _)| data.broker == broker && data.is_writable())
     }
 
-    pub(super) fn has_no_write_queues(&self) -> bool {
+    pub(in crate::upstream) fn has_no_write_queues(&self) -> bool {
         !self.queues.is_empty() && self.queues.iter().all(|(data, _)| data.write_queues <= 0)
     }
 }
 
 impl RecentRoutes {
-    pub(super) fn new(nameservers: NameServers) -> Self {
+    pub(in crate::upstream) fn new(nameservers: NameServers) -> Self {
         let state = State { lookups: HashMap::new(), next_sweep: Instant::now() };
         Self { nameservers, state: Mutex::new(state) }
     }
 
     /// The result of a lookup that began less than `max_age` ago. `None` if no name server responds.
-    pub(super) async fn get(&self, topic: &Bytes, max_age: Duration) -> Option<Arc<TopicRoute>> {
+    pub(in crate::upstream) async fn get(
+        &self,
+        topic: &Bytes,
+        max_age: Duration,
+    ) -> Option<Arc<TopicRoute>> {
         let (requested, lookup) = self.state.lock().lookup_of(topic, max_age, Instant::now());
         let request = async || {
             let response = self.nameservers.route(topic).await;

@@ -1,6 +1,6 @@
 //! The topics that a delivery may create.
 //!
-//! A topic is normally created when its first message is accepted ([`super::topic_probe`]), and a
+//! A topic is normally created when its first message is accepted ([`super::topic`]), and a
 //! delivery never creates one, so a deleted topic stays deleted. This set has the exceptions:
 //! topics whose messages were accepted without proof that they exist. A topic leaves it once a
 //! route lists it or a broker stores one of its messages.
@@ -19,10 +19,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::nameservers::NameServers;
 use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::remoting::route::queues;
+use crate::upstream::nameservers::NameServers;
 
 /// At this limit, each new entry evicts another.
 const MAX_TOPICS: usize = 10_000;

@@ -35,7 +35,7 @@ impl WriteStatuses {
 #[derive(Debug, Default)]
 pub(crate) struct WriteStatus {
     state: Mutex<State>,
-    pub(super) check: SingleFlight<(), ()>,
+    pub(in crate::upstream) check: SingleFlight<(), ()>,
 }
 
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ struct State {
 
 /// What a send needs before it is admitted.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Check {
+pub(in crate::upstream) enum Check {
     NotNeeded,
     InBackground,
     Awaited,
@@ -72,18 +72,18 @@ impl WriteStatus {
         self.state.lock().refusal = Some((remark, Instant::now()));
     }
 
-    pub(super) fn record_check(&self) {
+    pub(in crate::upstream) fn record_check(&self) {
         self.state.lock().checked_at = Some(Instant::now());
     }
 
-    pub(super) fn refusal(&self) -> Option<String> {
+    pub(in crate::upstream) fn refusal(&self) -> Option<String> {
         let mut state = self.state.lock();
         state.refusal.take_if(|(_, at)| at.elapsed() >= REFUSAL_TTL);
         state.refusal.as_ref().map(|(remark, _)| remark.clone())
     }
 
     /// A refusal is checked again for each send, so it ends as soon as the broker has room.
-    pub(super) fn next_check(&self) -> Check {
+    pub(in crate::upstream) fn next_check(&self) -> Check {
         let mut state = self.state.lock();
         let age = state.checked_at.map_or(Duration::MAX, |at| at.elapsed());
         if state.refusal.is_some() || age >= STALE_AGE {

@@ -7,7 +7,7 @@
 //! queue, so nothing is stored.
 //!
 //! Admission calls this for every held message. Messages of a known topic never wait. The first
-//! ones of a new topic wait at most [`super::probe_cache::FIRST_PROBE_TIMEOUT`].
+//! ones of a new topic wait at most [`super::cache::FIRST_PROBE_TIMEOUT`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +17,8 @@ use bytes::Bytes;
 use dashmap::DashMap;
 use tokio::time::{Instant, timeout};
 
-use super::cluster::Cluster;
+use super::cache::{ProbeCache, ProbeVerdict, Prober, RETRY_TIMEOUT};
 use super::new_topics::NewTopics;
-use super::pool::Pool;
-use super::probe_cache::{ProbeCache, ProbeVerdict, Prober, RETRY_TIMEOUT};
 use super::recent_routes::{MAX_ROUTE_AGE, RecentRoutes, TopicRoute};
 use crate::acl::Grant;
 use crate::remoting::code::response::{
@@ -34,6 +32,8 @@ use crate::remoting::send::{
     ROLLED_BACK, Send, SendField, is_illegal_queue, is_retry_topic, is_too_large,
 };
 use crate::remoting::stored;
+use crate::upstream::cluster::Cluster;
+use crate::upstream::pool::Pool;
 use crate::util::slowdown::RequestTimeout;
 
 /// System topics that appear in routes although brokers reject sends to them.
@@ -51,17 +51,17 @@ pub(crate) type TopicCache = ProbeCache<TopicProber>;
 
 /// Probes a topic through the name servers and the broker.
 pub(crate) struct TopicProber {
-    pub(super) broker: String,
+    pub(in crate::upstream) broker: String,
     /// By topic, to reject an invalid queue id on arrival.
-    pub(super) queue_counts: DashMap<Bytes, KnownQueues>,
-    pub(super) new_topics: NewTopics,
-    pub(super) routes: Arc<RecentRoutes>,
-    pub(super) cluster: Cluster,
-    pub(super) pool: Pool,
+    pub(in crate::upstream) queue_counts: DashMap<Bytes, KnownQueues>,
+    pub(in crate::upstream) new_topics: NewTopics,
+    pub(in crate::upstream) routes: Arc<RecentRoutes>,
+    pub(in crate::upstream) cluster: Cluster,
+    pub(in crate::upstream) pool: Pool,
 }
 
 /// A topic's queues on one broker.
-pub(super) struct KnownQueues {
+pub(in crate::upstream) struct KnownQueues {
     count: i32,
     /// The logical queues of a static topic, by physical queue, also those that have moved away.
     logical: BTreeMap<i32, i32>,

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::broker_config::unsigned_request;
-use super::client::Client;
 use crate::acl::Grant;
 use crate::remoting::code::request::{GET_ALL_TOPIC_CONFIG, QUERY_DATA_VERSION};
 use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
+use crate::upstream::client::Client;
+use crate::upstream::settings::broker_config::unsigned_request;
 
 const TOPICS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -22,7 +22,7 @@ struct DataVersion {
 }
 
 /// Asks a name server, since 4.3.0, for the version in a broker's registration.
-pub(super) fn query(broker: &BrokerId, address: &str) -> Command {
+pub(in crate::upstream) fn query(broker: &BrokerId, address: &str) -> Command {
     let id = broker.id.to_string();
     let fields = [
         ("clusterName", &*broker.cluster),
@@ -34,7 +34,7 @@ pub(super) fn query(broker: &BrokerId, address: &str) -> Command {
 }
 
 /// Whether the broker on `client` has the version in the response to a [`query`].
-pub(super) async fn is_of_broker(response: &Command, client: &Client) -> Option<bool> {
+pub(in crate::upstream) async fn is_of_broker(response: &Command, client: &Client) -> Option<bool> {
     const KEY: &[u8] = b"\"dataVersion\":";
     let registered = parse(&response.body)?;
     let request =

@@ -1,4 +1,4 @@
-//! Coalesces and caches broker probes for [`super::topic_probe`]. Messages wait briefly for the
+//! Coalesces and caches broker probes for [`super::topic`]. Messages wait briefly for the
 //! probe of a key without a recent result. A key in steady use is probed again in the background.
 
 use std::sync::Arc;
@@ -15,9 +15,10 @@ use crate::util::slowdown::RequestTimeout;
 
 /// How long messages wait for a probe. Together with up to 2 s for the disk, this stays below the
 /// clients' 3 s timeout.
-pub(super) const FIRST_PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
+pub(in crate::upstream) const FIRST_PROBE_TIMEOUT: RequestTimeout =
+    RequestTimeout::from_millis(500);
 /// Timeout for retries, which no message waits for.
-pub(super) const RETRY_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(3);
+pub(in crate::upstream) const RETRY_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(3);
 /// Backoff after an inconclusive probe.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(32));
 /// Consecutive inconclusive probes before giving up, which takes over a minute.
@@ -31,7 +32,7 @@ const MAX_CACHED_KEYS: usize = 10_000;
 pub(crate) struct ProbeCache<A> {
     entries: DashMap<Bytes, ProbeState>,
     permits: Arc<Semaphore>,
-    pub(super) prober: A,
+    pub(in crate::upstream) prober: A,
 }
 
 /// Runs the probes for a [`ProbeCache`].
@@ -91,7 +92,7 @@ enum ProbeState {
 // === impl ProbeCache ===
 
 impl<A: Prober> ProbeCache<A> {
-    pub(super) fn with_prober(prober: A) -> Self {
+    pub(in crate::upstream) fn with_prober(prober: A) -> Self {
         let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_PROBES));
         Self { entries: DashMap::new(), permits, prober }
     }
@@ -171,7 +172,7 @@ impl<A: Prober> ProbeCache<A> {
     }
 
     #[cfg(test)]
-    pub(super) fn assume_accepted(&self, key: Bytes) {
+    pub(in crate::upstream) fn assume_accepted(&self, key: Bytes) {
         self.entries
             .insert(key, ProbeState::CachedUntil(Instant::now() + Duration::from_hours(24)));
     }

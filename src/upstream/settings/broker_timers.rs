@@ -38,7 +38,7 @@ pub(crate) struct BrokerTimers {
 }
 
 impl BrokerTimers {
-    pub(super) fn parse(config: ConfigText<'_>) -> Option<Self> {
+    pub(in crate::upstream) fn parse(config: ConfigText<'_>) -> Option<Self> {
         let is_rocksdb = config.is_true("timerRocksDBEnable");
         let number = |name| config.number::<i32>(name).map(i64::from);
         let at_least = |min: i64, name| number(name).filter(|it| *it >= min);

@@ -10,15 +10,15 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{sleep, timeout};
 
-use super::UpstreamError;
-use super::capabilities::BrokerKind;
-use super::client::Client;
-use super::cluster::Cluster;
 use super::fingerprint::Fingerprint;
 use super::known_brokers::KnownBroker;
-use super::nameservers::NameServers;
-use super::pool::{Purpose, ServerCheck};
 use super::registration;
+use crate::upstream::UpstreamError;
+use crate::upstream::capabilities::BrokerKind;
+use crate::upstream::client::Client;
+use crate::upstream::cluster::Cluster;
+use crate::upstream::nameservers::NameServers;
+use crate::upstream::pool::{Purpose, ServerCheck};
 
 /// The limit for each step that the check can do without. Clients time out after 3 s.
 const STEP_TIMEOUT: Duration = Duration::from_millis(700);

@@ -8,9 +8,6 @@
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::broker_config::{BrokerAclMode, BrokerConfig};
-use super::broker_metadata::{BrokerMetadata, StoredProbe};
-use super::capabilities::Capability;
 use crate::acl::{Grant, is_denial};
 use crate::remoting::code::request::SEND_MESSAGE_V2;
 use crate::remoting::code::response::{
@@ -18,6 +15,9 @@ use crate::remoting::code::response::{
 };
 use crate::remoting::command::Command;
 use crate::remoting::send::{ROLLED_BACK, is_too_large};
+use crate::upstream::broker_metadata::{BrokerMetadata, StoredProbe};
+use crate::upstream::capabilities::Capability;
+use crate::upstream::settings::broker_config::{BrokerAclMode, BrokerConfig};
 use crate::util::slowdown::RequestTimeout;
 
 /// Clients time out after 3 s.

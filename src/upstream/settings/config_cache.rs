@@ -35,12 +35,12 @@ impl ConfigState {
         }
     }
 
-    pub(super) fn is_complete(&self) -> bool {
+    pub(in crate::upstream) fn is_complete(&self) -> bool {
         matches!(self, Self::Current(config) if config.account != AccountStatus::Unknown)
     }
 
     /// Whether the value is complete and has the delay levels, which a fallback request lacks.
-    pub(super) fn is_fully_read(&self) -> bool {
+    pub(in crate::upstream) fn is_fully_read(&self) -> bool {
         let has_levels = self.value().is_some_and(|it| it.levels != DelayLevels::NotReadYet);
         self.is_complete() && has_levels
     }
@@ -63,13 +63,13 @@ struct ConfigEntry {
 pub(crate) struct ConfigCache {
     entry: watch::Sender<ConfigEntry>,
     /// Notified when a request starts to wait.
-    pub(super) refresh_needed: Notify,
+    pub(in crate::upstream) refresh_needed: Notify,
     /// Notified when a request wants a newer value than the current one.
-    pub(super) reread_needed: Notify,
+    pub(in crate::upstream) reread_needed: Notify,
 }
 
 impl ConfigCache {
-    pub(super) fn new(last_known: Option<Arc<BrokerConfig>>) -> Self {
+    pub(in crate::upstream) fn new(last_known: Option<Arc<BrokerConfig>>) -> Self {
         let state = last_known.map_or(ConfigState::Unknown, ConfigState::LastKnown);
         let entry = watch::Sender::new(ConfigEntry {
             state,
@@ -132,11 +132,11 @@ impl ConfigCache {
         self.peek()
     }
 
-    pub(super) fn set_has_master(&self, has_master: bool) {
+    pub(in crate::upstream) fn set_has_master(&self, has_master: bool) {
         self.entry.send_modify(|entry| entry.has_master = has_master);
     }
 
-    pub(super) fn set(&self, config: BrokerConfig, requested: Instant) {
+    pub(in crate::upstream) fn set(&self, config: BrokerConfig, requested: Instant) {
         self.entry.send_modify(|entry| {
             entry.state = ConfigState::Current(Arc::new(config));
             entry.requested = requested;
@@ -145,7 +145,7 @@ impl ConfigCache {
     }
 
     /// Marks the value as last known, because the connection to the broker has closed or is new.
-    pub(super) fn invalidate(&self) {
+    pub(in crate::upstream) fn invalidate(&self) {
         self.entry.send_modify(|entry| {
             if let ConfigState::Current(config) = &entry.state {
                 entry.state = ConfigState::LastKnown(Arc::clone(config));

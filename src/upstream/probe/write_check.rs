@@ -9,17 +9,17 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::time::timeout;
 
-use super::UpstreamError;
-use super::broker_config::{BrokerAclMode, BrokerConfig, unsigned_request};
-use super::broker_metadata::BrokerMetadata;
-use super::capabilities::Capability;
-use super::size_probe::rolled_back_send;
+use super::size::rolled_back_send;
 use super::write_status::{Check, disk_usage};
 use crate::acl::Grant;
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
 use crate::remoting::send::{Send, SendField};
 use crate::task::spawn_boxed;
+use crate::upstream::UpstreamError;
+use crate::upstream::broker_metadata::BrokerMetadata;
+use crate::upstream::capabilities::Capability;
+use crate::upstream::settings::broker_config::{BrokerAclMode, BrokerConfig, unsigned_request};
 use crate::util::slowdown::RequestTimeout;
 
 /// A broker starts to refuse writes at 90%, and may go on until it is below this.
