@@ -16,6 +16,7 @@ mod broker_port;
 mod buffer_pool;
 mod cancel;
 mod classify;
+mod commit;
 mod connection;
 pub(crate) mod consumer;
 mod context;

@@ -30,7 +30,7 @@ use crate::remoting::code::{request, response};
 use crate::remoting::header::Header;
 use crate::remoting::header_peek::HeaderPeek;
 use crate::remoting::{message_id, scan};
-use crate::session::local_requests::relayed_half_cache::{ConnectionToken, KeyHash};
+use crate::session::commit::relayed_half_cache::{ConnectionToken, KeyHash};
 use crate::shutdown::Stage;
 
 /// Closes a session that is idle in both directions. A live broker closes it after 120 s.

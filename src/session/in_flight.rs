@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::remoting::code::request;
 use crate::remoting::header_peek::HeaderPeek;
-use crate::session::local_requests::relayed_half_cache::KeyHash;
+use crate::session::commit::relayed_half_cache::KeyHash;
 
 /// The longest default client timeout: Java and Go wait 3 s, the ONS SDK 5 s.
 const CLIENT_TIMEOUT_MS: u64 = 5_000;

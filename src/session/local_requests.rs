@@ -1,7 +1,7 @@
 //! Handles client requests that refer to held messages: commits, recalls and queries.
 //!
 //! ```text
-//!  37 END_TRANSACTION ─► commit: holds a message that is committed before it is due
+//!  37 END_TRANSACTION ─► session::commit: holds a message that is committed before it is due
 //! 370 RECALL_MESSAGE  ─► recall: cancels held messages
 //!  12 QUERY_MESSAGE, 33 VIEW_MESSAGE_BY_ID ─► query: adds held messages to the broker's results
 //! 309 CONSUME_MESSAGE_DIRECTLY ─► delivered: replaces a held message's id with the broker's
@@ -11,12 +11,10 @@
 //!
 //! Other requests with these codes go to the broker. The session keeps relaying meanwhile.
 
-mod commit;
 pub(crate) mod consumer_list;
 mod delivered;
 mod query;
 pub(crate) mod recall;
-pub(crate) mod relayed_half_cache;
 mod send_back;
 
 use std::net::SocketAddr;
@@ -27,8 +25,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use self::commit::Commits;
-use self::relayed_half_cache::RelayedHalfCache;
+use super::commit::Commits;
+use super::commit::relayed_half_cache::RelayedHalfCache;
 use super::failover::Failover;
 use crate::acl::Grant;
 use crate::admission::{Admission, Admitted, Rejection};
@@ -59,7 +57,7 @@ use crate::util::log_limit::LogLimiter;
 use crate::util::slowdown::RequestTimeout;
 
 /// How long to wait for a broker's response. Shorter than the client's own timeout.
-const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_500);
+pub(super) const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_500);
 /// A lookup counts until its response is written.
 const MAX_CONCURRENT_LOOKUPS: usize = 32;
 /// Longer, because the broker searches its index. Clients also wait longer for queries.
@@ -108,10 +106,10 @@ pub(crate) fn may_find_held(
 
 /// The handler for commits, recalls and queries, shared by all sessions.
 pub(crate) struct LocalRequests {
-    parts: LocalRequestParts,
+    pub(super) parts: LocalRequestParts,
     pub(crate) relayed_halves: RelayedHalfCache,
     pub(crate) problems: Arc<ClientProblems>,
-    commits: Commits,
+    pub(super) commits: Commits,
     /// Limits concurrent lookups, whose responses may be large.
     lookup_permits: Arc<Semaphore>,
     /// Limits the failed messages that are being fetched, and are not in the memory budget yet.
@@ -216,7 +214,7 @@ impl LocalRequests {
         Err(Rejection::new(response::SYSTEM_BUSY, why::QUOTA, remark))
     }
 
-    fn may_log(&self, kind: &'static str) -> Option<u64> {
+    pub(super) fn may_log(&self, kind: &'static str) -> Option<u64> {
         self.log.may_log(kind, self.parts.clock.monotonic())
     }
 }
@@ -277,13 +275,13 @@ impl ClientRequest {
 }
 
 /// Parses an ext field as a non-negative Java `long`.
-fn ext_number(request: &Command, key: &str) -> Option<u64> {
+pub(super) fn ext_number(request: &Command, key: &str) -> Option<u64> {
     let text = std::str::from_utf8(request.header.ext.get(key)?).ok()?;
     text.parse::<i64>().ok()?.try_into().ok()
 }
 
 /// The value of an ext field; empty if it is absent.
-fn ext_bytes<'a>(request: &'a Command, key: &str) -> &'a [u8] {
+pub(super) fn ext_bytes<'a>(request: &'a Command, key: &str) -> &'a [u8] {
     request.header.ext.get(key).map_or(&[], |text| text)
 }
 

@@ -14,6 +14,7 @@ mod commit_file;
 mod half_client;
 mod locks;
 mod pending_retries;
+pub(crate) mod relayed_half_cache;
 mod repetition;
 mod retry;
 mod saved_commit;
@@ -36,7 +37,7 @@ use self::locks::TransactionLocks;
 use self::pending_retries::OpenCommits;
 use self::saved_commit::Progress;
 use self::set_aside::SetAsideCommits;
-use super::{
+use super::local_requests::{
     ClientRequest, LocalRequestParts, LocalRequests, RESPONSE_TIMEOUT, ext_bytes, ext_number,
 };
 use crate::acl::Signer;
