@@ -432,8 +432,9 @@ impl App {
         };
         let services = context.dispatch_services(&self.requests, gate, &mut self.tasks);
         let (dispatcher, controls) = Dispatcher::new(parts, services);
+        context.services.overrides.set_enforcer(Box::new(controls.clone()));
         // Cannot fail: dispatch is started only once.
-        drop(context.services.overrides.controls.set(controls));
+        drop(context.services.controls.set(controls));
         self.drain_tasks.spawn_long_lived(async move {
             // Refresh first: if the directory was copied, the saved brokers may belong to another
             // cluster. They are still used if no name server responds.

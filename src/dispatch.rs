@@ -28,7 +28,6 @@ pub mod forward;
 mod isolated_send;
 pub mod lane;
 mod master_watch;
-pub(crate) mod override_store;
 pub(crate) mod parked_lanes;
 pub(crate) mod permit;
 mod poison_suspects;

@@ -1,4 +1,4 @@
-//! The state that a group of proxies shares, and how two copies of it are merged. Does no I/O.
+//! The state that a group of proxies shares, and how two copies of it are merged and saved.
 //!
 //! Operators set pauses, rate limits and redirects, which `dispatch` enforces. The journal keeps
 //! its roster, members, moves and losses here, because they are saved and replicated with those.
@@ -10,6 +10,7 @@ mod redirects;
 mod replication;
 mod roster;
 mod series_pauses;
+pub(crate) mod store;
 
 use std::collections::BTreeMap;
 

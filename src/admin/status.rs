@@ -13,7 +13,7 @@ mod send_conditions;
 mod unfinished;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -34,7 +34,6 @@ use crate::config::adoption::Mode;
 use crate::config::max_pending::with_takeovers;
 use crate::config::units::Millis;
 use crate::dispatch::admin_handle::{Controls, Overview};
-use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::renames::MissingBrokers;
 use crate::intercept::client_problems::ClientProblems;
 use crate::intercept::observe_mode::ObservationRecorder;
@@ -42,6 +41,7 @@ use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::metrics::health::FailedSend;
 use crate::overload::RequestGate;
+use crate::overrides::store::OverrideStore;
 use crate::peers::Peers;
 use crate::shutdown::Stopping;
 use crate::store::{LookupError, TopicCount};
@@ -66,6 +66,8 @@ pub(crate) struct DeliveryRates {
 pub(crate) struct StatusService {
     pub(crate) timers: Arc<TimerService>,
     pub(crate) overrides: Arc<OverrideStore>,
+    /// Set once the dispatcher has started.
+    pub(crate) controls: Arc<OnceLock<Controls>>,
     pub(crate) cluster: Cluster,
     pub(crate) nameservers: NameServers,
     pub(crate) missing_brokers: watch::Receiver<MissingBrokers>,
@@ -93,7 +95,7 @@ pub(crate) struct StatusService {
 
 impl StatusService {
     pub(super) fn controls(&self) -> Result<&Controls, LookupError> {
-        self.overrides.controls.get().ok_or(LookupError::NotReady)
+        self.controls.get().ok_or(LookupError::NotReady)
     }
 
     pub(super) fn journals(&self) -> Vec<JournalQueue> {

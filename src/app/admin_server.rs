@@ -49,6 +49,7 @@ impl App {
         let status = Arc::new(StatusService {
             timers: Arc::clone(&timers),
             overrides: Arc::clone(&shared.overrides),
+            controls: Arc::clone(&shared.controls),
             cluster: context.brokers.cluster.clone(),
             nameservers: context.brokers.nameservers.clone(),
             missing_brokers,

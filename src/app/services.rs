@@ -1,6 +1,6 @@
 //! Builds the services of the admin API, the client sessions and dispatch, loading their saved state.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
 use futures_util::FutureExt;
@@ -13,9 +13,9 @@ use super::data_dir::recovers_empty;
 use crate::api::status::Condition;
 use crate::clock::Clock;
 use crate::config::Settings;
+use crate::dispatch::admin_handle::Controls;
 use crate::dispatch::attempt_bound::AttemptBound;
 use crate::dispatch::dispatcher;
-use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::parked_lanes::ParkedLanes;
 use crate::dispatch::send_checks::SendChecks;
 use crate::dispatch::series::{AdvancerParts, SeriesAdvancer};
@@ -25,6 +25,7 @@ use crate::journal::{JournalParts, JournalSetup};
 use crate::metrics::Metrics;
 use crate::names::{NameService, series_checker};
 use crate::net::handshake::Handshake;
+use crate::overrides::store::OverrideStore;
 use crate::peers::{PeerNetwork, Peers};
 use crate::session::consumer::ConsumerShared;
 use crate::session::local_requests::{LocalRequestParts, LocalRequests};
@@ -40,6 +41,8 @@ pub(super) struct SharedServices {
     pub(super) timers: Arc<TimerService>,
     pub(super) expiry: Arc<ExpiryService>,
     pub(super) overrides: Arc<OverrideStore>,
+    /// Set once the dispatcher has started.
+    pub(super) controls: Arc<OnceLock<Controls>>,
     pub(super) peers: Arc<Peers>,
     pub(super) handoff_files: Arc<HandoffFiles>,
     /// Written by the setup monitor, and read by the status service.
@@ -57,8 +60,10 @@ impl SharedServices {
         metrics: &Metrics,
     ) -> anyhow::Result<(Self, Evacuator)> {
         let data_dir = &settings.data_dir;
-        let overrides =
-            OverrideStore::load(store.disk(), data_dir, Arc::clone(clock), Arc::clone(&attempts));
+        let bound = Arc::clone(&attempts);
+        let overrides = OverrideStore::load(store.disk(), data_dir, Arc::clone(clock), move || {
+            bound.latest_ms()
+        });
         let overrides = Arc::new(overrides.context(
             "cannot load the overrides; restore the file, or delete it and its .version file to \
              drop all pauses, rate limits and redirects",
@@ -98,7 +103,10 @@ impl SharedServices {
         )?;
         let setup_conditions = watch::Sender::default();
         let expiry = Arc::new(ExpiryService::new(Arc::clone(&timers), metrics.expiry.clone()));
-        Ok((Self { timers, expiry, overrides, peers, handoff_files, setup_conditions }, evacuator))
+        let controls = Arc::default();
+        let services =
+            Self { timers, expiry, overrides, controls, peers, handoff_files, setup_conditions };
+        Ok((services, evacuator))
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::api::status::{Condition, ConditionCode};
 use crate::clock::since_boot;
-use crate::dispatch::override_store::OverrideStore;
+use crate::overrides::store::OverrideStore;
 use crate::peers::Peers;
 use crate::peers::claims::{
     BrokerWorker, Check, GroupTest, Job, POLL_INTERVAL, Release, SavedClaims, WorkerHandle,

@@ -7,11 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
 use super::lane::{DeliveryStatus, Parked};
 use crate::clock::EpochMs;
 use crate::overrides::Overrides;
+use crate::overrides::store::Enforcer;
 use crate::store::{Due, LaneKey, Lsn};
 
 /// A message that is kept but not retried until the next redrive.
@@ -115,11 +117,6 @@ impl Controls {
         self.request(DispatchCommand::InFlight).await
     }
 
-    /// Replaces the active overrides.
-    pub(crate) async fn set_overrides(&self, overrides: Overrides) {
-        self.request(|reply| DispatchCommand::SetOverrides(Box::new(overrides), reply)).await;
-    }
-
     /// Returns the default if the dispatcher has stopped.
     async fn request<T: Default>(
         &self,
@@ -129,6 +126,12 @@ impl Controls {
         // A failed send drops `reply`.
         drop(self.0.send(command(reply)).await);
         response.await.unwrap_or_default()
+    }
+}
+
+impl Enforcer for Controls {
+    fn enforce(&self, overrides: Overrides) -> BoxFuture<'_, ()> {
+        Box::pin(self.request(|reply| DispatchCommand::SetOverrides(Box::new(overrides), reply)))
     }
 }
 

@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::failover::Route;
-use super::override_store::OverrideStore;
 use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
+use crate::overrides::store::OverrideStore;
 use crate::overrides::{Override, Overrides};
 use crate::remoting::code::response::SUCCESS;
 use crate::upstream::cluster::Cluster;

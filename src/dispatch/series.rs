@@ -7,7 +7,6 @@ use futures_util::future::join_all;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
-use super::override_store::OverrideStore;
 use super::permit::PermitGuard;
 use super::recent_runs::{RecentRuns, name_of};
 use super::send_attempt::{DISK_RETRY_DELAY, Occurrence, SendOutcome};
@@ -20,6 +19,7 @@ use crate::config::times::stamp;
 use crate::domain::runs::{Run, RunOutcome};
 use crate::intercept::client_problems::ClientProblems;
 use crate::intercept::recurrence::Recurrence;
+use crate::overrides::store::OverrideStore;
 use crate::store::{Due, Held, Hold, ReadError, Store};
 use crate::util::log_limit::LogLimiter;
 

@@ -19,11 +19,11 @@ use crate::api::peers::Introduction;
 use crate::api::status::{Condition, ConditionCode, ConditionParams};
 use crate::api::{Merged, path};
 use crate::clock::since_boot;
-use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::startup_gate::StartupGuard;
 use crate::domain::unfinished::{Unfinished, Work};
 use crate::net::dns;
 use crate::overrides::Overrides;
+use crate::overrides::store::OverrideStore;
 
 /// How often each address is sampled in the first poll. Later polls take one sample.
 const FIRST_SAMPLES: usize = 12;

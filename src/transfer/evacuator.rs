@@ -21,16 +21,15 @@ pub(crate) use self::handle::EvacuatorHandle;
 use self::handoff::Handoff;
 pub(crate) use self::migration::SendReport;
 use self::send::{Attempt, Sent, send};
-use super::TransferError;
-use super::cancel_records;
 use super::handoff_files::{HandoffFiles, Intent, Outgoing};
 use super::lines::encoding_failure;
 use super::target::{EvacuationTarget, TargetClient};
+use super::{TransferError, cancel_records};
 use crate::api::messages::cursor;
 use crate::api::transfer::{Evacuated, HandoffResolved, ImportOutcome, Owner, Refused};
-use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::startup_gate::StartupGuard;
 use crate::metrics::Metrics;
+use crate::overrides::store::OverrideStore;
 use crate::peers::Peers;
 use crate::remoting::{message_id, stored};
 use crate::store::{

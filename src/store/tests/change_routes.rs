@@ -19,9 +19,9 @@ use crate::api::journal::JournalScope;
 use crate::api::names::{NameAction, NameStep, NameWithdrawal, TopicAndName, WithdrawalCause};
 use crate::disk::DiskOp;
 use crate::dispatch::attempt_bound::AttemptBound;
-use crate::dispatch::override_store::OverrideStore;
 use crate::domain::stamp::Stamp;
 use crate::names::NameService;
+use crate::overrides::store::OverrideStore;
 use crate::peers::{PeerNetwork, Peers};
 use crate::remoting::command::Command;
 use crate::remoting::stored;
@@ -154,8 +154,9 @@ pub(super) fn services(fixture: &StoreFixture, dir: &Path) -> Arc<NameService> {
     let clock: Arc<dyn Clock> = Arc::new(fixture.clock.clone());
     let attempts =
         Arc::new(AttemptBound::load(dir, None, store.clone(), Arc::clone(&clock)).unwrap());
+    let bound = Arc::clone(&attempts);
     let overrides =
-        OverrideStore::load(store.disk(), dir, Arc::clone(&clock), Arc::clone(&attempts));
+        OverrideStore::load(store.disk(), dir, Arc::clone(&clock), move || bound.latest_ms());
     let settings = TimerSettings {
         history: Duration::from_hours(72),
         backup_dir: dir.join("cancelled"),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
 
-use crate::dispatch::override_store::OverrideStore;
+use crate::overrides::store::OverrideStore;
 use crate::overrides::{Override, explain_name_target};
 use crate::peers::Peers;
 use crate::store::MessagePage;

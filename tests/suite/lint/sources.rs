@@ -21,7 +21,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("acl", &["config", "remoting", "task", "util"]),
     ("overrides", &[]),
     ("store", &[]),
-    ("upstream", &["remoting"]),
+    ("upstream", &["overrides", "remoting"]),
     ("intercept", &["remoting", "store"]),
     ("namesrv", &["remoting", "upstream"]),
     ("dispatch", &["overrides", "remoting", "store", "upstream", "intercept"]),
@@ -32,7 +32,10 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "journal",
         &["overrides", "remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers"],
     ),
-    ("names", &["remoting", "store", "intercept", "dispatch", "peers", "timers", "journal"]),
+    (
+        "names",
+        &["overrides", "remoting", "store", "intercept", "dispatch", "peers", "timers", "journal"],
+    ),
     (
         "transfer",
         &[
@@ -86,6 +89,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         "app",
         &[
             "setup",
+            "overrides",
             "remoting",
             "store",
             "upstream",

@@ -13,13 +13,13 @@ use super::ledger::index_of;
 use super::store::RECORD_BYTES;
 use super::world::{Defect, Shared};
 use crate::clock::EpochMs;
-use crate::dispatch::override_store::OverrideStorage;
 use crate::journal::copies::{LOOKUP_KEYS, MESSAGES};
 use crate::journal::format::owner_state::{OwnerState, Urgency};
 use crate::journal::host::{
     JournalFiles, OnOpenError, Table, TableBatch, TableFuture, TableVisitor,
 };
 use crate::overrides::Overrides;
+use crate::overrides::store::OverrideStorage;
 use crate::store::{CancelRecord, Completion, Found, Held, Hold, Lsn, TimerId};
 
 /// What survives a crash.

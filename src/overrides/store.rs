@@ -9,15 +9,12 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 
-use super::admin_handle::Controls;
-use super::attempt_bound::AttemptBound;
+use super::{Override, Overrides};
 use crate::clock::{Clock, EpochMs};
 use crate::config::max_pending::MaxPending;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
-use crate::overrides::{Override, Overrides};
 use crate::task::spawn_boxed;
-use crate::upstream::identity::broker_names::BrokerNames;
 
 /// Maximum number of overrides, including removals that are remembered for peers.
 const MAX_ENTRIES: usize = 10_000;
@@ -29,9 +26,14 @@ pub(crate) trait OverrideStorage: Send + Sync {
     fn latest_attempt_ms(&self) -> EpochMs;
 }
 
+/// Puts overrides into effect.
+pub(crate) trait Enforcer: Send + Sync {
+    fn enforce(&self, overrides: Overrides) -> BoxFuture<'_, ()>;
+}
+
 struct OverrideFile {
     file: StateFile<Overrides>,
-    attempts: Arc<AttemptBound>,
+    latest_attempt_ms: Box<dyn Fn() -> EpochMs + Send + Sync>,
 }
 
 impl OverrideStorage for OverrideFile {
@@ -40,7 +42,7 @@ impl OverrideStorage for OverrideFile {
     }
 
     fn latest_attempt_ms(&self) -> EpochMs {
-        self.attempts.latest_ms()
+        (self.latest_attempt_ms)()
     }
 }
 
@@ -49,7 +51,7 @@ pub(crate) struct OverrideStore {
     storage: Box<dyn OverrideStorage>,
     clock: Arc<dyn Clock>,
     /// Set once the dispatcher has started.
-    pub(crate) controls: Arc<OnceLock<Controls>>,
+    enforcer: OnceLock<Box<dyn Enforcer>>,
     current: ArcSwap<Overrides>,
     version: AtomicU64,
     save_error: ArcSwapOption<String>,
@@ -63,11 +65,12 @@ impl OverrideStore {
         disk: &Disk,
         data_dir: &Path,
         clock: Arc<dyn Clock>,
-        attempts: Arc<AttemptBound>,
+        latest_attempt_ms: impl Fn() -> EpochMs + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let file = StateFile::new(disk.clone(), data_dir.join("steering.json"), Policy::Required);
         let saved = file.load()?.unwrap_or_default();
-        Ok(Self::new(saved, Box::new(OverrideFile { file, attempts }), clock))
+        let storage = OverrideFile { file, latest_attempt_ms: Box::new(latest_attempt_ms) };
+        Ok(Self::new(saved, Box::new(storage), clock))
     }
 
     pub(crate) fn new(
@@ -78,12 +81,17 @@ impl OverrideStore {
         Self {
             storage,
             clock,
-            controls: Arc::default(),
+            enforcer: OnceLock::new(),
             current: ArcSwap::from_pointee(saved),
             version: AtomicU64::new(0),
             save_error: ArcSwapOption::empty(),
             write_lock: Semaphore::new(1),
         }
+    }
+
+    /// Passes all later changes to `enforcer`. Only the first call has an effect.
+    pub(crate) fn set_enforcer(&self, enforcer: Box<dyn Enforcer>) {
+        drop(self.enforcer.set(enforcer));
     }
 
     /// Returns the overrides currently in effect.
@@ -191,8 +199,8 @@ impl OverrideStore {
         self.save(overrides.clone()).await?;
         self.current.store(Arc::new(overrides.clone()));
         self.version.fetch_add(1, Ordering::AcqRel);
-        let Some(controls) = self.controls.get() else { return Ok(()) };
-        controls.set_overrides(overrides.clone()).await;
+        let Some(enforcer) = self.enforcer.get() else { return Ok(()) };
+        enforcer.enforce(overrides.clone()).await;
         if overrides.stopped_ms.len() < overrides.paused.len() {
             // The clock may have been further ahead, even beyond the end of the previous pause.
             let latest_ms = self.storage.latest_attempt_ms();
@@ -206,17 +214,5 @@ impl OverrideStore {
             self.current.store(Arc::new(overrides));
         }
         Ok(())
-    }
-}
-
-impl BrokerNames for OverrideStore {
-    fn current_name(&self, former: &str) -> Option<String> {
-        self.snapshot().renamed.get(former).cloned()
-    }
-
-    fn redirected_to(&self, broker: &str) -> Vec<String> {
-        let overrides = self.snapshot();
-        let redirects = overrides.redirects.iter().filter(|(_, target)| *target == broker);
-        redirects.map(|(source, _)| source.clone()).collect()
     }
 }
