@@ -4,9 +4,9 @@
 //! derives the messages' states, and [`completeness`] decides whether the result may be confirmed.
 
 mod bulk_cancel;
+mod by_key;
 mod change;
 mod completeness;
-mod copies;
 mod describe;
 mod expiry;
 pub(crate) mod export_format;
@@ -17,12 +17,10 @@ mod range_cancel;
 mod recall;
 mod recent_changes;
 mod resolve;
+mod retry_copies;
 mod rounds;
 mod saved_cancels;
-mod search;
-mod select;
 mod selection;
-mod selector;
 mod target;
 mod timer;
 mod topic_scope;
@@ -37,9 +35,10 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 
+pub(crate) use self::by_key::selector::Selector;
+pub(crate) use self::by_key::{check_count, is_truncated};
 pub(crate) use self::change::UNSTORED_TIMEOUT;
 pub(crate) use self::completeness::{SendStage, check_not_evacuated};
-pub(crate) use self::copies::CopyStage;
 pub(crate) use self::describe::{add_contents, text};
 pub(crate) use self::expiry::{
     ExpiryService, FileSummary, SavedLine, SavedMessages, SavedSelector,
@@ -50,11 +49,10 @@ pub(crate) use self::range_cancel::{RangeCancel, write_backup};
 pub(crate) use self::recall::RecallRequest;
 use self::recent_changes::RecentChanges;
 pub(crate) use self::resolve::Operation;
+pub(crate) use self::retry_copies::CopyStage;
 pub(crate) use self::rounds::{CancelRounds, RoundOutcome};
-pub(crate) use self::search::{PreviewPin, Progress, SearchMatches};
-pub(crate) use self::select::{check_count, is_truncated};
+pub(crate) use self::selection::search::{PreviewPin, Progress, SearchMatches};
 pub(crate) use self::selection::{RecordCriteria, Selection};
-pub(crate) use self::selector::Selector;
 pub(crate) use self::target::Target;
 pub(crate) use self::timer::{Timer, TimerState};
 pub(crate) use self::topic_scope::TopicScope;

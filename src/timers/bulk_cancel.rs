@@ -6,9 +6,9 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
+use super::by_key::is_ambiguous;
 use super::change::UNSTORED_TIMEOUT;
 use super::resolve::{Operation, with_deadline};
-use super::select::is_ambiguous;
 use super::target::{SearchScope, Target};
 use super::timer::Timer;
 use super::topic_scope::TopicScope;

@@ -42,7 +42,7 @@ pub(crate) struct RecallRequest<'a> {
 }
 
 /// This proxy's messages with the key of a recall.
-struct Selection {
+struct RecallMatches {
     target: Target,
     timers: Vec<Timer>,
     deadline: Instant,
@@ -55,16 +55,16 @@ impl<'a> RecallRequest<'a> {
 
     /// Executes one step of a recall locally. Without a step, executes the whole recall.
     pub(crate) async fn run_here(&self, step: Option<&RecallStep>) -> Result<Recalled, TimerError> {
-        let mut selection = self.select().await?;
-        if selection.timers.is_empty() {
+        let mut matches = self.select().await?;
+        if matches.timers.is_empty() {
             let mut results = Results::default();
-            selection.target.report(&mut results);
+            matches.target.report(&mut results);
             return Ok(Recalled::new(results, RecallOutcome::Unknown));
         }
-        if step.is_some() || selection.timers.len() > 1 {
-            Box::pin(self.prepare_comparison(&mut selection)).await?;
+        if step.is_some() || matches.timers.len() > 1 {
+            Box::pin(self.prepare_comparison(&mut matches)).await?;
         }
-        let mut candidates = self.candidates(&selection.timers);
+        let mut candidates = self.candidates(&matches.timers);
         let chosen = match step {
             Some(RecallStep::Select) => {
                 return Ok(Recalled { selected: shortlist(candidates), ..Recalled::default() });
@@ -79,21 +79,21 @@ impl<'a> RecallRequest<'a> {
                 it.fit != Fit::Other && it.send.accepted_ms == target.send.accepted_ms
             })
         };
-        let has_record = selection.timers.iter().any(|it| it.record.is_some());
+        let has_record = matches.timers.iter().any(|it| it.record.is_some());
         let if_empty = if has_record { RecallOutcome::Mismatch } else { RecallOutcome::Unknown };
         let mut results = match decide(candidates) {
             Decision::NoMatch => Results::default(),
             Decision::Target(target) if is_chosen(&target) => {
-                self.cancel_target(&target, selection.timers, selection.deadline).await?
+                self.cancel_target(&target, matches.timers, matches.deadline).await?
             }
             Decision::Ambiguous if chosen.is_none() => undecided(AMBIGUOUS),
             Decision::Ambiguous | Decision::Target(_) => undecided(CHANGED),
         };
         if let Some(due_ms) = self.recall.due_ms.filter(|_| !results.is_empty()) {
             // The others only share the unique key with the target.
-            selection.target.migrated.retain(|it| it.due_ms == due_ms);
+            matches.target.migrated.retain(|it| it.due_ms == due_ms);
         }
-        selection.target.report(&mut results);
+        matches.target.report(&mut results);
         Ok(Recalled::new(results, if_empty))
     }
 
@@ -183,7 +183,7 @@ impl<'a> RecallRequest<'a> {
 
     // === This proxy's messages with the key, and how well each fits ===
 
-    async fn select(&self) -> Result<Selection, TimerError> {
+    async fn select(&self) -> Result<RecallMatches, TimerError> {
         let deadline = Instant::now() + RECALL_TIMEOUT.get();
         let mut targets = [Target::of_recall(self.recall)];
         self.service.begin_change(&mut targets, UNSTORED_TIMEOUT.get()).await;
@@ -199,13 +199,13 @@ impl<'a> RecallRequest<'a> {
         if timers.iter().all(|it| it.record.is_none()) {
             target.check()?;
         }
-        Ok(Selection { target, timers, deadline })
+        Ok(RecallMatches { target, timers, deadline })
     }
 
     /// Finds out the states, and the content of the messages that a decision compares.
     async fn prepare_comparison(
         &self,
-        Selection { timers, deadline, .. }: &mut Selection,
+        RecallMatches { timers, deadline, .. }: &mut RecallMatches,
     ) -> Result<(), LookupError> {
         self.service.apply(timers, Operation::Inspect, *deadline).await;
         let candidates = self.candidates(timers);

@@ -1,5 +1,7 @@
 //! Which messages a list, count, export or cancel concerns.
 
+pub(super) mod search;
+
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 

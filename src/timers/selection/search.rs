@@ -10,10 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::selection::Selection;
-use super::target::Target;
-use super::timer::Timer;
-use super::{MAX_MESSAGES, TimerError, TimerService};
+use super::Selection;
 use crate::api::changes::{Changed, MessageResult, Results};
 use crate::api::journal::JournalScope;
 use crate::api::messages::MatchedBy;
@@ -24,6 +21,9 @@ use crate::store::{
     ExportId, Found, Hold, LookupError, Loss, LossKind, Lsn, Place, RecordTest, Search,
     SearchPosition, SearchStep,
 };
+use crate::timers::target::Target;
+use crate::timers::timer::Timer;
+use crate::timers::{MAX_MESSAGES, TimerError, TimerService};
 
 const STEP_TIME: Duration = Duration::from_millis(500);
 /// A step ends with the batch that reaches this many, so it has fewer than [`MAX_MESSAGES`].

@@ -1,14 +1,16 @@
 //! Lookups and changes by one id or key.
 
+pub(super) mod selector;
+
 use std::slice;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use self::selector::{Selector, SelectorKind};
 use super::change::UNSTORED_TIMEOUT;
 use super::completeness::SendStage;
 use super::resolve::{Operation, with_deadline};
-use super::selector::{Selector, SelectorKind};
 use super::target::{SearchScope, Target};
 use super::timer::Timer;
 use super::topic_scope::TopicScope;
@@ -29,13 +31,13 @@ use crate::store::{
 const MAX_COMPLETED_OF_NAME: usize = 100;
 
 /// The messages that a request is about to change.
-pub(crate) struct Selection {
+pub(crate) struct Matches {
     target: Target,
     timers: Vec<Timer>,
     time_left: Duration,
 }
 
-impl Selection {
+impl Matches {
     pub(crate) fn may_have_pending(&self) -> bool {
         self.timers.iter().any(|it| it.state.may_be_held())
     }
@@ -105,8 +107,8 @@ impl TimerService {
         operation: Operation<'_>,
         expect: Option<usize>,
     ) -> Result<Changed, TimerError> {
-        let selection = self.select(selector, expect).await?;
-        self.execute(selector, selection, operation).await
+        let matches = self.select(selector, expect).await?;
+        self.execute(selector, matches, operation).await
     }
 
     /// The first half of [`Self::change`], which changes nothing.
@@ -114,7 +116,7 @@ impl TimerService {
         &self,
         selector: &Selector,
         expect: Option<usize>,
-    ) -> Result<Selection, TimerError> {
+    ) -> Result<Matches, TimerError> {
         let mut deadline = Instant::now() + CHANGE_TIMEOUT.get();
         let mut target = selector.target();
         self.begin_change(slice::from_mut(&mut target), UNSTORED_TIMEOUT.get()).await;
@@ -128,13 +130,13 @@ impl TimerService {
         }
         let select = self.select_for_change(selector, candidates, expect);
         let timers = with_deadline(deadline, select).await?;
-        Ok(Selection { target, timers, time_left: deadline - Instant::now() })
+        Ok(Matches { target, timers, time_left: deadline - Instant::now() })
     }
 
     pub(crate) async fn execute(
         &self,
         selector: &Selector,
-        Selection { mut target, mut timers, time_left }: Selection,
+        Matches { mut target, mut timers, time_left }: Matches,
         operation: Operation<'_>,
     ) -> Result<Changed, TimerError> {
         let deadline = Instant::now() + time_left;

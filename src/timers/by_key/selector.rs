@@ -1,16 +1,16 @@
 //! The id, key or name by which a request selects messages.
 
-use super::describe::message_tag;
-use super::target::Target;
-use super::timer::Timer;
-use super::topic_scope::TopicScope;
 use crate::api::messages::MatchedBy;
 use crate::intercept::send_back::marks_of_logged_id;
 use crate::remoting::send::is_retry_topic;
 use crate::store::{Found, HistoryQuery, KeyQuery, KeyRequest, Mark, TimerId, key_hash};
+use crate::timers::describe::message_tag;
+use crate::timers::target::Target;
+use crate::timers::timer::Timer;
+use crate::timers::topic_scope::TopicScope;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SelectorKind {
+pub(in crate::timers) enum SelectorKind {
     /// The message with this id, or else those with the unique key. Recall handles have a topic.
     IdOrUniqueKey(Option<TimerId>),
     /// One of a message's keys, or its unique key.
@@ -21,11 +21,11 @@ pub(super) enum SelectorKind {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Selector {
-    pub(super) kind: SelectorKind,
+    pub(in crate::timers) kind: SelectorKind,
     pub(crate) topic: Option<String>,
-    pub(super) key: String,
-    pub(super) tag: Option<String>,
-    pub(super) scope: TopicScope,
+    pub(in crate::timers) key: String,
+    pub(in crate::timers) tag: Option<String>,
+    pub(in crate::timers) scope: TopicScope,
 }
 
 impl Selector {
@@ -50,7 +50,7 @@ impl Selector {
             .collect()
     }
 
-    pub(super) fn target(&self) -> Target {
+    pub(in crate::timers) fn target(&self) -> Target {
         let (topic, key) = self.topic_and_key();
         let mut target = Target { scope: self.scope.clone(), ..Target::key(topic, key) };
         target.request = Some(KeyRequest::new(topic, key, self.tag.as_deref().map(str::as_bytes)));
@@ -62,14 +62,14 @@ impl Selector {
         target
     }
 
-    pub(super) fn history_query(&self, records: &[Found]) -> HistoryQuery {
+    pub(in crate::timers) fn history_query(&self, records: &[Found]) -> HistoryQuery {
         let target = self.target();
         // Not every history entry has its tag.
         let hashes = target.hashes().filter(|_| self.tag.is_none());
         HistoryQuery::new(records.iter().map(|it| it.held.id).chain(target.id), hashes)
     }
 
-    pub(super) fn query(&self) -> KeyQuery {
+    pub(in crate::timers) fn query(&self) -> KeyQuery {
         let (topic, key) = self.topic_and_key();
         match (self.kind, topic.zip(Mark::name_in(key))) {
             (SelectorKind::IdOrUniqueKey(id), _) => KeyQuery::id_or_unique_key(id, topic, key),
@@ -79,16 +79,16 @@ impl Selector {
     }
 
     /// Checks the topic scope and the tag, which the indexes do not cover.
-    pub(super) fn admits(&self, record: &Found) -> bool {
+    pub(in crate::timers) fn admits(&self, record: &Found) -> bool {
         self.scope.has_record(record)
             && (self.tag.is_none() || message_tag(&record.held.hold) == self.tag)
     }
 
-    pub(super) fn topic_and_key(&self) -> (Option<&[u8]>, &[u8]) {
+    pub(in crate::timers) fn topic_and_key(&self) -> (Option<&[u8]>, &[u8]) {
         (self.topic.as_deref().map(str::as_bytes), self.key.as_bytes())
     }
 
-    pub(super) fn matched_by(&self, timers: &[Timer]) -> MatchedBy {
+    pub(in crate::timers) fn matched_by(&self, timers: &[Timer]) -> MatchedBy {
         match self.kind {
             SelectorKind::Key | SelectorKind::Name => MatchedBy::Key,
             SelectorKind::IdOrUniqueKey(id) if timers.iter().any(|it| it.has_id(id)) => {
