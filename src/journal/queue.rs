@@ -173,7 +173,7 @@ impl Queue {
     }
 
     pub(super) fn mode(&self) -> Mode {
-        self.state().mode.clone()
+        self.state().mode()
     }
 
     /// The store's messages at the latest count.
@@ -182,7 +182,7 @@ impl Queue {
     }
 
     pub(super) fn role(&self) -> Role {
-        self.state().role
+        self.state().role()
     }
 
     /// Queues records that change no message. The receiver gets the result of their append.
@@ -213,7 +213,7 @@ impl Queue {
     /// Why a request cannot be decided now.
     pub(super) fn unavailable(&self) -> String {
         let state = self.state();
-        let cause = match (&state.problem, state.role, &state.last_entry.owner) {
+        let cause = match (&state.problem, state.role(), &state.last_entry.owner) {
             (Some(problem), ..) => problem.cause.clone(),
             (None, Role::Standby | Role::Removing, Some(owner)) => format!("{owner} owns it"),
             (None, Role::Owner | Role::Loading, _) => "the broker has not responded".to_owned(),

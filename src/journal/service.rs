@@ -144,7 +144,7 @@ impl Journal {
     /// Like [`Self::check_writable`], but accepts a queue that this proxy has been unable to claim.
     pub(crate) fn check_not_recovering(&self, broker: &str) -> Result<(), Unavailable> {
         let state = self.queues.of_lane(broker).state();
-        let is_blocked = state.mode == Mode::Local && state.problem.is_some();
+        let is_blocked = state.mode() == Mode::Local && state.problem.is_some();
         if is_blocked { Ok(()) } else { self.check_writable(broker) }
     }
 
@@ -226,7 +226,7 @@ impl Journal {
     /// of this proxy's queues on renamed brokers. An import could not recognize them before.
     pub(crate) async fn await_recovery(&self) -> Result<(), Unavailable> {
         self.queues.loads.load_all();
-        let is_awaited = |state: &QueueState| match state.role {
+        let is_awaited = |state: &QueueState| match state.role() {
             Role::Loading => true,
             Role::Owner | Role::Retired | Role::Forced => false,
             Role::Standby | Role::Removing | Role::Waiting => {
@@ -286,9 +286,9 @@ impl Journal {
         // A standby may be waiting for the next entry.
         queue.wakeup.notify_one();
         // Waiting for a handback would release both proxies at the same instant.
-        let is_behind = |it: &QueueState| it.mode == Mode::Local && !it.is_current_as_of(since);
+        let is_behind = |it: &QueueState| it.mode() == Mode::Local && !it.is_current_as_of(since);
         if let Some(state) = queue.wait_while(since + CATCH_UP_TIMEOUT.get(), is_behind).await {
-            let is_current = match state.mode {
+            let is_current = match state.mode() {
                 Mode::Local | Mode::Forced | Mode::Retired => true,
                 Mode::Journaled => queue.outbox.lock().is_writable(),
                 Mode::Removing(_) => false,
@@ -309,7 +309,8 @@ impl Journal {
     pub(crate) async fn flush_overrides(&self) {
         let version = self.context.parts.overrides.version();
         let is_behind = |state: &QueueState| {
-            state.role.is_owner() && state.tenure().is_some_and(|it| it.overrides_version < version)
+            state.role().is_owner()
+                && state.tenure().is_some_and(|it| it.overrides_version < version)
         };
         self.publish_overrides();
         self.wait_while(self.context.settings.wait, is_behind).await;
@@ -357,7 +358,7 @@ impl Journal {
         let copies = self.queues.all().iter().filter_map(oldest).collect();
         self.context.is_closing.store(true, Ordering::Release);
         self.queues.wake_all();
-        let release = self.wait_while(STOP_TIMEOUT, |state| state.role.is_owner());
+        let release = self.wait_while(STOP_TIMEOUT, |state| state.role().is_owner());
         let (unreleased, _) = join(release, timeout(STOP_TIMEOUT, keep_copies(copies))).await;
         if unreleased.is_some() {
             tracing::warn!("cannot release the journal; the latest deliveries may be repeated");

@@ -188,7 +188,7 @@ async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
             let coverage = if state.has_expired_base() { Coverage::default() } else { coverage };
             protected.insert(queue.lane_broker.clone(), coverage);
             // During a load, the message count is too low to compare with `replay_bytes`.
-            let is_owner = state.role == Role::Owner;
+            let is_owner = state.role() == Role::Owner;
             replay_bytes.push(if is_owner { state.last_entry.replay_bytes } else { 0 });
             if state.broker.is_renamed && is_owner {
                 renamed.insert(&queue.lane_broker);
@@ -236,7 +236,7 @@ async fn delete_unused_copies(journal: Arc<Journal>) {
         queues.retain(|queue| {
             let state = queue.state();
             // A restart may have interrupted the load of a claimed queue.
-            let is_claimed = !matches!(state.mode, Mode::Local | Mode::Retired);
+            let is_claimed = !matches!(state.mode(), Mode::Local | Mode::Retired);
             let may_need_load = is_claimed && !state.history.has_been_owned;
             let is_listed = state.listed_owner(&overrides).is_some();
             may_need_load || (is_listed && state.is_unrecovered(&overrides))

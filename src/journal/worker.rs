@@ -38,9 +38,8 @@ use super::broker::facts::Denied;
 use super::broker::view::QueueView;
 use super::context::JournalContext;
 use super::format::owner_state::OwnerState;
-use super::queue::state::{Mode, Problem, ProblemKind};
+use super::queue::state::{Problem, ProblemKind};
 use super::queue::{Queue, Queues};
-use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::upstream::UpstreamError;
 use crate::util::backoff::Backoff;
@@ -105,7 +104,7 @@ impl Worker {
             let Err(err) = self.run_connection().await else { continue };
             ctx.queue.outbox.lock().revoke_lease();
             ctx.deliver_unless_replaced();
-            ctx.queue.set_role(Role::Waiting);
+            ctx.queue.begin_waiting();
             let is_outage = self.cursor.is_verified || err.is::<UpstreamError>();
             ctx.queue.set_outage(is_outage);
             let err = self.work_offline().await.err().unwrap_or(err);
@@ -128,8 +127,7 @@ impl Worker {
         }
         drop(self.phase);
         ctx.queue.release_copies();
-        let is_retired = ctx.queue.mode() == Mode::Retired;
-        ctx.queue.set_role(if is_retired { Role::Retired } else { Role::Waiting });
+        ctx.queue.end_work();
         let failure = ctx.journal.store().has_failed().then_some(
             "the store has failed, so this proxy has released its lease; restart it, on an empty \
              directory if the disk is broken",
@@ -208,7 +206,7 @@ impl Worker {
     /// Waits for a change of the brokers or the redirect.
     async fn idle(&mut self) -> anyhow::Result<()> {
         self.ctx.deliver_unless_replaced();
-        self.ctx.queue.set_role(Role::Waiting);
+        self.ctx.queue.begin_waiting();
         self.ctx.queue.replace_problem(None);
         self.work_offline().await?;
         sleep(IDLE_INTERVAL).await;

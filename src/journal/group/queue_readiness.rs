@@ -64,7 +64,7 @@ impl QueueReadiness<'_> {
             return Some(CopiesWait::SetAside);
         }
         let Self { state, roster, .. } = self;
-        match state.mode {
+        match state.mode() {
             Mode::Local => self.wait_of_standby(),
             Mode::Journaled | Mode::Forced | Mode::Removing(_)
                 if state.lacks_acknowledged(roster) =>
@@ -151,13 +151,13 @@ impl QueueReadiness<'_> {
 /// Whether one of this proxy's own queues may have messages that its store lacks, and a wait can
 /// change that.
 pub(super) fn is_recovering(state: &QueueState, roster: &Overrides) -> bool {
-    if matches!(state.role, Role::Owner | Role::Retired | Role::Forced) {
+    if matches!(state.role(), Role::Owner | Role::Retired | Role::Forced) {
         return false;
     }
     if state.problem.is_none() || state.has_obstacle() || state.has_name_conflict {
         return true;
     }
-    match state.mode {
+    match state.mode() {
         Mode::Local => {
             let has_read_all = state.has_caught_up() && !state.lacks_copies();
             let is_empty = state.copies.as_ref().is_some_and(|copies| copies.len() == 0);

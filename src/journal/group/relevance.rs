@@ -43,7 +43,7 @@ impl Journal {
         {
             return true;
         }
-        let is_down = matches!(state.role, Role::Waiting | Role::Forced);
+        let is_down = matches!(state.role(), Role::Waiting | Role::Forced);
         if is_down && queue.is_vacated(&brokers.overrides) {
             return false;
         }
@@ -61,7 +61,7 @@ impl Journal {
             (None, Some(Listing::Dropped)) => has_copies,
             (None, Some(Listing::Ended)) => false,
             (None, listing) => {
-                state.mode != Mode::Local || (listing.is_some() && !is_unused) || has_copies
+                state.mode() != Mode::Local || (listing.is_some() && !is_unused) || has_copies
             }
         }
     }
@@ -84,11 +84,11 @@ impl Journal {
             let is_last_owner = match overrides.listing(&queue.journal, &queue.broker) {
                 Some(Listing::Owned(owner)) => owner == self.context.settings.name,
                 Some(Listing::Ended | Listing::Dropped) => false,
-                None => state.mode != Mode::Local,
+                None => state.mode() != Mode::Local,
             };
             let is_reassigned = self.is_reassigned(queue, &overrides);
             let has_changes = !queue.outbox.lock().is_empty();
-            let has_all_messages = match state.mode {
+            let has_all_messages = match state.mode() {
                 Mode::Journaled | Mode::Forced => {
                     let is_current = is_directory_current && !unloaded.contains(&queue.lane_broker);
                     (state.history.has_been_owned || is_current) && state.copies.is_none()
@@ -96,7 +96,7 @@ impl Journal {
                 Mode::Local => state.is_unused,
                 Mode::Removing(_) | Mode::Retired => false,
             };
-            let is_abandoned = is_reassigned || (is_gone && !state.role.is_owner());
+            let is_abandoned = is_reassigned || (is_gone && !state.role().is_owner());
             is_abandoned && is_last_owner && has_all_messages && !has_changes
         });
         queues

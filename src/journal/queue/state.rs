@@ -4,19 +4,22 @@
 //! request sees one consistent state. The lease is not part of it, because it expires by itself. It
 //! is in the outbox, with the changes that wait for the broker.
 //!
-//! | Phase   | [`Mode`]    | [`Role`]           | The queue's messages are                      |
-//! |---------|-------------|--------------------|-----------------------------------------------|
-//! | standby | `Local`     | `Standby`          | at another proxy, and in the copies here      |
-//! | standby | `Local`     | `Waiting`          | unknown, because the queue cannot be read     |
-//! | standby | `Retired`   | `Retired`          | in the store only; nothing is journaled       |
-//! | tenure  | `Journaled` | `Loading`          | moving from the copies to the store           |
-//! | tenure  | `Journaled` | `Owner`            | in the store and in the queue                 |
-//! | tenure  | `Journaled` | `Waiting`          | in the store, but there is no lease           |
-//! | tenure  | `Forced`    | `Forced`           | in the store, and delivered without a lease   |
-//! | tenure  | `Removing`  | `Removing`         | at a later owner, and leaving the store       |
+//! [`Phase`] says what the worker does. The [`Mode`], which the outbox enforces, and the [`Role`],
+//! which the API shows, are derived from it:
 //!
-//! The mode changes first, and the role follows when the worker has made progress in the new mode.
-//! After any error the role is `Waiting`.
+//! | Phase   | Activity             | Mode        | Role       | The queue's messages are            |
+//! |---------|----------------------|-------------|------------|-------------------------------------|
+//! | standby | `Waiting`            | `Local`     | `Waiting`  | unknown, as the queue is not read   |
+//! | standby | `Following`          | `Local`     | `Standby`  | at another proxy, and copied here   |
+//! | standby | `Retiring`           | `Retired`   | `Waiting`  | in the store only                   |
+//! | standby | `Retired`            | `Retired`   | `Retired`  | in the store only                   |
+//! | tenure  | `Claimed`            | `Journaled` | `Standby`  | in the copies, until the next entry |
+//! | tenure  | `Waiting`            | `Journaled` | `Waiting`  | in the store, but there is no lease |
+//! | tenure  | `Loading`            | `Journaled` | `Loading`  | moving from the copies to the store |
+//! | tenure  | `Owning`             | `Journaled` | `Owner`    | in the store and in the queue       |
+//! | tenure  | `Forced`             | `Forced`    | `Forced`   | delivered without a lease           |
+//! | tenure  | `Removing`           | `Removing`  | `Removing` | at a later owner, and leaving here  |
+//! | tenure  | `RemovalInterrupted` | `Removing`  | `Waiting`  | at a later owner, and partly here   |
 //!
 //! *Code 0* tells a producer that its message is stored. The *roster* lists the group's queues, each
 //! with its last owner. A *backfill* appends the messages that a store had before its claim. In a
@@ -42,10 +45,8 @@ use crate::peers::Extent;
 pub(crate) struct QueueState {
     pub name: QueueName,
     pub phase: Phase,
-    pub mode: Mode,
     /// Counts the changes of the mode, so that a request can tell that it has missed one.
     pub mode_changes: u64,
-    pub role: Role,
     pub problem: Option<Problem>,
     /// Why the load is paused.
     pub load_problem: Option<String>,
@@ -80,7 +81,7 @@ pub(crate) struct QueueName {
     pub is_own: bool,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) enum Phase {
     /// None of the store's messages is in the queue.
     Standby(StandbyState),
@@ -113,9 +114,21 @@ pub(crate) enum Mode {
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct StandbyState {
+    pub activity: StandbyActivity,
     /// The copies have every entry that was stored before this time.
     pub caught_up_at: Option<Duration>,
     pub replay: ReplayState,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum StandbyActivity {
+    /// The worker has not begun to read the queue, or has had an error.
+    #[default]
+    Waiting,
+    Following,
+    /// The queue is retired, and the worker has yet to stop.
+    Retiring,
+    Retired,
 }
 
 /// What a standby has learned from the entries that it has read.
@@ -210,8 +223,9 @@ impl ReplayState {
 
 // === A tenure ===
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct TenureState {
+    pub activity: TenureActivity,
     /// The kind of the last entry, if an earlier process on this directory wrote it.
     pub resumes_after: Option<EntryKind>,
     pub load: LoadProgress,
@@ -219,6 +233,23 @@ pub(crate) struct TenureState {
     pub has_expired_base: bool,
     /// The version of the overrides that the queue has.
     pub overrides_version: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) enum TenureActivity {
+    /// A standby has appended its claim, and nothing since.
+    Claimed,
+    /// The worker has not appended since a restart, a handback, its release or an error.
+    #[default]
+    Waiting,
+    Loading,
+    Owning,
+    /// See [`Mode::Forced`].
+    Forced,
+    /// This other proxy owns the queue.
+    Removing(Arc<str>),
+    /// Like `Removing`, but the worker has had an error or has stopped.
+    RemovalInterrupted(Arc<str>),
 }
 
 /// Whether the copies of a claimed queue are reaching the store.
@@ -410,7 +441,7 @@ impl QueueState {
         let is_down =
             (self.problem.is_some() || self.broker.facts.is_none()) && !self.has_obstacle();
         let is_store_trusted = inputs.is_directory_current && !self.has_name_conflict;
-        match (self.role, &self.mode) {
+        match (self.role(), self.mode()) {
             (Role::Owner, _) => QueueScope::Owned,
             (Role::Loading, _) if is_searchable => QueueScope::Owned,
             (Role::Waiting, Mode::Journaled) if is_searchable && self.problem.is_some() => {
@@ -450,6 +481,43 @@ impl QueueState {
 // === Queries of the state ===
 
 impl QueueState {
+    pub(crate) fn mode(&self) -> Mode {
+        match &self.phase {
+            Phase::Standby(standby) => match standby.activity {
+                StandbyActivity::Waiting | StandbyActivity::Following => Mode::Local,
+                StandbyActivity::Retiring | StandbyActivity::Retired => Mode::Retired,
+            },
+            Phase::Tenure(tenure) => match &tenure.activity {
+                TenureActivity::Claimed
+                | TenureActivity::Waiting
+                | TenureActivity::Loading
+                | TenureActivity::Owning => Mode::Journaled,
+                TenureActivity::Forced => Mode::Forced,
+                TenureActivity::Removing(owner) | TenureActivity::RemovalInterrupted(owner) => {
+                    Mode::Removing(Arc::clone(owner))
+                }
+            },
+        }
+    }
+
+    pub(crate) fn role(&self) -> Role {
+        match &self.phase {
+            Phase::Standby(standby) => match standby.activity {
+                StandbyActivity::Waiting | StandbyActivity::Retiring => Role::Waiting,
+                StandbyActivity::Following => Role::Standby,
+                StandbyActivity::Retired => Role::Retired,
+            },
+            Phase::Tenure(tenure) => match tenure.activity {
+                TenureActivity::Waiting | TenureActivity::RemovalInterrupted(_) => Role::Waiting,
+                TenureActivity::Claimed => Role::Standby,
+                TenureActivity::Loading => Role::Loading,
+                TenureActivity::Owning => Role::Owner,
+                TenureActivity::Forced => Role::Forced,
+                TenureActivity::Removing(_) => Role::Removing,
+            },
+        }
+    }
+
     pub(crate) fn standby(&self) -> Option<StandbyState> {
         match self.phase {
             Phase::Standby(standby) => Some(standby),
@@ -457,8 +525,8 @@ impl QueueState {
         }
     }
 
-    pub(crate) fn tenure(&self) -> Option<TenureState> {
-        match self.phase {
+    pub(crate) fn tenure(&self) -> Option<&TenureState> {
+        match &self.phase {
             Phase::Tenure(tenure) => Some(tenure),
             Phase::Standby(_) => None,
         }
@@ -467,7 +535,7 @@ impl QueueState {
     /// Reports a deferred load as `Owner`, because it is a steady state that nobody must wait for.
     pub(crate) fn public_role(&self) -> Role {
         let is_deferred = self.tenure().is_some_and(|it| it.load == LoadProgress::Deferred);
-        match self.role {
+        match self.role() {
             Role::Loading if is_deferred => Role::Owner,
             role => role,
         }
@@ -485,7 +553,7 @@ impl QueueState {
 
     /// Whether this proxy is a standby that reads the queue without a problem.
     pub(crate) fn is_following(&self) -> bool {
-        self.role == Role::Standby && self.problem.is_none()
+        self.role() == Role::Standby && self.problem.is_none()
     }
 
     /// Whether this proxy is a standby, and the owner may have more messages than it has copies.
@@ -511,7 +579,7 @@ impl QueueState {
 
     /// Whether the worker has failed to read the queue, and keeps trying.
     pub(crate) fn is_unreadable(&self) -> bool {
-        self.role == Role::Waiting && self.problem.is_some()
+        self.role() == Role::Waiting && self.problem.is_some()
     }
 
     pub(crate) fn has_obstacle(&self) -> bool {
@@ -551,8 +619,8 @@ impl QueueState {
     /// Whether the queue cannot be read, and nothing says that it has ever been used.
     pub(crate) fn is_unreadable_and_unlisted(&self, roster: &Overrides) -> bool {
         // Its broker is gone, and it is not at the redirect's target either. No problem is set then.
-        let is_not_found = self.role == Role::Waiting && !self.broker.ruled_out.is_empty();
-        self.mode == Mode::Local
+        let is_not_found = self.role() == Role::Waiting && !self.broker.ruled_out.is_empty();
+        self.mode() == Mode::Local
             && self.copies.is_none()
             && (self.is_unreadable() || is_not_found)
             && self.listed_owner(roster).is_none()
@@ -574,7 +642,7 @@ impl QueueState {
             return true;
         }
         let is_elsewhere = !self.name.is_own && self.is_following();
-        self.mode == Mode::Local && !is_elsewhere && !self.is_unused_or_absent(roster)
+        self.mode() == Mode::Local && !is_elsewhere && !self.is_unused_or_absent(roster)
     }
 
     /// Whether the named proxy is another member of the group, and may have messages that got
@@ -588,7 +656,7 @@ impl QueueState {
     /// Whether this proxy took the queue over before the named proxy had journaled all acknowledged
     /// messages.
     pub(crate) fn has_partial_takeover(&self, roster: &Overrides) -> bool {
-        self.mode == Mode::Journaled && self.lacks_acknowledged(roster)
+        self.mode() == Mode::Journaled && self.lacks_acknowledged(roster)
     }
 }
 

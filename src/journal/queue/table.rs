@@ -120,7 +120,7 @@ impl Queues {
     pub(in crate::journal) fn may_have_unclaimed_messages(&self) -> bool {
         let has_unclaimed = |queue: &Queue| {
             let state = queue.state();
-            state.mode == Mode::Local && !state.has_other_owner() && queue.totals().messages > 0
+            state.mode() == Mode::Local && !state.has_other_owner() && queue.totals().messages > 0
         };
         !self.is_counted.load(Ordering::Acquire) || self.any_in_journal(&self.name, has_unclaimed)
     }
@@ -189,8 +189,8 @@ impl Replicator for Queues {
         let wait = self.wait;
         let outbox = queue.outbox.lock();
         let state = queue.state();
-        let needs_queue = matches!(state.mode, Mode::Journaled | Mode::Removing(_));
-        let is_forced = state.mode == Mode::Forced;
+        let needs_queue = matches!(state.mode(), Mode::Journaled | Mode::Removing(_));
+        let is_forced = state.mode() == Mode::Forced;
         let is_blocked = needs_queue && !outbox.is_writable();
         let mode_changes = state.mode_changes;
         drop(outbox);

@@ -13,9 +13,8 @@ use super::Queue;
 use super::outbox::{LocalCompletion, Outbox};
 use super::state::{
     Completeness, LoadProgress, Location, Mode, Phase, Problem, QueueName, QueueState, ReplayState,
-    TenureState,
+    StandbyActivity, TenureActivity, TenureState,
 };
-use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::journal::broker::facts::BrokerFacts;
 use crate::journal::copies::Copies;
@@ -80,15 +79,15 @@ impl Queue {
         result
     }
 
-    /// Changes the mode of the state and of the locked outbox. The state comes first, because the
-    /// outbox ends requests, which then check [`QueueState::mode_changes`].
-    fn publish_mode(&self, outbox: &mut Outbox, mode: Mode, change: impl FnOnce(&mut QueueState)) {
-        self.publish(|state| {
-            if state.mode != mode {
-                state.mode = mode.clone();
-                state.mode_changes += 1;
-            }
+    /// Publishes a change that may affect the mode, and sets that in the locked outbox. The state
+    /// comes first, because the outbox ends requests, which then check [`QueueState::mode_changes`].
+    fn publish_mode(&self, outbox: &mut Outbox, change: impl FnOnce(&mut QueueState)) {
+        let mode = self.publish(|state| {
+            let before = state.mode();
             change(state);
+            let after = state.mode();
+            state.mode_changes += u64::from(after != before);
+            after
         });
         outbox.set_mode(mode);
     }
@@ -106,8 +105,12 @@ impl Queue {
     /// From now on, the queue's messages are delivered only with a lease.
     pub(crate) fn begin_tenure(&self) {
         let mut outbox = self.outbox.lock();
-        self.publish_mode(&mut outbox, Mode::Journaled, |state| {
-            state.phase = Phase::Tenure(TenureState::default());
+        self.publish_mode(&mut outbox, |state| {
+            let is_reading =
+                state.standby().is_some_and(|it| it.activity == StandbyActivity::Following);
+            let activity =
+                if is_reading { TenureActivity::Claimed } else { TenureActivity::Waiting };
+            state.phase = Phase::Tenure(TenureState { activity, ..TenureState::default() });
             state.is_unused = false;
             state.has_name_conflict = false;
         });
@@ -115,22 +118,21 @@ impl Queue {
 
     /// Ends a forced redirect or a removal.
     pub(crate) fn require_lease(&self) {
-        self.publish_mode(&mut self.outbox.lock(), Mode::Journaled, |_| {});
+        self.publish_mode(&mut self.outbox.lock(), QueueState::require_lease);
     }
 
     /// A tenure cannot read its queue. `is_forced`: it delivers without a lease.
     pub(crate) fn go_offline(&self, is_forced: bool) {
-        let mode = if is_forced { Mode::Forced } else { Mode::Journaled };
-        let role = if is_forced { Role::Forced } else { Role::Waiting };
-        self.publish_mode(&mut self.outbox.lock(), mode, |state| state.role = role);
+        let activity = if is_forced { TenureActivity::Forced } else { TenureActivity::Waiting };
+        self.publish_mode(&mut self.outbox.lock(), |state| state.tenure_mut().activity = activity);
     }
 
     /// `owner` has the messages, except for those that were accepted from `unjournaled_from` on.
     pub(crate) fn begin_removal(&self, owner: &str, unjournaled_from: TimerId) {
         let mut outbox = self.outbox.lock();
         outbox.set_unjournaled_from(unjournaled_from);
-        self.publish_mode(&mut outbox, Mode::Removing(owner.into()), |state| {
-            state.role = Role::Removing;
+        self.publish_mode(&mut outbox, |state| {
+            state.tenure_mut().activity = TenureActivity::Removing(owner.into());
             state.last_entry.owner = Some(owner.to_owned());
         });
     }
@@ -146,7 +148,7 @@ impl Queue {
     /// of the log.
     pub(crate) fn end_following(&self) -> (Vec<LocalCompletion>, u64) {
         let mut outbox = self.outbox.lock();
-        self.publish_mode(&mut outbox, Mode::Journaled, |_| {});
+        self.publish_mode(&mut outbox, QueueState::require_lease);
         let completed = outbox.take_completions();
         outbox.stop_tracking();
         (completed, outbox.stored_end())
@@ -155,10 +157,12 @@ impl Queue {
     /// None of the store's messages is in the queue any more. Ends the tenure, if there is one.
     pub(crate) fn stop_journaling(&self, mode: Mode) {
         assert!(matches!(mode, Mode::Local | Mode::Retired), "other modes need a tenure");
-        self.publish_mode(&mut self.outbox.lock(), mode, |state| {
-            if state.tenure().is_some() {
-                state.phase = Phase::default();
+        self.publish_mode(&mut self.outbox.lock(), |state| {
+            let mut standby = state.standby().unwrap_or_default();
+            if mode == Mode::Retired {
+                standby.activity = StandbyActivity::Retiring;
             }
+            state.phase = Phase::Standby(standby);
         });
     }
 }
@@ -166,6 +170,17 @@ impl Queue {
 // === Transitions of a standby ===
 
 impl Queue {
+    /// The worker reads the queue from now on.
+    pub(crate) fn begin_reading(&self) {
+        self.publish(|state| {
+            if let Phase::Standby(standby) = &mut state.phase
+                && standby.activity == StandbyActivity::Waiting
+            {
+                standby.activity = StandbyActivity::Following;
+            }
+        });
+    }
+
     /// Lets requests search the copies.
     pub(crate) fn set_copies(&self, copies: Arc<Copies>) {
         drop(self.publish(|state| state.copies.replace(copies)));
@@ -222,7 +237,7 @@ impl Queue {
         self.publish(|state| state.history.has_set_copies_aside = true);
     }
 
-    /// Call it before a claim or a request for a handback is effects.
+    /// Call it before a claim or a request for a handback is appended.
     pub(crate) fn begin_handover(&self) {
         self.publish(|state| state.handover_since = Some(since_boot()));
     }
@@ -246,13 +261,14 @@ impl Queue {
 
     pub(crate) fn record_append(&self, effects: &EntryEffects<'_>) {
         self.publish(|state| {
-            state.role = if effects.is_loaded { Role::Owner } else { Role::Loading };
             state.history.has_been_owned |= effects.is_loaded;
             state.follow(effects.header);
             if effects.header.coverage.is_backfilled() {
                 state.handover_since = None;
             }
             let tenure = state.tenure_mut();
+            tenure.activity =
+                if effects.is_loaded { TenureActivity::Owning } else { TenureActivity::Loading };
             tenure.overrides_version = effects.overrides_version;
             tenure.has_expired_base &= !effects.has_new_base;
         });
@@ -265,15 +281,16 @@ impl Queue {
     /// A stopping proxy has released the queue during its load.
     pub(crate) fn begin_saving_copies(&self) {
         self.publish(|state| {
-            state.role = Role::Waiting;
+            state.begin_waiting();
             state.tenure_mut().load = LoadProgress::SavingCopies;
         });
     }
 
     pub(crate) fn finish_load(&self) {
         self.publish(|state| {
-            if state.role == Role::Loading {
-                state.role = Role::Owner;
+            let tenure = state.tenure_mut();
+            if tenure.activity == TenureActivity::Loading {
+                tenure.activity = TenureActivity::Owning;
             }
             state.history.has_been_owned = true;
         });
@@ -295,8 +312,19 @@ impl Queue {
 // === Transitions in both phases ===
 
 impl Queue {
-    pub(crate) fn set_role(&self, role: Role) {
-        self.publish(|state| state.role = role);
+    /// The worker makes no progress for now. The mode stays.
+    pub(crate) fn begin_waiting(&self) {
+        self.publish(QueueState::begin_waiting);
+    }
+
+    /// The worker has stopped for good.
+    pub(crate) fn end_work(&self) {
+        self.publish(|state| match &mut state.phase {
+            Phase::Standby(standby) if standby.activity == StandbyActivity::Retiring => {
+                standby.activity = StandbyActivity::Retired;
+            }
+            _ => state.begin_waiting(),
+        });
     }
 
     /// Returns the previous problem.
@@ -364,6 +392,33 @@ impl QueueState {
         match &mut self.phase {
             Phase::Tenure(tenure) => tenure,
             Phase::Standby(_) => panic!("the published phase must be a tenure"),
+        }
+    }
+
+    fn require_lease(&mut self) {
+        if self.mode() != Mode::Journaled {
+            self.tenure_mut().activity = TenureActivity::Waiting;
+        }
+    }
+
+    fn begin_waiting(&mut self) {
+        match &mut self.phase {
+            Phase::Standby(standby) => {
+                if standby.activity == StandbyActivity::Following {
+                    standby.activity = StandbyActivity::Waiting;
+                }
+            }
+            Phase::Tenure(tenure) => {
+                tenure.activity = match &tenure.activity {
+                    TenureActivity::Claimed | TenureActivity::Loading | TenureActivity::Owning => {
+                        TenureActivity::Waiting
+                    }
+                    TenureActivity::Removing(owner) => {
+                        TenureActivity::RemovalInterrupted(Arc::clone(owner))
+                    }
+                    other => other.clone(),
+                };
+            }
         }
     }
 

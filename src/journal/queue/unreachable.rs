@@ -54,7 +54,7 @@ impl UnreachableQueue {
         }
         let copies = queue.latest_copies()?;
         let is_complete =
-            state.mode == Mode::Local && copies.position()?.has_reached(last_holds.from);
+            state.mode() == Mode::Local && copies.position()?.has_reached(last_holds.from);
         is_complete.then_some(Self { queue, copies, last_holds })
     }
 

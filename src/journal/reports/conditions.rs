@@ -59,9 +59,9 @@ impl QueueReport {
         let passes_per_day = facts.map_or(1.0, |it| DAY.div_duration_f64(it.compaction_period()));
         let has_loss = state.loss_ms(&self.roster).is_some();
         let has_set_aside = state.history.has_set_copies_aside || self.has_set_aside_files;
-        let is_retired = state.role == Role::Retired;
+        let is_retired = state.role() == Role::Retired;
         let is_in_use = !state.is_unused && !is_retired;
-        let is_owner = state.role.is_owner();
+        let is_owner = state.role().is_owner();
         JournalQueue {
             journal: state.name.journal.to_string(),
             broker: state.name.broker.to_string(),
@@ -94,7 +94,7 @@ impl QueueReport {
             return Vec::new();
         }
         let mut all = Vec::from_iter(self.blockage().filter(|_| !self.may_be_needless()));
-        if state.role.is_owner() {
+        if state.role().is_owner() {
             all.extend(self.owner_problems());
         }
         all.extend(self.invalid_entries());
@@ -106,7 +106,7 @@ impl QueueReport {
             );
             add(JournalClockSkew, &detail);
         }
-        if state.role == Role::Standby && self.lag() > Some(MAX_LAG) {
+        if state.role() == Role::Standby && self.lag() > Some(MAX_LAG) {
             add(JournalLag, "this standby is behind, so a takeover would be late");
         }
         let lacks_copies = state.is_following() && state.lacks_copies();
@@ -133,13 +133,13 @@ impl QueueReport {
     pub(super) fn other_conditions(&self) -> Vec<Condition> {
         let state = &*self.state;
         let mut all = Vec::new();
-        if state.role != Role::Retired && self.totals.selected > 0 {
+        if state.role() != Role::Retired && self.totals.selected > 0 {
             all.push(self.condition(JournalUnprotected).with_count(self.totals.selected));
         }
-        if state.role != Role::Standby && self.lag() > Some(MAX_LAG) {
+        if state.role() != Role::Standby && self.lag() > Some(MAX_LAG) {
             all.push(self.condition(JournalLag));
         }
-        if state.role.is_owner() && !state.name.is_own {
+        if state.role().is_owner() && !state.name.is_own {
             let journal = Some(state.name.journal.to_string());
             let params = ConditionParams { journal, ..ConditionParams::default() };
             all.push(JournalTakenOver.about(params).with_count(self.totals.messages));
@@ -171,7 +171,7 @@ impl QueueReport {
             cause = Some(explain_missing(&state.name));
         }
         let is_claiming = state.name.is_own || state.tenure().is_some() || state.is_abandoned();
-        match state.role {
+        match state.role() {
             Role::Retired => None,
             Role::Removing => Some((Work::Removal, cause)),
             Role::Loading if !self.is_load_deferred => {
@@ -220,7 +220,7 @@ impl QueueReport {
     /// Releases up to 0.6.0 have created queues on every cluster, even on those of other teams.
     fn may_be_needless(&self) -> bool {
         let state = &*self.state;
-        let has_all_messages = match state.mode {
+        let has_all_messages = match state.mode() {
             Mode::Journaled => !state.is_unrecovered(&self.roster),
             Mode::Local => state.has_caught_up() && !state.lacks_copies() && !state.is_unused,
             Mode::Forced | Mode::Removing(_) | Mode::Retired => false,
@@ -237,14 +237,14 @@ impl QueueReport {
 
     fn lag(&self) -> Option<Duration> {
         let state = &*self.state;
-        match state.role {
+        match state.role() {
             Role::Standby => {
                 let applied_until = state.applied_until.unwrap_or_default();
                 let current_at = state.standby()?.caught_up_at?.max(applied_until);
                 Some(self.now.saturating_sub(current_at))
             }
             Role::Retired => None,
-            _ if state.mode == Mode::Journaled => Some(self.outbox_lag),
+            _ if state.mode() == Mode::Journaled => Some(self.outbox_lag),
             _ => None,
         }
     }
@@ -253,7 +253,7 @@ impl QueueReport {
     fn blockage(&self) -> Option<Condition> {
         let state = &*self.state;
         let cause = &state.problem.as_ref()?.cause;
-        let consequence = match state.mode {
+        let consequence = match state.mode() {
             Mode::Local if state.name.is_own => {
                 "Delayed sends are refused, and earlier messages are only on this disk"
             }
@@ -267,7 +267,7 @@ impl QueueReport {
             }
             Mode::Retired => "It is retired",
         };
-        let is_standby = state.mode == Mode::Local && !state.name.is_own;
+        let is_standby = state.mode() == Mode::Local && !state.name.is_own;
         let code = if is_standby { JournalStandbyBlocked } else { JournalUnavailable };
         let condition = self.condition(code).with_count(self.totals.messages);
         Some(condition.with_detail(format!("{cause}. {consequence}")))

@@ -72,9 +72,9 @@ impl<'a> PendingAppends<'a> {
     }
 
     fn remain(&self) -> bool {
-        let tenure = self.queue.state().tenure();
+        let state = self.queue.state();
         let outbox = self.queue.outbox.lock();
-        tenure.is_some_and(|it| it.overrides_version < self.overrides_version)
+        state.tenure().is_some_and(|it| it.overrides_version < self.overrides_version)
             || outbox.has_changes_up_to(self.last_change)
             || !outbox.is_writable()
     }

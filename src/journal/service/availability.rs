@@ -33,7 +33,7 @@ impl Queue {
     /// Waits while the worker creates the queue, as it does for the first message of a cluster.
     pub(super) async fn await_first_claim(&self, limit: Duration) {
         let is_claiming = |state: &QueueState| {
-            let is_new = state.mode == Mode::Local || state.handover_since.is_some();
+            let is_new = state.mode() == Mode::Local || state.handover_since.is_some();
             is_new
                 && state.last_entry.owner.is_none()
                 && state.problem.is_none()
@@ -180,7 +180,7 @@ impl Journal {
     pub(crate) fn may_be_replaced(&self, broker: &str) -> bool {
         let queue = self.queues.of_lane(broker);
         let state = queue.state();
-        let may_have_standby = match state.mode {
+        let may_have_standby = match state.mode() {
             Mode::Journaled | Mode::Removing(_) => !queue.outbox.lock().is_writable(),
             Mode::Local => state.has_other_owner(),
             Mode::Forced | Mode::Retired => false,

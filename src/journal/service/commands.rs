@@ -40,7 +40,7 @@ impl Journal {
     pub(crate) async fn retire(&self, name: &str) -> anyhow::Result<()> {
         let mut queues = self.named(name)?;
         queues.iter().for_each(|queue| self.queues.loads.load_all_of(&queue.lane_broker));
-        let is_loading = |it: &QueueState| *it.name.journal == *name && it.role == Role::Loading;
+        let is_loading = |it: &QueueState| *it.name.journal == *name && it.role() == Role::Loading;
         if self.wait_while(RETIRE_TIMEOUT, is_loading).await.is_some() {
             bail!("the messages of {name} are being loaded. Repeat the command");
         }
@@ -65,7 +65,7 @@ impl Journal {
         self.queues.wake_all();
         let deadline = since_boot() + RETIRE_TIMEOUT;
         for queue in &queues {
-            queue.wait_while(deadline, |state| state.role != Role::Retired).await;
+            queue.wait_while(deadline, |state| state.role() != Role::Retired).await;
         }
         let is_active = |queue: &Queue| queue.role() != Role::Retired;
         queues.iter().for_each(|queue| queue.commands.wants_retire.store(false, Ordering::Release));
@@ -92,7 +92,7 @@ impl Journal {
     async fn await_forced_redirects(&self, name: &str) {
         let overrides = self.context.parts.overrides.snapshot();
         let is_unapplied = |state: &QueueState| {
-            let is_waiting = state.mode == Mode::Journaled && state.role == Role::Waiting;
+            let is_waiting = state.mode() == Mode::Journaled && state.role() == Role::Waiting;
             *state.name.journal == *name && is_waiting && overrides.is_forced(&state.name.broker)
         };
         self.wait_while(RETIRE_TIMEOUT, is_unapplied).await;
@@ -148,11 +148,11 @@ impl Journal {
         let has_no_master = self.context.parts.cluster.master(broker).is_none();
         let has_left = roster.has_left_roster(journal, broker);
         let is_free = state.is_unused_or_absent(&roster)
-            || (has_no_master && state.mode == Mode::Local)
-            || (has_left && totals.is_none() && state.role == Role::Waiting);
+            || (has_no_master && state.mode() == Mode::Local)
+            || (has_left && totals.is_none() && state.role() == Role::Waiting);
         // The role of a forced queue is `Waiting` for a moment after each attempt to connect.
-        let is_forced = state.mode == Mode::Forced;
-        if !matches!(state.role, Role::Owner | Role::Retired) && !is_forced && !is_free {
+        let is_forced = state.mode() == Mode::Forced;
+        if !matches!(state.role(), Role::Owner | Role::Retired) && !is_forced && !is_free {
             let cause = queue.unavailable();
             bail!("{cause}. For a broker that is gone, run `redirect --force` first");
         }

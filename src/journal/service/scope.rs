@@ -138,7 +138,7 @@ impl Journal {
     }
 
     fn load_state(&self, queue: &Queue, state: &QueueState) -> Option<LoadState> {
-        if state.role != Role::Loading {
+        if state.role() != Role::Loading {
             None
         } else if state.load_problem.is_some() {
             Some(LoadState::Paused)
@@ -157,7 +157,7 @@ impl Journal {
             if state.has_partial_takeover(roster) {
                 scope.holders.insert(queue.journal.clone());
             }
-            if state.mode != Mode::Local || state.is_unused_or_absent(roster) {
+            if state.mode() != Mode::Local || state.is_unused_or_absent(roster) {
                 continue;
             }
             let writer = state.last_entry.owner.as_deref();

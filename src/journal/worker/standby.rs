@@ -24,7 +24,6 @@ use super::cursor::Cursor;
 use super::link::Link;
 use super::missed_changes::MissedChanges;
 use super::read::PrefetchedPage;
-use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::broker::view::QueueView;
 use crate::journal::format::entry::PROBE;
@@ -130,7 +129,7 @@ impl Standby {
     ) -> anyhow::Result<Option<Takeover>> {
         assert!(link.ctx.queue.outbox.lock().expiry().is_none(), "a standby has no lease");
         self.prepare_replay(link, &mut cursor.view).await?;
-        link.ctx.queue.set_role(Role::Standby);
+        link.ctx.queue.begin_reading();
         let mut watch = OwnerWatch::default();
         let mut prefetched: Option<PrefetchedPage> = None;
         while !link.ctx.is_done() && link.follow_location() {

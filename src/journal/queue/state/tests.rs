@@ -17,9 +17,12 @@ pub(crate) fn unread(journal: &str) -> QueueState {
 
 /// A standby that has read to the end of a queue of the named proxy.
 pub(crate) fn following(journal: &str) -> QueueState {
-    let standby = StandbyState { caught_up_at: Some(Duration::ZERO), ..StandbyState::default() };
-    let mut state =
-        QueueState { role: Role::Standby, phase: Phase::Standby(standby), ..unread(journal) };
+    let standby = StandbyState {
+        activity: StandbyActivity::Following,
+        caught_up_at: Some(Duration::ZERO),
+        ..StandbyState::default()
+    };
+    let mut state = QueueState { phase: Phase::Standby(standby), ..unread(journal) };
     state.last_entry.owner = Some(journal.to_owned());
     state
 }
@@ -27,11 +30,11 @@ pub(crate) fn following(journal: &str) -> QueueState {
 /// The tenure of an earlier process.
 pub(crate) fn restored(journal: &str) -> QueueState {
     let phase = Phase::Tenure(TenureState::default());
-    QueueState { phase, mode: Mode::Journaled, ..unread(journal) }
+    QueueState { phase, ..unread(journal) }
 }
 
 pub(crate) fn owned(journal: &str) -> QueueState {
-    let mut state = QueueState { role: Role::Owner, ..restored(journal) };
+    let mut state = restored(journal).with_activity(TenureActivity::Owning);
     state.history.has_been_owned = true;
     state
 }
@@ -48,12 +51,26 @@ impl QueueState {
         self
     }
 
+    pub(crate) fn with_tenure(mut self, change: impl FnOnce(&mut TenureState)) -> Self {
+        let Phase::Tenure(tenure) = &mut self.phase else { panic!("it is a standby") };
+        change(tenure);
+        self
+    }
+
+    pub(crate) fn with_activity(self, activity: TenureActivity) -> Self {
+        self.with_tenure(|it| it.activity = activity)
+    }
+
     pub(crate) fn with_problem(self, kind: ProblemKind) -> Self {
         Self { problem: Some(Problem { cause: "it failed".to_owned(), kind }), ..self }
     }
 
     pub(crate) fn with_outage(self) -> Self {
-        let mut state = Self { role: Role::Waiting, ..self.with_problem(ProblemKind::Fault) };
+        let mut state = self.with_problem(ProblemKind::Fault);
+        match &mut state.phase {
+            Phase::Standby(standby) => standby.activity = StandbyActivity::Waiting,
+            Phase::Tenure(tenure) => tenure.activity = TenureActivity::Waiting,
+        }
         state.broker.is_outage = true;
         state
     }
@@ -157,29 +174,31 @@ fn the_header_shows_what_the_queue_lacks() {
 #[test]
 fn each_state_has_its_scope() {
     use QueueScope::{Changing, Followed, Owned, Stored, Unread, Unused};
-    let interrupted = TenureState { load: LoadProgress::Interrupted, ..TenureState::default() };
+    use TenureActivity::{Forced, Loading, Removing, Waiting};
+    let interrupted = restored(OWN).with_tenure(|it| it.load = LoadProgress::Interrupted);
+    let retired = StandbyState { activity: StandbyActivity::Retired, ..StandbyState::default() };
     let roster = Overrides::default();
     for (case, state, expected) in [
         ("owner", owned(OWN), Owned),
         ("after a takeover", owned(PEER), Owned),
         ("partial takeover", owned(PEER).with_completeness(LACKS_ACKNOWLEDGED), Followed),
         ("own backfill", owned(OWN).with_completeness(LACKS_ACKNOWLEDGED), Owned),
-        ("loading", owned(PEER).with(|it| it.role = Role::Loading), Changing),
+        ("loading", owned(PEER).with_activity(Loading), Changing),
         ("outage", owned(OWN).with_outage(), Stored),
         ("superseded", owned(OWN).with_outage().with(|it| it.is_superseded = true), Changing),
-        ("handed back", owned(PEER).with(|it| it.role = Role::Waiting), Changing),
-        ("forced", restored(OWN).with(|it| it.mode = Mode::Forced), Stored),
+        ("handed back", owned(PEER).with_activity(Waiting), Changing),
+        ("forced", restored(OWN).with_activity(Forced), Stored),
         ("restart in an outage", restored(OWN).with_outage(), Unread),
         ("obstacle", restored(OWN).with_problem(ProblemKind::Obstacle), Changing),
         ("name conflict", restored(OWN).with(|it| it.has_name_conflict = true), Changing),
-        ("interrupted", restored(OWN).with(|it| it.phase = Phase::Tenure(interrupted)), Changing),
-        ("removal", restored(OWN).with(|it| it.mode = Mode::Removing(PEER.into())), Changing),
+        ("interrupted", interrupted, Changing),
+        ("removal", restored(OWN).with_activity(Removing(PEER.into())), Changing),
         ("standby", following(PEER), Followed),
         ("standby in an outage", unread(PEER).with_outage(), Followed),
         ("before a handback", following(OWN), Changing),
         ("unused", following(PEER).with(|it| it.is_unused = true), Unused),
         ("absent", unread(PEER).with_outage().with(|it| it.broker.never_had_queue = true), Unused),
-        ("retired", unread(OWN).with(|it| it.role = Role::Retired), Unused),
+        ("retired", unread(OWN).with(|it| it.phase = Phase::Standby(retired)), Unused),
     ] {
         assert_eq!(state.scope(&inputs(&roster)), expected, "{case}");
     }
@@ -203,7 +222,7 @@ fn the_scope_depends_on_the_lease_the_load_and_the_roster() {
     for (case, state, inputs, expected) in [
         ("own lease", owned(OWN), lapsed, Owned),
         ("lease after a takeover", owned(PEER), lapsed, Stored),
-        ("load", restored(PEER).with(|it| it.role = Role::Loading), searchable, Owned),
+        ("load", restored(PEER).with_activity(TenureActivity::Loading), searchable, Owned),
         ("load in an outage", offline(PEER), searchable, Stored),
         ("outdated directory", offline(OWN), outdated, Changing),
         ("own names", offline(OWN), names, Stored),

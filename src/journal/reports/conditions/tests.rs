@@ -1,6 +1,6 @@
 use super::*;
 use crate::journal::queue::state::tests::{BROKER, OWN, PEER, following, owned, restored, unread};
-use crate::journal::queue::state::{Completeness, Phase, ProblemKind, TenureState};
+use crate::journal::queue::state::{Completeness, ProblemKind, TenureActivity};
 
 fn report(state: QueueState) -> QueueReport {
     QueueReport { state: Arc::new(state), ..QueueReport::default() }
@@ -8,7 +8,7 @@ fn report(state: QueueState) -> QueueReport {
 
 fn paused_load() -> QueueState {
     let load_problem = Some("the disk is full".to_owned());
-    QueueState { role: Role::Loading, load_problem, ..restored(OWN) }
+    QueueState { load_problem, ..restored(OWN).with_activity(TenureActivity::Loading) }
 }
 
 /// The name servers list several clusters.
@@ -24,7 +24,7 @@ fn future_standby() -> QueueReport {
 
 #[test]
 fn each_state_has_its_conditions() {
-    let expired = Phase::Tenure(TenureState { has_expired_base: true, ..TenureState::default() });
+    let expired = owned(OWN).with_tenure(|it| it.has_expired_base = true);
     let mut with_loss = Overrides::default();
     with_loss.record_loss(OWN, BROKER, 1);
     let no_slave = Diagnostics { slave_code: 11, ..Diagnostics::default() };
@@ -47,7 +47,7 @@ fn each_state_has_its_conditions() {
         ("reading", waiting(CopiesWait::Reading), &[]),
         ("not ready", waiting(CopiesWait::Backfill), &[JournalStandbyBlocked]),
         ("paused load", report(paused_load()), &[JournalLoadPaused]),
-        ("expired", report(owned(OWN).with(|it| it.phase = expired)), &[JournalEntriesExpired]),
+        ("expired", report(expired), &[JournalEntriesExpired]),
         ("slave down", QueueReport { diagnostics: no_slave, ..owner() }, &[JournalSlaveDown]),
         ("owner's lag", QueueReport { outbox_lag: late, ..owner() }, &[JournalLag]),
         ("standby's lag", QueueReport { now: late, ..standby() }, &[JournalLag]),
@@ -69,7 +69,7 @@ fn each_state_has_its_unfinished_work() {
     let backfill = owned(OWN).with_completeness(Completeness::LacksUnacknowledged);
     let blocked = following(OWN).with_problem(ProblemKind::Obstacle);
     let deferred = QueueReport { is_load_deferred: true, ..report(paused_load()) };
-    let removal = restored(OWN).with(|it| it.role = Role::Removing);
+    let removal = restored(OWN).with_activity(TenureActivity::Removing(PEER.into()));
     // The work, and whether a fault blocks it.
     for (case, report, expected) in [
         ("owner", report(owned(OWN)), None),

@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep};
 
 use super::load::{LoadSource, start_load};
 use super::{Tenure, TenureStatus};
-use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::broker::view::{QueueView, takeover_timeout};
 use crate::journal::copies::Copies;
@@ -145,7 +144,7 @@ impl Handback {
             if now >= since + takeover_timeout(lease) {
                 return Ok((latest, true));
             }
-            link.ctx.queue.set_role(Role::Waiting);
+            link.ctx.queue.begin_waiting();
             link.ctx.set_problem(Some(format!("waiting for {}, which is silent", latest.writer)));
             if now >= next_probe {
                 // The silence counts only while the broker accepts writes.

@@ -10,7 +10,6 @@ use super::base_without_cancels::record_missing_cancels;
 use super::load::Load;
 use super::rewrite::{RewriteProgress, Rewriter};
 use super::{Tenure, TenureStatus};
-use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::broker::view::QueueView;
 use crate::journal::format::header::{Base, EntryHeader, EntryKind};
@@ -393,6 +392,6 @@ pub(super) async fn own(
         tracing::info!(journal, broker, "journal retired");
     }
     link.ctx.queue.outbox.lock().revoke_lease();
-    link.ctx.queue.set_role(Role::Waiting);
+    link.ctx.queue.begin_waiting();
     Ok(session.mode_after_retire.map_or(TenureStatus::Kept, |_| TenureStatus::Ended))
 }

@@ -47,10 +47,10 @@ enum NextStep {
 /// queue.
 fn standby_may_own(queue: &Queue, waiting: EntryKind) -> bool {
     let state = queue.state();
-    if state.is_unreadable() || state.role.is_owner() {
+    if state.is_unreadable() || state.role().is_owner() {
         return false;
     }
-    match (&state.mode, state.tenure().and_then(|it| it.resumes_after)) {
+    match (state.mode(), state.tenure().and_then(|it| it.resumes_after)) {
         // A standby can claim a released queue at any moment, so released queues are resumed first.
         (Mode::Journaled, Some(kind)) => kind != EntryKind::Data && waiting == EntryKind::Data,
         (Mode::Journaled, None) | (Mode::Removing(_), _) => true,
