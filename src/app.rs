@@ -238,7 +238,7 @@ impl App {
         let descriptors =
             DescriptorMonitor::start(Arc::clone(&self.context), Arc::clone(&self.sessions));
         self.tasks.spawn_long_lived(descriptors.await.run());
-        self.tasks.spawn_long_lived(Arc::clone(&self.requests).save_commits());
+        self.tasks.spawn_long_lived(Arc::clone(&self.requests.commits).keep_saved());
         let shared_topic = self.spawn_shared_topic_monitor()?;
         self.start_generated_token()?;
         let (gate, status) = self.spawn_admin(admin, evacuator)?;

@@ -129,7 +129,7 @@ impl App {
 
     fn work_sources(&self, importer: &Arc<Importer>, gate: StartupGate) -> Vec<WorkSource> {
         let importer = Arc::clone(importer);
-        let requests = Arc::clone(&self.requests);
+        let commits = Arc::clone(&self.requests.commits);
         let overrides = Arc::clone(&self.context.services.overrides);
         let timers = Arc::clone(&self.context.services.timers);
         let deliveries = move || {
@@ -145,7 +145,7 @@ impl App {
         };
         vec![
             Box::new(move || importer.unfinished()),
-            Box::new(move || requests.unfinished_commits()),
+            Box::new(move || commits.unfinished()),
             Box::new(deliveries),
         ]
     }

@@ -125,7 +125,8 @@ impl AppContext {
         sessions
             .parts
             .requests
-            .resume_commits(|broker, client| sessions.admission(broker, client))
+            .commits
+            .resume(|broker, client| sessions.admission(broker, client))
             .context(
                 "cannot load the open commits; restore open-commits.json, or delete it and its \
              .version file to leave them to the brokers' check-back",

@@ -46,7 +46,7 @@ impl App {
         }
         self.stop.enter(Stage::Cut);
         self.drain().await;
-        let open_commits = self.requests.suspend_commits().await;
+        let open_commits = self.requests.commits.suspend().await;
         self.requests.names().save_latest_half().await;
         services.timers.settings.attempts.close().await;
         // First, so that a standby responds in place of this proxy as soon as possible.

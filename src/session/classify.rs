@@ -103,7 +103,7 @@ impl RequestContext {
                 return Ok(RequestClass::Admit(Intent::Read));
             } else if request.header.code == END_TRANSACTION
                 && !self.admission.is_observe_mode()
-                && requests.must_inspect(request, &broker.name)
+                && requests.commits.must_inspect(request, &broker.name)
             {
                 return Ok(RequestClass::EndTransaction);
             } else if request.header.code == GET_CONSUMER_LIST_BY_GROUP && requests.has_peers() {

@@ -35,16 +35,16 @@ use self::commit_file::CommitFile;
 use self::half_client::{HalfClient, broker_would_commit};
 use self::locks::TransactionLocks;
 use self::pending_retries::OpenCommits;
+use self::relayed_half_cache::RelayedHalfCache;
 use self::saved_commit::Progress;
 use self::set_aside::SetAsideCommits;
 use super::local_requests::{
-    ClientRequest, LocalRequestParts, LocalRequests, RESPONSE_TIMEOUT, ext_bytes, ext_number,
+    ClientRequest, LocalRequestParts, RESPONSE_TIMEOUT, ext_bytes, ext_number,
 };
 use crate::acl::Signer;
 use crate::admission::{Admission, AdmissionAction, HoldScope};
 use crate::clock::EpochMs;
 use crate::config::Policy;
-use crate::disk::Disk;
 use crate::intercept::delay::has_level;
 use crate::intercept::half_message::{
     CommittedMessage, committed_message, destination, has_delay_property, stamped_name,
@@ -53,7 +53,7 @@ use crate::intercept::hold::signed_record;
 use crate::intercept::order::is_ordered;
 use crate::intercept::schedule::keys_with_name;
 use crate::intercept::transaction_marks::TransactionMarks;
-use crate::metrics::{Metrics, Why};
+use crate::metrics::Why;
 use crate::names::NamedCommit;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
@@ -63,6 +63,7 @@ use crate::remoting::send::Send;
 use crate::session::actor::actor_of_commit;
 use crate::store::{Found, Held, Hold, Lsn, Outcome};
 use crate::timers::PendingCommit;
+use crate::util::log_limit::LogLimiter;
 
 /// Values of `commitOrRollback`.
 const COMMIT: u64 = 8;
@@ -76,7 +77,9 @@ const JOURNAL_TIMEOUT: Duration = Duration::from_secs(30);
 type TransactionKey = (String, Bytes);
 
 /// The state of all commits.
-pub(super) struct Commits {
+pub(crate) struct Commits {
+    parts: Arc<LocalRequestParts>,
+    pub(super) relayed_halves: RelayedHalfCache,
     locks: TransactionLocks,
     open: Arc<OpenCommits>,
     file: CommitFile,
@@ -88,10 +91,12 @@ pub(super) struct Commits {
     /// Limits concurrent searches for an earlier commit. Each search reads cancel files here and at
     /// every peer.
     searches: Semaphore,
+    log: LogLimiter,
 }
 
 impl Commits {
-    pub(super) fn new(disk: Disk, data_dir: &Path, metrics: &Metrics) -> Self {
+    pub(super) fn new(parts: Arc<LocalRequestParts>, data_dir: &Path) -> Self {
+        let (disk, metrics) = (parts.store.disk().clone(), &parts.metrics);
         let open = Arc::new(OpenCommits::new(metrics.transactions_open_commits.clone()));
         Self {
             locks: TransactionLocks::default(),
@@ -102,7 +107,14 @@ impl Commits {
             set_aside: SetAsideCommits::new(data_dir, metrics.transactions_set_aside.clone()),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
             searches: Semaphore::new(MAX_SEARCHES),
+            relayed_halves: RelayedHalfCache::default(),
+            log: LogLimiter::default(),
+            parts,
         }
+    }
+
+    fn may_log(&self, kind: &'static str) -> Option<u64> {
+        self.log.may_log(kind, self.parts.clock.monotonic())
     }
 }
 
@@ -194,11 +206,11 @@ impl ClientRequest {
     /// pending from the call on, not from the first poll.
     pub(crate) fn end_transaction(self) -> impl Future<Output = Command> {
         let pending = self.shared.timers().commits.begin(ext_bytes(&self.command, "msgId"));
-        async move { self.shared.run_commit(&self, pending).await }
+        async move { self.shared.commits.run(&self, pending).await }
     }
 }
 
-impl LocalRequests {
+impl Commits {
     /// Whether an END_TRANSACTION request has to be handled here rather than relayed. This applies
     /// to a slave's port too, since that broker may just have been promoted.
     ///
@@ -212,22 +224,22 @@ impl LocalRequests {
 
     pub(crate) fn note_delayed_half(&self, send: &Command) {
         let Some(send) = Send::of(&send.header) else { return };
-        self.commits.open.expect_commits();
+        self.open.expect_commits();
         let unique_key = send.properties().get(name::UNIQ_KEY).unwrap_or_default();
         let keys = keys_with_name(send.topic(), send.properties());
         self.parts.timers.commits.record_half_message(unique_key, &keys, send.born_ms());
     }
 
-    async fn run_commit(self: &Arc<Self>, from: &ClientRequest, pending: PendingCommit) -> Command {
+    async fn run(self: &Arc<Self>, from: &ClientRequest, pending: PendingCommit) -> Command {
         let request = &from.command;
         let admission = Arc::clone(&from.admission);
         let key = key_of(request, &admission.broker.name);
-        let Ok(_permit) = self.commits.in_flight.try_acquire() else {
+        let Ok(_permit) = self.in_flight.try_acquire() else {
             let cause = "too many commits are in flight";
             self.log_abandoned(&key, cause);
             return request.reply(SYSTEM_BUSY, Some(cause));
         };
-        let _lock = self.commits.locks.acquire(key.clone()).await;
+        let _lock = self.locks.acquire(key.clone()).await;
         let mut commit = Commit::new(request.clone(), admission, key);
         match self.attempt(&mut commit, &from.address, RESPONSE_TIMEOUT.get()).await {
             Ok(()) => request.reply(SUCCESS, None),
@@ -284,7 +296,7 @@ impl LocalRequests {
         // An earlier release may have saved a rollback as an open commit.
         let is_commit = ext_number(request, "commitOrRollback") == Some(COMMIT);
         if is_delayed && is_commit && !commit.needs_rollback {
-            self.commits.open.expect_commits();
+            self.open.expect_commits();
             // If the broker was renamed, a check-back under its new name may have come first.
             let is_check_back = is_check_back(request) || key.0 != admission.broker.name;
             let marks = TransactionMarks::of(&half, &admission.broker.name, is_check_back);
@@ -294,8 +306,8 @@ impl LocalRequests {
                 commit.all_keys =
                     Some(self.parts.timers.commits.begin_with_keys(unique_key, &keys));
             }
-            let Self { parts, commits, .. } = self;
-            let attempt = HoldAttempt { parts, commits, commit, half: &half, marks };
+            let attempt =
+                HoldAttempt { parts: &self.parts, commits: self, commit, half: &half, marks };
             let holding = attempt.hold_once().await?;
             commit.needs_rollback = holding.is_some();
             Holding { record: commit.unjournaled, named: commit.named } =
@@ -323,13 +335,13 @@ impl LocalRequests {
     /// Stops the transaction's retries. A check-back also stops those registered under a former
     /// name of the broker.
     fn resolve(&self, key: &TransactionKey, request: &Command, identity: Option<u64>) {
-        self.commits.open.resolve(key, request, identity);
+        self.open.resolve(key, request, identity);
         if !is_check_back(request) {
             return;
         }
         for former in self.parts.broker_names.redirected_to(&key.0) {
             if self.parts.cluster.master(&former).is_none() {
-                self.commits.open.resolve(&(former, key.1.clone()), request, identity);
+                self.open.resolve(&(former, key.1.clone()), request, identity);
             }
         }
     }

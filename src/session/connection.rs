@@ -153,7 +153,7 @@ impl Session {
             }
             let is_half = is_send && scan::may_be_half(header);
             let key = if is_half { scan::unique_key(header) } else { None };
-            let key = key.map(|key| self.shared.parts.requests.relayed_halves.hash(key));
+            let key = key.map(|key| self.shared.parts.requests.commits.relayed_halves.hash(key));
             self.track_request(peek, key);
         }
     }
@@ -166,7 +166,12 @@ impl Session {
         if header.code == response::SUCCESS
             && let Some(offset) = id.and_then(message_id::offset)
         {
-            requests.relayed_halves.insert(&self.port.broker.name, offset, key, &self.token);
+            requests.commits.relayed_halves.insert(
+                &self.port.broker.name,
+                offset,
+                key,
+                &self.token,
+            );
         }
     }
 

@@ -353,7 +353,7 @@ impl RequestContext {
                     ConfigState::Current(config) => config.kind.has(Capability::IgnoresTimers),
                     ConfigState::LastKnown(_) | ConfigState::Unknown => false,
                 };
-                self.shared.parts.requests.note_delayed_half(&request);
+                self.shared.parts.requests.commits.note_delayed_half(&request);
                 let mut half = rewrite_half(&request, kind, due_ms, ignores_timers, stamp);
                 if let (Some(account), Some(grant)) = (&self.admission.acl.account, signer.grant())
                 {

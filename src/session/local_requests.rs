@@ -26,7 +26,6 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::commit::Commits;
-use super::commit::relayed_half_cache::RelayedHalfCache;
 use super::failover::Failover;
 use crate::acl::Grant;
 use crate::admission::{Admission, Admitted, Rejection};
@@ -106,10 +105,9 @@ pub(crate) fn may_find_held(
 
 /// The handler for commits, recalls and queries, shared by all sessions.
 pub(crate) struct LocalRequests {
-    pub(super) parts: LocalRequestParts,
-    pub(crate) relayed_halves: RelayedHalfCache,
+    parts: Arc<LocalRequestParts>,
     pub(crate) problems: Arc<ClientProblems>,
-    pub(super) commits: Commits,
+    pub(crate) commits: Arc<Commits>,
     /// Limits concurrent lookups, whose responses may be large.
     lookup_permits: Arc<Semaphore>,
     /// Limits the failed messages that are being fetched, and are not in the memory budget yet.
@@ -158,10 +156,10 @@ pub(crate) struct ClientRequest {
 
 impl LocalRequests {
     pub(crate) fn new(parts: LocalRequestParts, data_dir: &Path) -> Self {
+        let parts = Arc::new(parts);
         Self {
-            relayed_halves: RelayedHalfCache::default(),
             problems: Arc::default(),
-            commits: Commits::new(parts.store.disk().clone(), data_dir, &parts.metrics),
+            commits: Arc::new(Commits::new(Arc::clone(&parts), data_dir)),
             parts,
             lookup_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_LOOKUPS)),
             retry_fetches: Semaphore::new(MAX_CONCURRENT_LOOKUPS),
@@ -196,7 +194,7 @@ impl LocalRequests {
 
     /// Fails if the topic has reached its quota. Concurrent requests can exceed it.
     pub(crate) fn check_quota(&self, topic: &[u8]) -> Result<(), Rejection> {
-        let LocalRequestParts { quota_of, store, journal, .. } = &self.parts;
+        let LocalRequestParts { quota_of, store, journal, .. } = &*self.parts;
         let Some(mut limit) = quota_of(topic) else { return Ok(()) };
         let pending = store.pending_of(topic);
         // Counting the journals is slow, and matters only beyond this proxy's own share.
@@ -214,7 +212,7 @@ impl LocalRequests {
         Err(Rejection::new(response::SYSTEM_BUSY, why::QUOTA, remark))
     }
 
-    pub(super) fn may_log(&self, kind: &'static str) -> Option<u64> {
+    fn may_log(&self, kind: &'static str) -> Option<u64> {
         self.log.may_log(kind, self.parts.clock.monotonic())
     }
 }

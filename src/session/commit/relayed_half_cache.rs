@@ -47,7 +47,7 @@ impl RelayedHalfCache {
     }
 
     /// Removes an entry, and returns whether it was valid.
-    pub(in crate::session) fn take(&self, broker: &str, offset: u64, unique_key: &[u8]) -> bool {
+    pub(super) fn take(&self, broker: &str, offset: u64, unique_key: &[u8]) -> bool {
         let id = self.hasher.hash_one((broker, offset, self.hash(unique_key)));
         self.entries.lock().pop(&id).is_some_and(|token| token.strong_count() > 0)
     }

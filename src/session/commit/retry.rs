@@ -14,7 +14,7 @@ use super::{Commit, CommitError, Commits, is_check_back};
 use crate::admission::Admission;
 use crate::domain::unfinished::Unfinished;
 use crate::remoting::route::BrokerId;
-use crate::session::local_requests::{LocalRequests, RESPONSE_TIMEOUT};
+use crate::session::local_requests::RESPONSE_TIMEOUT;
 use crate::shutdown::Stage;
 use crate::timers::PendingCommit;
 use crate::util::backoff::Backoff;
@@ -28,14 +28,14 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default `fileReservedTime`, after which a broker has deleted the half message.
 const RETRY_PERIOD: Duration = Duration::from_secs(72 * 3_600);
 
-impl LocalRequests {
+impl Commits {
     /// Resumes the commits that the last run left open. Call it before any client or operator is
     /// served, so that a check-back ends their retries and a cancel waits for them.
-    pub(crate) fn resume_commits(
+    pub(crate) fn resume(
         self: &Arc<Self>,
         admission: impl Fn(BrokerId, String) -> Admission,
     ) -> io::Result<()> {
-        let saved = self.commits.file.load()?;
+        let saved = self.file.load()?;
         if !saved.is_empty() {
             tracing::info!(commits = saved.len(), "resuming the open commits of the last run");
         }
@@ -48,21 +48,20 @@ impl LocalRequests {
 
     /// Saves the open commits whenever they change, and counts those that are set aside. Never
     /// returns.
-    pub(crate) async fn save_commits(self: Arc<Self>) -> anyhow::Result<()> {
-        let Commits { file, set_aside, .. } = &self.commits;
-        tokio::try_join!(file.keep_saved(), set_aside.run_gauge_updates()).map(drop)
+    pub(crate) async fn keep_saved(self: Arc<Self>) -> anyhow::Result<()> {
+        tokio::try_join!(self.file.keep_saved(), self.set_aside.run_gauge_updates()).map(drop)
     }
 
-    pub(crate) fn unfinished_commits(&self) -> Option<Unfinished> {
-        self.commits.open.unfinished()
+    pub(crate) fn unfinished(&self) -> Option<Unfinished> {
+        self.open.unfinished()
     }
 
     /// Waits for the retries to stop, and saves the commits that are still open. Returns their
     /// number. Call it once all sessions have ended.
-    pub(crate) async fn suspend_commits(&self) -> usize {
-        self.commits.retries.close();
-        self.commits.retries.wait().await;
-        self.commits.file.close().await
+    pub(crate) async fn suspend(&self) -> usize {
+        self.retries.close();
+        self.retries.wait().await;
+        self.file.close().await
     }
 
     /// Spawns a retry task. If the request is too large, or too many commits are open, it is left
@@ -72,7 +71,7 @@ impl LocalRequests {
         mut commit: Commit,
         pending: PendingCommit,
     ) {
-        let is_open = |it| self.commits.open.has_retry(&commit.key, it, commit.progress());
+        let is_open = |it| self.open.has_retry(&commit.key, it, commit.progress());
         // A broker checks back many times.
         if is_check_back(&commit.request) && commit.identity.is_some_and(is_open) {
             return;
@@ -86,8 +85,8 @@ impl LocalRequests {
         }
         let pending = if commit.needs_rollback { None } else { Some(pending) };
         let Commit { key, request, identity, .. } = &commit;
-        match self.commits.open.insert(key, request, saved, pending, *identity) {
-            Some(open) => drop(self.commits.retries.spawn(Arc::clone(self).retry(commit, open))),
+        match self.open.insert(key, request, saved, pending, *identity) {
+            Some(open) => drop(self.retries.spawn(Arc::clone(self).retry(commit, open))),
             None => self.log_abandoned(&commit.key, "too many commits are open"),
         }
     }
@@ -141,7 +140,7 @@ impl LocalRequests {
     }
 
     async fn retry_once(&self, commit: &mut Commit, open: &OpenCommit) -> Result<(), CommitError> {
-        let _lock = self.commits.locks.acquire(commit.key.clone()).await;
+        let _lock = self.locks.acquire(commit.key.clone()).await;
         if open.is_resolved() {
             return Ok(());
         }
