@@ -8,6 +8,7 @@ pub(crate) mod audit_log;
 pub(crate) mod auth;
 mod console;
 mod consumption;
+mod extent;
 pub(crate) mod gate;
 pub(crate) mod generated_token;
 pub(crate) mod handlers;
@@ -34,7 +35,7 @@ use axum::{Json, Router};
 use prometheus_client::encoding::text::encode;
 use tokio::net::TcpListener;
 
-use self::handlers::extract::extent_of;
+use self::extent::{RouteExtent, take_scope};
 use self::handlers::{AdminServices, Api};
 use self::listener::AdminListener;
 use self::stats::Stats;
@@ -43,16 +44,20 @@ use crate::api::status::Live;
 use crate::api::{header, path, release};
 use crate::net::descriptor_budget::DescriptorBudget;
 use crate::net::handshake::Handshake;
-use crate::peers::ScopeSnapshot;
+use crate::peers::Extent;
 use crate::shutdown::Stage;
 
 /// `/live` fails once the timing wheel has made no progress for this long while a message is due.
 const WHEEL_STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// The monitoring endpoints: path, description for the index at `/`, and handler.
-fn routes() -> Vec<(&'static str, &'static str, MethodRouter<Arc<AdminServices>>)> {
+fn routes(
+    services: &Arc<AdminServices>,
+) -> Vec<(&'static str, &'static str, MethodRouter<Arc<AdminServices>>)> {
+    // Peers learn from this response who would respond to a change.
+    let live = RouteExtent::new(Extent::Names).apply(get(live), services);
     vec![
-        ("/live", "liveness: 200, or 503 if the timing wheel is stuck", get(live)),
+        ("/live", "liveness: 200, or 503 if the timing wheel is stuck", live),
         ("/ready", "readiness: 200, or 503 with the unmet conditions", get(ready)),
         ("/metrics", "all metrics in OpenMetrics text format", get(metrics)),
         (path::STATS, "counters and lateness as JSON; with a token, also the flags", get(stats)),
@@ -86,7 +91,7 @@ fn router(services: Arc<AdminServices>) -> Router {
     let mut list =
         |path: &str, description: &str| index.push_str(&format!("{path:<24} {description}\n"));
     let mut router = Router::new();
-    for (path, description, handler) in routes() {
+    for (path, description, handler) in routes(&services) {
         list(path, description);
         router = router.route(path, handler);
     }
@@ -113,21 +118,20 @@ fn router(services: Arc<AdminServices>) -> Router {
 /// Adds the headers by which peers recognize this proxy.
 async fn identify(State(api): Api, request: Request, next: Next) -> Response {
     let peers = &api.peers;
-    let scope = peers.scope_snapshot(extent_of(request.uri()));
     // A proxy learns from this response that one of its `--peers` is itself. Skip the handler in
     // that case, because the request has already run locally.
     let caller = request.headers().get(header::PROCESS).and_then(|it| it.to_str().ok());
     let is_own = caller == Some(&peers.process);
     let is_live = request.uri().path() == path::LIVE;
     let brokers = is_live.then(|| [(header::BROKERS, peers.verifier.own_brokers())]);
-    let response = if is_own {
+    let mut response = if is_own {
         StatusCode::NO_CONTENT.into_response()
     } else if let Some(cause) = caller.and_then(|process| peers.refusal_of(process)) {
         Problem::forbidden(format!("the requesting proxy is refused: {cause}")).into_response()
     } else {
         next.run(request).await
     };
-    let mut scope = scope.as_ref().map(ScopeSnapshot::finish);
+    let mut scope = take_scope(&mut response, peers);
     // A stop releases the queues next. The caller then repeats its request with their new owner.
     if let Some(scope) = scope.as_mut().filter(|_| api.timers.store.has_lost_dispatcher()) {
         scope.release_all();

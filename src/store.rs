@@ -57,7 +57,6 @@ pub(crate) use self::directory::lock_and_format::DirectoryState;
 pub use self::error::{HoldError, OpenError, ReadError};
 pub(crate) use self::far::purged::PURGED_RETENTION;
 pub(crate) use self::far::tombstones::Tombstone;
-pub(crate) use self::handle::RunningExport;
 pub use self::handle::{Opening, Store};
 pub use self::hold_outcome::{HoldCallback, Outcome};
 pub(crate) use self::keys::hash::{key_hash, split_keys, unique_key_hash};
@@ -65,6 +64,8 @@ pub(crate) use self::keys::lookup_hashes::LookupHashes;
 pub(crate) use self::keys::message_key::MessageKey;
 pub(crate) use self::keys::request::{KeyChange, KeyRequest};
 pub use self::level::Level;
+pub use self::lookup::current::CurrentView;
+pub(crate) use self::lookup::list::RunningExport;
 pub(crate) use self::lookup::pending::Candidates;
 pub(crate) use self::lookup::totals::BrokerTotals;
 pub(crate) use self::loss::{Loss, LossKind, LossReport};
@@ -74,7 +75,6 @@ pub(crate) use self::marks::{
 pub use self::message::{Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, TimerId};
 pub use self::near::order_gate::{Notice, OrderGate, SpillRequest, Withdrawal, Withdrawn};
 pub use self::options::{NEAR_BYTES, Options};
-pub(crate) use self::query::KeyQuery;
 pub(crate) use self::query::bulk_lookup::{BulkQuery, SoleMatch};
 pub(crate) use self::query::history::{
     ChangedBy, Completed, EncodedLabels, End, HistoryDetails, HistoryFilter, HistoryGap,
@@ -86,6 +86,7 @@ pub use self::query::scan::Filter;
 pub(crate) use self::query::scan::search::{RecordTest, Search, SearchPosition, SearchStep};
 pub(crate) use self::query::scan::{MessagePage, PageOrder, Scan};
 pub use self::query::{Found, LookupError};
+pub(crate) use self::query::{KeyQuery, OnCorrupt};
 pub use self::recovery::Recovery;
 pub(crate) use self::replication::{
     CancelFallback, ChangeConfirmation, HistorySearch, PageCheck, Replicated, ReplicatedCallback,

@@ -199,7 +199,7 @@ impl TimerService {
         query: HistoryQuery,
         limit: usize,
     ) -> Result<Vec<HistoryRecord>, LookupError> {
-        let history = self.store.query_history(query, limit + 1).await?;
+        let history = self.store.current().query_history(query, limit + 1).await?;
         if history.len() > limit { Err(LookupError::TooMany) } else { Ok(history) }
     }
 

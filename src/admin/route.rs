@@ -16,10 +16,12 @@ use utoipa::openapi::{
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
 use super::audit_log::AuditKind;
-use super::auth::{AuthState, BodyLimits, RoutePolicy, authorize};
+use super::auth::{BodyLimits, RoutePolicy, authorize};
+use super::extent::{QueryTest, RouteExtent};
 use super::handlers::AdminServices;
 use crate::api::Merged;
 use crate::api::problem::{PROBLEM_JSON, Problem};
+use crate::peers::Extent;
 use crate::util::slowdown::RequestTimeout;
 
 const JSON: &str = "application/json";
@@ -33,6 +35,8 @@ pub(super) struct Route {
     method: HttpMethod,
     handler: MethodRouter<Arc<AdminServices>>,
     policy: RoutePolicy,
+    /// `None` if the route concerns no messages. Every peer must then respond, whoever owns what.
+    pub(super) extent: Option<RouteExtent>,
     /// Whether the route needs no authorization.
     is_public: bool,
     operation: Operation,
@@ -73,6 +77,7 @@ impl Route {
             method,
             handler: on(filter, handler),
             policy: RoutePolicy::DEFAULT,
+            extent: None,
             is_public: false,
             operation: Operation::new(),
             parameters,
@@ -94,6 +99,17 @@ impl Route {
     pub(super) fn tagged(mut self, tag: &str) -> Self {
         self.operation.tags = Some(vec![tag.to_owned()]);
         self
+    }
+
+    /// Declares which messages the route concerns. That decides who must respond, and whether a
+    /// journal that is being loaded counts as covered.
+    pub(super) fn extent(self, extent: Extent) -> Self {
+        Self { extent: Some(RouteExtent::new(extent)), ..self }
+    }
+
+    /// After [`Self::extent`], declares another one for one form of the query.
+    pub(super) fn extent_if(self, has_form: QueryTest, extent: Extent) -> Self {
+        Self { extent: self.extent.map(|it| it.except(has_form, extent)), ..self }
     }
 
     pub(super) fn slow(mut self) -> Self {
@@ -217,13 +233,21 @@ impl Route {
         self
     }
 
-    /// Wraps the handler with authorization, audit logging and the route's limits.
-    pub(super) fn into_handler(self, auth: &AuthState) -> MethodRouter<Arc<AdminServices>> {
+    /// Wraps the handler with authorization, audit logging, and the route's limits and extent.
+    pub(super) fn into_handler(
+        self,
+        services: &Arc<AdminServices>,
+    ) -> MethodRouter<Arc<AdminServices>> {
         if self.is_public {
             return self.handler;
         }
-        let auth_layer = from_fn_with_state((auth.clone(), self.policy), authorize);
-        self.handler.route_layer((auth_layer, DefaultBodyLimit::max(self.policy.limits.max_bytes)))
+        let auth_layer = from_fn_with_state((services.auth.clone(), self.policy), authorize);
+        let body_limit = DefaultBodyLimit::max(self.policy.limits.max_bytes);
+        let handler = self.handler.route_layer((auth_layer, body_limit));
+        match self.extent {
+            Some(extent) => extent.apply(handler, services),
+            None => handler,
+        }
     }
 }
 

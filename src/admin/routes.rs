@@ -10,6 +10,7 @@ use axum::{Json, Router};
 use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 
 use super::auth::{BodyLimits, RoutePolicy, authorize};
+use super::handlers::extract::{has_key_or_name, is_topic_count};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
     AdminServices, access, bulk_cancel, cancel_steps, changes, consumption, expired, journal,
@@ -50,6 +51,7 @@ use crate::api::transfer::{
     SavedFileQuery,
 };
 use crate::overrides::Overrides;
+use crate::peers::Extent;
 
 const TEXT: &str = "text/plain";
 
@@ -75,6 +77,8 @@ fn message_routes() -> Vec<Route> {
     vec![
         Route::new(Get, path::TIMERS, messages::list)
             .named("listMessages", "list messages, or find them by key or name")
+            .extent(Extent::Overview)
+            .extent_if(has_key_or_name, Extent::Names)
             .for_applications()
             .query::<SelectionQuery>()
             .query::<ListQuery>()
@@ -84,6 +88,8 @@ fn message_routes() -> Vec<Route> {
             .slow(),
         Route::new(Delete, path::TIMERS, range_cancel::cancel)
             .named("cancelMessages", "cancel by key, name or due time")
+            .extent(Extent::Overview)
+            .extent_if(has_key_or_name, Extent::Names)
             .for_applications()
             .query::<ChangeByKeyQuery>()
             .or_query::<ChangeByNameQuery>()
@@ -92,6 +98,7 @@ fn message_routes() -> Vec<Route> {
             .slow(),
         Route::new(Patch, path::TIMERS, changes::reschedule)
             .named("rescheduleMessages", "reschedule by key or name")
+            .extent(Extent::Names)
             .for_applications()
             .query::<ChangeByKeyQuery>()
             .or_query::<ChangeByNameQuery>()
@@ -99,20 +106,24 @@ fn message_routes() -> Vec<Route> {
             .returns_merged::<Changed>(),
         Route::new(Get, path::TIMER, messages::show)
             .named("findMessage", "find a message")
+            .extent(Extent::Names)
             .for_applications()
             .query::<IdQuery>()
             .returns_merged::<Messages>(),
         Route::new(Delete, path::TIMER, changes::cancel_one)
             .named("cancelMessage", "cancel a message")
+            .extent(Extent::Names)
             .for_applications()
             .returns_merged::<Changed>(),
         Route::new(Patch, path::TIMER, changes::reschedule_one)
             .named("rescheduleMessage", "reschedule a message")
+            .extent(Extent::Names)
             .for_applications()
             .body::<Reschedule>()
             .returns_merged::<Changed>(),
         Route::new(Post, path::BULK_CANCEL, bulk_cancel::cancel)
             .named("cancelList", "cancel one id or key per line")
+            .extent(Extent::Names)
             .for_applications()
             .query::<CancelListQuery>()
             .text_body(TEXT)
@@ -120,6 +131,7 @@ fn message_routes() -> Vec<Route> {
             .slow(),
         Route::new(Get, path::PARKED, messages::parked)
             .named("listParked", "list parked messages")
+            .extent(Extent::Overview)
             .returns_merged::<Messages>()
             .slow(),
     ]
@@ -130,6 +142,7 @@ fn consumption_routes() -> Vec<Route> {
     vec![
         Route::new(Get, path::CONSUMPTION, consumption::show)
             .named("getConsumption", "consumer groups' progress and dead letters for a message")
+            .extent(Extent::Names)
             .for_applications()
             .query::<ConsumptionQuery>()
             .returns_merged::<Consumption>(),
@@ -141,12 +154,15 @@ fn selection_routes() -> Vec<Route> {
     vec![
         Route::new(Get, path::SELECTION, selection::search)
             .named("searchSelection", "search, count or preview a selection, one step at a time")
+            .extent(Extent::AllMessages)
+            .extent_if(is_topic_count, Extent::Overview)
             .query::<SelectionQuery>()
             .query::<SearchQuery>()
             .returns_merged::<SelectionFound>()
             .slow(),
         Route::new(Delete, path::SELECTION, selection::cancel)
             .named("cancelSelection", "cancel a previewed selection, one step at a time")
+            .extent(Extent::AllMessages)
             .query::<SelectionQuery>()
             .query::<CancelSelectionQuery>()
             .returns_merged::<SelectionCancelled>()
@@ -158,28 +174,33 @@ fn peer_routes() -> Vec<Route> {
     vec![
         Route::new(Post, path::RECALL, changes::recall)
             .named("forwardRecall", "between proxies: forward a client's recall")
+            .extent(Extent::Names)
             .audited_with_applications()
             .body::<Recall>()
             .returns::<Recalled>(),
         Route::new(Post, path::CANCEL_STEPS, cancel_steps::run_steps)
             .named("runCancelSteps", "between proxies: forward a round of cancels")
+            .extent(Extent::Names)
             .audited_with_applications()
             .for_applications()
             .body::<CancelSteps>()
             .returns::<StepResults>(),
         Route::new(Post, path::COPIES, changes::change_copies)
             .named("changeCopies", "between proxies: change the copies from retried sends")
+            .extent(Extent::Names)
             .audited_with_applications()
             .for_applications()
             .body::<ChangeCopies>()
             .returns::<BulkResults>(),
         Route::new(Post, path::NAMES, names::run_steps)
             .named("runNameSteps", "between proxies: find or withdraw named messages")
+            .extent(Extent::Names)
             .body::<NameSteps>()
             .returns::<NameResults>()
             .limits(BodyLimits::SENDS),
         Route::new(Get, path::TRANSACTIONS, transactions::find)
             .named("findCommit", "between proxies: find a commit")
+            .extent(Extent::Cancels)
             .query::<TransactionQuery>()
             .returns::<TransactionFound>(),
     ]
@@ -189,11 +210,13 @@ fn transfer_routes() -> Vec<Route> {
     vec![
         Route::new(Get, path::EXPORT, transfer::export)
             .named("exportMessages", "export a page of this proxy's messages")
+            .extent(Extent::AllMessages)
             .query::<SelectionQuery>()
             .query::<ExportQuery>()
             .returns_text(JSON_LINES),
         Route::new(Post, path::IMPORT, transfer::import)
             .named("importMessages", "import messages, skipping duplicates")
+            .extent(Extent::AllMessages)
             .query::<ImportQuery>()
             .text_body(JSON_LINES)
             .returns_text(TEXT)
@@ -201,6 +224,7 @@ fn transfer_routes() -> Vec<Route> {
             .slow(),
         Route::new(Post, path::IMPORT_CHECK, transfer::check)
             .named("checkImport", "between proxies: check an import")
+            .extent(Extent::AllMessages)
             .body::<ImportCheck>()
             .returns::<ImportChecked>()
             .limits(BodyLimits::MESSAGES),
@@ -217,6 +241,7 @@ fn transfer_routes() -> Vec<Route> {
             .limits(BodyLimits::MESSAGES),
         Route::new(Post, path::EVACUATE, transfer::evacuate)
             .named("evacuate", "transfer a page to another proxy")
+            .extent(Extent::AllMessages)
             .query::<EvacuateQuery>()
             .returns::<Evacuated>(),
         Route::new(Post, path::RESERVE_MIGRATION, transfer::reserve_migration)
@@ -261,15 +286,19 @@ fn status_routes() -> Vec<Route> {
     vec![
         Route::new(Get, path::STATUS, status::status)
             .named("getStatus", "counts, causes of lateness and remedies")
+            .extent(Extent::Overview)
             .returns_merged::<Status>(),
         Route::new(Get, path::TOPICS, status::topics)
             .named("listTopics", "backlog and overrides by topic")
+            .extent(Extent::Overview)
             .returns_merged::<Topics>(),
         Route::new(Get, path::BROKERS, status::brokers)
             .named("listBrokers", "backlog and failures by broker")
+            .extent(Extent::Overview)
             .returns_merged::<Brokers>(),
         Route::new(Get, path::FORECAST, status::forecast)
             .named("getForecast", "message counts by due time")
+            .extent(Extent::Overview)
             .query::<ForecastQuery>()
             .returns_merged::<Forecast>(),
         Route::new(Get, path::ACTIVITY, status::activity)
@@ -294,6 +323,7 @@ fn status_routes() -> Vec<Route> {
             .returns::<PeerList>(),
         Route::new(Delete, path::PEERS, peers::remove)
             .named("removePeer", "remove a decommissioned peer")
+            .extent(Extent::Overview)
             .query::<RemovePeerQuery>()
             .returns_merged::<PeerRemoved>(),
         Route::new(Post, path::INTRODUCTION, peers::introduce)
@@ -315,50 +345,61 @@ fn override_routes() -> Vec<Route> {
     vec![
         Route::new(Put, path::PAUSES, overrides::pause)
             .named("pauseTopic", "pause a topic")
+            .extent(Extent::Overview)
             .query::<TopicQuery>()
             .body::<PauseRequest>()
             .returns_merged::<PauseSet>(),
         Route::new(Delete, path::PAUSES, overrides::resume)
             .named("resumeTopic", "resume a topic")
+            .extent(Extent::Overview)
             .query::<TopicQuery>()
             .returns_merged::<Resumed>(),
         Route::new(Put, path::SERIES_PAUSES, series::pause)
             .named("pauseSeries", "pause a series, or skip its next occurrence")
+            .extent(Extent::Overview)
             .query::<SeriesQuery>()
             .body::<SeriesPauseRequest>()
             .returns_merged::<SeriesPauseSet>(),
         Route::new(Delete, path::SERIES_PAUSES, series::resume)
             .named("resumeSeries", "resume a series")
+            .extent(Extent::Overview)
             .query::<SeriesQuery>()
             .returns_merged::<SeriesPauseSet>(),
         Route::new(Put, path::RATES, overrides::set_limit)
             .named("setRateLimit", "set a topic's rate limit")
+            .extent(Extent::Overview)
             .query::<TopicQuery>()
             .body::<RateRequest>()
             .returns_merged::<RateSet>(),
         Route::new(Delete, path::RATES, overrides::remove_limit)
             .named("removeRateLimit", "remove a topic's rate limit")
+            .extent(Extent::Overview)
             .query::<TopicQuery>()
             .returns_merged::<RateSet>(),
         Route::new(Put, path::QUOTAS, overrides::set_quota)
             .named("setQuota", "set a topic's quota")
+            .extent(Extent::Overview)
             .query::<TopicQuery>()
             .body::<QuotaRequest>()
             .returns_merged::<RateSet>(),
         Route::new(Delete, path::QUOTAS, overrides::remove_quota)
             .named("resetQuota", "return a topic's quota to --max-pending")
+            .extent(Extent::Overview)
             .query::<TopicQuery>()
             .returns_merged::<RateSet>(),
         Route::new(Put, path::REDIRECTS, overrides::redirect)
             .named("setRedirect", "deliver to another broker")
+            .extent(Extent::Overview)
             .query::<RedirectQuery>()
             .returns_merged::<RedirectSet>(),
         Route::new(Delete, path::REDIRECTS, overrides::undo_redirect)
             .named("removeRedirect", "remove a redirect")
+            .extent(Extent::Overview)
             .query::<UndoRedirectQuery>()
             .returns_merged::<RedirectSet>(),
         Route::new(Post, path::REDRIVE, overrides::redrive)
             .named("redriveParked", "retry parked messages")
+            .extent(Extent::Overview)
             .query::<OptionalTopicQuery>()
             .returns_merged::<Redriven>(),
         Route::new(Get, path::OVERRIDES, overrides::list)
@@ -414,8 +455,43 @@ pub(super) fn router(services: Arc<AdminServices>) -> Router {
         .route("/api/v1/timers/", any(|| async { Problem::of("id", "is empty") }))
         .route("/api/{*path}", any(unknown))
         .route_layer(from_fn_with_state((auth.clone(), RoutePolicy::DEFAULT), authorize));
-    let routes = table()
-        .into_iter()
-        .fold(Router::new(), |router, route| router.route(route.path, route.into_handler(auth)));
+    let routes = table().into_iter().fold(Router::new(), |router, route| {
+        router.route(route.path, route.into_handler(&services))
+    });
     routes.method_not_allowed_fallback(wrong_method).merge(errors).with_state(services)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn extent(method: &str, path: &str, query: &str) -> Option<Extent> {
+        let is_wanted = |it: &Route| it.path == path && it.description.starts_with(method);
+        let route = table().into_iter().find(is_wanted).unwrap();
+        route.extent.map(|it| it.of(&format!("/?{query}").parse().unwrap()))
+    }
+
+    #[test]
+    fn only_requests_that_a_load_serves_may_precede_its_end() {
+        for (method, path, query, expected) in [
+            ("GET", path::TIMERS, "key=b", Some(Extent::Names)),
+            ("DELETE", path::TIMERS, "name=b", Some(Extent::Names)),
+            ("DELETE", path::TIMER, "", Some(Extent::Names)),
+            ("POST", path::BULK_CANCEL, "", Some(Extent::Names)),
+            ("POST", path::RECALL, "", Some(Extent::Names)),
+            ("POST", path::COPIES, "", Some(Extent::Names)),
+            ("GET", path::TRANSACTIONS, "", Some(Extent::Cancels)),
+            ("GET", path::TIMERS, "to=1h", Some(Extent::Overview)),
+            ("GET", path::STATUS, "", Some(Extent::Overview)),
+            ("PUT", path::PAUSES, "topic=a", Some(Extent::Overview)),
+            ("GET", path::SELECTION, "topic=a&limit=0", Some(Extent::Overview)),
+            ("GET", path::SELECTION, "topic=a&tag=b&limit=0", Some(Extent::AllMessages)),
+            ("DELETE", path::SELECTION, "topic=a&limit=0", Some(Extent::AllMessages)),
+            ("GET", path::EXPORT, "key=a", Some(Extent::AllMessages)),
+            ("POST", path::IMPORT, "", Some(Extent::AllMessages)),
+            ("GET", path::CONFIG, "", None),
+        ] {
+            assert_eq!(extent(method, path, query), expected, "{method} {path}?{query}");
+        }
+    }
 }

@@ -119,7 +119,7 @@ impl StatusService {
 
     pub(super) fn counts(&self) -> Result<Vec<TopicCount>, LookupError> {
         let now_ms = self.timers.now_ms();
-        self.timers.store.due_histogram(|sums| sums.topics(now_ms))
+        self.timers.store.current().due_histogram(|sums| sums.topics(now_ms))
     }
 
     pub(super) fn topic_rows(&self, counts: &[TopicCount], overview: &Overview) -> Vec<Topic> {

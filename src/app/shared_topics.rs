@@ -101,7 +101,7 @@ impl SharedTopicMonitor {
     }
 
     fn update(&self, workers: &Workers, release: Release) {
-        let pending = self.timers.store.due_histogram(|it| it.topic_names()).ok();
+        let pending = self.timers.store.topics_with_messages();
         if self.timers.claims.update(pending.as_deref(), release) {
             workers.values().for_each(|it| it.submit(Check::default()));
         }

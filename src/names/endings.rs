@@ -74,7 +74,7 @@ impl NameService {
         let mark = Mark::Name(name).to_string();
         let mut query = HistoryQuery::default().or_key(Some(topic.as_bytes()), mark.as_bytes());
         query.skips_replaced = true;
-        let last = self.timers.store.query_history(query, 1).await?.pop();
+        let last = self.timers.store.current().query_history(query, 1).await?.pop();
         let Some(last) = last.filter(|it| it.fate() == Fate::MayArrive) else { return Ok(None) };
         // The history has no stamps, but a later message of the name is accepted later.
         let accepted_ms = last.details.map_or(0, |it| it.accepted_ms);

@@ -158,7 +158,11 @@ impl NameService {
             self.timers.check_before_lookup(targets, first, CHANGE_TIMEOUT.get()).await;
             targets[0].check()?;
             let store = &self.timers.store;
-            Ok(store.search_key(&query_of(of), MAX_BULK_RECORDS, CHANGE_TIMEOUT.get()).await?.open)
+            Ok(store
+                .current()
+                .search_key(&query_of(of), MAX_BULK_RECORDS, CHANGE_TIMEOUT.get())
+                .await?
+                .open)
         };
         let found = timeout_at(deadline, find).await.unwrap_or(Err(LookupError::Busy.into()));
         found.map_err(|cause| match self.timers.store.is_key_index_starting() {

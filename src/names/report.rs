@@ -116,7 +116,7 @@ impl NameService {
             let is_series = held.hold.is_series();
             let mut digests = None;
             if is_series {
-                let read = self.timers.store.find_with_body(held.id);
+                let read = self.timers.store.current().find_with_body(held.id);
                 if let Ok(Ok(Some(whole))) = timeout(READ_TIMEOUT.get(), read).await {
                     digests = digests_of(&whole.hold);
                 }

@@ -1,8 +1,7 @@
-//! [`Store`], the handle through which other modules hold, look up and complete messages.
+//! [`Store`], the handle through which other modules hold and complete messages.
+//! They read messages through [`Store::current`] or [`Store::raw`].
 
-use std::collections::BTreeSet;
 use std::fmt;
-use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -19,32 +18,24 @@ use super::directory::free_space::FreeSpace;
 use super::error::{HoldError, OpenError, ReadError};
 use super::far::FarOwnership;
 use super::hold_outcome::{HoldCallback, Outcome};
-use super::keys::lookup_hashes::LookupHashes;
 use super::log::record;
-use super::loss::Loss;
-use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Place, TimerId};
+use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, TimerId};
 use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
-use super::query::bulk_lookup::BulkQuery;
-use super::query::history::{History, HistoryMatches, HistoryQuery, HistoryRecord, Identity};
-use super::query::scan::search::{Search, SearchPosition, SearchStep};
-use super::query::scan::{Filter, MessagePage, Scan};
-use super::query::{Finder, Found, KeyQuery, LookupError, OnCorrupt};
+use super::query::history::{History, Identity};
+use super::query::{Finder, LookupError};
 use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
 use super::reader::Reader;
 use super::recovery::Recovery;
 use super::replication::Replicator;
 use super::tracking::completion_waiters::{DeliverySubscription, DeliveryWaiters};
-use super::tracking::export_tracker::{ExportId, ExportTracker};
+use super::tracking::export_tracker::ExportTracker;
 use super::tracking::withdrawn::WithdrawnSet;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::domain::ending::Fate;
 use crate::task::spawn_blocking;
-
-/// Limits the memory and scan size of a listing that encounters many unreadable records.
-const MAX_LISTED_LOSSES: usize = 10_000;
 
 /// A store that is being opened.
 pub struct Opening {
@@ -82,6 +73,8 @@ pub(super) struct Inner {
     pub(super) replicator: Option<Arc<dyn Replicator>>,
     pub(super) at_start: Arc<StateAtStart>,
     pub(super) migration_end: MigrationEnd,
+    /// The messages of each superseded queue at the last count, by [`LaneKey::broker`].
+    pub(super) superseded_counts: Mutex<Vec<(String, DueHistogram)>>,
 }
 
 /// The state left by earlier processes, and how far this one has processed it.
@@ -144,65 +137,6 @@ impl Store {
         self.shared.reader.read(due).await.unwrap_or_default()
     }
 
-    /// Returns up to `limit` messages that have `key` as their unique key or as one of their keys,
-    /// in order of acceptance. Like [`Store::find_with_body`], it may return recently completed ones.
-    pub async fn lookup_key(
-        &self,
-        topic: Option<&[u8]>,
-        key: &[u8],
-        limit: usize,
-    ) -> Result<Vec<Found>, LookupError> {
-        if !self.find_unreachable(|| LookupHashes::new([], [key])).await.is_empty() {
-            return Err(LookupError::Unreachable);
-        }
-        self.lookup(&KeyQuery::any_key(topic, key), limit).await
-    }
-
-    /// Looks up many keys or ids. Returns each message with the positions of those it matches.
-    /// Fails if there are more than `limit` matches, including completed ones.
-    pub(crate) async fn find_all(
-        &self,
-        query: BulkQuery,
-        limit: usize,
-    ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
-        self.load_matches(|| query.lookup_hashes()).await;
-        let found = self.shared.finder.find_all(query.into(), limit, OnCorrupt::Fail).await?;
-        Ok(found.into_iter().filter(|(_, it)| self.is_current(&it.held)).collect())
-    }
-
-    /// Like [`Store::find_all`], but a copy does not match the id of its original.
-    pub(crate) async fn find_local_ids(
-        &self,
-        ids: BTreeSet<TimerId>,
-        limit: usize,
-    ) -> Result<Vec<Found>, LookupError> {
-        let found = self.find_all(BulkQuery::ids(ids.iter().copied()), limit).await?;
-        Ok(found.into_iter().map(|(_, it)| it).filter(|it| ids.contains(&it.held.id)).collect())
-    }
-
-    /// Like [`Store::find_all`], but skips corrupt records, which are never delivered.
-    pub(crate) async fn find_all_intact(
-        &self,
-        query: BulkQuery,
-        limit: usize,
-    ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
-        self.shared.finder.find_all(query.into(), limit, OnCorrupt::Skip).await
-    }
-
-    /// Looks up a message by id. It may return a recently completed message, because only the
-    /// current owner knows whether it is still pending. Requires a runtime with timers enabled.
-    pub async fn find_with_body(&self, id: TimerId) -> Result<Option<Held>, LookupError> {
-        Ok(self.find_record(id).await?.map(|(_, held)| held))
-    }
-
-    /// Like [`Store::find_with_body`], with the position of the message's latest record.
-    pub(crate) async fn find_record(
-        &self,
-        id: TimerId,
-    ) -> Result<Option<(Lsn, Held)>, LookupError> {
-        self.shared.finder.find_with_body(id).await
-    }
-
     /// Every later record has at least this position. Valid after recovery.
     pub(crate) fn log_end(&self) -> Lsn {
         self.shared.finder.log_end()
@@ -236,106 +170,6 @@ impl Store {
             .map(HoldError::Poisoned)
             .or_else(|| space.rejection())
             .or_else(|| counts.rejection())
-    }
-
-    /// Lists up to `limit` pending messages in (due, LSN) order, starting after the cursor `after`.
-    /// A shorter page is the last one. Also returns what it has left out.
-    ///
-    /// A message that stays pending throughout is listed exactly once, and one that completed
-    /// earlier is never listed. Corrupt records are omitted, and a concurrently rescheduled message
-    /// may be. After a disk failure, this lists what a restart would deliver.
-    ///
-    /// Scans the indexes of all pending messages: up to 0.4 s per million. Requires a runtime.
-    ///
-    /// # Errors
-    ///
-    /// Recovery is in progress, a file cannot be read, or the disk does not respond within 2 s.
-    pub(crate) async fn list_page(
-        &self,
-        filter: &Filter,
-        after: Option<Place>,
-        limit: usize,
-    ) -> Result<(Vec<Found>, Vec<Loss>), LookupError> {
-        let mut found = Vec::new();
-        let mut losses = Vec::new();
-        let mut cursor = after;
-        let page_check = self.load_page(filter, after, limit).await;
-        // Corrupt records are omitted, so repeat until the page is full.
-        while found.len() < limit {
-            let wanted = limit - found.len();
-            let page = self.scan(Scan::new(filter, cursor, wanted.max(losses.len()))).await?;
-            let messages = page.messages.into_iter().filter(|(_, held)| self.is_current(held));
-            found.extend(messages.take(wanted).map(|(lsn, held)| Found { lsn, held }));
-            losses.extend(page.losses);
-            losses.truncate(MAX_LISTED_LOSSES);
-            let Some(next) = page.next else { break };
-            cursor = Some(next);
-        }
-        if let Some(check) = page_check {
-            let last = if found.len() == limit { found.last() } else { None };
-            check(last.map(|it| it.held.hold.due_ms));
-        }
-        Ok((found, losses))
-    }
-
-    /// The first page of [`Store::list_page`], but it omits no message that is rescheduled
-    /// meanwhile.
-    pub(crate) async fn list_with_rescheduled(
-        &self,
-        filter: &Filter,
-        limit: usize,
-    ) -> Result<(Vec<Found>, Vec<Loss>), LookupError> {
-        let wanted = filter.clone();
-        let is_wanted = move |hold: &Hold| wanted.matches(hold.due_ms, &hold.lane);
-        let rescheduled = self.shared.queue.reschedules.watch(is_wanted.clone());
-        let (mut found, losses) = self.list_page(filter, None, limit).await?;
-        let mut unlisted = std::mem::take(&mut *rescheduled.lock());
-        for listed in &found {
-            unlisted.remove(&listed.held.id);
-        }
-        while found.len() < limit
-            && let Some(id) = unlisted.pop_first()
-        {
-            let latest = self.shared.finder.find(id).await?;
-            found.extend(latest.filter(|it| is_wanted(&it.held.hold) && self.is_current(&it.held)));
-        }
-        found.sort_by_key(|it| (it.held.hold.due_ms, it.lsn));
-        Ok((found, losses))
-    }
-
-    /// Reads a page of pending messages. Consistency and cost are as for [`Store::list_page`].
-    pub(crate) async fn scan(&self, scan: Scan) -> Result<MessagePage, LookupError> {
-        self.shared.finder.scan_page(scan, self.set_aside_losses()?).await
-    }
-
-    /// Runs one step of a search. A message that is rescheduled meanwhile may be omitted.
-    pub(crate) async fn search(
-        &self,
-        search: Search,
-        position: SearchPosition,
-    ) -> Result<SearchStep, LookupError> {
-        let mut set_aside = self.set_aside_losses()?;
-        set_aside.retain(|loss| loss.overlaps(&search.filter.due_ms));
-        let replicator = self.shared.replicator.clone();
-        let is_superseded =
-            move |broker: &str| replicator.as_ref().is_some_and(|it| it.is_superseded(broker));
-        let mut step = self.shared.finder.search(search, position, is_superseded).await?;
-        step.losses.extend(set_aside);
-        Ok(step)
-    }
-
-    /// Calls `read` with the pending counts by topic and due time, including the messages that a
-    /// takeover has not loaded yet. Blocks the writer meanwhile.
-    pub(crate) fn due_histogram<T>(
-        &self,
-        read: impl FnOnce(&DueHistogram) -> T,
-    ) -> Result<T, LookupError> {
-        let by_topic = &self.shared.counts.by_topic;
-        let Some(mut all) = self.unloaded_counts() else {
-            return by_topic.read(read).ok_or(LookupError::NotReady);
-        };
-        by_topic.read(|stored| all.merge(stored)).ok_or(LookupError::NotReady)?;
-        Ok(read(&all))
     }
 
     /// Marks a message as delivered; call it only once. A COMPLETE record is written within 5 ms.
@@ -392,32 +226,6 @@ impl Store {
     /// Records a delivery in the history.
     pub fn delivered(&self, identity: &Identity) {
         self.shared.history.record(identity, Completion::Delivered);
-    }
-
-    /// Returns up to `limit` matching history records, most recently completed first.
-    pub async fn query_history(
-        &self,
-        query: HistoryQuery,
-        limit: usize,
-    ) -> Result<Vec<HistoryRecord>, LookupError> {
-        let found = self.search_history(query, limit).await?;
-        match found.gap.filter(|gap| gap.read_error.is_some()) {
-            Some(gap) => Err(LookupError::Io(gap.to_string())),
-            None => Ok(found.records),
-        }
-    }
-
-    /// Like [`Store::query_history`], but also reports gaps. Use it when the absence of an entry
-    /// matters.
-    pub(crate) async fn search_history(
-        &self,
-        mut query: HistoryQuery,
-        limit: usize,
-    ) -> Result<HistoryMatches, LookupError> {
-        if let Some(loader) = self.history_loader() {
-            query.unloaded = loader.find_history(&query).await;
-        }
-        self.shared.finder.query_history(query, limit).await
     }
 
     /// Resolves the lane id of a pending message.
@@ -524,76 +332,10 @@ impl Store {
     pub(crate) fn exports(&self) -> &ExportTracker {
         &self.shared.queue.exports
     }
-
-    pub(crate) fn begin_export(
-        &self,
-        due_ms: Range<EpochMs>,
-        after: Option<Place>,
-    ) -> Result<RunningExport, LookupError> {
-        self.shared.at_start.log_end.get().ok_or(LookupError::NotReady)?;
-        let (id, start) = self.exports().begin(due_ms, after, || self.log_end());
-        Ok(RunningExport { id, start })
-    }
-
-    /// Prepares for the page after a cursor. An export that is no longer tracked is checked for
-    /// reschedules and gets a new id. The returned losses are the data that this check could not
-    /// read. Returns `None` if resuming could miss a message.
-    pub(crate) async fn resume_export(
-        &self,
-        export: RunningExport,
-        filter: &Filter,
-        after: Place,
-    ) -> Result<Option<(RunningExport, Vec<Loss>)>, LookupError> {
-        if self.exports().advance(export.id, after) {
-            return Ok(Some((export, Vec::new())));
-        }
-        let recovered_end = *self.shared.at_start.log_end.get().ok_or(LookupError::NotReady)?;
-        // Reject a cursor from another directory, or from a part of the log that was lost in a
-        // crash.
-        let recovered = self.shared.finder.files.dir.format.ids_before(recovered_end);
-        let is_in_log = (recovered.start..=recovered.end).contains(&TimerId(export.start.0));
-        if !is_in_log && !self.exports().has_issued(export.id) {
-            return Ok(None);
-        }
-        let (id, start) = self.exports().begin(filter.due_ms.clone(), Some(after), || export.start);
-        let checked = self.check_none_rescheduled(filter, start).await;
-        if !matches!(checked, Ok(Some(_))) {
-            self.exports().end(id);
-        }
-        Ok(checked?.map(|losses| (RunningExport { id, start }, losses)))
-    }
-
-    /// `None` if a pending message from before `start` may have a later record.
-    async fn check_none_rescheduled(
-        &self,
-        filter: &Filter,
-        start: Lsn,
-    ) -> Result<Option<Vec<Loss>>, LookupError> {
-        let at_any_time = Filter { topic: filter.topic.clone(), ..Filter::default() };
-        let mut losses = Vec::new();
-        let mut from = Some(start);
-        while let Some(lsn) = from {
-            let page = self.scan(Scan::since(&at_any_time, lsn)).await?;
-            let has_moved = |held: &Held| held.id.0 < start.0 || held.hold.reassignments() > 0;
-            if page.messages.iter().any(|(_, held)| has_moved(held)) {
-                return Ok(None);
-            }
-            losses.extend(page.losses);
-            from = page.next.map(|(_, last)| Lsn(last.0 + 1));
-        }
-        Ok(Some(losses))
-    }
 }
 
 impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Store").field("pending", &self.pending()).finish_non_exhaustive()
     }
-}
-
-/// An export lists the messages that were pending at the log position `start`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RunningExport {
-    pub(crate) id: ExportId,
-    pub(crate) start: Lsn,
 }

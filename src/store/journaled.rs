@@ -16,14 +16,12 @@ use super::cancel_record::{CancelCause, CancelRecord, CancelSearch};
 use super::counts::by_topic::DueHistogram;
 use super::error::HoldError;
 use super::handle::Store;
-use super::keys::lookup_hashes::LookupHashes;
 use super::keys::message_key::MessageKey;
 use super::message::{Held, LaneKey, Lsn, Place, TimerId};
-use super::query::history::{HistoryQuery, HistoryRecord, Identity};
-use super::query::scan::Filter;
-use super::query::{Found, LookupError};
+use super::query::history::{HistoryRecord, Identity};
+use super::query::{Found, LookupError, OnCorrupt};
 use super::queues::to_writer::{CommitQueue, DurableCallback};
-use super::replication::{ChangeConfirmation, PageCheck, Replicator};
+use super::replication::{ChangeConfirmation, Replicator};
 use crate::clock::EpochMs;
 
 /// The search for reminders skips the cancel files up to this long after the queue's last entry.
@@ -42,53 +40,13 @@ impl Store {
         self.shared.replicator.as_ref().map(|it| it.begin_change(message)).transpose()
     }
 
-    /// See [`super::Replicator::load_matches`]. Each lookup for a user's request starts with it.
-    pub(crate) async fn load_matches(&self, names: impl Fn() -> LookupHashes) {
-        let replicator = self.shared.replicator.as_ref();
-        if let Some(load) = replicator.and_then(|it| it.load_matches(&names)) {
-            load.await;
-        }
-    }
-
     /// The replicator, while a takeover has history that the store has not got yet.
     pub(super) fn history_loader(&self) -> Option<&dyn Replicator> {
         self.shared.replicator.as_deref().filter(|it| it.is_loading_history())
     }
 
-    /// False for a stale copy, which lookups for a user's request must skip.
-    pub(super) fn is_current(&self, held: &Held) -> bool {
-        !self.is_superseded(&held.hold.lane.broker)
-    }
-
     pub(super) fn is_superseded(&self, lane_broker: &str) -> bool {
         self.shared.replicator.as_ref().is_some_and(|it| it.is_superseded(lane_broker))
-    }
-
-    pub(super) fn without_stale(&self, mut records: Vec<Found>) -> Vec<Found> {
-        records.retain(|it| self.is_current(&it.held));
-        records
-    }
-
-    /// See [`super::Replicator::find_unreachable`].
-    pub(crate) async fn find_unreachable(&self, names: impl Fn() -> LookupHashes) -> HashSet<u64> {
-        match self.shared.replicator.as_ref().and_then(|it| it.find_unreachable(&names)) {
-            Some(find) => find.await,
-            None => HashSet::new(),
-        }
-    }
-
-    /// See [`super::Replicator::load_page`].
-    pub(super) async fn load_page(
-        &self,
-        filter: &Filter,
-        after: Option<Place>,
-        limit: usize,
-    ) -> Option<PageCheck> {
-        let mut rest = filter.clone();
-        if let Some((due_ms, _)) = after {
-            rest.due_ms.start = rest.due_ms.start.max(due_ms);
-        }
-        Some(self.shared.replicator.as_ref()?.load_page(&rest, limit)?.await)
     }
 
     /// See [`super::Replicator::record_changes`].
@@ -97,13 +55,6 @@ impl Store {
         changes: &dyn Fn() -> Vec<super::KeyChange>,
     ) -> Option<BoxFuture<'static, ()>> {
         self.shared.replicator.as_ref()?.record_changes(changes)
-    }
-
-    /// See [`super::Replicator::load_all`]. Each request that needs all messages starts with it.
-    pub(crate) fn load_all(&self) {
-        if let Some(replicator) = &self.shared.replicator {
-            replicator.load_all();
-        }
     }
 
     /// See [`super::Replicator::unloaded_counts`]. Call it before the store's counts are read, so
@@ -123,6 +74,17 @@ impl Store {
         // `pending` also has the page that is being stored, which still counts as unloaded.
         let stored = self.shared.counts.by_topic.read(DueHistogram::total);
         unloaded.total() + stored.unwrap_or_else(|| self.pending())
+    }
+
+    /// The topics with messages that this store has or will get, also in a superseded queue: its
+    /// messages may return with a handback. `None` until they have been counted.
+    pub(crate) fn topics_with_messages(&self) -> Option<Vec<Bytes>> {
+        let unloaded = self.unloaded_counts().map(|it| it.topic_names()).unwrap_or_default();
+        let mut topics = self.shared.counts.by_topic.read(DueHistogram::topic_names)?;
+        topics.extend(unloaded);
+        topics.sort_unstable();
+        topics.dedup();
+        Some(topics)
     }
 
     /// Completes a message without telling the journal. The request is queued when this returns.
@@ -154,7 +116,7 @@ impl Store {
         // A record that is not pending may have been replaced by a reschedule.
         while !ids.is_empty() {
             let wanted = BulkQuery::ids(ids.drain(..));
-            let records = self.find_all_intact(wanted, usize::MAX / 2).await?;
+            let records = self.raw().find_all(wanted, usize::MAX / 2, OnCorrupt::Skip).await?;
             let discard = |(_, found): (_, Found)| {
                 let id = found.held.id;
                 let (key, record) = by_id.get(&id)?;
@@ -186,16 +148,6 @@ impl Store {
 
     pub(crate) fn unconfirmed_cancels(&self) -> usize {
         self.shared.withdrawn.unconfirmed_count()
-    }
-
-    /// Whether an unconfirmed cancel matches. Its message is neither pending nor in the history.
-    /// Once a peer has taken the message over, that peer responds for it.
-    pub(crate) fn has_unconfirmed_cancel(&self, query: impl FnOnce() -> HistoryQuery) -> bool {
-        let has_hash = |hash| {
-            let brokers = self.shared.withdrawn.brokers_with_unconfirmed(hash);
-            brokers.iter().any(|broker| !self.is_superseded(broker))
-        };
-        self.unconfirmed_cancels() > 0 && query().hashes().into_iter().any(has_hash)
     }
 
     /// Gives the journal the unconfirmed cancels of earlier processes for this broker field, and
@@ -260,7 +212,7 @@ impl Store {
     ) -> Result<HashMap<Lsn, Found>, LookupError> {
         self.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await?;
         let ids = BulkQuery::ids(cancels.iter().map(|record| record.key.id));
-        let records = self.find_all_intact(ids, usize::MAX / 2).await?;
+        let records = self.raw().find_all(ids, usize::MAX / 2, OnCorrupt::Skip).await?;
         Ok(records.into_iter().map(|(_, found)| (found.lsn, found)).collect())
     }
 }

@@ -154,6 +154,7 @@ fn start_engine(
         replicator: replicator.clone(),
         at_start: Arc::default(),
         migration_end: Default::default(),
+        superseded_counts: Default::default(),
     });
     let engine = Engine {
         progress: Arc::new(ProgressFiles::new(&options.dir, dir.format, &dir.disk)),

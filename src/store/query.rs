@@ -157,6 +157,11 @@ impl KeyQuery {
         LookupHashes::new(self.id, [&self.key[..]])
     }
 
+    pub(super) fn lookup_hashes_of(queries: &[Self]) -> LookupHashes {
+        let ids = queries.iter().filter_map(|it| it.id);
+        LookupHashes::new(ids, queries.iter().map(|it| &it.key[..]))
+    }
+
     fn searches_all_topics(&self) -> bool {
         self.topic.is_none() && !self.is_unique_key
     }
@@ -292,7 +297,7 @@ impl Finder {
         self.run_batched(find).await
     }
 
-    /// See [`super::Store::search_history`].
+    /// See [`super::CurrentView::search_history`].
     pub(super) async fn query_history(
         &self,
         query: HistoryQuery,

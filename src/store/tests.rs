@@ -31,6 +31,7 @@ mod series;
 mod slot_compaction;
 mod timeouts;
 mod unconfirmed_cancels;
+mod views;
 mod withdraw;
 mod write_amplification;
 
@@ -186,13 +187,18 @@ impl StoreFixture {
 
 /// Looks a message up and cancels it, as a request does.
 async fn cancel_id(store: &Store, id: TimerId) -> Result<Changed, ChangeError> {
-    let Some((lsn, held)) = store.find_record(id).await? else { return Ok(Changed::TooLate) };
+    let Some((lsn, held)) = store.current().find_record(id).await? else {
+        return Ok(Changed::TooLate);
+    };
     Ok(store.cancel_found(&Found { lsn, held }, None, false, Actor::default()).await?)
 }
 
 /// The history's entry for a message.
 fn completion_of(store: &Store, id: TimerId) -> Option<Completed> {
-    block_on(store.query_history(HistoryQuery::ids([id]), 1)).unwrap().pop().map(|it| it.ending)
+    block_on(store.current().query_history(HistoryQuery::ids([id]), 1))
+        .unwrap()
+        .pop()
+        .map(|it| it.ending)
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {

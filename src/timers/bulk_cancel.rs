@@ -3,7 +3,6 @@
 use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 use super::by_key::is_ambiguous;
@@ -15,9 +14,7 @@ use super::topic_scope::TopicScope;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{BulkResults, LineResult};
 use crate::domain::actor::Actor;
-use crate::store::{BulkQuery, Found, KeyQuery, LookupError, LookupHashes, Mark};
-
-const CONCURRENT_SEARCHES: usize = 128;
+use crate::store::{BulkQuery, Found, KeyQuery, LookupError, Mark, OnCorrupt};
 
 /// The distinct lines of a request.
 struct Lines<'a> {
@@ -106,11 +103,8 @@ impl TimerService {
         &self,
         queries: &[KeyQuery],
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
-        let mut pending = Vec::new();
-        for page in queries.chunks(CONCURRENT_SEARCHES) {
-            let find = |query| self.store.search_key(query, MAX_BULK_RECORDS, BULK_TIMEOUT.get());
-            pending.extend(try_join_all(page.iter().map(find)).await?);
-        }
+        let view = self.store.current();
+        let pending = view.search_keys(queries, MAX_BULK_RECORDS, BULK_TIMEOUT.get()).await?;
         let numbered = pending.into_iter().enumerate();
         Ok(numbered
             .flat_map(|(at, it)| it.open.into_iter().map(move |it| ([at].into(), it)))
@@ -123,13 +117,12 @@ impl TimerService {
         let names: Option<Vec<_>> = keys.iter().map(as_name).collect();
         let ids: Vec<_> = targets.iter().map(|it| it.id).collect();
         let mut records = match &names {
-            Some(queries) => {
-                // One load for all is faster than one for each.
-                self.store.load_matches(|| LookupHashes::new([], keys.iter().copied())).await;
-                self.find_pending(queries).await?
-            }
+            Some(queries) => self.find_pending(queries).await?,
             None => {
-                self.store.find_all(BulkQuery::new(*topic, keys, &ids), MAX_BULK_RECORDS).await?
+                self.store
+                    .current()
+                    .find_all(BulkQuery::new(*topic, keys, &ids), MAX_BULK_RECORDS, OnCorrupt::Fail)
+                    .await?
             }
         };
         records.retain(|(_, record)| scope.has_record(record));

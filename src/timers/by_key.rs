@@ -24,7 +24,8 @@ use crate::api::messages::MatchedBy;
 use crate::remoting::message_id;
 use crate::remoting::recall_handle::RecallHandle;
 use crate::store::{
-    BulkQuery, Candidates, Found, HistoryQuery, HistoryRecord, LookupError, Mark, TimerId,
+    BulkQuery, Candidates, Found, HistoryQuery, HistoryRecord, LookupError, Mark, OnCorrupt,
+    TimerId,
 };
 
 /// Limits the history shown for a name. A heartbeat replaces its message thousands of times a day.
@@ -171,7 +172,7 @@ impl TimerService {
         if let Selector { kind: SelectorKind::IdOrUniqueKey(_), key: text, scope, .. } = selector {
             let limit = if scope.is_limited() { MAX_UNCONFIRMED } else { 1 };
             for key in [text.clone(), Mark::Name(text).to_string()] {
-                let by_key = self.store.lookup_key(None, key.as_bytes(), limit).await?;
+                let by_key = self.store.current().lookup_key(None, key.as_bytes(), limit).await?;
                 if by_key.iter().any(|it| scope.has_record(it) && it.held.hold.unique_key != text) {
                     return Err(TimerError::KeyWithoutTopic(text.clone()));
                 }
@@ -243,7 +244,7 @@ impl TimerService {
         step_timeout: Duration,
     ) -> Result<Candidates, LookupError> {
         let query = selector.query();
-        let find = self.store.search_key(&query, MAX_MESSAGES, step_timeout);
+        let find = self.store.current().search_key(&query, MAX_MESSAGES, step_timeout);
         let mut candidates = with_deadline(Instant::now() + BULK_TIMEOUT.get(), find).await?;
         candidates.open.retain(|it| selector.admits(it));
         candidates.completed.retain(|it| selector.admits(it));
@@ -259,7 +260,7 @@ impl TimerService {
         if candidates.omitted == 0 || candidates.omitted + candidates.open.len() > MAX_MESSAGES {
             return Ok(candidates.into_records());
         }
-        let mut records = self.store.lookup(&selector.query(), 2 * MAX_MESSAGES).await?;
+        let mut records = self.store.current().lookup(&selector.query(), 2 * MAX_MESSAGES).await?;
         records.retain(|it| selector.admits(it));
         Ok(records)
     }
@@ -269,7 +270,7 @@ impl TimerService {
         if selector.kind == SelectorKind::Name {
             return Ok(self.candidates(selector, BULK_TIMEOUT.get()).await?.open);
         }
-        let mut records = self.store.lookup(&selector.query(), MAX_MESSAGES + 1).await?;
+        let mut records = self.store.current().lookup(&selector.query(), MAX_MESSAGES + 1).await?;
         if records.len() > MAX_MESSAGES {
             match self.candidates(selector, BULK_TIMEOUT.get()).await {
                 Ok(candidates) => return Ok(candidates.into_records()),
@@ -291,7 +292,7 @@ impl TimerService {
         let query = selector.history_query(records);
         let is_name = selector.kind == SelectorKind::Name;
         let limit = if is_name { MAX_COMPLETED_OF_NAME } else { MAX_MESSAGES + 1 };
-        let mut history = self.store.query_history(query, limit).await?;
+        let mut history = self.store.current().query_history(query, limit).await?;
         let is_truncated = history.len() > MAX_MESSAGES;
         selector.scope.filter_history(&mut history, records);
         if is_truncated && history.len() <= MAX_MESSAGES {
@@ -304,10 +305,14 @@ impl TimerService {
     /// The messages with these ids in this store, by due time.
     pub(crate) async fn by_local_ids(&self, ids: &[TimerId]) -> Result<Vec<Timer>, LookupError> {
         let wanted = BulkQuery::ids(ids.iter().copied());
-        let mut records = self.store.find_all(wanted, MAX_BULK_RECORDS).await?;
+        let mut records =
+            self.store.current().find_all(wanted, MAX_BULK_RECORDS, OnCorrupt::Fail).await?;
         records.sort_by_key(|(_, it)| (it.held.hold.due_ms, it.lsn));
-        let history =
-            self.store.query_history(HistoryQuery::ids(ids.iter().copied()), usize::MAX).await?;
+        let history = self
+            .store
+            .current()
+            .query_history(HistoryQuery::ids(ids.iter().copied()), usize::MAX)
+            .await?;
         let mut timers = Timer::join(records.into_iter().map(|(_, it)| it).collect(), history);
         let wanted: std::collections::HashSet<_> = ids.iter().collect();
         timers.retain(|it| wanted.contains(&it.local_id));

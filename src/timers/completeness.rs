@@ -51,7 +51,7 @@ impl TimerService {
             hashes.extend(ids.iter().map(|id| id.0));
             unstored.extend(self.store.wait_for_holds(hashes, max_wait).await);
         }
-        let unreachable = self.store.find_unreachable(wanted).await;
+        let unreachable = self.store.current().find_unreachable(wanted).await;
         for target in targets {
             if target.hashes().any(|hash| unstored.contains(&hash)) {
                 target.cause = Some(Undecided::Unstored);
@@ -108,7 +108,11 @@ impl TimerService {
             SearchScope::Copies(due_ms) | SearchScope::Topic(due_ms) => due_ms,
             _ => &(EpochMs::MIN..EpochMs::MAX),
         })?;
-        match self.store.has_unconfirmed_cancel(|| Target::history_query([target].into_iter())) {
+        match self
+            .store
+            .current()
+            .has_unconfirmed_cancel(|| Target::history_query([target].into_iter()))
+        {
             true => Err(Undecided::EarlierCancel),
             false => Ok(()),
         }
@@ -116,7 +120,7 @@ impl TimerService {
 
     async fn check_history(&self, targets: Vec<&mut Target>) {
         let query = Target::history_query(targets.iter().map(|it| &**it));
-        let failure = match self.store.search_history(query, usize::MAX).await {
+        let failure = match self.store.current().search_history(query, usize::MAX).await {
             Ok(found) => found.gap.map(|gap| LookupError::Io(gap.to_string())),
             Err(err) => Some(err),
         };

@@ -13,7 +13,7 @@ impl TimerService {
         if wanted.is_empty() {
             return;
         }
-        let found = match self.store.find_migrated(wanted).await {
+        let found = match self.store.current().find_migrated(wanted).await {
             Ok(found) => found,
             Err(err) => {
                 for target in targets {
@@ -42,7 +42,7 @@ impl TimerService {
         }
         let hash_of = |timer: &Timer| KeyRequest::of_id(None, timer.id).selector_hash;
         let wanted = timers.iter().map(|it| hash_of(it)).collect();
-        let found = Box::pin(self.store.find_migrated(wanted)).await?;
+        let found = Box::pin(self.store.current().find_migrated(wanted)).await?;
         for timer in timers {
             if found.contains_key(&hash_of(timer)) {
                 timer.state = TimerState::migrated();

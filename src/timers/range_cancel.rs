@@ -22,7 +22,7 @@ use crate::api::problem::Preview;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
 use crate::domain::actor::Actor;
-use crate::store::{BulkQuery, Filter, Held, LookupError, LossKind, PURGED_RETENTION};
+use crate::store::{BulkQuery, Filter, Held, LookupError, LossKind, OnCorrupt, PURGED_RETENTION};
 use crate::task::spawn_blocking;
 use crate::timers::export_format;
 
@@ -48,7 +48,7 @@ impl RangeCancel<'_> {
             return self.cancel_sets(timers, targets, sets).await;
         }
         let (records, losses) =
-            self.service.store.list_with_rescheduled(filter, MAX_MESSAGES + 1).await?;
+            self.service.store.current().list_with_rescheduled(filter, MAX_MESSAGES + 1).await?;
         // Ignore unindexed records: they are never delivered, and would fail every range.
         if let Some(loss) = losses.iter().find(|loss| loss.kind != LossKind::Unindexed) {
             let cause = format!("{loss}. Nothing was cancelled: give a range without that time");
@@ -93,8 +93,12 @@ impl RangeCancel<'_> {
         let messages: Vec<_> = sets.iter().flat_map(|it| &it.messages).collect();
         let mut ids: Vec<_> = messages.iter().map(|it| it.local_id).collect();
         let by_public_id = BulkQuery::ids(messages.iter().map(|it| it.id));
-        for (positions, record) in
-            self.service.store.find_all(by_public_id, MAX_BULK_RECORDS).await?
+        for (positions, record) in self
+            .service
+            .store
+            .current()
+            .find_all(by_public_id, MAX_BULK_RECORDS, OnCorrupt::Fail)
+            .await?
         {
             if positions.iter().any(|at| messages[*at].has_returned_as(&record.held)) {
                 ids.push(record.held.id);
@@ -163,7 +167,7 @@ impl TimerService {
         let is_alive = Arc::downgrade(&request);
         let messages = ids.into_iter().map(move |id| match is_alive.strong_count() {
             0 => Err(io::Error::other("the request was abandoned")),
-            _ => runtime.block_on(store.find_with_body(id)).map_err(io::Error::other),
+            _ => runtime.block_on(store.current().find_with_body(id)).map_err(io::Error::other),
         });
         spawn_blocking(move || write_backup(&path, account.as_deref(), messages)).await??;
         drop(request);

@@ -264,8 +264,12 @@ impl<'a> RecallRequest<'a> {
     /// Finds the messages with the recall's key. Skips history entries that cannot affect it.
     async fn with_unique_key(&self) -> Result<Vec<Timer>, LookupError> {
         let (topic, query) = (&self.recall.topic, query_of(self.recall));
-        let candidates =
-            self.service.store.search_key(&query, MAX_MESSAGES, RECALL_TIMEOUT.get()).await?;
+        let candidates = self
+            .service
+            .store
+            .current()
+            .search_key(&query, MAX_MESSAGES, RECALL_TIMEOUT.get())
+            .await?;
         let timers = Timer::join(candidates.into_records(), Vec::new());
         let targets = timers.iter().filter(|it| self.is_target(it));
         let targets: Vec<_> = targets.map(|it| self.candidate(it).send).collect();
@@ -285,7 +289,8 @@ impl<'a> RecallRequest<'a> {
     /// near the due times of the recall and of `timers`.
     async fn history_of_key(&self, timers: &[Timer]) -> Result<Vec<HistoryRecord>, LookupError> {
         let with_key = || HistoryQuery::default().or_key(None, self.recall.key.as_bytes());
-        let newest = self.service.store.query_history(with_key(), MAX_MESSAGES + 1).await?;
+        let newest =
+            self.service.store.current().query_history(with_key(), MAX_MESSAGES + 1).await?;
         if newest.len() <= MAX_MESSAGES {
             return Ok(newest);
         }

@@ -19,7 +19,7 @@ use crate::clock::EpochMs;
 use crate::domain::actor::Actor;
 use crate::store::{
     BulkQuery, CancelCause, ChangeError, Changed, Completion, Found, HistoryQuery, LookupError,
-    MessageKey, Replacement, TimerId,
+    MessageKey, OnCorrupt, Replacement, TimerId,
 };
 use crate::util::slowdown::RequestTimeout;
 
@@ -275,8 +275,11 @@ impl TimerService {
 
     async fn resolve_ended(&self, ended: &mut [&mut Timer]) -> Result<(), LookupError> {
         let mut ended: HashMap<_, _> = ended.iter_mut().map(|it| (it.local_id, it)).collect();
-        for entry in
-            self.store.query_history(HistoryQuery::ids(ended.keys().copied()), usize::MAX).await?
+        for entry in self
+            .store
+            .current()
+            .query_history(HistoryQuery::ids(ended.keys().copied()), usize::MAX)
+            .await?
         {
             ended.entry(entry.ending.id).and_modify(|timer| timer.complete(entry));
         }
@@ -289,7 +292,9 @@ impl TimerService {
             return Ok(());
         }
         let ids = BulkQuery::ids(ended.keys().copied());
-        for (_, newest) in self.store.find_all(ids, MAX_BULK_RECORDS).await? {
+        for (_, newest) in
+            self.store.current().find_all(ids, MAX_BULK_RECORDS, OnCorrupt::Fail).await?
+        {
             if let Some(timer) = ended.get_mut(&newest.held.id)
                 && timer.record.as_ref().is_some_and(|record| record.lsn < newest.lsn)
             {
@@ -355,7 +360,8 @@ impl TimerService {
             return;
         }
         let ids = BulkQuery::ids(gone.iter().map(|it| it.id));
-        let lookup = Box::pin(self.store.find_all(ids, MAX_BULK_RECORDS));
+        let lookup =
+            Box::pin(self.store.current().find_all(ids, MAX_BULK_RECORDS, OnCorrupt::Fail));
         let records = match with_deadline(deadline, lookup).await {
             Ok(records) => records,
             Err(err) => {
@@ -392,7 +398,7 @@ impl TimerService {
             return Ok(());
         }
         let query = HistoryQuery::ids(transferred.keys().copied());
-        for entry in self.store.query_history(query, usize::MAX).await? {
+        for entry in self.store.current().query_history(query, usize::MAX).await? {
             if let Some(timer) = transferred.get_mut(&entry.ending.id) {
                 timer.state = TimerState::of(&entry);
                 timer.history = Some(entry.into());

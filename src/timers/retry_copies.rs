@@ -29,7 +29,9 @@ use crate::intercept::recurrence::Recurrence;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::Send;
 use crate::remoting::{message_id, stored};
-use crate::store::{BulkQuery, Found, HistoryQuery, HistoryRecord, LookupError, unique_key_hash};
+use crate::store::{
+    BulkQuery, Found, HistoryQuery, HistoryRecord, LookupError, OnCorrupt, unique_key_hash,
+};
 
 /// Limits the work for a request whose messages share their unique key with many others.
 const MAX_COMPARISONS: usize = 10_000_000;
@@ -190,7 +192,8 @@ impl TimerService {
     /// may have been delivered or transferred.
     async fn with_unique_keys(&self, sends: &[SendIdentity]) -> Result<Vec<Timer>, LookupError> {
         let query = BulkQuery::unique_key_hashes(sends.iter().filter_map(|it| it.key_hash));
-        let records = self.store.find_all(query, MAX_BULK_RECORDS).await?;
+        let records =
+            self.store.current().find_all(query, MAX_BULK_RECORDS, OnCorrupt::Fail).await?;
         let latest_ms = match self.has_recent_transfers() {
             true => EpochMs::MAX,
             false => self.settings.attempts.recent_ms(),
@@ -225,7 +228,7 @@ impl TimerService {
     }
 
     async fn read_content_hash(&self, timer: &mut Timer) -> Result<(), LookupError> {
-        let held = self.store.find_with_body(timer.local_id).await?;
+        let held = self.store.current().find_with_body(timer.local_id).await?;
         timer.content_hash = held.map(|held| {
             let header = stored::decode(&held.hold.header).ok();
             content_hash(&held.hold.body, |name| header.as_ref()?.properties().get(name).map(text))

@@ -250,7 +250,7 @@ impl TimerService {
         };
         let search = async {
             self.begin_change(&mut targets, Duration::ZERO).await;
-            self.store.find_sole_matches(queries, history_until_ms).await.ok()
+            self.store.current().find_sole_matches(queries, history_until_ms).await.ok()
         };
         let found = timeout(SELECT_TIMEOUT.get(), search).await.ok().flatten();
         let mut found = found.into_iter().flatten();

@@ -1,10 +1,12 @@
 //! Finds out whether this proxy has held the message of a transaction, by its marks.
 
+use std::collections::BTreeSet;
+
 use tokio::time::Instant;
 
 use super::TimerService;
 use crate::clock::EpochMs;
-use crate::store::{BulkQuery, Found, HistoryGap, HistoryQuery, LookupError};
+use crate::store::{BulkQuery, Found, HistoryGap, HistoryQuery, LookupError, OnCorrupt};
 use crate::util::slowdown::RequestTimeout;
 
 /// How long a search waits for the store to recover and open its key index.
@@ -34,10 +36,30 @@ pub(crate) struct TransactionLookup<'a> {
 impl TransactionLookup<'_> {
     /// Searches the records, and then the history.
     pub(crate) async fn find(&self) -> Result<TransactionSearch, LookupError> {
-        let names: Vec<_> = self.marks.iter().map(String::as_bytes).collect();
+        let (store, query) = (&self.service.store, self.query_when_ready().await?);
+        let records = store.current().find_all(query, self.marks.len(), OnCorrupt::Skip).await;
+        self.or_in_history(records).await
+    }
+
+    /// Like [`Self::find`], but does not wait for a takeover's load. No other proxy has had a
+    /// producer's first commit, so an unloaded queue cannot have its message.
+    pub(crate) async fn find_for_first_commit(&self) -> Result<TransactionSearch, LookupError> {
+        let (store, query) = (&self.service.store, self.query_when_ready().await?);
+        let records = store.raw().find_all(query, self.marks.len(), OnCorrupt::Skip).await;
+        self.or_in_history(records).await
+    }
+
+    async fn query_when_ready(&self) -> Result<BulkQuery, LookupError> {
         self.service.store.wait_ready(Instant::now() + LOOKUP_TIMEOUT.get()).await?;
-        let query = BulkQuery::new(Some(self.topic), &names, &[]);
-        match self.service.store.find_all_intact(query, names.len()).await {
+        let names: Vec<_> = self.marks.iter().map(String::as_bytes).collect();
+        Ok(BulkQuery::new(Some(self.topic), &names, &[]))
+    }
+
+    async fn or_in_history(
+        &self,
+        records: Result<Vec<(BTreeSet<usize>, Found)>, LookupError>,
+    ) -> Result<TransactionSearch, LookupError> {
+        match records {
             Ok(mut records) => {
                 if let Some((_, record)) = records.pop() {
                     return Ok(TransactionSearch::Held(Some(record.into())));
@@ -46,10 +68,10 @@ impl TransactionLookup<'_> {
             Err(LookupError::TooMany) => return Ok(TransactionSearch::Held(None)),
             Err(err) => return Err(err),
         }
-        let query = names
-            .iter()
-            .fold(HistoryQuery::default(), |all, name| all.or_key(Some(self.topic), name));
-        let found = self.service.store.search_history(query, 1).await?;
+        let add_mark =
+            |all: HistoryQuery, mark: &String| all.or_key(Some(self.topic), mark.as_bytes());
+        let query = self.marks.iter().fold(HistoryQuery::default(), add_mark);
+        let found = self.service.store.current().search_history(query, 1).await?;
         if !found.records.is_empty() {
             return Ok(TransactionSearch::Held(None));
         }

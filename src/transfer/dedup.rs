@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::store::{BulkQuery, HistoryGap, HistoryQuery, LookupError, Origin};
+use crate::store::{BulkQuery, HistoryGap, HistoryQuery, LookupError, OnCorrupt, Origin};
 use crate::timers::{MAX_BULK_RECORDS, Timer, TimerService};
 
 /// A local message that is the same as an imported one.
@@ -57,8 +57,8 @@ async fn find_in_topic(
     let (marks, ids): (Vec<_>, Vec<_>) =
         wanted.iter().map(|(it, _)| (it.mark.as_bytes(), Some(it.id))).unzip();
     let query = BulkQuery::new(Some(topic), &marks, &ids);
-    service.store.load_matches(|| query.lookup_hashes()).await;
-    let records = service.store.find_all_intact(query, MAX_BULK_RECORDS).await?;
+    let records =
+        service.store.current().find_all(query, MAX_BULK_RECORDS, OnCorrupt::Skip).await?;
     let (named, records): (Vec<_>, Vec<_>) = records.into_iter().unzip();
 
     let by_id: HashMap<_, _> = wanted.iter().map(|it| ((it.0.id, it.0.accepted_ms), it)).collect();
@@ -70,7 +70,7 @@ async fn find_in_topic(
     let original_ids = wanted.iter().map(|(it, _)| it.id.0);
     let ended =
         HistoryQuery::new(ids.into_iter().flatten(), by_hash.keys().copied().chain(original_ids));
-    let history = service.store.search_history(ended, usize::MAX).await?;
+    let history = service.store.current().search_history(ended, usize::MAX).await?;
     if let Some(gap) = history.gap {
         if gap.read_error.is_some() {
             return Err(LookupError::Io(gap.to_string()));

@@ -170,7 +170,7 @@ impl Evacuator {
         let mut after = None;
         loop {
             let scan = Scan::new(&filter, after, MAX_MESSAGES).with_bodies(true).with_urgency(true);
-            let mut page = self.timers.store.scan(scan).await?.check_completions()?;
+            let mut page = self.timers.store.raw().scan(scan).await?.check_completions()?;
             page.messages.retain(|(_, held)| ids.contains(&held.id.0));
             // They have not been deliverable since the intent was written.
             self.withdraw(page.messages, intent.last_attempt_ms(), messages).await?;
@@ -216,7 +216,7 @@ impl Evacuator {
             self.losses = LossReport::default();
         }
         let scan = Scan::new(&Filter::default(), after, limit).with_bodies(true);
-        let page = self.timers.store.scan(scan).await?;
+        let page = self.timers.store.current().scan(scan).await?;
         let next = self.hand_off(page, to, &target).await?;
         self.unreported.warning = target.warning(&self.peers, &self.overrides.snapshot());
         if next.is_none() {
@@ -249,7 +249,8 @@ impl Evacuator {
             failure.is_none()
         });
         self.losses.extend(std::mem::take(&mut page.losses));
-        for (_, held) in &page.messages {
+        // A superseded message stays in this store, so it fails the evacuation with its cause.
+        for (_, held) in page.messages.iter().chain(&page.superseded) {
             let change = self.timers.store.begin_change(held);
             change.map(drop).map_err(TransferError::ChangeRefused)?;
         }

@@ -90,7 +90,8 @@ async fn begin_page(
 ) -> Result<(ExportProgress, Vec<Loss>), TransferError> {
     let store = &timers.store;
     let Some(ExportCursor { after, progress: Some(progress) }) = cursor else {
-        let export = store.begin_export(filter.due_ms.clone(), cursor.map(|it| it.after))?;
+        let export =
+            store.current().begin_export(filter.due_ms.clone(), cursor.map(|it| it.after))?;
         let end_ms = filter.due_ms.end;
         return Ok((ExportProgress { export, end_ms, state: ExportState::Intact }, Vec::new()));
     };
@@ -104,7 +105,7 @@ async fn begin_page(
         return Err(TransferError::PartialExport(cause));
     }
     filter.due_ms = after.0..progress.end_ms;
-    let resumed = store.resume_export(progress.export, filter, after).await?;
+    let resumed = store.current().resume_export(progress.export, filter, after).await?;
     let (export, losses) = resumed.ok_or(TransferError::ExpiredCursor)?;
     Ok((ExportProgress { export, ..progress }, losses))
 }
@@ -126,7 +127,7 @@ async fn select(
 ) -> Result<PageMessages, TransferError> {
     let store = &timers.store;
     let scan = Scan::new(filter, after, limit).with_bodies(true).before(export.start);
-    let page = store.scan(scan).await?;
+    let page = store.current().scan(scan).await?;
     // Read this after the scan, so that it includes every rescheduled message that the scan missed.
     // The two may overlap.
     let replaced = store.exports().replaced(export.id, after, limit + 1);
@@ -166,7 +167,7 @@ async fn read_rescheduled(
     replaced: Vec<(Place, Rescheduled)>,
 ) -> Result<Vec<(Place, Held)>, LookupError> {
     let lookups = stream::iter(replaced).map(|(place, message)| async move {
-        let found = timers.store.find_record(message.id).await?;
+        let found = timers.store.current().find_record(message.id).await?;
         Ok::<_, LookupError>(found.map(|(lsn, held)| (place, Found { lsn, held })))
     });
     let found: Vec<_> = lookups.buffered(MAX_CONCURRENT_LOOKUPS).try_collect().await?;

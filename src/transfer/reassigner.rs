@@ -84,12 +84,13 @@ impl Reassigner {
         writable_topics: &mut HashMap<Bytes, bool>,
     ) -> anyhow::Result<()> {
         let store = &self.timers.store;
-        let series = store.list_series(None, Some(reassignment.source()), None, usize::MAX).await?;
+        let source = Some(reassignment.source());
+        let series = store.current().list_series(None, source, None, usize::MAX).await?;
         store.count_ended_series(series.len());
         for batch in series.chunks(BATCH_MESSAGES) {
             // A series that advances during an attempt has a new record, and needs another one.
             for _ in 0..MAX_SERIES_ATTEMPTS {
-                let lookups = batch.iter().map(|(_, id)| store.find_record(*id));
+                let lookups = batch.iter().map(|(_, id)| store.raw().find_record(*id));
                 let mut records =
                     Vec::from_iter(try_join_all(lookups).await?.into_iter().flatten());
                 records.retain(|(_, it)| it.hold.lane.broker == reassignment.source());
@@ -117,6 +118,7 @@ impl Reassigner {
             let mut page = self
                 .timers
                 .store
+                .raw()
                 .scan(scan.before(end).with_bodies(true))
                 .await?
                 .check_completions()?;
@@ -329,7 +331,8 @@ impl Reassigner {
 
     async fn mark_maybe_sent(&self, id: TimerId) -> anyhow::Result<()> {
         let store = &self.timers.store;
-        let unmarked = store.find_record(id).await?.filter(|(_, held)| !held.hold.is_maybe_sent());
+        let unmarked =
+            store.raw().find_record(id).await?.filter(|(_, held)| !held.hold.is_maybe_sent());
         if let Some((lsn, held)) = unmarked
             && let Some(message) = store.withdraw_for_transfer(lsn, held, true).await?
         {

@@ -19,7 +19,6 @@ use crate::api::messages::{Message, Messages};
 use crate::api::problem::Problem;
 use crate::api::{Merged, path};
 use crate::domain::runs::MAX_RUNS;
-use crate::peers::Extent;
 use crate::remoting::send::is_retry_topic;
 use crate::upstream::consumer_queries::ConsumerQueries;
 
@@ -69,7 +68,6 @@ async fn look_up(
 ) -> Result<Merged<Messages>, Problem> {
     let mut call = call.clone();
     call.request = Request::get(&path::of_message(id));
-    call.peers = call.peers.for_messages(Extent::Names);
     let selector = by_id(api, id, &call)?;
     let Json(found) = Box::pin(find(api, &selector, None, call)).await?;
     Ok(found)

@@ -18,7 +18,7 @@ use crate::api::messages::parse_cursor;
 use crate::api::problem::Problem;
 use crate::api::release::OLDEST_SUPPORTED;
 use crate::api::selection::SelectionQuery;
-use crate::api::{Merge, NoQuery, header, path};
+use crate::api::{Merge, NoQuery, header};
 use crate::clock::EpochMs;
 use crate::config::times::parse_time;
 use crate::domain::actor::Actor;
@@ -77,8 +77,10 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
         let actor = actor_of(parts, is_verified_peer);
         let peers = FanOut::new(&api.peers, token.clone(), timeout).on_behalf_of(actor.clone());
         let peers = if is_forwarded { peers.local_only() } else { peers };
-        let is_for_messages = parts.uri.path().starts_with(path::TIMERS);
-        let peers = if is_for_messages { peers.for_messages(extent_of(&parts.uri)) } else { peers };
+        let peers = match parts.extensions.get::<Extent>() {
+            Some(extent) => peers.for_messages(*extent),
+            None => peers,
+        };
         let request = Request::new(
             parts.method.clone(),
             parts.uri.path_and_query().map_or("/", |it| it.as_str()),
@@ -164,8 +166,9 @@ impl ApiCall {
         Ok((parse_query(&selection.join("&"))?, parse_query(&rest.join("&"))?))
     }
 
+    /// What the route has declared for this request.
     pub(super) fn extent(&self) -> Extent {
-        extent_of(&self.uri)
+        self.peers.extent().unwrap_or(Extent::AllMessages)
     }
 
     /// Retries a user's request while a journal handover leaves it undecided.
@@ -212,7 +215,7 @@ impl ApiCall {
         &self,
         local: impl Future<Output = Result<T, Problem>>,
     ) -> Responses<T> {
-        let mut peers = self.peers.clone().for_messages(extent_of(&self.uri));
+        let mut peers = self.peers.clone();
         peers.gather(&self.request, local).await.retain_silent_peers()
     }
 }
@@ -227,38 +230,17 @@ fn has_param(uri: &Uri, parameter: &str) -> bool {
         .any(|(name, _)| name == parameter)
 }
 
-fn has_key_or_name(uri: &Uri) -> bool {
+pub(in crate::admin) fn has_key_or_name(uri: &Uri) -> bool {
     has_param(uri, "key") || has_param(uri, "name")
 }
 
 /// Whether a search asks only for the number of messages in one topic, or in all.
-fn is_topic_count(uri: &Uri) -> bool {
+pub(in crate::admin) fn is_topic_count(uri: &Uri) -> bool {
     let mut pairs = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
     has_param(uri, "limit")
         && pairs.all(|(name, value)| {
             matches!((&*name, &*value), ("topic" | "cursor", _) | ("limit", "0"))
         })
-}
-
-pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
-    match uri.path() {
-        path::TIMERS if has_key_or_name(uri) => Extent::Names,
-        path::RECALL | path::CANCEL_STEPS | path::COPIES | path::NAMES | path::LIVE => {
-            Extent::Names
-        }
-        path::SELECTION if is_topic_count(uri) => Extent::Overview,
-        path::TRANSACTIONS => Extent::Cancels,
-        path::TIMERS | path::PARKED | path::SERIES_PAUSES => Extent::Overview,
-        path::STATUS | path::TOPICS | path::BROKERS | path::FORECAST => Extent::Overview,
-        path::PAUSES | path::RATES | path::QUOTAS | path::REDIRECTS | path::REDRIVE => {
-            Extent::Overview
-        }
-        // An id, or the bulk cancel.
-        other if other.strip_prefix(path::TIMERS).is_some_and(|it| it.starts_with('/')) => {
-            Extent::Names
-        }
-        _ => Extent::AllMessages,
-    }
 }
 
 fn parse_query<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
@@ -355,23 +337,6 @@ mod tests {
         ] {
             let detail = parse_query::<ChangeByKeyQuery>(query).unwrap_err().detail;
             assert!(detail.starts_with(error), "{detail}");
-        }
-    }
-
-    #[test]
-    fn only_requests_that_a_load_serves_may_precede_its_end() {
-        let extent = |path: &str| extent_of(&format!("/api/v1/{path}").parse().unwrap());
-        for path in
-            ["timers/7F01", "timers/cancel", "timers?key=b", "timers?name=b", "recall", "copies"]
-        {
-            assert_eq!(extent(path), Extent::Names, "{path}");
-        }
-        for path in ["timers", "timers?to=1h", "status", "topics", "pauses?topic=a"] {
-            assert_eq!(extent(path), Extent::Overview, "{path}");
-        }
-        assert_eq!(extent("transactions"), Extent::Cancels);
-        for path in ["timersets", "import", "export?key=a"] {
-            assert_eq!(extent(path), Extent::AllMessages, "{path}");
         }
     }
 

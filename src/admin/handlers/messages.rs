@@ -12,7 +12,6 @@ use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, NameQuery, St
 use crate::api::problem::Problem;
 use crate::api::selection::WithSelection;
 use crate::intercept::schedule::check_name;
-use crate::peers::Extent;
 use crate::store::Mark;
 use crate::timers::{MAX_MESSAGES, Selection, Selector, add_contents, is_truncated};
 use crate::util::background::run_in_background;
@@ -141,6 +140,7 @@ pub(super) async fn find_local(
     for (timer, message) in stored {
         api.timers
             .store
+            .current()
             .find_with_body(timer.local_id)
             .await?
             .inspect(|held| add_contents(message, &held.hold));
@@ -189,8 +189,7 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
     run_in_background(respond).await.map_err(Problem::internal)
 }
 
-pub(crate) async fn parked(State(api): Api, mut call: ApiCall) -> Reply<Messages> {
-    call.peers = call.peers.for_messages(Extent::Overview);
+pub(crate) async fn parked(State(api): Api, call: ApiCall) -> Reply<Messages> {
     let local = || async {
         let page = api
             .status

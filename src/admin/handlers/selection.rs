@@ -68,8 +68,6 @@ pub(crate) async fn search(State(api): Api, mut call: ApiCall) -> Result<Respons
     let mut step = if call.is_forwarded() {
         Merged::complete(search.run_here().await?)
     } else {
-        let extent = call.extent();
-        call.peers = call.peers.for_messages(extent);
         let attempt = |call| search.run_on_all(call);
         call.across_handover(&api, |it| !it.is_partial(), attempt).await?
     };
@@ -111,9 +109,6 @@ impl SearchRequest<'_> {
     async fn run_here(&self) -> Result<SelectionFound, Problem> {
         let Self { api, selection, .. } = self;
         let timers = &api.timers;
-        if !self.is_topic_count {
-            timers.store.load_all();
-        }
         let mut progress = match self.cursor.parts.get(&api.peers.store) {
             Some(progress) => *progress,
             None if self.is_topic_count => timers.count_topic(selection.filter.topic.as_deref())?,
@@ -150,7 +145,6 @@ pub(crate) async fn cancel(State(api): Api, mut call: ApiCall) -> Reply<Selectio
     if call.is_forwarded() {
         return Ok(Json(Merged::complete(local.await?)));
     }
-    call.peers = call.peers.for_messages(Extent::AllMessages);
     let all = call.peers.gather(&call.request, local).await;
     let (step, cursor, progress) = combine(all, cursor.clone(), &given, |it| &it.progress)?;
     let mut changed =

@@ -7,7 +7,6 @@ use super::Api;
 use super::extract::ApiCall;
 use crate::api::problem::Problem;
 use crate::api::transactions::{TransactionFound, TransactionQuery};
-use crate::store::LookupHashes;
 use crate::timers::{TransactionLookup, TransactionSearch};
 
 const MAX_MARKS: usize = 8;
@@ -31,7 +30,6 @@ pub(crate) async fn find(
     if let Some(cause) = timers.store.poisoned() {
         return Err(undecided(&cause));
     }
-    timers.store.load_matches(|| LookupHashes::new([], marks.iter().map(String::as_bytes))).await;
     let lookup = TransactionLookup { service: timers, topic: topic.as_bytes(), marks: &marks };
     let held = match lookup.find().await? {
         TransactionSearch::Held(record) => {

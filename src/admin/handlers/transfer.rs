@@ -20,7 +20,6 @@ use crate::api::transfer::{
 };
 use crate::config::is_address;
 use crate::config::times::{parse_time, stamp};
-use crate::peers::Extent;
 use crate::remoting::message_id;
 use crate::shutdown::Stage;
 use crate::store::TimerId;
@@ -56,7 +55,6 @@ pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, P
     }
     let selection = parse_selection(&given, api.timers.now_ms())?;
     let limit = page_size(limit)?;
-    api.timers.store.load_all();
     let is_recovering = api.peers.journal_scope().is_some_and(|it| it.unrecovered().is_some());
     let page = transfer::export(&api.timers, &api.status.metrics, selection, cursor, limit).await?;
     let next = page.next.map(|cursor| [(header::NEXT, cursor.to_string())]);
@@ -94,7 +92,7 @@ pub(crate) async fn import(
     };
     let peers = PeerCheck {
         skips_held: false,
-        peers: call.peers.for_messages(Extent::AllMessages),
+        peers: call.peers,
         ignores_missing: again || query.ignore_peers == Some(true),
     };
     let results = Arc::clone(&api.importer).import(as_utf8(body)?, source, peers).await?;
@@ -115,7 +113,6 @@ fn as_utf8(body: Bytes) -> Result<Bytes, Problem> {
 
 pub(crate) async fn check(State(api): Api, body: Bytes) -> Result<Json<ImportChecked>, Problem> {
     let request: ImportCheck = parse_body(&body, r#"{"again": false, "messages": []}"#)?;
-    api.timers.store.load_all();
     if !request.again {
         api.importer.await_recovery().await?;
         if let Some(journal) = &api.status.journal {
@@ -150,7 +147,6 @@ pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evac
         api.status.stopping.stage() > Stage::Running,
     );
     let page = (parse_after(after.as_deref())?, page_size(limit)?);
-    api.timers.store.load_all();
     Ok(Json(api.evacuation.page(to, page, is_stopping).await?))
 }
 

@@ -43,7 +43,7 @@ impl StatusService {
         let end_ms = times.last().map_or(0, |time| time.end);
         let mut all_times = times.to_vec();
         all_times.push(end_ms..EpochMs::MAX);
-        self.timers.store.due_histogram(|sums| {
+        self.timers.store.current().due_histogram(|sums| {
             let mut counts = sums.forecast(topic.map(str::as_bytes), &all_times);
             let later = counts.pop().unwrap_or_default();
             let later_from_ms = if later > 0 {

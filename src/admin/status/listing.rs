@@ -44,12 +44,12 @@ impl StatusService {
             if !criteria.is_empty() {
                 query = query.passing(criteria.clone());
             }
-            store.query_history(query, limit)
+            store.current().query_history(query, limit)
         };
         let mut lost = LossReport::default();
         let (records, history) = match state {
             None | Some(StateFilter::Pending | StateFilter::Overdue) => {
-                let (records, losses) = store.list_page(&filter, after, limit).await?;
+                let (records, losses) = store.current().list_page(&filter, after, limit).await?;
                 lost.extend(losses);
                 (records, Vec::new())
             }
@@ -156,10 +156,12 @@ impl StatusService {
         let mut after = after.map(|place| (place, TimerId(u64::MAX)));
         let (mut page, mut size) = (Vec::new(), limit);
         while page.len() < limit {
-            let batch = store.list_series(filter.topic.as_deref(), None, after, size).await?;
+            let batch =
+                store.current().list_series(filter.topic.as_deref(), None, after, size).await?;
             let Some(last) = batch.last() else { break };
             (after, size) = (Some(*last), (size * 2).min(MAX_SERIES_BATCH));
             let records = store
+                .current()
                 .find_local_ids(batch.iter().map(|it| it.1).collect(), MAX_BULK_RECORDS)
                 .await?;
             let (wanted, other): (Vec<_>, _) = records.into_iter().partition(|it| {

@@ -11,7 +11,7 @@ use crate::clock::EpochMs;
 use crate::domain::actor::{Actor, Means};
 use crate::store::{
     BrokerTotals, BulkQuery, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError,
-    LookupError, Lsn, MessageKey, MessagePage, Outcome, Scan, Store, TimerId,
+    LookupError, Lsn, MessageKey, MessagePage, OnCorrupt, Outcome, Scan, Store, TimerId,
 };
 
 const ALL_TIMES: std::ops::Range<EpochMs> = EpochMs::MIN..EpochMs::MAX;
@@ -52,7 +52,7 @@ impl JournalStore for StoreAdapter {
     }
 
     fn scan(&self, scan: Scan) -> LookupFuture<'_, MessagePage> {
-        Box::pin(async move { self.0.scan(scan).await?.check_completions() })
+        Box::pin(async move { self.0.raw().scan(scan).await?.check_completions() })
     }
 
     fn check_none_set_aside(&self) -> Result<(), LookupError> {
@@ -60,13 +60,13 @@ impl JournalStore for StoreAdapter {
     }
 
     fn find_with_body(&self, id: TimerId) -> LookupFuture<'_, Option<Held>> {
-        self.0.find_with_body(id).boxed()
+        self.0.raw().find_with_body(id).boxed()
     }
 
     fn find_by_ids<'a>(&'a self, ids: &'a [TimerId]) -> LookupFuture<'a, Vec<Found>> {
         Box::pin(async move {
             let ids = BulkQuery::ids(ids.iter().copied());
-            let records = self.0.find_all_intact(ids, usize::MAX / 2).await?;
+            let records = self.0.raw().find_all(ids, usize::MAX / 2, OnCorrupt::Skip).await?;
             Ok(records.into_iter().map(|(_, found)| found).collect())
         })
     }
@@ -81,7 +81,7 @@ impl JournalStore for StoreAdapter {
         &self,
         select: MessageFilter,
     ) -> LookupFuture<'_, BTreeMap<String, BrokerTotals>> {
-        self.0.totals_by_broker(select).boxed()
+        self.0.raw().totals_by_broker(select).boxed()
     }
 
     fn discard(&self, found: &Found, record: HistoryRecord) -> StoreFuture<'_, Changed> {

@@ -14,7 +14,7 @@ use crate::api::transactions::{TransactionFound, TransactionQuery};
 use crate::intercept::transaction_marks::TransactionMarks;
 use crate::peers::{Extent, FanOut};
 use crate::remoting::properties::name;
-use crate::store::{LookupError, LookupHashes};
+use crate::store::LookupError;
 use crate::timers::{PendingCommits, TransactionLookup, TransactionSearch, text};
 use crate::util::slowdown::RequestTimeout;
 
@@ -104,11 +104,12 @@ impl HoldAttempt<'_> {
     /// Searches the records and the history. A gap in the history does not delay a first commit.
     async fn find_held(&self) -> Result<Option<Holding>, LookupError> {
         let (half, is_first) = (self.half, self.commit.is_first());
-        if !is_first {
-            let names = || LookupHashes::new([], self.marks.searched.iter().map(String::as_bytes));
-            self.parts.timers.store.load_matches(names).await;
-        }
-        let gap = match self.lookup(&self.marks.searched).find().await? {
+        let lookup = self.lookup(&self.marks.searched);
+        let search = match is_first {
+            true => lookup.find_for_first_commit().await?,
+            false => Box::pin(lookup.find()).await?,
+        };
+        let gap = match search {
             TransactionSearch::Held(record) => {
                 return Ok(Some(Holding { record, ..Holding::default() }));
             }

@@ -67,7 +67,7 @@ impl ClientRequest {
     pub(super) async fn readdress_delivered(&self, results: Bytes) -> Bytes {
         let (topic, key) = (ext_bytes(&self.command, "topic"), ext_bytes(&self.command, "key"));
         let wanted = HistoryQuery::default().or_key(Some(topic), key);
-        let search = self.shared.parts.store.query_history(wanted, MAX_EXAMINED_MESSAGES);
+        let search = self.shared.parts.store.current().query_history(wanted, MAX_EXAMINED_MESSAGES);
         let Ok(Ok(mut history)) = timeout(HELD_SEARCH_TIMEOUT.get(), search).await else {
             return results;
         };

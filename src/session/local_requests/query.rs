@@ -67,7 +67,7 @@ impl ClientRequest {
         if !timer.state.may_be_held() {
             return Ok(None);
         }
-        let held = self.shared.store().find_with_body(timer.local_id).await?;
+        let held = self.shared.store().current().find_with_body(timer.local_id).await?;
         Ok(held.and_then(|held| encode(&to_broker_message(&held, self.store_host)?)))
     }
 
@@ -116,8 +116,8 @@ impl ClientRequest {
         let accepted = time("beginTimestamp", 0)..=time("endTimestamp", EpochMs::MAX);
         let limit = ext_number(request, "maxNum")
             .map_or(MAX_RESULTS, |limit| MAX_RESULTS.min(limit as usize));
-        let mut records =
-            self.shared.parts.store.lookup_key(Some(topic), key, MAX_EXAMINED_MESSAGES).await?;
+        let view = self.shared.parts.store.current();
+        let mut records = view.lookup_key(Some(topic), key, MAX_EXAMINED_MESSAGES).await?;
         records.retain(|record| {
             let hold = &record.held.hold;
             hold.lane.broker_name() == self.admission.broker.name

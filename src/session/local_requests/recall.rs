@@ -22,7 +22,12 @@ impl LocalRequests {
     /// Whether this proxy holds a message with the key of a recall or a cancelling send.
     pub(crate) async fn holds_target(&self, request: &Command) -> Result<bool, LookupError> {
         let Ok(Recall { topic, key, .. }) = target_of(request) else { return Ok(false) };
-        let found = self.parts.store.lookup_key(Some(topic.as_bytes()), key.as_bytes(), 1).await?;
+        let found = self
+            .parts
+            .store
+            .current()
+            .lookup_key(Some(topic.as_bytes()), key.as_bytes(), 1)
+            .await?;
         Ok(!found.is_empty())
     }
 

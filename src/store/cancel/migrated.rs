@@ -9,6 +9,7 @@ use crate::clock::EpochMs;
 use crate::store::cancel_record::{CancelRecord, CancelSearch};
 use crate::store::handle::Store;
 use crate::store::keys::request::KeyRequest;
+use crate::store::lookup::current::CurrentView;
 use crate::store::marks::{Mark, producer_keys};
 use crate::store::message::{Held, TimerId};
 use crate::store::query::LookupError;
@@ -56,30 +57,39 @@ impl Store {
         }
     }
 
-    /// False if [`Self::find_migrated`] would certainly find nothing.
+    /// False if [`CurrentView::find_migrated`] would certainly find nothing.
     pub(crate) fn may_have_migrated(&self) -> bool {
         self.history_loader().is_some()
             || !self.shared.migration_end.has_passed(self.shared.history.now_ms())
     }
 
+    async fn find_markers(&self, hashes: &[u64]) -> Result<Vec<CancelRecord>, LookupError> {
+        let keys: HashSet<_> = hashes.iter().copied().map(CancelRecord::migration_key).collect();
+        let searches = keys.iter().copied().map(CancelSearch::Key).collect();
+        let is_wanted = move |it: &CancelRecord| keys.contains(&it.key);
+        Ok(self.scan_cancels(Some(searches), ALL_TIMES, is_wanted).await?.0)
+    }
+}
+
+impl CurrentView<'_> {
     /// The messages that these requests select, by [`KeyRequest::selector_hash`].
     pub(crate) async fn find_migrated(
-        &self,
+        self,
         selector_hashes: Vec<u64>,
     ) -> Result<HashMap<u64, Vec<Migrated>>, LookupError> {
-        let end = &self.shared.migration_end;
+        let end = &self.store.shared.migration_end;
         // Search a takeover's copies first, because the markers move from there to the store.
-        let mut markers = match self.history_loader() {
+        let mut markers = match self.store.history_loader() {
             Some(loader) => loader.find_migration_markers(&selector_hashes).await,
             None => Vec::new(),
         };
         let load = || async {
-            self.find_markers(&[ANY_SELECTOR]).await.map(|markers| end.include(&markers))
+            self.store.find_markers(&[ANY_SELECTOR]).await.map(|markers| end.include(&markers))
         };
         end.is_loaded.get_or_try_init(load).await?;
-        let now_ms = self.shared.history.now_ms();
+        let now_ms = self.store.shared.history.now_ms();
         if !end.has_passed(now_ms) {
-            markers.extend(self.find_markers(&selector_hashes).await?);
+            markers.extend(self.store.find_markers(&selector_hashes).await?);
         }
         let mut found = HashMap::<u64, Vec<Migrated>>::new();
         for marker in markers.iter().filter(|it| it.latest_due_ms >= now_ms) {
@@ -88,13 +98,6 @@ impl Store {
             found.entry(marker.key.hash).or_default().extend(message);
         }
         Ok(found)
-    }
-
-    async fn find_markers(&self, hashes: &[u64]) -> Result<Vec<CancelRecord>, LookupError> {
-        let keys: HashSet<_> = hashes.iter().copied().map(CancelRecord::migration_key).collect();
-        let searches = keys.iter().copied().map(CancelSearch::Key).collect();
-        let is_wanted = move |it: &CancelRecord| keys.contains(&it.key);
-        Ok(self.scan_cancels(Some(searches), ALL_TIMES, is_wanted).await?.0)
     }
 }
 

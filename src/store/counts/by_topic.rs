@@ -75,12 +75,20 @@ impl DueHistogram {
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {
+        self.add_multiple(other, 1);
+    }
+
+    pub(crate) fn subtract(&mut self, other: &Self) {
+        self.add_multiple(other, -1);
+    }
+
+    fn add_multiple(&mut self, other: &Self, factor: i64) {
         if other.width > self.width {
             self.widen(other.width);
         }
         for (topic, counts) in &other.topics {
             for (due_ms, count) in counts {
-                self.add(topic, *due_ms, *count);
+                self.add(topic, *due_ms, factor * count);
             }
         }
     }

@@ -4,16 +4,19 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
+use super::current::CurrentView;
 use crate::clock::EpochMs;
 use crate::store::handle::Store;
-use crate::store::keys::lookup_hashes::LookupHashes;
 use crate::store::message::Lsn;
 use crate::store::query::bulk_lookup::SoleMatch;
 use crate::store::query::key_progress::KeyProgress;
 use crate::store::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
 use crate::store::query::{Finder, Found, KeyQuery, LookupError, insert_latest};
+
+const CONCURRENT_SEARCHES: usize = 128;
 
 /// The maximum number of completed records to return. Above it, a search returns none of them and
 /// caches its progress.
@@ -72,9 +75,18 @@ impl Store {
         missing
     }
 
+    /// Tells later searches for `query` to skip these records, which have completed.
+    pub(crate) fn forget_completed(&self, query: &KeyQuery, completed: &[Lsn]) {
+        if !completed.is_empty() {
+            self.shared.finder.progress_of(query).remove_open(query, completed);
+        }
+    }
+}
+
+impl CurrentView<'_> {
     /// Returns the first `limit` messages that match, whether or not they are pending.
     pub(crate) async fn lookup(
-        &self,
+        self,
         query: &KeyQuery,
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
@@ -82,8 +94,10 @@ impl Store {
         let mut found = BTreeMap::new();
         let mut request = PageRequest::first(query.clone(), limit.clamp(1, BATCHED_PAGE_RECORDS));
         loop {
-            let page = self.shared.finder.read_page_of(request).await?;
-            page.found.into_iter().for_each(|record| insert_latest(&mut found, record));
+            let page = self.store.shared.finder.read_page_of(request).await?;
+            for record in self.without_superseded(page.found) {
+                insert_latest(&mut found, record);
+            }
             if page.is_last || found.len() >= limit {
                 break;
             }
@@ -92,50 +106,70 @@ impl Store {
         }
         let mut found = found.into_values().take(limit).collect();
         query.prefer_id(&mut found);
-        Ok(self.without_stale(found))
+        Ok(found)
     }
 
     /// Returns one result per query, which must have a topic and no id. The history is consulted
     /// unless a message has always been due after `history_until_ms`.
     pub(crate) async fn find_sole_matches(
-        &self,
+        self,
         queries: Vec<KeyQuery>,
         history_until_ms: EpochMs,
     ) -> Result<Vec<SoleMatch>, LookupError> {
         // The result relies on the history's filters, which lack the records of a takeover.
-        if self.history_loader().is_some() {
+        if self.store.history_loader().is_some() {
             return Ok(queries.iter().map(|_| SoleMatch::Unknown).collect());
         }
         // Fails until recovery has published the first checkpoint.
-        if !self.shared.finder.key_index.latest()?.files.is_empty() {
-            self.shared.finder.key_index.wait_caught_up().await?;
+        if !self.store.shared.finder.key_index.latest()?.files.is_empty() {
+            self.store.shared.finder.key_index.wait_caught_up().await?;
         }
-        self.load_matches(|| LookupHashes::new([], queries.iter().map(|it| &it.key[..]))).await;
+        self.load_matches(|| KeyQuery::lookup_hashes_of(&queries)).await;
         let find = move |it: &Finder| Ok(it.find_sole_matches(queries, history_until_ms));
-        let mut found = self.shared.finder.run_lookup(find).await?;
-        let is_stale = |it: &&mut _| matches!(it, SoleMatch::One(it) if !self.is_current(&it.held));
-        found.iter_mut().filter(is_stale).for_each(|it| *it = SoleMatch::Unknown);
+        let mut found = self.store.shared.finder.run_lookup(find).await?;
+        let is_superseded =
+            |it: &&mut _| matches!(it, SoleMatch::One(it) if !self.includes(&it.held));
+        found.iter_mut().filter(is_superseded).for_each(|it| *it = SoleMatch::Unknown);
         Ok(found)
-    }
-
-    /// Tells later searches for `query` to skip these records, which have completed.
-    pub(crate) fn forget_completed(&self, query: &KeyQuery, completed: &[Lsn]) {
-        if !completed.is_empty() {
-            self.shared.finder.progress_of(query).remove_open(query, completed);
-        }
     }
 
     /// Fails if more than `limit` messages are pending, or if a step takes longer than `max_wait`.
     /// A later call continues where a failed or cancelled one has stopped.
     pub(crate) async fn search_key(
-        &self,
+        self,
         query: &KeyQuery,
         limit: usize,
         max_wait: Duration,
     ) -> Result<Candidates, LookupError> {
         self.load_matches(|| query.lookup_hashes()).await;
-        let finder = &self.shared.finder;
-        let undone_withdrawals = self.shared.counts.undone_withdrawals();
+        self.search_loaded(query, limit, max_wait).await
+    }
+
+    /// Like [`Self::search_key`] for each query. One load for all is faster than one for each.
+    pub(crate) async fn search_keys(
+        self,
+        queries: &[KeyQuery],
+        limit: usize,
+        max_wait: Duration,
+    ) -> Result<Vec<Candidates>, LookupError> {
+        self.load_matches(|| KeyQuery::lookup_hashes_of(queries)).await;
+        let mut found = Vec::with_capacity(queries.len());
+        for group in queries.chunks(CONCURRENT_SEARCHES) {
+            let searches: Vec<_> =
+                group.iter().map(|query| self.search_loaded(query, limit, max_wait)).collect();
+            found.extend(try_join_all(searches).await?);
+        }
+        Ok(found)
+    }
+
+    async fn search_loaded(
+        self,
+        query: &KeyQuery,
+        limit: usize,
+        max_wait: Duration,
+    ) -> Result<Candidates, LookupError> {
+        let finder = &self.store.shared.finder;
+        let undone_withdrawals = self.store.shared.counts.undone_withdrawals();
         let known = finder.progress_of(query).get(query);
         let progress = known
             .filter(|it| it.undone_withdrawals == undone_withdrawals)
@@ -149,11 +183,17 @@ impl Store {
         let is_one_message = page.found.windows(2).all(|pair| pair[0].held.id == pair[1].held.id);
         let can_skip_probes = page.found.is_empty() || (is_one_message && !query.is_name());
         if page.is_last && progress.completed == 0 && can_skip_probes {
-            let open = self.without_stale(keep_latest(page.found));
+            let open = self.without_superseded(keep_latest(page.found));
             return Ok(Candidates { open, ..Candidates::default() });
         }
-        let search =
-            Search { store: self, query, limit, progress, open: Vec::new(), completed: Vec::new() };
+        let search = Search {
+            store: self.store,
+            query,
+            limit,
+            progress,
+            open: Vec::new(),
+            completed: Vec::new(),
+        };
         Box::pin(search.run(page, max_wait)).await
     }
 }
@@ -220,13 +260,14 @@ impl Search<'_> {
     }
 
     fn finish(self) -> Candidates {
-        let Self { store, query, progress, open, mut completed, .. } = self;
-        let mut open = store.without_stale(open);
+        let Self { store, query, progress, open, completed, .. } = self;
+        let mut open = store.current().without_superseded(open);
         if progress.completed > max_completed(query) {
             query.prefer_id(&mut open);
             return Candidates { open, completed: Vec::new(), omitted: progress.completed };
         }
         let open_ids: HashSet<_> = open.iter().map(|record| record.held.id).collect();
+        let mut completed = store.current().without_superseded(completed);
         completed.append(&mut open);
         let mut all = keep_latest(completed);
         query.prefer_id(&mut all);

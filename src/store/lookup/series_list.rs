@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::current::CurrentView;
 use crate::store::handle::Store;
 use crate::store::message::Lsn;
 use crate::store::query::page::{PAGE_RECORDS, PageRequest};
@@ -12,23 +13,33 @@ use crate::store::tracking::series_index::SeriesPosition;
 
 const SCAN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-impl Store {
-    /// Some of the series may have ended.
+impl CurrentView<'_> {
+    /// Lists only ids, so look them up next: a series may have ended, or be superseded.
     pub(crate) async fn list_series(
-        &self,
+        self,
         topic: Option<&[u8]>,
         lane_broker: Option<&str>,
         after: Option<SeriesPosition>,
         limit: usize,
     ) -> Result<Vec<SeriesPosition>, LookupError> {
         self.load_matches(|| KeyQuery::series(topic).lookup_hashes()).await;
-        if !self.shared.queue.series.lock().is_complete {
-            self.scan_series().await?;
+        if !self.store.shared.queue.series.lock().is_complete {
+            self.store.scan_series().await?;
         }
-        Ok(self.shared.queue.series.lock().select(topic, lane_broker, after).take(limit).collect())
+        Ok(self
+            .store
+            .shared
+            .queue
+            .series
+            .lock()
+            .select(topic, lane_broker, after)
+            .take(limit)
+            .collect())
     }
+}
 
-    /// Reports how many results of [`Self::list_series`] have ended.
+impl Store {
+    /// Reports how many results of [`CurrentView::list_series`] have ended.
     pub(crate) fn count_ended_series(&self, count: usize) {
         self.shared.queue.series.lock().maybe_ended += count;
     }

@@ -80,7 +80,7 @@ impl BulkQuery {
 }
 
 impl Finder {
-    /// See [`crate::store::Store::find_all`].
+    /// See [`crate::store::CurrentView::find_all`].
     pub(in crate::store) async fn find_all(
         &self,
         bulk: Arc<BulkQuery>,
@@ -156,7 +156,7 @@ impl Finder {
         Ok(found)
     }
 
-    /// See [`crate::store::Store::find_sole_matches`]. Blocks on the disk.
+    /// See [`crate::store::CurrentView::find_sole_matches`]. Blocks on the disk.
     pub(in crate::store) fn find_sole_matches(
         &self,
         queries: Vec<KeyQuery>,

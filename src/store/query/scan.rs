@@ -90,6 +90,8 @@ pub(crate) struct MessagePage {
     pub(crate) next: Option<Place>,
     /// Unreadable data that may belong to this page. A slot file can affect several pages.
     pub(crate) losses: Vec<Loss>,
+    /// The messages that the current view has dropped from this page.
+    pub(crate) superseded: Vec<(Lsn, Held)>,
 }
 
 impl MessagePage {
@@ -276,7 +278,7 @@ impl Finder {
             let next = scan.cut_page(&mut listed);
             let due_ms = scan.page_range(next);
             losses.retain(|loss| loss.overlaps(&due_ms));
-            let mut page = MessagePage { messages: Vec::new(), next, losses };
+            let mut page = MessagePage { next, losses, ..MessagePage::default() };
             self.read_listed(&listed, scan.with_bodies, &mut page)?;
             Ok(page)
         })

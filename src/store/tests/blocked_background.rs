@@ -192,8 +192,8 @@ impl Scene {
     fn replace(&mut self, id: TimerId, due_ms: EpochMs) {
         self.hold(due_ms, b"new");
         let replace = move |store: &Store| {
-            let key = block_on(store.find_with_body(id))?.unwrap().hold.unique_key;
-            let found = block_on(store.lookup_key(Some(b"T"), &key, 2))?.remove(0);
+            let key = block_on(store.current().find_with_body(id))?.unwrap().hold.unique_key;
+            let found = block_on(store.current().lookup_key(Some(b"T"), &key, 2))?.remove(0);
             assert!(block_on(store.is_pending(&found))?);
             let by = Replacement { stamp: Default::default(), latest_due_ms: due_ms };
             let outcome = block_on(store.cancel_found(&found, Some(by), false, Actor::default()))?;
@@ -414,8 +414,10 @@ fn scrub() {
 fn listing_messages_for_an_export_or_a_journal_compaction() {
     block_across_checkpoints("background", |scene| {
         let store = scene.fixture.store.clone();
-        store.begin_export(0..EpochMs::MAX, None).unwrap();
-        std::thread::spawn(move || block_on(store.scan(Scan::new(&Filter::default(), None, 9))));
+        store.current().begin_export(0..EpochMs::MAX, None).unwrap();
+        std::thread::spawn(move || {
+            block_on(store.current().scan(Scan::new(&Filter::default(), None, 9)))
+        });
     });
 }
 
@@ -426,7 +428,7 @@ fn an_urgent_scan_does_not_wait_for_another_scan() {
         StoreFixture::start(gated_options(dir.path(), &Arc::default()), ManualClock::new(START));
     let (store, scan) = (&fixture.store, Scan::new(&Filter::default(), None, 9));
     // A scan fails until recovery has published the first checkpoint.
-    wait_until("the first checkpoint", || block_on(store.scan(scan.clone())).is_ok());
+    wait_until("the first checkpoint", || block_on(store.current().scan(scan.clone())).is_ok());
     let (started, has_started) = std::sync::mpsc::channel();
     let (release, is_released) = std::sync::mpsc::channel::<()>();
     let blocked = move |_: &_| {
@@ -436,7 +438,7 @@ fn an_urgent_scan_does_not_wait_for_another_scan() {
     std::thread::scope(|scope| {
         let other = scope.spawn(|| block_on(store.shared.finder.run_scan(blocked)));
         has_started.recv().unwrap();
-        block_on(store.scan(scan.with_urgency(true))).unwrap();
+        block_on(store.current().scan(scan.with_urgency(true))).unwrap();
         release.send(()).unwrap();
         assert_eq!(other.join().unwrap().unwrap(), Ok(()));
     });

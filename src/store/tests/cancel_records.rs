@@ -252,7 +252,8 @@ fn a_slot_without_completions_or_cancel_records_is_set_aside_until_restored_or_r
         for _ in 0..2 {
             let fixture = store.start();
             assert_eq!((fixture.store.pending(), fixture.metrics.store_damaged.get()), (1, 2));
-            let listed = block_on(fixture.store.list_page(&Filter::default(), None, 9)).unwrap().0;
+            let listed =
+                block_on(fixture.store.current().list_page(&Filter::default(), None, 9)).unwrap().0;
             assert_eq!(listed.iter().map(|it| it.held.id).collect::<Vec<_>>(), [store.rescheduled]);
             assert_eq!(fixture.store.check_none_set_aside(&(NOW + DAY..i64::MAX)), Ok(()));
             let err = fixture.store.check_none_set_aside(&(NOW..NOW + DAY)).unwrap_err();
@@ -278,9 +279,11 @@ fn a_listing_fails_rather_than_show_cancelled_messages() {
     let store = WithCompletions::new(false);
     let fixture = store.start();
     fs::remove_file(&store.completions).unwrap();
-    let page = block_on(fixture.store.scan(Scan::new(&Filter::default(), None, 9))).unwrap();
+    let page =
+        block_on(fixture.store.current().scan(Scan::new(&Filter::default(), None, 9))).unwrap();
     assert!(matches!(page.check_completions(), Err(LookupError::Io(_))));
-    let (found, losses) = block_on(fixture.store.list_page(&Filter::default(), None, 9)).unwrap();
+    let (found, losses) =
+        block_on(fixture.store.current().list_page(&Filter::default(), None, 9)).unwrap();
     assert_eq!(found.iter().map(|it| it.held.id).collect::<Vec<_>>(), [store.rescheduled]);
     assert!(losses[0].to_string().contains("0000000001.ends"), "{losses:?}");
     fixture.close();

@@ -41,7 +41,7 @@ fn check(pending: Vec<Hold>, traffic: impl Fn(&mut StoreFixture, TimerId)) {
         ..Options::new(dir.path().to_owned(), Flush::Async, 1 << 20)
     };
     let mut fixture = StoreFixture::open(options);
-    retry_until_ready(|| block_on(fixture.store.lookup_key(None, b"none", 1)));
+    retry_until_ready(|| block_on(fixture.store.current().lookup_key(None, b"none", 1)));
     let limit = allocated_bytes(&dir.path().join("keys")) + formula(&pending);
     for hold in &pending {
         let id = fixture.hold(hold.clone()).unwrap();
@@ -51,7 +51,7 @@ fn check(pending: Vec<Hold>, traffic: impl Fn(&mut StoreFixture, TimerId)) {
     wait_until("the directory to fit the formula", || {
         fixture.clock.advance(CYCLE_INTERVAL);
         block_on(fixture.store.sync()).unwrap();
-        let is_indexed = block_on(fixture.store.lookup_key(None, b"none", 1)).is_ok();
+        let is_indexed = block_on(fixture.store.current().lookup_key(None, b"none", 1)).is_ok();
         let is_copied = fixture.metrics.store_slot_files.get() > 0;
         is_indexed && is_copied && allocated_bytes(dir.path()) <= limit
     });

@@ -207,7 +207,9 @@ impl Table {
             let id = table.fixture.hold(message).unwrap();
             cancel(&mut table.fixture, &mut Vec::new(), id);
         }
-        while block_on(table.fixture.store.lookup_key(None, b"key-Round-true", 1)) != Ok(vec![]) {
+        while block_on(table.fixture.store.current().lookup_key(None, b"key-Round-true", 1))
+            != Ok(vec![])
+        {
             roll_the_log(&mut table.fixture, table.dir.path());
         }
         table
@@ -256,7 +258,7 @@ impl Table {
             for cell in confirmed.iter().flatten().flatten().filter(|it| !is_exempt(it)) {
                 let filter =
                     Filter { topic: Some(cell.label("topic").into()), ..Filter::default() };
-                assert_eq!(store.list_page(&filter, None, 9).await.unwrap().0, []);
+                assert_eq!(store.current().list_page(&filter, None, 9).await.unwrap().0, []);
             }
             journal.unloaded.lock().clear();
             confirmed.map(|cells| cells.into_iter().flatten().map(|it| it.route).collect())
@@ -318,9 +320,10 @@ fn lookups_include_the_history_of_an_unloaded_queue() {
     let (_, record) = identity.completion(Completion::Delivered, NOW);
     table.journal.unloaded_history.lock().push(record.clone());
     let by_key = KeyQuery::any_key(Some(&message.lane.topic), &message.keys);
-    let sole_matches = block_on(store.find_sole_matches(vec![by_key], EpochMs::MAX)).unwrap();
+    let sole_matches =
+        block_on(store.current().find_sole_matches(vec![by_key], EpochMs::MAX)).unwrap();
     assert!(matches!(sole_matches[..], [SoleMatch::Unknown]));
-    let find = |query, limit| block_on(store.query_history(query, limit)).unwrap();
+    let find = |query, limit| block_on(store.current().query_history(query, limit)).unwrap();
     assert_eq!(find(query(), 9), std::slice::from_ref(&record));
 
     // The load has stored that record and an earlier one.

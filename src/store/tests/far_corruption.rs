@@ -156,7 +156,9 @@ fn a_dropped_record_is_named_until_its_marker_is_deleted() {
         assert!(full_survey(dir.path()).damaged.iter().any(|it| it.file == marker), "{name}");
 
         let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(now_ms));
-        let losses = || block_on(fixture.store.list_page(&Filter::default(), None, 100)).unwrap().1;
+        let losses = || {
+            block_on(fixture.store.current().list_page(&Filter::default(), None, 100)).unwrap().1
+        };
         assert_eq!(losses(), [loss], "{name}");
         fs::remove_file(marker).unwrap();
         assert_eq!(losses(), [], "{name}");

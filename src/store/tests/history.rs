@@ -57,7 +57,7 @@ fn finds_completions_by_id_and_by_key() {
         assert_eq!(completion_of(&fixture.store, cancelled), Some(was_cancelled));
         assert_eq!(completion_of(&fixture.store, pending), None);
         let matching = |query, limit| {
-            let records = block_on(fixture.store.query_history(query, limit)).unwrap();
+            let records = block_on(fixture.store.current().query_history(query, limit)).unwrap();
             records.into_iter().map(|record| record.ending).collect::<Vec<_>>()
         };
         let by_key = |topic: Option<&[u8]>, key: &[u8], limit| {
@@ -134,7 +134,10 @@ fn expires_old_files_and_reports_a_truncated_one() {
 }
 
 fn has_gap(fixture: &StoreFixture, id: TimerId) -> bool {
-    block_on(fixture.store.search_history(HistoryQuery::ids([id]), 9)).unwrap().gap.is_some()
+    block_on(fixture.store.current().search_history(HistoryQuery::ids([id]), 9))
+        .unwrap()
+        .gap
+        .is_some()
 }
 
 #[test]

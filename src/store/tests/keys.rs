@@ -39,7 +39,7 @@ impl StoreFixture {
         block_on(async {
             let mut missing = Vec::new();
             while let Some(id) = ids.pop() {
-                match self.store.find_record(TimerId(id)).await {
+                match self.store.current().find_record(TimerId(id)).await {
                     Ok(Some(_)) => {}
                     Ok(None) => missing.push(id),
                     Err(_) => ids.push(id),
@@ -51,8 +51,9 @@ impl StoreFixture {
 
     fn find_key(&self, topic: Option<&str>, key: &str, limit: usize) -> Vec<TimerId> {
         let topic = topic.map(str::as_bytes);
-        let found =
-            retry_until_ready(|| block_on(self.store.lookup_key(topic, key.as_bytes(), limit)));
+        let found = retry_until_ready(|| {
+            block_on(self.store.current().lookup_key(topic, key.as_bytes(), limit))
+        });
         found.iter().map(|one| one.held.id).collect()
     }
 }
@@ -126,12 +127,12 @@ fn all_copies_of_a_key_are_found_and_no_other_topics() {
         let topic = topic.map(str::as_bytes);
         let found = retry_until_ready(|| {
             let query = KeyQuery::id_or_unique_key(None, topic, key.as_bytes());
-            block_on(fixture.store.lookup(&query, 10))
+            block_on(fixture.store.current().lookup(&query, 10))
         });
         assert_eq!(found.len(), count, "{topic:?} {key}");
         let found = retry_until_ready(|| {
             let query = KeyQuery::id_or_unique_key(Some(a), topic, key.as_bytes());
-            block_on(fixture.store.lookup(&query, 10))
+            block_on(fixture.store.current().lookup(&query, 10))
         });
         assert_eq!(found.iter().map(|one| one.held.id).collect::<Vec<_>>(), [a]);
     }
@@ -154,13 +155,21 @@ fn bulk_lookup_finds_messages_by_key_and_id() {
     let names: Vec<_> = names.iter().map(String::as_bytes).chain([&b"nobody"[..]]).collect();
     let by_id = [vec![None; names.len() - 1], vec![Some(ids[1])]].concat();
     let found = retry_until_ready(|| {
-        block_on(fixture.store.find_all(BulkQuery::new(None, &names, &by_id), 36))
+        block_on(fixture.store.current().find_all(
+            BulkQuery::new(None, &names, &by_id),
+            36,
+            OnCorrupt::Fail,
+        ))
     });
     let found: Vec<_> = found.iter().map(|(at, one)| (one.held.id, *at.first().unwrap())).collect();
     let mut all: Vec<_> = expected.iter().enumerate().map(|(at, one)| (ids[*one], at)).collect();
     all.insert(1, (ids[1], names.len() - 1));
     assert_eq!(found, all);
-    let too_many = block_on(fixture.store.find_all(BulkQuery::new(None, &names, &by_id), 35));
+    let too_many = block_on(fixture.store.current().find_all(
+        BulkQuery::new(None, &names, &by_id),
+        35,
+        OnCorrupt::Fail,
+    ));
     assert_eq!(too_many, Err(LookupError::TooMany));
     fixture.close();
 }
@@ -174,11 +183,18 @@ fn bulk_lookup_finds_all_messages_with_a_common_key() {
     }
     fixture.flush_to_slots(0);
     let found = retry_until_ready(|| {
-        block_on(fixture.store.find_all(BulkQuery::new(Some(b"T"), &[b"all"], &[None]), 1_100))
+        block_on(fixture.store.current().find_all(
+            BulkQuery::new(Some(b"T"), &[b"all"], &[None]),
+            1_100,
+            OnCorrupt::Fail,
+        ))
     });
     assert_eq!(found.len(), 1_100);
-    let too_many =
-        block_on(fixture.store.find_all(BulkQuery::new(Some(b"T"), &[b"all"], &[None]), 1_099));
+    let too_many = block_on(fixture.store.current().find_all(
+        BulkQuery::new(Some(b"T"), &[b"all"], &[None]),
+        1_099,
+        OnCorrupt::Fail,
+    ));
     assert_eq!(too_many, Err(LookupError::TooMany));
     fixture.close();
 }
@@ -344,7 +360,8 @@ fn corrupt_index(fixture: &StoreFixture, index: &Path) {
         }
     });
     let fails = |number| {
-        let found = block_on(fixture.store.lookup_key(None, format!("U{number}").as_bytes(), 10));
+        let found =
+            block_on(fixture.store.current().lookup_key(None, format!("U{number}").as_bytes(), 10));
         found.inspect(|found| assert_eq!(found.len(), 1)).is_err()
     };
     wait_until("a failure", || {
@@ -386,10 +403,21 @@ fn a_rebuild_is_retried_until_the_cause_is_gone() {
     wait_until("retries", || {
         assert!(fixture.index_has_failed());
         assert_eq!(fixture.metrics.store_keys_ready.get(), 0);
-        assert_eq!(block_on(fixture.store.find_record(ids[0])), Err(LookupError::NotReady));
-        assert_eq!(block_on(fixture.store.lookup_key(None, b"U0", 1)), Err(LookupError::NotReady));
+        assert_eq!(
+            block_on(fixture.store.current().find_record(ids[0])),
+            Err(LookupError::NotReady)
+        );
+        assert_eq!(
+            block_on(fixture.store.current().lookup_key(None, b"U0", 1)),
+            Err(LookupError::NotReady)
+        );
         assert!(
-            block_on(fixture.store.find_all(BulkQuery::new(None, &[b"U0"], &[None]), 1)).is_err()
+            block_on(fixture.store.current().find_all(
+                BulkQuery::new(None, &[b"U0"], &[None]),
+                1,
+                OnCorrupt::Fail
+            ))
+            .is_err()
         );
         fixture.metrics.store_keys_failed.get() >= 3
     });
@@ -409,7 +437,10 @@ fn a_store_without_slot_files_does_not_wait_for_its_index() {
     assert_eq!(fixture.find_key(None, "a", 9), [id]);
     fixture.hold(keyed_hold(NOW + DAY, "T", "V", "a")).unwrap();
     fixture.flush_to_slots(1);
-    assert_eq!(block_on(fixture.store.lookup_key(None, b"a", 9)), Err(LookupError::NotReady));
+    assert_eq!(
+        block_on(fixture.store.current().lookup_key(None, b"a", 9)),
+        Err(LookupError::NotReady)
+    );
     fixture.close();
 }
 

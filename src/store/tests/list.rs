@@ -40,7 +40,8 @@ fn list(store: &Store, filter: &Filter, limit: usize) -> Vec<ModelEntry> {
     let mut found = Vec::<Found>::new();
     loop {
         let after = found.last().map(position);
-        let page = retry_until_ready(|| block_on(store.list_page(filter, after, limit))).0;
+        let page =
+            retry_until_ready(|| block_on(store.current().list_page(filter, after, limit))).0;
         let is_last = page.len() < limit;
         assert!(page.len() <= limit);
         found.extend(page);
@@ -79,7 +80,7 @@ fn check(
         listed.sort_unstable();
         assert_eq!(listed, expected, "{filter:?}, page size {limit}");
     }
-    let totals = retry_until_ready(|| block_on(fixture.store.totals_by_broker(|_, _| false)));
+    let totals = retry_until_ready(|| block_on(fixture.store.raw().totals_by_broker(|_, _| false)));
     assert_eq!(totals.values().map(|it| it.messages).sum::<u64>(), pending.len() as u64);
 }
 
@@ -127,7 +128,7 @@ fn lists_messages_on_all_levels_until_they_complete() {
     }
     let found = survey(dir.path(), Depth::Index, &mut |_, _| {}).unwrap();
     let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + 13 * DAY));
-    let totals = block_on(fixture.store.totals_by_broker(|_, _| false)).unwrap()["broker-a"];
+    let totals = block_on(fixture.store.raw().totals_by_broker(|_, _| false)).unwrap()["broker-a"];
     let surveyed = found.pending.into_values().reduce(Pending::and).unwrap();
     assert_eq!((totals.messages, totals.bytes), (surveyed.count, surveyed.bytes));
     fixture.close();
@@ -138,7 +139,10 @@ fn lists_compacted_messages_until_they_complete() {
     let dir = tempfile::tempdir().unwrap();
     let (mut fixture, straggler) = with_straggler(dir.path());
     let first = |fixture: &StoreFixture| {
-        retry_until_ready(|| block_on(fixture.store.list_page(&Filter::default(), None, 1))).0
+        retry_until_ready(|| {
+            block_on(fixture.store.current().list_page(&Filter::default(), None, 1))
+        })
+        .0
     };
     assert_eq!(first(&fixture).iter().map(position).collect::<Vec<_>>(), [(NOW, straggler.lsn)]);
     let fillers = wait_for_compaction(&mut fixture) as usize;
@@ -163,7 +167,7 @@ fn a_message_that_cannot_be_read_is_left_out_of_its_page() {
         let listed = list(&fixture.store, &Filter::default(), limit);
         assert!(listed.iter().map(|one| one.1).eq([0, 2, 3, 4].map(|i: usize| ids[i])), "{limit}");
     }
-    let totals = block_on(fixture.store.totals_by_broker(|_, _| false)).unwrap();
+    let totals = block_on(fixture.store.raw().totals_by_broker(|_, _| false)).unwrap();
     assert_eq!(totals["broker-a"].messages, 5);
     fixture.close();
 }
@@ -175,7 +179,7 @@ fn only_a_permanent_read_error_is_a_loss() {
     fixture.hold(hold_for("A", NOW + MINUTE, 7)).unwrap();
     fixture.hold(hold_for("A", NOW + 3 * DAY, 7)).unwrap();
     fixture.flush_to_slots(1);
-    let list = || block_on(fixture.store.list_page(&Filter::default(), None, 9));
+    let list = || block_on(fixture.store.current().list_page(&Filter::default(), None, 9));
     wait_until("the slot file", || {
         list().is_ok() && fixture.store.shared.finder.key_index.latest().unwrap().files.len() == 1
     });

@@ -23,10 +23,15 @@ fn corrupt_body(dir: &Path) {
 fn assert_lookups_fail(store: &Store, id: TimerId) {
     let by_id = KeyQuery::id_or_unique_key(Some(id), None, b"-");
     let results = [
-        block_on(store.lookup_key(Some(b"T"), b"order-1", 9)).map(drop),
-        block_on(store.lookup(&by_id, 9)).map(drop),
-        block_on(store.find_with_body(id)).map(drop),
-        block_on(store.find_all(BulkQuery::new(None, &[], &[Some(id)]), 9)).map(drop),
+        block_on(store.current().lookup_key(Some(b"T"), b"order-1", 9)).map(drop),
+        block_on(store.current().lookup(&by_id, 9)).map(drop),
+        block_on(store.current().find_with_body(id)).map(drop),
+        block_on(store.current().find_all(
+            BulkQuery::new(None, &[], &[Some(id)]),
+            9,
+            OnCorrupt::Fail,
+        ))
+        .map(drop),
     ];
     for result in results {
         assert!(matches!(&result, Err(LookupError::Io(it)) if it.contains("verify")), "{result:?}");
@@ -35,10 +40,14 @@ fn assert_lookups_fail(store: &Store, id: TimerId) {
     assert!(matches!(err, ChangeError::Lookup(LookupError::Io(_))), "{err:?}");
     assert!(err.to_string().contains("is corrupt or missing; run verify"), "{err}");
     assert_eq!(
-        block_on(store.find_all_intact(BulkQuery::new(None, &[], &[Some(id)]), 9)),
+        block_on(store.current().find_all(BulkQuery::ids([id]), 9, OnCorrupt::Skip)),
         Ok(Vec::new())
     );
-    assert_eq!(block_on(store.find_with_body(TimerId(id.0 + 8))), Ok(None), "not a record");
+    assert_eq!(
+        block_on(store.current().find_with_body(TimerId(id.0 + 8))),
+        Ok(None),
+        "not a record"
+    );
 }
 
 fn other(due_ms: EpochMs) -> Hold {
@@ -64,7 +73,7 @@ fn a_corrupt_record_in_the_log_is_an_error() {
         let fixture = StoreFixture::open(options(dir.path()));
         let id = fixture.hold(hold(NOW + MINUTE, BODY)).unwrap();
         (0..later_messages).for_each(|_| drop(fixture.hold(other(NOW + MINUTE))));
-        retry_until_ready(|| block_on(fixture.store.lookup_key(None, b"order-1", 9)));
+        retry_until_ready(|| block_on(fixture.store.current().lookup_key(None, b"order-1", 9)));
         corrupt_body(&dir.path().join("timerlog"));
         assert_lookups_fail(&fixture.store, id);
         fixture.close();

@@ -40,7 +40,7 @@ impl UsedKey {
 
     fn search(&mut self, limit: usize) -> Result<Candidates, LookupError> {
         change(&mut self.fixture, &mut Vec::new(), move |store| {
-            let find = || block_on(store.search_key(&query(), limit, PATIENCE));
+            let find = || block_on(store.current().search_key(&query(), limit, PATIENCE));
             Ok(retry_until_ready(|| match find() {
                 Err(LookupError::NotReady) => Err(()),
                 result => Ok(result),
@@ -152,7 +152,7 @@ fn a_completed_record_is_examined_only_once() {
     cancel(&mut key.fixture, &mut Vec::new(), id);
     assert_eq!(key.search(10).unwrap().omitted, omitted + 1);
     // Nobody plays the dispatcher now, so a question about a completed near message would time out.
-    let again = block_on(key.fixture.store.search_key(&query(), 10, PATIENCE)).unwrap();
+    let again = block_on(key.fixture.store.current().search_key(&query(), 10, PATIENCE)).unwrap();
     assert_eq!((again.open.len(), again.omitted), (1, omitted + 1));
     key.fixture.close();
 }
@@ -209,7 +209,8 @@ fn finds_a_message_that_is_rescheduled_during_the_search() {
     let id = key.fixture.hold(hold(NOW, b"due")).unwrap();
     let mut queued = key.fixture.wait_due(1);
     let store = key.fixture.store.clone();
-    let search = std::thread::spawn(move || block_on(store.search_key(&query(), 9, PATIENCE)));
+    let search =
+        std::thread::spawn(move || block_on(store.current().search_key(&query(), 9, PATIENCE)));
     let probe = loop {
         if let Some(Notice::Withdraw(probe)) = key.fixture.notices.blocking_recv() {
             break probe;
@@ -280,7 +281,8 @@ fn discards_many_messages_but_only_those_with_the_given_identity() {
     }
     withdrawn.put_back();
     wait_until("its return", || !fixture.store.is_withdrawn(ids[4]));
-    let pending = block_on(fixture.store.list_page(&Filter::default(), None, 9)).unwrap().0;
+    let pending =
+        block_on(fixture.store.current().list_page(&Filter::default(), None, 9)).unwrap().0;
     assert_eq!(pending.iter().map(|it| it.held.id).collect::<Vec<_>>(), ids[3..]);
     fixture.close();
 }

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::future::ready;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, join_all};
@@ -17,6 +18,9 @@ pub(super) struct ScriptedJournal {
     pub(super) blocked: Mutex<Vec<(MessageKey, HistoryRecord, ReplicatedCallback)>>,
     pub(super) unreachable: Mutex<HashSet<u64>>,
     pub(super) unloaded_history: Mutex<Vec<HistoryRecord>>,
+    /// The broker whose queue a peer has taken over.
+    pub(super) superseded: Mutex<Option<&'static str>>,
+    pub(super) wants_all: AtomicBool,
     /// Each message with the future that stores it.
     pub(super) unloaded: Mutex<Vec<(Hold, Shared<BoxFuture<'static, ()>>)>>,
 }
@@ -71,8 +75,8 @@ impl Replicator for ScriptedJournal {
         Some(ready(self.unreachable.lock().clone()).boxed())
     }
 
-    fn is_superseded(&self, _: &str) -> bool {
-        false
+    fn is_superseded(&self, lane_broker: &str) -> bool {
+        self.superseded.lock().is_some_and(|it| it == lane_broker)
     }
 
     fn load_matches(&self, wanted: &dyn Fn() -> LookupHashes) -> Option<BoxFuture<'static, ()>> {
@@ -98,7 +102,9 @@ impl Replicator for ScriptedJournal {
         Some(load.map(|()| Box::new(drop) as PageCheck).boxed())
     }
 
-    fn load_all(&self) {}
+    fn load_all(&self) {
+        self.wants_all.store(true, Ordering::Relaxed);
+    }
 
     fn has_unloaded(&self) -> bool {
         false

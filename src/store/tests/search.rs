@@ -26,7 +26,7 @@ fn step(store: &Store, criteria: &RecordCriteria, position: SearchPosition) -> S
             max_matches: u64::MAX,
             max_time: Duration::ZERO,
         };
-        block_on(store.search(search, position))
+        block_on(store.current().search(search, position))
     })
 }
 

@@ -208,7 +208,8 @@ fn bytes_in(dir: &Path) -> u64 {
 }
 
 fn find_by_key(fixture: &StoreFixture) -> Vec<TimerId> {
-    let found = retry_until_ready(|| block_on(fixture.store.lookup_key(None, b"order-1", 10)));
+    let found =
+        retry_until_ready(|| block_on(fixture.store.current().lookup_key(None, b"order-1", 10)));
     found.iter().map(|it| it.held.id).collect()
 }
 
@@ -286,19 +287,23 @@ fn assert_always_found(search: impl Fn(&Store, TimerId) -> Result<usize, LookupE
 #[test]
 fn a_lookup_finds_a_series_whose_segment_is_being_reclaimed() {
     let name = KeyQuery::name(b"T", "report");
-    assert_always_found(|store, _| Ok(block_on(store.lookup(&name, 9))?.len()));
-    assert_always_found(|store, id| Ok(block_on(store.find_record(id))?.iter().count()));
-    assert_always_found(|store, id| Ok(block_on(store.find_all(BulkQuery::ids([id]), 9))?.len()));
+    assert_always_found(|store, _| Ok(block_on(store.current().lookup(&name, 9))?.len()));
+    assert_always_found(|store, id| Ok(block_on(store.current().find_record(id))?.iter().count()));
+    assert_always_found(|store, id| {
+        Ok(block_on(store.current().find_all(BulkQuery::ids([id]), 9, OnCorrupt::Fail))?.len())
+    });
     assert_always_found(|store, _| {
         block_on(store.scan_series())?;
-        Ok(block_on(store.list_series(None, None, None, 9))?.len())
+        Ok(block_on(store.current().list_series(None, None, None, 9))?.len())
     });
 }
 
 #[test]
 fn a_range_has_a_series_whose_segment_is_being_reclaimed() {
     let all = Filter::default();
-    assert_always_found(|store, _| Ok(block_on(store.list_with_rescheduled(&all, 9))?.0.len()));
+    assert_always_found(|store, _| {
+        Ok(block_on(store.current().list_with_rescheduled(&all, 9))?.0.len())
+    });
 }
 
 fn timed<T>(what: &str, run: impl FnOnce() -> T) -> T {
@@ -334,7 +339,8 @@ fn the_index_of_series_follows_holds_cancels_and_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let mut fixture = StoreFixture::open(options(dir.path()));
     let list = |store: &Store, topic: &[u8]| {
-        let all = retry_until_ready(|| block_on(store.list_series(Some(topic), None, None, 9)));
+        let all =
+            retry_until_ready(|| block_on(store.current().list_series(Some(topic), None, None, 9)));
         Vec::from_iter(all.into_iter().map(|it| it.1))
     };
     assert_eq!(list(&fixture.store, b"T"), []);

@@ -94,8 +94,9 @@ fn cancelled_messages_free_their_space_below_min_free() {
         for (number, id) in ids.iter().enumerate().step_by(20) {
             assert_eq!(fixture.find(*id).unwrap().held.id, *id);
             let key = format!("k{number}");
-            let found =
-                retry_until_ready(|| block_on(fixture.store.lookup_key(None, key.as_bytes(), 9)));
+            let found = retry_until_ready(|| {
+                block_on(fixture.store.current().lookup_key(None, key.as_bytes(), 9))
+            });
             assert_eq!(found.iter().map(|it| it.held.id).collect::<Vec<_>>(), [*id]);
         }
         for (number, id) in ids.iter().enumerate() {

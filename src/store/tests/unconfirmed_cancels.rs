@@ -39,10 +39,11 @@ fn a_start_resumes_a_cancel_until_it_is_settled_even_without_its_message() {
         roll_the_log(&mut fixture, dir.path());
         assert!(!is_cancelled(&fixture, id));
         let by_key = || HistoryQuery::default().or_key(None, &message.unique_key);
-        assert!(fixture.store.has_unconfirmed_cancel(by_key));
+        assert!(fixture.store.current().has_unconfirmed_cancel(by_key));
         assert!(
             !fixture
                 .store
+                .current()
                 .has_unconfirmed_cancel(|| HistoryQuery::new([], [key_hash(b"other", b"")]))
         );
         fixture.close();
@@ -56,7 +57,7 @@ fn a_start_resumes_a_cancel_until_it_is_settled_even_without_its_message() {
         then(Replicated::Done);
         block_on(fixture.store.sync()).unwrap();
         assert_eq!(fixture.store.unconfirmed_cancels(), 0);
-        assert!(!fixture.store.has_unconfirmed_cancel(by_key));
+        assert!(!fixture.store.current().has_unconfirmed_cancel(by_key));
         fixture.close();
 
         for later_ms in [downtime_ms, 7 * DAY + 12 * HOUR, 20 * DAY] {

@@ -128,7 +128,7 @@ fn early_cancel_in_a_sealed_segment_prevents_reschedule_after_a_restart() {
 
 /// Returns the nonzero pending counts per topic.
 fn topic_counts(fixture: &StoreFixture) -> Vec<u64> {
-    let topics = fixture.store.due_histogram(|sums| sums.topics(NOW)).unwrap();
+    let topics = fixture.store.current().due_histogram(|sums| sums.topics(NOW)).unwrap();
     topics.iter().map(|topic| topic.pending).filter(|pending| *pending > 0).collect()
 }
 
@@ -213,7 +213,8 @@ fn a_message_stays_withdrawn_past_its_due_time_until_it_is_put_back() {
     {
         let dir = tempfile::tempdir().unwrap();
         let (mut fixture, id, mut queued) = hold_three(dir.path(), NOW + delay, stage);
-        let held = retry_until_ready(|| block_on(fixture.store.find_with_body(id))).unwrap();
+        let held =
+            retry_until_ready(|| block_on(fixture.store.current().find_with_body(id))).unwrap();
         let take =
             move |store: &Store| Ok(block_on(store.withdraw_for_transfer(Lsn(id.0), held, false))?);
         let taken = change(&mut fixture, &mut queued, take).unwrap();
@@ -223,8 +224,10 @@ fn a_message_stays_withdrawn_past_its_due_time_until_it_is_put_back() {
             queued.len() >= 2
         });
         assert!(queued.iter().all(|due| due.lsn.0 != id.0), "{delay} {stage:?}");
-        let listed =
-            retry_until_ready(|| block_on(fixture.store.list_page(&Filter::default(), None, 9))).0;
+        let listed = retry_until_ready(|| {
+            block_on(fixture.store.current().list_page(&Filter::default(), None, 9))
+        })
+        .0;
         assert_eq!(listed.len(), 3, "recovery lists it: {delay} {stage:?}");
         taken.put_back();
         wait_until("the message", || {
@@ -247,7 +250,10 @@ fn an_original_id_is_found_in_the_log_in_slot_files_and_in_the_history() {
     for _ in 0..2 {
         let found = retry_until_ready(|| {
             block_on(
-                fixture.store.lookup(&KeyQuery::id_or_unique_key(Some(original), None, b"-"), 9),
+                fixture
+                    .store
+                    .current()
+                    .lookup(&KeyQuery::id_or_unique_key(Some(original), None, b"-"), 9),
             )
         });
         assert_eq!((found[0].held.id, found[0].held.public_id()), (id, original));
@@ -260,9 +266,10 @@ fn an_original_id_is_found_in_the_log_in_slot_files_and_in_the_history() {
     });
     assert_eq!(indexed.lsn.0, id.0);
     cancel(&mut fixture, &mut Vec::new(), id);
-    let history =
-        block_on(fixture.store.query_history(HistoryQuery::new([original], [original.0]), 9))
-            .unwrap();
+    let history = block_on(
+        fixture.store.current().query_history(HistoryQuery::new([original], [original.0]), 9),
+    )
+    .unwrap();
     assert_eq!(history[0].public_id(), original);
     fixture.close();
 }
@@ -389,7 +396,7 @@ fn cancel_by_key_cancels_all_matches_in_the_topic() {
     let cancel = |fixture: &mut StoreFixture, key: &'static [u8]| {
         change(fixture, &mut Vec::new(), move |store| {
             let mut cancelled = Vec::new();
-            for found in block_on(store.lookup_key(Some(b"T"), key, 10))? {
+            for found in block_on(store.current().lookup_key(Some(b"T"), key, 10))? {
                 let changed = block_on(store.cancel_found(&found, None, false, Actor::default()))?;
                 cancelled.extend((changed != Changed::TooLate).then_some((found.held.id, changed)));
             }

@@ -114,8 +114,10 @@ impl TimerService {
     /// A finished count of one topic or of all, which reads no file.
     pub(crate) fn count_topic(&self, topic: Option<&[u8]>) -> Result<Progress, LookupError> {
         let times = EpochMs::MIN..EpochMs::MAX;
-        let counts =
-            self.store.due_histogram(|it| it.forecast(topic, std::slice::from_ref(&times)))?;
+        let counts = self
+            .store
+            .current()
+            .due_histogram(|it| it.forecast(topic, std::slice::from_ref(&times)))?;
         let total: u64 = counts.into_iter().sum();
         let progress = Progress::new(Lsn(0), None, total);
         Ok(Progress { stage: Stage::Finished, matched: total, scanned: total, ..progress })
@@ -133,7 +135,7 @@ impl TimerService {
         scope: &JournalScope,
     ) -> Result<Progress, LookupError> {
         let ownership = self.ownership(scope);
-        let export = self.store.begin_export(selection.filter.due_ms.clone(), None)?;
+        let export = self.store.current().begin_export(selection.filter.due_ms.clone(), None)?;
         let pin = PreviewPin { before: export.start.0, export: export.id.0, ownership };
         Ok(Progress::new(export.start, Some(pin), self.store.pending()))
     }
@@ -168,7 +170,7 @@ impl TimerService {
         if !counts_series {
             search = Search { after, limit, max_matches: u64::MAX, ..search };
         }
-        let step = self.store.search(search, position).await?;
+        let step = self.store.current().search(search, position).await?;
         progress.add(&step, Stage::Finished);
         let SearchStep { mut found, losses, .. } = step;
         let mut series_names = Vec::new();
@@ -205,7 +207,7 @@ impl TimerService {
         let label = format!("{:016x}-{}", pin.export, progress.matched);
         let (mut timers, mut losses) = (Vec::new(), Vec::new());
         if let Stage::Records(position) = progress.stage {
-            let step = self.store.search(search_of(selection), position).await?;
+            let step = self.store.current().search(search_of(selection), position).await?;
             progress.add(&step, Stage::Rescheduled(None));
             (timers, losses) = (Timer::join(step.found, Vec::new()), step.losses);
         }

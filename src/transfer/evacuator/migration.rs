@@ -99,7 +99,7 @@ impl Evacuator {
     ) -> Result<Vec<(Lsn, Held)>, LookupError> {
         let store = &self.timers.store;
         let lookups = stream::iter(wanted)
-            .map(|(id, due_ms)| async move { (store.find_record(id).await, due_ms) });
+            .map(|(id, due_ms)| async move { (store.current().find_record(id).await, due_ms) });
         let mut lookups = lookups.buffered(MAX_CONCURRENT_LOOKUPS);
         let mut page = Vec::new();
         let mut bytes = 0;

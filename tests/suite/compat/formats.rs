@@ -51,8 +51,8 @@ async fn old_format_keeps_pending_messages_and_history() {
         assert_eq!(store.pending(), pending.count() as u64);
         for message in &contents.messages {
             let id = TimerId(message.id);
-            let found = store.find_with_body(id).await.unwrap();
-            let history = store.query_history(HistoryQuery::ids([id]), 1).await.unwrap();
+            let found = store.current().find_with_body(id).await.unwrap();
+            let history = store.current().query_history(HistoryQuery::ids([id]), 1).await.unwrap();
             let end = history.first().map(|record| record.completion());
             let expected = match message.fate {
                 FinalState::Pending => None,
@@ -79,7 +79,11 @@ async fn old_format_keeps_pending_messages_and_history() {
             assert_eq!(as_found, *message);
             assert_eq!(lane.broker, "broker-a");
             for key in message.keys.split(' ').chain([message.unique_key.as_str()]) {
-                let found = store.lookup_key(Some(&lane.topic), key.as_bytes(), 100).await.unwrap();
+                let found = store
+                    .current()
+                    .lookup_key(Some(&lane.topic), key.as_bytes(), 100)
+                    .await
+                    .unwrap();
                 assert!(found.iter().any(|found| found.held.id == id), "{key} of {message:?}");
             }
         }

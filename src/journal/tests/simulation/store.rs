@@ -224,7 +224,7 @@ impl MemoryStore {
         found.truncate(PAGE_MESSAGES);
         let next = found.get(PAGE_MESSAGES - 1).map(place);
         let messages = found.into_iter().map(|it| (it.lsn, it.held)).collect();
-        MessagePage { messages, next, losses: Vec::new() }
+        MessagePage { messages, next, ..MessagePage::default() }
     }
 }
 

@@ -1,0 +1,198 @@
+//! Lists, scans, searches and exports the pending messages of the current view.
+
+use std::ops::Range;
+
+use super::current::CurrentView;
+use crate::clock::EpochMs;
+use crate::store::{
+    ExportId, Filter, Found, Held, Hold, LookupError, Loss, Lsn, MessagePage, PageCheck, Place,
+    Scan, Search, SearchPosition, SearchStep, TimerId,
+};
+
+/// Limits the memory and scan size of a listing that encounters many unreadable records.
+const MAX_LISTED_LOSSES: usize = 10_000;
+
+/// An export lists the messages that were pending at the log position `start`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RunningExport {
+    pub(crate) id: ExportId,
+    pub(crate) start: Lsn,
+}
+
+impl CurrentView<'_> {
+    /// Lists up to `limit` pending messages in (due, LSN) order, starting after the cursor `after`.
+    /// A shorter page is the last one. Also returns what it has left out.
+    ///
+    /// A message that stays pending throughout is listed exactly once, and one that completed
+    /// earlier is never listed. Corrupt records are omitted, and a concurrently rescheduled message
+    /// may be. After a disk failure, this lists what a restart would deliver.
+    ///
+    /// Scans the indexes of all pending messages: up to 0.4 s per million. Requires a runtime.
+    ///
+    /// # Errors
+    ///
+    /// Recovery is in progress, a file cannot be read, or the disk does not respond within 2 s.
+    pub(crate) async fn list_page(
+        self,
+        filter: &Filter,
+        after: Option<Place>,
+        limit: usize,
+    ) -> Result<(Vec<Found>, Vec<Loss>), LookupError> {
+        let mut found = Vec::new();
+        let mut losses = Vec::new();
+        let mut cursor = after;
+        let page_check = self.load_page(filter, after, limit).await;
+        // Corrupt records are omitted, so repeat until the page is full.
+        while found.len() < limit {
+            let wanted = limit - found.len();
+            let page =
+                self.store.raw().scan(Scan::new(filter, cursor, wanted.max(losses.len()))).await?;
+            let messages = page.messages.into_iter().filter(|(_, held)| self.includes(held));
+            found.extend(messages.take(wanted).map(|(lsn, held)| Found { lsn, held }));
+            losses.extend(page.losses);
+            losses.truncate(MAX_LISTED_LOSSES);
+            let Some(next) = page.next else { break };
+            cursor = Some(next);
+        }
+        if let Some(check) = page_check {
+            let last = if found.len() == limit { found.last() } else { None };
+            check(last.map(|it| it.held.hold.due_ms));
+        }
+        Ok((found, losses))
+    }
+
+    /// The first page of [`Self::list_page`], but it omits no message that is rescheduled
+    /// meanwhile.
+    pub(crate) async fn list_with_rescheduled(
+        self,
+        filter: &Filter,
+        limit: usize,
+    ) -> Result<(Vec<Found>, Vec<Loss>), LookupError> {
+        let wanted = filter.clone();
+        let is_wanted = move |hold: &Hold| wanted.matches(hold.due_ms, &hold.lane);
+        let rescheduled = self.store.shared.queue.reschedules.watch(is_wanted.clone());
+        let (mut found, losses) = self.list_page(filter, None, limit).await?;
+        let mut unlisted = std::mem::take(&mut *rescheduled.lock());
+        for listed in &found {
+            unlisted.remove(&listed.held.id);
+        }
+        while found.len() < limit
+            && let Some(id) = unlisted.pop_first()
+        {
+            let latest = self.store.shared.finder.find(id).await?;
+            found.extend(latest.filter(|it| is_wanted(&it.held.hold) && self.includes(&it.held)));
+        }
+        found.sort_by_key(|it| (it.held.hold.due_ms, it.lsn));
+        Ok((found, losses))
+    }
+
+    /// Reads a page of pending messages. Consistency and cost are as for [`Self::list_page`].
+    ///
+    /// The caller needs every message, so this starts the load of all that a takeover has deferred.
+    /// It does not wait for them: the journal's scope shows whether the load had ended.
+    pub(crate) async fn scan(self, scan: Scan) -> Result<MessagePage, LookupError> {
+        self.load_all();
+        let mut page = self.store.raw().scan(scan).await?;
+        page.superseded = page.messages.extract_if(.., |(_, held)| !self.includes(held)).collect();
+        Ok(page)
+    }
+
+    /// Runs one step of a search. A message that is rescheduled meanwhile may be omitted.
+    /// Like [`Self::scan`], it starts the load of all messages.
+    pub(crate) async fn search(
+        self,
+        search: Search,
+        position: SearchPosition,
+    ) -> Result<SearchStep, LookupError> {
+        self.load_all();
+        let mut set_aside = self.store.set_aside_losses()?;
+        set_aside.retain(|loss| loss.overlaps(&search.filter.due_ms));
+        let replicator = self.store.shared.replicator.clone();
+        let is_superseded =
+            move |broker: &str| replicator.as_ref().is_some_and(|it| it.is_superseded(broker));
+        let mut step = self.store.shared.finder.search(search, position, is_superseded).await?;
+        step.losses.extend(set_aside);
+        Ok(step)
+    }
+
+    pub(crate) fn begin_export(
+        self,
+        due_ms: Range<EpochMs>,
+        after: Option<Place>,
+    ) -> Result<RunningExport, LookupError> {
+        self.store.shared.at_start.log_end.get().ok_or(LookupError::NotReady)?;
+        let (id, start) = self.store.exports().begin(due_ms, after, || self.store.log_end());
+        Ok(RunningExport { id, start })
+    }
+
+    /// Prepares for the page after a cursor. An export that is no longer tracked is checked for
+    /// reschedules and gets a new id. The returned losses are the data that this check could not
+    /// read. Returns `None` if resuming could miss a message.
+    pub(crate) async fn resume_export(
+        self,
+        export: RunningExport,
+        filter: &Filter,
+        after: Place,
+    ) -> Result<Option<(RunningExport, Vec<Loss>)>, LookupError> {
+        if self.store.exports().advance(export.id, after) {
+            return Ok(Some((export, Vec::new())));
+        }
+        let recovered_end =
+            *self.store.shared.at_start.log_end.get().ok_or(LookupError::NotReady)?;
+        // Reject a cursor from another directory, or from a part of the log that was lost in a
+        // crash.
+        let recovered = self.store.shared.finder.files.dir.format.ids_before(recovered_end);
+        let is_in_log = (recovered.start..=recovered.end).contains(&TimerId(export.start.0));
+        if !is_in_log && !self.store.exports().has_issued(export.id) {
+            return Ok(None);
+        }
+        let (id, start) =
+            self.store.exports().begin(filter.due_ms.clone(), Some(after), || export.start);
+        let checked = self.check_none_rescheduled(filter, start).await;
+        if !matches!(checked, Ok(Some(_))) {
+            self.store.exports().end(id);
+        }
+        Ok(checked?.map(|losses| (RunningExport { id, start }, losses)))
+    }
+
+    /// `None` if a pending message from before `start` may have a later record.
+    async fn check_none_rescheduled(
+        self,
+        filter: &Filter,
+        start: Lsn,
+    ) -> Result<Option<Vec<Loss>>, LookupError> {
+        let at_any_time = Filter { topic: filter.topic.clone(), ..Filter::default() };
+        let mut losses = Vec::new();
+        let mut from = Some(start);
+        while let Some(lsn) = from {
+            let page = self.store.raw().scan(Scan::since(&at_any_time, lsn)).await?;
+            let has_moved = |held: &Held| held.id.0 < start.0 || held.hold.reassignments() > 0;
+            if page.messages.iter().any(|(_, held)| has_moved(held)) {
+                return Ok(None);
+            }
+            losses.extend(page.losses);
+            from = page.next.map(|(_, last)| Lsn(last.0 + 1));
+        }
+        Ok(Some(losses))
+    }
+
+    /// See [`crate::store::Replicator::load_page`].
+    async fn load_page(
+        self,
+        filter: &Filter,
+        after: Option<Place>,
+        limit: usize,
+    ) -> Option<PageCheck> {
+        let mut rest = filter.clone();
+        if let Some((due_ms, _)) = after {
+            rest.due_ms.start = rest.due_ms.start.max(due_ms);
+        }
+        Some(self.store.shared.replicator.as_ref()?.load_page(&rest, limit)?.await)
+    }
+
+    fn load_all(self) {
+        if let Some(replicator) = &self.store.shared.replicator {
+            replicator.load_all();
+        }
+    }
+}
