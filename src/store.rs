@@ -75,6 +75,7 @@ pub(crate) use self::marks::{
 pub use self::message::{Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, TimerId};
 pub use self::near::order_gate::{Notice, OrderGate, SpillRequest, Withdrawal, Withdrawn};
 pub use self::options::{NEAR_BYTES, Options};
+pub(crate) use self::query::bodies::BodyReader;
 pub(crate) use self::query::bulk_lookup::{BulkQuery, SoleMatch};
 pub(crate) use self::query::history::{
     ChangedBy, Completed, EncodedLabels, End, HistoryDetails, HistoryFilter, HistoryGap,

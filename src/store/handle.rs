@@ -22,8 +22,9 @@ use super::log::record;
 use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, TimerId};
 use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
+use super::query::bodies::BodyReader;
 use super::query::history::{History, Identity};
-use super::query::{Finder, LookupError};
+use super::query::{Finder, Found, LookupError};
 use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
 use super::reader::Reader;
@@ -135,6 +136,14 @@ impl Store {
     pub async fn read(&self, due: Vec<Due>) -> Vec<(Due, Result<Held, ReadError>)> {
         // The reader threads live as long as this handle.
         self.shared.reader.read(due).await.unwrap_or_default()
+    }
+
+    /// Reads the bodies of records that a lookup has found.
+    pub(crate) fn read_bodies<'a>(
+        &self,
+        records: impl IntoIterator<Item = &'a Found>,
+    ) -> BodyReader {
+        BodyReader::new(self.shared.finder.clone(), records)
     }
 
     /// Every later record has at least this position. Valid after recovery.

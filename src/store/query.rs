@@ -4,6 +4,7 @@
 //! A lookup only finds the record. Whether the message is still pending is known by the thread that
 //! owns it.
 
+pub(super) mod bodies;
 pub(super) mod bulk_lookup;
 mod hash_filter;
 pub(super) mod history;

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use futures_util::future::try_join_all;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -30,13 +29,12 @@ use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::Send;
 use crate::remoting::{message_id, stored};
 use crate::store::{
-    BulkQuery, Found, HistoryQuery, HistoryRecord, LookupError, OnCorrupt, unique_key_hash,
+    BulkQuery, Found, HistoryQuery, HistoryRecord, Hold, LookupError, Lsn, OnCorrupt, TimerId,
+    unique_key_hash,
 };
 
 /// Limits the work for a request whose messages share their unique key with many others.
 const MAX_COMPARISONS: usize = 10_000_000;
-/// How many bodies are in memory at a time.
-const CONCURRENT_READS: usize = 16;
 
 /// A fixed policy, so that all proxies parse a delay alike, regardless of their flags.
 static ANY_DELAY: LazyLock<Policy> =
@@ -192,6 +190,7 @@ impl TimerService {
     /// may have been delivered or transferred.
     async fn with_unique_keys(&self, sends: &[SendIdentity]) -> Result<Vec<Timer>, LookupError> {
         let query = BulkQuery::unique_key_hashes(sends.iter().filter_map(|it| it.key_hash));
+        let query = query.without(sole_first_records(sends));
         let records =
             self.store.current().find_all(query, MAX_BULK_RECORDS, OnCorrupt::Fail).await?;
         let latest_ms = match self.has_recent_transfers() {
@@ -220,19 +219,13 @@ impl TimerService {
         mut timers: Vec<&mut Timer>,
     ) -> Result<(), LookupError> {
         timers.retain(|it| it.record.iter().any(|it| !it.held.hold.unique_key.is_empty()));
-        for group in timers.chunks_mut(CONCURRENT_READS) {
-            let reads: Vec<_> = group.iter_mut().map(|it| self.read_content_hash(it)).collect();
-            try_join_all(reads).await?;
+        if timers.is_empty() {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    async fn read_content_hash(&self, timer: &mut Timer) -> Result<(), LookupError> {
-        let held = self.store.current().find_with_body(timer.local_id).await?;
-        timer.content_hash = held.map(|held| {
-            let header = stored::decode(&held.hold.header).ok();
-            content_hash(&held.hold.body, |name| header.as_ref()?.properties().get(name).map(text))
-        });
+        let mut bodies = self.store.read_bodies(timers.iter().filter_map(|it| it.record.as_ref()));
+        for timer in timers {
+            timer.content_hash = bodies.read_next().await?.and_then(|it| content_hash_of(&it.hold));
+        }
         Ok(())
     }
 
@@ -252,6 +245,18 @@ impl TimerService {
         }
         results
     }
+}
+
+/// The first records of the messages that no other message of the request can be a copy of. A
+/// search for copies need not read them: a message is not its own copy.
+fn sole_first_records(sends: &[SendIdentity]) -> impl Iterator<Item = Lsn> {
+    let mut by_hash = HashMap::with_capacity(sends.len());
+    for send in sends {
+        by_hash.entry(send.key_hash).and_modify(|sole| *sole = None).or_insert(Some(send));
+    }
+    let ids = by_hash.into_values().filter_map(|send| message_id::decode(&send?.id));
+    // Another id may be the position of an unrelated record, if the message is at a peer.
+    ids.filter(|id| TimerId(*id).is_unique()).map(Lsn)
 }
 
 /// The candidates that share their unique key with another message of the request. Usually there
@@ -317,11 +322,16 @@ impl Copies {
 }
 
 /// The Java client keeps the unique key when an application reuses a `Message` object with a new
-/// body. Only the content distinguishes such a send from a retry.
-fn content_hash(body: &[u8], property: impl Fn(&str) -> Option<String>) -> u64 {
+/// body. Only the content distinguishes such a send from a retry. `None` without a unique key.
+pub(super) fn content_hash_of(hold: &Hold) -> Option<u64> {
+    if hold.unique_key.is_empty() {
+        return None;
+    }
+    let header = stored::decode(&hold.header).ok();
+    let property = |name: &str| header.as_ref()?.properties().get(name).map(text);
     let [keys, tag] = [name::KEYS, name::TAGS].map(|name| property(name).unwrap_or_default());
-    let parts = [body, keys.as_bytes(), tag.as_bytes()];
-    parts.into_iter().fold(0, |hash, part| xxh3_64_with_seed(part, hash))
+    let parts = [&hold.body[..], keys.as_bytes(), tag.as_bytes()];
+    Some(parts.into_iter().fold(0, |hash, part| xxh3_64_with_seed(part, hash)))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Looks up thousands of ids and keys in a single pass over each index.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use crate::store::keys::lookup_hashes::LookupHashes;
 use crate::store::message::{Held, Lsn, TimerId};
 
 /// A lookup of at most this many ids and keys runs in a batch with others.
-const MAX_BATCHED_KEYS: usize = 4;
+pub(super) const MAX_BATCHED_KEYS: usize = 4;
 
 /// The requested ids and keys, each with its position in the request.
 #[derive(Debug, Default)]
@@ -23,6 +23,8 @@ pub(crate) struct BulkQuery {
     keys: HashMap<Bytes, usize>,
     unique_key_hashes: HashMap<u64, usize>,
     ids: HashMap<TimerId, usize>,
+    /// Records that are neither read nor returned.
+    skipped: HashSet<Lsn>,
 }
 
 impl BulkQuery {
@@ -39,6 +41,10 @@ impl BulkQuery {
 
     pub(crate) fn unique_key_hashes(hashes: impl Iterator<Item = u64>) -> Self {
         Self { unique_key_hashes: hashes.zip(0..).collect(), ..Self::default() }
+    }
+
+    pub(crate) fn without(self, records: impl IntoIterator<Item = Lsn>) -> Self {
+        Self { skipped: records.into_iter().collect(), ..self }
     }
 
     pub(crate) fn lookup_hashes(&self) -> LookupHashes {
@@ -99,11 +105,12 @@ impl Finder {
         let query = Arc::clone(&bulk);
         let in_files = self.run_by_size(is_small, move |finder| {
             let ids = query.ids.keys().copied().collect();
-            let locations =
+            let mut locations =
                 finder.key_index.locate_all(&query.hashes().collect(), &ids, limit + 1)?;
             if locations.len() > limit {
                 return Ok(None);
             }
+            locations.retain(|it| !query.skipped.contains(&it.lsn));
             finder
                 .read_locations(locations, on_corrupt, |held, lsn| query.found(held, lsn))
                 .map(Some)
@@ -122,7 +129,7 @@ impl Finder {
         Ok(matches.collect())
     }
 
-    async fn run_by_size<T: Send + 'static>(
+    pub(super) async fn run_by_size<T: Send + 'static>(
         &self,
         is_small: bool,
         query: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
@@ -144,7 +151,8 @@ impl Finder {
         let by_hash =
             self.log_candidates(&|_| hashes.as_slice().into(), Lsn(0), usize::MAX, |_| true)?;
         let mut found = BTreeMap::new();
-        for record in by_hash.records.into_iter().chain(by_position) {
+        let records = by_hash.records.into_iter().chain(by_position);
+        for record in records.filter(|it| !query.skipped.contains(&it.lsn)) {
             let held = self.read_in_log(&record, on_corrupt)?;
             if let Some(hit) = held.and_then(|held| query.found(held, record.lsn)) {
                 insert_latest(&mut found, hit);
