@@ -7,6 +7,7 @@ pub(crate) mod access;
 pub(crate) mod failure;
 pub(crate) mod filesystem_type;
 pub(crate) mod gradual_free;
+pub(crate) mod side_file;
 pub(crate) mod space_reserve;
 pub(crate) mod state_file;
 
@@ -31,6 +32,10 @@ const SYNC_CONCURRENCY: usize = 8;
 const REPLACE_BATCH_FILES: usize = 64;
 /// Stands in for a lower `--min-free`, so that a full disk is always short of space.
 const MIN_RESERVE_BYTES: u64 = 32 << 20;
+/// Hysteresis: holds resume once free space exceeds `--min-free` by 1/16 of it.
+const HYSTERESIS_DIVISOR: u64 = 16;
+/// Caps the margin, so that a large threshold does not require much extra space to resume.
+const MAX_HYSTERESIS_BYTES: u64 = 64 << 20;
 
 /// A file operation, as passed to the fault injection hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -272,6 +277,11 @@ impl Disk {
         large.into_iter().for_each(LargeFile::free_in_background);
         Ok(())
     }
+}
+
+/// The free space at which holds resume, once it has been below `min_free`.
+pub(crate) fn resume_threshold(min_free: u64) -> u64 {
+    min_free.saturating_add((min_free / HYSTERESIS_DIVISOR).min(MAX_HYSTERESIS_BYTES))
 }
 
 /// Runs blocking jobs in parallel, the first one on the calling thread. Waits for all of them, even

@@ -3,6 +3,7 @@
 //! Each kind of request only selects records. [`change`] has the steps around that, [`resolve`]
 //! derives the messages' states, and [`completeness`] decides whether the result may be confirmed.
 
+mod backup;
 mod bulk_cancel;
 mod by_key;
 mod change;
@@ -35,6 +36,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 
+pub(crate) use self::backup::write_backup;
 pub(crate) use self::by_key::selector::Selector;
 pub(crate) use self::by_key::{check_count, is_truncated};
 pub(crate) use self::change::UNSTORED_TIMEOUT;
@@ -45,7 +47,7 @@ pub(crate) use self::expiry::{
 };
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
 use self::previews::Previews;
-pub(crate) use self::range_cancel::{RangeCancel, write_backup};
+pub(crate) use self::range_cancel::RangeCancel;
 pub(crate) use self::recall::RecallRequest;
 use self::recent_changes::RecentChanges;
 pub(crate) use self::resolve::Operation;
@@ -111,14 +113,17 @@ pub(crate) enum TimerError {
          preview again"
     )]
     OutdatedPreview,
-    #[error("nothing was cancelled: cannot write the backup: {0}")]
+    #[error(
+        "the cancel has stopped, because it cannot write its backup: {0}. Repeat it with \
+         --no-backup (noBackup=true); `export` can first save the messages on another disk"
+    )]
     Backup(#[from] std::io::Error),
 }
 
 pub(crate) struct TimerSettings {
     /// The retention of the history (`--history`).
     pub(crate) history: Duration,
-    /// Where a cancel by time range saves its messages.
+    /// Where a cancel of a selection saves its messages.
     pub(crate) backup_dir: PathBuf,
     /// Where expired messages are saved.
     pub(crate) expired_dir: PathBuf,

@@ -87,13 +87,16 @@ pub(crate) struct SearchQuery {
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[into_params(parameter_in = Query)]
 pub(crate) struct CancelSelectionQuery {
     /// The token from a preview of the same selection.
     pub(crate) confirm: String,
     /// The `cursor` of the previous step.
     pub(crate) cursor: Option<String>,
+    /// Save no backup in `cancelled/`. A disk near `--min-free` has no room for one.
+    #[param(value_type = Option<String>, pattern = "^(true|false)$", example = "true")]
+    pub(crate) no_backup: Option<bool>,
 }
 
 /// How far a search or a cancel has come.

@@ -124,12 +124,14 @@ impl JournalContext {
         let time = stamp(self.wall_ms()).replace(':', "-");
         let suffix: u32 = (self.host.new_rng)().random();
         let name = format!("{}-{time}-{suffix:08x}.jsonl", queue.journal);
+        let count = messages.len();
+        files.set_aside(&name, messages).await.context("cannot write to journal/set-aside")?;
         tracing::warn!(
             file = %files.set_aside_dir().join(&name).display(),
-            messages = messages.len(),
+            messages = count,
             "{cause}; they are set aside"
         );
-        files.set_aside(&name, messages).await.context("cannot write to journal/set-aside")
+        Ok(())
     }
 
     /// How long an idle owner waits between two entries.

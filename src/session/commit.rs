@@ -100,11 +100,11 @@ impl Commits {
         let open = Arc::new(OpenCommits::new(metrics.transactions_open_commits.clone()));
         Self {
             locks: TransactionLocks::default(),
-            file: CommitFile::new(disk, data_dir, Arc::clone(&open)),
+            file: CommitFile::new(disk.clone(), data_dir, Arc::clone(&open)),
             open,
             retries: TaskTracker::new(),
             unconfirmed: DashMap::new(),
-            set_aside: SetAsideCommits::new(data_dir, metrics.transactions_set_aside.clone()),
+            set_aside: SetAsideCommits::new(disk, data_dir, metrics.transactions_set_aside.clone()),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
             searches: Semaphore::new(MAX_SEARCHES),
             relayed_halves: RelayedHalfCache::default(),

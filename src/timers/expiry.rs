@@ -29,7 +29,7 @@ use crate::clock::EpochMs;
 use crate::disk::access;
 use crate::dispatch::send_checks::Expirer;
 use crate::metrics::schedule::ExpiryMetrics;
-use crate::store::{Due, Held, Hold, HoldError, NEVER_EXPIRES};
+use crate::store::{Due, Held, Hold, NEVER_EXPIRES};
 use crate::task::spawn_blocking;
 use crate::util::log_limit::LogLimiter;
 
@@ -129,12 +129,6 @@ impl ExpiryService {
     }
 
     async fn write(&self, messages: Vec<Held>) -> io::Result<()> {
-        // The store needs the rest of the disk to complete messages.
-        if let Some(err @ (HoldError::LowSpace { .. } | HoldError::NoSpace(_))) =
-            self.timers.store.rejection()
-        {
-            return Err(io::Error::other(err));
-        }
         let account = self.timers.settings.account.clone();
         let now_ms = self.timers.now_ms();
         let write = move |files: &mut IndexedFiles| {

@@ -137,7 +137,11 @@ mod tests {
         let preview = |topic: &str| {
             let token = "1".to_owned();
             let confirm = Some(token.clone());
-            let query = CancelRangeQuery { topic: topic.to_owned(), from: None, to: None, confirm };
+            let query = CancelRangeQuery {
+                topic: topic.to_owned(),
+                confirm,
+                ..CancelRangeQuery::default()
+            };
             let journal = String::new();
             PreviewedSet {
                 token,

@@ -1,34 +1,20 @@
 //! Cancels a topic's messages by due time: previewed first, saved to a file, and then cancelled.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufWriter, Write};
-use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::runtime::Handle;
-use tokio::time::{Instant, timeout};
 
 use super::previews::PreviewedSet;
-use super::resolve::{Operation, with_deadline};
+use super::resolve::Operation;
 use super::target::Target;
-use super::timer::{Timer, TimerState};
-use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
-use crate::acl::ProxyAccount;
+use super::timer::Timer;
+use super::{MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
 use crate::api::changes::{CancelRangeQuery, Changed};
 use crate::api::journal::JournalScope;
 use crate::api::messages::MatchedBy;
 use crate::api::problem::Preview;
-use crate::config::times::stamp;
-use crate::disk::{Disk, temporary};
 use crate::domain::actor::Actor;
-use crate::store::{BulkQuery, Filter, Held, LookupError, LossKind, OnCorrupt, PURGED_RETENTION};
-use crate::task::spawn_blocking;
-use crate::timers::export_format;
+use crate::store::{BulkQuery, Filter, LookupError, LossKind, OnCorrupt};
 
 const MAX_PREVIEW_SAMPLES: usize = 10;
-/// Half of the retention time, which leaves the other half for the cancels.
-const BACKUP_TIMEOUT: Duration = Duration::from_secs(PURGED_RETENTION.as_secs() / 2);
 
 pub(crate) struct RangeCancel<'a> {
     pub(crate) service: &'a TimerService,
@@ -118,85 +104,8 @@ impl RangeCancel<'_> {
     ) -> Result<Changed, TimerError> {
         let more = sets.iter().any(|it| it.more);
         let confirmed: Vec<_> = sets.into_iter().map(|it| it.token).collect();
-        let changed =
-            self.service.save_and_cancel(timers, targets, &confirmed[0], self.actor).await?;
+        let backup = (self.query.no_backup != Some(true)).then_some(confirmed[0].as_str());
+        let changed = self.service.save_and_cancel(timers, targets, backup, self.actor).await?;
         Ok(Changed { more: Some(more), confirmed, ..changed })
     }
-}
-
-impl TimerService {
-    /// `label` becomes part of the backup's name.
-    pub(super) async fn save_and_cancel(
-        &self,
-        timers: Vec<Timer>,
-        mut targets: [Target; 1],
-        label: &str,
-        actor: &Actor,
-    ) -> Result<Changed, TimerError> {
-        // Only what is in the backup may be cancelled.
-        let is_held =
-            |it: &Timer| it.state.may_be_held() && !matches!(it.state, TimerState::InDoubt(_));
-        let (mut held, mut others): (Vec<_>, Vec<_>) = timers.into_iter().partition(is_held);
-        let read = self.read_content_hashes(held.iter_mut().chain(&mut others).collect());
-        with_deadline(Instant::now() + BULK_TIMEOUT.get(), read).await?;
-        let mut saved = None;
-        if !held.is_empty() {
-            let save = timeout(BACKUP_TIMEOUT, self.save_backup(&held, label));
-            saved = Some(save.await.map_err(|_| LookupError::Busy)??);
-        }
-        let deadline = Instant::now() + BULK_TIMEOUT.get();
-        self.execute_change(Operation::Cancel(actor), &mut targets, &mut held, deadline).await;
-        // A message may have expired since its preview.
-        self.cancel_saved_timers(&mut others, Operation::Cancel(actor), deadline).await;
-        let results =
-            self.results_of(Operation::Cancel(actor), &targets[0], others.iter().chain(&held));
-        let changed = Changed::new(MatchedBy::Filter, results);
-        Ok(Changed { saved, ..changed })
-    }
-
-    /// Reads one body at a time. Returns the file's path within the data directory.
-    async fn save_backup(&self, timers: &[Timer], label: &str) -> io::Result<String> {
-        let name = format!("{}-{label}.jsonl", stamp(self.now_ms()).replace(':', "-"));
-        let path = self.settings.backup_dir.join(&name);
-        let account = self.settings.account.clone();
-        let store = self.store.clone();
-        let runtime = Handle::current();
-        let ids: Vec<_> = timers.iter().map(|it| it.local_id).collect();
-        // If the request is abandoned, nothing is cancelled, and no backup must be left.
-        let request = Arc::new(());
-        let is_alive = Arc::downgrade(&request);
-        let messages = ids.into_iter().map(move |id| match is_alive.strong_count() {
-            0 => Err(io::Error::other("the request was abandoned")),
-            _ => runtime.block_on(store.current().find_with_body(id)).map_err(io::Error::other),
-        });
-        spawn_blocking(move || write_backup(&path, account.as_deref(), messages)).await??;
-        drop(request);
-        Ok(format!("cancelled/{name}"))
-    }
-}
-
-/// Writes a file that `import` can restore.
-pub(crate) fn write_backup(
-    path: &Path,
-    account: Option<&ProxyAccount>,
-    messages: impl Iterator<Item = io::Result<Option<Held>>>,
-) -> io::Result<()> {
-    let disk = Disk::default();
-    let dir = path.parent().unwrap_or(path);
-    std::fs::create_dir_all(dir)?;
-    disk.sync_dir(dir.parent().unwrap_or(dir))?;
-    let write = || {
-        let mut file = BufWriter::new(disk.create(&temporary(path))?);
-        let mut line = Vec::new();
-        for held in messages {
-            // A message without a record has completed meanwhile.
-            let Some(mut held) = held? else { continue };
-            held.hold.set_original_id(None);
-            line.clear();
-            export_format::write_backup(&held, account, &mut line).map_err(io::Error::other)?;
-            file.write_all(&line)?;
-        }
-        disk.publish(&file.into_inner()?, path)
-    };
-    write().inspect_err(|_| drop(disk.unlink(&temporary(path))))
 }

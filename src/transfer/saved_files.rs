@@ -17,6 +17,7 @@ use self::peer_copies::COPIES_DIR;
 use super::TransferError;
 use crate::api::transfer::{SavedFile, SavedFileQuery, SavedKind};
 use crate::disk::access;
+use crate::disk::side_file::SideFile;
 use crate::peers::Peers;
 use crate::store::{HoldError, Store};
 use crate::task::spawn_blocking;
@@ -102,12 +103,6 @@ impl SavedFiles {
         file: SavedFileQuery,
         contents: Bytes,
     ) -> Result<(), TransferError> {
-        // The store needs the rest of the disk to complete messages.
-        if let Some(err @ (HoldError::LowSpace { .. } | HoldError::NoSpace(_))) =
-            self.store.rejection()
-        {
-            return Err(err.into());
-        }
         let write = move || {
             let stem = stem_of(&file.name).ok_or(TransferError::Conflict(
                 "the name must end with .jsonl, and have at most 220 letters, digits, '-', '_' and '.'",
@@ -129,14 +124,10 @@ impl SavedFiles {
     fn add(&self, kind: SavedKind, stem: &str, contents: &[u8]) -> io::Result<PathBuf> {
         let hash = format!("-{:016x}", xxh3_64(contents));
         let stem = stem.strip_suffix(&hash).unwrap_or(stem);
-        let dir = self.data_dir.join(dir_of(kind));
-        let disk = self.store.disk();
-        std::fs::create_dir_all(&dir)?;
-        for parent in dir.ancestors().skip(1).take_while(|it| it.starts_with(&self.data_dir)) {
-            disk.sync_dir(parent)?;
-        }
-        let path = dir.join(format!("{stem}{hash}{EXTENSION}"));
-        disk.replace(&path, contents)?;
+        let path = self.data_dir.join(dir_of(kind)).join(format!("{stem}{hash}{EXTENSION}"));
+        let mut file = SideFile::create(self.store.disk(), &path)?;
+        file.append(contents)?;
+        file.publish()?;
         Ok(path)
     }
 

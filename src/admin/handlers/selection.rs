@@ -141,7 +141,9 @@ pub(crate) async fn cancel(State(api): Api, mut call: ApiCall) -> Reply<Selectio
     }
     let selection = parse_selection(&given, token.now_ms)?;
     let actor = call.actor.clone();
-    let local = Box::pin(cancel_here(&api, &given, &selection, &token, &cursor, &actor));
+    let has_backup = query.no_backup != Some(true);
+    let local =
+        Box::pin(cancel_here(&api, &given, &selection, &token, &cursor, has_backup, &actor));
     if call.is_forwarded() {
         return Ok(Json(Merged::complete(local.await?)));
     }
@@ -164,6 +166,7 @@ async fn cancel_here(
     selection: &Selection,
     token: &Token,
     cursor: &Cursor,
+    has_backup: bool,
     actor: &Actor,
 ) -> Result<SelectionCancelled, Problem> {
     let pin = *token.parts.get(&api.peers.store).ok_or(TimerError::OutdatedPreview)?;
@@ -174,7 +177,7 @@ async fn cancel_here(
     };
     let changed = api
         .timers
-        .cancel_selection_step(selection, &mut progress, &journal_scope(api), actor)
+        .cancel_selection_step(selection, &mut progress, &journal_scope(api), has_backup, actor)
         .await?;
     Ok(SelectionCancelled { changed, progress: own_progress(api, cursor, progress, given) })
 }

@@ -54,7 +54,7 @@ impl ChangeQuery {
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[into_params(parameter_in = Query)]
 pub(crate) struct CancelRangeQuery {
     pub(crate) topic: String,
@@ -64,6 +64,9 @@ pub(crate) struct CancelRangeQuery {
     pub(crate) to: Option<String>,
     /// The token from the preview, which is this request without `confirm`.
     pub(crate) confirm: Option<String>,
+    /// Save no backup in `cancelled/`. A disk near `--min-free` has no room for one.
+    #[param(value_type = Option<String>, pattern = "^(true|false)$", example = "true")]
+    pub(crate) no_backup: Option<bool>,
 }
 
 impl CancelRangeQuery {

@@ -22,6 +22,7 @@ use crate::task::spawn_blocking;
 use crate::timers::write_backup;
 
 pub(crate) struct JournalDirectory {
+    disk: Disk,
     owner_files: OwnerFiles,
     copies_dir: PathBuf,
     /// The directories of earlier processes, by queue name.
@@ -51,6 +52,7 @@ impl JournalDirectory {
         disk.sync_dir(&dir)?;
         disk.sync_dir(data_dir)?;
         Ok(Self {
+            disk: disk.clone(),
             owner_files: OwnerFiles::new(disk.clone(), data_dir),
             copies_dir,
             unopened_tables: Mutex::new(tables),
@@ -147,10 +149,9 @@ impl JournalFiles for JournalDirectory {
 
     fn set_aside(&self, file_name: &str, messages: Vec<Held>) -> BoxFuture<'_, anyhow::Result<()>> {
         let path = self.set_aside_dir.join(file_name);
-        let account = self.account.clone();
-        let messages = messages.into_iter().map(|held| Ok(Some(held)));
-        let write = move || write_backup(&path, account.as_deref(), messages);
-        Box::pin(async move { Ok(spawn_blocking(write).await?.map(drop)?) })
+        let (disk, account) = (self.disk.clone(), self.account.clone());
+        let write = move || write_backup(&disk, &path, account.as_deref(), messages);
+        Box::pin(async move { Ok(spawn_blocking(write).await??) })
     }
 
     fn has_set_aside_files(&self) -> BoxFuture<'_, bool> {

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::EpochMs;
 use crate::config::Policy;
-use crate::disk::access;
+use crate::disk::{Disk, access};
 use crate::intercept::half_message::committed_message;
 use crate::intercept::hold::record;
 use crate::remoting::broker_message::BrokerMessage;
@@ -39,13 +39,14 @@ fn file_name(stored_ms: EpochMs, broker: &str, log_offset: impl Display) -> Stri
 }
 
 pub(super) struct SetAsideCommits {
+    disk: Disk,
     dir: PathBuf,
     files: Gauge,
 }
 
 impl SetAsideCommits {
-    pub(super) fn new(data_dir: &Path, files: Gauge) -> Self {
-        Self { dir: data_dir.join("undecided-commits"), files }
+    pub(super) fn new(disk: Disk, data_dir: &Path, files: Gauge) -> Self {
+        Self { disk, dir: data_dir.join("undecided-commits"), files }
     }
 
     /// Writes a file for `send --from`. Saving the same half message again replaces it.
@@ -63,8 +64,8 @@ impl SetAsideCommits {
         let hold = record(&message.send, broker, message.due_ms, accepted_ms, String::new(), false);
         let held = Held { id: TimerId(0), hold };
         let path = self.dir.join(file_name(half.stored_ms, broker, half.log_offset));
-        let target = path.clone();
-        spawn_blocking(move || write_backup(&target, None, [Ok(Some(held))].into_iter())).await??;
+        let (disk, target) = (self.disk.clone(), path.clone());
+        spawn_blocking(move || write_backup(&disk, &target, None, vec![held])).await??;
         self.count().await;
         Ok(path)
     }

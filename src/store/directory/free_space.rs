@@ -7,16 +7,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
-use crate::disk::Disk;
+use crate::disk::{Disk, resume_threshold};
 use crate::store::error::HoldError;
 
 /// Minimum interval between checks, which run only on demand. At most a few segments can fill up in
 /// this time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Hysteresis: holds resume once free space exceeds the threshold by 1/16 of it.
-const HYSTERESIS_DIVISOR: u64 = 16;
-/// Caps the margin, so that a large threshold does not require much extra space to resume.
-const MAX_HYSTERESIS_BYTES: u64 = 64 << 20;
 
 /// The last known free space of the data directory's file system.
 pub(in crate::store) struct FreeSpace {
@@ -54,8 +50,7 @@ impl FreeSpace {
             Ok(free) => {
                 last.free = free;
                 self.gauge.set(i64::try_from(free).unwrap_or(i64::MAX));
-                let margin = (self.min_free / HYSTERESIS_DIVISOR).min(MAX_HYSTERESIS_BYTES);
-                let resume_at = self.min_free.saturating_add(margin);
+                let resume_at = resume_threshold(self.min_free);
                 last.low = free < if last.low { resume_at } else { self.min_free };
             }
             // Keep accepting holds. If the disk is really full, segment allocation rejects them.

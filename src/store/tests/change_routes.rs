@@ -138,7 +138,7 @@ impl Cell {
 
 async fn cancel_topic(timers: &TimerService, topic: String) -> Option<Results> {
     let filter = Filter { topic: Some(topic.clone().into()), ..Filter::default() };
-    let mut query = CancelRangeQuery { topic, from: None, to: None, confirm: None };
+    let mut query = CancelRangeQuery { topic, ..CancelRangeQuery::default() };
     let actor = &Actor::default();
     loop {
         let scope = JournalScope::default();

@@ -60,6 +60,8 @@ impl ExpiredFiles {
     }
 
     /// Durably replaces the lines of a file. Without any, it deletes the file.
+    ///
+    /// It only removes lines, and so frees space. The copy may therefore use the reserve meanwhile.
     pub(super) fn replace(&self, path: &Path, lines: &[SavedLine]) -> io::Result<()> {
         if lines.is_empty() {
             self.disk.unlink(path)?;
@@ -84,7 +86,7 @@ impl ExpiredFiles {
         let CurrentFile { path, len, .. } = &current;
         let written = self
             .disk
-            .write_at(&file, path, lines, *len)
+            .write_side_file(&file, path, lines, *len)
             .and_then(|()| self.disk.sync(&file, path))
             .and_then(|()| if *len == 0 { self.disk.sync_dir(&self.dir) } else { Ok(()) });
         if let Err(err) = written {

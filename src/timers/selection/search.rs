@@ -192,6 +192,7 @@ impl TimerService {
         selection: &Selection,
         progress: &mut Progress,
         scope: &JournalScope,
+        has_backup: bool,
         actor: &Actor,
     ) -> Result<Changed, TimerError> {
         let nothing = Changed::new(MatchedBy::Filter, Results::default());
@@ -223,7 +224,8 @@ impl TimerService {
         let mut changed = nothing;
         if !timers.is_empty() || progress.is_finished() {
             let targets = [Target::due_times(&topic, selection.filter.due_ms.clone())];
-            changed = self.save_and_cancel(timers, targets, &label, actor).await?;
+            let backup = has_backup.then_some(label.as_str());
+            changed = self.save_and_cancel(timers, targets, backup, actor).await?;
         }
         // Unindexed records are never delivered.
         if let Some(loss) = losses.iter().find(|loss| loss.kind != LossKind::Unindexed) {

@@ -187,6 +187,10 @@ pub(crate) enum AdminSubcommand {
         /// Confirmation token, printed when run without --confirm. Cancels the previewed messages.
         #[arg(long, value_name = "TOKEN", conflicts_with = "name")]
         confirm: Option<String>,
+        /// Save no backup in cancelled/, so the cancel cannot be undone. A disk near --min-free has
+        /// no room for one.
+        #[arg(long, conflicts_with_all = ["name", "schedule_name"])]
+        no_backup: bool,
     },
     /// Change the due time of held messages.
     ///

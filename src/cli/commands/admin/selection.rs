@@ -34,7 +34,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) enum SelectionCommand {
     List(SelectionQuery, ListQuery),
     Preview(SelectionQuery),
-    Cancel(SelectionQuery, String),
+    Cancel(SelectionQuery, CancelSelectionQuery),
 }
 
 /// Sends the steps of one search or cancel.
@@ -93,7 +93,9 @@ impl SelectionCommand {
         let result = match self {
             Self::List(selection, query) => list(Steps::new(proxy, selection), query).await,
             Self::Preview(selection) => preview(Steps::new(proxy, selection)).await,
-            Self::Cancel(selection, token) => cancel(Steps::new(proxy, selection), token).await,
+            Self::Cancel(selection, query) => {
+                cancel(Steps::new(proxy, selection), query.clone()).await
+            }
         };
         let problem = match result {
             Ok(exit) => return Ok(exit),
@@ -198,10 +200,9 @@ impl CancelTotals {
     }
 }
 
-async fn cancel(mut steps: Steps<'_>, token: &str) -> anyhow::Result<Exit> {
+async fn cancel(mut steps: Steps<'_>, mut query: CancelSelectionQuery) -> anyhow::Result<Exit> {
     let shown = Merged::complete(Changed::new(MatchedBy::Filter, Results::default()));
     let mut totals = CancelTotals { shown, counts: BTreeMap::new(), saved: Vec::new() };
-    let mut query = CancelSelectionQuery { confirm: token.to_owned(), cursor: None };
     loop {
         let step = match steps.send::<SelectionCancelled>(Method::DELETE, &query).await {
             Ok(step) => totals.shown.add_missing(step),

@@ -16,7 +16,7 @@ use crate::api::overrides::{
 };
 use crate::api::path;
 use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
-use crate::api::selection::{SelectionQuery, WithSelection};
+use crate::api::selection::{CancelSelectionQuery, SelectionQuery, WithSelection};
 use crate::api::series::{SeriesPauseSet, SeriesQuery, UNTIL_NEXT};
 use crate::api::status::{Brokers, Forecast, ForecastQuery, Live, Observations, Status, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus, ResolveQuery};
@@ -35,8 +35,12 @@ impl AdminSubcommand {
             Self::List { selection, state, limit, after } => {
                 list(selection.into(), ListQuery { state, limit, after })
             }
-            Self::Cancel { all: true, selection, confirm, .. } => match confirm {
-                Some(token) => SelectionCommand::Cancel(selection.into(), token).into(),
+            Self::Cancel { all: true, selection, confirm, no_backup, .. } => match confirm {
+                Some(confirm) => {
+                    let no_backup = no_backup.then_some(true);
+                    let query = CancelSelectionQuery { confirm, cursor: None, no_backup };
+                    SelectionCommand::Cancel(selection.into(), query).into()
+                }
                 None => SelectionCommand::Preview(selection.into()).into(),
             },
             Self::Cancel { id_or_key, name, selection, expect, .. }
@@ -45,9 +49,20 @@ impl AdminSubcommand {
                 let SelectionArgs { topic, tag, .. } = selection;
                 SelectorArgs { id_or_key, name, topic, tag }.change(delete, expect)
             }
-            Self::Cancel { selection: SelectionArgs { topic, from, to, .. }, confirm, .. } => {
-                let query =
-                    CancelRangeQuery { topic: topic.unwrap_or_default(), from, to, confirm };
+            Self::Cancel {
+                selection: SelectionArgs { topic, from, to, .. },
+                confirm,
+                no_backup,
+                ..
+            } => {
+                let no_backup = (no_backup && confirm.is_some()).then_some(true);
+                let query = CancelRangeQuery {
+                    topic: topic.unwrap_or_default(),
+                    from,
+                    to,
+                    confirm,
+                    no_backup,
+                };
                 command::<Changed>(delete(path::TIMERS).query(&query))
             }
             Self::Reschedule { selector, due, expect } => selector.reschedule(due, expect),

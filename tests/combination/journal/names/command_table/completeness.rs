@@ -29,7 +29,7 @@ const READ_ONLY: [&str; 13] = [
 const COMMON_FLAGS: &str = "admin admin-ca help json local-time settings token-file topic";
 const NEUTRAL_FLAGS: [(&str, &str); 11] = [
     ("audit", "namesrv since access-key secret-key-file"),
-    ("cancel", "tag expect from sent-from sent-to client contains"),
+    ("cancel", "tag expect from sent-from sent-to client contains no-backup"),
     ("evacuate", "ids"),
     ("export", "from to tag sent-from sent-to client contains series"),
     ("find", "tag"),
