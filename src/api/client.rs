@@ -88,6 +88,11 @@ impl Request {
         self.body(serde_json::to_vec(body).unwrap_or_default())
     }
 
+    #[cfg(test)]
+    pub(crate) fn json_body<T: DeserializeOwned>(&self) -> T {
+        serde_json::from_slice(&self.body).unwrap()
+    }
+
     pub(crate) fn header(mut self, name: &'static str, value: Option<impl ToString>) -> Self {
         self.headers.extend(value.map(|value| (name, value.to_string())));
         self

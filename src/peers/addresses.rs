@@ -3,11 +3,10 @@
 //! A request must reach every proxy, but a load balancer passes it to only one. So an address that
 //! may be load-balanced counts as a peer that has not responded.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use dashmap::DashMap;
 use tokio::time::Instant;
 
 use super::resolution::Resolution;
@@ -16,19 +15,17 @@ use crate::net::local_address::reaches_directly;
 pub(crate) const LOAD_BALANCED_PROBLEM: &str = "several proxies may respond at this address, as behind \
     a load balancer, so no change is confirmed; list each proxy's own address in --peers, or use \
     a headless service";
-const LABEL_SUFFIX: &str = " (may be load-balanced)";
 /// More than the proxies behind one load balancer.
 const MAX_PROCESSES: usize = 16;
 /// An address is no longer load-balanced once a single process has responded for this long.
 const BALANCED_PERIOD: Duration = Duration::from_secs(60);
 
+#[derive(Clone, Default)]
 pub(super) struct PeerAddresses {
-    /// This proxy's `--admin`.
-    admin: SocketAddr,
-    own_process: String,
-    responders: DashMap<SocketAddr, Responders>,
+    responders: BTreeMap<SocketAddr, Responders>,
 }
 
+#[derive(Clone)]
 struct Responders {
     /// The processes that have responded, the latest one last.
     processes: VecDeque<String>,
@@ -43,7 +40,7 @@ struct Responders {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Identity {
+pub(super) enum Identity {
     Peer,
     /// This proxy, at the address that it listens at.
     Own,
@@ -52,32 +49,31 @@ enum Identity {
     LoadBalanced,
 }
 
-/// The label of a load-balanced address in a response's `unanswered` list.
-pub(super) fn label(address: SocketAddr) -> String {
-    format!("{address}{LABEL_SUFFIX}")
-}
-
-/// The inverse of [`label`].
-pub(super) fn parse_label(peer: &str) -> Option<&str> {
-    peer.strip_suffix(LABEL_SUFFIX)
+impl Identity {
+    /// Of this proxy's own response at `address`. `admin` is its `--admin`.
+    pub(super) fn own(address: SocketAddr, admin: SocketAddr) -> Self {
+        if reaches_directly(address, admin) { Self::Own } else { Self::OwnIndirect }
+    }
 }
 
 impl PeerAddresses {
-    pub(super) fn new(admin: SocketAddr, own_process: String) -> Self {
-        Self { admin, own_process, responders: DashMap::new() }
-    }
-
     /// Records which process responded to a request that was sent at `sent_at`.
-    pub(super) fn record(&self, address: SocketAddr, process: &str, sent_at: Instant) {
-        let mut responders = self.responders.entry(address).or_insert_with(|| Responders {
+    pub(super) fn record(
+        &mut self,
+        address: SocketAddr,
+        process: &str,
+        responder: Identity,
+        sent_at: Instant,
+    ) {
+        let responders = self.responders.entry(address).or_insert_with(|| Responders {
             processes: VecDeque::new(),
             changed_at: sent_at,
             balanced_at: None,
             identity: Identity::Peer,
             store: None,
         });
-        let Responders { processes, changed_at, balanced_at, identity, .. } = &mut *responders;
-        let is_own = process == self.own_process;
+        let Responders { processes, changed_at, balanced_at, identity, .. } = responders;
+        let is_own = responder != Identity::Peer;
         // An earlier request may have reached a process that has stopped since.
         let is_outdated = !is_own && sent_at < *changed_at;
         if is_outdated || processes.back().is_some_and(|latest| latest == process) {
@@ -89,11 +85,7 @@ impl PeerAddresses {
         if has_returned || *identity != Identity::Peer || (is_own && !processes.is_empty()) {
             *balanced_at = Some(*changed_at);
         }
-        *identity = match is_own {
-            true if reaches_directly(address, self.admin) => Identity::Own,
-            true => Identity::OwnIndirect,
-            false => Identity::Peer,
-        };
+        *identity = responder;
         processes.push_back(process.to_owned());
         processes.drain(..processes.len().saturating_sub(MAX_PROCESSES));
     }
@@ -102,13 +94,13 @@ impl PeerAddresses {
         self.responders.get(&address).is_some_and(|it| it.processes.contains(process))
     }
 
-    pub(super) fn set_store(&self, address: SocketAddr, store: Option<String>) {
+    pub(super) fn set_store(&mut self, address: SocketAddr, store: Option<String>) {
         self.responders.entry(address).and_modify(|it| it.store = store);
     }
 
     /// The store that has last responded at this address.
-    pub(super) fn store(&self, address: SocketAddr) -> Option<String> {
-        self.responders.get(&address)?.store.clone()
+    pub(super) fn store(&self, address: SocketAddr) -> Option<&str> {
+        self.responders.get(&address)?.store.as_deref()
     }
 
     /// Leaves out a name's IPv4 or IPv6 addresses if proxies respond only at those of the other
@@ -127,13 +119,13 @@ impl PeerAddresses {
     }
 
     /// Whether requests are forwarded to this address.
-    pub(super) fn is_peer(&self, address: SocketAddr) -> bool {
-        self.identity(address) == Identity::Peer
+    pub(super) fn is_peer(&self, address: SocketAddr, now: Instant) -> bool {
+        self.identity(address, now) == Identity::Peer
     }
 
     /// Whether a new connection could show that the address is load-balanced.
-    pub(super) fn needs_sample(&self, address: SocketAddr) -> bool {
-        self.identity(address) != Identity::Own
+    pub(super) fn needs_sample(&self, address: SocketAddr, now: Instant) -> bool {
+        self.identity(address, now) != Identity::Own
     }
 
     /// The addresses that are load-balanced, or may be. An address that reaches this proxy through
@@ -143,10 +135,11 @@ impl PeerAddresses {
         &self,
         resolution: &Resolution,
         has_had_peers: bool,
+        now: Instant,
     ) -> BTreeSet<SocketAddr> {
         let addresses = resolution.addresses.iter().map(|(address, _)| *address);
-        let has_others = has_had_peers || addresses.clone().any(|it| self.is_peer(it));
-        let is_balanced = |address: &SocketAddr| match self.identity(*address) {
+        let has_others = has_had_peers || addresses.clone().any(|it| self.is_peer(it, now));
+        let is_balanced = |address: &SocketAddr| match self.identity(*address, now) {
             Identity::Peer | Identity::Own => false,
             Identity::OwnIndirect => !has_others,
             Identity::LoadBalanced => true,
@@ -155,13 +148,13 @@ impl PeerAddresses {
     }
 
     /// Forgets the addresses that no longer matter.
-    pub(super) fn retain(&self, is_needed: impl Fn(SocketAddr) -> bool) {
+    pub(super) fn retain(&mut self, is_needed: impl Fn(SocketAddr) -> bool) {
         self.responders.retain(|address, _| is_needed(*address));
     }
 
-    fn identity(&self, address: SocketAddr) -> Identity {
+    fn identity(&self, address: SocketAddr, now: Instant) -> Identity {
         let Some(responders) = self.responders.get(&address) else { return Identity::Peer };
-        let is_balanced = responders.balanced_at.is_some_and(|at| at.elapsed() < BALANCED_PERIOD);
+        let is_balanced = responders.balanced_at.is_some_and(|at| now < at + BALANCED_PERIOD);
         if is_balanced { Identity::LoadBalanced } else { responders.identity }
     }
 }
@@ -174,16 +167,22 @@ mod tests {
     const OTHER: &str = "192.0.2.2:9878";
     const SERVICE: &str = "192.0.2.9:9878";
 
-    /// Each letter is a process that responds at the first address, and `o` is this proxy.
+    /// The process `o` is this proxy.
+    fn record(addresses: &mut PeerAddresses, address: SocketAddr, process: &str, sent_at: Instant) {
+        let own = Identity::own(address, ADMIN.parse().unwrap());
+        let responder = if process == "o" { own } else { Identity::Peer };
+        addresses.record(address, process, responder, sent_at);
+    }
+
+    /// Each letter is a process that responds at the first address.
     fn is_balanced(processes: &str, listed: &[&str]) -> bool {
-        let addresses = PeerAddresses::new(ADMIN.parse().unwrap(), "o".into());
+        let mut addresses = PeerAddresses::default();
         let listed: Vec<_> = listed.iter().map(|it| (it.parse().unwrap(), String::new())).collect();
-        processes
-            .chars()
-            .for_each(|it| addresses.record(listed[0].0, &it.to_string(), Instant::now()));
-        !addresses
-            .load_balanced(&Resolution { addresses: listed, ..Resolution::default() }, false)
-            .is_empty()
+        for process in processes.chars() {
+            record(&mut addresses, listed[0].0, &process.to_string(), Instant::now());
+        }
+        let resolution = Resolution { addresses: listed, ..Resolution::default() };
+        !addresses.load_balanced(&resolution, false, Instant::now()).is_empty()
     }
 
     #[test]
@@ -202,20 +201,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_late_response_proves_nothing_and_a_corrected_address_is_used_again() {
-        let addresses = PeerAddresses::new(ADMIN.parse().unwrap(), "o".into());
+        let mut addresses = PeerAddresses::default();
         let address = OTHER.parse().unwrap();
         let before_restart = Instant::now();
-        addresses.record(address, "a", before_restart);
+        record(&mut addresses, address, "a", before_restart);
         tokio::time::advance(Duration::from_secs(1)).await;
-        addresses.record(address, "b", Instant::now());
-        addresses.record(address, "a", before_restart);
-        assert!(addresses.is_peer(address));
-        addresses.record(address, "a", Instant::now());
-        assert!(!addresses.is_peer(address));
+        record(&mut addresses, address, "b", Instant::now());
+        record(&mut addresses, address, "a", before_restart);
+        assert!(addresses.is_peer(address, Instant::now()));
+        record(&mut addresses, address, "a", Instant::now());
+        assert!(!addresses.is_peer(address, Instant::now()));
         tokio::time::advance(BALANCED_PERIOD).await;
-        assert!(addresses.is_peer(address));
-        addresses.record(address, "o", before_restart);
-        assert!(!addresses.is_peer(address), "this process has not stopped");
+        assert!(addresses.is_peer(address, Instant::now()));
+        record(&mut addresses, address, "o", before_restart);
+        assert!(!addresses.is_peer(address, Instant::now()), "this process has not stopped");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Executes a request locally and at every peer, concurrently.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use futures_util::future::{join, join_all};
 use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
-use super::addresses::label;
 use super::members::Member;
+use super::missing::Missing;
 use super::owners::Owners;
 use super::responses::Responses;
 use super::scope::{Extent, ScopeSnapshot};
@@ -25,10 +25,9 @@ use crate::domain::actor::Actor;
 
 /// Calls `read` with the owners according to `own` and the peers' last responses.
 fn with_last_owners<T>(peers: &Peers, own: &JournalScope, read: impl FnOnce(Owners<'_>) -> T) -> T {
-    let remote = peers.last_scopes.load();
-    let scopes: Vec<_> = remote.iter().cloned().chain([own.clone()]).collect();
-    let members = peers.members.all();
-    read(Owners { scopes: &scopes, members: &members, is_in_group: peers.is_in_group() })
+    let table = peers.table();
+    let scopes: Vec<_> = table.last_scopes.iter().cloned().chain([own.clone()]).collect();
+    read(Owners { scopes: &scopes, members: table.members.all(), is_in_group: peers.is_in_group() })
 }
 
 /// Forwards one request to the peers, possibly in several exchanges. An exchange asks each peer
@@ -44,7 +43,7 @@ pub(crate) struct FanOut {
     actor: Actor,
     timeout: Duration,
     /// Peers that did not respond. Later exchanges skip them.
-    unanswered: BTreeSet<String>,
+    unanswered: BTreeSet<Missing>,
     /// Set if the request concerns messages, for which a journal's owner responds.
     extent: Option<Extent>,
     /// The journal scopes of this proxy and of the peers that responded in the last exchange.
@@ -82,6 +81,10 @@ impl FanOut {
 
     pub(crate) fn has_peers(&self) -> bool {
         self.peers.is_some()
+    }
+
+    pub(crate) fn handover_limit(&self) -> Duration {
+        self.local.as_ref().map_or(Duration::ZERO, |peers| peers.handover_limit())
     }
 
     pub(crate) fn extent(&self) -> Option<Extent> {
@@ -126,7 +129,7 @@ impl FanOut {
     fn combine<T: Merge>(
         &mut self,
         own_scope: Option<&ScopeSnapshot>,
-        remote: Vec<(String, Response)>,
+        remote: Vec<(SocketAddr, Response)>,
     ) -> Responses<T> {
         let own_scope = own_scope.map(|it| self.with_unused(it.finish()));
         self.scopes.extend(own_scope);
@@ -134,7 +137,7 @@ impl FanOut {
         all.silent.clone_from(&self.unanswered);
         all.unsearched = self.unsearched();
         for (address, response) in remote {
-            all.push(address, response.json());
+            all.push(address.to_string(), response.json());
         }
         all.errors.extend(self.outdated_peers());
         all
@@ -150,9 +153,9 @@ impl FanOut {
     /// shows that they have messages.
     fn outdated_peers(&self) -> impl Iterator<Item = (String, Problem)> {
         self.unanswered.iter().filter_map(|peer| {
-            let server = self.peers.as_ref()?.wrong_server(peer)?;
+            let server = self.peers.as_ref()?.table().wrong_server(peer)?;
             let is_outdated = matches!(server, WrongServer::Outdated { .. });
-            is_outdated.then(|| (peer.clone(), Problem::unavailable(server)))
+            is_outdated.then(|| (peer.to_string(), Problem::unavailable(server)))
         })
     }
 
@@ -171,16 +174,16 @@ impl FanOut {
 
     /// The peers that did not respond. For messages: only those that may own some, and the journals
     /// that are changing owners.
-    fn missing_responses(&self) -> Vec<String> {
+    fn missing_responses(&self) -> Vec<Missing> {
         let mut missing = self.unanswered.clone();
         let is_for_owners = self.extent.is_some() && !self.scopes.is_empty();
         let peers = match &self.local {
             Some(peers) if is_for_owners => peers,
             _ => return missing.into_iter().collect(),
         };
-        let members = if missing.is_empty() { BTreeMap::new() } else { peers.members.all() };
-        let owners =
-            Owners { scopes: &self.scopes, members: &members, is_in_group: peers.is_in_group() };
+        let table = peers.table();
+        let members = table.members.all();
+        let owners = Owners { scopes: &self.scopes, members, is_in_group: peers.is_in_group() };
         if !peers.is_enabled() {
             // Without peers, a response is not expected to cover other proxies.
             return BTreeSet::from_iter(owners.unrecovered()).into_iter().collect();
@@ -189,7 +192,8 @@ impl FanOut {
         if self.extent != Some(Extent::Cancels) {
             // A former owner still has its copies of the messages, and cannot change them.
             let changing = self.scopes.iter().flat_map(|it| it.changing.iter().chain(&it.unread));
-            let absent = missing.iter().chain(changing).cloned().collect();
+            let absent =
+                missing.iter().cloned().chain(changing.cloned().map(Missing::Journal)).collect();
             peers.handover_of(self.extent).observe(absent, since_boot());
         }
         missing.into_iter().collect()
@@ -202,16 +206,18 @@ impl FanOut {
         peers: &Peers,
         own: &JournalScope,
         candidates: &[Candidate],
-    ) -> Vec<String> {
+    ) -> Vec<Missing> {
+        let table = peers.table();
         with_last_owners(peers, own, |owners| {
-            let is_skipped = |address: &SocketAddr| match peers.is_suspect(*address) {
-                true => !owners.needs(&address.to_string()),
+            let is_skipped = |address: &SocketAddr| match table.is_suspect(*address) {
+                true => !owners.needs(&Missing::Peer(*address)),
                 false => {
-                    self.extent == Some(Extent::Names) && owners.is_replaced(&address.to_string())
+                    self.extent == Some(Extent::Names)
+                        && owners.is_replaced(&Missing::Peer(*address))
                 }
             };
-            let addresses = candidates.iter().map(|peer| peer.client.address);
-            addresses.filter(is_skipped).map(|address| address.to_string()).collect()
+            let addresses = candidates.iter().map(|peer| peer.address);
+            addresses.filter(is_skipped).map(Missing::Peer).collect()
         })
     }
 
@@ -226,7 +232,9 @@ impl FanOut {
         let (Some(peers), Some(own)) = (&self.peers, own) else { return false };
         self.extent == Some(Extent::Overview)
             && response.0.status() == StatusCode::SERVICE_UNAVAILABLE
-            && with_last_owners(peers, &own.scope, |owners| owners.is_replaced(&from.to_string()))
+            && with_last_owners(peers, &own.scope, |owners| {
+                owners.is_replaced(&Missing::Peer(from))
+            })
     }
 
     /// Executes a cancel or reschedule. A message in transit can be missed by both its owners, so
@@ -278,7 +286,7 @@ impl FanOut {
             let has_all_journals = self.has_all_journals();
             for (first, second) in merged.body.results().zip(retry.body.results()) {
                 first.add_retry(std::mem::take(second));
-                first.settle_departed(|store| peers.members.has_left(store));
+                first.settle_departed(|store| peers.table().members.has_left(store));
                 if has_all_journals {
                     first.settle_taken_over();
                 }
@@ -299,7 +307,13 @@ impl FanOut {
         &mut self,
         request: impl Fn(&str) -> Request + Sync,
     ) -> Vec<(String, Response)> {
-        self.send_each(None, &|address, _| request(address)).await
+        let responses = self.send_each(None, &|address, _| request(address)).await;
+        responses.into_iter().map(|(address, response)| (address.to_string(), response)).collect()
+    }
+
+    /// Like [`Self::send`], with the same request for each peer.
+    pub(super) async fn send_to_all(&mut self, request: &Request) -> Vec<(SocketAddr, Response)> {
+        self.send_each(None, &|_, _| request.clone()).await
     }
 
     /// `request` gets a peer's address and the number of peers.
@@ -307,7 +321,7 @@ impl FanOut {
         &mut self,
         own_scope: Option<&ScopeSnapshot>,
         request: &(dyn Fn(&str, usize) -> Request + Sync),
-    ) -> Vec<(String, Response)> {
+    ) -> Vec<(SocketAddr, Response)> {
         self.scopes.clear();
         let Some(peers) = self.peers.clone() else { return Vec::new() };
         let (mut candidates, resolution) = peers.candidates().await;
@@ -316,14 +330,14 @@ impl FanOut {
             let own = self.with_unused(own.scope.clone());
             self.unanswered.extend(self.peers_to_skip(&peers, &own, &candidates));
         }
-        candidates.retain(|peer| !self.unanswered.contains(&peer.client.address.to_string()));
-        self.unanswered.extend(resolution.unresolved.keys().cloned());
+        candidates.retain(|peer| !self.unanswered.contains(&Missing::Peer(peer.address)));
+        self.unanswered.extend(resolution.unresolved.keys().cloned().map(Missing::Unresolved));
         let authorized = |address: String| {
             let request = self.with_actor(&peers, request(&address, candidates.len()).forwarded());
             request.header(header::PROCESS, Some(&peers.process)).token(self.token.as_deref())
         };
         let requests: Vec<_> =
-            candidates.iter().map(|peer| authorized(peer.client.address.to_string())).collect();
+            candidates.iter().map(|peer| authorized(peer.address.to_string())).collect();
         let sent = candidates
             .iter()
             .zip(&requests)
@@ -335,12 +349,11 @@ impl FanOut {
         let mut processes = HashSet::new();
         let mut stores = HashSet::new();
         for (peer, response) in candidates.into_iter().zip(sent) {
-            let address = peer.client.address;
-            let name = peer.client.name;
+            let Candidate { address, name, is_configured } = peer;
             let Some(response) = response.filter(|it| !self.is_ignored(own_scope, address, it))
             else {
-                if peer.is_configured {
-                    self.unanswered.insert(address.to_string());
+                if is_configured {
+                    self.unanswered.insert(Missing::Peer(address));
                 }
                 continue;
             };
@@ -353,14 +366,16 @@ impl FanOut {
                 if let Some(store) = response.header(header::STORE)
                     && stores.insert(store.clone())
                 {
-                    peers.members.insert(&store, &process, Member { address, name, journal });
+                    peers.add_member(&store, &process, Member { address, name, journal });
                 }
-                responses.push((address.to_string(), response));
+                responses.push((address, response));
             }
         }
-        let balanced =
-            peers.addresses.load_balanced(&resolution, peers.members.has_ever_had_peers());
-        self.unanswered.extend(balanced.into_iter().map(label));
+        let table = peers.table();
+        let has_had_peers = table.members.has_ever_had_peers();
+        let balanced = table.addresses.load_balanced(&resolution, has_had_peers, Instant::now());
+        drop(table);
+        self.unanswered.extend(balanced.into_iter().map(Missing::LoadBalanced));
         peers.set_last_scopes(self.scopes.clone());
         self.add_silent_members(&peers, &stores, &responses);
         responses
@@ -383,35 +398,42 @@ impl FanOut {
         &mut self,
         peers: &Peers,
         stores: &HashSet<String>,
-        responses: &[(String, Response)],
+        responses: &[(SocketAddr, Response)],
     ) {
-        for (store, Member { address, journal, .. }) in peers.members.all() {
+        let table = peers.table();
+        for (store, Member { address, journal, .. }) in table.members.all() {
             let has_recovered = |it: &JournalScope| {
                 journal.as_ref() == Some(&it.name) && it.owned.contains(&it.name)
             };
-            if stores.contains(&store) {
+            if stores.contains(store) {
                 continue;
             } else if self.scopes.iter().any(has_recovered) {
                 // Its proxy has recovered the messages into a new directory.
-                peers.members.remove(&store, None);
+                peers.remove_member(store, None);
             } else {
-                let address = address.to_string();
+                let address = *address;
                 let is_replaced = responses.iter().any(|(other, _)| *other == address);
                 self.unanswered.insert(if is_replaced {
-                    format!("{address} (former store {store})")
+                    Missing::FormerStore { address, store: store.clone() }
                 } else {
-                    address
+                    Missing::Peer(address)
                 });
             }
         }
     }
 
     /// Continues a request for which these peers have not responded.
-    pub(crate) fn skip(&mut self, unanswered: BTreeSet<String>) {
+    pub(crate) fn skip(&mut self, unanswered: BTreeSet<Missing>) {
         self.unanswered.extend(unanswered);
     }
 
-    pub(crate) fn unanswered(&self) -> &BTreeSet<String> {
+    /// Does not wait again for the peers whose last request has failed.
+    pub(crate) fn skip_suspects(&mut self) {
+        let Some(peers) = &self.peers else { return };
+        self.unanswered.extend(peers.table().suspects.keys().copied().map(Missing::Peer));
+    }
+
+    pub(crate) fn unanswered(&self) -> &BTreeSet<Missing> {
         &self.unanswered
     }
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::{Extent, Peers};
+use super::{Extent, Missing, Peers};
 use crate::clock::since_boot;
 
 /// Leaves time for another attempt within the 3 s for which clients wait.
-const MAX_WAIT: Duration = Duration::from_millis(1_500);
+pub(super) const MAX_WAIT: Duration = Duration::from_millis(1_500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The latest period during which an owner was missing.
@@ -21,14 +21,14 @@ pub(super) struct Handover(Mutex<Option<Observed>>);
 
 /// Times are on the [`since_boot`] clock.
 struct Observed {
-    missing: Vec<String>,
+    missing: Vec<Missing>,
     first: Duration,
     last: Duration,
 }
 
 impl Handover {
     /// `missing` has the silent peers and the journals that are changing owners.
-    pub(super) fn observe(&self, missing: Vec<String>, now: Duration) {
+    pub(super) fn observe(&self, missing: Vec<Missing>, now: Duration) {
         match &mut *self.0.lock() {
             None if missing.is_empty() => {}
             // The period has ended. After a quick restart, the handback looks like the takeover, and
@@ -51,13 +51,18 @@ pub(crate) struct HandoverWait<'a> {
 }
 
 impl Peers {
+    /// For how long a request is repeated across a handover.
+    pub(crate) fn handover_limit(&self) -> Duration {
+        self.transport.handover_limit()
+    }
+
     /// Call it before the first attempt.
     pub(crate) fn handover_wait(&self) -> HandoverWait<'_> {
         self.handover_wait_from(since_boot())
     }
 
     pub(crate) fn handover_wait_from(&self, started: Duration) -> HandoverWait<'_> {
-        HandoverWait { handover: &self.handover, deadline: started + MAX_WAIT }
+        HandoverWait { handover: &self.handover, deadline: started + self.handover_limit() }
     }
 
     pub(crate) fn handover_wait_for(&self, extent: Option<Extent>) -> HandoverWait<'_> {
@@ -94,19 +99,20 @@ mod tests {
         let handover = Handover::default();
         let observe = |missing: &[&str], seconds| {
             let now = Duration::from_secs(seconds);
-            handover.observe(missing.iter().map(|it| (*it).to_owned()).collect(), now);
+            handover
+                .observe(missing.iter().map(|it| Missing::Owner((*it).to_owned())).collect(), now);
             handover.may_be_running(now)
         };
         assert!(!observe(&[], 10));
         assert_eq!([10, 11, 12, 13].map(|at| observe(&["a"], at)), [true, true, false, false]);
-        assert!(observe(&["journal a"], 13));
-        assert!(observe(&["journal a"], 100));
+        assert!(observe(&["b"], 13));
+        assert!(observe(&["b"], 100));
     }
 
     #[test]
     fn a_handback_soon_after_a_takeover_has_its_own_wait() {
         let (handover, at) = (Handover::default(), Duration::from_millis);
-        let changing = || vec!["journal a".to_owned()];
+        let changing = || vec![Missing::Journal("a".to_owned())];
         handover.observe(changing(), at(0));
         handover.observe(changing(), at(200));
         handover.observe(Vec::new(), at(201));

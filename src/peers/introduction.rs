@@ -8,10 +8,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::Method;
 
+use super::http::{PING_TIMEOUT, SUSPECT_PING_TIMEOUT};
 use super::members::Member;
 use super::moves::{MoveDetector, NAME_CACHE_TIME};
 use super::resolution::Resolution;
-use super::{Candidate, PING_TIMEOUT, Peers, SUSPECT_PING_TIMEOUT};
+use super::{Candidate, Peers};
 use crate::api::client::{ClientError, Request, Response, WrongServer};
 use crate::api::peers::{Introduction, PeerState, PeerStates};
 use crate::api::{header, path};
@@ -42,18 +43,22 @@ impl Peers {
         // A shared name is that of a load balancer.
         hosts.retain(|(host, _)| *host != introduction.host);
         let are_published = states.iter().all(|(state, _)| state.is_published());
-        self.states.store(Arc::new(PeerStates {
+        self.publish_states(PeerStates {
             moved_hosts: moves.update(&hosts, since_boot()),
             has_host_names: moves.has_seen_names(),
             responses: states.into_iter().map(|(state, _)| state).collect(),
             is_complete: are_published && fan_out.unanswered().is_empty(),
             is_known: true,
-        }));
+        });
         self.add_peers_of_peers().await;
     }
 
     pub(crate) fn states(&self) -> Arc<PeerStates> {
-        self.states.load_full()
+        Arc::clone(&self.table().states)
+    }
+
+    fn publish_states(&self, states: PeerStates) {
+        self.table.update(|table| table.states = Arc::new(states));
     }
 
     /// Waits until this proxy's clients could switch to any peer.
@@ -79,26 +84,26 @@ impl Peers {
 
     /// Whether a peer could accept and relay sends a moment ago.
     pub(crate) fn has_serving_peer(&self) -> bool {
-        self.states.load().responses.iter().any(|it| it.serving)
+        self.states().responses.iter().any(|it| it.serving)
     }
 
     /// Whether a peer could take this queue over a moment ago.
     pub(crate) fn has_ready_standby(&self, journal: &str, queue: u64) -> bool {
         let lists =
             |it: &PeerState| it.can_take_over.get(journal).is_some_and(|all| all.contains(&queue));
-        self.states.load().responses.iter().any(lists)
+        self.states().responses.iter().any(lists)
     }
 
     /// Stands in for a poll of the peers.
     #[cfg(test)]
     pub(crate) fn set_states(&self, responses: Vec<PeerState>) {
-        self.states.store(Arc::new(PeerStates { responses, ..PeerStates::default() }));
+        self.publish_states(PeerStates { responses, ..PeerStates::default() });
     }
 
     /// Whether a peer advertises the same address, so that a load balancer must be in front of both.
     pub(crate) fn shares_address(&self) -> bool {
         let Some(own) = self.own_state.load_full() else { return false };
-        let peers = self.states.load();
+        let peers = self.states();
         let overlap = |own: &PeerState, peer: &PeerState| {
             let is_own = |port| own.ports.iter().any(|it| it.port == port);
             own.host == peer.host && peer.ports.iter().any(|it| is_own(it.port))
@@ -116,11 +121,11 @@ impl Peers {
         address: SocketAddr,
     ) -> Result<(), WrongServer> {
         let Introduction { store, process, host, .. } = introduction;
-        let known = || self.members.all().remove(&store);
-        let is_reached = || known().is_some_and(|it| !self.is_suspect(it.address));
+        let known = || self.member(&store);
+        let is_reached = || known().is_some_and(|it| !self.table().is_suspect(it.address));
         // A peer can restart at a new address before any request has failed at the old one.
         let former = known().filter(|it| {
-            it.address != address && !self.addresses.has_responded(it.address, &process)
+            it.address != address && !self.table().addresses.has_responded(it.address, &process)
         });
         if !self.is_enabled() || store == self.store || (is_reached() && former.is_none()) {
             return Ok(());
@@ -148,7 +153,7 @@ impl Peers {
         // A new peer may hold messages, so it counts even if it cannot be reached.
         if known().is_none() || (responds_there && (has_moved || !is_reached())) {
             let journal = known().and_then(|it| it.journal);
-            self.members.insert(&store, &process, Member { address, name, journal });
+            self.add_member(&store, &process, Member { address, name, journal });
             self.ping_all().await;
         }
         Ok(())
@@ -157,8 +162,7 @@ impl Peers {
     /// Whether `store` still responds at its `former` address. It does if the peer has two
     /// addresses, or if the new process runs on a copy of its directory.
     async fn responds_at(self: &Arc<Self>, former: Member, store: &String) -> bool {
-        let client = self.verifier.client(former.address, &former.name);
-        let peer = Candidate { client, is_configured: true };
+        let peer = Candidate { address: former.address, name: former.name, is_configured: true };
         let live = self.send(&peer, &Request::get(path::LIVE), SUSPECT_PING_TIMEOUT.get()).await;
         live.is_some_and(|it| it.header(header::STORE).as_ref() == Some(store))
     }
@@ -200,6 +204,7 @@ mod tests {
     use super::*;
     use crate::api::release;
     use crate::api::status::Live;
+    use crate::peers::addresses::Identity;
 
     fn peers_of(host: &str, dir: &tempfile::TempDir) -> Peers {
         let (names, admin) = (vec!["pod:9878".to_owned()], ([127, 0, 0, 1], 0).into());
@@ -242,14 +247,16 @@ mod tests {
         let (store, earlier) = ("b".to_owned(), "earlier".to_owned());
         let member = Member { address: old, name: old.to_string(), journal: None };
         // Without brokers to compare, only a member is trusted.
-        peers.members.insert("c", &"other".to_owned(), member.clone());
-        peers.members.insert(&store, &earlier, member);
-        peers.addresses.record(old, &earlier, Instant::now());
-        peers.addresses.set_store(old, Some(store.clone()));
+        peers.add_member("c", "other", member.clone());
+        peers.add_member(&store, &earlier, member);
+        peers.table.update(|table| {
+            table.addresses.record(old, &earlier, Identity::Peer, Instant::now());
+            table.addresses.set_store(old, Some(store.clone()));
+        });
         let (process, host) = ("restarted".to_owned(), "other-pod".to_owned());
         let introduction = Introduction { store, process, admin: new.to_string(), host };
         peers.accept_introduction(introduction, new).await.unwrap();
-        peers.candidates().await.0.iter().map(|it| it.client.address).collect()
+        peers.candidates().await.0.iter().map(|it| it.address).collect()
     }
 
     #[tokio::test]
@@ -284,7 +291,7 @@ mod tests {
             let address = start_peer_with_state("b", "first", state).await;
             let (dir, name) = (tempfile::tempdir().unwrap(), address.to_string());
             let peers = Arc::new(Peers { names: vec![name.clone()], ..peers_of("pod", &dir) });
-            peers.members.insert("b", &"first".to_owned(), Member { address, name, journal: None });
+            peers.add_member("b", "first", Member { address, name, journal: None });
             let [store, process, admin, host] =
                 ["a", "own", "127.0.0.1:1", "pod"].map(String::from);
             let introduction = Introduction { store, process, admin, host };
@@ -301,7 +308,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let peers = peers_of("192.0.2.1", &dir);
         for has_host_names in [false, true] {
-            peers.states.store(Arc::new(PeerStates { has_host_names, ..<_>::default() }));
+            peers.publish_states(PeerStates { has_host_names, ..<_>::default() });
             let waits = timeout(Duration::from_secs(2), peers.await_name_caches()).await.is_err();
             assert_eq!(waits, has_host_names);
         }
@@ -313,7 +320,7 @@ mod tests {
         let peers = peers_of("other-pod", &dir);
         let mut stop = std::pin::pin!(peers.await_name_caches());
         let mut ends_after_poll = async |is_complete, moved_hosts| {
-            peers.states.store(Arc::new(PeerStates { is_complete, moved_hosts, ..<_>::default() }));
+            peers.publish_states(PeerStates { is_complete, moved_hosts, ..<_>::default() });
             timeout(Duration::from_secs(2), &mut stop).await.is_ok()
         };
         assert!(!ends_after_poll(true, vec![]).await, "this poll has preceded the stop");

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::addresses::parse_label;
 use super::members::Member;
+use super::missing::Missing;
 use crate::api::journal::JournalScope;
 
 /// What the responding proxies own.
@@ -25,7 +25,7 @@ impl Owners<'_> {
         self.scopes.iter().any(|scope| scope.name == name)
     }
 
-    fn matching_members<'a>(&'a self, peer: &'a str) -> impl Iterator<Item = &'a Member> {
+    fn matching_members<'a>(&'a self, peer: &'a Missing) -> impl Iterator<Item = &'a Member> {
         self.members.iter().filter(|(store, it)| it.matches_peer(store, peer)).map(|(_, it)| it)
     }
 
@@ -35,15 +35,15 @@ impl Owners<'_> {
     }
 
     /// Whether other proxies respond in place of this peer. It may have stale copies.
-    pub(crate) fn is_replaced(&self, peer: &str) -> bool {
+    pub(crate) fn is_replaced(&self, peer: &Missing) -> bool {
         let is_replaced = |it: &Member| it.journal.iter().any(|name| self.is_taken_over(name));
         self.matching_members(peer).next().is_some() && self.matching_members(peer).all(is_replaced)
     }
 
     /// Whether a request is incomplete without the response of this peer.
-    pub(crate) fn needs(&self, peer: &str) -> bool {
+    pub(crate) fn needs(&self, peer: &Missing) -> bool {
         if self.matching_members(peer).next().is_none() {
-            return !self.is_in_group || parse_label(peer).is_some();
+            return !self.is_in_group || matches!(peer, Missing::LoadBalanced(_));
         }
         let is_removed = |name: &String| self.scopes.iter().any(|it| it.removed.contains(name));
         let has_no_messages = |name: &String| self.is_taken_over(name) || is_removed(name);
@@ -51,19 +51,19 @@ impl Owners<'_> {
     }
 
     /// The peers and journals that make a request incomplete, given the `unanswered` peers.
-    pub(crate) fn missing(&self, mut unanswered: BTreeSet<String>) -> BTreeSet<String> {
+    pub(crate) fn missing(&self, mut unanswered: BTreeSet<Missing>) -> BTreeSet<Missing> {
         unanswered.retain(|peer| self.needs(peer));
         unanswered.extend(self.unrecovered());
         if unanswered.is_empty() {
-            return self.silent().iter().map(|it| format!("proxy {it} (owns a journal)")).collect();
+            return self.silent().into_iter().cloned().map(Missing::Owner).collect();
         }
         unanswered
     }
 
     /// The journals whose messages may be in no proxy's store at the moment.
-    pub(super) fn unrecovered(&self) -> impl Iterator<Item = String> {
+    pub(super) fn unrecovered(&self) -> impl Iterator<Item = Missing> {
         let changing = self.scopes.iter().flat_map(|it| &it.changing);
-        changing.filter(|it| !self.is_owned(it)).map(|it| format!("journal {it} (being recovered)"))
+        changing.filter(|it| !self.is_owned(it)).cloned().map(Missing::Journal)
     }
 
     /// The names of the owners that have not responded. Their addresses may be unknown.
@@ -84,6 +84,10 @@ mod tests {
 
     const A: &str = "10.0.0.1:9878";
     const UNKNOWN: &str = "10.0.0.9:9878";
+
+    fn peer(address: &str) -> Missing {
+        Missing::Peer(address.parse().unwrap())
+    }
 
     fn names(names: &[&str]) -> BTreeSet<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
@@ -107,19 +111,32 @@ mod tests {
             (vec![scope("b", &["a", "b"]), scope("a", &["a"])], false),
         ] {
             let owners = Owners { scopes: &scopes, members, is_in_group: true };
-            assert_eq!(owners.needs(A), is_needed, "{scopes:?}");
-            assert_eq!(owners.is_replaced(A), !is_needed, "{scopes:?}");
+            assert_eq!(owners.needs(&peer(A)), is_needed, "{scopes:?}");
+            assert_eq!(owners.is_replaced(&peer(A)), !is_needed, "{scopes:?}");
         }
     }
 
     #[test]
-    fn only_a_group_does_without_an_unknown_address() {
+    fn each_kind_of_missing_peer_is_needed_unless_its_member_is_replaced() {
         let scopes = &[scope("b", &["a", "b"])];
-        for is_in_group in [false, true] {
-            let owners = Owners { scopes, members: &members(None), is_in_group };
-            assert_eq!(owners.needs(UNKNOWN), !is_in_group);
-            assert!(owners.needs(A), "it has no journal");
-            assert!(owners.needs(&super::super::addresses::label(UNKNOWN.parse().unwrap())));
+        let address = A.parse().unwrap();
+        let former = |store: &str| Missing::FormerStore { address, store: store.to_owned() };
+        // Whether it is needed outside a group, and in one.
+        for (missing, journal, is_needed) in [
+            (peer(A), Some("a"), [false, false]),
+            (peer(A), Some("c"), [true, true]),
+            (peer(A), None, [true, true]),
+            (peer(UNKNOWN), Some("a"), [true, false]),
+            (former("f1"), Some("a"), [false, false]),
+            (former("f1"), Some("c"), [true, true]),
+            // These labels contain the member's store id.
+            (former("f12"), Some("a"), [true, false]),
+            (Missing::Unresolved("pod-f1:9878".into()), Some("a"), [true, false]),
+            (Missing::LoadBalanced(address), Some("a"), [true, true]),
+        ] {
+            let members = &members(journal);
+            let needs = |is_in_group| Owners { scopes, members, is_in_group }.needs(&missing);
+            assert_eq!([false, true].map(needs), is_needed, "{missing}, {journal:?}");
         }
     }
 

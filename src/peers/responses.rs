@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::missing::Missing;
 use crate::api::problem::{Preview, Problem};
 use crate::api::{Merge, Merged};
 
@@ -13,16 +14,16 @@ pub(crate) struct Responses<T> {
     pub(crate) bodies: Vec<(String, T)>,
     pub(crate) errors: Vec<(String, Problem)>,
     /// The peers and journals without which the result is incomplete.
-    pub(crate) unanswered: Vec<String>,
+    pub(crate) unanswered: Vec<Missing>,
     /// Every peer that has not responded, also if the result does not need it.
-    pub(crate) silent: BTreeSet<String>,
+    pub(crate) silent: BTreeSet<Missing>,
     /// Why "not found" would be uncertain although every proxy has responded.
     pub(super) unsearched: Option<String>,
     has_peers: bool,
 }
 
 impl<T: Merge> Responses<T> {
-    pub(super) fn new(unanswered: Vec<String>, has_peers: bool) -> Self {
+    pub(super) fn new(unanswered: Vec<Missing>, has_peers: bool) -> Self {
         Self {
             bodies: Vec::new(),
             errors: Vec::new(),
@@ -50,7 +51,7 @@ impl<T: Merge> Responses<T> {
 
     /// Keeps only the silent peers in `unanswered`, and drops journals that are changing owners.
     pub(crate) fn retain_silent_peers(mut self) -> Self {
-        self.unanswered.retain(|name| self.silent.contains(name));
+        self.unanswered.retain(|peer| self.silent.contains(peer));
         self
     }
 
@@ -72,12 +73,13 @@ impl<T: Merge> Responses<T> {
         bodies.for_each(|other| body.merge(other));
         let failures = self.errors.iter().filter(|(_, problem)| !problem.is_not_found());
         let problems = failures.map(|(proxy, problem)| format!("{proxy}: {problem}")).collect();
-        Ok(Merged { body, unanswered: self.unanswered, problems })
+        Ok(Merged { body, unanswered: Missing::labels(&self.unanswered), problems })
     }
 
     /// The most informative error.
     pub(crate) fn into_problem(self) -> Problem {
         let Self { errors, unanswered, unsearched, .. } = self;
+        let unanswered = Missing::labels(&unanswered);
         let (previews, others): (Vec<_>, Vec<_>) =
             errors.into_iter().partition(|(_, it)| it.is_preview());
         let preview = previews.into_iter().map(|(_, it)| *it.preview).reduce(Preview::and);
@@ -116,7 +118,8 @@ mod tests {
     use crate::api::overrides::Redriven;
 
     fn merged(statuses: [u16; 2], unanswered: &[&str]) -> Result<Merged<Redriven>, Problem> {
-        let mut all = Responses::new(unanswered.iter().map(|&it| it.into()).collect(), true);
+        let missing = unanswered.iter().map(|&it| Missing::Unresolved(it.into()));
+        let mut all = Responses::new(missing.collect(), true);
         for (proxy, status) in [LOCAL, "b"].into_iter().zip(statuses) {
             let response = match status {
                 200 => Ok(Redriven { redriven: 1, warning: None }),

@@ -23,8 +23,7 @@ impl Peers {
 
     /// Whether the peers have reported in the last poll that they own all queues of this journal.
     pub(crate) fn is_journal_at_peers(&self, journal: &str) -> bool {
-        let scopes = self.last_scopes.load_full();
-        JournalScope::is_owned_among(scopes.iter(), journal)
+        JournalScope::is_owned_among(&self.table().last_scopes, journal)
     }
 
     /// Returns a scope for each peer that has saved the overrides. It is empty without a journal.
@@ -40,9 +39,9 @@ impl Peers {
         if !self.has_standbys() {
             return BTreeMap::new();
         }
-        let mut members = self.members.all();
-        members.retain(|_, it| !self.is_suspect(it.address));
-        members.into_iter().map(|(store, it)| (store, it.address.to_string())).collect()
+        let table = self.table();
+        let reachable = table.members.all().iter().filter(|(_, it)| !table.is_suspect(it.address));
+        reachable.map(|(store, it)| (store.clone(), it.address.to_string())).collect()
     }
 
     /// Two proxies that start together cannot find each other while DNS has cached an old answer.
@@ -50,13 +49,13 @@ impl Peers {
         if !self.has_standbys() {
             return;
         }
-        let members = self.members.all();
+        let table = self.table();
         let mut found = BTreeMap::<SocketAddr, String>::new();
-        for (store, address) in self.states().responses.iter().flat_map(|it| &it.peers) {
+        for (store, address) in table.states.responses.iter().flat_map(|it| &it.peers) {
             let Ok(address) = address.parse::<SocketAddr>() else { continue };
-            let has_moved = |it: &Member| it.address != address && self.is_suspect(it.address);
-            let is_excluded = *store == self.store || self.members.has_left(store);
-            if !is_excluded && members.get(store).is_none_or(has_moved) {
+            let has_moved = |it: &Member| it.address != address && table.is_suspect(it.address);
+            let is_excluded = *store == self.store || table.members.has_left(store);
+            if !is_excluded && table.members.all().get(store).is_none_or(has_moved) {
                 found.insert(address, store.clone());
             }
         }
@@ -69,8 +68,8 @@ impl Peers {
         let Ok(live) = live else { return };
         let Some(process) = live.header(header::PROCESS) else { return };
         if live.header(header::STORE).as_ref() == Some(&store) {
-            let journal = self.members.all().remove(&store).and_then(|it| it.journal);
-            self.members.insert(&store, &process, Member { address, name, journal });
+            let journal = self.member(&store).and_then(|it| it.journal);
+            self.add_member(&store, &process, Member { address, name, journal });
             self.synchronize_with(&process);
         }
     }
@@ -84,8 +83,9 @@ impl Peers {
         if !self.has_standbys() || !resolution.unresolved.is_empty() {
             return;
         }
-        let mut departed = self.members.all();
-        departed.retain(|store, member| self.has_departed(store, member, resolution));
+        let table = self.table();
+        let mut departed = table.members.all().clone();
+        departed.retain(|store, member| table.has_departed(store, member, resolution));
         if departed.is_empty() {
             return;
         }
@@ -98,16 +98,9 @@ impl Peers {
             let Some(journal) = member.journal else { continue };
             if is_taken_over(&journal, &scopes) || is_unlisted(&journal, overrides) {
                 tracing::info!(journal, "forgetting a peer that has left the group");
-                self.members.remove(&store, None);
+                self.remove_member(&store, None);
             }
         }
-    }
-
-    /// Whether the member has failed the last synchronization, and `--peers` no longer leads to it.
-    fn has_departed(&self, store: &str, member: &Member, resolution: &Resolution) -> bool {
-        let is_configured = resolution.addresses.iter().any(|it| it.0 == member.address)
-            && self.addresses.store(member.address).is_none_or(|it| it == store);
-        !is_configured && self.failures.lock().keys().any(|peer| member.is_at(store, peer))
     }
 }
 

@@ -10,10 +10,10 @@ use hyper::Method;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::addresses::{LOAD_BALANCED_PROBLEM, parse_label};
+use super::addresses::LOAD_BALANCED_PROBLEM;
 use super::moves::MoveDetector;
 use super::resolution::Resolution;
-use super::{FanOut, Peers};
+use super::{FanOut, Missing, Peers};
 use crate::api::client::Request;
 use crate::api::peers::Introduction;
 use crate::api::status::{Condition, ConditionCode, ConditionParams};
@@ -57,7 +57,7 @@ impl Peers {
                 self.log_sync_error(&format!("{peer}: {cause}"));
             }
             errors.extend(fan_out.unanswered().iter().map(|it| self.explain(it, &resolution)));
-            *self.failures.lock() = errors;
+            self.table.update(|table| table.failures = errors);
             match overrides.merge(&others).await {
                 Ok(()) => guard = None,
                 Err(err) if guard.is_some() => self.log_sync_error(&format!(
@@ -67,7 +67,7 @@ impl Peers {
             }
             self.forget_removed(&overrides.snapshot());
             self.forget_departed(&resolution, &overrides.snapshot()).await;
-            if let Err(err) = self.members.save().await {
+            if let Err(err) = self.save_members().await {
                 self.log_sync_error(&err.to_string());
             }
             // A peer need not have this proxy in its own --peers.
@@ -82,7 +82,7 @@ impl Peers {
                 let is_accepted_by_all = accepted.count() >= state.1.len();
                 last_push = if is_accepted_by_all { Some(state) } else { None };
             }
-            self.connections.close_expired();
+            self.transport.close_expired();
             self.sync_schedule.finish_and_wait(served).await;
         }
     }
@@ -92,22 +92,26 @@ impl Peers {
         self.sync_schedule.on_introduction(process);
     }
 
-    /// An entry of `unanswered` with its cause, which is empty for a peer that is silent or stopped.
-    fn explain(&self, peer: &str, resolution: &Resolution) -> (String, String) {
-        let cause = match resolution.unresolved.get(peer) {
-            Some(cause) => Some(format!("the name does not resolve ({cause}); check DNS first")),
-            None => self.wrong_server(peer).map(|it| it.to_string()),
+    /// The peer with its cause, which is empty for a peer that is silent or stopped.
+    fn explain(&self, peer: &Missing, resolution: &Resolution) -> (Missing, String) {
+        let cause = match peer {
+            Missing::Unresolved(name) => {
+                let cause = resolution.unresolved.get(name);
+                cause.map(|cause| format!("the name does not resolve ({cause}); check DNS first"))
+            }
+            _ => self.table().wrong_server(peer).map(|it| it.to_string()),
         };
-        (peer.to_owned(), cause.unwrap_or_default())
+        (peer.clone(), cause.unwrap_or_default())
     }
 
     /// Applies the removals that were made at other proxies. A running peer joins again by itself.
     fn forget_removed(&self, overrides: &Overrides) {
-        for (store, member) in self.members.all() {
+        let table = self.table();
+        for (store, member) in table.members.all() {
             let is_removed =
                 overrides.removed_proxies().any(|it| Some(it) == member.journal.as_ref());
-            if is_removed && self.is_suspect(member.address) {
-                self.members.remove(&store, None);
+            if is_removed && table.is_suspect(member.address) {
+                self.remove_member(store, None);
             }
         }
     }
@@ -115,7 +119,8 @@ impl Peers {
     /// Requests reuse their connections, so only new ones show whether an address is load-balanced.
     async fn sample_addresses(&self, resolution: &Resolution, count: usize) {
         if resolution.unresolved.is_empty() {
-            self.addresses.retain(|address| resolution.addresses.iter().any(|it| it.0 == address));
+            let is_listed = |address| resolution.addresses.iter().any(|it| it.0 == address);
+            self.table.update(|table| table.addresses.retain(is_listed));
         }
         let sample = async |(address, name): &(SocketAddr, String)| {
             let client = self.verifier.client(*address, name);
@@ -126,7 +131,10 @@ impl Peers {
                 self.record_responder(*address, &response, sent_at);
             }
         };
-        let sampled = resolution.addresses.iter().filter(|it| self.addresses.needs_sample(it.0));
+        let sampled = resolution
+            .addresses
+            .iter()
+            .filter(|it| self.table().addresses.needs_sample(it.0, Instant::now()));
         join_all(sampled.map(sample)).await;
     }
 
@@ -146,24 +154,25 @@ impl Peers {
         let mut fan_out = self.fan_out();
         let (body, errors) = ask(&mut fan_out, request).await;
         let problems = errors.iter().map(|(peer, cause)| format!("{peer}: {cause}")).collect();
-        let unanswered = fan_out.unanswered().iter().cloned().collect();
+        let unanswered = Missing::labels(fan_out.unanswered());
         Merged { body, unanswered, problems }
     }
 
     /// One condition for each peer that gave no valid response in the last poll.
     pub(crate) fn conditions(&self) -> Vec<Condition> {
-        let condition = |(peer, cause): (&String, &String)| {
-            if let Some(address) = parse_label(peer) {
-                let params = ConditionParams::of_peer(address);
+        let table = self.table();
+        let condition = |(peer, cause): (&Missing, &String)| {
+            if let Missing::LoadBalanced(address) = peer {
+                let params = ConditionParams::of_peer(&address.to_string());
                 return ConditionCode::PeerSettings
                     .about(params)
                     .with_detail(LOAD_BALANCED_PROBLEM);
             }
-            let journal = self.members.journal_of(peer);
-            let params = ConditionParams { journal, ..ConditionParams::of_peer(peer) };
+            let journal = table.members.journal_of(peer);
+            let params = ConditionParams { journal, ..ConditionParams::of_peer(&peer.to_string()) };
             ConditionCode::PeerUnreachable.about(params).with_detail(cause)
         };
-        self.failures.lock().iter().map(condition).collect()
+        table.failures.iter().map(condition).collect()
     }
 
     /// The synchronization that a start has made necessary, or else the peers that the last one has
@@ -172,13 +181,13 @@ impl Peers {
         if self.is_enabled() && self.sync_schedule.is_requested() {
             return vec![Unfinished::new(Work::PeerSync)];
         }
-        let blocked = |(peer, cause): (&String, &String)| {
+        let blocked = |(peer, cause): (&Missing, &String)| {
             if cause.is_empty() {
-                return Unfinished::of_silent_peer(peer);
+                return Unfinished::of_silent_peer(&peer.to_string());
             }
-            Unfinished::new(Work::PeerSync).about(peer).blocked_by(Some(cause.clone()))
+            Unfinished::new(Work::PeerSync).about(peer.to_string()).blocked_by(Some(cause.clone()))
         };
-        self.failures.lock().iter().map(blocked).collect()
+        self.table().failures.iter().map(blocked).collect()
     }
 
     fn log_sync_error(&self, cause: &str) {
@@ -201,14 +210,14 @@ pub(super) fn push_request(overrides: &Overrides) -> Request {
 pub(super) async fn ask<T: DeserializeOwned>(
     fan_out: &mut FanOut,
     request: Request,
-) -> (Vec<T>, BTreeMap<String, String>) {
-    let responses = fan_out.send(|_| request.clone()).await;
+) -> (Vec<T>, BTreeMap<Missing, String>) {
+    let responses = fan_out.send_to_all(&request).await;
     let mut all = Vec::new();
     let mut errors = BTreeMap::new();
     for (peer, response) in responses {
         match response.json() {
             Ok(body) => all.push(body),
-            Err(problem) => drop(errors.insert(peer, problem.to_string())),
+            Err(problem) => drop(errors.insert(Missing::Peer(peer), problem.to_string())),
         }
     }
     (all, errors)

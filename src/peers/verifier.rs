@@ -3,15 +3,14 @@
 //! Names prove nothing, because default installations share them. Two proxies belong together if
 //! their name servers list a common broker address.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::PeerMembers;
 use super::network::PeerNetwork;
+use super::table::SharedTable;
 use crate::api::client::{AdminClient, ProxyCheck, Response, WrongServer};
 use crate::api::header;
 
@@ -22,26 +21,12 @@ const MAX_REMEMBERED: usize = 1_000;
 pub(crate) struct PeerVerifier {
     network: PeerNetwork,
     pub(crate) own_process: String,
-    members: Option<Arc<PeerMembers>>,
-    /// The latest processes that were found to belong to this cluster. That holds while they run.
-    verified: Mutex<VecDeque<String>>,
-    /// The process of each store that is a member only because it has introduced itself.
-    unverified: Mutex<BTreeMap<String, String>>,
+    table: SharedTable,
 }
 
 impl PeerVerifier {
-    pub(crate) fn new(
-        network: PeerNetwork,
-        own_process: String,
-        members: Option<Arc<PeerMembers>>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            network,
-            own_process,
-            members,
-            verified: Mutex::default(),
-            unverified: Mutex::default(),
-        })
+    pub(crate) fn new(network: PeerNetwork, own_process: String, table: SharedTable) -> Arc<Self> {
+        Arc::new(Self { network, own_process, table })
     }
 
     /// A client that sends requests only to a proxy of this cluster.
@@ -64,10 +49,11 @@ impl PeerVerifier {
     }
 
     pub(super) fn add_unverified(&self, store: &str, process: &str) {
-        let mut unverified = self.unverified.lock();
-        if unverified.len() < MAX_REMEMBERED {
-            unverified.insert(store.to_owned(), process.to_owned());
-        }
+        self.table.update(|table| {
+            if table.unverified.len() < MAX_REMEMBERED {
+                table.unverified.insert(store.to_owned(), process.to_owned());
+            }
+        });
     }
 
     fn own_hashes(&self) -> BTreeSet<String> {
@@ -76,17 +62,18 @@ impl PeerVerifier {
     }
 
     fn remember(&self, process: String) {
-        self.unverified.lock().retain(|_, it| *it != process);
-        let mut verified = self.verified.lock();
-        verified.push_back(process);
-        if verified.len() > MAX_REMEMBERED {
-            verified.pop_front();
-        }
+        self.table.update(|table| {
+            table.unverified.retain(|_, it| *it != process);
+            table.verified.push_back(process);
+            if table.verified.len() > MAX_REMEMBERED {
+                table.verified.pop_front();
+            }
+        });
     }
 
     fn is_verified_member(&self, store: &str) -> bool {
-        let is_member = self.members.as_ref().is_some_and(|it| it.all().contains_key(store));
-        is_member && !self.unverified.lock().contains_key(store)
+        let table = self.table.get();
+        table.members.all().contains_key(store) && !table.unverified.contains_key(store)
     }
 }
 
@@ -94,7 +81,7 @@ impl ProxyCheck for PeerVerifier {
     fn verify(&self, live: &Response) -> Result<(), WrongServer> {
         let header = |name| live.header(name).ok_or(WrongServer::UnknownCluster);
         let process = header(header::PROCESS)?;
-        if process == self.own_process || self.verified.lock().contains(&process) {
+        if process == self.own_process || self.table.get().verified.contains(&process) {
             return Ok(());
         }
         let (ours, theirs) = (self.own_hashes(), header(header::BROKERS)?);

@@ -29,7 +29,7 @@ use crate::api::path;
 use crate::clock::EpochMs;
 use crate::domain::actor::Actor;
 use crate::net::fence::FenceToken;
-use crate::peers::{Extent, FanOut, LOCAL, Peers, SHORT_TIMEOUT, ScopeSnapshot};
+use crate::peers::{Extent, FanOut, LOCAL, Missing, Peers, SHORT_TIMEOUT, ScopeSnapshot};
 use crate::store::{Found, KeyQuery, SoleMatch};
 use crate::util::rounds::Rounds;
 use crate::util::slowdown::RequestTimeout;
@@ -45,7 +45,7 @@ pub(crate) enum RoundOutcome {
     /// Every proxy has contributed, and the results are not empty.
     Done(Results),
     /// The caller must continue alone. It need not wait for these peers again.
-    Left { unanswered: BTreeSet<String> },
+    Left { unanswered: BTreeSet<Missing> },
 }
 
 impl RoundOutcome {

@@ -43,7 +43,7 @@ pub(crate) async fn send_to_any_peer(timers: &TimerService, peers: &Peers) -> an
         return Ok(());
     }
     let mut result = Ok(());
-    for (store, member) in peers.members.all() {
+    for (store, member) in peers.table().members.all().clone() {
         let to = EvacuationTarget { name: member.name, token: None };
         let sent =
             async { send(timers, &TargetClient::connect(peers, &to, Some(&store)).await?).await };

@@ -49,7 +49,7 @@ impl TargetClient {
         let resolved = dns::resolve(&to.name, dns::REFRESH_WAIT).await.unwrap_or_default();
         let mut clients: Vec<_> =
             resolved.into_iter().map(|it| peers.verifier.client(it, &to.name)).collect();
-        let member = store.and_then(|store| peers.members.all().remove(store));
+        let member = store.and_then(|store| peers.member(store));
         clients.extend(member.map(|it| peers.verifier.client(it.address, &it.name)));
         clients.dedup_by_key(|client| client.address);
         Self::connect_to_first(peers, clients, to.token.as_ref(), store).await
@@ -57,7 +57,7 @@ impl TargetClient {
 
     /// Tries only the address at which the peer has last responded.
     pub(super) async fn connect_to_peer(peers: &Peers, store: &String) -> anyhow::Result<Self> {
-        let member = peers.members.all().remove(store).context("the peer has left")?;
+        let member = peers.member(store).context("the peer has left")?;
         let client = peers.verifier.client(member.address, &member.name);
         Self::connect_to_first(peers, vec![client], None, Some(store)).await.context(member.address)
     }

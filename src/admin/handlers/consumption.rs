@@ -46,7 +46,7 @@ pub(crate) async fn show(State(api): Api, mut call: ApiCall) -> Reply<Consumptio
     deliveries.truncate(MAX_RUNS);
     if api.status.settings.retry_delays.is_enabled() {
         // Otherwise each run would wait for a silent peer again.
-        call.peers.skip(unanswered.iter().cloned().collect());
+        call.peers.skip_suspects();
         for delivery in &mut deliveries {
             delivery.waiting_retries = waiting_retries(&api, &call, delivery).await;
         }

@@ -31,12 +31,10 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<Peer
             health,
         });
     }
-    let members = api.peers.members.all();
-    for address in call.peers.unanswered() {
-        let member = members
-            .iter()
-            .find(|(store, it)| it.address.to_string() == *address || address.contains(*store));
-        let address = member.map_or_else(|| address.clone(), |(_, it)| it.address.to_string());
+    let table = api.peers.table();
+    for missing in call.peers.unanswered() {
+        let member = table.members.all().iter().find(|(store, it)| it.is_at(store, missing));
+        let address = member.map_or_else(|| missing.to_string(), |(_, it)| it.address.to_string());
         peers.push(Peer {
             address,
             store: member.map(|(store, _)| store.clone()),
@@ -44,7 +42,7 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<Peer
         });
     }
     // The periodic synchronization logs the error if saving keeps failing.
-    drop(api.peers.members.save().await);
+    drop(api.peers.save_members().await);
     let overview = api.status.overview().await.ok();
     let local = overview.map(|it| api.status.status_of(&it).into());
     Ok(Json(PeerList { peers, local }))
@@ -55,7 +53,7 @@ pub(crate) async fn remove(State(api): Api, call: ApiCall) -> Reply<PeerRemoved>
     // A proxy that leaves by itself may have passed its messages on.
     let is_by_operator = process.is_none();
     // Remove the peer first, so that the request is not forwarded to it.
-    let removed = api.peers.members.remove(&address, process);
+    let removed = api.peers.remove_member(&address, process);
     let overrides = &api.status.overrides;
     // The peer may be known only from the journal roster.
     let is_listed = overrides.snapshot().roster.contains_key(&address);
@@ -79,7 +77,7 @@ pub(crate) async fn remove(State(api): Api, call: ApiCall) -> Reply<PeerRemoved>
         if let Some(journal) = &api.status.journal {
             journal.flush_overrides().await;
         }
-        api.peers.members.save().await.map_err(write_error("peers.json"))?;
+        api.peers.save_members().await.map_err(write_error("peers.json"))?;
         if !is_removed {
             return Err(Problem::not_found(
                 "no such peer; the peers command lists the known peers",

@@ -130,7 +130,7 @@ async fn add_schedule(
     if call.is_forwarded() {
         return;
     }
-    let found = find_series(api, call, of, &reply.unanswered).await;
+    let found = find_series(api, call, of).await;
     let Some(Message { due, due_ms: Some(due_ms), series: Some(series), .. }) = found else {
         return;
     };
@@ -150,17 +150,12 @@ async fn add_schedule(
     }
 }
 
-async fn find_series(
-    api: &AdminServices,
-    call: &ApiCall,
-    of: &TopicAndName,
-    silent_peers: &[String],
-) -> Option<Message> {
+async fn find_series(api: &AdminServices, call: &ApiCall, of: &TopicAndName) -> Option<Message> {
     let query = NameQuery { topic: Some(of.topic.clone()), name: of.name.clone(), body: None };
     let request = Request::get(path::TIMERS).query(&query);
     let selector = by_schedule_name(query.topic, &of.name, call).ok()?;
     let mut peers = call.peers.clone().for_messages(Extent::Names);
-    peers.skip(silent_peers.iter().cloned().collect());
+    peers.skip_suspects();
     let found = peers.gather(&request, find_local(api, &selector, false)).await.merge().ok()?;
     let held = found.body.messages.into_iter().filter(|it| it.state.is_held());
     held.max_by_key(|it| it.accepted.clone())

@@ -20,7 +20,7 @@ use crate::clock::EpochMs;
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::parse_duration;
 use crate::domain::unfinished::{Unfinished, Work};
-use crate::peers::{LOCAL, Responses};
+use crate::peers::{LOCAL, Missing, Responses};
 
 const DEFAULT_LATENESS: &str = "1m";
 const DEFAULT_BARS: usize = 60;
@@ -28,9 +28,9 @@ const MAX_BARS: usize = 1_000;
 
 pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
     let all = call.gather_from_owners(async { Ok(api.status.status().await?) }).await;
-    let failed =
-        all.errors.iter().map(|(proxy, _)| proxy).filter(|it| !all.unanswered.contains(it));
-    let excluded: Vec<_> = all.unanswered.iter().chain(failed).cloned().collect();
+    let unanswered = Missing::labels(&all.unanswered);
+    let failed = all.errors.iter().map(|(proxy, _)| proxy).filter(|it| !unanswered.contains(it));
+    let excluded: Vec<_> = unanswered.iter().chain(failed).cloned().collect();
     let unreported = unreported_work(&all);
     let in_effect = overrides::of_group(&all.bodies);
     let mut merged = all.merge()?;
@@ -48,8 +48,8 @@ pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
 /// Stands in for the work of the proxies that gave no status, so that an empty list covers all.
 fn unreported_work(all: &Responses<Status>) -> Vec<Unfinished> {
     let mut unreported = Vec::new();
-    for peer in &all.silent {
-        unreported.push(Unfinished::of_silent_peer(peer));
+    for peer in Missing::labels(&all.silent) {
+        unreported.push(Unfinished::of_silent_peer(&peer));
     }
     for (proxy, problem) in &all.errors {
         let work = if proxy == LOCAL {

@@ -152,7 +152,7 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
             Some(tokens) => tokens.peer_token(),
             None => token.clone().filter(|_| settings.has_only_local_peers()),
         },
-        verifier: &PeerVerifier::new(network, own_process.unwrap_or_default(), None),
+        verifier: &PeerVerifier::new(network, own_process.unwrap_or_default(), <_>::default()),
         samples: PEER_SAMPLES,
     };
     report.add(&peers.run().await);

@@ -16,7 +16,7 @@ impl SavedFiles {
     pub(crate) async fn move_to_peers(self: Arc<Self>) -> anyhow::Result<()> {
         let mut files = Arc::clone(&self).close_and_list().await?;
         let mut cause = anyhow!("no peer is known");
-        for store in self.peers.members.all().keys() {
+        for store in self.peers.table().members.all().keys() {
             if files.is_empty() {
                 break;
             }

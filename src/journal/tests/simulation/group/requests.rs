@@ -20,7 +20,7 @@ use crate::journal::tests::hold;
 use crate::journal::tests::simulation::ledger::{Ledger, Violation, index_of};
 use crate::journal::tests::simulation::workload::Application;
 use crate::journal::tests::simulation::world::{Defect, Shared, TICK};
-use crate::peers::{Extent, Member, Owners};
+use crate::peers::{Extent, Member, Missing, Owners};
 use crate::store::{Hold, KeyChange, KeyRequest, LaneKey, LookupHashes, Outcome, Replicator};
 
 const STEP_TIMEOUT: Duration = Duration::from_millis(200);
@@ -132,7 +132,8 @@ impl Proxy {
         let owners = Owners { scopes: &known, members: &members, is_in_group: true };
         let ask = |machine: usize| {
             let change = change.clone();
-            let is_asked = !owners.is_replaced(&address_of(machine));
+            let is_asked =
+                !owners.is_replaced(&Missing::Peer(address_of(machine).parse().unwrap()));
             let call = || self.sockets.call((Some(own), machine), |peer| peer.execute(change));
             let response = is_asked.then(call);
             async move { timeout(PEER_TIMEOUT, response?).await.ok()?.ok() }
@@ -141,7 +142,9 @@ impl Proxy {
         let remote = join_all(machines.iter().copied().map(ask).collect::<Vec<_>>());
         let (local, remote) = tokio::join!(biased; self.clone().execute(change.clone()), remote);
         let silent = machines.iter().zip(&remote).filter(|(_, response)| response.is_none());
-        let silent: BTreeSet<_> = silent.map(|(machine, _)| address_of(*machine)).collect();
+        let silent: BTreeSet<_> = silent
+            .map(|(machine, _)| Missing::Peer(address_of(*machine).parse().unwrap()))
+            .collect();
         let (scopes, decided): (Vec<_>, Vec<bool>) =
             remote.into_iter().flatten().chain([local]).unzip();
         *self.app.peer_scopes.lock() = scopes[..scopes.len() - 1].to_vec();
