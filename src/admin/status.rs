@@ -40,12 +40,13 @@ use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::metrics::health::FailedSend;
+use crate::net::tls::Tls;
 use crate::overload::RequestGate;
 use crate::overrides::store::OverrideStore;
 use crate::peers::Peers;
 use crate::shutdown::Stopping;
 use crate::store::{LookupError, TopicCount};
-use crate::timers::{TimerService, text};
+use crate::timers::{ExpiryService, TimerService, text};
 use crate::upstream::broker_clock::Clocks;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::Cluster;
@@ -68,6 +69,10 @@ pub(crate) struct StatusService {
     pub(crate) overrides: Arc<OverrideStore>,
     /// Set once the dispatcher has started.
     pub(crate) controls: Arc<OnceLock<Controls>>,
+    pub(crate) expiry: Arc<ExpiryService>,
+    /// Counts the commits that are set aside.
+    pub(crate) commits_set_aside: Box<dyn Fn() -> usize + Send + Sync>,
+    pub(crate) tls: Tls,
     pub(crate) cluster: Cluster,
     pub(crate) nameservers: NameServers,
     pub(crate) missing_brokers: watch::Receiver<MissingBrokers>,

@@ -46,10 +46,14 @@ impl App {
         self.tasks.spawn_long_lived(renames.run().map(Ok));
         let names = Arc::clone(self.requests.names());
         let importer = self.start_importer();
+        let commits = Arc::clone(&self.requests.commits);
         let status = Arc::new(StatusService {
             timers: Arc::clone(&timers),
             overrides: Arc::clone(&shared.overrides),
             controls: Arc::clone(&shared.controls),
+            expiry: Arc::clone(&shared.expiry),
+            commits_set_aside: Box::new(move || commits.set_aside_count()),
+            tls: context.credentials.tls.clone(),
             cluster: context.brokers.cluster.clone(),
             nameservers: context.brokers.nameservers.clone(),
             missing_brokers,

@@ -10,6 +10,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
@@ -54,6 +55,8 @@ pub(crate) struct Tls {
     pub(crate) peers: Option<Arc<UpstreamConnector>>,
     /// The certificates that this proxy presents.
     cert_paths: Vec<PathBuf>,
+    /// The result of the last [`Self::read_expiry`], or zero.
+    expires_at: Arc<AtomicI64>,
 }
 
 impl Tls {
@@ -75,6 +78,7 @@ impl Tls {
             admin: acceptor(settings.admin, None)?,
             peers: peers.map(Arc::new),
             cert_paths,
+            expires_at: Arc::default(),
         })
     }
 
@@ -84,8 +88,14 @@ impl Tls {
         self.cert_paths.iter().filter_map(move |path| pem_files::validity_warning(path, now_ms))
     }
 
+    /// The earliest expiry of this proxy's certificates, when their files were last checked.
+    pub(crate) fn expiry_ms(&self) -> Option<i64> {
+        let seconds = self.expires_at.load(Ordering::Relaxed);
+        (seconds > 0).then(|| seconds.saturating_mul(1_000))
+    }
+
     /// The earliest expiry of this proxy's certificates, in Unix seconds.
-    fn expires_at(&self) -> Option<i64> {
+    fn read_expiry(&self) -> Option<i64> {
         let periods = self.cert_paths.iter().filter_map(|path| pem_files::validity(path));
         periods.map(|valid| valid.not_after.timestamp()).min()
     }
@@ -99,10 +109,12 @@ impl Tls {
             let tls = self.clone();
             let is_warning_due =
                 last_warned.is_none_or(|at| at.elapsed() > EXPIRY_WARNING_INTERVAL);
-            let expires_at = metrics.tls_expires_at.clone();
+            let gauge = metrics.tls_expires_at.clone();
             let check = move || {
                 let should_warn = tls.reload() || is_warning_due;
-                expires_at.set(tls.expires_at().unwrap_or_default());
+                let expires_at = tls.read_expiry().unwrap_or_default();
+                tls.expires_at.store(expires_at, Ordering::Relaxed);
+                gauge.set(expires_at);
                 tls.expiry_warnings()
                     .filter(|_| should_warn)
                     .for_each(|why| tracing::error!("{why}"));

@@ -97,7 +97,8 @@ pub(crate) struct Commits {
 impl Commits {
     pub(super) fn new(parts: Arc<LocalRequestParts>, data_dir: &Path) -> Self {
         let (disk, metrics) = (parts.store.disk().clone(), &parts.metrics);
-        let open = Arc::new(OpenCommits::new(metrics.transactions_open_commits.clone()));
+        let gauge = metrics.transactions_open_commits.clone();
+        let open = Arc::new(OpenCommits::new(Arc::clone(&parts.timers.commits), gauge));
         Self {
             locks: TransactionLocks::default(),
             file: CommitFile::new(disk.clone(), data_dir, Arc::clone(&open)),

@@ -232,6 +232,11 @@ impl Store {
         self.shared.finder.key_index.is_starting()
     }
 
+    /// True from a failure of the key index until it serves lookups again.
+    pub(crate) fn has_key_index_failed(&self) -> bool {
+        self.shared.finder.key_index.has_failed()
+    }
+
     /// Records a delivery in the history.
     pub fn delivered(&self, identity: &Identity) {
         self.shared.history.record(identity, Completion::Delivered);
@@ -288,6 +293,11 @@ impl Store {
     pub(crate) fn check_free_space(&self, now: Duration) -> Option<HoldError> {
         self.shared.space.check(now);
         self.shared.space.rejection()
+    }
+
+    /// The free bytes of the data directory's file system, if they have been checked.
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        self.shared.space.last_free()
     }
 
     /// Waits until a write or sync fails, after which holds are rejected until a restart.

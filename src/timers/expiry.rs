@@ -9,6 +9,7 @@ mod selector;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -39,6 +40,7 @@ pub(crate) struct ExpiryService {
     timers: Arc<TimerService>,
     /// Locked before the files.
     summaries: Arc<Mutex<SummaryCache>>,
+    unsent: Arc<AtomicU64>,
     metrics: ExpiryMetrics,
     log: LogLimiter,
 }
@@ -46,7 +48,12 @@ pub(crate) struct ExpiryService {
 impl ExpiryService {
     pub(crate) fn new(timers: Arc<TimerService>, metrics: ExpiryMetrics) -> Self {
         let summaries = Arc::new(Mutex::new(SummaryCache::default()));
-        Self { timers, summaries, metrics, log: LogLimiter::default() }
+        Self { timers, summaries, unsent: Arc::default(), metrics, log: LogLimiter::default() }
+    }
+
+    /// How many messages the files had at the last summary.
+    pub(crate) fn unsent_count(&self) -> u64 {
+        self.unsent.load(Ordering::Relaxed)
     }
 
     /// Updates the index and the gauges periodically, because an operator may change files. Never
@@ -77,6 +84,7 @@ impl ExpiryService {
     ) -> io::Result<Vec<FileSummary>> {
         let saved = Arc::clone(&self.timers.saved);
         let summaries = Arc::clone(&self.summaries);
+        let unsent = Arc::clone(&self.unsent);
         let metrics = self.metrics.clone();
         let summarize = move || -> io::Result<Vec<FileSummary>> {
             // Held throughout, so that an earlier count cannot overwrite a later one.
@@ -84,6 +92,7 @@ impl ExpiryService {
             let paths = saved.with_files(|it| list(&mut it.files))?;
             let all = summaries.summarize(paths);
             let messages: u64 = all.iter().map(|it| it.contents.count(None)).sum();
+            unsent.store(messages, Ordering::Relaxed);
             metrics.unsent_messages.set(messages.try_into().unwrap_or(i64::MAX));
             metrics.files.set(all.len().try_into().unwrap_or(i64::MAX));
             Ok(all)

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use lru::LruCache;
@@ -23,6 +24,7 @@ pub(crate) struct PendingCommits {
     state: Mutex<State>,
     /// A commit within this time of its half message needs no search for an earlier commit.
     no_search_period: Duration,
+    open_count: AtomicUsize,
 }
 
 /// All keys are hashed. The hashes are saved with open commits, so the function must not change.
@@ -65,7 +67,16 @@ impl PendingCommits {
         let no_search_period = lease.map_or(EARLIEST_CHECK_BACK, |it| it.min(EARLIEST_CHECK_BACK));
         let half_messages = LruCache::unbounded();
         let state = State { half_messages, key_count: 0, pending: BTreeSet::new(), next_number: 0 };
-        Self { state: Mutex::new(state), no_search_period }
+        Self { state: Mutex::new(state), no_search_period, open_count: AtomicUsize::new(0) }
+    }
+
+    /// How many transactions have a commit that has failed and is being retried.
+    pub(crate) fn open_count(&self) -> usize {
+        self.open_count.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_open_count(&self, count: usize) {
+        self.open_count.store(count, Ordering::Release);
     }
 
     /// Remembers the keys of a delayed half message, because its commit names only the unique key.

@@ -49,7 +49,6 @@ pub(crate) struct Evacuator {
     peers: Arc<Peers>,
     overrides: Arc<OverrideStore>,
     in_doubt: Gauge,
-    open_commits: Gauge,
     sequence: i64,
     open: Option<Handoff>,
     /// Until then, an open migration waits for its report without being in doubt.
@@ -80,7 +79,6 @@ impl Evacuator {
             peers,
             overrides,
             in_doubt: metrics.handoff_in_doubt.clone(),
-            open_commits: metrics.transactions_open_commits.clone(),
             sequence,
             open: None,
             reserved_until: None,
@@ -228,7 +226,8 @@ impl Evacuator {
             // withdrawn.
             let copied = cancel_records::send(&self.timers, &target).await;
             copied.map_err(|err| TransferError::CancelsNotCopied(format!("{err:#}")))?;
-            let open_commits = (self.open_commits.get() > 0).then(|| OPEN_COMMITS.to_owned());
+            let open_commits =
+                (self.timers.commits.open_count() > 0).then(|| OPEN_COMMITS.to_owned());
             let losses = self.losses.lines().into_iter().chain(open_commits);
             self.unreported.refused.extend(losses.map(|why| Refused { id: String::new(), why }));
         }

@@ -24,7 +24,7 @@ use super::probe::recent_routes::RecentRoutes;
 use super::probe::signature::VerifiedSenders;
 use super::probe::topic::{TopicCache, TopicProber};
 use super::probe::write_status::WriteStatus;
-use super::settings::broker_config::{BrokerAclMode, BrokerConfig, DelayLevels};
+use super::settings::broker_config::{AccountStatus, BrokerAclMode, BrokerConfig, DelayLevels};
 use super::settings::config_cache::ConfigCache;
 use super::settings::levels_in_effect::LevelsInEffect;
 use super::settings::reachability::Reachability;
@@ -241,6 +241,12 @@ impl BrokerRegistry {
     /// Whether a master, even one that is no longer listed, has accepted a connection.
     pub(crate) fn has_reached_a_master(&self) -> bool {
         self.by_master.lock().values().any(|it| it.reachability.lock().has_ever_connected())
+    }
+
+    /// Whether a master has rejected the proxy's account, and has not accepted it since.
+    pub(crate) fn is_account_rejected(&self) -> bool {
+        let is_rejected = |config: &Arc<BrokerConfig>| config.account == AccountStatus::Rejected;
+        self.by_master.lock().values().any(|it| it.config.peek().value().is_some_and(is_rejected))
     }
 
     /// The level table of each master in the syntax of `--delay-levels`, if it is known.

@@ -17,7 +17,7 @@ use crate::config::times::stamp;
 use crate::config::units::approximate_size;
 use crate::dispatch::admin_handle::Overview;
 use crate::metrics::health::FailedSend;
-use crate::metrics::{ByWhy, Metrics, Why, why};
+use crate::metrics::{ByWhy, Why, why};
 use crate::net::tls::{EXPIRY_WARNING_SECS, MISSING_PROXY_HEADER};
 use crate::overrides::Overrides;
 use crate::remoting::frame::UNEXPECTED_PROXY_HEADER;
@@ -97,7 +97,7 @@ impl StatusService {
         topics: &[Topic],
     ) -> Vec<Condition> {
         let mut all = delivery_conditions::conditions(overview, causes, self.timers.now_ms());
-        all.extend(conditions_of_metrics(&self.metrics));
+        all.extend(self.service_conditions());
         all.extend(self.process_conditions());
         all.extend(self.store_conditions());
         let failed_send = self.last_failure();
@@ -229,10 +229,35 @@ impl StatusService {
                 ConditionCode::WrongCluster.condition().with_detail(binding.foreign_message()),
             );
         }
-        let expiry_ms = self.metrics.tls_expires_at.get().saturating_mul(1_000);
-        if (1..self.timers.now_ms() + EXPIRY_WARNING_SECS * 1_000).contains(&expiry_ms) {
+        let warn_before_ms = self.timers.now_ms() + EXPIRY_WARNING_SECS * 1_000;
+        if let Some(expiry_ms) = self.tls.expiry_ms().filter(|it| *it < warn_before_ms) {
             let detail = format!("it is valid until {}", stamp(expiry_ms));
             all.push(ConditionCode::CertificateExpiring.condition().with_detail(detail));
+        }
+        all
+    }
+
+    fn service_conditions(&self) -> Vec<Condition> {
+        let is_in_doubt = self.timers.in_doubt.load().as_ref().is_some_and(|it| !it.ids.is_empty());
+        let mut all = present([
+            (ConditionCode::KeyIndexFailed, self.timers.store.has_key_index_failed()),
+            (ConditionCode::HandoffInDoubt, is_in_doubt),
+        ]);
+        if self.broker_registry.is_account_rejected() {
+            all.push(
+                ConditionCode::AccountRejected.condition().with_detail(ACCOUNT_REJECTED_WARNING),
+            );
+        }
+        for (code, count) in [
+            // A total of past events, which has no state behind it.
+            (ConditionCode::Damage, self.metrics.store_damaged.get()),
+            (ConditionCode::CommitsOpen, self.timers.commits.open_count() as u64),
+            (ConditionCode::CommitsSetAside, (self.commits_set_aside)() as u64),
+            (ConditionCode::MessagesExpired, self.expiry.unsent_count()),
+        ] {
+            if count > 0 {
+                all.push(code.condition().with_count(count));
+            }
         }
         all
     }
@@ -242,8 +267,9 @@ impl StatusService {
         let mut all = Vec::new();
         let min_free = self.settings.min_free;
         let low = min_free.saturating_add(min_free.clamp(MIN_DISK_MARGIN, MAX_DISK_MARGIN));
-        let free = self.metrics.store_free_bytes.get().unsigned_abs();
-        if self.readiness.has(Latch::StoreHealthy) && free < low {
+        if self.readiness.has(Latch::StoreHealthy)
+            && let Some(free) = store.free_bytes().filter(|it| *it < low)
+        {
             let detail = format!("{} are free", approximate_size(free));
             all.push(ConditionCode::DiskLow.condition().with_detail(detail));
         }
@@ -367,28 +393,6 @@ fn is_warning(condition: &Condition, missing: &[&str]) -> bool {
         Code::JournalTakenOver | Code::JournalUnprotected => false,
         _ => true,
     }
-}
-
-fn conditions_of_metrics(metrics: &Metrics) -> Vec<Condition> {
-    let has_no_index = metrics.store_keys_failed.get() > 0 && metrics.store_keys_ready.get() == 0;
-    let mut all = present([
-        (ConditionCode::KeyIndexFailed, has_no_index),
-        (ConditionCode::HandoffInDoubt, metrics.handoff_in_doubt.get() > 0),
-    ]);
-    if metrics.upstream_account_refused.get() > 0 {
-        all.push(ConditionCode::AccountRejected.condition().with_detail(ACCOUNT_REJECTED_WARNING));
-    }
-    for (code, count) in [
-        (ConditionCode::Damage, metrics.store_damaged.get()),
-        (ConditionCode::CommitsOpen, metrics.transactions_open_commits.get().unsigned_abs()),
-        (ConditionCode::CommitsSetAside, metrics.transactions_set_aside.get().unsigned_abs()),
-        (ConditionCode::MessagesExpired, metrics.expiry.unsent_messages.get().unsigned_abs()),
-    ] {
-        if count > 0 {
-            all.push(code.condition().with_count(count));
-        }
-    }
-    all
 }
 
 fn present<const N: usize>(codes: [(ConditionCode, bool); N]) -> Vec<Condition> {

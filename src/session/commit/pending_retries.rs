@@ -14,7 +14,7 @@ use super::{Commit, TransactionKey, is_check_back};
 use crate::domain::unfinished::{Unfinished, Work};
 use crate::remoting::command::Command;
 use crate::session::local_requests::ext_number;
-use crate::timers::PendingCommit;
+use crate::timers::{PendingCommit, PendingCommits};
 
 const MAX_OPEN_COMMITS: usize = 100_000;
 /// Keeps the file below the size limit of state files.
@@ -47,6 +47,7 @@ pub(super) struct OpenCommits {
     is_expected: AtomicBool,
     /// One permit per byte of `MAX_SAVED_BYTES`.
     capacity: Arc<Semaphore>,
+    pending: Arc<PendingCommits>,
     gauge: Gauge,
 }
 
@@ -60,13 +61,14 @@ pub(super) struct OpenCommit {
 }
 
 impl OpenCommits {
-    pub(super) fn new(gauge: Gauge) -> Self {
+    pub(super) fn new(pending: Arc<PendingCommits>, gauge: Gauge) -> Self {
         Self {
             entries: Mutex::default(),
             version: AtomicU64::new(0),
             changed: Notify::new(),
             is_expected: AtomicBool::new(false),
             capacity: Arc::new(Semaphore::new(MAX_SAVED_BYTES)),
+            pending,
             gauge,
         }
     }
@@ -143,6 +145,7 @@ impl OpenCommits {
     }
 
     fn record_change(&self, all: &Entries) {
+        self.pending.set_open_count(all.len());
         self.gauge.set(all.len().try_into().unwrap_or(i64::MAX));
         self.version.fetch_add(1, Ordering::Relaxed);
         self.changed.notify_one();
@@ -244,15 +247,17 @@ mod tests {
             let ext = [("commitLogOffset", offset), ("fromTransactionCheck", check_back)];
             Command::request(37, &ext, Default::default())
         };
-        let (all, key) = (Arc::new(OpenCommits::new(Gauge::default())), ("a".into(), "A1".into()));
+        let pending = Arc::new(PendingCommits::new(None));
+        let all = Arc::new(OpenCommits::new(Arc::clone(&pending), Gauge::default()));
+        let key = ("a".into(), "A1".into());
         let open = [("1", "false"), ("2", "false"), ("3", "true")].map(|(offset, check_back)| {
             all.insert(&key, &request(offset, check_back), SavedCommit::default(), None, None)
                 .unwrap()
         });
         all.resolve(&key, &request("1", "false"), None);
         assert_eq!(open.each_ref().map(OpenCommit::is_resolved), [true, false, true]);
-        assert_eq!(all.gauge.get(), 1);
+        assert_eq!((pending.open_count(), all.gauge.get()), (1, 1));
         drop(open);
-        assert_eq!((all.gauge.get(), all.keys()), (0, Vec::new()));
+        assert_eq!((pending.open_count(), all.gauge.get(), all.keys()), (0, 0, Vec::new()));
     }
 }

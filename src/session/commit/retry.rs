@@ -56,6 +56,11 @@ impl Commits {
         self.open.unfinished()
     }
 
+    /// How many commits are saved in `undecided-commits/`.
+    pub(crate) fn set_aside_count(&self) -> usize {
+        self.set_aside.file_count()
+    }
+
     /// Waits for the retries to stop, and saves the commits that are still open. Returns their
     /// number. Call it once all sessions have ended.
     pub(crate) async fn suspend(&self) -> usize {

@@ -4,6 +4,7 @@
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
@@ -41,12 +42,18 @@ fn file_name(stored_ms: EpochMs, broker: &str, log_offset: impl Display) -> Stri
 pub(super) struct SetAsideCommits {
     disk: Disk,
     dir: PathBuf,
-    files: Gauge,
+    /// The number of files at the last count.
+    files: AtomicUsize,
+    gauge: Gauge,
 }
 
 impl SetAsideCommits {
-    pub(super) fn new(disk: Disk, data_dir: &Path, files: Gauge) -> Self {
-        Self { disk, dir: data_dir.join("undecided-commits"), files }
+    pub(super) fn new(disk: Disk, data_dir: &Path, gauge: Gauge) -> Self {
+        Self { disk, dir: data_dir.join("undecided-commits"), files: AtomicUsize::new(0), gauge }
+    }
+
+    pub(super) fn file_count(&self) -> usize {
+        self.files.load(Ordering::Relaxed)
     }
 
     /// Writes a file for `send --from`. Saving the same half message again replaces it.
@@ -78,13 +85,15 @@ impl SetAsideCommits {
         }
     }
 
-    /// After an error, the gauge keeps its value.
+    /// After an error, the last count stays.
     async fn count(&self) {
         let dir = self.dir.clone();
         // `send --from` renames the files that it has sent.
         let list = move || access::list(&dir, |name| name.ends_with(".jsonl").then_some(()));
         if let Ok(Ok(unsent)) = spawn_blocking(list).await.map(access::if_exists) {
-            self.files.set(unsent.unwrap_or_default().len().try_into().unwrap_or(i64::MAX));
+            let files = unsent.unwrap_or_default().len();
+            self.files.store(files, Ordering::Relaxed);
+            self.gauge.set(files.try_into().unwrap_or(i64::MAX));
         }
     }
 }

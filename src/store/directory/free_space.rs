@@ -62,6 +62,12 @@ impl FreeSpace {
         }
     }
 
+    /// The free bytes at the last check. `None` before the first one.
+    pub(in crate::store) fn last_free(&self) -> Option<u64> {
+        let last = self.last.lock();
+        last.checked_at.map(|_| last.free)
+    }
+
     pub(in crate::store) fn blocks_advances(&self) -> bool {
         self.exhaustion.lock().is_some()
     }
