@@ -194,6 +194,12 @@ fn a_proxy_that_is_cut_off_from_one_broker_does_not_answer_from_its_stale_copies
     poll_until(TIMEOUT, || format!("{:?}", ready()), should_leave);
     let status = || test.group.api(B, "GET", "status", "").json();
     poll_until(TIMEOUT, || status().to_string(), || (status()["pending"] == 1).then_some(()));
+    // `a` leaves its copies out of the counts by topic when it has next counted its store.
+    let topics = || test.group.api(B, "GET", "topics", "").json();
+    let has_one = || (topics()["topics"][0]["pending"] == 1).then_some(());
+    poll_until(TIMEOUT, || topics().to_string(), has_one);
+    let exported = test.group.api(A, "GET", "export", "").body;
+    assert!(!exported.contains(first.key()) && !exported.contains(pending.key()), "{exported}");
 
     link.switch(Some(test.broker.address().to_string()));
     test.group.await_recovery();
