@@ -147,7 +147,7 @@ function previewContent(found) {
   if (matched === 0) return [...limits, dim(t("No message matches."))];
   return [
     html("h3", {}, t("Cancel {messages}?", { messages: messageCount(matched) })),
-    dim(t("A cancelled message is never delivered. Each proxy first saves its messages to a backup file.")),
+    dim(t("A cancelled message is never delivered. By default, each proxy first saves its messages to a backup file.")),
     ...limits,
     series > 0 && seriesEndNotice(series, seriesNames),
     matched > messages.length && dim(t("Showing {shown} of {total}.", { shown: messages.length, total: matched })),
@@ -163,6 +163,7 @@ export function openCancelMatching(filter) {
   }
   const progress = new Progress();
   const withSeries = input("series", "include", { type: "checkbox" });
+  const withoutBackup = input("noBackup", "true", { type: "checkbox" });
   // The box gets the focus, so the Enter that opens the dialog must not confirm it.
   withSeries.addEventListener("keydown", (event) => {
     if (event.key === "Enter") event.preventDefault();
@@ -203,7 +204,8 @@ export function openCancelMatching(filter) {
   async function submit() {
     if (!confirmed) return undefined;
     const { query, expected } = confirmed;
-    const running = progress.run((task) => cancelAll(query, expected, task));
+    const noBackup = withoutBackup.checked ? "true" : null;
+    const running = progress.run((task) => cancelAll({ ...query, noBackup }, expected, task));
     progress.focus();
     const result = report(await running, expected);
     notifyChanged();
@@ -219,6 +221,7 @@ export function openCancelMatching(filter) {
     content: [
       selectionSummary(filter),
       html("label", { class: "check" }, withSeries, t("Also end the series that match")),
+      html("label", { class: "check" }, withoutBackup, t("Save no backup (--no-backup): this cannot be undone")),
       preview,
     ],
     submitLabel: title,

@@ -248,8 +248,9 @@ export const zh = {
   "Also end the series that match": "同时终止匹配的周期消息",
   "Only series match. Tick the box to end them.": "匹配的只有周期消息。如需终止它们，请勾选上面的选项。",
   "The preview was stopped. Nothing has been cancelled.": "预览已停止，未取消任何消息。",
-  "A cancelled message is never delivered. Each proxy first saves its messages to a backup file.":
-    "已取消的消息永远不会投递。每个定时代理会先把消息保存到备份文件。",
+  "A cancelled message is never delivered. By default, each proxy first saves its messages to a backup file.":
+    "已取消的消息永远不会投递。默认情况下，每个定时代理会先把消息保存到备份文件。",
+  "Save no backup (--no-backup): this cannot be undone": "不保存备份（--no-backup）：此操作无法撤销",
   "{done} of {total}. Keep this page open.": "已处理 {done} 条，共 {total} 条。请勿关闭此页面。",
   "No longer held or no longer matching · {messages}": "已结束或不再匹配 · {messages}",
   "Not reached · {messages}": "未处理 · {messages}",

@@ -135,7 +135,9 @@ fn all_matching_messages_are_exported_and_cancelled_and_series_only_on_request()
     page.wait_for_count("dialog [data-action=submit]:disabled", 1);
     page.click("dialog [name=series]");
     page.wait_for_text("dialog", "这会永久终止 1 条周期消息：nightly");
+    page.click("dialog [name=noBackup]");
     console.submit();
+    page.wait_for_count("#outcomes:not(:has(#backups))", 1);
     console.expect_result("已终止 1 条周期消息");
     let states = ["job", "untagged", "bill"].map(|key| console.find(key)["state"].take());
     assert_eq!(states, ["cancelled", "pending", "pending"]);
