@@ -2,6 +2,7 @@
 
 mod backlog;
 mod blocked_background;
+mod bodies;
 mod cancel_records;
 mod capacity;
 mod change_routes;

@@ -22,6 +22,7 @@ mod completed_messages;
 mod consumption;
 mod delivered_bytes;
 mod descriptors;
+mod disk_reserve;
 mod expired_steps;
 mod external;
 mod failover;
