@@ -29,6 +29,7 @@
 //! Administration:
 //!
 //! - `timers`: lookup, cancel and reschedule.
+//! - `coordinator`: how a change reaches the group, and when it is confirmed.
 //! - `journal`: copies of held messages on their brokers, leases and takeover.
 //! - `transfer`: export, import and evacuation.
 //! - `overrides`: the state that a group shares: pauses, limits, redirects and the roster.
@@ -79,6 +80,7 @@ mod bench;
 pub mod cli;
 pub mod clock;
 pub mod config;
+mod coordinator;
 pub mod disk;
 pub mod dispatch;
 mod domain;

@@ -228,8 +228,17 @@ impl Results {
         self.messages.iter().max_by_key(|result| result.outcome)
     }
 
+    pub(crate) fn has(&self, outcome: Outcome) -> bool {
+        self.messages.iter().any(|it| it.outcome == outcome)
+    }
+
     pub(crate) fn has_rescheduled(&self) -> bool {
-        self.messages.iter().any(|it| it.outcome == Outcome::Rescheduled)
+        self.has(Outcome::Rescheduled)
+    }
+
+    /// Whether a result identifies a message. One without an id represents unconfirmed cancels.
+    pub(crate) fn names_message(&self) -> bool {
+        !self.transferred.is_empty() || self.messages.iter().any(|it| !it.id.is_empty())
     }
 
     pub(crate) fn label(&mut self, proxy: &str) {

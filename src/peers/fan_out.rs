@@ -87,6 +87,16 @@ impl FanOut {
         self.local.as_ref().map_or(Duration::ZERO, |peers| peers.handover_limit())
     }
 
+    /// Whether an owner has gone missing only recently. `now` is on the [`since_boot`] clock.
+    pub(crate) fn may_be_in_handover(&self, now: Duration) -> bool {
+        self.peers.as_ref().is_some_and(|it| it.handover_of(self.extent).may_be_running(now))
+    }
+
+    /// Whether the peer with this store id has left the group for good.
+    pub(crate) fn has_left(&self, store: &str) -> bool {
+        self.peers.as_ref().is_some_and(|it| it.table().members.has_left(store))
+    }
+
     pub(crate) fn extent(&self) -> Option<Extent> {
         self.extent
     }
@@ -296,7 +306,7 @@ impl FanOut {
     }
 
     /// Whether the owner of every journal has responded in the last exchange.
-    fn has_all_journals(&self) -> bool {
+    pub(crate) fn has_all_journals(&self) -> bool {
         let is_owned = |name: &String| JournalScope::is_owned_among(&self.scopes, name);
         let mut followed = self.scopes.iter().flat_map(|scope| &scope.followed);
         !self.scopes.is_empty() && followed.all(is_owned) && self.unsearched().is_none()
@@ -431,6 +441,11 @@ impl FanOut {
     pub(crate) fn skip_suspects(&mut self) {
         let Some(peers) = &self.peers else { return };
         self.unanswered.extend(peers.table().suspects.keys().copied().map(Missing::Peer));
+    }
+
+    /// Makes the next exchange ask every peer again.
+    pub(crate) fn forget_silent_peers(&mut self) {
+        self.unanswered.clear();
     }
 
     pub(crate) fn unanswered(&self) -> &BTreeSet<Missing> {

@@ -39,7 +39,7 @@ impl Handover {
         }
     }
 
-    fn may_be_running(&self, now: Duration) -> bool {
+    pub(super) fn may_be_running(&self, now: Duration) -> bool {
         self.0.lock().as_ref().is_some_and(|it| now < it.first + MAX_WAIT)
     }
 }

@@ -45,7 +45,7 @@ pub(crate) enum Operation<'a> {
 }
 
 impl Operation<'_> {
-    pub(super) fn new_due_ms(self) -> Option<EpochMs> {
+    pub(crate) fn new_due_ms(self) -> Option<EpochMs> {
         match self {
             Self::Reschedule(due_ms, _) => Some(due_ms),
             Self::Inspect | Self::Cancel(_) | Self::Replace(..) => None,
@@ -57,7 +57,7 @@ impl Operation<'_> {
     }
 
     /// Unknown for a lookup.
-    pub(super) fn actor(self) -> Actor {
+    pub(crate) fn actor(self) -> Actor {
         match self {
             Self::Inspect => Actor::default(),
             Self::Cancel(actor) | Self::Replace(_, actor) | Self::Reschedule(_, actor) => {

@@ -1,0 +1,259 @@
+//! How a change reaches the group, and when it is confirmed.
+//!
+//! The proxy that receives a cancel, replace or reschedule coordinates it. Every [`Kind`] of request
+//! takes the steps of [`Coordinator::change`]:
+//!
+//! 1. **Ask the owners.** This proxy and its peers each run their part. The result is *partial* if a
+//!    part has failed, or if no responding proxy owns a queue that may have a match.
+//! 2. **Follow transfers.** Both owners can miss a message in transit, so they are asked again.
+//! 3. **Extend to copies.** A retried send can leave a copy with another id, at any proxy.
+//! 4. **Finalize.** Each message gets one outcome, and the change gets its [`Verdict`].
+//! 5. **Repeat across a handover.** A queue that changes owners briefly has none.
+//!
+//! A peer that is asked runs only [`own_part`]. A lookup takes steps 1 and 5, with
+//! [`Coordinator::read`].
+//!
+//! Concurrent requests can share step 1 in a round. A round of cancels ([`CancelRounds`]) serves only
+//! those that need no other step, and returns the rest to this path.
+
+mod copies;
+mod parts;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use hyper::StatusCode;
+use tokio::time::sleep;
+
+pub(crate) use self::copies::CopyChange;
+use crate::api::changes::{Outcome, Results};
+use crate::api::client::Request;
+use crate::api::problem::Problem;
+use crate::api::{Merge, Merged};
+use crate::clock::since_boot;
+use crate::peers::{Extent, FanOut, Responses};
+
+const REPEAT_INTERVAL: Duration = Duration::from_millis(25);
+
+/// A kind of change. It supplies its local step and its request to a peer.
+pub(crate) trait Kind: Sized + Sync {
+    type Part: Part;
+
+    /// False if it is no mistake that nothing matches, as for a filter.
+    const EXPECTS_MATCH: bool = true;
+
+    /// This proxy's part.
+    fn run_here(&self) -> impl Future<Output = Result<Self::Part, Problem>> + Send;
+
+    /// Makes the peer at this address run its part.
+    fn request(&self, peer: &str) -> Request;
+
+    /// `None` only if the parts already include the copies of their messages.
+    fn copies(&self) -> Option<CopyChange<'_>>;
+
+    /// Step 1. A kind that overrides it may first join a round, count, or choose among candidates.
+    fn ask_owners(
+        &self,
+        peers: &mut FanOut,
+    ) -> impl Future<Output = Result<Merged<Self::Part>, Problem>> + Send {
+        async move { ask(peers, self).await.merge() }
+    }
+
+    /// Drops the results that are unrelated to the request, before they are finalized.
+    fn narrow(&self, _body: &mut Self::Part) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    /// Tests what the parts say apart from their [`Results`].
+    fn is_decided(&self, _body: &Self::Part) -> bool {
+        true
+    }
+
+    /// False if the owners must be asked only once.
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    /// Whether this result is the best possible one, even if it is not confirmed.
+    fn is_final(&self, _body: &Self::Part) -> bool {
+        false
+    }
+}
+
+/// The response of one proxy, or the merged responses of several.
+pub(crate) trait Part: Merge + Send {
+    /// One for each id, key or name in the request.
+    fn results(&mut self) -> impl Iterator<Item = &mut Results>;
+
+    /// Whether a message has left one proxy, and no other has reported on it.
+    fn has_message_in_transit(&mut self) -> bool {
+        self.results().any(|it| !it.transferred.is_empty())
+    }
+
+    /// Adds what the owners have reported when they were asked again in step 2.
+    fn add_repeat(&mut self, mut repeat: Self) {
+        for (first, second) in self.results().zip(repeat.results()) {
+            first.add_retry(std::mem::take(second));
+        }
+    }
+
+    /// Keeps what only an earlier attempt of step 5 can have seen.
+    fn add_earlier(&mut self, _earlier: Self) {}
+}
+
+/// The result of a change in the whole group.
+pub(crate) struct Verdict<T> {
+    pub(crate) merged: Merged<T>,
+    /// Why a message that was not found may exist, although every owner has responded.
+    pub(crate) unsearched: Option<String>,
+    /// No match can have been missed, and each has its outcome.
+    pub(crate) is_confirmed: bool,
+}
+
+/// Runs one request in the group.
+pub(crate) struct Coordinator<'a> {
+    peers: &'a mut FanOut,
+    /// When the repeats end, on the [`since_boot`] clock. `None` until the first attempt has ended.
+    deadline: Option<Duration>,
+}
+
+impl<'a> Coordinator<'a> {
+    /// Afterwards, `peers` skips the peers that were silent in the last attempt.
+    pub(crate) fn new(peers: &'a mut FanOut) -> Self {
+        Self::for_request_at(since_boot(), peers)
+    }
+
+    /// For a request that has already waited, such as in a round.
+    pub(crate) fn for_request_at(received: Duration, peers: &'a mut FanOut) -> Self {
+        // A peer answers such a request only once it has loaded a journal, and still reports the load.
+        let waits_for_load = peers.extent() == Some(Extent::AllMessages);
+        let deadline = (!waits_for_load).then(|| received + peers.handover_limit());
+        Self { peers, deadline }
+    }
+
+    /// Fails if no proxy has a result.
+    pub(crate) async fn change<K: Kind>(mut self, kind: &K) -> Result<Verdict<K::Part>, Problem> {
+        let mut earlier = None;
+        loop {
+            let result = self.attempt(kind, &mut earlier).await;
+            let is_final = match &result {
+                Ok(verdict) => verdict.is_confirmed || kind.is_final(&verdict.merged.body),
+                Err(problem) => !is_unavailable(problem),
+            };
+            if is_final || !kind.is_repeatable() || !self.should_repeat().await {
+                return result;
+            }
+            earlier = result.ok().map(|it| it.merged.body).or(earlier);
+        }
+    }
+
+    /// Steps 1 to 4.
+    async fn attempt<K: Kind>(
+        &mut self,
+        kind: &K,
+        earlier: &mut Option<K::Part>,
+    ) -> Result<Verdict<K::Part>, Problem> {
+        let mut merged = kind.ask_owners(self.peers).await?;
+        self.follow_transfers(kind, &mut merged).await;
+        if let Some(copies) = kind.copies() {
+            // After a partial result, the whole attempt is repeated instead.
+            let may_wait = !merged.is_partial() && !kind.is_final(&merged.body);
+            let originals = merged.body.results().flat_map(|it| &mut it.messages).collect();
+            let missing = copies.extend(originals, self.peers, may_wait).await;
+            merged.add_missing(missing);
+        }
+        if let Some(earlier) = earlier.take() {
+            merged.body.add_earlier(earlier);
+        }
+        self.finalize(kind, merged)
+    }
+
+    /// Step 2. A transfer that is still unmatched afterwards becomes an undecided outcome.
+    async fn follow_transfers<K: Kind>(&mut self, kind: &K, merged: &mut Merged<K::Part>) {
+        merged.body.results().for_each(Results::match_transfers);
+        let may_ask_again = self.peers.has_peers() && kind.is_repeatable() && !merged.is_partial();
+        if !may_ask_again || !merged.body.has_message_in_transit() {
+            return;
+        }
+        let repeat = Box::pin(kind.ask_owners(self.peers)).await;
+        let Some(repeat) = repeat.ok().filter(|it| !it.is_partial()) else { return };
+        merged.body.add_repeat(repeat.body);
+        // Every owner has now responded twice, so a message that none of them knows is not pending.
+        for results in merged.body.results().filter(|it| !it.transferred.is_empty()) {
+            results.settle_departed(|store| self.peers.has_left(store));
+            if self.peers.has_all_journals() {
+                results.settle_taken_over();
+            }
+        }
+    }
+
+    /// Step 4.
+    fn finalize<K: Kind>(
+        &self,
+        kind: &K,
+        mut merged: Merged<K::Part>,
+    ) -> Result<Verdict<K::Part>, Problem> {
+        kind.narrow(&mut merged.body)?;
+        merged.body.results().for_each(Results::finish);
+        let lacks_match = K::EXPECTS_MATCH && merged.body.results().any(|it| !it.names_message());
+        let unsearched = if lacks_match { self.peers.unsearched() } else { None };
+        let has_all_owners = !merged.is_partial();
+        let has_all_outcomes = !merged.body.results().any(|it| it.has(Outcome::Undecided));
+        let is_confirmed = has_all_owners
+            && has_all_outcomes
+            && unsearched.is_none()
+            && kind.is_decided(&merged.body);
+        Ok(Verdict { merged, unsearched, is_confirmed })
+    }
+
+    /// Runs a request that changes nothing, and returns the responses of its last attempt.
+    pub(crate) async fn read<T: Merge, F: Future<Output = Result<T, Problem>>>(
+        mut self,
+        request: &Request,
+        local: impl Fn() -> F,
+    ) -> Responses<T> {
+        loop {
+            let all = self.peers.gather(request, local()).await;
+            let failure = all.errors.iter().map(|(_, it)| it).find(|it| !it.is_not_found());
+            let is_final = match (failure, all.bodies.is_empty()) {
+                (Some(problem), true) => !is_unavailable(problem),
+                (Some(_), false) => false,
+                (None, true) => all.unanswered.is_empty() && self.peers.unsearched().is_none(),
+                (None, false) => all.unanswered.is_empty(),
+            };
+            if is_final || !self.should_repeat().await {
+                return all;
+            }
+        }
+    }
+
+    /// Step 5. Pauses and returns true if another attempt may succeed. A crash looks like a handover
+    /// at first, so requests wait only shortly after an owner has gone missing.
+    async fn should_repeat(&mut self) -> bool {
+        let now = since_boot();
+        let deadline = *self.deadline.get_or_insert(now + self.peers.handover_limit());
+        if now >= deadline || !self.peers.may_be_in_handover(now) {
+            return false;
+        }
+        sleep(REPEAT_INTERVAL).await;
+        self.peers.forget_silent_peers();
+        true
+    }
+}
+
+/// One exchange: runs the part of this proxy and those of its peers, concurrently.
+pub(crate) async fn ask<K: Kind>(peers: &mut FanOut, kind: &K) -> Responses<K::Part> {
+    peers.gather_each(|peer| kind.request(peer), Box::pin(kind.run_here())).await
+}
+
+/// The response to the proxy that coordinates the change.
+pub(crate) async fn own_part<K: Kind>(kind: &K) -> Result<K::Part, Problem> {
+    let mut part = Box::pin(kind.run_here()).await?;
+    part.results().for_each(Results::match_transfers);
+    Ok(part)
+}
+
+fn is_unavailable(problem: &Problem) -> bool {
+    problem.status() == StatusCode::SERVICE_UNAVAILABLE
+}

@@ -1,0 +1,190 @@
+//! The coordinator's rules, with a scripted kind of request and one scripted peer.
+
+use std::collections::VecDeque;
+use std::future::ready;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::*;
+use crate::api::changes::{Changed, MessageResult, Transferred};
+use crate::api::client::{ClientError, Response};
+use crate::api::journal::JournalScope;
+use crate::api::messages::MatchedBy;
+use crate::clock::simulate_boot;
+use crate::peers::{Candidate, PeerJournal, Peers, ScopeSnapshot, Transport};
+
+const PEER: &str = "10.0.0.2:9878";
+
+/// The peer's response to each request. `None`, or the end of the script, is silence.
+#[derive(Clone)]
+struct ScriptedPeer(Arc<Mutex<VecDeque<Option<Results>>>>);
+
+impl Transport for ScriptedPeer {
+    fn send<'a>(
+        &'a self,
+        _peer: &'a Candidate,
+        _request: &'a Request,
+        _limit: Duration,
+    ) -> BoxFuture<'a, Result<Response, ClientError>> {
+        let results = self.0.lock().pop_front().flatten();
+        let body = results.map(|it| Bytes::from(serde_json::to_vec(&changed(it)).unwrap()));
+        let response = body.map(|body| Response(hyper::Response::new(body)));
+        ready(response.ok_or_else(|| ClientError::NoResponse(anyhow::anyhow!("silent")))).boxed()
+    }
+}
+
+/// Has the same local results in every attempt.
+struct ScriptedChange {
+    local: Results,
+    is_repeatable: bool,
+}
+
+impl Kind for ScriptedChange {
+    type Part = Changed;
+
+    async fn run_here(&self) -> Result<Changed, Problem> {
+        Ok(changed(self.local.clone()))
+    }
+
+    fn request(&self, _peer: &str) -> Request {
+        Request::get("/")
+    }
+
+    fn copies(&self) -> Option<CopyChange<'_>> {
+        None
+    }
+
+    fn is_repeatable(&self) -> bool {
+        self.is_repeatable
+    }
+}
+
+struct Group {
+    peers: FanOut,
+    peer: ScriptedPeer,
+}
+
+impl Group {
+    /// This proxy owns its own journal, and cannot read those in `unread`.
+    fn new(script: Vec<Option<Results>>, unread: &[&str]) -> Self {
+        simulate_boot(Some(Instant::now()));
+        let peer = ScriptedPeer(Arc::new(Mutex::new(script.into())));
+        let peers = Peers::with_transport(&[PEER.parse().unwrap()], peer.clone());
+        let scope = JournalScope {
+            name: "a".to_owned(),
+            owned: ["a".to_owned()].into(),
+            unread: unread.iter().map(|it| (*it).to_owned()).collect(),
+            ..JournalScope::default()
+        };
+        peers.set_journal(PeerJournal {
+            scope: Box::new(move |_| {
+                Some(ScopeSnapshot { scope: scope.clone(), checks: Vec::new() })
+            }),
+            is_unused: Box::new(|_| ready(false).boxed()),
+            is_in_group: false,
+            has_standbys: false,
+        });
+        let peers = FanOut::new(&peers, None, Duration::from_secs(1)).for_messages(Extent::Names);
+        Self { peers, peer }
+    }
+
+    async fn change(&mut self, local: Results, is_repeatable: bool) -> Verdict<Changed> {
+        let change = ScriptedChange { local, is_repeatable };
+        Coordinator::new(&mut self.peers).change(&change).await.unwrap()
+    }
+
+    fn unused_responses(&self) -> usize {
+        self.peer.0.lock().len()
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        simulate_boot(None);
+    }
+}
+
+fn changed(results: Results) -> Changed {
+    Changed::new(MatchedBy::Id, results)
+}
+
+fn nothing() -> Results {
+    Results::default()
+}
+
+fn result(outcome: Outcome) -> Results {
+    let message = MessageResult { id: "A1".to_owned(), outcome, ..MessageResult::default() };
+    Results { messages: vec![message], ..nothing() }
+}
+
+fn transferred() -> Results {
+    let transfer = Transferred { id: "A1".to_owned(), to: PEER.to_owned(), accepted_ms: None };
+    Results { transferred: vec![transfer], ..nothing() }
+}
+
+fn summary(verdict: &Verdict<Changed>) -> (Vec<Outcome>, bool) {
+    let messages = &verdict.merged.body.results.messages;
+    (messages.iter().map(|it| it.outcome).collect(), verdict.is_confirmed)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_in_transit_is_asked_for_once_more() {
+    let cancelled = || Some(result(Outcome::Cancelled));
+    for (script, expected) in [
+        (vec![Some(nothing()), cancelled()], (vec![Outcome::Cancelled], true)),
+        (vec![Some(nothing()), Some(nothing()), cancelled()], (vec![Outcome::Undecided], false)),
+    ] {
+        let verdict = Group::new(script, &[]).change(transferred(), true).await;
+        assert_eq!(summary(&verdict), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_is_repeated_until_the_missing_owner_responds() {
+    let mut group = Group::new(vec![None, None, Some(result(Outcome::Cancelled)), None], &[]);
+    assert_eq!(summary(&group.change(nothing(), true).await), (vec![Outcome::Cancelled], true));
+    assert_eq!(group.unused_responses(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_first_requests_wait_for_a_lost_owner() {
+    let mut group = Group::new(Vec::new(), &[]);
+    for wait in [group.peers.handover_limit(), Duration::ZERO] {
+        let started = Instant::now();
+        let verdict = group.change(result(Outcome::Cancelled), true).await;
+        assert_eq!(summary(&verdict), (vec![Outcome::Cancelled], false));
+        assert_eq!(verdict.merged.unanswered, [PEER]);
+        assert!((wait..wait + 2 * REPEAT_INTERVAL).contains(&started.elapsed()), "{wait:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_is_not_repeatable_asks_once() {
+    for first in [None, Some(nothing())] {
+        let mut group = Group::new(vec![first, Some(result(Outcome::Cancelled))], &[]);
+        let verdict = group.change(transferred(), false).await;
+        assert_eq!(summary(&verdict), (vec![Outcome::Undecided], false));
+        assert_eq!(group.unused_responses(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unread_journal_matters_only_if_nothing_matches() {
+    for (local, has_match) in [(result(Outcome::Cancelled), true), (nothing(), false)] {
+        let verdict = Group::new(vec![Some(nothing())], &["b"]).change(local, false).await;
+        assert_eq!((verdict.is_confirmed, verdict.unsearched.is_none()), (has_match, has_match));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_is_repeated_until_the_missing_owner_responds() {
+    let mut group = Group::new(vec![None, Some(nothing()), None], &[]);
+    let (request, local) = (Request::get("/"), || ready(Ok(changed(nothing()))));
+    let all = Coordinator::new(&mut group.peers).read(&request, local).await;
+    assert_eq!((all.bodies.len(), all.unanswered.len(), group.unused_responses()), (2, 0, 1));
+}
