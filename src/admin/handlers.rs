@@ -36,9 +36,10 @@ use super::auth::AuthState;
 use super::status::StatusService;
 use crate::api::Merged;
 use crate::api::problem::Problem;
+use crate::coordinator::CancelRounds;
 use crate::names::NameService;
 use crate::peers::Peers;
-use crate::timers::{CancelRounds, TimerService};
+use crate::timers::TimerService;
 use crate::transfer::{EvacuatorHandle, ExpiredMessages, Importer, SavedFiles};
 
 pub(super) type Api = State<Arc<AdminServices>>;

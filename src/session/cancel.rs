@@ -11,13 +11,13 @@ use crate::admission::Rejection;
 use crate::api::cancel_steps::CancelStep;
 use crate::api::changes::Outcome;
 use crate::clock::since_boot;
+use crate::coordinator::RoundOutcome;
 use crate::domain::actor::Means;
 use crate::intercept::hold::PendingResponse;
 use crate::remoting::code::response::SUCCESS;
 use crate::remoting::command::Command;
 use crate::remoting::send::is_send;
 use crate::store::{self, TimerId};
-use crate::timers::RoundOutcome;
 
 /// Enough for a successful response.
 const RESPONSE_BYTES: usize = 384;

@@ -23,7 +23,7 @@ use crate::store::KeyChange;
 use crate::util::slowdown::RequestTimeout;
 
 /// Shorter than the clients' timeout of 3 s.
-pub(super) const RECALL_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_500);
+pub(crate) const RECALL_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_500);
 /// How long a request waits for a matching send that is being committed or stored.
 pub(crate) const UNSTORED_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(600);
 

@@ -7,6 +7,7 @@ use super::{LocalRequests, ext_bytes};
 use crate::admission::Rejection;
 use crate::api::Merged;
 use crate::api::changes::{Recall, RecallOutcome, Recalled};
+use crate::coordinator::RoundOutcome;
 use crate::domain::actor::Actor;
 use crate::metrics::why;
 use crate::peers::Extent;
@@ -16,7 +17,7 @@ use crate::remoting::properties::name;
 use crate::remoting::recall_handle::RecallHandle;
 use crate::remoting::send::Send;
 use crate::store::LookupError;
-use crate::timers::{RecallRequest, RoundOutcome, TimerError};
+use crate::timers::{RecallRequest, TimerError};
 
 impl LocalRequests {
     /// Whether this proxy holds a message with the key of a recall or a cancelling send.
