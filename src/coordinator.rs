@@ -16,6 +16,7 @@
 //! Concurrent requests can share step 1 in a round. A round of cancels ([`CancelRounds`]) serves only
 //! those that need no other step, and returns the rest to this path.
 
+mod by_id;
 mod cancel_rounds;
 mod copies;
 mod parts;
@@ -27,6 +28,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use tokio::time::sleep;
 
+pub(crate) use self::by_id::SelectorChange;
 pub(crate) use self::cancel_rounds::{CancelRounds, RoundOutcome};
 pub(crate) use self::copies::CopyChange;
 use crate::api::changes::{Outcome, Results};

@@ -24,6 +24,7 @@ use crate::api::{Merged, header, path};
 use crate::clock::EpochMs;
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::Millis;
+use crate::coordinator::{Coordinator, Kind, SelectorChange, Verdict, own_part};
 use crate::timers::{
     self, CopyStage, MAX_MESSAGES, Operation, RecallRequest, Selector, TimerError, check_count,
 };
@@ -41,12 +42,14 @@ pub(crate) async fn cancel_one(
     call: ApiCall,
 ) -> Reply<Changed> {
     let selector = by_id(&api, &name, &call)?;
-    let may_have_retry = may_match_retry(&api, &selector);
-    let actor = call.actor.clone();
-    let mut reply = change_selected(&api, &selector, Operation::Cancel(&actor), call).await;
+    let operation = Operation::Cancel(&call.actor);
+    if call.is_forwarded() {
+        return respond_to_peer(&selector_change(&api, &selector, operation, &call)).await;
+    }
+    let mut reply = change_selected(&api, &selector, operation, &call).await;
     if let Err(problem) = &mut reply
         && problem.is_not_found()
-        && may_have_retry
+        && may_match_retry(&api, &selector)
     {
         problem.detail += ". To cancel a waiting retry of it, also give the topic %RETRY%GROUP";
     }
@@ -62,9 +65,12 @@ pub(crate) async fn reschedule_one(
     let actor = call.actor.clone();
     let operation = Operation::Reschedule(new_due_time(&api, &body, &mut call)?, &actor);
     let selector = by_id(&api, &name, &call)?;
+    if call.is_forwarded() {
+        return respond_to_peer(&selector_change(&api, &selector, operation, &call)).await;
+    }
     let lookup = || Request::get(&path::of_message(&name));
     let retries = RetryFallback::new(&api, &name, &selector, &call, lookup);
-    let mut reply = change_selected(&api, &selector, operation, call).await;
+    let mut reply = change_selected(&api, &selector, operation, &call).await;
     if let Some(retries) = retries {
         reply = Box::pin(or_retry(&api, &retries, operation, reply)).await;
     }
@@ -145,15 +151,43 @@ fn is_final(api: &AdminServices, operation: Operation<'_>, changed: &Changed) ->
     changed.complete || (is_due_soon && !changed.results.messages.is_empty())
 }
 
+fn selector_change<'a>(
+    api: &'a AdminServices,
+    selector: &'a Selector,
+    operation: Operation<'a>,
+    call: &'a ApiCall,
+) -> SelectorChange<'a> {
+    let (request, has_peers) = (&call.request, call.peers.has_peers());
+    SelectorChange { timers: &api.timers, selector, operation, request, has_peers }
+}
+
 /// Changes the messages that an id, a unique key or a recall handle selects.
 async fn change_selected(
     api: &AdminServices,
     selector: &Selector,
     operation: Operation<'_>,
-    call: ApiCall,
+    call: &ApiCall,
 ) -> Reply<Changed> {
-    let attempt = |call| change(api, selector, operation, None, call);
-    call.across_handover(api, |it| is_final(api, operation, &it.body), attempt).await
+    let (change, mut peers) = (selector_change(api, selector, operation, call), call.peers.clone());
+    render(Coordinator::new(&mut peers).change(&change).await?)
+}
+
+async fn respond_to_peer(change: &impl Kind<Part = Changed>) -> Reply<Changed> {
+    Ok(Json(Merged::complete(own_part(change).await?)))
+}
+
+fn render(Verdict { mut merged, unsearched, is_confirmed }: Verdict<Changed>) -> Reply<Changed> {
+    merged.problems.extend(unsearched);
+    if merged.body.results.messages.is_empty() {
+        if !merged.is_partial() {
+            return Err(TimerError::NotFound.into());
+        }
+        let missing = [merged.unanswered, merged.problems].concat().join(", ");
+        return Err(Problem::unavailable(format!("undecided: no result from {missing}")));
+    }
+    merged.body.more.take_if(|more| !*more);
+    merged.body.complete = is_confirmed;
+    Ok(Json(merged))
 }
 
 /// Changes a retry if `reply`, the result for the selector itself, calls for that.
@@ -177,7 +211,7 @@ async fn or_retry(
             return Ok(changed);
         }
     };
-    let mut changed = change_selected(api, &retry.selector, operation, retry.call.clone()).await?;
+    let mut changed = change_selected(api, &retry.selector, operation, &retry.call).await?;
     retry.explain(&mut changed.body);
     Ok(changed)
 }
