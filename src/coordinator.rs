@@ -17,6 +17,7 @@
 //! those that need no other step, and returns the rest to this path.
 
 mod by_id;
+mod by_key;
 mod cancel_rounds;
 mod copies;
 mod parts;
@@ -29,6 +30,7 @@ use hyper::StatusCode;
 use tokio::time::sleep;
 
 pub(crate) use self::by_id::SelectorChange;
+pub(crate) use self::by_key::{KeyedChange, RoundAccess};
 pub(crate) use self::cancel_rounds::{CancelRounds, RoundOutcome};
 pub(crate) use self::copies::CopyChange;
 use crate::api::changes::{Outcome, Results};

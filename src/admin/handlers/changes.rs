@@ -6,33 +6,32 @@ use axum::extract::{Path, State};
 use axum::http::HeaderMap;
 
 use super::extract::{ApiCall, bounded, parse_body};
-use super::messages::{by_id, by_key, by_schedule_name, find_local};
+use super::messages::{by_id, by_key, by_schedule_name};
 use super::retry_fallback::{RetryFallback, may_match_retry};
 use super::series::explain_pauses;
 use super::{AdminServices, Api, Reply};
-use crate::api::cancel_steps::CancelStep;
 use crate::api::changes::{
     BulkResults, ChangeByKeyQuery, ChangeQuery, Changed, MessageResult, Outcome, Recall, Recalled,
     Reschedule, Results, Time,
 };
 use crate::api::client::Request;
 use crate::api::copies::ChangeCopies;
-use crate::api::messages::{MatchedBy, Messages};
+use crate::api::messages::MatchedBy;
 use crate::api::problem::Problem;
 use crate::api::recall::RecallStep;
 use crate::api::{Merged, header, path};
 use crate::clock::EpochMs;
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::Millis;
-use crate::coordinator::{Coordinator, Kind, SelectorChange, Verdict, own_part};
+use crate::coordinator::{
+    Coordinator, KeyedChange, Kind, RoundAccess, SelectorChange, Verdict, own_part,
+};
 use crate::timers::{
-    self, CopyStage, MAX_MESSAGES, Operation, RecallRequest, Selector, TimerError, check_count,
+    self, CopyStage, MAX_MESSAGES, Operation, RecallRequest, Selector, TimerError,
 };
 
 /// A due time from a peer can be this far in the past.
 const MAX_CLOCK_DIFFERENCE_MS: i64 = 3_600_000;
-/// Exceeds the time for which a request is repeated during a handover.
-const REPEAT_PERIOD_MS: i64 = 3_000;
 /// How often a reschedule by name follows a concurrent replace.
 const REPLACE_RETRIES: usize = 8;
 
@@ -80,15 +79,7 @@ pub(crate) async fn reschedule_one(
 pub(crate) async fn reschedule(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<Changed> {
     let actor = call.actor.clone();
     let operation = Operation::Reschedule(new_due_time(&api, &body, &mut call)?, &actor);
-    let mut retries =
-        if call.has_param("name") && !call.is_forwarded() { REPLACE_RETRIES } else { 0 };
-    loop {
-        let reply = change_by_key(&api, operation, call.clone()).await?;
-        if retries == 0 || !reply.body.results.messages.iter().all(|it| it.replaced) {
-            return Ok(with_due_time(&api, reply, operation));
-        }
-        retries -= 1;
-    }
+    Ok(with_due_time(&api, change_by_key(&api, operation, call).await?, operation))
 }
 
 fn with_due_time(
@@ -141,14 +132,6 @@ fn check_max_delay(api: &AdminServices, delay_ms: i64) -> Result<(), Problem> {
     let delay = Millis(delay_ms.into());
     let max = Millis(max_ms.into());
     Err(Problem::of("due", format!("is {delay} ahead, but --max-delay allows only {max}")))
-}
-
-/// Whether to accept this result instead of retrying during a handover. A reschedule to a near time
-/// is accepted even if incomplete, because a retry would find its message delivered.
-fn is_final(api: &AdminServices, operation: Operation<'_>, changed: &Changed) -> bool {
-    let is_due_soon = matches!(operation, Operation::Reschedule(due_ms, _)
-        if due_ms < api.status.overrides.now_ms() + REPEAT_PERIOD_MS);
-    changed.complete || (is_due_soon && !changed.results.messages.is_empty())
 }
 
 fn selector_change<'a>(
@@ -216,23 +199,6 @@ async fn or_retry(
     Ok(changed)
 }
 
-async fn change(
-    api: &AdminServices,
-    selector: &Selector,
-    operation: Operation<'_>,
-    expect: Option<usize>,
-    mut call: ApiCall,
-) -> Reply<Changed> {
-    let local = || async { Ok(api.timers.change(selector, operation, expect).await?) };
-    let mut changed = call.peers.change(&call.request, local).await?;
-    if changed.body.by == MatchedBy::Id {
-        let originals = changed.body.results.messages.iter_mut().collect();
-        let missing = extend_to_copies(api, operation, originals, &mut call).await;
-        changed.add_missing(missing);
-    }
-    finish(changed, &call)
-}
-
 pub(super) async fn change_by_key(
     api: &AdminServices,
     operation: Operation<'_>,
@@ -242,43 +208,54 @@ pub(super) async fn change_by_key(
         true => ChangeQuery::Name(call.query()?),
         false => ChangeQuery::Key(call.query()?),
     };
-    let expect = query.expected().map(|it| bounded("expect", it, 0..=MAX_MESSAGES)).transpose()?;
+    if let Some(expect) = query.expected() {
+        bounded("expect", expect, 0..=MAX_MESSAGES)?;
+    }
     let selector = match query.clone() {
         ChangeQuery::Key(it) => by_key(Some(it.topic), it.key, it.tag, &call)?,
         ChangeQuery::Name(it) => by_schedule_name(Some(it.topic), &it.name, &call)?,
     };
-    let (selector, query) = (&selector, &query);
-    // A wrong `expect` must void no transaction. If the request was forwarded, it is already checked.
-    let voids_here = matches!(query, ChangeQuery::Name(_)) && !call.is_forwarded();
-    if expect.is_some() && (call.peers.has_peers() || voids_here) {
-        // Do not retry across a handover: a second attempt would count fewer messages.
-        return Box::pin(count_and_change(api, selector, operation, query, call)).await;
+    if call.is_forwarded() {
+        let voided = void_transaction(api, operation, &query).await?;
+        let change = selector_change(api, &selector, operation, &call);
+        return or_voided(respond_to_peer(&KeyedChange::new(change, &query, None)).await, voided);
+    }
+    let follows_replaces =
+        matches!((&query, operation), (ChangeQuery::Name(_), Operation::Reschedule(..)));
+    let mut retries = if follows_replaces { REPLACE_RETRIES } else { 0 };
+    loop {
+        let reply = coordinate_by_key(api, &selector, operation, &query, &call).await?;
+        if retries == 0 || !reply.body.results.messages.iter().all(|it| it.replaced) {
+            return Ok(reply);
+        }
+        retries -= 1;
+    }
+}
+
+async fn coordinate_by_key(
+    api: &AdminServices,
+    selector: &Selector,
+    operation: Operation<'_>,
+    query: &ChangeQuery,
+    call: &ApiCall,
+) -> Reply<Changed> {
+    let (rounds, token, mut peers) = (&api.cancels, call.token.as_deref(), call.peers.clone());
+    let round = call.fence.as_ref().map(|fence| RoundAccess { rounds, token, fence });
+    let mut change =
+        KeyedChange::new(selector_change(api, selector, operation, call), query, round);
+    // A wrong `expect` must void no transaction, so even a lone proxy counts a name first.
+    if query.expected().is_some() && (peers.has_peers() || matches!(query, ChangeQuery::Name(_))) {
+        Box::pin(change.check_expected(&mut peers)).await?;
     }
     let voided = void_transaction(api, operation, query).await?;
-    let retries = match query {
-        ChangeQuery::Key(it) if expect.is_none() => {
-            RetryFallback::new(api, &it.key, selector, &call, || {
-                Request::get(path::TIMERS).query(query)
-            })
-        }
-        _ => None,
-    };
-    let attempt = |mut call: ApiCall| async move {
-        if let Some(results) = cancel_in_round(api, operation, query, &mut call).await {
-            return finish(Merged::complete(Changed::new(MatchedBy::Key, results)), &call);
-        } else if !call.peers.has_peers() {
-            return Box::pin(change(api, selector, operation, expect, call)).await;
-        }
-        match Box::pin(change_at_one_proxy(api, selector, operation, query, &mut call)).await {
-            Some(changed) => finish(changed?, &call),
-            None => Box::pin(count_and_change(api, selector, operation, query, call)).await,
-        }
-    };
-    let reply = call.across_handover(api, |it| is_final(api, operation, &it.body), attempt).await;
-    match retries {
-        Some(retries) => Box::pin(or_retry(api, &retries, operation, reply)).await,
-        None => or_voided(reply, voided),
+    let reply = Coordinator::new(&mut peers).change(&change).await.and_then(render);
+    let lookup = || Request::get(path::TIMERS).query(query);
+    if let ChangeQuery::Key(ChangeByKeyQuery { key, expect: None, .. }) = query
+        && let Some(retries) = RetryFallback::new(api, key, selector, call, lookup)
+    {
+        return Box::pin(or_retry(api, &retries, operation, reply)).await;
     }
+    or_voided(reply, voided)
 }
 
 /// The outcome of voiding a name's transactions: the results of those that were known to be open.
@@ -308,98 +285,6 @@ fn or_voided(reply: Reply<Changed>, voided: Option<Voided>) -> Reply<Changed> {
         }
         (reply, _) => reply,
     }
-}
-
-/// `None`: the request must run alone.
-async fn cancel_in_round(
-    api: &AdminServices,
-    operation: Operation<'_>,
-    query: &ChangeQuery,
-    call: &mut ApiCall,
-) -> Option<Results> {
-    let ChangeQuery::Key(ChangeByKeyQuery { topic, key, tag: None, expect: None }) = query.clone()
-    else {
-        return None;
-    };
-    let Operation::Cancel(actor) = operation else { return None };
-    if call.is_forwarded() {
-        return None;
-    }
-    let step = CancelStep::Key { topic, key };
-    let outcome =
-        api.cancels.join(step, actor.clone(), call.token.clone(), call.fence.clone()?).await?;
-    outcome.into_results(&mut call.peers)
-}
-
-/// The limit applies to the total, so all proxies count first.
-async fn count_and_change(
-    api: &AdminServices,
-    selector: &Selector,
-    operation: Operation<'_>,
-    query: &ChangeQuery,
-    mut call: ApiCall,
-) -> Reply<Changed> {
-    let expect = query.expected();
-    let count = Request::get(path::TIMERS).query(&query.expecting(None));
-    let wait = api.peers.handover_wait();
-    let found = loop {
-        let mut peers = call.peers.clone();
-        let found = peers.gather(&count, find_local(api, selector, false)).await;
-        if expect.is_none() || found.unanswered.is_empty() || !wait.should_repeat().await {
-            call.peers = peers;
-            break found;
-        }
-    };
-    let held = |found: &Messages| found.messages.iter().filter(|it| it.state.is_held()).count();
-    let total = found.bodies.iter().map(|(_, it)| held(it)).sum();
-    if let Err(mismatch) = check_count(total, expect) {
-        let has_failed = expect.is_some() && found.errors.iter().any(|(_, it)| !it.is_not_found());
-        return Err(if has_failed { found.into_problem() } else { mismatch.into() });
-    }
-    if expect.is_none() {
-        return change(api, selector, operation, None, call).await;
-    }
-    let voided = void_transaction(api, operation, query).await?;
-    let share = |peer: Option<&str>| Some(found.of(peer).map_or(0, held));
-    let local = async { Ok(api.timers.change(selector, operation, share(None)).await?) };
-    let changed = call
-        .peers
-        .gather_each(|peer| call.request.clone().query(&query.expecting(share(Some(peer)))), local)
-        .await;
-    or_voided(changed.merge().and_then(|it| finish(it, &call)), voided)
-}
-
-/// If only one proxy has pending matches, it can check the limit alone. `None`: all must count first.
-async fn change_at_one_proxy(
-    api: &AdminServices,
-    selector: &Selector,
-    operation: Operation<'_>,
-    query: &ChangeQuery,
-    call: &mut ApiCall,
-) -> Option<Result<Merged<Changed>, Problem>> {
-    let scope = call.peers.own_scope();
-    let selection = api.timers.select(selector, None).await;
-    let is_pending = selection.as_ref().is_ok_and(|it| it.may_have_pending());
-    if matches!(selection, Err(TimerError::UnexpectedCount(_)))
-        || !(is_pending || call.peers.may_delegate())
-    {
-        return None;
-    }
-    let request = |may_delegate: bool| {
-        let expect = if is_pending || !may_delegate { Some(0) } else { None };
-        call.request.clone().query(&query.expecting(expect))
-    };
-    let remote = call.peers.ask_after_search(scope.as_ref(), request).await;
-    if !remote.errors.iter().all(|(_, problem)| problem.is_not_found()) {
-        return None;
-    }
-    let execute = async { Ok(api.timers.execute(selector, selection?, operation).await?) };
-    let first = remote.with_local(execute.await);
-    if scope.is_some_and(|it| it.has_missed()) {
-        return None;
-    }
-    let local = || async { Ok(api.timers.change(selector, operation, None).await?) };
-    Some(call.peers.follow_transfers(first, &call.request, local).await)
 }
 
 /// Whether no result identifies a message. One without an id represents unconfirmed cancels.

@@ -35,7 +35,7 @@ impl RetryFallback {
         call: &ApiCall,
         lookup: impl FnOnce() -> Request,
     ) -> Option<Self> {
-        if call.is_forwarded() || !may_match_retry(api, selector) {
+        if !may_match_retry(api, selector) {
             return None;
         }
         let logged_id = logged_id.to_owned();
