@@ -16,6 +16,7 @@
 //! Concurrent requests can share step 1 in a round. A round of cancels ([`CancelRounds`]) serves only
 //! those that need no other step, and returns the rest to this path.
 
+mod bulk_cancel;
 mod by_id;
 mod by_key;
 mod cancel_rounds;
@@ -29,6 +30,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use tokio::time::sleep;
 
+pub(crate) use self::bulk_cancel::BulkCancel;
 pub(crate) use self::by_id::SelectorChange;
 pub(crate) use self::by_key::{KeyedChange, RoundAccess};
 pub(crate) use self::cancel_rounds::{CancelRounds, RoundOutcome};

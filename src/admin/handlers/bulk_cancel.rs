@@ -6,20 +6,20 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 
 use super::cancel_list::{self, ListedLine};
-use super::changes::has_no_message_id;
 use super::extract::ApiCall;
 use super::messages::find_local;
 use super::{AdminServices, Api};
 use crate::admin::auth::BodyLimits;
 use crate::api::cancel_list::{CancelListQuery, ListFormat};
-use crate::api::changes::{BulkResults, LineResult, MessageResult, Outcome};
+use crate::api::changes::{BulkResults, LineResult, MessageResult, Outcome, Results};
 use crate::api::client::Request;
 use crate::api::messages::KeyQuery;
 use crate::api::problem::Problem;
 use crate::api::{Merged, header, path};
+use crate::coordinator::{BulkCancel, Coordinator, own_part};
 use crate::intercept::schedule::check_name;
 use crate::store::Mark;
-use crate::timers::{CopyStage, Operation, Selector};
+use crate::timers::Selector;
 
 /// Their floors are written together, within the timeout of one change.
 const NAMES_PER_PAGE: usize = 5_000;
@@ -28,9 +28,16 @@ const MAX_LOOKUPS: usize = 32;
 /// A longer name is neither looked up nor quoted in full.
 const MAX_SHOWN_CHARS: usize = 256;
 
+/// The results of all pages of a list.
+struct ListResults {
+    merged: Merged<BulkResults>,
+    /// A line without a match may have one that no proxy could search for.
+    has_unsearched: bool,
+}
+
 pub(crate) async fn cancel(
     State(api): Api,
-    call: ApiCall,
+    mut call: ApiCall,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let query: CancelListQuery = call.query()?;
@@ -40,14 +47,15 @@ pub(crate) async fn cancel(
     }
     let list = cancel_list::parse(&body, &query)?;
     let names: Vec<_> = list.iter().map(|name| name.text.as_str()).collect();
-    let (mut merged, mut call) = cancel_lines(&api, topic, &names, call).await?;
     if call.is_forwarded() {
-        return Ok(Json(merged.body).into_response());
+        return Ok(Json(cancel_here(&api, topic, &names, &call).await?).into_response());
     }
-    if topic.is_some() && !merged.is_partial() {
-        call = Box::pin(cancel_unmatched_by_name(&api, topic, &names, &mut merged, call)).await?;
+    let mut all = cancel_lines(&api, topic, &names, &mut call).await?;
+    if topic.is_some() && !all.merged.is_partial() {
+        Box::pin(cancel_unmatched_by_name(&api, topic, &names, &mut all, &mut call)).await?;
     }
-    let text = result_lines(&names, &mut merged, &call, query.details == Some(true));
+    let text = result_lines(&names, &all, query.details == Some(true));
+    let merged = all.merged;
     let ended_count = merged.body.0.iter().filter_map(ended_series).count();
     if !merged.is_partial() && query.format != Some(ListFormat::Lines) {
         let checked = Box::pin(check_format(&api, &mut call, topic, &list, &merged.body.0)).await;
@@ -67,55 +75,70 @@ pub(crate) async fn cancel(
     Ok((unanswered, ended, text).into_response())
 }
 
+/// The part of a bulk cancel that a peer coordinates.
+async fn cancel_here(
+    api: &AdminServices,
+    topic: Option<&str>,
+    lines: &[&str],
+    call: &ApiCall,
+) -> Result<BulkResults, Problem> {
+    let voided = void_transactions(api, topic, lines).await?;
+    let (timers, scope, actor) = (&*api.timers, &call.scope, &call.actor);
+    let cancel = BulkCancel { timers, topic, lines, scope, actor, is_forwarded: true };
+    Ok(or_voided(own_part(&cancel).await?, voided))
+}
+
 /// Lines can grow beyond a peer's limit: by the mark of a name, or from UTF-16 to UTF-8.
 async fn cancel_lines(
     api: &AdminServices,
     topic: Option<&str>,
-    mut lines: &[&str],
-    mut call: ApiCall,
-) -> Result<(Merged<BulkResults>, ApiCall), Problem> {
-    let mut all = Merged::complete(BulkResults(Vec::new()));
-    while let Some(first) = lines.first() {
-        let limit = Mark::name_in(first.as_bytes()).map_or(usize::MAX, |_| NAMES_PER_PAGE);
-        let mut bytes = 0;
-        let fitting = lines.iter().take(limit).take_while(|line| {
-            bytes += line.len() + 1;
-            bytes <= BodyLimits::DEFAULT.max_bytes
-        });
-        let (page, merged);
-        (page, lines) = lines.split_at(fitting.count().max(1));
-        (merged, call) = cancel_page(api, topic, page, call).await?;
-        let results = all.add_missing(merged);
-        all.body.0.extend(results.0);
+    mut rest: &[&str],
+    call: &mut ApiCall,
+) -> Result<ListResults, Problem> {
+    let mut all =
+        ListResults { merged: Merged::complete(BulkResults(Vec::new())), has_unsearched: false };
+    let (timers, scope, actor) = (&*api.timers, &call.scope, &call.actor);
+    while !rest.is_empty() {
+        let lines;
+        (lines, rest) = rest.split_at(page_length(rest));
+        let voided = void_transactions(api, topic, lines).await?;
+        let cancel = BulkCancel { timers, topic, lines, scope, actor, is_forwarded: false };
+        let verdict = Coordinator::new(&mut call.peers).change(&cancel).await?;
+        all.has_unsearched |= verdict.unsearched.is_some();
+        let page = all.merged.add_missing(verdict.merged);
+        all.merged.body.0.extend(or_voided(page, voided).0);
     }
-    Ok((all, call))
+    Ok(all)
 }
 
-async fn cancel_page(
+/// How many of the first lines fit in one request. At least one does.
+fn page_length(lines: &[&str]) -> usize {
+    let has_names = lines.first().is_some_and(|it| Mark::name_in(it.as_bytes()).is_some());
+    let limit = if has_names { NAMES_PER_PAGE } else { usize::MAX };
+    let mut bytes = 0;
+    let fitting = lines.iter().take(limit).take_while(|line| {
+        bytes += line.len() + 1;
+        bytes <= BodyLimits::DEFAULT.max_bytes
+    });
+    fitting.count().max(1)
+}
+
+/// For a page of names: the result of each name's open transaction.
+async fn void_transactions(
     api: &AdminServices,
     topic: Option<&str>,
     lines: &[&str],
-    call: ApiCall,
-) -> Result<(Merged<BulkResults>, ApiCall), Problem> {
+) -> Result<Vec<Option<Results>>, Problem> {
     let names: Option<Vec<_>> = lines.iter().map(|it| Mark::name_in(it.as_bytes())).collect();
-    let voided = match topic.zip(names) {
-        Some((topic, names)) => api.names.cancel_transactions(topic, &names).await?,
-        None => Vec::new(),
-    };
-    // The list has been parsed, so peers get plain lines.
-    let plain = CancelListQuery { topic: topic.map(Into::into), ..CancelListQuery::default() };
-    let request = call.request.clone().query(&plain).body(lines.join("\n"));
-    let attempt = |call| cancel_everywhere(api, topic, lines, &request, call);
-    let is_decided = |(merged, _): &(Merged<BulkResults>, ApiCall)| {
-        let mut results = merged.body.0.iter().flat_map(|it| &it.results.messages);
-        !merged.is_partial() && results.all(|it| it.outcome != Outcome::Undecided)
-    };
-    let (mut merged, call) = call.across_handover(api, is_decided, attempt).await?;
-    for (line, voided) in merged.body.0.iter_mut().zip(voided).filter(|it| it.0.results.is_empty())
-    {
+    let Some((topic, names)) = topic.zip(names) else { return Ok(Vec::new()) };
+    Ok(api.names.cancel_transactions(topic, &names).await?)
+}
+
+fn or_voided(mut page: BulkResults, voided: Vec<Option<Results>>) -> BulkResults {
+    for (line, voided) in page.0.iter_mut().zip(voided).filter(|it| it.0.results.is_empty()) {
         line.results = voided.unwrap_or_default();
     }
-    Ok((merged, call))
+    page
 }
 
 /// Retries the lines that matched no id or key as `SCHEDULE_NAME`s.
@@ -123,45 +146,25 @@ async fn cancel_unmatched_by_name(
     api: &AdminServices,
     topic: Option<&str>,
     lines: &[&str],
-    merged: &mut Merged<BulkResults>,
-    call: ApiCall,
-) -> Result<ApiCall, Problem> {
-    let all = lines.iter().zip(&mut merged.body.0);
-    let (marks, unmatched): (Vec<_>, Vec<_>) = all
+    all: &mut ListResults,
+    call: &mut ApiCall,
+) -> Result<(), Problem> {
+    let results = lines.iter().zip(&mut all.merged.body.0);
+    let (marks, unmatched): (Vec<_>, Vec<_>) = results
         .filter(|(line, it)| {
             it.results.is_empty() && !it.many && check_name(line.as_bytes()).is_ok()
         })
         .map(|(line, result)| (Mark::Name(line).to_string(), result))
         .unzip();
     let marks: Vec<_> = marks.iter().map(String::as_str).collect();
-    let (mut by_name, call) = cancel_lines(api, topic, &marks, call).await?;
-    for (result, of_name) in unmatched.into_iter().zip(by_name.body.0.drain(..)) {
+    let mut by_name = cancel_lines(api, topic, &marks, call).await?;
+    for (result, of_name) in unmatched.into_iter().zip(by_name.merged.body.0.drain(..)) {
         *result = of_name;
         result.results.drop_earlier_deliveries();
     }
-    merged.add_missing(by_name);
-    Ok(call)
-}
-
-async fn cancel_everywhere(
-    api: &AdminServices,
-    topic: Option<&str>,
-    names: &[&str],
-    request: &Request,
-    mut call: ApiCall,
-) -> Result<(Merged<BulkResults>, ApiCall), Problem> {
-    let is_forwarded = call.is_forwarded();
-    let (scope, actor) = (&call.scope, &call.actor);
-    let local =
-        || async { Ok(api.timers.cancel_all(topic, names, is_forwarded, scope, actor).await?) };
-    let mut merged = call.peers.change(request, local).await?;
-    if !is_forwarded {
-        let originals = merged.body.0.iter_mut().flat_map(|it| &mut it.results.messages).collect();
-        let cancel = Operation::Cancel(actor);
-        let missing = CopyStage::new(&api.timers, &mut call.peers, cancel).extend(originals).await;
-        merged.add_missing(missing);
-    }
-    Ok((merged, call))
+    all.has_unsearched |= by_name.has_unsearched;
+    all.merged.add_missing(by_name.merged);
+    Ok(())
 }
 
 fn ended_series(line: &LineResult) -> Option<&MessageResult> {
@@ -169,19 +172,12 @@ fn ended_series(line: &LineResult) -> Option<&MessageResult> {
 }
 
 /// Programs read exactly two words from a line, so it has more only on request.
-fn result_lines(
-    names: &[&str],
-    merged: &mut Merged<BulkResults>,
-    call: &ApiCall,
-    with_details: bool,
-) -> String {
-    let is_partial = merged.is_partial();
-    let has_unsearched = call.peers.unsearched().is_some();
+fn result_lines(names: &[&str], all: &ListResults, with_details: bool) -> String {
+    let is_partial = all.merged.is_partial();
     let mut text = String::new();
-    for (name, result) in names.iter().zip(&mut merged.body.0) {
-        result.results.finish();
+    for (name, result) in names.iter().zip(&all.merged.body.0) {
         // A proxy without a result may hold another match, or an imported copy.
-        let is_undecided = is_partial || has_unsearched && has_no_message_id(&result.results);
+        let is_undecided = is_partial || all.has_unsearched && !result.results.names_message();
         let word = if is_undecided && !result.many {
             Outcome::Undecided.as_str()
         } else {
