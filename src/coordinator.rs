@@ -22,6 +22,7 @@ mod by_key;
 mod cancel_rounds;
 mod copies;
 mod parts;
+mod recall;
 #[cfg(test)]
 mod tests;
 
@@ -35,6 +36,7 @@ pub(crate) use self::by_id::SelectorChange;
 pub(crate) use self::by_key::{KeyedChange, RoundAccess};
 pub(crate) use self::cancel_rounds::{CancelRounds, RoundOutcome};
 pub(crate) use self::copies::CopyChange;
+pub(crate) use self::recall::GroupRecall;
 use crate::api::changes::{Outcome, Results};
 use crate::api::client::Request;
 use crate::api::problem::Problem;

@@ -49,7 +49,8 @@ pub(crate) use self::expiry::{
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
 use self::previews::Previews;
 pub(crate) use self::range_cancel::RangeCancel;
-pub(crate) use self::recall::RecallRequest;
+pub(crate) use self::recall::decision::{Decision as RecallDecision, decide as decide_recall};
+pub(crate) use self::recall::{RecallRequest, ambiguous_recall};
 use self::recent_changes::RecentChanges;
 pub(crate) use self::resolve::Operation;
 pub(crate) use self::retry_copies::CopyStage;

@@ -1,12 +1,11 @@
 //! Cancels a recalled message and its retry copies.
 //!
 //! A recall selects the messages with its key, chooses the target among them, and only then
-//! cancels. Usually the key has one message, and no body is read. In a group, all proxies report
-//! their candidates, and a second stage cancels the chosen one and its copies.
+//! cancels. Usually the key has one message, and no body is read. In a group, each proxy runs the
+//! steps that the coordinator asks for.
 
-mod decision;
+pub(super) mod decision;
 
-use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
 use self::decision::{Decision, decide, needs_content, shortlist};
@@ -16,15 +15,11 @@ use super::target::{SearchScope, Target};
 use super::timer::{Timer, TimerState};
 use super::{MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
 use crate::api::changes::{Outcome, Recall, RecallOutcome, Recalled, Results};
-use crate::api::client::Request;
 use crate::api::copies::SendIdentity;
-use crate::api::problem::Problem;
 use crate::api::recall::{CandidateState, Fit, RecallCandidate, RecallStep};
-use crate::api::{Merged, header, path};
 use crate::clock::EpochMs;
 use crate::domain::actor::Actor;
 use crate::intercept::delay::{RequestedDelay, parse_level};
-use crate::peers::FanOut;
 use crate::store::{HistoryQuery, HistoryRecord, Hold, KeyQuery, LookupError};
 
 const AMBIGUOUS: &str = "nothing was cancelled, because messages with different content have this \
@@ -303,51 +298,11 @@ impl<'a> RecallRequest<'a> {
             None => Ok(newest),
         }
     }
+}
 
-    // === One decision for the group ===
-
-    /// Cancels the recalled message at whichever proxies hold it or its copies.
-    pub(crate) async fn run_everywhere(
-        &self,
-        peers: &mut FanOut,
-    ) -> Result<Merged<Recalled>, Problem> {
-        if !peers.has_peers() {
-            let local = || async { Ok(self.run_here(None).await?) };
-            return peers.change(&request(self.recall, None)?, local).await;
-        }
-        let select = request(self.recall, Some(&RecallStep::Select))?;
-        let local = async { Ok(self.run_here(Some(&RecallStep::Select)).await?) };
-        let first = Box::pin(peers.gather(&select, local)).await.merge()?;
-        if first.body.selected.is_empty() {
-            return Ok(first);
-        }
-        Box::pin(self.cancel_selected(peers, first)).await
-    }
-
-    /// Decides among the candidates of all proxies, and runs the second stage.
-    async fn cancel_selected(
-        &self,
-        peers: &mut FanOut,
-        mut first: Merged<Recalled>,
-    ) -> Result<Merged<Recalled>, Problem> {
-        let chosen = match decide(std::mem::take(&mut first.body.selected)) {
-            Decision::Ambiguous => {
-                let body = Recalled::new(undecided(AMBIGUOUS), RecallOutcome::Unknown);
-                return Ok(Merged { body, ..first });
-            }
-            Decision::NoMatch => Box::default(),
-            Decision::Target(chosen) => chosen,
-        };
-        // A proxy that gave no result may have a message that fits better.
-        if first.is_partial() && self.recall.due_ms.is_some() && chosen.fit != Fit::OriginalDue {
-            return Ok(first);
-        }
-        let step = RecallStep::Cancel(chosen);
-        let local = || async { Ok(self.run_here(Some(&step)).await?) };
-        let mut merged = peers.change(&request(self.recall, Some(&step))?, local).await?;
-        merged.add_missing(first);
-        Ok(merged)
-    }
+/// The result if the candidates of the group do not show which message is meant.
+pub(crate) fn ambiguous_recall() -> Recalled {
+    Recalled::new(undecided(AMBIGUOUS), RecallOutcome::Unknown)
 }
 
 fn undecided(why: &str) -> Results {
@@ -381,10 +336,4 @@ fn fit_of(recall: &Recall, send: &SendIdentity) -> Fit {
     } else {
         Fit::Other
     }
-}
-
-fn request(recall: &Recall, step: Option<&RecallStep>) -> Result<Request, Problem> {
-    let step = step.map(RecallStep::encode).transpose();
-    let step = step.map_err(|err| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, err))?;
-    Ok(Request::new(Method::POST, path::RECALL).json(recall).header(header::RECALL_STEP, step))
 }

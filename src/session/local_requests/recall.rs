@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use super::{LocalRequests, ext_bytes};
 use crate::admission::Rejection;
-use crate::api::Merged;
 use crate::api::changes::{Recall, RecallOutcome, Recalled};
-use crate::coordinator::RoundOutcome;
+use crate::coordinator::{Coordinator, GroupRecall, RoundOutcome, Verdict};
 use crate::domain::actor::Actor;
 use crate::metrics::why;
 use crate::peers::Extent;
@@ -17,7 +16,7 @@ use crate::remoting::properties::name;
 use crate::remoting::recall_handle::RecallHandle;
 use crate::remoting::send::Send;
 use crate::store::LookupError;
-use crate::timers::{RecallRequest, TimerError};
+use crate::timers::TimerError;
 
 impl LocalRequests {
     /// Whether this proxy holds a message with the key of a recall or a cancelling send.
@@ -38,37 +37,15 @@ impl LocalRequests {
         recall: &Recall,
         actor: &Actor,
         started: Duration,
-        mut round: Option<RoundOutcome>,
-    ) -> Result<(), Rejection> {
-        let wait = self.parts.peers.handover_wait_from(started);
-        loop {
-            match self.recall_once(recall, actor, round.take()).await {
-                Err(it) if it.code == SYSTEM_BUSY && wait.should_repeat().await => {}
-                result => return result,
-            }
-        }
-    }
-
-    async fn recall_once(
-        &self,
-        recall: &Recall,
-        actor: &Actor,
         round: Option<RoundOutcome>,
     ) -> Result<(), Rejection> {
         let undecided = |cause: String| Rejection::unavailable(format!("undecided: {cause}"));
         let mut peers =
             self.parts.peers.fan_out().for_messages(Extent::Names).on_behalf_of(actor.clone());
-        let merged = match round.and_then(|it| it.into_results(&mut peers)) {
-            Some(results) => Ok(Merged::complete(Recalled { results, ..Recalled::default() })),
-            None => {
-                RecallRequest::new(&self.parts.timers, recall, actor)
-                    .run_everywhere(&mut peers)
-                    .await
-            }
-        };
-        let mut merged =
-            merged.map_err(|err| Rejection::new(SYSTEM_BUSY, why::UNAVAILABLE, err.detail))?;
-        merged.body.results.finish();
+        let recall = GroupRecall::new(&self.parts.timers, recall, actor, round);
+        let verdict = Coordinator::for_request_at(started, &mut peers).change(&recall).await;
+        let Verdict { merged, unsearched, .. } =
+            verdict.map_err(|err| Rejection::new(SYSTEM_BUSY, why::UNAVAILABLE, err.detail))?;
         let Recalled { outcome, why, .. } =
             Recalled::new(merged.body.results, merged.body.outcome.min(RecallOutcome::Mismatch));
         let unanswered =
@@ -88,7 +65,7 @@ impl LocalRequests {
                 "recallHandle: corrupt; the message with this key has a different due time or \
                  broker",
             ),
-            RecallOutcome::Unknown => match peers.unsearched() {
+            RecallOutcome::Unknown => match unsearched {
                 Some(cause) => undecided(cause),
                 None => illegal(TimerError::NotFound.to_string()),
             },

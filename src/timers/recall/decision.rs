@@ -9,7 +9,7 @@ use crate::api::recall::{CandidateState, Fit, RecallCandidate};
 const MAX_CANDIDATES: usize = 100;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Decision {
+pub(crate) enum Decision {
     NoMatch,
     /// Cancelling one of the candidates could be wrong, and cancelling all would lose a message.
     Ambiguous,
@@ -17,7 +17,7 @@ pub(super) enum Decision {
 }
 
 /// Chooses the candidate that fits best. The first one wins a tie.
-pub(super) fn decide(candidates: Vec<RecallCandidate>) -> Decision {
+pub(crate) fn decide(candidates: Vec<RecallCandidate>) -> Decision {
     let mut candidates = shortlist(candidates);
     // Prefer the current owner's report on a message to a former owner's.
     let owned = candidates.iter().filter(|it| it.state != CandidateState::Transferred);
