@@ -3,15 +3,18 @@
 
 use std::sync::Weak;
 
-use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use hyper::Method;
 use tokio::sync::oneshot;
 
 use super::NameService;
+use crate::api::changes::Results;
 use crate::api::client::Request;
-use crate::api::names::{MAX_STEPS, NameResult, NameStep, NameSteps};
+use crate::api::names::{MAX_STEPS, NameResult, NameResults, NameStep, NameSteps};
+use crate::api::problem::Problem;
 use crate::api::{Merged, path};
-use crate::peers::Extent;
+use crate::coordinator::{Coordinator, CopyChange, Kind, Part, ask};
+use crate::peers::{Extent, FanOut, SHORT_TIMEOUT};
 use crate::util::rounds::Rounds;
 
 /// Several rounds keep a slow message from delaying all sends. The limit bounds peer connections.
@@ -53,62 +56,78 @@ impl NameService {
         let (reply, results) = oneshot::channel();
         let has_room = |jobs: &[Job]| jobs.iter().map(|it| it.0.len()).sum::<usize>() < ROUND_STEPS;
         let service = self.this.clone();
-        queue.submit((steps, reply), has_room, || |jobs| Self::run_jobs(service, jobs).boxed());
+        queue.submit((steps, reply), has_room, || |jobs| Self::run_jobs(service, jobs));
         let stopping = |_| vec![NameResult::undecided("the proxy is stopping"); count];
         results.await.unwrap_or_else(stopping)
     }
 
-    async fn run_jobs(service: Weak<Self>, jobs: Vec<Job>) {
+    /// Boxed, because a round's request can join rounds itself.
+    fn run_jobs(service: Weak<Self>, jobs: Vec<Job>) -> BoxFuture<'static, ()> {
+        Box::pin(Self::run_round(service, jobs))
+    }
+
+    async fn run_round(service: Weak<Self>, jobs: Vec<Job>) {
         let (mut steps, mut replies) = (Vec::new(), Vec::new());
         for (own, reply) in jobs.into_iter().filter(|(_, reply)| !reply.is_closed()) {
             replies.push((own.len(), reply));
             steps.extend(own);
         }
         let Some(service) = service.upgrade().filter(|_| !steps.is_empty()) else { return };
-        let mut results = service.run_round(steps).await.into_iter();
+        let round = NameRequest::new(&service, None, steps);
+        let mut peers = service.peers.fan_out().for_messages(Extent::Names);
+        let mut results = round.exchange(&mut peers).await.into_iter();
         for (count, reply) in replies {
             drop(reply.send(results.by_ref().take(count).collect()));
         }
     }
 
-    /// Returns one result for each step. A message in transit can be missed by both its owners, so
-    /// the steps are then repeated.
+    /// Returns one result for each step.
     pub(super) async fn run_everywhere(
         &self,
         queue: &RoundQueue,
         steps: Vec<NameStep>,
     ) -> Vec<NameResult> {
-        let wait = self.peers.handover_wait();
-        let repeated = self.peers.is_enabled().then(|| steps.clone());
-        let mut results = self.run_once(queue, steps).await;
-        if let Some(steps) = repeated {
-            let mut may_have_missed = results.iter().any(|it| it.is_transferring || it.has_moved);
-            let is_undecided = |it: &NameResult| it.undecided.is_some() || it.has_moved;
-            while std::mem::take(&mut may_have_missed)
-                || (results.iter().any(is_undecided) && wait.should_repeat().await)
-            {
-                let repeated = self.run_once(queue, steps.clone()).await;
-                for (first, second) in results.iter_mut().zip(repeated) {
-                    *first = std::mem::take(first).followed_by(second);
-                }
-            }
-        }
+        let results = match self.peers.is_enabled() {
+            true => Box::pin(self.coordinate(queue, steps)).await,
+            false => self.run_once(queue, steps).await,
+        };
         results.into_iter().map(NameResult::into_final).collect()
     }
 
-    async fn run_round(&self, steps: Vec<NameStep>) -> Vec<NameResult> {
-        let mut peers = self.peers.fan_out().for_messages(Extent::Names);
-        let steps = NameSteps { steps, latest_half: self.table.latest_half() };
-        let request = Request::new(Method::POST, path::NAMES);
-        let request = if peers.has_peers() { request.json(&steps) } else { request };
-        let local = async { Ok(self.run_here(&steps.steps).await) };
-        let responses = peers.gather(&request, local).await;
+    async fn coordinate(&self, queue: &RoundQueue, steps: Vec<NameStep>) -> Vec<NameResult> {
+        let request = NameRequest::new(self, Some(queue), steps);
+        // It needs no token, because the rounds send the requests.
+        let mut peers =
+            FanOut::new(&self.peers, None, SHORT_TIMEOUT.get()).for_messages(Extent::Names);
+        match Coordinator::new(&mut peers).change(&request).await {
+            Ok(verdict) => verdict.merged.body.results,
+            Err(problem) => request.all_undecided(problem),
+        }
+    }
+}
+
+/// The steps of one caller, or of a round.
+struct NameRequest<'a> {
+    service: &'a NameService,
+    /// The rounds that the steps join. `None` if they are a round.
+    queue: Option<&'a RoundQueue>,
+    body: NameSteps,
+}
+
+impl<'a> NameRequest<'a> {
+    fn new(service: &'a NameService, queue: Option<&'a RoundQueue>, steps: Vec<NameStep>) -> Self {
+        Self { service, queue, body: NameSteps { steps, latest_half: service.table.latest_half() } }
+    }
+
+    /// A missing owner makes each result undecided, because the results go to different callers.
+    async fn exchange(&self, peers: &mut FanOut) -> Vec<NameResult> {
         let mut missing = Merged::complete(());
-        let mut results = match responses.merge() {
+        let mut results = match ask(peers, self).await.merge() {
             Ok(merged) => missing.add_missing(merged).into_results(),
-            Err(problem) => return vec![NameResult::undecided(problem); steps.steps.len()],
+            Err(problem) => return self.all_undecided(problem),
         };
-        self.table.raise_latest_half(results.iter().map(|it| it.latest_half).max().unwrap_or(0));
+        let latest_half = results.iter().map(|it| it.latest_half).max().unwrap_or(0);
+        self.service.table.raise_latest_half(latest_half);
         missing.problems.extend(peers.unsearched());
         if let Err(cause) = missing.into_complete() {
             for result in &mut results {
@@ -116,5 +135,60 @@ impl NameService {
             }
         }
         results
+    }
+
+    fn all_undecided(&self, problem: Problem) -> Vec<NameResult> {
+        vec![NameResult::undecided(problem); self.body.steps.len()]
+    }
+}
+
+impl Kind for NameRequest<'_> {
+    type Part = NameResults;
+
+    async fn run_here(&self) -> Result<NameResults, Problem> {
+        Ok(self.service.run_here(&self.body.steps).await)
+    }
+
+    fn request(&self, _peer: &str) -> Request {
+        Request::new(Method::POST, path::NAMES).json(&self.body)
+    }
+
+    /// Copies have the name of their original.
+    fn copies(&self) -> Option<CopyChange<'_>> {
+        None
+    }
+
+    async fn ask_owners(&self, peers: &mut FanOut) -> Result<Merged<NameResults>, Problem> {
+        let results = match self.queue {
+            Some(queue) => self.service.run_once(queue, self.body.steps.clone()).await,
+            None => Box::pin(self.exchange(peers)).await,
+        };
+        Ok(Merged::complete(NameResults::new(results)))
+    }
+
+    fn is_decided(&self, body: &NameResults) -> bool {
+        body.results.iter().all(|it| it.undecided.is_none() && !it.has_moved)
+    }
+}
+
+/// A step has one result for all messages of its name.
+impl Part for NameResults {
+    fn results(&mut self) -> impl Iterator<Item = &mut Results> {
+        std::iter::empty()
+    }
+
+    fn has_message_in_transit(&mut self) -> bool {
+        self.results.iter().any(|it| it.is_transferring || it.has_moved)
+    }
+
+    fn add_repeat(&mut self, repeat: Self) {
+        for (first, second) in self.results.iter_mut().zip(repeat.results) {
+            *first = std::mem::take(first).followed_by(second);
+        }
+    }
+
+    fn add_earlier(&mut self, earlier: Self) {
+        let later = std::mem::replace(self, earlier);
+        self.add_repeat(later);
     }
 }
