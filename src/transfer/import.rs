@@ -335,9 +335,7 @@ impl Importer {
         // Ask the peers first. If this proxy takes over a journal meanwhile, the local search still
         // finds its messages.
         let at_peers = match (source, peers) {
-            (ImportSource::File { again }, Some(peers)) => {
-                Some(peers.ask(&self.peers, &messages, again).await)
-            }
+            (ImportSource::File { again }, Some(peers)) => Some(peers.ask(&messages, again).await),
             _ => None,
         };
         let mut known = known_outcome::find(&self.timers, &messages, source).await?;

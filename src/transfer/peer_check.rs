@@ -3,6 +3,8 @@
 //! A message that a peer holds is rejected too. A second copy could otherwise appear here between
 //! the two parts of a cancel, and survive it.
 
+use std::future::ready;
+
 use hyper::Method;
 
 use super::TransferError;
@@ -13,7 +15,8 @@ use super::lines::MAX_IMPORT_LINES;
 use crate::api::client::Request;
 use crate::api::path;
 use crate::api::transfer::{ImportCheck, ImportChecked, ImportOutcome};
-use crate::peers::{FanOut, Peers, Responses};
+use crate::coordinator::Coordinator;
+use crate::peers::{FanOut, Responses};
 use crate::store::Filter;
 use crate::timers::TimerService;
 
@@ -29,7 +32,6 @@ impl PeerCheck {
     /// For each message, the outcome if a peer knows it.
     pub(super) async fn ask(
         &self,
-        group: &Peers,
         messages: &[MessageIdentity],
         again: bool,
     ) -> Result<Vec<Option<ImportOutcome>>, TransferError> {
@@ -42,22 +44,14 @@ impl PeerCheck {
             messages: messages.iter().map(MessageIdentity::to_request).collect(),
         };
         let request = Request::new(Method::POST, path::IMPORT_CHECK).json(&body);
-        let ask_once = async || {
-            // A new one, because it would skip the peers that have not responded.
-            let mut peers = self.peers.clone();
-            let responses = peers.gather(&request, async { Ok(nothing_known.clone()) }).await;
-            let missing = explain_missing(&responses, messages.len());
-            (responses, missing)
+        let (mut peers, local) = (self.peers.clone(), || ready(Ok(nothing_known.clone())));
+        let responses = match self.ignores_missing {
+            true => peers.gather(&request, local()).await,
+            false => Coordinator::new(&mut peers).read(&request, local).await,
         };
-        let (mut responses, mut missing) = ask_once().await;
-        // The wait starts now, because a peer responds only when it has recovered its journal. That
-        // response still reports the recovery.
-        let wait = group.handover_wait_for(self.peers.extent());
-        while !self.ignores_missing && !missing.is_empty() {
-            if !wait.should_repeat().await {
-                return Err(TransferError::PeersUnchecked(missing.join("; ")));
-            }
-            (responses, missing) = ask_once().await;
+        let missing = explain_missing(&responses, messages.len());
+        if !self.ignores_missing && !missing.is_empty() {
+            return Err(TransferError::PeersUnchecked(missing.join("; ")));
         }
         let merged = responses.merge().map_err(|err| TransferError::PeersUnchecked(err.detail))?;
         let ImportChecked { mut outcomes, held } = merged.body;

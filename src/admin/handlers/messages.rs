@@ -11,6 +11,7 @@ use super::{AdminServices, Api, Reply};
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, NameQuery, StateFilter};
 use crate::api::problem::Problem;
 use crate::api::selection::WithSelection;
+use crate::coordinator::Coordinator;
 use crate::intercept::schedule::check_name;
 use crate::store::Mark;
 use crate::timers::{MAX_MESSAGES, Selection, Selector, add_contents, is_truncated};
@@ -68,15 +69,10 @@ pub(crate) async fn show(
 
 /// Reads at all proxies, and repeats that across a handover.
 async fn read_on_all<F: Future<Output = Result<Messages, Problem>>>(
-    api: &AdminServices,
-    call: ApiCall,
+    mut call: ApiCall,
     local: impl Fn() -> F,
 ) -> Reply<Messages> {
-    let attempt = |mut call: ApiCall| {
-        let local = local();
-        async move { call.run_on_all(local).await }
-    };
-    let Json(mut found) = call.across_handover(api, |it| !it.is_partial(), attempt).await?;
+    let mut found = Coordinator::new(&mut call.peers).read(&call.request, local).await.merge()?;
     // Clients that do not know `lost` recognize a partial result by its `problems`.
     found.problems.extend(found.body.lost.iter().cloned());
     Ok(Json(found))
@@ -92,7 +88,7 @@ pub(super) async fn find(
         call.check_is_operator("read bodies")?;
     }
     let mut found =
-        read_on_all(api, call, || find_with_retries(api, selector, body == Some(true))).await?;
+        read_on_all(call, || find_with_retries(api, selector, body == Some(true))).await?;
     found.body.hide_former_owners();
     Ok(found)
 }
@@ -174,7 +170,7 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
     let after = parse_after(query.after.as_deref())?;
     let local =
         || async { Ok(api.status.list(query.state, selection.clone(), after, limit).await?) };
-    let mut page = read_on_all(&api, call.clone(), local).await?;
+    let mut page = read_on_all(call.clone(), local).await?;
     if page.body.messages.is_empty()
         && after.is_none()
         && let Some(topic) = &given.topic
@@ -197,7 +193,7 @@ pub(crate) async fn parked(State(api): Api, call: ApiCall) -> Reply<Messages> {
             .await?;
         Ok(Messages { count: Some(api.status.controls()?.parked().await.len()), ..page })
     };
-    let Json(mut page) = read_on_all(&api, call, local).await?;
+    let Json(mut page) = read_on_all(call, local).await?;
     page.body.paginate(DEFAULT_PAGE_SIZE, false);
     Ok(Json(page))
 }
