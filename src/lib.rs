@@ -24,15 +24,16 @@
 //! - `admission`: scope, authorization and broker limits, for every request that is not relayed.
 //! - [`store`]: the timerlog, timing wheel, slot files, key index and history; no protocol code.
 //! - [`dispatch`]: delivers due messages per lane, with retries, failover and overrides.
-//! - [`upstream`]: the proxy's own connections to brokers and name servers.
+//! - [`upstream`]: connections to brokers and name servers, their identity, settings and probes.
 //!
 //! Administration:
 //!
 //! - `timers`: lookup, cancel and reschedule.
 //! - `coordinator`: how a change reaches the group, and when it is confirmed.
+//! - `names`: replace, keep and cancel by name, across peers.
 //! - `journal`: copies of held messages on their brokers, leases and takeover.
 //! - `transfer`: export, import and evacuation.
-//! - `overrides`: the state that a group shares: pauses, limits, redirects and the roster.
+//! - `overrides`: the saved state that a group shares: pauses, limits, redirects and the roster.
 //! - `peers`: membership, request forwarding and override synchronization between proxies.
 //! - `admin`: the HTTP server for health checks, metrics, the console and the admin API.
 //! - `setup`: compares the settings with the cluster and the peers, for `check` and the status.
